@@ -28,11 +28,13 @@ pub fn inspect(settings: &Settings) -> io::Result<Directory> {
     let dir = &settings.data_dir;
     let has = |name| dir.join(name).exists();
     let read = |name| has(name).then(|| fs::read_to_string(dir.join(name))).transpose();
-    let locked = has(Identity::NAME).then(|| StdDisk::open(dir)).transpose()?;
+    let locked = if has(Identity::NAME) { Some(StdDisk::open(dir)?) } else { None };
+    let contents = contents(settings, locked.as_ref())?;
+    let (_, acknowledged) = acknowledged_file::load(dir);
 
     Ok(Directory {
-        contents: contents(settings, locked.as_ref())?,
-        is_rolled_back: acknowledged_file::load(dir).1.is_lost,
+        contents,
+        is_rolled_back: acknowledged.is_lost,
         has_seed: has(SEED),
         has_unfinished_seed: has(UNFINISHED_SEED),
         leaving: read(LEAVING)?,

@@ -47,7 +47,7 @@ pub struct Driver {
     router: Rc<RefCell<Router>>,
     /// Ends a sleep early.
     wake: Notify,
-    /// Only one `cachecli found` runs at a time.
+    /// Only one `cachecli bootstrap` runs at a time.
     leaving_out: Mutex<()>,
     /// The replies that the next turn delivers.
     replies: RefCell<Vec<(Ticket, Reply)>>,
@@ -84,6 +84,7 @@ impl Driver {
             leaving_out: Mutex::new(()),
             replies: RefCell::default(),
         });
+
         let task = Rc::clone(&driver);
         spawn_local(async move {
             if let Err(source) = task.run(joiner).await {
@@ -130,26 +131,40 @@ impl Driver {
             Action::SurveyWithSeed => return self.survey_with_seed().await.map(Event::Surveyed),
             Action::AskToJoin(addresses) => {
                 let joiner = memory.joiner.as_ref().expect("only a searching node asks");
-                joiner.log_once(joiner.ask_among(addresses, memory.requests_to_join).await);
+                let outcome = joiner.ask_among(addresses, memory.requests_to_join).await;
+                joiner.log_once(outcome);
                 memory.requests_to_join += 1;
             }
             Action::Offer(voters) => {
-                let result = self.offer(voters).await;
-                return Ok(Event::Offered(result.map(|offered| memory.offered = Some(offered))));
+                match self.offer(voters).await {
+                    Ok(offered) => memory.offered = Some(offered),
+                    Err(reason) => return Ok(Event::Offered(Err(reason))),
+                }
+                return Ok(Event::Offered(Ok(())));
             }
             Action::Create => self.create(memory.offered.take().expect("an offer comes first")),
-            Action::CreateFromSeed(seed) if self.lock_seed(seed) => {
-                self.create_from_seed(seed).await?;
+
+            // These do nothing if the operator is repeating the command, or has done so during the
+            // survey.
+            Action::CreateFromSeed(seed) => {
+                let is_unchanged = self.lock_seed(seed);
+                if is_unchanged {
+                    self.create_from_seed(seed).await?;
+                }
             }
-            Action::GiveUpSeed(seed) if self.lock_seed(seed) => {
-                from_backup::give_up(&self.settings, self.disk(), self.peers.own().node)?;
-                return Ok(Event::SeedGivenUp);
+            Action::GiveUpSeed(seed) => {
+                let is_unchanged = self.lock_seed(seed);
+                if is_unchanged {
+                    from_backup::give_up(&self.settings, self.disk(), self.peers.own().node)?;
+                    return Ok(Event::SeedGivenUp);
+                }
             }
-            Action::HoldSeed(seed) if self.has_seed(seed) => {
-                from_backup::hold(&self.settings.data_dir)?;
+            Action::HoldSeed(seed) => {
+                let is_unchanged = self.has_seed(seed);
+                if is_unchanged {
+                    from_backup::hold(&self.settings.data_dir)?;
+                }
             }
-            // The operator is repeating the command, or has done so during the survey.
-            Action::CreateFromSeed(_) | Action::GiveUpSeed(_) | Action::HoldSeed(_) => {}
         }
         Ok(Event::Done)
     }
@@ -189,7 +204,7 @@ impl Driver {
         replies.append(&mut self.replies.borrow_mut());
     }
 
-    /// Serves `cachecli found --without`. The reply follows when this node has a cluster.
+    /// Serves `cachecli bootstrap --without`. The reply follows when this node has a cluster.
     pub fn force(self: &Rc<Self>, ticket: Ticket, without: Vec<String>) {
         let driver = Rc::clone(self);
         spawn_local(async move {

@@ -50,11 +50,17 @@ impl Seed {
     /// Reads the seed of a data directory.
     pub fn read(dir: &Path) -> io::Result<Self> {
         let reader = backup::open(File::open(dir.join(SEED))?, SEED).map_err(explain)?;
-        let (head, meta) = (backup::head_of(&reader).map_err(explain)?, reader.meta());
-        let (original, index) = (reader.cluster().0, meta.last.index.0);
+        let head = backup::head_of(&reader).map_err(explain)?;
+        let meta = reader.meta();
+
+        // Nodes with the same data compute the same digest.
+        let original = reader.cluster().0;
+        let index = meta.last.index.0;
         let hash = digest(&SHA256, &(original, index, head.contents_hash).encoded());
         let backup = u64::from_le_bytes(*hash.as_ref().first_chunk().expect("it has 32 bytes"));
-        let (is_copy, is_held) = (meta.membership.is_empty(), dir.join(HELD).try_exists()?);
+
+        let is_copy = meta.membership.is_empty();
+        let is_held = dir.join(HELD).try_exists()?;
         Ok(Self {
             restored: Restored { backup, index, original, is_copy, is_held },
             old_members: meta.membership.clone(),
@@ -104,10 +110,12 @@ fn replace_seed<T>(
     disk: &StdDisk,
     write: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<T> {
-    let (dir, operator_files) = (&settings.data_dir, &settings.extras.files);
+    let dir = &settings.data_dir;
+    let operator_files = &settings.extras.files;
     if unexpected_file(&own_names(dir, operator_files)?).is_some() {
         set_aside::announce(&set_aside::move_aside(dir, operator_files)?);
     }
+
     // A service that restarts on a full disk would otherwise set one attempt after the other aside.
     let written = write().inspect_err(|_| drop(remove_attempt(settings, disk)))?;
 
@@ -115,13 +123,14 @@ fn replace_seed<T>(
         rebuilt::delete_notes(dir)?;
     }
     disk.remove(SEED)?;
-    release(disk).map(|()| written)
+    release(disk)?;
+    Ok(written)
 }
 
 /// Makes this an empty node, because a cluster has the data of its seed already.
 pub(crate) fn give_up(settings: &Settings, disk: &StdDisk, node: NodeId) -> io::Result<()> {
     log::info!("{}: joining the cluster that was bootstrapped from the same data", settings.name);
-    let identity = Identity { node, ..new_identity(settings, false) };
+    let identity = Identity { node, ..new_identity(settings) };
     replace_seed(settings, disk, || identity.save(disk).map_err(explain))
 }
 
@@ -135,9 +144,11 @@ pub fn found_cluster(
     let cluster = ClusterId((os::random_u128() << 64) | u128::from(backup));
     let write = || write_cluster(settings, disk, node, cluster);
     let (mut identity, ring) = replace_seed(settings, disk, write)?;
+
     let journal = wal_config(&identity, cluster, settings.segment_bytes);
     let first_entries = || unreachable!("the write-ahead log begins with a snapshot");
-    Ok((storage::open(disk, &mut identity, journal, first_entries).map_err(explain)?, ring))
+    let opened = storage::open(disk, &mut identity, journal, first_entries).map_err(explain)?;
+    Ok((opened, ring))
 }
 
 fn write_cluster(
@@ -157,12 +168,15 @@ fn write_cluster(
         now_ms: os::now().wall_ms,
     };
     let (identity, head) = backup::found(disk, &mut seed, founder).map_err(explain)?;
+
     let mut keys = KeyFile::default();
     keys.ring.cluster = cluster.0;
     keys.ring.change(KeyChange::Draw(head.users().key_epoch), 0, os::random_key());
-    (keys.ring.is_demanded, keys.ring.is_closed) = (true, !head.users().admits_any_node());
+    keys.ring.is_demanded = true;
+    keys.ring.is_closed = !head.users().admits_any_node();
     keys.save(disk)?;
     identity.save(disk).map_err(explain)?;
+
     log::info!(
         "{}: bootstrapped the new cluster {cluster} with {} keys of cluster {}; \
          its log begins at {}",
@@ -176,5 +190,8 @@ fn write_cluster(
 
 fn remove_attempt(settings: &Settings, disk: &StdDisk) -> io::Result<()> {
     let names = own_names(&settings.data_dir, &settings.extras.files)?;
-    names.iter().filter(|name| !may_remain(name)).try_for_each(|name| disk.remove(name))
+    for name in names.iter().filter(|name| !may_remain(name)) {
+        disk.remove(name)?;
+    }
+    Ok(())
 }

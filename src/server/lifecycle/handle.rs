@@ -48,6 +48,7 @@ pub(crate) fn facts_of(group: &Group) -> Facts {
         (Some(own), Some(cluster)) => own.id == cluster.0 || group.fsm().is_sharded(),
         _ => group.config().shard.is_some() && !group.awaits_link(),
     };
+
     Facts {
         now: os::now().time,
         holdings: holdings(group),

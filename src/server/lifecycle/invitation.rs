@@ -65,21 +65,27 @@ async fn probe_until_new(
     lifecycle: &Handle,
     peers: &Peers,
 ) -> Result<Peer, String> {
-    let (give_up_at, mut has_agreed) = (Instant::now() + RESTART_TIMEOUT, false);
+    let give_up_at = Instant::now() + RESTART_TIMEOUT;
+    let mut has_agreed = false;
     while Instant::now() < give_up_at {
         let found = peers.probe_address(address).await;
         let is_foreign = match &found {
             Ok(peer) => peer.cluster.is_some() && peer.cluster != peers.access.cluster(),
             Err(reason) => Reason::NoCommonKey.matches(reason),
         };
-        if lifecycle.machine().is_ending() || (!is_foreign && (found.is_ok() || !has_agreed)) {
+        // A node that has agreed doesn't answer while it restarts.
+        let is_restarting = has_agreed && found.is_err();
+        let keeps_trying = is_foreign || is_restarting;
+        if lifecycle.machine().is_ending() || !keeps_trying {
             return found;
         }
+
         // Each invitation lets the other node guess this one's password. This also paces the loop.
         wait_for_turn(&peers.access).await;
         if !is_foreign {
             continue;
         }
+
         // A node that has agreed is asked again, because a write or a crash may have kept it.
         match invite(address, name, peers).await {
             Ok(()) => has_agreed = true,
@@ -104,24 +110,29 @@ fn is_refusal(error: &io::Error) -> bool {
 }
 
 async fn invite(address: &str, name: &str, peers: &Peers) -> io::Result<()> {
-    let (hello, access) = (peers.hello(LinkClass::Urgent, None), &*peers.access);
+    let hello = peers.hello(LinkClass::Urgent, None);
+    let access = &*peers.access;
     let patience = peers.patience(peers.limits.probe_timeout);
     let opened = open(address, &hello, Intent::Invite, access, patience).await;
     let Opened { mut talk, is_proved, .. } = opened.map_err(io::Error::other)?;
     if talk.binding().is_none() {
         return Err(Unsupported.into());
-    } else if is_proved {
+    }
+    if is_proved {
         return Ok(());
     }
+
     // A cluster without authentication proves no password, so that no node leaves a cluster with
     // authentication for it.
     let anonymous = Access::default();
     let prover = if access.users().admits_any_node() { &anonymous } else { access };
     // The reason that a login gives would read as if the leader were the newcomer.
     let explain = |error| if is_refusal(&error) { denied(UNPROVED) } else { error };
-    let (Step::Done, _) = log_in(&mut talk, prover, true).await.map_err(explain)? else {
+    let accepts_no_auth = true;
+    let (Step::Done, _) = log_in(&mut talk, prover, accepts_no_auth).await.map_err(explain)? else {
         return Err(out_of_turn());
     };
+
     talk.send(Step::Invitation(name.to_owned())).await?;
     let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
     Ok(())
@@ -141,27 +152,43 @@ pub async fn answer(
         talk.receive().await?;
         return talk.fail(NO_COMMON_KEY).await;
     }
+
     let had_auth = !access.users().admits_any_node();
     check_caller(talk, access).await?;
     talk.send(Step::Done).await?;
     let Step::Invitation(name) = talk.receive().await? else { return Err(out_of_turn()) };
+
+    // Only the applied log shows whether this node's cluster is unused.
     let give_up_at = Instant::now() + APPLY_TIMEOUT;
     while lifecycle.facts().holdings.is_none() && Instant::now() < give_up_at {
         sleep(APPLY_INTERVAL).await;
     }
-    let own = peers.own();
-    let outcome = if !name.is_empty() && name != own.name {
-        Err(format!("it is called {:?}, not {name:?}: correct the name or the address", own.name))
-    } else if own.cluster.is_none() || own.cluster == hello.sender.cluster {
-        // This node has restarted since the leader's last probe.
-        Ok(())
-    } else if own.name == hello.sender.name {
-        Err("it has the leader's name: start it with another --id and an empty directory"
-            .to_owned())
-    } else {
-        consider(hello, source, had_auth, lifecycle, peers)
+
+    let outcome = match must_move(&peers.own(), &name, &hello.sender) {
+        Ok(true) => consider(hello, source, had_auth, lifecycle, peers),
+        Ok(false) => Ok(()),
+        Err(reason) => Err(reason),
     };
     talk.send(outcome.map_or_else(Step::Failed, |()| Step::Done)).await
+}
+
+/// Checks the names in an invitation. Returns whether this node still has a cluster to leave.
+fn must_move(own: &Peer, name: &str, leader: &Peer) -> Result<bool, String> {
+    if !name.is_empty() && name != own.name {
+        return Err(format!(
+            "it is called {:?}, not {name:?}: correct the name or the address",
+            own.name
+        ));
+    }
+    // This node has restarted since the leader's last probe.
+    if own.cluster.is_none() || own.cluster == leader.cluster {
+        return Ok(false);
+    }
+    if own.name == leader.name {
+        let reason = "it has the leader's name: start it with another --id and an empty directory";
+        return Err(reason.to_owned());
+    }
+    Ok(true)
 }
 
 /// Takes a link of another cluster, or a probe of version 0.1, as an invitation without a proof.
@@ -170,8 +197,9 @@ pub fn note_claim(hello: &Hello, source: IpAddr, lifecycle: &Handle, peers: &Pee
         && theirs != ours
         && (hello.to.is_some() || !hello.sender.program.reads.has(Feature::Invitations))
     {
+        let is_proved = false;
         // The log has the reason for a refusal, and the sender expects no answer.
-        let _ = consider(hello, source, false, lifecycle, peers);
+        let _ = consider(hello, source, is_proved, lifecycle, peers);
     }
 }
 

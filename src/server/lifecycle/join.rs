@@ -111,18 +111,21 @@ impl Joiner {
     /// Asks whenever the node isn't a member, has no leader, or is known under another address.
     /// Ends when the node is removed from its cluster.
     pub async fn run(self) {
-        let mut wait = FIRST_WAIT;
-        let (mut was_member, mut was_settled) = (false, false);
         // A member that restarts at its old address finds its leader without asking.
         if (self.status)().is_in_log {
             sleep(LONGEST_WAIT).await;
         }
+
+        let mut wait = FIRST_WAIT;
+        let mut was_member = false;
+        let mut was_settled = false;
         for round in 0.. {
             let status = (self.status)();
             if was_member && !status.is_member {
                 return;
             }
             was_member = status.is_member;
+
             if status.is_settled || was_settled {
                 // A node that has just lost its leader will soon have another one, or was removed.
                 was_settled = status.is_settled;
@@ -130,6 +133,7 @@ impl Joiner {
                 sleep(LONGEST_WAIT).await;
                 continue;
             }
+
             self.log_once(self.ask(round).await);
             sleep(wait).await;
             wait = (wait * 2).min(LONGEST_WAIT);
@@ -139,10 +143,12 @@ impl Joiner {
     /// Logs a success or a failure, unless the log has it already or it doesn't matter any more.
     pub fn log_once(&self, outcome: Result<String, String>) {
         let mut logged = self.logged.borrow_mut();
-        if !(self.status)().is_settled
-            && logged.len() < MAX_LOGGED_OUTCOMES
-            && logged.insert(outcome.clone())
-        {
+        if (self.status)().is_settled || logged.len() >= MAX_LOGGED_OUTCOMES {
+            return;
+        }
+
+        let is_new = logged.insert(outcome.clone());
+        if is_new {
             match outcome {
                 Ok(success) => log::info!("{}: {success}", self.own.name),
                 Err(failure) => log::warn!("{}: {failure}", self.own.name),
@@ -154,7 +160,8 @@ impl Joiner {
     async fn ask(&self, round: usize) -> Result<String, String> {
         let mut addresses = self.join_addresses.clone();
         let status = (self.status)();
-        for other in if status.is_in_log { status.others } else { self.remembered.clone() } {
+        let members = if status.is_in_log { status.others } else { self.remembered.clone() };
+        for other in members {
             if !addresses.contains(&other) {
                 addresses.push(other);
             }
@@ -168,20 +175,18 @@ impl Joiner {
         let mut failures = Vec::new();
         for address in &addresses {
             let outcome = self.ask_at(address, peer_address.clone()).await;
-            match (outcome, (self.status)().is_member) {
-                (Ok(()), false) => {
-                    return Ok(format!("{address} has accepted the request to join"));
+            let is_member = (self.status)().is_member;
+            match outcome {
+                Ok(()) if is_member => {
+                    return Ok(format!("{address} knows the address of this node"));
                 }
-                (Ok(()), true) => return Ok(format!("{address} knows the address of this node")),
-                (Err(error), is_member) if is_answer(&error) => {
-                    return Err(match is_member {
-                        true => format!("{NO_LEADER}: {error}"),
-                        false => format!("can't join yet, trying again: {error}"),
-                    });
-                }
-                (Err(error), _) => failures.push(explain_failure(address, &error)),
+                Ok(()) => return Ok(format!("{address} has accepted the request to join")),
+                Err(error) if !is_answer(&error) => failures.push(explain_failure(address, &error)),
+                Err(error) if is_member => return Err(format!("{NO_LEADER}: {error}")),
+                Err(error) => return Err(format!("can't join yet, trying again: {error}")),
             }
         }
+
         failures.sort();
         let reason = failures.join("; ");
         if (self.status)().is_member {
@@ -197,21 +202,12 @@ impl Joiner {
     async fn ask_at(&self, address: &str, peer_address: String) -> io::Result<()> {
         let access = &self.access;
         let member = within(LONGEST_WAIT, find_peer_address(address)).await?;
-
-        // A cluster without authentication can prove nothing. So a newcomer trusts such a cluster
-        // only if the operator has named it, and a member only if it knows that its own cluster has
-        // no authentication.
         let port_for_nodes = member.as_deref().unwrap_or_default();
-        let accepts_no_auth = match access.cluster() {
-            // The named node may have lost its volume, and bootstrapped another cluster.
-            None if access.ring().is_closed => false,
-            None if has_left(address, port_for_nodes, &self.remembered, access).await => false,
-            None => self.join_addresses.iter().any(|named| named == address),
-            Some(_) => !access.ring().is_demanded || access.users().admits_any_node(),
-        };
+        let accepts_no_auth = self.accepts_no_auth(address, port_for_nodes).await;
         let Some(member) = member else {
             return self.ask_first_release(address, peer_address, accepts_no_auth).await;
         };
+
         let mut sender = Peer { cluster: access.cluster(), ..self.own.clone() };
         // A default name doesn't say which member this node was, so the leader goes by its address.
         if !self.is_named && sender.cluster.is_none() && self.remembered.is_empty() {
@@ -219,9 +215,10 @@ impl Joiner {
         }
         let hello = Hello { class: LinkClass::Urgent, sender, peer_address, to: None };
         let opened = open(&member, &hello, Intent::Join, access, LONGEST_WAIT).await;
-        let explain = |it: io::Error| io::Error::other(explain_failure(&member, &it));
+        let explain = |error: io::Error| io::Error::other(explain_failure(&member, &error));
         let Opened { mut talk, is_proved, .. } =
             opened.map_err(|error| if is_answer(&error) { error } else { explain(error) })?;
+
         talk.patience = REQUEST_TIMEOUT;
         if !is_proved {
             enrol::apply(&mut talk, access, accepts_no_auth).await?;
@@ -229,6 +226,26 @@ impl Joiner {
         }
         let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
         Ok(())
+    }
+
+    /// Whether the node at an address is trusted without a proof.
+    ///
+    /// A cluster without authentication can prove nothing. So a newcomer trusts such a cluster
+    /// only if the operator has named it, and a member only if it knows that its own cluster has
+    /// no authentication.
+    async fn accepts_no_auth(&self, address: &str, port_for_nodes: &str) -> bool {
+        let access = &self.access;
+        if access.cluster().is_some() {
+            return !access.ring().is_demanded || access.users().admits_any_node();
+        }
+
+        // The named node may have lost its volume, and bootstrapped another cluster.
+        if access.ring().is_closed
+            || has_left(address, port_for_nodes, &self.remembered, access).await
+        {
+            return false;
+        }
+        self.join_addresses.iter().any(|named| named == address)
     }
 
     /// Asks a node of version 0.1, whose cluster never has authentication.
@@ -242,6 +259,7 @@ impl Joiner {
         if !is_trusted || cluster == 0 {
             return Err(denied(NOT_A_MEMBER));
         }
+
         let expected = KeyRing { cluster, ..KeyRing::default() };
         self.access.update(|file| file.ring.adopt(expected)).await.map_err(io::Error::other)?;
         let mut client = Client::new([address]).with_timeout(REQUEST_TIMEOUT);
@@ -254,10 +272,11 @@ impl Joiner {
     /// fills in its own address.
     fn arrange(&self, mut addresses: Vec<String>, round: usize) -> (Vec<String>, String) {
         if addresses.is_empty() {
-            let own = [&self.own.client_address, &self.peer_address];
-            let [client, peer] = own.map(|address| address::with_own_host(address));
+            let client = address::with_own_host(&self.own.client_address);
+            let peer = address::with_own_host(&self.peer_address);
             return (vec![client], peer);
         }
+
         let first = round % addresses.len();
         addresses.rotate_left(first);
         (addresses, self.peer_address.clone())
@@ -285,13 +304,16 @@ pub async fn first_release_status(address: &str) -> io::Result<Status> {
 pub async fn find_peer_address(address: &str) -> io::Result<Option<String>> {
     let mut stream = names::connect(address).await?;
     stream.write_all(JOIN_QUESTION.as_bytes()).await?;
+
     let mut lines = BufReader::new(stream.take(1024)).lines();
     let first = lines.next_line().await?.unwrap_or_default();
     if first == NOT_FOR_CLIENTS.trim_end() {
         return Err(io::Error::other("it is a port for nodes; --join needs the one for clients"));
-    } else if first != JOIN_QUESTION.trim_end() {
+    }
+    if first != JOIN_QUESTION.trim_end() {
         return Ok(None);
     }
+
     let found = lines.next_line().await?.filter(|line| !line.contains(char::is_control));
     Ok(found.map(|found| address::with_host_of(&found, address)))
 }
@@ -364,6 +386,7 @@ mod tests {
                 ..MembershipStatus::default()
             };
             let joiner = joiner(listener.local_addr().unwrap().to_string(), status);
+
             let asked = async {
                 // By then, the node has seen at least once that it has a leader.
                 sleep(LONGEST_WAIT + FIRST_WAIT).await;
@@ -405,6 +428,7 @@ mod tests {
                 }
             }
         };
+
         let joiner = joiner(address.clone(), MembershipStatus::default);
         let explanation = tokio::select! {
             explanation = joiner.ask(0) => explanation.unwrap_err(),

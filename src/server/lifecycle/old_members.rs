@@ -67,8 +67,11 @@ async fn ask_all(cluster: ClusterId, members: &Membership) -> Vec<Survivor> {
     for (_, member) in members.iter() {
         asking.spawn_local(ask(cluster, member.clone()));
     }
+
     let mut survivors: Vec<_> = asking.join_all().await.into_iter().flatten().collect();
-    survivors.sort_by_key(|it| (Reverse(it.last), !it.member.voter, it.member.name.clone()));
+    survivors.sort_by_key(|survivor| {
+        (Reverse(survivor.last), !survivor.member.voter, survivor.member.name.clone())
+    });
     survivors
 }
 
@@ -80,12 +83,14 @@ pub(crate) async fn survey(cluster: ClusterId, members: &Membership) -> Vec<Answ
     let has_leader = match status(cluster, &first.member).await {
         Some(status) => status.leader.is_some(),
         None => {
-            2 * survivors.iter().filter(|it| it.member.voter).count() > members.voters().count()
+            let answering = survivors.iter().filter(|survivor| survivor.member.voter).count();
+            2 * answering > members.voters().count()
         }
     };
-    let answer = |it: &Survivor| Answer {
-        address: it.member.client_address.escape_debug().to_string(),
-        nodes: Ok(vec![it.standing(cluster, has_leader)]),
+
+    let answer = |survivor: &Survivor| Answer {
+        address: survivor.member.client_address.escape_debug().to_string(),
+        nodes: Ok(vec![survivor.standing(cluster, has_leader)]),
         is_proved: false,
     };
     survivors.iter().map(answer).collect()
@@ -113,13 +118,17 @@ pub async fn ask(cluster: ClusterId, member: Member) -> Option<Survivor> {
         read_replica: false,
     };
     let hello = Hello { class: LinkClass::Urgent, sender, peer_address: String::new(), to: None };
+
     let access = Access::default();
-    if let Ok(mut it) = open(&member.peer_address, &hello, Intent::Inspect, &access, PATIENCE).await
-        && it.talk.binding().is_some()
+    if let Ok(mut opened) =
+        open(&member.peer_address, &hello, Intent::Inspect, &access, PATIENCE).await
+        && opened.talk.binding().is_some()
     {
-        let Ok(Step::LastEntry(term, index)) = it.talk.receive().await else { return None };
+        let Ok(Step::LastEntry(term, index)) = opened.talk.receive().await else { return None };
         return Some(Survivor { member, last: EntryId::new(term, index) });
     }
+
+    // Version 0.1 answers only the request of a client.
     let status = status(cluster, &member).await?;
     Some(Survivor { member, last: EntryId::new(status.term, status.last) })
 }

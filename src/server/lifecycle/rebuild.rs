@@ -63,6 +63,7 @@ pub(super) fn open_with(
         StartError::Journal(error) => error.without_rebuild_advice(),
         other => other.to_string(),
     };
+
     let await_approval = |disk: &StdDisk| await_approval(&plan.course, disk, reason);
     if reason != RebuildReason::Damaged {
         replace(settings, &cause, await_approval).map_err(unusable)?;
@@ -109,7 +110,8 @@ fn repair(
     let keys = KeyFile::load(dir)?.unwrap_or_default();
     if !keys.ring.is_demanded || keys.addresses.is_empty() {
         return Err(io::Error::other("it knows no other member of a cluster in format 2 or later"));
-    } else if set_aside::count_within(dir, &settings.extras.files)? >= MAX_OLD_COPIES {
+    }
+    if set_aside::count_within(dir, &settings.extras.files)? >= MAX_OLD_COPIES {
         let reason = "it keeps the data of earlier repairs: check the disk, and delete old-…";
         return Err(io::Error::other(reason));
     }
@@ -135,6 +137,7 @@ fn await_approval(
     let keys = KeyFile::load(&settings.data_dir).ok().flatten().unwrap_or_default();
     let remembered = keys.addresses.clone();
     let access = Access::new(settings, disk.clone(), keys, Rc::default());
+
     let identity = Identity::load_node(disk);
     let own = Peer {
         node: identity.unwrap_or_else(|| NodeId(os::random_u128())),
@@ -148,6 +151,7 @@ fn await_approval(
         machine_limit_bytes: None,
         read_replica: false,
     };
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let asking = keep_asking(&course.list, &remembered, &own, reason, &access);
     let outcome = LocalSet::new().block_on(&runtime, asking);
@@ -179,11 +183,14 @@ async fn keep_asking(
     reason: RebuildReason,
     access: &Access,
 ) -> Result<(), String> {
-    let (give_up_at, mut logged) = (Instant::now() + REPAIR_PATIENCE, String::new());
+    let give_up_at = Instant::now() + REPAIR_PATIENCE;
+    let mut logged = String::new();
     while let Err(failure) = rebuild_approval::ask(named, remembered, own, reason, access).await {
         if reason == RebuildReason::Damaged && Instant::now() >= give_up_at {
             return Err(format!("no leader has agreed ({failure})"));
-        } else if failure != logged {
+        }
+
+        if failure != logged {
             log::warn!(
                 "{}: keeping the data until a leader agrees to a rebuild: {failure}",
                 own.name

@@ -39,7 +39,8 @@ pub async fn ask(
     access: &Access,
 ) -> Result<(), String> {
     let mut failures = Vec::new();
-    for address in named.iter().chain(remembered.iter().filter(|it| !named.contains(it))) {
+    let only_remembered = remembered.iter().filter(|address| !named.contains(address));
+    for address in named.iter().chain(only_remembered) {
         // A cluster without authentication can prove nothing, so its approval counts only if the
         // operator has named it.
         let accepts_no_auth =
@@ -71,38 +72,56 @@ async fn ask_at(
         };
         return agree_in_format_1(reason, call).await.map_err(denied);
     };
-    let (sender, peer_address) = (own.clone(), String::new());
-    let hello = Hello { class: LinkClass::Urgent, sender, peer_address, to: None };
+
+    let hello = Hello {
+        class: LinkClass::Urgent,
+        sender: own.clone(),
+        peer_address: String::new(),
+        to: None,
+    };
     let Opened { mut talk, is_proved, .. } =
         open(&member, &hello, Intent::Rebuild, access, PATIENCE).await?;
-    if !is_proved && reason == RebuildReason::Damaged {
-        return Err(denied("it hasn't proved the node key"));
-    } else if !is_proved && has_left(address, &member, remembered, access).await {
-        return Err(denied(
-            "it was a member of this node's cluster, and has another one now: if that was restored \
-             or recovered, give this node an empty data directory; if it is empty because that node \
-             has lost its disk, rebuild it instead",
-        ));
-    } else if !is_proved && log_in(&mut talk, access, accepts_no_auth).await?.0 != Step::Done {
-        return Err(out_of_turn());
+    if !is_proved {
+        if reason == RebuildReason::Damaged {
+            return Err(denied("it hasn't proved the node key"));
+        }
+        if has_left(address, &member, remembered, access).await {
+            return Err(denied(
+                "it was a member of this node's cluster, and has another one now: if that was \
+                 restored or recovered, give this node an empty data directory; if it is empty \
+                 because that node has lost its disk, rebuild it instead",
+            ));
+        }
+        let (Step::Done, _) = log_in(&mut talk, access, accepts_no_auth).await? else {
+            return Err(out_of_turn());
+        };
     }
+
     talk.send(Step::Rebuild(reason)).await?;
     let mut answer = talk.receive().await?;
     if let Step::Role(is_read_replica) = answer {
-        let dir = access.disk.as_ref().ok_or(io::ErrorKind::NotFound)?.root().to_owned();
-        // A voter that would join as one anyway needs no note, so its directory can be renamed.
-        let needs_note = is_read_replica || own.read_replica || dir.join(ROLE).exists();
-        // A full disk must not prevent the rebuild. The flag then decides the role.
-        if needs_note
-            && let Err(error) =
-                spawn_blocking(move || rebuilt::note_role(&dir, is_read_replica)).await?
-        {
-            log::warn!("{}: cannot note the role for the rebuild: {error}", own.name);
-        }
+        note_role(is_read_replica, own, access).await?;
         talk.send(Step::Done).await?;
         answer = talk.receive().await?;
     }
     if answer == Step::Done { Ok(()) } else { Err(out_of_turn()) }
+}
+
+/// Stores the role in which this node joins again after the rebuild.
+async fn note_role(is_read_replica: bool, own: &Peer, access: &Access) -> io::Result<()> {
+    let dir = access.disk.as_ref().ok_or(io::ErrorKind::NotFound)?.root().to_owned();
+    // A voter that would join as one anyway needs no note, so its directory can be renamed.
+    let needs_note = is_read_replica || own.read_replica || dir.join(ROLE).exists();
+    if !needs_note {
+        return Ok(());
+    }
+
+    // A full disk must not prevent the rebuild. The flag then decides the role.
+    let written = spawn_blocking(move || rebuilt::note_role(&dir, is_read_replica)).await?;
+    if let Err(error) = written {
+        log::warn!("{}: cannot note the role for the rebuild: {error}", own.name);
+    }
+    Ok(())
 }
 
 /// Whether another cluster answers in the place of a member. That member may have lost its disk and
@@ -117,15 +136,25 @@ pub async fn has_left(
     if members.is_empty() {
         return false;
     }
+
     let resolve = async |address: &str| names::resolve(address).await.unwrap_or_default();
-    let (asked, mut was_member) = (resolve(address).await, false);
+    let asked = resolve(address).await;
+    let mut was_member = false;
     for member in members {
         was_member |=
-            member == address || resolve(member).await.iter().any(|it| asked.contains(it));
+            member == address || resolve(member).await.iter().any(|socket| asked.contains(socket));
     }
-    let (client_address, peer_address) = (address.to_owned(), peer_address.to_owned());
-    let member = Member { name: String::new(), peer_address, client_address, voter: true };
-    was_member && old_members::ask(ClusterId(access.ring().cluster), member).await.is_none()
+    if !was_member {
+        return false;
+    }
+
+    let member = Member {
+        name: String::new(),
+        peer_address: peer_address.to_owned(),
+        client_address: address.to_owned(),
+        voter: true,
+    };
+    old_members::ask(ClusterId(access.ring().cluster), member).await.is_none()
 }
 
 /// Answers a node that has the node key or could be admitted.
@@ -140,37 +169,49 @@ pub async fn answer(
         check_caller(talk, access).await?;
         // The users of this node may be out of date.
         let checked = access.users().hash();
-        if !access.requests.catch_up().await || access.users().hash() != checked {
+        let has_caught_up = access.requests.catch_up().await;
+        if !has_caught_up || access.users().hash() != checked {
             return talk.send(Step::Failed(NO_LEADER.to_owned())).await;
         }
         talk.send(Step::Done).await?;
     }
     let Step::Rebuild(reason) = talk.receive().await? else { return Err(out_of_turn()) };
+
+    // The leader would remove the member, and so stop the process instance that the cluster has
+    // admitted.
+    if let Err(refusal) = peers.admit_run(&hello.sender).await {
+        let advice = format!("{refusal}: stop that one first, or make this one a node of its own");
+        return talk.send(Step::Failed(advice)).await;
+    }
+    let has_caught_up = access.requests.catch_up().await;
+    if !has_caught_up {
+        return talk.send(Step::Failed(NO_LEADER.to_owned())).await;
+    }
+
     let call = async |request| access.requests.call(request).await;
-    let outcome = if let Err(refusal) = peers.admit_run(&hello.sender).await {
-        // The leader would remove the member, and so stop the process instance that the cluster has
-        // admitted.
-        Err(format!("{refusal}: stop that one first, or make this one a node of its own"))
-    } else if !access.requests.catch_up().await {
-        Err(NO_LEADER.to_owned())
-    } else if let Reply::Version(version) = call(Request::Version).await
+    if let Reply::Version(version) = call(Request::Version).await
         && !version.format.has(Feature::RebuildApproval)
     {
-        agree_in_format_1(reason, call).await
-    } else {
-        // The leader removes a running member, so that has to store its role first.
-        if let RebuildReason::Unwanted(node) = reason
-            && hello.sender.program.reads.has(Feature::ReadReplicas)
-            && let Some(is_read_replica) = role_of(node, access).await
-        {
-            talk.send(Step::Role(is_read_replica)).await?;
-            let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
-        }
-        let reply = call(Request::Rebuild { name: hello.sender.name.clone(), reason }).await;
-        let is_repair = reason == RebuildReason::Damaged;
-        let checked = if is_repair { check_member(&hello.sender, access).await } else { Ok(()) };
-        checked.and(done(reply))
-    };
+        let outcome = agree_in_format_1(reason, call).await;
+        return send_outcome(talk, outcome).await;
+    }
+
+    // The leader removes a running member, so that has to store its role first.
+    if let RebuildReason::Unwanted(node) = reason
+        && hello.sender.program.reads.has(Feature::ReadReplicas)
+        && let Some(is_read_replica) = role_of(node, access).await
+    {
+        talk.send(Step::Role(is_read_replica)).await?;
+        let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
+    }
+
+    let reply = call(Request::Rebuild { name: hello.sender.name.clone(), reason }).await;
+    let is_repair = reason == RebuildReason::Damaged;
+    let checked = if is_repair { check_member(&hello.sender, access).await } else { Ok(()) };
+    send_outcome(talk, checked.and(done(reply))).await
+}
+
+async fn send_outcome(talk: &mut Conversation, outcome: Result<(), String>) -> io::Result<()> {
     talk.send(outcome.map_or_else(Step::Failed, |()| Step::Done)).await
 }
 
@@ -181,6 +222,7 @@ async fn role_of(node: u128, access: &Access) -> Option<bool> {
         Reply::Members(members) => members.iter().any(|member| member.node == node),
         _ => false,
     };
+
     // A removal between these two questions must not make a read replica look like a voter.
     let is_read_replica = lists(Request::ReadReplicas).await;
     let is_member = lists(Request::Members).await;
@@ -191,18 +233,22 @@ async fn role_of(node: u128, access: &Access) -> Option<bool> {
 /// A removed identity never returns, so a node that is this member now was it then, too.
 async fn check_member(node: &Peer, access: &Access) -> Result<(), String> {
     let is_current = access.requests.catch_up().await;
-    let (true, Reply::Status(status)) = (is_current, access.requests.call(Request::Status).await)
-    else {
-        return Err(NO_LEADER.to_owned());
+    let status = match access.requests.call(Request::Status).await {
+        Reply::Status(status) if is_current => status,
+        _ => return Err(NO_LEADER.to_owned()),
     };
+
     // A node that has lost its identity, or runs version 0.2, sends a random one.
     let is_same = |member: &MemberInfo| match node.member {
         true => member.node == node.node.0,
         false => is_known_as(&node.client_address, &member.client_address),
     };
     let named = || status.members.iter().filter(|member| member.name == node.name);
+    if named().any(is_same) {
+        return Ok(());
+    }
+
     match named().next() {
-        _ if named().any(is_same) => Ok(()),
         Some(other) => Err(format!(
             "the member {:?} is another node, at {}, which --rebuild would replace while it is \
              down; if it has replaced this node, leave this one stopped",
@@ -224,18 +270,19 @@ async fn agree_in_format_1(
         Reply::Status(status) if status.leader.is_some() => status,
         other => return done(other).and(Err(NO_LEADER.to_owned())),
     };
+
     let member = match reason {
         RebuildReason::Damaged => return Err("a repair needs cluster format 2".to_owned()),
         RebuildReason::Unusable => None,
-        RebuildReason::Unwanted(node) => status.members.iter().find(|it| it.node == node),
+        RebuildReason::Unwanted(node) => status.members.iter().find(|member| member.node == node),
     };
-    match member {
-        Some(member) if member.voter && status.members.iter().filter(|it| it.voter).count() < 3 => {
-            Err(format!("the voters are not a majority without {:?}", member.name))
-        }
-        Some(member) => done(call(Request::Leave { name: member.name.clone() }).await),
-        None => Ok(()),
+    let Some(member) = member else { return Ok(()) };
+
+    let voters = status.members.iter().filter(|member| member.voter).count();
+    if member.voter && voters < 3 {
+        return Err(format!("the voters are not a majority without {:?}", member.name));
     }
+    done(call(Request::Leave { name: member.name.clone() }).await)
 }
 
 fn done(reply: Reply) -> Result<(), String> {

@@ -114,6 +114,7 @@ pub(super) fn carry_out(
         remembers_members: !keys.addresses.is_empty(),
     };
     let started = load(settings, disk, identity, keys, beginning)?;
+
     let Beginning { course, cluster, .. } = &started.beginning;
     if course.wants_rebuild && cluster.is_none() && !found.is_rebuilt {
         directory::mark_rebuilt(settings).map_err(unusable)?;
@@ -145,7 +146,12 @@ fn take_identity(
             if directory::contents(settings, Some(disk))? != Contents::Empty {
                 return Err(changed());
             }
-            let identity = new_identity(settings, way == Way::Create);
+
+            let mut identity = new_identity(settings);
+            if way == Way::Create {
+                identity.cluster = Some(ClusterId(os::random_u128()));
+                identity.founder = true;
+            }
             identity.save(disk)?;
             Ok(identity)
         }
@@ -200,12 +206,14 @@ fn log_start(Started { group, keys, beginning, .. }: &Started) {
     if cluster.is_none() && !addresses.is_empty() {
         log::info!("{name}: looking for a cluster at {}", addresses.join(", "));
     }
+
     if cluster.is_some() && flags.rebuild && !course.wants_rebuild {
         log::warn!(
             "{name}: --rebuild is ignored, because this node has been rebuilt; take the flag or \
              CACHED_REBUILD out, so that it works again after the next start"
         );
     }
+
     if keys.ring.is_demanded && keys.ring.keys.is_empty() && !is_only_member(group) {
         log::warn!(
             "{name}: the file node-key is missing, so the members have to admit this node again; if \
@@ -223,10 +231,12 @@ pub fn found(
     voters: &Membership,
     format: Format,
 ) -> Result<(Wal<StdDisk>, Group), WalError> {
-    let (node, founder) =
-        (identity.node, Identity { cluster: Some(cluster), founder: true, ..identity });
-    founder.save(&disk)?;
-    Ok(first_group(settings, node, recover(settings, &disk, founder, cluster, voters, format)?))
+    let node = identity.node;
+    let identity = Identity { cluster: Some(cluster), founder: true, ..identity };
+    identity.save(&disk)?;
+
+    let opened = recover(settings, &disk, identity, cluster, voters, format)?;
+    Ok(first_group(settings, node, opened))
 }
 
 /// Builds the group of a node that has just bootstrapped its cluster.
@@ -242,9 +252,10 @@ pub(super) fn first_group(
 
 /// The settings of the group.
 pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> group::Config {
-    let hashed = |it: &Credentials| (it.user.clone(), PasswordHash::of(&it.password.0));
+    let hashed = |login: &Credentials| (login.user.clone(), PasswordHash::of(&login.password.0));
     let extras = &settings.extras;
     let defaults = group::Config::new(settings.name.clone(), settings.memory.bytes);
+
     group::Config {
         cluster,
         sentinel_name: extras.sentinel_name.clone().unwrap_or(defaults.sentinel_name),
@@ -292,8 +303,11 @@ fn build_raft(settings: &Settings, node: NodeId, recovered: Recovered) -> Raft {
 
 /// Returns the identity in a directory, if it has one that can be read. This creates nothing.
 pub fn stored_identity(dir: &Path) -> Option<Identity> {
-    let disk = dir.join(Identity::NAME).exists().then(|| StdDisk::open(dir))?;
-    Identity::load(&disk.ok()?).ok()?
+    if !dir.join(Identity::NAME).exists() {
+        return None;
+    }
+    let disk = StdDisk::open(dir).ok()?;
+    Identity::load(&disk).ok()?
 }
 
 /// Generates the node key of a new cluster.
@@ -301,6 +315,7 @@ pub fn first_ring(config: &ServerConfig, cluster: ClusterId) -> KeyRing {
     let is_closed = config.credentials.is_some();
     let mut ring =
         KeyRing { cluster: cluster.0, is_demanded: true, is_closed, ..KeyRing::default() };
+
     // Turning authentication on requires a new key. This one is new enough, and another would hold
     // up joins.
     let epoch = if is_closed { storage::open::FIRST_USER_INDEX } else { 0 };
@@ -316,10 +331,12 @@ fn load_keys(
     identity: &Identity,
     course: &Course,
 ) -> io::Result<KeyFile> {
-    let is_ours = |file: &KeyFile| identity.cluster.is_none_or(|it| it.0 == file.ring.cluster);
+    let is_ours =
+        |file: &KeyFile| identity.cluster.is_none_or(|cluster| cluster.0 == file.ring.cluster);
     if let Some(file) = KeyFile::load(&config.data_dir)?.filter(is_ours) {
         return Ok(file);
     }
+
     let mut file = KeyFile::default();
     file.ring.cluster = identity.cluster.map_or(0, |cluster| cluster.0);
     file.ring.is_demanded = identity.format.has(Feature::NodeKey);
@@ -332,7 +349,8 @@ fn load_keys(
     } else {
         return Ok(file);
     }
-    file.save(disk).map(|()| file)
+    file.save(disk)?;
+    Ok(file)
 }
 
 /// Opens the journal of a member. If the node has just created its cluster, the journal gets its
@@ -356,12 +374,12 @@ fn recover(
     storage::open_with_voters(disk, &mut identity, journal, first_entries, voters.clone())
 }
 
-/// Generates the identity of a node, and that of its cluster if it `bootstraps` one alone.
-pub(super) fn new_identity(config: &ServerConfig, bootstraps: bool) -> Identity {
+/// Generates the identity of a node that has no cluster yet.
+pub(super) fn new_identity(config: &ServerConfig) -> Identity {
     Identity {
         node: NodeId(os::random_u128()),
-        cluster: bootstraps.then(|| ClusterId(os::random_u128())),
-        founder: bootstraps,
+        cluster: None,
+        founder: false,
         has_journal: false,
         format: Format::V1,
         name: config.name.clone(),
@@ -371,7 +389,7 @@ pub(super) fn new_identity(config: &ServerConfig, bootstraps: bool) -> Identity 
 /// Generates the identity of a node with a seed. Of several such nodes, the one with the smallest
 /// becomes the first voter, so the highest bit puts read replicas last.
 pub(super) fn restored_identity(settings: &Settings) -> Identity {
-    let identity = new_identity(settings, false);
+    let identity = new_identity(settings);
     let highest_bit = u128::from(settings.extras.read_replica) << 127;
     Identity { node: NodeId(highest_bit | (identity.node.0 >> 1)), ..identity }
 }

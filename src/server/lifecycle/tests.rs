@@ -30,7 +30,9 @@ fn config(dir: &Path, args: &[&str]) -> Settings {
 /// With `--rebuild`, this does what the approval of a leader leads to.
 fn start(dir: &Path, args: &[&str]) -> Result<Started, StartError> {
     let settings = config(dir, args);
-    if args.contains(&"--rebuild") && stored_identity(dir).is_some_and(|it| it.has_journal) {
+    if args.contains(&"--rebuild")
+        && stored_identity(dir).is_some_and(|identity| identity.has_journal)
+    {
         set_aside::put_aside(dir, &settings.extras.files).unwrap();
     }
     open(&settings)
@@ -58,6 +60,7 @@ fn a_node_without_join_creates_a_cluster_once() {
     assert_eq!(holdings(&first.group), None, "an entry that isn't applied may be a command");
     let own = first.own.clone();
     drop(first);
+
     // The node is a member now, so `--join` doesn't make it join another cluster.
     let again = start(temp.path(), &["--join", "b:1"]).unwrap();
     assert_eq!((again.own.node, again.own.cluster), (own.node, own.cluster));
@@ -81,10 +84,12 @@ fn a_joining_node_keeps_its_identity_and_creates_no_cluster() {
     assert!(first.group.raft().membership().is_empty());
     let node = first.own.node;
     drop(first);
+
     let again = start(temp.path(), &["--join", "b:1"]).unwrap();
     assert!(is_newcomer(&again));
     assert_eq!(again.own.node, node, "the cluster may have this identity in its log");
     drop(again);
+
     let error = start(temp.path(), &[]).err().unwrap();
     assert!(matches!(error, StartError::Unjoined(_)), "{error}");
 }
@@ -93,20 +98,21 @@ fn a_joining_node_keeps_its_identity_and_creates_no_cluster() {
 #[test]
 fn a_bootstrapping_node_that_is_killed_before_its_journal_exists_asks_again() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, args) = (temp.path().join("data"), ["--join", "a:1,b:1"]);
+    let dir = temp.path().join("data");
+    let args = ["--join", "a:1,b:1"];
     let Unjoined { disk, identity, .. } = start(&dir, &args).unwrap().unjoined.unwrap();
     Identity { cluster: Some(ClusterId(9)), founder: true, ..identity }.save(&disk).unwrap();
     drop(disk);
+
     let again = start(&dir, &args).unwrap();
     assert!(is_newcomer(&again));
+
     let mut voters = Membership::default();
     voters.insert(again.own.node, Member::test("a", true));
     voters.insert(NodeId(2), Member::test("b", true));
     let settings = config(&dir, &["--segment-bytes", "64kb"]);
-    drop((
-        again.disk,
-        found(&settings, again.unjoined.unwrap(), ClusterId(8), &voters, Format::V2).unwrap(),
-    ));
+    found(&settings, again.unjoined.unwrap(), ClusterId(8), &voters, Format::V2).unwrap();
+    drop(again.disk);
     assert_eq!(*start(&dir, &args).unwrap().group.raft().membership(), voters);
     assert_eq!(stored_identity(&dir).unwrap().format, Format::V2);
 }
@@ -117,11 +123,13 @@ fn a_rebuild_renames_the_old_directory_once() {
     let dir = temp.path().join("data");
     let args = ["--join", "b:1", "--rebuild"];
     let old = start(&dir, &[]).unwrap().own.node;
+
     let rebuilt = start(&dir, &args).unwrap();
     assert!(is_newcomer(&rebuilt) && rebuilt.own.rebuild);
     let node = rebuilt.own.node;
     assert_ne!(node, old, "a rebuilt node needs a new identity");
     drop(rebuilt);
+
     // The rebuild was interrupted before the node had joined, so it continues.
     assert_eq!(start(&dir, &args).unwrap().own.node, node);
     let aside = StdDisk::open(temp.path().join("data.old-1")).unwrap();
@@ -132,7 +140,8 @@ fn a_rebuild_renames_the_old_directory_once() {
 #[test]
 fn a_crash_right_after_the_data_was_set_aside_keeps_the_role() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, flag) = (temp.path().join("data"), ["--join", "b:1", "--rebuild"]);
+    let dir = temp.path().join("data");
+    let flag = ["--join", "b:1", "--rebuild"];
     let start = |args: &[&str]| rebuild::open(&config(&dir, args)).unwrap().own;
     start(&[]);
     rebuilt::note_role(&dir, true).unwrap();
@@ -155,7 +164,8 @@ fn the_noted_role_is_kept_until_the_rebuild_is_over() {
 #[test]
 fn a_rebuilt_node_asks_for_no_rebuild_until_a_start_without_the_flag() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, flag) = (temp.path().join("data"), ["--join", "b:1", "--rebuild"]);
+    let dir = temp.path().join("data");
+    let flag = ["--join", "b:1", "--rebuild"];
     let asks =
         |args: &[&str]| rebuild::open(&config(&dir, args)).unwrap().beginning.asks_for_rebuild();
     assert!(!asks(&[]) && asks(&flag));
@@ -180,6 +190,7 @@ fn files_are_moved_out_of_a_directory_that_cannot_be_renamed() {
         assert_eq!(start(&dir, &args).unwrap().own.node, node, "interrupted");
         let aside = StdDisk::open(dir.join(format!("old-{round}"))).unwrap();
         assert_eq!(Identity::load(&aside).unwrap().unwrap().node, old);
+
         std::fs::remove_file(dir.join(Identity::NAME)).unwrap();
         assert_eq!(KeyFile::load(&dir).unwrap().unwrap().ring.keys.len(), 1);
         std::fs::remove_file(dir.join(key_file::NAME)).unwrap();
@@ -194,12 +205,15 @@ fn what_belongs_to_a_volume_counts_as_empty_and_is_left_alone() {
 
     for name in ["lost+found", ".snapshot", ".zfs", ".DS_Store"] {
         let temp = tempfile::tempdir().unwrap();
-        let (dir, found) = (temp.path(), temp.path().join(name));
+        let dir = temp.path();
+        let found = dir.join(name);
         std::fs::create_dir(&found).unwrap();
         std::fs::set_permissions(&found, PermissionsExt::from_mode(0o755)).unwrap();
+
         drop(start(dir, &[]).unwrap());
         set_aside::move_aside(dir, &[]).unwrap();
         assert_eq!(found.metadata().unwrap().permissions().mode() & 0o777, 0o755, "{name}");
+
         std::fs::write(dir.join(".profile"), "").unwrap();
         assert!(matches!(start(dir, &[]), Err(StartError::Occupied(..))), "{name}");
     }
@@ -211,9 +225,11 @@ fn what_belongs_to_a_volume_counts_as_empty_and_is_left_alone() {
 #[cfg(unix)]
 fn a_rebuild_keeps_a_link_to_the_data_directory() {
     let temp = tempfile::tempdir().unwrap();
-    let (disk, dir) = (temp.path().join("disk"), temp.path().join("data"));
+    let disk = temp.path().join("disk");
+    let dir = temp.path().join("data");
     std::fs::create_dir(&disk).unwrap();
     std::os::unix::fs::symlink(&disk, &dir).unwrap();
+
     drop(start(&dir, &[]).unwrap());
     drop(start(&dir, &["--join", "b:1", "--rebuild"]).unwrap());
     assert!(dir.is_symlink() && disk.join(Identity::NAME).exists());
@@ -223,16 +239,21 @@ fn a_rebuild_keeps_a_link_to_the_data_directory() {
 #[cfg(unix)]
 fn files_that_flags_name_stay_in_the_data_directory() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, link) = (temp.path().join("data"), temp.path().join("link"));
+    let dir = temp.path().join("data");
+    let link = temp.path().join("link");
     std::fs::create_dir_all(dir.join("v1")).unwrap();
     let files = ["log", "log.1", "v1/password"].map(|name| dir.join(name));
-    files.iter().for_each(|file| std::fs::write(file, "secret").unwrap());
+    for file in &files {
+        std::fs::write(file, "secret").unwrap();
+    }
     std::os::unix::fs::symlink("v1", dir.join("current")).unwrap();
     std::os::unix::fs::symlink("data/current/password", &link).unwrap();
+
     let [log, password] = [&files[0], &link].map(|path| path.to_str().unwrap());
     let args = ["--log-file", log, "--password-file", password, "--join=b:1", "--rebuild"];
     assert!(matches!(start(&dir, &args[..2]), Err(StartError::Occupied(..))));
     drop(start(&dir, &args[..4]).unwrap());
+
     std::fs::write(dir.join("log-time"), "").unwrap();
     assert!(is_newcomer(&start(&dir, &args).unwrap()));
     assert!(files.iter().all(|file| file.exists()) && dir.join("old-1/log-time").exists());
@@ -241,20 +262,24 @@ fn files_that_flags_name_stay_in_the_data_directory() {
 #[test]
 fn a_node_that_lacks_its_password_restarts_but_does_not_bootstrap() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, log) = (temp.path(), temp.path().join("cached.log"));
+    let dir = temp.path();
+    let log = dir.join("cached.log");
     std::fs::write(&log, "").unwrap();
     let args = ["--log-file", log.to_str().unwrap(), "--user=admin"];
     let refusal = || start(dir, &args).err().unwrap().to_string();
     assert!(refusal().contains("no authentication"));
     assert!(!config(dir, &["--user=admin", "--join=a:1,b:1"]).bootstrap);
+
     drop(start(dir, &args[..2]).unwrap());
     let Started { own, disk, .. } = start(dir, &args).unwrap();
     let journal = crate::wal::Config::new(own.node, own.cluster.unwrap());
     storage::backup::plant_journal(&disk, journal).unwrap();
     drop(disk);
     assert!(refusal().contains("no authentication") && log.exists());
+
     let Started { own, disk, .. } = start(dir, &args[..2]).unwrap();
-    drop((from_backup::found_cluster(&config(dir, &args[..2]), &disk, own.node, 7).unwrap(), disk));
+    from_backup::found_cluster(&config(dir, &args[..2]), &disk, own.node, 7).unwrap();
+    drop(disk);
     assert!(!is_newcomer(&start(dir, &args).unwrap()) && log.exists());
 }
 

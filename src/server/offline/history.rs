@@ -53,6 +53,7 @@ fn parse_command(text: &str) -> Result<String, String> {
     if let Some(stored) = stored_name(&typed) {
         return Ok(stored.to_owned());
     }
+
     let args = Vec::from_iter(typed.split([' ', '|']).map(|arg| Bytes::from(arg.to_owned())));
     match declaration_of(&args) {
         Some(command) if command.is_in(Category::Read) => {
@@ -68,12 +69,18 @@ impl ListHistory {
     pub fn run(self) -> Result<String, String> {
         let (_, history) = past::open(&self.data_dir)?;
         eprintln!("{}", past::describe(&history.reaches()));
+
         let mut output = BufWriter::new(io::stdout().lock());
         let stopped = history.walk(|entry| match self.print(&entry, &mut output) {
             Ok(()) => ControlFlow::Continue(()),
             Err(error) => ControlFlow::Break(error),
         });
-        match stopped.map_err(|error| explain(&error))?.or_else(|| output.flush().err()) {
+        let failure = match stopped.map_err(|error| explain(&error))? {
+            Some(error) => Some(error),
+            None => output.flush().err(),
+        };
+
+        match failure {
             // The reader of a pipe has seen enough.
             Some(error) if error.kind() != io::ErrorKind::BrokenPipe => {
                 Err(format!("cannot write to standard output: {error}"))
@@ -86,15 +93,17 @@ impl ListHistory {
         let is_in_time = self.since.is_none_or(|since| since <= entry.wall_ms)
             && self.until.is_none_or(|until| entry.wall_ms < until);
         let Some(action) = entry.action.as_ref().filter(|_| is_in_time) else { return Ok(()) };
+
         let changes = changes_of(action);
         for (number, change) in (1..).zip(&changes) {
-            if !self.command.is_empty() && !self.command.iter().any(|it| change.is_called(it)) {
+            if !self.command.is_empty() && !self.command.iter().any(|name| change.is_called(name)) {
                 continue;
             }
             let key = change.keys.iter().find(|key| self.wants(key));
             if self.key.is_some() && key.is_none() && !change.clears {
                 continue;
             }
+
             let time = show_time(entry.wall_ms);
             let place = show_place(entry.index, if entry.is_bundle { number } else { 1 });
             write!(output, "{place}  {time}  {}", show_change(change, key))?;

@@ -31,11 +31,13 @@ impl NewNodeKey {
         if path.exists() {
             return Err(format!("{path:?} exists already: copy it to the members that lack it"));
         }
+
         let mut ring = KeyRing { cluster: cluster.0, is_demanded: true, ..KeyRing::default() };
         // If the cluster has no authentication, its members correct this once they have a leader.
         ring.is_closed = true;
         // No cluster has this epoch, so the first leader generates a key with the highest stamp.
         ring.change(KeyChange::Draw(u64::MAX), 0, os::random_key());
+
         let bytes = KeyFile { ring, addresses: Vec::new() }.to_bytes();
         small_file::write(&self.data_dir, key_file::NAME, &bytes, Some(owner))
             .map_err(|error| format!("cannot write {path:?}: {error}"))?;

@@ -58,10 +58,12 @@ impl ResetPassword {
                 Credentials::new(self.credentials.user, Password(typed.into()))?
             }
         };
+
         let change = credentials.to_change().encoded();
         let note = [&crc32fast::hash(&change).to_le_bytes(), &change[..]].concat();
         small_file::write(&self.data_dir, NAME, &note, Some(owner))
             .map_err(|error| format!("cannot write to {dir}: {error}"))?;
+
         let user = credentials.user;
         Ok(format!(
             "Start this member. The user {user:?} then gets all permissions and this password."
@@ -76,8 +78,10 @@ pub(super) fn lock_member(path: &Path) -> Result<(StdDisk, ClusterId, User), Str
         .map_err(|error| format!("cannot find a member in {dir} ({error}): check --data-dir"))?;
     let disk = StdDisk::open(path)
         .map_err(|error| format!("cannot lock {dir} ({error}): stop its node first"))?;
+
     let identity = Identity::load(&disk).map_err(|error| error.to_string())?;
-    match identity.filter(|it| it.format.has(Feature::Users)).and_then(|it| it.cluster) {
+    let identity = identity.filter(|identity| identity.format.has(Feature::Users));
+    match identity.and_then(|identity| identity.cluster) {
         Some(cluster) => Ok((disk, cluster, owner)),
         None => {
             Err(format!("the node of {dir} isn't a member of a cluster that supports passwords"))
@@ -87,9 +91,10 @@ pub(super) fn lock_member(path: &Path) -> Result<(StdDisk, ClusterId, User), Str
 
 fn read_note(path: &Path) -> io::Result<SecurityChange> {
     let note = fs::read(path)?;
-    let is_intact = |(crc, rest): &(&[u8; 4], &[u8])| **crc == crc32fast::hash(rest).to_le_bytes();
-    let (_, change) =
-        note.split_first_chunk().filter(is_intact).ok_or(io::ErrorKind::InvalidData)?;
+    let (crc, change) = note.split_first_chunk::<4>().ok_or(io::ErrorKind::InvalidData)?;
+    if *crc != crc32fast::hash(change).to_le_bytes() {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
     SecurityChange::decode(&mut Reader::new(change.to_vec().into())).map_err(io::Error::other)
 }
 
@@ -99,16 +104,24 @@ pub async fn propose_note(dir: PathBuf, requests: Rc<OwnRequests>) {
     let change = match read_note(&path) {
         Ok(change) => change,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return,
-        Err(error) => return log::error!("cannot read {path:?} ({error}): repeat `cached {NAME}`"),
+        Err(error) => {
+            log::error!("cannot read {path:?} ({error}): repeat `cached {NAME}`");
+            return;
+        }
     };
+
     log::warn!("proposing the change that `cached {NAME}` has left in {path:?}");
     loop {
         match requests.call(Request::Secure(change.clone())).await {
-            Reply::Error(ErrorKind::Invalid, why) => break log::error!("{NAME} has failed: {why}"),
+            Reply::Error(ErrorKind::Invalid, why) => {
+                log::error!("{NAME} has failed: {why}");
+                break;
+            }
             Reply::Error(..) => tokio::time::sleep(RETRY_AFTER).await,
             _ => break,
         }
     }
+
     tokio::task::spawn_blocking(move || {
         if let Err(error) = os::remove_file(&path).and_then(|()| os::sync_directory(&dir)) {
             log::error!("delete {path:?}, or the next start resets the password again: {error}");

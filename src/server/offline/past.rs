@@ -25,10 +25,12 @@ const SHOWN_BYTES: usize = 200;
 /// Opens all files of a data directory before it reads any. So a node can delete them meanwhile.
 pub fn open(dir: &Path) -> Result<(ClusterId, History<PlainFile>), String> {
     os::raise_descriptor_limit();
-    let identity = Identity::load(&Folder::ReadOnly(dir.to_owned())).map_err(|it| explain(&it))?;
+    let identity =
+        Identity::load(&Folder::ReadOnly(dir.to_owned())).map_err(|error| explain(&error))?;
     let Some(cluster) = identity.and_then(|identity| identity.cluster) else {
         return Err(format!("{} holds no member's data: check --data-dir", dir.display()));
     };
+
     let mut files = open_files(dir);
     for _ in 1..MAX_ATTEMPTS {
         if files.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
@@ -36,6 +38,7 @@ pub fn open(dir: &Path) -> Result<(ClusterId, History<PlainFile>), String> {
         }
     }
     let files = files.map_err(|error| format!("cannot read {}: {error}", dir.display()))?;
+
     let history = History::of_files(cluster, files).map_err(|error| explain(&error))?;
     for reason in &history.unusable {
         eprintln!("cached: warning: this file is left out: {reason}");
@@ -86,8 +89,12 @@ pub fn show_place(index: Index, number: usize) -> String {
 /// Formats a write with one of its keys.
 pub fn show_change(change: &Change, key: Option<&Key>) -> String {
     let mut fields = vec![change.command.to_owned()];
-    fields.extend(key.map(|key| key.db).or(change.db).map(|db| format!("db{db}")));
-    fields.extend(key.map(|key| quoted(&key.name)));
+    if let Some(db) = key.map(|key| key.db).or(change.db) {
+        fields.push(format!("db{db}"));
+    }
+    if let Some(key) = key {
+        fields.push(quoted(&key.name));
+    }
     if change.keys.len() > 1 {
         fields.push(format!("and {} more", change.keys.len() - 1));
     }
@@ -123,6 +130,7 @@ pub fn describe(reaches: &[Reach]) -> String {
             }
             None => format!("the entries {first} to {last} have no snapshot to begin with"),
         });
+
         match end {
             End::Log if commit < last => {
                 lines.push(format!("the entries after {commit} aren't marked as committed here"));

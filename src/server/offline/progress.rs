@@ -37,6 +37,7 @@ pub fn show<T>(first: Stage, work: impl FnOnce(&dyn Fn(Stage)) -> T) -> T {
         // Standard error may be closed, which does the work no harm.
         return report(first, LOG_INTERVAL, |line| _ = writeln!(io::stderr(), "{line}"), work);
     }
+
     let style = ProgressStyle::with_template("{wide_msg}").expect("the template is valid");
     let bar = ProgressBar::no_length().with_style(style);
     let result = report(first, TERMINAL_INTERVAL, |line| bar.set_message(line), work);
@@ -56,6 +57,7 @@ fn report<T>(
         let line = progress.lock().line(Instant::now());
         print(line);
     };
+
     thread::scope(|scope| {
         // The thread exits when the sender is dropped, at the end of this closure.
         let (_running, ended) = mpsc::channel::<()>();
@@ -87,6 +89,7 @@ impl Progress {
             Stage::WritingBackup => return "writing the backup".to_owned(),
             Stage::Applying { applied, total } => (applied, total),
         };
+
         let sample = Sample { at: now, applied };
         let speed = self.speed.get_or_insert(Speed { older: sample, newer: sample });
         let done = format!("applied {applied} of {total} entries");
@@ -115,8 +118,10 @@ impl Speed {
     fn seconds_left(&mut self, now: Sample, total: u64) -> Option<u64> {
         // A period lasts until an entry is done, so that a long entry doesn't make the speed zero.
         if now.at - self.newer.at >= PERIOD && now.applied > self.newer.applied {
-            self.older = std::mem::replace(&mut self.newer, now);
+            self.older = self.newer;
+            self.newer = now;
         }
+
         let entries = now.applied - self.older.applied;
         if entries == 0 {
             return None;
@@ -141,12 +146,13 @@ mod tests {
 
     #[test]
     fn the_estimate_follows_long_commands_that_come_after_many_short_ones() {
-        let (start, mut progress) =
-            (Instant::now(), Progress { stage: Stage::ReadingLog, speed: None });
+        let start = Instant::now();
+        let mut progress = Progress { stage: Stage::ReadingLog, speed: None };
         let mut line_at = |seconds, applied| {
             progress.stage = Stage::Applying { applied, total: 1_000_100 };
             progress.line(start + Duration::from_secs(seconds))
         };
+
         assert_eq!(line_at(0, 0), "applied 0 of 1000100 entries");
         assert_eq!(line_at(10, 250_025), "applied 250025 of 1000100 entries, about 30 s left");
         line_at(40, 1_000_000);

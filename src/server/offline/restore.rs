@@ -16,9 +16,9 @@ use clap::Parser;
 
 use crate::acl::Users;
 use crate::fsm::Fsm;
-use crate::group::Evidence;
+use crate::group::{Acknowledged, Evidence};
 use crate::os;
-use crate::raft::{EntryId, Membership, Payload, Term};
+use crate::raft::{EntryId, Membership, NodeId, Payload, Term};
 use crate::request::security::LoginMode;
 use crate::server::config::Flags;
 use crate::server::disk::acknowledged_file;
@@ -54,20 +54,12 @@ pub struct Restore {
 impl Restore {
     /// Writes the seed. Returns what the operator has to do next, or what is wrong.
     pub fn run(self) -> Result<String, String> {
-        let (file, dir) = (self.file.display(), self.data_dir.display());
-        let (source, name): (Box<dyn Read + Send>, _) = if self.file == Path::new("-") {
-            (Box::new(io::stdin()), "standard input".to_owned())
-        } else if self.file.is_dir() {
-            return Err(format!("{file} is a directory: name the file of one shard in it"));
-        } else {
-            let source =
-                File::open(&self.file).map_err(|it| format!("cannot read {file}: {it}"))?;
-            (Box::new(source), file.to_string())
-        };
+        let (source, name) = self.open_source()?;
         let mut source = BufReader::new(source);
         backup::check_kind(&mut source, &name)?;
-        let mut reader = backup::open(source, &name).map_err(|it| backup::explain(&it))?;
+        let mut reader = backup::open(source, &name).map_err(|error| backup::explain(&error))?;
 
+        let dir = self.data_dir.display();
         let disk = lock(&self.data_dir)?;
         let mut names = own_names(&self.data_dir, &Flags::files_in_variables())
             .map_err(|error| format!("cannot read {dir}: {error}"))?;
@@ -79,11 +71,27 @@ impl Restore {
             ));
         }
 
-        let planted = backup::plant(&disk, &mut reader, self.copy, !self.without_users);
+        let keeps_users = !self.without_users;
+        let planted = backup::plant(&disk, &mut reader, self.copy, keeps_users);
         let (fsm, next_steps) = finish(&disk, planted)?;
         let keys = fsm.keys();
         let access = if self.without_users { NEEDS_PASSWORD } else { describe_access(fsm.users()) };
         Ok(format!("{dir} has the {keys} keys of the backup. {next_steps}{access}"))
+    }
+
+    /// Opens the backup. Also returns its name for messages.
+    fn open_source(&self) -> Result<(Box<dyn Read + Send>, String), String> {
+        if self.file == Path::new("-") {
+            return Ok((Box::new(io::stdin()), "standard input".to_owned()));
+        }
+
+        let file = self.file.display();
+        if self.file.is_dir() {
+            return Err(format!("{file} is a directory: name the file of one shard in it"));
+        }
+        let source =
+            File::open(&self.file).map_err(|error| format!("cannot read {file}: {error}"))?;
+        Ok((Box::new(source), file.to_string()))
     }
 }
 
@@ -112,40 +120,53 @@ const WAS_READ_REPLICA: &str = " It was a read replica, for which no write has w
     acknowledged writes may be missing. It becomes the first voter, despite --read-replica.";
 
 /// The locked directory of a stopped member.
-struct Remains<'a> {
+struct StoppedMember<'a> {
     dir: &'a Path,
     disk: StdDisk,
     name: String,
     journal: wal::Config,
     term: Term,
     last: EntryId,
-    evidence: Evidence,
+    /// The acknowledged indexes that it has stored.
+    indexes: Evidence,
     /// The last members in its log.
     members: Membership,
 }
 
-impl Remains<'_> {
+impl StoppedMember<'_> {
     fn is_read_replica(&self) -> bool {
         self.members.is_read_replica(self.journal.node)
     }
 
+    /// The last entry that a node has acknowledged, as far as this member knows.
+    fn acknowledged_by(&self, node: NodeId) -> Option<&Acknowledged> {
+        self.indexes.acknowledged.get(&node)
+    }
+
     /// Whether the acknowledged indexes in any of these directories show that this one has lost
     /// entries.
-    fn is_old_copy(&self, all: &[Remains]) -> bool {
-        let mut own = all.iter().filter_map(|it| it.evidence.acknowledged.get(&self.journal.node));
-        self.evidence.is_lost || own.any(|it| it.is_missing_from(self.term, self.last))
+    fn is_old_copy(&self, all: &[StoppedMember]) -> bool {
+        let mut own = all.iter().filter_map(|stopped| stopped.acknowledged_by(self.journal.node));
+        self.indexes.is_lost
+            || own.any(|acknowledged| acknowledged.is_missing_from(self.term, self.last))
     }
 
     /// Names the members outside of `all` that have acknowledged later entries, the latest first.
-    fn better_members(&self, all: &[Remains]) -> Option<String> {
-        let others =
-            self.members.iter().filter(|(node, _)| all.iter().all(|it| it.journal.node != *node));
-        let better = others.filter_map(|(node, member)| {
-            let known = all.iter().filter_map(|it| it.evidence.acknowledged.get(&node));
-            let latest = known.map(|it| it.entry).max().filter(|&it| it > self.last)?;
-            Some((Reverse(latest), format!("{:?}", member.name)))
-        });
-        let names = better.collect::<BTreeSet<_>>().into_iter().map(|(_, name)| name);
+    fn better_members(&self, all: &[StoppedMember]) -> Option<String> {
+        let mut better = BTreeSet::new();
+        for (node, member) in self.members.iter() {
+            if all.iter().any(|stopped| stopped.journal.node == node) {
+                continue;
+            }
+            let known = all.iter().filter_map(|stopped| stopped.acknowledged_by(node));
+            if let Some(latest) = known.map(|acknowledged| acknowledged.entry).max()
+                && latest > self.last
+            {
+                better.insert((Reverse(latest), format!("{:?}", member.name)));
+            }
+        }
+
+        let names = better.into_iter().map(|(_, name)| name);
         names.reduce(|all, next| format!("{all}, or else {next}"))
     }
 }
@@ -155,14 +176,19 @@ impl Recover {
     pub fn run(self) -> Result<String, String> {
         let all = self.data_dir.iter().map(|dir| inspect(dir)).collect::<Result<Vec<_>, _>>()?;
         // Of equal ones, this takes the first.
-        let rank = |it: &&Remains| (it.last, !it.is_old_copy(&all), !it.is_read_replica());
+        let rank = |member: &&StoppedMember| {
+            (member.last, !member.is_old_copy(&all), !member.is_read_replica())
+        };
         let best = all.iter().rev().max_by_key(rank);
         let best = best.expect("the flag has a default");
-        let (cluster, dir) = (best.journal.cluster, best.dir.display());
-        if let Some(other) = all.iter().find(|it| it.journal.cluster != cluster) {
+
+        let cluster = best.journal.cluster;
+        let dir = best.dir.display();
+        if let Some(other) = all.iter().find(|member| member.journal.cluster != cluster) {
             let other = other.dir.display();
             return Err(format!("{dir} and {other} belong to different clusters: leave one out"));
         }
+
         let better = best.better_members(&all);
         if best.is_old_copy(&all) && !self.force {
             return Err(format!(
@@ -172,14 +198,17 @@ impl Recover {
             ));
         }
         check_none_answers(best, &all)?;
+
         let planted = backup::plant_journal(&best.disk, best.journal.clone());
         let (fsm, next_steps) = finish(&best.disk, planted)?;
 
         let keys = fsm.keys();
         let access = describe_access(fsm.users());
-        let later = better.map_or(String::new(), |it| format!(" Later entries were on {it}."));
+        let later =
+            better.map_or(String::new(), |names| format!(" Later entries were on {names}."));
         let role = if best.is_read_replica() { WAS_READ_REPLICA } else { "" };
-        let (name, index) = (&best.name, best.last.index);
+        let name = &best.name;
+        let index = best.last.index;
         Ok(format!(
             "{dir}, the directory of {name:?}, is recovered: {keys} keys, up to index {index}.{later}{role} \
              {next_steps}{access}"
@@ -187,11 +216,12 @@ impl Recover {
     }
 }
 
-fn inspect(dir: &Path) -> Result<Remains<'_>, String> {
+fn inspect(dir: &Path) -> Result<StoppedMember<'_>, String> {
     let no_member = || format!("{} holds no member's data: check --data-dir", dir.display());
     if !dir.join(Identity::NAME).exists() {
         return Err(no_member());
     }
+
     let explain = |error| match error {
         wal::WalError::Damaged { file, offset, what, .. } => format!(
             "{file} is damaged at byte {offset} ({what}): recover another member, or restore a backup"
@@ -199,10 +229,11 @@ fn inspect(dir: &Path) -> Result<Remains<'_>, String> {
         other => other.to_string(),
     };
     let disk = lock(dir)?;
-    let identity = Identity::load(&disk).map_err(explain)?.filter(|it| it.has_journal);
+    let identity = Identity::load(&disk).map_err(explain)?.filter(|identity| identity.has_journal);
     let Some(Identity { node, cluster: Some(cluster), name, .. }) = identity else {
         return Err(no_member());
     };
+
     let journal = wal::Config::new(node, cluster);
     let (wal, recovered) = Wal::open(disk.clone(), journal.clone()).map_err(explain)?;
     let in_log = recovered.entries.into_iter().rev().find_map(|entry| match entry.payload {
@@ -211,28 +242,32 @@ fn inspect(dir: &Path) -> Result<Remains<'_>, String> {
     });
     let members =
         in_log.or(recovered.snapshot.map(|meta| meta.membership)).ok_or_else(no_member)?;
-    let (term, evidence) = (recovered.hard_state.term, acknowledged_file::load(dir).1);
-    Ok(Remains { dir, disk, name, journal, term, last: wal.last(), evidence, members })
+
+    let term = recovered.hard_state.term;
+    let (_, indexes) = acknowledged_file::load(dir);
+    Ok(StoppedMember { dir, disk, name, journal, term, last: wal.last(), indexes, members })
 }
 
-fn check_none_answers(best: &Remains, stopped: &[Remains]) -> Result<(), String> {
+fn check_none_answers(best: &StoppedMember, stopped: &[StoppedMember]) -> Result<(), String> {
     let survivors = old_members::find(best.journal.cluster, &best.members);
     let survivors = survivors.map_err(|error| error.to_string())?;
     let Some(first) = survivors.first() else { return Ok(()) };
+
     let voters = || best.members.iter().filter(|(_, member)| member.voter);
     let left = voters().filter(|&(node, member)| {
-        stopped.iter().any(|it| it.journal.node == node && !it.is_old_copy(stopped))
-            || survivors.iter().any(|it| it.member == *member)
+        stopped.iter().any(|other| other.journal.node == node && !other.is_old_copy(stopped))
+            || survivors.iter().any(|survivor| survivor.member == *member)
     });
+    let is_majority_left = 2 * left.count() > voters().count();
+    let advice = if is_majority_left {
+        "With the stopped ones they are a majority, so starting those loses nothing. \
+         Only if that is impossible, stop them"
+    } else {
+        "Stop them"
+    };
+
     let is_first_better = (first.last, first.member.voter) > (best.last, !best.is_read_replica());
     let latest = if is_first_better { &first.member.name } else { &best.name };
-    let advice = match 2 * left.count() > voters().count() {
-        true => {
-            "With the stopped ones they are a majority, so starting those loses nothing. \
-                 Only if that is impossible, stop them"
-        }
-        false => "Stop them",
-    };
     Err(format!(
         "members of this cluster still answer: {}. {advice}, and recover {latest:?}, which has \
          the latest entry",
@@ -241,8 +276,10 @@ fn check_none_answers(best: &Remains, stopped: &[Remains]) -> Result<(), String>
 }
 
 fn lock(dir: &Path) -> Result<StdDisk, String> {
-    let disk = StdDisk::open(dir).map_err(|it| format!("cannot use {}: {it}", dir.display()))?;
-    hand_over(dir, StdDisk::LOCK).map(|()| disk)
+    let disk =
+        StdDisk::open(dir).map_err(|error| format!("cannot use {}: {error}", dir.display()))?;
+    hand_over(dir, StdDisk::LOCK)?;
+    Ok(disk)
 }
 
 /// Gives a file to the owner of its directory, if root runs this for a node of another user.
@@ -254,9 +291,11 @@ fn hand_over(dir: &Path, name: &str) -> Result<(), String> {
 
 /// Makes a new seed ready for the bootstrap. Returns its state, and the operator's next steps.
 fn finish(disk: &StdDisk, planted: wal::Result<Fsm>) -> Result<(Fsm, String), String> {
-    let (fsm, dir) = (planted.map_err(|error| backup::explain(&error))?, disk.root().display());
+    let fsm = planted.map_err(|error| backup::explain(&error))?;
+    let dir = disk.root().display();
     hand_over(disk.root(), SEED)?;
     from_backup::release(disk).map_err(|error| format!("cannot write to {dir}: {error}"))?;
+
     let tls =
         if fsm.users().requires_tls { " The cluster requires TLS between nodes." } else { "" };
     let next_steps = format!(

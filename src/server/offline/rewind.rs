@@ -59,8 +59,8 @@ fn parse_moment(text: &str) -> Result<Moment, String> {
 
 /// Lists the writes before which a rewind stops, in complete lines.
 fn describe_left_out(before: Moment, index: Index, writes: &[Change]) -> String {
-    let index =
-        show_place(index, if let Moment::Write { number, .. } = before { number } else { 1 });
+    let number = if let Moment::Write { number, .. } = before { number } else { 1 };
+    let index = show_place(index, number);
     let head = match writes.len() {
         0 => return String::new(),
         1 => format!("the backup will end before entry {index}, which has this write:\n"),
@@ -69,6 +69,7 @@ fn describe_left_out(before: Moment, index: Index, writes: &[Change]) -> String 
              of that entry; repeat those that were not a mistake:\n"
         ),
     };
+
     let lines =
         writes.iter().map(|write| format!("  {}\n", show_change(write, write.keys.first())));
     head + &String::from_iter(lines)
@@ -80,6 +81,7 @@ impl Rewind {
         let (folder, name) = self.destination()?;
         // If memory runs out after all, Linux then kills this process and not the node.
         os::prefer_to_be_killed();
+
         let (cluster, history) = progress::show(Stage::ReadingLog, |_| past::open(&self.data_dir))?;
         let reach = past::describe(&history.reaches());
         let with_reach = |error: RewindError| match error {
@@ -104,6 +106,7 @@ impl Rewind {
             history.rebuild(&target, has_memory, on_progress)
         });
         let mut replay = replay.map_err(with_reach)?;
+
         let temporary = format!("{name}.{}.tmp", std::process::id());
         progress::show(Stage::WritingBackup, |_| replay.write(&folder, cluster, &temporary, &name))
             .map_err(|error| explain(&error))?;
@@ -111,7 +114,9 @@ impl Rewind {
         let fsm = &replay.fsm;
         let shard = fsm.standing().filter(|_| fsm.is_sharded());
         let shard = shard.map_or(String::new(), |own| format!(" of shard {}", own.name));
-        let (keys, index, time) = (fsm.keys(), fsm.applied(), show_time(fsm.written_ms()));
+        let keys = fsm.keys();
+        let index = fsm.applied();
+        let time = show_time(fsm.written_ms());
         let text = format!(
             "the backup{shard} is complete: {keys} keys at index {index}, last written at {time}"
         );
@@ -131,6 +136,7 @@ impl Rewind {
             }
             return Ok((Folder::Stdout, String::new()));
         }
+
         if self.file.symlink_metadata().is_ok() {
             return Err(format!(
                 "{file} exists, and may be a backup that you need: name a new file"
@@ -139,6 +145,7 @@ impl Rewind {
         let Some(name) = self.file.file_name().and_then(|name| name.to_str()) else {
             return Err(format!("{file} is not a usable file name"));
         };
+
         let folder = self.file.with_file_name(".").canonicalize();
         let folder = folder.map_err(|error| format!("cannot create {file}: {error}"))?;
         if self.data_dir.canonicalize().is_ok_and(|dir| folder.starts_with(dir)) {

@@ -21,15 +21,22 @@ pub fn choose(config: &ServerConfig, listeners: &[TcpListener]) -> Option<String
 }
 
 fn own_address(list: &[String], advertised: &str, bound: &[SocketAddr]) -> Option<String> {
+    if list.len() <= 1 {
+        return None;
+    }
+
     let leads_here = |listed: SocketAddr| {
         let is_wildcard =
             |own: &SocketAddr| own.port() == listed.port() && own.ip().is_unspecified();
         bound.contains(&listed) || (bound.iter().any(is_wildcard) && is_local(listed))
     };
     let resolves_here =
-        |it: &&String| it.to_socket_addrs().is_ok_and(|mut all| all.any(leads_here));
-    let list = if list.len() > 1 { list } else { &[] };
-    let own = list.iter().find(|it| *it == advertised).or_else(|| list.iter().find(resolves_here));
+        |address: &&String| address.to_socket_addrs().is_ok_and(|mut all| all.any(leads_here));
+
+    let own = list
+        .iter()
+        .find(|address| *address == advertised)
+        .or_else(|| list.iter().find(resolves_here));
     own.filter(|name| check_name(name).is_ok()).cloned()
 }
 

@@ -30,6 +30,13 @@ const CONNECTIONS: usize = 3;
 /// Maximum time to wait for one step. A node checks the passwords of its callers one by one.
 const PATIENCE: Duration = Duration::from_secs(5);
 
+/// A node that a listed address leads to.
+struct Reached {
+    node: Standing,
+    /// Whether it has proved the node key or the password.
+    is_proved: bool,
+}
+
 /// Asks all addresses at the same time. The answers have the order of the addresses.
 pub async fn survey(
     addresses: &[String],
@@ -43,6 +50,7 @@ pub async fn survey(
         tasks
             .spawn_local(async move { (position, ask_address(address, &lifecycle, &peers).await) });
     }
+
     let mut answers = tasks.join_all().await;
     answers.sort_by_key(|(position, _)| *position);
     answers.into_iter().map(|(_, answer)| answer).collect()
@@ -50,21 +58,25 @@ pub async fn survey(
 
 /// Asks every node that an address leads to.
 async fn ask_address(address: String, lifecycle: &Handle, peers: &Peers) -> Answer {
-    let (mut found, mut errors) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut errors = Vec::new();
     match within(PATIENCE, names::resolve(&address)).await {
         Ok(sockets) => {
             for socket in BTreeSet::from_iter(sockets).iter().take(Membership::LIMIT) {
-                errors.extend(
-                    ask_socket(&socket.to_string(), lifecycle, peers, &mut found).await.err(),
-                );
+                let asked = ask_socket(&socket.to_string(), lifecycle, peers, &mut found).await;
+                if let Err(error) = asked {
+                    errors.push(error);
+                }
             }
         }
         Err(error) => errors.push(error),
     }
-    let is_proved = found.iter().all(|(_, is_proved)| *is_proved);
-    let mut nodes: Vec<_> = found.into_iter().map(|(node, _)| node).collect();
+
+    let is_proved = found.iter().all(|reached| reached.is_proved);
+    let mut nodes: Vec<_> = found.into_iter().map(|reached| reached.node).collect();
     nodes.sort_by_key(|node| node.node);
     nodes.dedup_by_key(|node| node.node);
+
     let is_member = |node: &Standing| matches!(node.stage, Stage::Joined { .. });
     let refusal = errors.iter().find(|error| error.kind() == io::ErrorKind::PermissionDenied);
     let nodes = match refusal {
@@ -80,46 +92,54 @@ async fn ask_address(address: String, lifecycle: &Handle, peers: &Peers) -> Answ
     Answer { address, nodes, is_proved }
 }
 
-/// Adds the nodes behind one port for clients to `found`, each with whether it has proved a secret.
+/// Adds the nodes behind one port for clients to `found`.
 async fn ask_socket(
     socket: &str,
     lifecycle: &Handle,
     peers: &Peers,
-    found: &mut Vec<(Standing, bool)>,
+    found: &mut Vec<Reached>,
 ) -> io::Result<()> {
     let mut asked = BTreeSet::new();
     for _ in 0..CONNECTIONS {
         let Some(address) = within(PROBE_TIMEOUT, find_peer_address(socket)).await? else {
-            found.push((ask_first_release(socket).await?, false));
+            found.push(Reached { node: ask_first_release(socket).await?, is_proved: false });
             break;
         };
-        if asked.insert(address.clone()) {
-            // The port for clients has answered, so this node must not count as missing.
-            let refusal = |error: io::Error| match error.kind() {
-                io::ErrorKind::PermissionDenied => error,
-                _ => denied(explain_failure(&address, &error)),
-            };
-            found.push(match ask_node(&address, peers).await.map_err(refusal) {
-                Err(error) if lifecycle.machine().is_restored() => {
-                    (find_harmless(&address, lifecycle, peers).await.ok_or(error)?, false)
-                }
-                answer => answer?,
-            });
+        let is_new = asked.insert(address.clone());
+        if !is_new {
+            continue;
         }
+
+        // The port for clients has answered, so this node must not count as missing.
+        let refusal = |error: io::Error| match error.kind() {
+            io::ErrorKind::PermissionDenied => error,
+            _ => denied(explain_failure(&address, &error)),
+        };
+        let reached = match ask_node(&address, peers).await.map_err(refusal) {
+            Err(error) if lifecycle.machine().is_restored() => {
+                let node = find_harmless(&address, lifecycle, peers).await.ok_or(error)?;
+                Reached { node, is_proved: false }
+            }
+            answer => answer?,
+        };
+        found.push(reached);
     }
     Ok(())
 }
 
-async fn ask_node(address: &str, peers: &Peers) -> io::Result<(Standing, bool)> {
+async fn ask_node(address: &str, peers: &Peers) -> io::Result<Reached> {
     let hello = peers.hello(LinkClass::Urgent, None);
     let Opened { mut talk, is_proved, .. } =
         open(address, &hello, Intent::Ask, &peers.access, PATIENCE).await?;
-    let answer = match is_proved {
-        true => (talk.receive().await?, true),
-        false => log_in(&mut talk, &peers.access, true).await?,
+
+    let (step, is_proved) = if is_proved {
+        (talk.receive().await?, true)
+    } else {
+        let accepts_no_auth = true;
+        log_in(&mut talk, &peers.access, accepts_no_auth).await?
     };
-    let (Step::Standing(standing), is_proved) = answer else { return Err(out_of_turn()) };
-    Ok((standing, is_proved))
+    let Step::Standing(node) = step else { return Err(out_of_turn()) };
+    Ok(Reached { node, is_proved })
 }
 
 /// Recognises an empty node, and the original of a copy, without their password. A restored node
@@ -130,9 +150,15 @@ async fn find_harmless(address: &str, lifecycle: &Handle, peers: &Peers) -> Opti
     }
 
     let original = lifecycle.machine().original()?;
-    let (name, client_address) = Default::default();
-    let member = Member { name, client_address, peer_address: address.to_owned(), voter: false };
-    Some(old_members::ask(original, member).await?.standing(original, false))
+    let member = Member {
+        name: String::new(),
+        client_address: String::new(),
+        peer_address: address.to_owned(),
+        voter: false,
+    };
+    let survivor = old_members::ask(original, member).await?;
+    let has_leader = false;
+    Some(survivor.standing(original, has_leader))
 }
 
 /// Asks a node of version 0.1 as a client would.
@@ -141,7 +167,9 @@ async fn ask_first_release(socket: &str) -> io::Result<Standing> {
     if status.cluster == 0 {
         return Err(denied("it runs version 0.1, which can't bootstrap a cluster with others"));
     }
-    let (has_log, has_leader) = (status.last > 0, status.leader.is_some());
+
+    let has_log = status.last > 0;
+    let has_leader = status.leader.is_some();
     Ok(Standing {
         node: status.node,
         name: status.name,
@@ -170,6 +198,7 @@ pub async fn answer(
             _ => error,
         })?;
     }
+
     let Hello { sender, peer_address, .. } = peers.hello(LinkClass::Urgent, None);
     let mut list = String::new();
     if sender.cluster.is_none() {
@@ -177,6 +206,7 @@ pub async fn answer(
         list.truncate(list.floor_char_boundary(Standing::TEXT_LIMIT_BYTES));
     }
 
+    // An older caller can't read the newer stages.
     let mut stage = lifecycle.machine().stage(lifecycle.facts());
     let needed = match stage {
         Stage::Restored { .. } => Some(Feature::RestoredStage),
@@ -186,9 +216,16 @@ pub async fn answer(
     if needed.is_some_and(|feature| !hello.sender.program.reads.has(feature)) {
         stage = Stage::Unwilling;
     }
-    let (node, name, client_address) = (sender.node.0, sender.name, sender.client_address);
-    talk.send(Step::Standing(Standing { node, name, client_address, peer_address, list, stage }))
-        .await
+
+    let own = Standing {
+        node: sender.node.0,
+        name: sender.name,
+        client_address: sender.client_address,
+        peer_address,
+        list,
+        stage,
+    };
+    talk.send(Step::Standing(own)).await
 }
 
 /// Offers the node key of a new cluster to one of its voters, and waits until that has stored it.
@@ -198,13 +235,17 @@ pub async fn offer(
     ring: &KeyRing,
     peers: &Peers,
 ) -> io::Result<()> {
-    let (hello, access) = (peers.hello(LinkClass::Urgent, Some(node)), &peers.access);
+    let hello = peers.hello(LinkClass::Urgent, Some(node));
+    let access = &peers.access;
     let mut talk = open(address, &hello, Intent::Found, access, PATIENCE).await?.talk;
+
     // A key from an earlier offer doesn't count, because a node may have been given a password
     // since.
-    let (Step::Done, _) = log_in(&mut talk, access, !ring.is_closed).await? else {
+    let accepts_no_auth = !ring.is_closed;
+    let (Step::Done, _) = log_in(&mut talk, access, accepts_no_auth).await? else {
         return Err(out_of_turn());
     };
+
     talk.send(Step::Offer(voters.to_vec(), ring.clone())).await?;
     let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
     Ok(())
@@ -221,6 +262,7 @@ pub async fn consider(
     check_caller(talk, access).await?;
     talk.send(Step::Done).await?;
     let Step::Offer(voters, ring) = talk.receive().await? else { return Err(out_of_turn()) };
+
     let is_valid = hello.to == Some(peers.own().node) && ring.is_demanded && ring.keys.len() == 1;
     let listens_until = lifecycle.machine().listens_until();
     sleep(listens_until.since(lifecycle.facts().now)).await;

@@ -63,7 +63,8 @@ impl Caller {
     async fn call_node(self: Rc<Self>, socket: SocketAddr, hello: Hello) {
         let found = within(PATIENCE, find_peer_address(&socket.to_string())).await;
         let Ok(Some(address)) = found else { return };
-        if !self.in_handshake.borrow_mut().insert(socket) {
+        let is_only_call = self.in_handshake.borrow_mut().insert(socket);
+        if !is_only_call {
             return;
         }
 
