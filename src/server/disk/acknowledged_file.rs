@@ -40,12 +40,18 @@ pub fn load(dir: &Path) -> (u64, Evidence) {
         // After an error, the bytes before it may still hold a slot.
         file.take(2 * SLOT_BYTES as u64).read_to_end(&mut bytes).ok();
     }
-    let slots = bytes.chunks_exact(SLOT_BYTES).filter_map(|slot| {
-        let (crc, body) = slot.split_at(4);
-        let is_intact = crc == crc32fast::hash(body).to_le_bytes();
-        is_intact.then(|| Wire::decode(&mut Reader::new(body.to_vec().into())).ok())?
-    });
+
+    let slots = bytes.chunks_exact(SLOT_BYTES).filter_map(decode_slot);
     slots.max_by_key(|&(number, _)| number).unwrap_or_default()
+}
+
+/// Returns the number and the content of a slot, if it is intact.
+fn decode_slot(slot: &[u8]) -> Option<(u64, Evidence)> {
+    let (crc, body) = slot.split_at(4);
+    if crc != crc32fast::hash(body).to_le_bytes() {
+        return None;
+    }
+    Wire::decode(&mut Reader::new(body.to_vec().into())).ok()
 }
 
 /// Does what [`load`] does, unless the directory has a seed. The file then belongs to the old
@@ -73,15 +79,19 @@ impl EvidenceFile {
     /// again.
     pub fn save(&self, acknowledged: Evidence) {
         let mut saved = self.saved.lock().expect("no write panics");
-        let next = (saved.0.wrapping_add(1), acknowledged);
-        if next.1 != saved.1 {
-            match self.write(&next, saved.0 == 0) {
-                Ok(()) => *saved = next,
-                Err(error) => self.warning.call_once(|| {
-                    let path = self.disk.path(NAME);
-                    log::warn!("cannot write {path}, which helps to detect stale disks: {error}");
-                }),
-            }
+        let (number, previous) = &*saved;
+        if acknowledged == *previous {
+            return;
+        }
+
+        let is_first = *number == 0;
+        let next = (number.wrapping_add(1), acknowledged);
+        match self.write(&next, is_first) {
+            Ok(()) => *saved = next,
+            Err(error) => self.warning.call_once(|| {
+                let path = self.disk.path(NAME);
+                log::warn!("cannot write {path}, which helps to detect stale disks: {error}");
+            }),
         }
     }
 
@@ -89,12 +99,17 @@ impl EvidenceFile {
         let mut body = content.encoded();
         body.resize(SLOT_BYTES - 4, 0);
         let slot = [&crc32fast::hash(&body).to_le_bytes(), &body[..]].concat();
+
         let file = self.disk.open(NAME).or_else(|_| self.disk.create(NAME))?;
         if is_first {
+            // Both slots get their space now, so that later writes need none.
             file.write_at(0, &slot.repeat(2))?;
-            return file.sync_data().and_then(|()| self.disk.sync_dir());
+            file.sync_data()?;
+            return self.disk.sync_dir();
         }
-        file.write_at(content.0 % 2 * SLOT_BYTES as u64, &slot)?;
+
+        let (number, _) = *content;
+        file.write_at(number % 2 * SLOT_BYTES as u64, &slot)?;
         file.sync_data()
     }
 
@@ -127,10 +142,12 @@ mod tests {
         let disk = StdDisk::open(&dir).unwrap();
         EvidenceFile::new(dir.path(), disk.clone()).save(Evidence::default());
         assert!(!dir.path().join(NAME).exists(), "format 1 has nothing to store in the file");
+
         for index in 1..=4 {
             EvidenceFile::new(dir.path(), disk.clone()).save(largest(index));
             assert_eq!(load(dir.path()), (index, largest(index)));
         }
+
         for (at, left) in [(100, (3, largest(3))), (SLOT_BYTES + 100, Default::default())] {
             disk.open(NAME).unwrap().write_at(at as u64, b"?").unwrap();
             assert_eq!(load(dir.path()), left);

@@ -37,6 +37,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub fn load(dir: &Path) -> Option<ClockNote> {
     let mut bytes = Vec::new();
     std::fs::File::open(dir.join(NAME)).ok()?.take(1024).read_to_end(&mut bytes).ok()?;
+
+    // Encoding the note again checks the checksum and the length.
     let note = ClockNote::decode(&mut Reader::new(bytes.get(4..)?.to_vec().into())).ok()?;
     (encode(&note) == bytes).then_some(note)
 }
@@ -56,9 +58,11 @@ pub async fn run(disk: StdDisk, router: Rc<RefCell<Router>>, inbox: Rc<Inbox>) {
     let mut was_synchronised = true;
     loop {
         let is_synchronised = os::is_clock_synchronised();
-        if std::mem::replace(&mut was_synchronised, is_synchronised) != is_synchronised {
+        if is_synchronised != was_synchronised {
+            was_synchronised = is_synchronised;
             inbox.submit(Input::ClockSynchronised(is_synchronised));
         }
+
         let Some(note) = router.borrow().group().clock_note(os::now()) else {
             sleep(LOOK_AGAIN).await;
             continue;

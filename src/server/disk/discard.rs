@@ -25,8 +25,12 @@ const MAX_QUEUED: usize = 16;
 /// Frees the space of a file that was deleted, in the background if possible.
 pub fn discard(file: File) {
     static QUEUE: LazyLock<SyncSender<File>> = LazyLock::new(|| {
-        let (queue, files) = sync_channel(MAX_QUEUED);
-        let free_all = move || files.iter().for_each(|file| _ = free(&file));
+        let (queue, files) = sync_channel::<File>(MAX_QUEUED);
+        let free_all = move || {
+            for file in files {
+                free(&file);
+            }
+        };
         if let Err(error) = thread::Builder::new().name("discard".to_owned()).spawn(free_all) {
             log::warn!(
                 "cannot start a thread ({error}), so deleted files are freed at once, which may delay writes"
@@ -34,6 +38,7 @@ pub fn discard(file: File) {
         }
         queue
     });
+
     // A file that doesn't fit into the queue is closed here, which frees it at once.
     let _ = QUEUE.try_send(file);
 }
@@ -69,6 +74,7 @@ mod tests {
         let [file, reader] = [0; 2].map(|_| File::options().write(true).open(&path).unwrap());
         assert!(!free(&file));
         assert_eq!(reader.metadata().unwrap().len(), 3 * STEP_BYTES + 1);
+
         drop(reader);
         // Only some systems can tell whether another process or thread has a file open.
         let tells = os::is_open_here_only(&file);
@@ -89,15 +95,20 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let calls = crate::wal::SystemCalls { discard, ..os::file_calls() };
         let disk = StdDisk::open_with(temp.path(), calls).unwrap();
+
         let sector = [1; crate::wal::SECTOR_BYTES];
         for (name, sectors) in [("a", 1), ("b", 2)] {
             let file = disk.create(name).unwrap();
-            (0..sectors).for_each(|i| file.write_uncached_at(i * 4096, &sector).unwrap());
+            for i in 0..sectors {
+                file.write_uncached_at(i * 4096, &sector).unwrap();
+            }
         }
+
         let reader = disk.open("a").unwrap();
         disk.remove("a").unwrap();
         disk.remove("b").unwrap();
         assert_eq!(*DISCARDED.lock().unwrap(), [1, 2]);
+
         reader.write_uncached_at(0, &sector).unwrap();
         drop(reader);
         assert_eq!(*DISCARDED.lock().unwrap(), [1, 2, 1]);

@@ -89,6 +89,7 @@ impl Keeper {
             shortfall: Mutex::default(),
             deleting: Mutex::default(),
         });
+
         let weak = Arc::downgrade(&keeper);
         let run = move || {
             thread::sleep(INTERVAL);
@@ -102,6 +103,7 @@ impl Keeper {
             log::error!("cannot start a thread ({error}), so this node keeps no history");
             return None;
         }
+
         disk.set_archive(Arc::clone(&keeper) as Arc<dyn Archive>);
         Some(keeper)
     }
@@ -112,6 +114,7 @@ impl Keeper {
             let now = os::now();
             let agrees = router.borrow().group().has_agreeing_clock(now);
             self.agreed_now_ms.store(if agrees { now.wall_ms } else { 0 }, Relaxed);
+
             router.borrow_mut().set_history_since(self.since_ms.load(Relaxed));
             shared.set_warnings("history", Vec::from_iter(self.shortfall.lock().clone()));
             tokio::time::sleep(INTERVAL / 2).await;
@@ -123,18 +126,22 @@ impl Keeper {
         self.store_gaps();
         let _deleting = self.deleting.lock();
         let Ok(inventory) = self.inventory() else { return };
+
         let snapshots = inventory.snapshots.iter().filter(|snapshot| !snapshot.file.is_retired);
         let snapshot_bytes = snapshots.map(|snapshot| snapshot.file.bytes).max().unwrap_or(0);
         let reserve_bytes = 2 * (self.segment_bytes + snapshot_bytes);
         let free_bytes = os::free_disk_bytes(&self.data_dir).unwrap_or(u64::MAX);
         let room_bytes =
             inventory.retired_bytes().saturating_add(free_bytes).saturating_sub(reserve_bytes);
+
         let plan = self.plan(&inventory, room_bytes);
         for name in &plan.deleted {
             let path = self.folder.join(name);
             let file = File::options().write(true).open(&path);
+            let is_removed = fs::remove_file(&path).is_ok();
             // Freeing cuts the file short, and an operator may have given it another name.
-            if let (Ok(file), Ok(())) = (file, fs::remove_file(&path))
+            if is_removed
+                && let Ok(file) = file
                 && os::is_unlinked(&file)
             {
                 discard::free(&file);
@@ -164,6 +171,7 @@ impl Keeper {
             *self.shortfall.lock() = Some(warning);
             return;
         }
+
         let length_ms = plan.since_ms.map_or(0, |since| os::now().wall_ms.saturating_sub(since));
         if Duration::from_millis(length_ms) >= self.limits.duration {
             *self.shortfall.lock() = None;
@@ -174,7 +182,8 @@ impl Keeper {
         let gaps = self.new_gaps.lock().clone();
         for gap in gaps {
             let path = self.folder.join(format!("{GAP}{gap}"));
-            if self.create_folder().and_then(|()| File::create(path)).is_ok() {
+            let created = self.create_folder().and_then(|()| File::create(path));
+            if created.is_ok() {
                 self.new_gaps.lock().remove(&gap);
             }
         }
@@ -190,34 +199,46 @@ impl Keeper {
 
     /// Lists the files. The subfolder comes last, so that a file that is retired meanwhile is found.
     fn inventory(&self) -> io::Result<Inventory> {
-        let (mut segments, mut snapshots) = (BTreeMap::new(), BTreeMap::new());
+        let mut segments = BTreeMap::new();
+        let mut snapshots = BTreeMap::new();
         let mut gaps = Vec::from_iter(self.new_gaps.lock().iter().copied());
-        let own = fs::read_dir(&self.data_dir)?.flatten().map(|entry| (entry, false));
-        let retired = std::iter::once(&self.folder).flat_map(fs::read_dir).flatten().flatten();
-        for (entry, is_retired) in own.chain(retired.map(|entry| (entry, true))) {
-            let Some(mut file) = describe(&entry, is_retired) else { continue };
-            if let Some(number) = segment::number(&file.name) {
-                let after = self.index_before(number, &entry.path());
-                segments.insert(number, Segment { file, number, after });
-            } else if let Some(last) = snapshot_file::id(&file.name) {
-                // The time of the file is too early if this node's clock was behind back then.
-                let written_ms = self.written_ms(last.index, &entry.path());
-                file.wall_ms = file.wall_ms.max(written_ms.unwrap_or(0));
-                snapshots.insert(last.index, Snapshot { file, last: last.index });
-            } else if let Some(Ok(index)) = file.name.strip_prefix(GAP).map(str::parse) {
-                gaps.push(Index(index));
+
+        for (folder, is_retired) in [(&self.data_dir, false), (&self.folder, true)] {
+            let entries = match fs::read_dir(folder) {
+                // The subfolder is created only when it is needed.
+                Err(_) if is_retired => continue,
+                entries => entries?,
+            };
+            for entry in entries.flatten() {
+                let Some(mut file) = describe(&entry, is_retired) else { continue };
+                if let Some(number) = segment::number(&file.name) {
+                    let after = self.index_before(number, &entry.path());
+                    segments.insert(number, Segment { file, number, after });
+                } else if let Some(last) = snapshot_file::id(&file.name) {
+                    // The time of the file is too early if this node's clock was behind back then.
+                    let written_ms = self.written_ms(last.index, &entry.path());
+                    file.wall_ms = file.wall_ms.max(written_ms.unwrap_or(0));
+                    snapshots.insert(last.index, Snapshot { file, last: last.index });
+                } else if let Some(Ok(index)) = file.name.strip_prefix(GAP).map(str::parse) {
+                    gaps.push(Index(index));
+                }
             }
         }
+
         self.headers.lock().retain(|number, _| segments.contains_key(number));
         self.written_ms.lock().retain(|last, _| snapshots.contains_key(last));
-        let (segments, snapshots) = (segments.into_values(), snapshots.into_values());
-        Ok(Inventory { segments: segments.collect(), snapshots: snapshots.collect(), gaps })
+        Ok(Inventory {
+            segments: segments.into_values().collect(),
+            snapshots: snapshots.into_values().collect(),
+            gaps,
+        })
     }
 
     fn index_before(&self, number: u64, path: &Path) -> Option<Index> {
         if let Some(&known) = self.headers.lock().get(&number) {
             return Some(known);
         }
+
         let header = Header::read(&PlainFile::open(path).ok()?, String::new).ok()?;
         self.headers.lock().insert(number, header.last.index);
         Some(header.last.index)
@@ -228,6 +249,7 @@ impl Keeper {
         if let Some(&known) = self.written_ms.lock().get(&last) {
             return Some(known);
         }
+
         let reader = SnapshotReader::of_file(PlainFile::open(path).ok()?, String::new()).ok()?;
         let written_ms = head_of(&reader).ok()?.written_ms();
         self.written_ms.lock().insert(last, written_ms);
@@ -236,7 +258,9 @@ impl Keeper {
 }
 
 fn describe(entry: &DirEntry, is_retired: bool) -> Option<retention::File> {
-    let (name, metadata) = (entry.file_name().into_string().ok()?, entry.metadata().ok()?);
+    let name = entry.file_name().into_string().ok()?;
+    let metadata = entry.metadata().ok()?;
+
     let modified = metadata.modified().ok()?;
     let time = match segment::number(&name) {
         Some(_) => metadata.created().map_or(modified, |created| created.min(modified)),
@@ -265,8 +289,11 @@ impl Archive for Keeper {
         let _deleting = self.deleting.lock();
         let Ok(inventory) = self.inventory() else { return false };
         let plan = self.plan(&inventory, inventory.retired_bytes() / 2);
-        let is_deleted = |name: &&String| fs::remove_file(self.folder.join(name)).is_ok();
-        let has_freed = plan.deleted.iter().filter(is_deleted).count() > 0;
+
+        let mut has_freed = false;
+        for name in &plan.deleted {
+            has_freed |= fs::remove_file(self.folder.join(name)).is_ok();
+        }
         if has_freed {
             log::warn!("the disk is full, so the oldest history is deleted: free disk space");
         }

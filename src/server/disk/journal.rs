@@ -54,7 +54,8 @@ impl Journal {
     /// Prepares the threads, without starting them. They will send their reports to `reports`, and
     /// record in `sync_duration` how long each batch took.
     pub fn new(unjoined: Option<Unjoined>, reports: Reports, sync_duration: Histogram) -> Self {
-        let ((jobs, queue), (snapshot_jobs, snapshot_queue)) = (channel(), channel());
+        let (jobs, queue) = channel();
+        let (snapshot_jobs, snapshot_queue) = channel();
         let disk = DiskThread { queue, reports: reports.clone(), sync_duration };
         Self {
             queues: RefCell::new(Some((jobs, snapshot_jobs))),
@@ -71,17 +72,23 @@ impl Journal {
     pub fn start(&self, wal: Wal<StdDisk>) -> io::Result<()> {
         let (disk, queue) = self.unstarted.take().expect("the write-ahead log is started once");
         let worker = SnapshotWorker::new(wal.disk().clone(), wal.cluster());
-        let (is_closing, reports) = (Arc::clone(&self.is_closing), self.reports.clone());
+        let is_closing = Arc::clone(&self.is_closing);
+        let reports = self.reports.clone();
         let snapshots = move || run_snapshot_jobs(worker, &queue, &is_closing, &reports);
         self.threads.replace(vec![
             Builder::new().name("snapshots".into()).spawn(snapshots)?,
             Builder::new().name("disk".into()).spawn(|| disk.run(JournalWorker::new(wal)))?,
         ]);
+
         // These touch no file, so no stop has to wait for them.
         for name in ["long queries", "long entries"] {
-            let ((jobs, queue), reports) = (channel(), self.reports.clone());
-            let run = move |work: Work| reports.send(Ok(Input::Worked(work.run())));
-            Builder::new().name(name.into()).spawn(move || queue.iter().for_each(run))?;
+            let (jobs, queue) = channel::<Work>();
+            let reports = self.reports.clone();
+            Builder::new().name(name.into()).spawn(move || {
+                for work in queue {
+                    reports.send(Ok(Input::Worked(work.run())));
+                }
+            })?;
             self.workers.borrow_mut().push(jobs);
         }
         Ok(())
@@ -103,12 +110,23 @@ impl Journal {
         &self,
         create: impl FnOnce(Unjoined) -> Result<(Wal<StdDisk>, T), WalError>,
     ) -> Option<T> {
-        let start = |(wal, result)| {
-            let (what, file) = ("start a thread", "write-ahead log".to_owned());
-            self.start(wal).map(|()| result).map_err(|source| WalError::Io { what, file, source })
-        };
-        let report = |error| self.reports.send(Err(error));
-        create(self.unjoined.take()?).and_then(start).map_err(report).ok()
+        let unjoined = self.unjoined.take()?;
+        let started = create(unjoined).and_then(|(wal, result)| {
+            self.start(wal).map_err(|source| WalError::Io {
+                what: "start a thread",
+                file: "write-ahead log".to_owned(),
+                source,
+            })?;
+            Ok(result)
+        });
+
+        match started {
+            Ok(result) => Some(result),
+            Err(error) => {
+                self.reports.send(Err(error));
+                None
+            }
+        }
     }
 
     /// Queues a job for the journal. Without a cluster, it waits until there is one.
@@ -190,6 +208,7 @@ mod tests {
         let (_temp, _, journal, _) = start();
         journal.close();
         assert!(journal.is_closing.load(Ordering::Relaxed));
+
         let (_temp, disk, journal, reports) = start();
         let mut fsm = Fsm::new(Limits::default());
         let head = Box::new(fsm.begin_snapshot());
@@ -197,6 +216,7 @@ mod tests {
         let meta = SnapshotMeta { last, membership: Membership::default() };
         journal.submit_snapshot(SnapshotJob::Begin { meta, head });
         journal.submit_snapshot(SnapshotJob::Read { to: NodeId(2), last, offset: 0 });
+
         // The thread has begun the snapshot and waits for the next job.
         while !reports.take().iter().any(|report| matches!(report, Ok(Input::Snapshot(_)))) {
             std::thread::yield_now();
@@ -204,6 +224,7 @@ mod tests {
         journal.is_closing.store(true, Ordering::Relaxed);
         journal.submit_snapshot(SnapshotJob::Finish(Index(7)));
         journal.close();
+
         let names: Vec<_> =
             disk.list().unwrap().into_iter().filter(|name| name.starts_with("snap")).collect();
         assert_eq!(names, [format!("{}-own.tmp", snapshot_file::name(last))]);

@@ -42,6 +42,8 @@ impl KeyFile {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             file => file?.take(LIMIT_BYTES).read_to_end(&mut bytes)?,
         };
+
+        // Encoding the content again checks the magic, the checksum and the length.
         let body = bytes.get(MAGIC.len() + 4..).unwrap_or_default().to_vec();
         match Self::decode(&mut Reader::new(body.into())) {
             Ok(content) if content.to_bytes() == bytes => Ok(Some(content)),

@@ -66,9 +66,12 @@ pub fn names_in(dir: &Path) -> io::Result<Vec<String>> {
 pub(crate) fn own_names(dir: &Path, operator_files: &[PathBuf]) -> io::Result<Vec<String>> {
     // Links may form a circle.
     const MAX_PATHS: usize = 256;
+
     let mut names = names_in(dir)?;
     let inode = |path: &Path| os::file_id(path).ok();
     let mut paths: Vec<_> = operator_files.iter().flat_map(std::path::absolute).collect();
+
+    // The list grows by the target of each link on a path.
     for next in 0..MAX_PATHS {
         let Some(path) = paths.get(next).cloned() else { break };
         for step in path.ancestors() {
@@ -76,14 +79,18 @@ pub(crate) fn own_names(dir: &Path, operator_files: &[PathBuf]) -> io::Result<Ve
             if let (Ok(target), Ok(parent)) = (step.read_link(), parent.canonicalize()) {
                 paths.push(parent.join(target));
             }
+
             if inode(parent) == inode(dir) {
-                let is_kept =
-                    |end: &str| end.is_empty() || end.starts_with('.') || end.starts_with("-20");
-                names.retain(|it| !it.strip_prefix(&*named.to_string_lossy()).is_some_and(is_kept));
+                names.retain(|name| !is_same_or_rotated(name, &named.to_string_lossy()));
             }
         }
     }
     Ok(names)
+}
+
+fn is_same_or_rotated(name: &str, original: &str) -> bool {
+    let Some(ending) = name.strip_prefix(original) else { return false };
+    ending.is_empty() || ending.starts_with('.') || ending.starts_with("-20")
 }
 
 /// Renames a directory that this process has locked to `DIR.old-N`, or moves its files to
@@ -129,6 +136,7 @@ fn rename_aside(dir: &Path) -> io::Result<PathBuf> {
 pub fn move_aside(dir: &Path, operator_files: &[PathBuf]) -> io::Result<PathBuf> {
     let old = first_free(|n| dir.join(format!("{OLD}{n}")))?;
     std::fs::create_dir(&old)?;
+
     let mut names = own_names(dir, operator_files)?;
     names.retain(|name| !may_remain(name));
     names.sort_by_key(|name| {
@@ -137,6 +145,7 @@ pub fn move_aside(dir: &Path, operator_files: &[PathBuf]) -> io::Result<PathBuf>
     for name in names {
         os::rename(&dir.join(&name), &old.join(&name))?;
     }
+
     // Otherwise a power failure could lose both the old and the new name of a file.
     os::sync_directory(&old)?;
     Ok(old)
@@ -160,6 +169,7 @@ pub fn keys_set_aside(dir: &Path) -> Option<KeyFile> {
         let names = names_in(&place).unwrap_or_default().into_iter();
         old.extend(names.filter(|name| name.starts_with(prefix)).map(|name| place.join(name)));
     }
+
     // In a shared directory such as /tmp, another user could have planted a key.
     let owner = os::owner_of(&dir.join(Identity::NAME)).ok()?;
     let dated = old.into_iter().filter_map(|old| {
@@ -169,5 +179,6 @@ pub fn keys_set_aside(dir: &Path) -> Option<KeyFile> {
         }
         Some((file.metadata().ok()?.modified().ok()?, old))
     });
-    KeyFile::load(&dated.max()?.1).ok()?.filter(|file| file.ring.is_demanded)
+    let (_, newest) = dated.max()?;
+    KeyFile::load(&newest).ok()?.filter(|file| file.ring.is_demanded)
 }

@@ -18,9 +18,11 @@ pub fn write(dir: &Path, name: &str, bytes: &[u8], owner: Option<User>) -> io::R
         Some(owner) => os::give_to(&file, owner)?,
         None => file = os::share_with_group(file, dir)?,
     }
+
     file.write_all(bytes)?;
     file.sync_all()?;
     drop(file);
+
     let directory = os::open_directory(dir)?;
     os::rename(&temporary, &dir.join(name))?;
     directory.sync_all()
@@ -38,7 +40,7 @@ mod tests {
         fs::write(&other, "other").unwrap();
         fs::hard_link(&other, note.with_extension("tmp")).unwrap();
         write(dir.path(), "note", b"new", None).unwrap();
-        assert_eq!([note, other].map(|it| fs::read_to_string(it).unwrap()), ["new", "other"]);
+        assert_eq!([note, other].map(|file| fs::read_to_string(file).unwrap()), ["new", "other"]);
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 2);
     }
 

@@ -43,9 +43,11 @@ impl DiskThread {
     fn work(&self, journal: &mut JournalWorker<StdDisk>) -> Result<(), WalError> {
         let report = &mut |input| self.report(input);
         journal.report_space(report);
-        let (mut rested, mut gathering) = (Instant::now(), Gathering::default());
+
+        let mut idle_work_at = Instant::now();
+        let mut gathering = Gathering::default();
         loop {
-            let waited = if journal.is_full() { rested.elapsed() } else { Duration::ZERO };
+            let waited = if journal.is_full() { idle_work_at.elapsed() } else { Duration::ZERO };
             let idle_timeout = journal.idle_timeout().unwrap_or(Duration::MAX);
             match self.queue.recv_timeout(idle_timeout.saturating_sub(waited)) {
                 Ok(job) => {
@@ -54,12 +56,17 @@ impl DiskThread {
                 }
                 Err(RecvTimeoutError::Timeout) => {
                     journal.do_idle_work()?;
+                    idle_work_at = Instant::now();
                     // After a pause, the earlier clients are no longer expected.
-                    (rested, gathering) = (Instant::now(), Gathering::default());
+                    gathering = Gathering::default();
                 }
                 Err(RecvTimeoutError::Disconnected) => return journal.close(),
             }
-            while self.sync(journal, &mut gathering)? {}
+
+            let mut has_jobs = true;
+            while has_jobs {
+                has_jobs = self.sync(journal, &mut gathering)?;
+            }
         }
     }
 
@@ -78,13 +85,16 @@ impl DiskThread {
             journal.accept_job(job, report)?;
             self.accept_queued(journal)?;
         }
-        let (has_writes, entries) = (journal.has_writes(), journal.queued_entries());
+
+        let has_writes = journal.has_writes();
+        let entries = journal.queued_entries();
         let begun = Instant::now();
         journal.flush(report)?;
         // If the disk is full, the writes wait and nothing was synced.
         if !has_writes || journal.has_writes() {
             return Ok(false);
         }
+
         let took = begun.elapsed();
         self.sync_duration.observe(took.as_secs_f64());
         let has_jobs = self.accept_queued(journal)?;
@@ -95,9 +105,12 @@ impl DiskThread {
     /// Accepts all queued jobs. Returns whether there were any.
     fn accept_queued(&self, journal: &mut JournalWorker<StdDisk>) -> Result<bool, WalError> {
         let report = &mut |input| self.report(input);
-        self.queue
-            .try_iter()
-            .try_fold(false, |_, job| journal.accept_job(job, report).map(|()| true))
+        let mut has_jobs = false;
+        for job in self.queue.try_iter() {
+            journal.accept_job(job, report)?;
+            has_jobs = true;
+        }
+        Ok(has_jobs)
     }
 
     fn report(&self, input: Input) {

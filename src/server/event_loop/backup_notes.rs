@@ -22,6 +22,7 @@ pub async fn run(router: Rc<RefCell<Router>>, requests: Rc<OwnRequests>) {
         if counts.last_backup_ms == noted_ms || !counts.format.has(Feature::BackupTime) {
             continue;
         }
+
         let note = Request::run(Command::Call(backups::note(counts.last_backup_ms)));
         if let Reply::Answers(_) = requests.call(note).await {
             noted_ms = counts.last_backup_ms;

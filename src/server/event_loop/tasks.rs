@@ -71,7 +71,8 @@ impl<'a> Tasks<'a> {
 
     /// Runs the tasks that can continue. Tokio limits their number, and rings if any are left.
     pub fn run(&self) {
-        if self.signal.is_woken.swap(false, Ordering::SeqCst) {
+        let is_woken = self.signal.is_woken.swap(false, Ordering::SeqCst);
+        if is_woken {
             let waker = Waker::from(Arc::clone(&self.signal));
             let all = pin!(self.set.run_until(pending::<()>()));
             let _ = all.poll(&mut Context::from_waker(&waker));
@@ -91,12 +92,14 @@ mod tests {
     #[test]
     fn new_tasks_and_their_timers_ring_the_bell() {
         const PATIENCE: Duration = Duration::from_secs(60);
-        let (runtime, set) = (Runtime::start().unwrap(), LocalSet::new());
+        let runtime = Runtime::start().unwrap();
+        let set = LocalSet::new();
         let _context = (runtime.handle.enter(), set.enter());
         let (wake, woken) = channel();
         let bell = Bell::new(Arc::new(move || wake.send(()).unwrap()));
         let tasks = Tasks::new(&set, bell.clone());
         let wait = |timeout: Duration| timeout.is_zero() || woken.recv_timeout(timeout).is_ok();
+
         for _ in 0..3 {
             // There are more tasks than tokio runs at a time.
             let sleep = |_| spawn_local(tokio::time::sleep(Duration::from_millis(5)));

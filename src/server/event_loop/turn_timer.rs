@@ -26,8 +26,9 @@ const READING_LASTS: Duration = Duration::from_millis(1);
 #[derive(Debug)]
 pub struct TurnTimer {
     begun: Instant,
-    /// When the CPU time of the thread was last read, and what it was.
-    reading: (Instant, Duration),
+    /// The last reading of the thread's CPU time.
+    cpu_time: Duration,
+    cpu_time_read_at: Instant,
     /// The longest turn since the start of the process.
     longest: Duration,
     /// The longest turn since the last warning, and how many turns took too long since then.
@@ -39,8 +40,14 @@ impl TurnTimer {
     /// Creates a timer whose first turn begins now.
     pub fn start() -> Self {
         let begun = Instant::now();
-        let reading = (begun, os::thread_time());
-        Self { begun, reading, longest: Duration::ZERO, unreported: None, reported_at: None }
+        Self {
+            begun,
+            cpu_time: os::thread_time(),
+            cpu_time_read_at: begun,
+            longest: Duration::ZERO,
+            unreported: None,
+            reported_at: None,
+        }
     }
 
     /// Begins a turn.
@@ -57,19 +64,23 @@ impl TurnTimer {
     /// Ends the turn, and warns if turns take too long. Returns its duration and its CPU time.
     pub fn end(&mut self) -> (Duration, Duration) {
         let now = Instant::now();
-        let (elapsed, before) = (now - self.begun, self.reading.1);
+        let elapsed = now - self.begun;
+
         let mut on_cpu = elapsed;
         if elapsed >= READING_LASTS {
+            let cpu_time_before = self.cpu_time;
             self.renew_reading(now);
-            on_cpu = elapsed.min(self.reading.1.saturating_sub(before));
+            on_cpu = elapsed.min(self.cpu_time.saturating_sub(cpu_time_before));
         }
+
         self.log(now, elapsed);
         (elapsed, on_cpu)
     }
 
     fn renew_reading(&mut self, now: Instant) {
-        if now - self.reading.0 >= READING_LASTS {
-            self.reading = (now, os::thread_time());
+        if now - self.cpu_time_read_at >= READING_LASTS {
+            self.cpu_time = os::thread_time();
+            self.cpu_time_read_at = now;
         }
     }
 
@@ -78,6 +89,7 @@ impl TurnTimer {
             self.longest = took;
             log::debug!("longest_turn_us={}", took.as_micros());
         }
+
         if let Some((longest, turns)) = self.report(now, took) {
             let how_often = if turns == 1 { "once".to_owned() } else { format!("{turns} times") };
             log::warn!(
@@ -96,8 +108,11 @@ impl TurnTimer {
             let (longest, turns) = self.unreported.unwrap_or_default();
             self.unreported = Some((longest.max(took), turns + 1));
         }
-        let rested = self.reported_at.is_none_or(|at| now.duration_since(at) >= REPORT_EVERY);
-        let report = self.unreported.take_if(|_| rested)?;
+
+        if self.reported_at.is_some_and(|at| now.duration_since(at) < REPORT_EVERY) {
+            return None;
+        }
+        let report = self.unreported.take()?;
         self.reported_at = Some(now);
         Some(report)
     }
@@ -114,7 +129,9 @@ mod tests {
             let until = os::thread_time() + duration;
             while os::thread_time() < until {}
         };
-        let (mut turn_timer, ms) = (TurnTimer::start(), Duration::from_millis);
+        let mut turn_timer = TurnTimer::start();
+        let ms = Duration::from_millis;
+
         work(ms(100));
         turn_timer.begin();
         work(ms(5));
@@ -125,7 +142,8 @@ mod tests {
 
     #[test]
     fn long_turns_are_reported_at_most_every_ten_seconds() {
-        let (mut turn_timer, start) = (TurnTimer::start(), Instant::now());
+        let mut turn_timer = TurnTimer::start();
+        let start = Instant::now();
         let ms = Duration::from_millis;
         assert_eq!(turn_timer.report(start, ms(49)), None);
         assert_eq!(

@@ -60,7 +60,8 @@ struct Exchange {
 
 impl Exchange {
     fn announce(&self) {
-        if !self.has_news.swap(true, Ordering::SeqCst) {
+        let had_news = self.has_news.swap(true, Ordering::SeqCst);
+        if !had_news {
             self.bell.ring();
         }
     }
@@ -77,7 +78,8 @@ impl Handle {
     fn leave(&self, change: impl FnOnce(&mut Mailbox)) {
         let mut mailbox = self.mailbox.lock();
         change(&mut mailbox);
-        if mem::take(&mut mailbox.sleeps) {
+        if mailbox.sleeps {
+            mailbox.sleeps = false;
             drop(mailbox);
             (self.wake)();
         }
@@ -108,17 +110,28 @@ impl IoThreads {
     pub fn start(frontends: Vec<Frontend>, bell: Bell) -> io::Result<Self> {
         let shared = Arc::clone(frontends[0].shared());
         let exchange = Arc::new(Exchange { bell, ..Exchange::default() });
+
         let mut handles = Vec::new();
         for (number, frontend) in (1..).zip(frontends) {
             let handle = Handle { mailbox: Arc::default(), wake: frontend.sockets().wake() };
-            let (mailbox, exchange) = (Arc::clone(&handle.mailbox), Arc::clone(&exchange));
-            let thread = IoThread { frontend, inputs: Vec::new(), mailbox, exchange };
+            let thread = IoThread {
+                frontend,
+                inputs: Vec::new(),
+                mailbox: Arc::clone(&handle.mailbox),
+                exchange: Arc::clone(&exchange),
+            };
             thread::Builder::new().name(format!("io-{number}")).spawn(|| thread.run())?;
             handles.push(handle);
         }
-        let (waiting, waiting_connections) = Default::default();
-        let view_due_at = Instant::now();
-        Ok(Self { shared, handles, exchange, waiting, waiting_connections, view_due_at })
+
+        Ok(Self {
+            shared,
+            handles,
+            exchange,
+            waiting: Vec::new(),
+            waiting_connections: HashSet::default(),
+            view_due_at: Instant::now(),
+        })
     }
 
     /// Whether an I/O thread has left inputs that aren't taken yet.
@@ -129,15 +142,21 @@ impl IoThreads {
     /// Takes the inputs of all threads, and serves the reads that need no turn. This does nothing
     /// while earlier inputs wait, so that a turn gets at most two budgets of work.
     pub fn poll(&mut self, router: &mut Router) -> io::Result<()> {
-        if self.needs_turn() || !self.exchange.has_news.swap(false, Ordering::SeqCst) {
+        if self.needs_turn() {
             return Ok(());
         }
+        let has_news = self.exchange.has_news.swap(false, Ordering::SeqCst);
+        if !has_news {
+            return Ok(());
+        }
+
         let mut room_bytes = READ_REPLY_BYTES_PER_TURN;
         for at in 0..self.handles.len() {
             let mut mailbox = self.handles[at].mailbox.lock();
             let mut inputs = mem::take(&mut mailbox.inputs);
             let lacks_budget = mem::take(&mut mailbox.lacks_budget);
             drop(mailbox);
+
             let replies = self.serve_reads(&mut inputs, &mut room_bytes, router);
             if !replies.is_empty() || lacks_budget {
                 self.handles[at].leave(|mailbox| {
@@ -146,6 +165,7 @@ impl IoThreads {
                 });
             }
         }
+
         self.exchange.failure.lock().take().map_or(Ok(()), Err)
     }
 
@@ -157,7 +177,8 @@ impl IoThreads {
         router: &mut Router,
     ) -> Vec<(Ticket, Reply)> {
         // All these requests have arrived by now, so they can share a permit.
-        let (mut permit, mut replies) = (ReadPermit::NotChecked, Vec::new());
+        let mut permit = ReadPermit::NotChecked;
+        let mut replies = Vec::new();
         for chunk in inputs.chunks(expected::MOST) {
             if !matches!(permit, ReadPermit::Denied) {
                 router.group().fsm().prefetch(&Expected::new(chunk.iter().filter_map(key_of_read)));
@@ -167,16 +188,18 @@ impl IoThreads {
                 let id = ticket.connection;
                 if *room_bytes > 0
                     && !self.waiting_connections.contains(&id)
-                    && let Some(it) =
+                    && let Some(reply) =
                         router.try_serve_read(&mut permit, id, request, claim, os::now)
                 {
-                    *room_bytes = room_bytes.saturating_sub(it.size_bytes());
-                    replies.push((*ticket, it));
+                    *room_bytes = room_bytes.saturating_sub(reply.size_bytes());
+                    replies.push((*ticket, reply));
                 } else {
                     self.waiting_connections.insert(id);
                 }
             }
         }
+
+        // The replies have the order of their requests, so one pass finds the inputs without one.
         let mut served = replies.iter().map(|(ticket, _)| ticket).peekable();
         let waits = |input: &mut Input| match input {
             Input::Request { ticket, .. } => served.next_if_eq(&&*ticket).is_none(),
@@ -199,14 +222,19 @@ impl IoThreads {
 
     /// Gives the outputs of a turn to the threads that they concern.
     pub fn deliver(&mut self, outputs: impl Iterator<Item = Output>, router: &Router) {
-        let (mut users, mut closes, mut has_status) = (None, false, false);
+        let mut users = None;
+        let mut closes = false;
+        let mut has_status = false;
         let mut lists: Vec<Vec<Output>> = self.handles.iter().map(|_| Vec::new()).collect();
         for output in outputs {
             match output {
                 Output::Replies(replies) => {
-                    has_status |= replies.iter().any(|(_, it)| matches!(it, Reply::Status(_)));
+                    has_status |=
+                        replies.iter().any(|(_, reply)| matches!(reply, Reply::Status(_)));
                     for (list, share) in lists.iter_mut().zip(self.divide(replies)) {
-                        list.extend((!share.is_empty()).then_some(Output::Replies(share)));
+                        if !share.is_empty() {
+                            list.push(Output::Replies(share));
+                        }
                     }
                 }
                 Output::Push(push) => {
@@ -221,21 +249,35 @@ impl IoThreads {
                     lists[self.shared.front_end_of(ticket.connection)].push(output);
                 }
                 Output::Users(new) => users = Some(new),
-                Output::Promoted => lists.iter_mut().for_each(|list| list.push(Output::Promoted)),
+                Output::Promoted => {
+                    for list in &mut lists {
+                        list.push(Output::Promoted);
+                    }
+                }
                 Output::Close => closes = true,
             }
         }
+
         // The view and the users come before any reply, so that every round that begins after a
         // reply has them.
         self.view_due_at = self.exchange.view.lock().renew(router, has_status);
         if users.is_some() || closes {
             for handle in &self.handles {
-                let news = users.clone().map(Output::Users).into_iter();
-                handle.leave(|it| it.outputs.extend(news.chain(closes.then_some(Output::Close))));
+                handle.leave(|mailbox| {
+                    if let Some(users) = &users {
+                        mailbox.outputs.push(Output::Users(Arc::clone(users)));
+                    }
+                    if closes {
+                        mailbox.outputs.push(Output::Close);
+                    }
+                });
             }
         }
-        for (handle, list) in self.handles.iter().zip(lists).filter(|it| !it.1.is_empty()) {
-            handle.leave(|mailbox| mailbox.outputs.extend(list));
+
+        for (handle, list) in self.handles.iter().zip(lists) {
+            if !list.is_empty() {
+                handle.leave(|mailbox| mailbox.outputs.extend(list));
+            }
         }
         self.exchange.has_begun.get_or_init(|| ());
     }
@@ -282,10 +324,12 @@ impl IoThread {
 
     fn serve(&mut self) -> io::Result<()> {
         self.exchange.has_begun.wait();
-        let (mut view, mut outputs) = (View::default(), Vec::new());
+        let mut view = View::default();
+        let mut outputs = Vec::new();
         loop {
             let timeout = self.hand_over();
             self.frontend.wait(timeout, &view)?;
+
             let mut mailbox = self.mailbox.lock();
             if mailbox.is_abandoned {
                 return Ok(());
@@ -293,7 +337,10 @@ impl IoThread {
             mailbox.sleeps = false;
             mem::swap(&mut outputs, &mut mailbox.outputs);
             let served = mem::take(&mut mailbox.served);
-            drop((mailbox, served));
+            // The served reads are freed outside of the lock.
+            drop(mailbox);
+            drop(served);
+
             view.clone_from(&self.exchange.view.lock());
             self.frontend.deliver(outputs.drain(..), &mut view);
         }
@@ -307,8 +354,10 @@ impl IoThread {
             self.frontend.renew_budget();
         }
         self.frontend.take_inputs(&mut self.inputs);
-        let (has_budget, needs_round) = (self.frontend.has_budget(), self.frontend.needs_round());
+        let has_budget = self.frontend.has_budget();
+        let needs_round = self.frontend.needs_round();
         let has_inputs = !self.inputs.is_empty();
+
         let mut mailbox = self.mailbox.lock();
         mailbox.inputs.append(&mut self.inputs);
         mailbox.lacks_budget = !has_budget;
@@ -317,6 +366,7 @@ impl IoThread {
             !needs_round && !can_renew && mailbox.outputs.is_empty() && !mailbox.is_abandoned;
         mailbox.sleeps = sleeps;
         drop(mailbox);
+
         if has_inputs {
             self.exchange.announce();
         }
@@ -341,9 +391,11 @@ mod tests {
         let sockets = TcpSockets::start(listeners, 2, || ()).unwrap();
         let all = Frontend::for_each(sockets, &ClientLimits::default(), 1);
         let threads = IoThreads::start(all, Bell::default()).unwrap();
+
         client.write_all(b"*2\r\n$4\r\nECHO\r\n$1\r\na\r\n").unwrap();
         client.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
         assert!(client.read(&mut [0]).is_err());
+
         threads.exchange.has_begun.set(()).unwrap();
         client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         client.read_exact(&mut [0]).unwrap();

@@ -94,13 +94,18 @@ impl View {
     /// Takes over the state after a turn, and returns the time by which this has to be repeated.
     /// Finding out the health takes longer, so most turns skip it, unless they report a status.
     pub fn renew(&mut self, router: &Router, has_status: bool) -> Instant {
-        let (now, availability) = (Instant::now(), Host::availability(router));
+        let now = Instant::now();
+        let availability = Host::availability(router);
         let is_recent = self.checked_at.is_some_and(|at| now < at + VIEW_AGE / 2);
         if has_status || !is_recent || availability != self.availability {
-            (self.health, self.checked_at) = (Arc::new(Host::health(router)), Some(now));
+            self.health = Arc::new(Host::health(router));
+            self.checked_at = Some(now);
         }
-        (self.counts, self.memory) = (router.counts(), router.memory_limit());
-        (self.availability, self.directory) = (availability, router.directory());
+
+        self.counts = router.counts();
+        self.memory = router.memory_limit();
+        self.availability = availability;
+        self.directory = router.directory();
         self.script_sources = Host::script_sources(router);
         self.checked_at.unwrap_or(now) + VIEW_AGE
     }

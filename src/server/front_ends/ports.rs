@@ -1,6 +1,6 @@
 //! The ports for clients, and the start of the front ends that serve them.
 
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
 use crate::address;
@@ -38,34 +38,36 @@ impl ClientPorts {
         let Self { usual, cashe, cluster, sentinel } = self;
         let limits = &config.clients;
         if !limits.keepalive.is_zero() {
-            usual
-                .iter()
-                .chain(&cashe)
-                .chain(&cluster)
-                .chain(&sentinel)
-                .try_for_each(|it| listen::keep_alive(it, limits.keepalive))?;
+            for listener in usual.iter().chain(&cashe).chain(&cluster).chain(&sentinel) {
+                listen::keep_alive(listener, limits.keepalive)?;
+            }
         }
+
         listen::open("--listen", &usual)?;
         listen::open("--listen-cashe", &cashe)?;
-        let cashe_addresses: Vec<_> = cashe.iter().flat_map(TcpListener::local_addr).collect();
         listen::open("--listen-cluster", &cluster)?;
-        let cluster_addresses: Vec<_> = cluster.iter().flat_map(TcpListener::local_addr).collect();
         listen::open("--listen-sentinel", &sentinel)?;
-        let sentinel_addresses: Vec<_> =
-            sentinel.iter().flat_map(TcpListener::local_addr).collect();
+        let cashe_addresses = addresses_of(&cashe);
+        let cluster_addresses = addresses_of(&cluster);
+        let sentinel_addresses = addresses_of(&sentinel);
+
         let listeners = usual.into_iter().chain(cashe).chain(cluster).chain(sentinel).collect();
         let sockets = TcpSockets::start(listeners, limits.io_threads, os::lower_priority)?;
         let port = address::port_of(&config.advertise);
         let mut frontends = Frontend::for_each(sockets, limits, port);
+
+        let shared = Arc::clone(frontends[0].shared());
         let dir = config.data_dir.clone();
-        frontends[0].shared().disk_space.get_or_init(|| Box::new(move || os::disk_space(&dir)));
-        frontends[0].shared().spread_ids(os::random_u128() as u64);
+        shared.disk_space.get_or_init(|| Box::new(move || os::disk_space(&dir)));
+        shared.spread_ids(os::random_u128() as u64);
+
         // All front ends share one thread that hashes passwords. So more front ends don't let an
         // attacker guess passwords faster.
-        let reporters: Vec<_> = frontends.iter().map(|it| it.sockets().reporter()).collect();
-        let shared = Arc::clone(frontends[0].shared());
+        let reporters: Vec<_> =
+            frontends.iter().map(|frontend| frontend.sockets().reporter()).collect();
         let report = move |id| reporters[shared.front_end_of(id)](id);
         let hasher = Worker::start("passwords", os::lower_priority, report)?;
+
         for frontend in &mut frontends {
             frontend.set_up_logins(hasher.clone(), os::random_u128(), config.http.clone());
             frontend.set_request_timeout(config.request_timeout);
@@ -79,7 +81,14 @@ impl ClientPorts {
                 frontend.offer_tls(tls, worker);
             }
         }
-        config.tls.iter().try_for_each(|tls| tls.watch())?;
+
+        if let Some(tls) = &config.tls {
+            tls.watch()?;
+        }
         Ok(frontends)
     }
+}
+
+fn addresses_of(listeners: &[TcpListener]) -> Vec<SocketAddr> {
+    listeners.iter().flat_map(TcpListener::local_addr).collect()
 }

@@ -28,7 +28,8 @@ impl Bell {
 
     /// Ends the current wait, or else the next one.
     pub fn ring(&self) {
-        if self.state.swap(RUNG, Ordering::SeqCst) == SLEEPING
+        let previous = self.state.swap(RUNG, Ordering::SeqCst);
+        if previous == SLEEPING
             && let Some(wake) = &self.wake
         {
             wake();
@@ -53,12 +54,15 @@ mod tests {
 
     #[test]
     fn no_ring_is_lost_and_only_a_sleeping_thread_is_woken() {
-        let (wakes, long) = (Arc::new(AtomicUsize::new(0)), Duration::from_secs(9));
+        let wakes = Arc::new(AtomicUsize::new(0));
+        let long = Duration::from_secs(9);
         let counter = Arc::clone(&wakes);
         let bell = Bell::new(Arc::new(move || _ = counter.fetch_add(1, Ordering::SeqCst)));
+
         bell.ring();
         assert_eq!(bell.wait(long, |timeout| timeout), Duration::ZERO);
         assert_eq!(bell.wait(long, |timeout| timeout), long);
+
         bell.wait(Duration::ZERO, |_| bell.ring());
         assert_eq!(wakes.load(Ordering::SeqCst), 0);
         bell.wait(long, |_| (bell.ring(), bell.ring()));

@@ -14,7 +14,13 @@ pub type Report = Result<Input, WalError>;
 
 /// The reports that no turn has taken yet. Clones share one queue.
 #[derive(Clone, Default)]
-pub struct Reports(Arc<(Mutex<Queue>, Bell)>);
+pub struct Reports(Arc<Channel>);
+
+#[derive(Default)]
+struct Channel {
+    queue: Mutex<Queue>,
+    bell: Bell,
+}
 
 #[derive(Default)]
 struct Queue {
@@ -26,34 +32,37 @@ struct Queue {
 impl Reports {
     /// Creates a queue whose urgent reports ring this bell.
     pub(crate) fn new(bell: Bell) -> Self {
-        Self(Arc::new((Mutex::default(), bell)))
+        Self(Arc::new(Channel { queue: Mutex::default(), bell }))
     }
 
     /// Queues a report, and wakes the event loop unless the report can wait.
     pub fn send(&self, report: Report) {
-        let mut queue = self.0.0.lock();
+        let mut queue = self.0.queue.lock();
         let can_wait = report.as_ref().is_ok_and(|input| queue.can_wait.covers(input));
         queue.reports.push(report);
-        if !can_wait && !std::mem::replace(&mut queue.needs_turn, true) {
-            drop(queue);
-            self.0.1.ring();
+        if can_wait || queue.needs_turn {
+            return;
         }
+
+        queue.needs_turn = true;
+        drop(queue);
+        self.0.bell.ring();
     }
 
     /// Takes all reports for a turn. Each further one needs another turn, until
     /// [`Reports::let_wait`] is called.
     pub fn take(&self) -> Vec<Report> {
-        std::mem::take(&mut *self.0.0.lock()).reports
+        std::mem::take(&mut *self.0.queue.lock()).reports
     }
 
     /// Sets the reports that need no turn, as the last turn has named them.
     pub fn let_wait(&self, can_wait: CanWait) {
-        self.0.0.lock().can_wait = can_wait;
+        self.0.queue.lock().can_wait = can_wait;
     }
 
     /// Whether a report waits that needs a turn.
     pub fn needs_turn(&self) -> bool {
-        self.0.0.lock().needs_turn
+        self.0.queue.lock().needs_turn
     }
 }
 

@@ -24,7 +24,8 @@ impl Inbox {
     /// are ready run before that turn, so their inputs share it.
     pub fn submit(&self, input: Input) {
         if !self.needs_turn() && self.can_wait.get().covers(&input) {
-            return self.postponed.borrow_mut().push(input);
+            self.postponed.borrow_mut().push(input);
+            return;
         }
         self.inputs.borrow_mut().push(input);
         self.request_turn();
@@ -32,7 +33,8 @@ impl Inbox {
 
     /// Wakes the event loop to take a turn.
     pub fn request_turn(&self) {
-        if !self.needs_turn.replace(true) {
+        if !self.needs_turn() {
+            self.needs_turn.set(true);
             self.turn_requested.notify_waiters();
         }
     }

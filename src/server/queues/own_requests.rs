@@ -40,9 +40,10 @@ impl OwnRequests {
 
     async fn ask(&self, input: impl FnOnce(u64) -> Input) -> Reply {
         self.last_number.update(|number| number + 1);
-        let (number, (sender, reply)) =
-            (Ticket::FIRST_OWN_NUMBER + self.last_number.get(), oneshot::channel());
+        let number = Ticket::FIRST_OWN_NUMBER + self.last_number.get();
+        let (sender, reply) = oneshot::channel();
         self.waiting.borrow_mut().insert(number, sender);
+
         self.inbox.submit(input(number));
         reply.await.expect("the sender is kept until it has sent")
     }
@@ -53,9 +54,12 @@ impl OwnRequests {
         if waiting.is_empty() {
             return;
         }
+
         for (ticket, reply) in replies.extract_if(.., |(ticket, _)| ticket.is_of_server()) {
-            // The task may have stopped waiting.
-            let _ = waiting.remove(&ticket.number).map(|sender| sender.send(reply));
+            if let Some(sender) = waiting.remove(&ticket.number) {
+                // The task may have stopped waiting.
+                let _ = sender.send(reply);
+            }
         }
     }
 }
