@@ -84,22 +84,26 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     let descriptors = system::os::raise_descriptor_limit();
     let clients = ClientPorts::bind(&settings)?;
     let nodes = system::listen::listen("--peer-listen", &settings.peer_listen)?;
+
     settings.advertise = system::listen::fill_in_port(&settings.advertise, &clients.usual)?;
     settings.peer_advertise = system::listen::fill_in_port(&settings.peer_advertise, &nodes)?;
     settings.clients.connections =
         system::listen::limit_connections(settings.clients.connections, descriptors);
-    if !settings.is_named {
-        settings.name = lifecycle::bootstrap::name::choose(&settings, &clients.usual)
-            .unwrap_or_else(|| settings.name.clone());
+    if !settings.is_named
+        && let Some(name) = lifecycle::bootstrap::name::choose(&settings, &clients.usual)
+    {
+        settings.name = name;
     }
 
     settings.check_data_of_redis().map_err(StartError::DataOfRedis)?;
     let started = lifecycle::rebuild::open(&settings)?;
+
     let of_clients = clients.usual.iter().chain(&clients.cashe);
     let unguarded = of_clients.filter(|_| !settings.demands_password()).chain(&nodes);
-    let bound = unguarded.flat_map(TcpListener::local_addr);
-    for warning in bound.filter_map(|it| system::listen::exposure(it, started.requires_login())) {
-        log::warn!("{warning}");
+    for address in unguarded.flat_map(TcpListener::local_addr) {
+        if let Some(warning) = system::listen::exposure(address, started.requires_login()) {
+            log::warn!("{warning}");
+        }
     }
     if IS_DEBUG_BUILD {
         log::warn!("this {DEBUG_BUILD_WARNING}");
@@ -115,6 +119,7 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
         log::info!("{}: stopped", settings.name);
         result
     });
+
     // Freeing the keys one by one would take 100 ms per million. They are freed at once when the
     // process exits.
     std::mem::forget(local);

@@ -18,6 +18,7 @@ pub fn listen_and_advertise(
         }
         _ => first.clone(),
     };
+
     // The cluster stores this address, and has always stored a missing host as 0.0.0.0.
     let host = if advertise.starts_with(':') { "0.0.0.0" } else { "" };
     Ok((listen, format!("{host}{advertise}")))

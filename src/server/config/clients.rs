@@ -121,7 +121,7 @@ fn io_threads_for(cores: usize) -> usize {
 impl ClientFlags {
     /// Checks the addresses that are announced beside `advertised`. A member has only one host.
     pub(super) fn check_advertised(&self, advertised: &str) -> Result<(), String> {
-        let host = host_and_port(advertised).0;
+        let (host, _) = host_and_port(advertised);
         let flags = [
             ("--advertise-sentinel", &self.advertise_sentinel),
             ("--advertise-cluster", &self.advertise_cluster),
@@ -129,7 +129,8 @@ impl ClientFlags {
         for (flag, value) in flags {
             let Some(value) = value else { continue };
             let completed = address::with_host_of(value, advertised);
-            if host_and_port(&completed).0 != host || address::port_of(value) == 0 {
+            let (completed_host, _) = host_and_port(&completed);
+            if completed_host != host || address::port_of(value) == 0 {
                 return Err(format!(
                     "{flag}: {value:?} needs a port other than 0, and the host of --advertise or none"
                 ));

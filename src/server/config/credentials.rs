@@ -36,13 +36,14 @@ impl CredentialFlags {
     pub(super) fn missing_password(&self) -> Option<&'static str> {
         let is_empty = |name| std::env::var_os(name).map(|value| value.is_empty());
         if self.password_file.is_some() || is_empty(PASSWORD_VARIABLE).is_some() {
-            None
-        } else if is_empty("CACHED_PASSWORD_FILE") == Some(true) {
-            Some("CACHED_PASSWORD_FILE is empty")
-        } else {
-            let has_user = self.user != DEFAULT_USER || is_empty("CACHED_USER") == Some(false);
-            has_user.then_some("--user or CACHED_USER is set alone")
+            return None;
         }
+        if is_empty("CACHED_PASSWORD_FILE") == Some(true) {
+            return Some("CACHED_PASSWORD_FILE is empty");
+        }
+
+        let has_user = self.user != DEFAULT_USER || is_empty("CACHED_USER") == Some(false);
+        has_user.then_some("--user or CACHED_USER is set alone")
     }
 }
 
@@ -60,8 +61,10 @@ impl Credentials {
     pub fn load(flags: &CredentialFlags) -> Result<Option<Self>, String> {
         let password = match (&flags.password_file, std::env::var_os(PASSWORD_VARIABLE)) {
             (Some(path), _) => {
-                let (mut content, limit) = (Vec::new(), 2 * MAX_PASSWORD_BYTES as u64);
-                let read = File::open(path).and_then(|it| it.take(limit).read_to_end(&mut content));
+                let mut content = Vec::new();
+                let limit = 2 * MAX_PASSWORD_BYTES as u64;
+                let read =
+                    File::open(path).and_then(|file| file.take(limit).read_to_end(&mut content));
                 read.map_err(|error| format!("--password-file {}: {error}", path.display()))?;
                 Password::of_file(&content)
             }
@@ -77,6 +80,7 @@ impl Credentials {
             }
             (None, None) => return Ok(None),
         };
+
         // Only the log gets these warnings. In the status, they would help to guess the login.
         if let Some(mistake) = mistakes::in_password(&String::from_utf8_lossy(&password.0)) {
             log::warn!("the password {mistake}");
@@ -96,6 +100,7 @@ impl Credentials {
                  UTF-16: correct {PASSWORD_VARIABLE} or --password-file, or set neither"
             ));
         }
+
         let credentials = Self { user, password };
         let checked = Users::default().changed(1, &credentials.to_change());
         checked.map(|_| credentials).map_err(|reason| format!("--user: {reason}"))

@@ -115,6 +115,7 @@ mod tests {
         let ca = Authority::create().unwrap();
         write("ca", &ca.certificate);
         write("ca-key", &ca.key);
+
         let ca = Authority::load(&dir.join("ca"), &dir.join("ca-key")).unwrap();
         let node = ca.issue("a", &["127.0.0.1".to_owned()], 1).unwrap();
         write("cert", &node.certificate);
@@ -131,6 +132,7 @@ mod tests {
         write_secrets(dir);
         let seen_by_run =
             |args: &[&str]| describe(reunite(ServerConfig::try_from(flags(dir, args)).unwrap()));
+
         let mut covered = BTreeSet::from(OF_THE_PROCESS);
         for example in EXAMPLES {
             let args = Vec::from_iter(example.split(' '));
@@ -140,6 +142,7 @@ mod tests {
             assert_eq!(seen, describe(Settings::try_from(flags(dir, &args)).unwrap()), "{last}");
             covered.insert(last.trim_start_matches('-').split('=').next().unwrap());
         }
+
         let command = Flags::command();
         for flag in command.get_arguments().filter_map(Arg::get_long) {
             assert!(covered.contains(flag), "add --{flag} to EXAMPLES");

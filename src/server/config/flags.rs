@@ -246,7 +246,7 @@ impl Flags {
     /// doesn't get the node's flags.
     pub(crate) fn files_in_variables() -> Vec<PathBuf> {
         let command = Self::command();
-        let is_file = |flag: &&Arg| flag.get_value_names().is_some_and(|it| it == ["FILE"]);
+        let is_file = |flag: &&Arg| flag.get_value_names().is_some_and(|names| names == ["FILE"]);
         let names = command.get_arguments().filter(is_file).filter_map(Arg::get_env);
         names.filter_map(command_line::variable).map(PathBuf::from).collect()
     }
@@ -258,11 +258,13 @@ fn size(
 ) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync + 'static {
     move |text| {
         let bytes = units::bytes(text).map_err(|error| error.to_string())?;
-        match range.contains(&bytes) {
-            true => Ok(bytes),
-            false if bytes < *range.start() => Err(format!("the minimum is {}", range.start())),
-            false => Err(format!("the maximum is {}", range.end())),
+        if bytes < *range.start() {
+            return Err(format!("the minimum is {}", range.start()));
         }
+        if bytes > *range.end() {
+            return Err(format!("the maximum is {}", range.end()));
+        }
+        Ok(bytes)
     }
 }
 

@@ -71,6 +71,7 @@ impl HistoryFlags {
             let mistake = "has no effect without --history: add --history 24h";
             warnings.push(warnings::suspicious_flag("history-bytes", mistake));
         }
+
         let Some(Limits { duration, bytes }) = self.limits() else { return warnings };
         if duration < PLAUSIBLE_DURATION && self.history.is_some_and(|given| !given.has_unit) {
             let number = duration.as_secs();
@@ -79,6 +80,7 @@ impl HistoryFlags {
             );
             warnings.push(warnings::suspicious_flag("history", mistake));
         }
+
         if bytes < PLAUSIBLE_BYTES && !self.history_bytes.has_unit {
             let mistake =
                 format!("{bytes} has no unit, so it means bytes: write one, as in {bytes}gb");

@@ -20,6 +20,7 @@ const BLANK: &str = "begins or ends with a space or a line end, which counts as 
 /// Returns a warning for each suspicious flag. None of them is about the user or the password.
 pub fn of_flags(flags: &Flags) -> Vec<Warning> {
     let mut warnings = flags.clients.history.mistakes();
+
     // A wrong path of any other file stops the start.
     for (flag, path) in [("data-dir", Some(&flags.data_dir)), ("log-file", flags.log_file.as_ref())]
     {
@@ -28,6 +29,7 @@ pub fn of_flags(flags: &Flags) -> Vec<Warning> {
             warnings.push(warnings::suspicious_flag(flag, format!("{path:?} {mistake}")));
         }
     }
+
     for (flag, text) in [
         ("id", flags.id.as_ref()),
         ("advertise", flags.advertise.as_ref()),
@@ -166,7 +168,10 @@ mod tests {
             ("sesame # of Redis", "comment"),
             ("/run/secrets/redis_password", "--password-file"),
         ] {
-            assert!(in_password(password).is_some_and(|it| it.contains(mistake)), "{password}");
+            assert!(
+                in_password(password).is_some_and(|found| found.contains(mistake)),
+                "{password}"
+            );
         }
         for password in ["$ecret", "a${b}c", "/9j/4AAQ+kZJ", "\"", "open sesame", "~x#y", "$"] {
             assert_eq!(in_password(password), None, "{password}");

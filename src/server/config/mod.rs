@@ -114,27 +114,16 @@ impl TryFrom<Flags> for Settings {
     type Error = String;
 
     fn try_from(flags: Flags) -> Result<Self, String> {
-        flags.id.as_deref().map(check_name).transpose()?;
+        if let Some(name) = &flags.id {
+            check_name(name)?;
+        }
         let (listen, advertise) =
             listen_and_advertise("--listen", &flags.listen, &flags.advertise)?;
         let (peer_listen, peer_advertise) =
             listen_and_advertise("--peer-listen", &flags.peer_listen, &flags.peer_advertise)?;
         flags.clients.check_advertised(&advertise)?;
-        refuse_password("--join", &flags.join.join(","))?;
-        let join = elements(&flags.join).map(parse_join_address).collect::<Result<Vec<_>, _>>()?;
-        if flags.rebuild && join.is_empty() {
-            return Err(
-                "--rebuild also needs --join: name members of the cluster to rebuild the node from"
-                    .into(),
-            );
-        }
-        // A script may have produced an empty list. This node must not create a cluster then.
-        if !flags.join.is_empty() && join.is_empty() {
-            return Err(
-                "--join is empty: name a member, or leave the flag out to create a new cluster"
-                    .into(),
-            );
-        }
+        let join = join_addresses(&flags)?;
+
         let extras = Extras::of_flags(&flags);
         if extras.read_replica && join.is_empty() {
             return Err(
@@ -148,12 +137,15 @@ impl TryFrom<Flags> for Settings {
         for warning in &extras.mistakes {
             log::warn!("{warning}");
         }
+
         let bootstrap = flags.bootstrap == BootstrapFlag::Auto && extras.missing_password.is_none();
-        let credentials =
-            match flags.clients.like_redis.as_ref().and_then(|start| start.password.clone()) {
-                Some(password) => Some(Credentials::new(flags.credentials.user.clone(), password)?),
-                None => Credentials::load(&flags.credentials)?,
-            };
+        let requirepass =
+            flags.clients.like_redis.as_ref().and_then(|start| start.password.clone());
+        let credentials = match requirepass {
+            Some(password) => Some(Credentials::new(flags.credentials.user.clone(), password)?),
+            None => Credentials::load(&flags.credentials)?,
+        };
+
         let config = ServerConfig {
             is_named: flags.id.is_some(),
             run: Run((os::random_u128() as u64).max(1)),
@@ -193,9 +185,30 @@ impl TryFrom<Flags> for Settings {
             segment_bytes: flags.segment_bytes,
             snapshot_log_bytes: flags.snapshot_log_bytes,
         };
+
         flags.clients.site.check_client_ca(config.credentials.is_some())?;
         Ok(Self { config, extras })
     }
+}
+
+/// Returns the addresses of `--join`.
+fn join_addresses(flags: &Flags) -> Result<Vec<String>, String> {
+    refuse_password("--join", &flags.join.join(","))?;
+    let join = elements(&flags.join).map(parse_join_address).collect::<Result<Vec<_>, _>>()?;
+
+    if flags.rebuild && join.is_empty() {
+        return Err(
+            "--rebuild also needs --join: name members of the cluster to rebuild the node from"
+                .into(),
+        );
+    }
+    // A script may have produced an empty list. This node must not create a cluster then.
+    if !flags.join.is_empty() && join.is_empty() {
+        return Err(
+            "--join is empty: name a member, or leave the flag out to create a new cluster".into(),
+        );
+    }
+    Ok(join)
 }
 
 /// Checks the name of a node.
@@ -265,6 +278,7 @@ mod tests {
         for args in wrong {
             assert!(parse(args).unwrap_err().contains(args[0]), "{args:?}");
         }
+
         for empty in ["", ",", " "] {
             assert!(parse(&["--join", empty]).unwrap_err().contains("--join is empty"));
         }
@@ -292,9 +306,11 @@ mod tests {
         for wrong in ["redis://a:1/2", "rediss://a:1"] {
             assert!(parse(&["--join", wrong]).unwrap_err().contains("write only HOST:PORT"));
         }
+
         assert_eq!(join(":3001"), ["127.0.0.1:3001"]);
         assert_eq!(join("a,10.0.0.1,[::1]"), ["a:3001", "10.0.0.1:3001", "[::1]:3001"]);
         assert!(parse(&["--join", "3001"]).unwrap_err().contains("--join"));
+
         assert!(parse(&["--rebuild"]).unwrap_err().contains("--join"));
         let config = parse(&["--peer-listen", ":4001", "--bootstrap", "never"]).unwrap();
         assert_eq!(config.peer_advertise, "0.0.0.0:4001");
@@ -305,9 +321,11 @@ mod tests {
     fn errors_name_the_flag_and_its_values() {
         assert!(parse(&["--read-mode", "guess"]).unwrap_err().contains("--read-mode"));
         assert!(parse(&["--id", ""]).unwrap_err().contains("--id"));
+
         let loud = parse(&["--log-level", "loud"]).unwrap_err();
         assert!(loud.contains("--log-level") && loud.contains("warn, info"), "{loud}");
         assert!(parse(&["--log-level", "WARN"]).is_ok());
+
         let policy = parse(&["--max-memory-policy", "lru"]).unwrap_err();
         assert!(policy.contains("allkeys-lru"), "{policy}");
         let config = parse(&["--max-memory-policy", "AllKeys-LFU"]).unwrap();
@@ -334,8 +352,10 @@ mod tests {
         let config = parse(&[&args[..], &["--snapshot-log-bytes", "1000"]].concat()).unwrap();
         assert_eq!(config.memory.bytes, 1 << 30);
         assert_eq!((config.segment_bytes, config.snapshot_log_bytes), (512 << 10, 1000));
+
         let defaults = parse(&[]).unwrap();
         assert_eq!((defaults.segment_bytes, defaults.snapshot_log_bytes), (64 << 20, 64 << 20));
+
         for (wrong, reason) in [("1tb", "like 512mb or 1gb"), ("5", "the minimum is 1048576")] {
             let error = parse(&["--max-memory-bytes", wrong]).unwrap_err();
             assert!(error.contains(wrong) && error.contains(reason), "{error}");

@@ -52,6 +52,7 @@ fn client_warnings(names: &[String], own: &[String]) -> Vec<String> {
             warnings.push(warning(name, Some(meant)));
         }
     }
+
     // A name that is closest to a variable which only the node reads is left to the node.
     let of_both = [&names_of_node(), own].concat();
     for name in unknown_to_node(names) {
@@ -80,7 +81,8 @@ fn names_of_node() -> Vec<String> {
 }
 
 fn known_names(command: &Command, without_flag: &[&str]) -> Vec<String> {
-    let of_flags = command.get_arguments().filter_map(Arg::get_env).filter_map(|it| it.to_str());
+    let of_flags =
+        command.get_arguments().filter_map(Arg::get_env).filter_map(|name| name.to_str());
     of_flags.chain(without_flag.iter().copied()).map(str::to_owned).collect()
 }
 
@@ -90,7 +92,9 @@ fn is_of_kubernetes(name: &str, names: &[String]) -> bool {
     let services = names.iter().filter_map(|name| name.strip_suffix("SERVICE_HOST"));
     let mut endings =
         services.chain([NODE_PREFIX]).filter_map(|service| name.strip_prefix(service));
-    endings.any(|it| it == "PORT" || it.starts_with("PORT_") || it.starts_with("SERVICE_"))
+    endings.any(|ending| {
+        ending == "PORT" || ending.starts_with("PORT_") || ending.starts_with("SERVICE_")
+    })
 }
 
 /// Returns the known name that is closest to `name`, if one is close. Among equally close ones, it
@@ -105,6 +109,7 @@ fn nearest<'a>(name: &str, known: &'a [String]) -> Option<&'a String> {
             && (meant.starts_with(&given) || given.starts_with(&meant));
         (is_typo || is_beginning).then_some((candidate, distance))
     };
+
     let closest = known.iter().filter_map(with_distance).min_by_key(|&(_, distance)| distance);
     closest.map(|(candidate, _)| candidate)
 }

@@ -54,9 +54,11 @@ impl Nodes {
         let host = with_brackets(host);
         let first_port = find_ports(&host, 2 * count)
             .map_err(|error| format!("cannot listen on {host} (--host): {error}"))?;
+
         let dir = std::env::temp_dir().join(format!("raftcache-demo.{:016x}", random()));
         os::create_private_dir(&dir)
             .map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
+
         let processes = std::iter::repeat_with(|| None).take(count).collect();
         Ok(Self { dir, host, first_port, processes, patience })
     }
@@ -90,7 +92,8 @@ impl Nodes {
     pub fn start(&mut self, number: usize) -> Result<(), String> {
         let child = self.command(number).and_then(|mut command| command.spawn());
         let name = Self::name(number);
-        self.processes[number] = Some(child.map_err(|it| format!("cannot start {name}: {it}"))?);
+        let child = child.map_err(|error| format!("cannot start {name}: {error}"))?;
+        self.processes[number] = Some(child);
         Ok(())
     }
 
@@ -103,12 +106,14 @@ impl Nodes {
         if number > 0 {
             command.args(["--join", &self.address(0)]);
         }
+
         // A variable that is meant for a real node could make this one join a real cluster.
         for (variable, _) in std::env::vars_os() {
             if variable.as_encoded_bytes().to_ascii_uppercase().starts_with(b"CACHED_") {
                 command.env_remove(variable);
             }
         }
+
         // The system closes this pipe however the demo exits, so no node outlives it.
         command.env(EXIT_WITH_STDIN, "1").stdin(Stdio::piped());
         let log = File::options().create(true).append(true).open(self.log_path(number))?;
@@ -131,7 +136,8 @@ impl Nodes {
     fn wait_for_unlock(&self, number: usize) {
         let path = self.dir.join(Self::name(number)).join(StdDisk::LOCK);
         let is_locked =
-            || File::open(&path).is_ok_and(|it| os::try_lock(&it, Lock::Exclusive).is_err());
+            || File::open(&path).is_ok_and(|file| os::try_lock(&file, Lock::Exclusive).is_err());
+
         let start = Instant::now();
         while is_locked() && start.elapsed() < UNLOCK_TIMEOUT {
             std::thread::sleep(LOOK_AGAIN);
@@ -147,20 +153,8 @@ impl Nodes {
                 self.kill(number);
                 continue;
             }
-            let (name, start) = (Self::name(number), Instant::now());
-            loop {
-                match child
-                    .try_wait()
-                    .map_err(|error| format!("cannot wait for {name}: {error}"))?
-                {
-                    Some(status) if status.success() => break,
-                    Some(status) => return Err(format!("{name} has stopped with {status}")),
-                    None if start.elapsed() > self.patience => {
-                        return Err(format!("{name} hasn't stopped in time"));
-                    }
-                    None => sleep(LOOK_AGAIN).await,
-                }
-            }
+
+            wait_for_exit(child, &Self::name(number), self.patience).await?;
             self.processes[number] = None;
         }
         Ok(())
@@ -216,6 +210,7 @@ impl Nodes {
             {
                 return Ok(*number);
             }
+
             for (number, process) in self.processes.iter_mut().enumerate() {
                 if let Some(Ok(Some(status))) = process.as_mut().map(Child::try_wait) {
                     return Err(format!("{} has stopped with {status}", Self::name(number)));
@@ -244,9 +239,28 @@ impl Nodes {
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        (0..self.count()).for_each(|number| self.kill(number));
+        for number in 0..self.count() {
+            self.kill(number);
+        }
         if let Err(error) = fs::remove_dir_all(&self.dir) {
             eprintln!("cached: warning: cannot delete {}: {error}", self.dir.display());
+        }
+    }
+}
+
+/// Waits for a node that was asked to stop. Fails unless it exits successfully in time.
+async fn wait_for_exit(child: &mut Child, name: &str, patience: Duration) -> Result<(), String> {
+    let start = Instant::now();
+    loop {
+        let status =
+            child.try_wait().map_err(|error| format!("cannot wait for {name}: {error}"))?;
+        match status {
+            Some(status) if status.success() => return Ok(()),
+            Some(status) => return Err(format!("{name} has stopped with {status}")),
+            None if start.elapsed() > patience => {
+                return Err(format!("{name} hasn't stopped in time"));
+            }
+            None => sleep(LOOK_AGAIN).await,
         }
     }
 }
@@ -262,6 +276,7 @@ fn find_ports(host: &str, count: usize) -> io::Result<usize> {
         let first = usize::from(FIRST_PORTS.start) + random() as usize % FIRST_PORTS.len();
         let try_port = |port| TcpListener::bind(format!("{host}:{port}")).map(drop);
         outcome = (first..first + count).try_for_each(try_port).map(|()| first);
+
         // Windows denies the ports that it has reserved. Other errors concern the host.
         let is_taken = |error: &io::Error| {
             matches!(error.kind(), io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied)

@@ -31,7 +31,10 @@ fn is_small(layout: Layout) -> bool {
 const MAX_QUEUED: usize = 8;
 
 /// Memory of the system's allocator that nothing refers to any more. Dropping this frees it.
-struct Unused(*mut u8, Layout);
+struct Unused {
+    start: *mut u8,
+    layout: Layout,
+}
 
 // SAFETY: this is the only pointer to the block, and any thread may free a block.
 unsafe impl Send for Unused {}
@@ -39,7 +42,7 @@ unsafe impl Send for Unused {}
 impl Drop for Unused {
     fn drop(&mut self) {
         // SAFETY: `System` has allocated the block with this layout, and it is freed only here.
-        unsafe { System.dealloc(self.0, self.1) }
+        unsafe { System.dealloc(self.start, self.layout) }
     }
 }
 
@@ -55,10 +58,15 @@ impl Allocator {
     /// Starts the thread. If that fails, large blocks are still freed at once.
     pub fn start(&self) {
         let (queue, blocks) = sync_channel::<Unused>(MAX_QUEUED);
-        // SAFETY: nothing refers to a block any more, and it is freed only afterwards.
-        let empty = |block: Unused| unsafe { os::release_pages(block.0, block.1.size()) };
-        let free_all = move || blocks.iter().for_each(empty);
-        if std::thread::Builder::new().name("free".to_owned()).spawn(free_all).is_ok() {
+        let free_all = move || {
+            for block in blocks {
+                // SAFETY: nothing refers to a block any more, and it is freed only afterwards.
+                unsafe { os::release_pages(block.start, block.layout.size()) };
+            }
+        };
+
+        let spawned = std::thread::Builder::new().name("free".to_owned()).spawn(free_all);
+        if spawned.is_ok() {
             let _ = self.0.set(queue);
         }
     }
@@ -120,7 +128,9 @@ unsafe impl GlobalAlloc for Allocator {
             // SAFETY: a block with a small layout has come from mimalloc.
             return unsafe { MiMalloc.dealloc(block, layout) };
         }
-        let block = Unused(block, layout);
+
+        // A block that isn't queued is dropped here, which frees it.
+        let block = Unused { start: block, layout };
         if layout.size() >= BLOCK_BYTES {
             self.free_later(block);
         }
@@ -133,8 +143,8 @@ mod tests {
 
     #[test]
     fn a_block_keeps_its_bytes_when_it_changes_its_owner() {
-        let (allocator, layout) =
-            (Allocator::unstarted(), |size| Layout::array::<u8>(size).unwrap());
+        let allocator = Allocator::unstarted();
+        let layout = |size| Layout::array::<u8>(size).unwrap();
         // SAFETY: each call names the present size of the block, which is never below 4.
         unsafe {
             let mut block = allocator.alloc(layout(4));
@@ -158,7 +168,7 @@ mod tests {
             // SAFETY: the layout isn't empty, and the block is freed with the same one.
             unsafe { allocator.dealloc(allocator.alloc(layout), layout) };
         }
-        let sizes: Vec<_> = blocks.try_iter().map(|block| block.1.size()).collect();
+        let sizes: Vec<_> = blocks.try_iter().map(|block| block.layout.size()).collect();
         assert_eq!(sizes, [BLOCK_BYTES, BLOCK_BYTES + 1]);
     }
 }

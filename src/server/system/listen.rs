@@ -39,7 +39,8 @@ pub fn limit_connections(wanted: usize, descriptors: Option<u64>) -> usize {
 /// Listens on the addresses of a flag.
 pub fn listen(flag: &'static str, addresses: &[String]) -> Result<Vec<StdListener>, StartError> {
     let sockets = bind(flag, addresses)?;
-    open(flag, &sockets).map(|()| sockets)
+    open(flag, &sockets)?;
+    Ok(sockets)
 }
 
 /// Binds the addresses of a flag, which fails if another process listens there. No connection is
@@ -49,40 +50,54 @@ pub fn listen(flag: &'static str, addresses: &[String]) -> Result<Vec<StdListene
 /// A name, or an address without a host, stands for several addresses. One of them has to work. The
 /// others are taken if they can be: the machine may lack IPv6, or the flag may name them too.
 pub fn bind(flag: &'static str, addresses: &[String]) -> Result<Vec<StdListener>, StartError> {
-    let (mut sockets, mut further) = (Vec::new(), Vec::new());
+    let mut sockets = Vec::new();
+    let mut further = Vec::new();
     for address in addresses {
         let failed = |reason| StartError::Listen { flag, address: address.clone(), reason };
         let mut candidates = resolve(address).map_err(|error| failed(explain_lookup(&error)))?;
-        let mut error = io::Error::from(io::ErrorKind::AddrNotAvailable);
-        let socket = loop {
-            // With only its other address, this node would share a port with another process.
-            let next = candidates.next().filter(|_| error.kind() != io::ErrorKind::AddrInUse);
-            match bind_one(next.ok_or_else(|| failed(explain_bind(&error)))?, false) {
-                Ok(socket) => break socket,
-                Err(reason) => error = reason,
-            }
-        };
+        let socket = bind_first(&mut candidates).map_err(|error| failed(explain_bind(&error)))?;
         let port = socket.local_addr()?.port();
         further.extend(candidates.map(|candidate| SocketAddr::new(candidate.ip(), port)));
         sockets.push(socket);
     }
+
     for address in further {
-        let overlaps = |taken: SocketAddr| {
-            let is_wildcard = taken.ip().is_unspecified() || address.ip().is_unspecified();
-            let is_alike = taken.is_ipv6() == address.is_ipv6();
-            taken == address || (taken.port() == address.port() && is_alike && is_wildcard)
-        };
-        if !sockets.iter().flat_map(StdListener::local_addr).any(overlaps) {
-            match bind_one(address, true) {
-                Ok(socket) => sockets.push(socket),
-                Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                    log::warn!("not listening on {address} ({flag}): {}", explain_bind(&error));
-                }
-                Err(error) => log::debug!("not listening on {address} ({flag}): {error}"),
+        let mut bound = sockets.iter().flat_map(StdListener::local_addr);
+        if bound.any(|taken| overlaps(taken, address)) {
+            continue;
+        }
+
+        let is_only_v6 = true;
+        match bind_one(address, is_only_v6) {
+            Ok(socket) => sockets.push(socket),
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                log::warn!("not listening on {address} ({flag}): {}", explain_bind(&error));
             }
+            Err(error) => log::debug!("not listening on {address} ({flag}): {error}"),
         }
     }
     Ok(sockets)
+}
+
+/// Binds the first candidate that works, and leaves the later ones in the iterator.
+fn bind_first(candidates: &mut impl Iterator<Item = SocketAddr>) -> io::Result<StdListener> {
+    let is_only_v6 = false;
+    let mut last_error = io::Error::from(io::ErrorKind::AddrNotAvailable);
+    for candidate in candidates {
+        match bind_one(candidate, is_only_v6) {
+            Ok(socket) => return Ok(socket),
+            // With only its other address, this node would share a port with another process.
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Err(error),
+            Err(error) => last_error = error,
+        }
+    }
+    Err(last_error)
+}
+
+fn overlaps(taken: SocketAddr, address: SocketAddr) -> bool {
+    let is_wildcard = taken.ip().is_unspecified() || address.ip().is_unspecified();
+    let is_alike = taken.is_ipv6() == address.is_ipv6();
+    taken == address || (taken.port() == address.port() && is_alike && is_wildcard)
 }
 
 fn resolve(address: &str) -> io::Result<std::vec::IntoIter<SocketAddr>> {
@@ -205,7 +220,7 @@ mod tests {
 
     #[test]
     fn only_a_node_without_authentication_on_the_network_is_warned() {
-        let [all, local] = ["0.0.0.0:1", "127.0.0.1:1"].map(|it| it.parse().unwrap());
+        let [all, local] = ["0.0.0.0:1", "127.0.0.1:1"].map(|text| text.parse().unwrap());
         assert!(exposure(all, false).unwrap().contains("CACHED_PASSWORD"));
         assert_eq!([exposure(all, true), exposure(local, false)], [None, None]);
     }
@@ -232,16 +247,19 @@ mod tests {
         let has_v6 = StdListener::bind("[::1]:0").is_ok();
         let reached = || ["127.0.0.1", "::1"].map(|host| TcpStream::connect((host, port)).is_ok());
         assert_eq!(reached(), [false, false]);
+
         open("--listen", &sockets).unwrap();
         assert_eq!(reached(), [true, has_v6]);
+
         let error = listen("--listen", &[format!("localhost:{port}")]).unwrap_err().to_string();
         assert!(error.contains("another process uses"), "{error}");
     }
 
     #[test]
     fn no_host_stands_for_both_versions_of_ip() {
-        let hosts =
-            |address| resolve(address).unwrap().map(|it| it.to_string()).collect::<Vec<_>>();
+        let hosts = |address| {
+            resolve(address).unwrap().map(|socket| socket.to_string()).collect::<Vec<_>>()
+        };
         assert_eq!(hosts(":7"), ["0.0.0.0:7", "[::]:7"]);
         assert_eq!(hosts("0.0.0.0:7"), ["0.0.0.0:7"]);
     }
@@ -253,6 +271,7 @@ mod tests {
         let _client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         listener.set_nonblocking(false).unwrap();
         let accepted = listener.accept().unwrap().0;
+
         let socket = SockRef::from(&accepted);
         os::inherit_keep_alive(&SockRef::from(&listener), &socket).unwrap();
         assert!(socket.keepalive().unwrap());
@@ -268,6 +287,7 @@ mod tests {
         for part in ["--listen", &address, "another process uses", "choose another port"] {
             assert!(error.contains(part), "no {part:?} in {error:?}");
         }
+
         let error = io::Error::from(io::ErrorKind::AddrNotAvailable);
         assert!(explain_bind(&error).contains("name one of its own"));
         assert!(explain_lookup(&error).contains("can't be resolved"));

@@ -58,6 +58,7 @@ fn queue() -> MutexGuard<'static, Queue> {
 pub fn start(level: LevelFilter, path: Option<PathBuf>) -> io::Result<()> {
     let output = open(path.as_deref())?;
     std::thread::Builder::new().name("log".to_owned()).spawn(|| write_lines(output, path))?;
+
     let target = Target::Pipe(Box::new(ToQueue { since: Instant::now(), waited: Duration::ZERO }));
     // The logger takes every message, so that CONFIG SET has to change only the level of `log`.
     let mut logger = env_logger::Builder::new();
@@ -103,10 +104,13 @@ struct ToQueue {
 
 impl Write for ToQueue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let (mut queue, begun) = (queue(), Instant::now());
+        let mut queue = queue();
+        let begun = Instant::now();
         if begun >= self.since + Duration::from_secs(1) {
-            (self.since, self.waited) = (begun, Duration::ZERO);
+            self.since = begun;
+            self.waited = Duration::ZERO;
         }
+
         if queue.bytes + line.len() > MAX_QUEUED_BYTES {
             queue.dropped += 1;
         } else {
@@ -123,19 +127,24 @@ impl Write for ToQueue {
 }
 
 fn write_lines(mut output: Box<dyn Write + Send>, path: Option<PathBuf>) {
-    let (mut repeats, mut reported_drops) = (Repeats::default(), 0);
+    let mut repeats = Repeats::default();
+    let mut reported_drops = 0;
     loop {
         let waited = CHANGED.wait_timeout_while(queue(), TICK, |queue| queue.lines.is_empty());
-        let waited = waited.unwrap_or_else(PoisonError::into_inner).0;
-        let (line, dropped) = (waited.lines.front().cloned(), waited.dropped);
-        drop(waited);
+        let (locked, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let line = locked.lines.front().cloned();
+        let dropped = locked.dropped;
+        drop(locked);
+
         let mut text = repeats.text_for(line.as_deref(), Instant::now());
-        if os::HANGUP.swap(false, Ordering::Relaxed) {
+        let must_reopen = os::HANGUP.swap(false, Ordering::Relaxed);
+        if must_reopen {
             match open(path.as_deref()) {
                 Ok(reopened) => output = reopened,
                 Err(error) => text += &own_line(&format!("cannot reopen --log-file: {error}")),
             }
         }
+
         let is_idle = line.as_ref().is_none_or(String::is_empty);
         let reports_drops = is_idle && dropped > reported_drops;
         if reports_drops {
@@ -143,6 +152,7 @@ fn write_lines(mut output: Box<dyn Write + Send>, path: Option<PathBuf>) {
             text +=
                 &own_line(&format!("{count} lines were dropped, because the log didn't take them"));
         }
+
         if IS_JSON.load(Ordering::Relaxed) {
             text = to_json(&text);
         }
@@ -150,6 +160,8 @@ fn write_lines(mut output: Box<dyn Write + Send>, path: Option<PathBuf>) {
         if reports_drops && is_written {
             reported_drops = dropped;
         }
+
+        // The line leaves the queue only now, because `submit` waits for an empty queue.
         if let Some(line) = line {
             let mut queue = queue();
             queue.lines.pop_front();
@@ -176,10 +188,9 @@ fn now() -> String {
 fn to_json(text: &str) -> String {
     let mut json = String::new();
     for line in text.replace("\n    ", " ").lines() {
-        let head = line.strip_prefix('[').and_then(|rest| rest.split_once("] "));
-        let parts = head.and_then(|(head, message)| Some((head.split_once(' ')?, message)));
         let now = now();
-        let ((time, level), message) = parts.unwrap_or(((&now, "error"), line));
+        let (time, level, message) = split_line(line).unwrap_or((now.as_str(), "error", line));
+
         let level = level.trim().to_ascii_lowercase();
         json += &format!(
             "{}\n",
@@ -189,28 +200,48 @@ fn to_json(text: &str) -> String {
     json
 }
 
+/// Splits `[TIME LEVEL] MESSAGE` into these three parts.
+fn split_line(line: &str) -> Option<(&str, &str, &str)> {
+    let (head, message) = line.strip_prefix('[')?.split_once("] ")?;
+    let (time, level) = head.split_once(' ')?;
+    Some((time, level, message))
+}
+
 /// Counts the repetitions of the last line.
 #[derive(Default)]
 struct Repeats {
     /// The last line, without the parts that may differ between repetitions.
     event: String,
-    /// The number of repetitions that aren't written yet, the time of the first, and the last one.
-    unwritten: Option<(u64, Instant, String)>,
+    unwritten: Option<Unwritten>,
+}
+
+/// The repetitions that aren't written yet.
+struct Unwritten {
+    count: u64,
+    first_at: Instant,
+    last_line: String,
 }
 
 impl Repeats {
     /// Returns what to write for a line, or now that some time has passed without one.
     fn text_for(&mut self, line: Option<&str>, now: Instant) -> String {
         let mut text = String::new();
-        match line.map(|line| (line, event_of(line))) {
-            Some((line, event)) if event == self.event && !line.is_empty() => {
-                let (count, since, _) = self.unwritten.take().unwrap_or((0, now, String::new()));
-                self.unwritten = Some((count + 1, since, line.to_owned()));
+        if let Some(line) = line {
+            let event = event_of(line);
+            if event == self.event && !line.is_empty() {
+                let first = Unwritten { count: 0, first_at: now, last_line: String::new() };
+                let unwritten = self.unwritten.get_or_insert(first);
+                unwritten.count += 1;
+                unwritten.last_line = line.to_owned();
+            } else {
+                text = self.take_count() + line;
+                self.event = event;
             }
-            Some((line, event)) => (text, self.event) = (self.take_count() + line, event),
-            None => {}
         }
-        if self.unwritten.as_ref().is_some_and(|&(_, since, _)| now >= since + REPEAT_INTERVAL) {
+
+        if let Some(unwritten) = &self.unwritten
+            && now >= unwritten.first_at + REPEAT_INTERVAL
+        {
             text += &self.take_count();
         }
         text
@@ -218,8 +249,10 @@ impl Repeats {
 
     fn take_count(&mut self) -> String {
         match self.unwritten.take() {
-            Some((1, _, line)) => line,
-            Some((count, _, line)) => format!("{} (repeated {count} times)\n", line.trim_end()),
+            Some(Unwritten { count: 1, last_line, .. }) => last_line,
+            Some(Unwritten { count, last_line, .. }) => {
+                format!("{} (repeated {count} times)\n", last_line.trim_end())
+            }
             None => String::new(),
         }
     }
@@ -231,7 +264,9 @@ fn event_of(line: &str) -> String {
     let message = line.split_once(' ').map_or(line, |(_, message)| message);
     let without_client = || {
         let (before, rest) = message.split_once(" client ")?;
-        Some([before, rest.split_once(" (id=")?.1.split_once(')')?.1].concat())
+        let (_address, rest) = rest.split_once(" (id=")?;
+        let (_id, after) = rest.split_once(')')?;
+        Some([before, after].concat())
     };
     without_client().unwrap_or_else(|| message.to_owned())
 }
@@ -254,9 +289,11 @@ mod tests {
 
     #[test]
     fn repetitions_become_one_line_with_their_number() {
-        let (mut repeats, now) = (Repeats::default(), Instant::now());
+        let mut repeats = Repeats::default();
+        let now = Instant::now();
         let line = |n: u32, why| format!("[{n} INFO ] closing client [::1]:{n} (id={n}): {why}\n");
         let mut text = |line: &str| repeats.text_for(Some(line), now);
+
         assert_eq!(text(&line(0, "a")), line(0, "a"));
         assert!((1..1000).all(|n| text(&line(n, "a")).is_empty()));
         assert_eq!(text(&line(7, "b")), line(999, "a (repeated 999 times)") + &line(7, "b"));

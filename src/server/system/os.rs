@@ -152,12 +152,15 @@ mod tests {
         let disk = StdDisk::open_with(temp.path(), file_calls()).unwrap();
         let file = disk.create("a.tmp").unwrap();
         disk.rename("a.tmp", "a").unwrap();
+
         let mut expected = vec![0; 8 * SECTOR_BYTES];
         for round in 1..=20 {
-            let (sector, byte) = (round * 5 % 7, round as u8);
+            let sector = round * 5 % 7;
+            let byte = round as u8;
             let span = sector * SECTOR_BYTES..(sector + 2) * SECTOR_BYTES;
             expected[span.clone()].fill(byte);
             file.write_uncached_at(span.start as u64, &expected[span]).unwrap();
+
             let at = round * 3001 % expected.len();
             expected[at] = !byte;
             file.write_at(at as u64, &[!byte]).unwrap();
@@ -165,6 +168,7 @@ mod tests {
             if round % 3 == 0 {
                 file.sync_data().unwrap();
             }
+
             let mut found = vec![0; file.size().unwrap() as usize];
             disk.open("a").unwrap().read_at(0, &mut found).unwrap();
             assert!(found == expected[..found.len()], "round {round}");

@@ -238,6 +238,7 @@ async fn return_in_slices() {
             }
         }
     }
+
     while !pieces.is_empty() {
         pieces.truncate(pieces.len().saturating_sub(FREED_PIECES));
         sleep(PAUSE_AFTER_SLICE).await;
@@ -251,6 +252,7 @@ fn take_slice(pieces: &mut Vec<Vec<u8>>, piece_bytes: usize) -> bool {
     if pieces.try_reserve(count).is_err() {
         return false;
     }
+
     let mapped_before = os::mapped_bytes();
     for _ in 0..count {
         let mut piece = Vec::new();

@@ -137,8 +137,13 @@ impl Directives {
     /// Returns the directives that no later one overrides.
     pub fn in_force(&self) -> impl Iterator<Item = &Directive> {
         let mut seen = std::collections::BTreeSet::new();
-        let mut last: Vec<_> =
-            self.all.iter().rev().filter(|directive| seen.insert(&directive.setting)).collect();
+        let mut last = Vec::new();
+        for directive in self.all.iter().rev() {
+            let is_last = seen.insert(&directive.setting);
+            if is_last {
+                last.push(directive);
+            }
+        }
         last.reverse();
         last.into_iter()
     }

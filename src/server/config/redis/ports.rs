@@ -65,7 +65,8 @@ pub fn set_addresses(
     }
 
     if !translation.is_given("peer-listen") {
-        flags.peer_listen = peer_addresses(&addresses, port, !flags.join.is_empty())?;
+        let has_peers = !flags.join.is_empty();
+        flags.peer_listen = peer_addresses(&addresses, port, has_peers)?;
     }
     flags.listen = addresses;
 
@@ -138,10 +139,8 @@ pub fn protect(flags: &mut Flags) -> Result<Option<String>, String> {
     const ADVICE: &str =
         "set `requirepass`, or `protected-mode no` if only trusted machines can connect";
 
-    let joined = elements(&flags.join).flat_map(parse_join_address);
-    if let Some(remote) =
-        Vec::from_iter(joined).iter().find(|address| !is_loopback(host_of(address)))
-    {
+    let joined: Vec<_> = elements(&flags.join).flat_map(parse_join_address).collect();
+    if let Some(remote) = joined.iter().find(|address| !is_loopback(host_of(address))) {
         return Err(format!(
             "in protected mode, a node without a password listens only on loopback, so it can't form \
              a cluster with {remote}: {ADVICE}"
