@@ -275,6 +275,26 @@ fn a_key_that_an_open_cluster_gave_away_does_not_bypass_a_requirepass() {
 }
 
 #[test]
+fn a_node_with_a_requirepass_replaces_the_key_when_an_open_member_leaves() {
+    let mut cluster = Cluster::of(2, &[]);
+    let first_keys = keys(&cluster.nodes[0]);
+    cluster.nodes[0].flags.push(format!("--requirepass={PASSWORD}"));
+    cluster.nodes[0].restart();
+    wait_new_key(&cluster, &first_keys);
+
+    let open_member = cluster.nodes.pop().unwrap();
+    let its_keys = keys(&open_member);
+    let leave = Request::Leave { name: open_member.name.clone() };
+    eventually("the open member has left", || {
+        let reply = call(&cluster.nodes[0], leave.clone());
+        let members = wait_status(&cluster.nodes[0], |_| true).members;
+        if members.len() == 1 { Ok(()) } else { Err(format!("{reply:?}")) }
+    });
+
+    wait_new_key(&cluster, &its_keys);
+}
+
+#[test]
 fn members_move_and_rebuild_without_a_password() {
     let mut cluster = start_with_auth(3);
     for node in &mut cluster.nodes {

@@ -1,7 +1,7 @@
 //! Carries out the leader's decisions about node keys, and keeps the key file up to date.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -63,14 +63,20 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>) {
 /// Asks for a new node key if this node withholds its keys in a cluster that admits any node.
 ///
 /// Any caller may have obtained the present key, and a proof of it would spare that caller this node's
-/// password. Each such node asks once after its start, so the key also changes after the last member
-/// has stopped handing it out.
+/// password. Each such node asks after its start, and again whenever a member has left. So the key also
+/// changes after the last member has stopped handing it out.
 pub(crate) async fn replace_exposed_key(router: Rc<RefCell<Router>>, requests: Rc<OwnRequests>) {
     let is_exposed = || router.borrow().group().has_exposed_node_key();
+    let mut earlier_members = BTreeSet::new();
+    let mut is_due = true;
 
     while router.borrow().group().demands_password() {
         sleep(INTERVAL).await;
-        if !is_exposed() {
+
+        let members = applied_members(router.borrow().group());
+        is_due |= !earlier_members.is_subset(&members);
+        earlier_members = members;
+        if !is_due || !is_exposed() {
             continue;
         }
 
@@ -81,10 +87,12 @@ pub(crate) async fn replace_exposed_key(router: Rc<RefCell<Router>>, requests: R
         }
 
         let reply = requests.call(Request::Secure(SecurityChange::NewNodeKey)).await;
-        if !matches!(reply, Reply::Error(..)) {
-            return;
-        }
+        is_due = matches!(reply, Reply::Error(..));
     }
+}
+
+fn applied_members(group: &Group) -> BTreeSet<NodeId> {
+    group.raft().applied_membership().iter().map(|(node, _)| node).collect()
 }
 
 /// Notes what a rebuilt node has to know before it has a log.
