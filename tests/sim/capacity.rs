@@ -63,10 +63,12 @@ impl Capacity {
     pub fn note_sent(&mut self, to: NodeId, message: &PeerMessage) {
         let Some(sent) = &mut self.sent else { return };
         let sent = sent.entry(to).or_default();
+
         if let PeerMessage::Snapshot(SnapshotMessage::Chunk { last, offset, bytes }) = message {
             let is_new = sent.chunks.insert((*last, *offset));
             sent.add(bytes.len(), is_new);
         }
+
         if let PeerMessage::Raft { envelope, .. } = message
             && let Message::Append(append) = &envelope.message
         {
@@ -134,6 +136,7 @@ impl World {
         if !self.capacity.is_writing {
             return;
         }
+
         let rates = self.plan.rates.unwrap();
         let rate = rates.link.min(rates.disk / DISK_FACTOR) / 2;
         let number = self.rng.random_range(0..KEYS);
@@ -171,11 +174,18 @@ impl World {
         let goal = self.processes().map(|process| process.raft().last()).max().unwrap();
         self.pass(2 * SECOND);
         let has_applied = self.processes().all(|process| process.raft().applied() >= goal);
+        if !has_applied {
+            return false;
+        }
 
-        has_applied
-            && (0..self.machines.len()).all(|machine| {
-                self.machines[machine].retired || self.succeeds_at(machine, Command::Exists(key(0)))
-            })
+        for machine in 0..self.machines.len() {
+            if !self.machines[machine].retired
+                && !self.succeeds_at(machine, Command::Exists(key(0)))
+            {
+                return false;
+            }
+        }
+        true
     }
 
     fn wait_until_all_keep_up(&mut self) {
@@ -203,6 +213,7 @@ impl World {
         self.start_bulk_load();
         self.begin_faults();
         self.pass(self.plan.faults_us());
+
         self.heal_all();
         // The usual clients would take an unknown share of the capacity.
         self.rest_all(true);

@@ -164,6 +164,11 @@ impl Client {
         self.waiting.is_none() && self.unknown_outcome.is_none()
     }
 
+    fn set_session(&mut self, session: Option<u64>) {
+        self.session = session;
+        self.sequence = 1;
+    }
+
     fn stamp(&self, act: &Act) -> Option<SessionStamp> {
         let sequence = self.sequence;
         self.session.filter(|_| act.is_write()).map(|session| SessionStamp { session, sequence })
@@ -181,6 +186,7 @@ impl Client {
             condition,
         };
         let plain = |name, value| set(name, value, Expiry::Never, Condition::Always);
+
         let commands = match act {
             Act::OpenSession => return Request::OpenSession,
             Act::Get(name) | Act::GetStale(name) => vec![get(name)],
@@ -207,6 +213,7 @@ impl Client {
             Act::GetMortal => vec![get(&MORTAL)],
             Act::DeleteMortal => vec![Command::Delete(key(MORTAL))],
         };
+
         let stale = matches!(act, Act::GetStale(_)) && !self.knows_slots;
         Request::Run {
             batch: Batch::all(commands),
@@ -244,7 +251,8 @@ impl World {
     /// The claim of a request. At the cluster port, READONLY is a mark and no consistency.
     pub fn claim_of(&self, ticket: Ticket) -> Claim {
         let client = self.client_of(ticket).map(|number| &self.clients[number]);
-        let waiting = client.filter(|client| client.knows_slots).and_then(|it| it.waiting.as_ref());
+        let waiting =
+            client.filter(|client| client.knows_slots).and_then(|client| client.waiting.as_ref());
         let follows_readonly = matches!(waiting, Some(Waiting { act: Act::GetStale(_), .. }));
         Claim { follows_readonly, ..Claim::default() }
     }
@@ -268,9 +276,9 @@ impl World {
     pub fn wake_clients(&mut self, within_us: u64) {
         for client in 0..self.clients.len() {
             let delay = self.within((0, within_us));
-            let it = &mut self.clients[client];
-            if it.waiting.is_none() && !it.resting {
-                it.burst = self.rng.random_range(3..20);
+            let state = &mut self.clients[client];
+            if state.waiting.is_none() && !state.resting {
+                state.burst = self.rng.random_range(3..20);
                 self.client_later(client, delay);
             }
         }
@@ -280,8 +288,9 @@ impl World {
     pub fn delay_clients_of(&mut self, machine: usize, range: (u64, u64)) {
         for client in 0..self.clients.len() {
             let delay = self.within(range);
-            let it = &self.clients[client];
-            if it.waiting.is_none() && it.at.is_some_and(|at| at.0 == machine) {
+            let state = &self.clients[client];
+            let is_connected = state.at.is_some_and(|(connected_to, _)| connected_to == machine);
+            if state.waiting.is_none() && is_connected {
                 self.client_later(client, delay);
             }
         }
@@ -304,6 +313,7 @@ impl World {
         if waiting.is_none_or(|waiting| waiting.ticket != ticket) {
             return;
         }
+
         let is_committed = self.is_known_as_committed(client);
         let delay = &mut self.clients[client].waiting.as_mut().unwrap().delay;
         if is_committed {
@@ -311,6 +321,7 @@ impl World {
             self.trace.count("waits for committed writes");
             return self.after(200 * MS, Event::ClientTimeout { client, ticket });
         }
+
         if !delay.is_answered {
             self.check_silence(client);
         }
@@ -321,17 +332,20 @@ impl World {
     /// not applied yet, or was told within the last timeout that the leader has it among those
     /// entries.
     fn is_known_as_committed(&self, client: usize) -> bool {
-        let it = &self.clients[client];
-        let (Some(waiting), Some(at)) = (&it.waiting, it.at) else { return false };
-        if !self.runs(it.shard, at) {
+        let state = &self.clients[client];
+        let (Some(waiting), Some((machine, epoch))) = (&state.waiting, state.at) else {
+            return false;
+        };
+        if !self.runs(state.shard, (machine, epoch)) {
             return false;
         }
         if waiting.delay.noticed_us.is_some_and(|noticed_us| self.now < noticed_us + TIMEOUT_US) {
             return true;
         }
-        let process = self.machines_of(it.shard)[at.0].process.as_ref().unwrap();
-        let request = it.request(&waiting.act, &self.plan);
-        let is_its = |entry: &Entry| {
+
+        let process = self.machines_of(state.shard)[machine].process.as_ref().unwrap();
+        let request = state.request(&waiting.act, &self.plan);
+        let has_request = |entry: &Entry| {
             let Payload::Command(command) = &entry.payload else { return false };
             if let Some(origin) = Origin::of(command) {
                 return origin.run == process.run.0
@@ -346,7 +360,7 @@ impl World {
                 _ => false,
             }
         };
-        process.router.counts().serves && process.raft().peek_committed().any(is_its)
+        process.router.counts().serves && process.raft().peek_committed().any(has_request)
     }
 
     /// Notes the id of a client's request, if a node forwards one with this message.
@@ -367,6 +381,7 @@ impl World {
         if answer.reply != Reply::Pong {
             return;
         }
+
         self.trace.count("notices of commits");
         for waiting in self.clients.iter_mut().filter_map(|client| client.waiting.as_mut()) {
             if waiting.delay.forward_id == Some(*id) {
@@ -388,34 +403,40 @@ impl World {
     /// Sends the next request.
     pub fn client_acts(&mut self, client: usize) {
         let now = self.now;
-        let it = &self.clients[client];
-        if it.acts_at != now || it.waiting.is_some() || (it.resting && it.unknown_outcome.is_none())
-        {
+        let state = &self.clients[client];
+        let has_nothing_to_send = state.resting && state.unknown_outcome.is_none();
+        if state.acts_at != now || state.waiting.is_some() || has_nothing_to_send {
             return;
         }
+
         self.connect(client);
         let Some((machine, epoch)) = self.clients[client].at else {
             return self.client_later(client, 50 * MS);
         };
-        let (called_at, number) = (self.next_number(), self.next_number());
-        let again = self.clients[client].unknown_outcome.take();
-        let act = match &again {
-            Some(waiting) => waiting.act.clone(),
-            None => self.choose(client),
+
+        let sent_at = self.next_number();
+        let number = self.next_number();
+        let earlier_attempt = self.clients[client].unknown_outcome.take();
+        let is_retry = earlier_attempt.is_some();
+        // A retry keeps the time of the first attempt, because that one may have taken effect.
+        let (act, called_at, called_us) = match earlier_attempt {
+            Some(Waiting { act, called_at, called_us, .. }) => (act, called_at, called_us),
+            None => (self.choose(client), sent_at, now),
         };
-        let it = &mut self.clients[client];
-        let ticket = Ticket { connection: it.connection, number };
-        let request = Box::new(it.request(&act, &self.plan));
-        let first = again.as_ref().map_or((called_at, now), |w| (w.called_at, w.called_us));
-        it.waiting = Some(Waiting {
+
+        let state = &mut self.clients[client];
+        let ticket = Ticket { connection: state.connection, number };
+        let request = Box::new(state.request(&act, &self.plan));
+        state.waiting = Some(Waiting {
             ticket,
             act,
-            called_at: first.0,
-            called_us: first.1,
+            called_at,
+            called_us,
             delivered_us: None,
-            is_retry: again.is_some(),
+            is_retry,
             delay: Delay::default(),
         });
+
         let delay = self.within(self.plan.delay_us);
         self.after(delay, Event::Request { machine, epoch, ticket, request });
         self.after(TIMEOUT_US * self.plan.timeouts(), Event::ClientTimeout { client, ticket });
@@ -424,14 +445,16 @@ impl World {
     /// Checks that a node that runs and is not suspended replies in time, if only to say that the
     /// outcome is unknown.
     fn check_silence(&mut self, client: usize) {
-        let it = &self.clients[client];
-        let (Some(waiting), Some((machine, epoch))) = (&it.waiting, it.at) else { return };
+        let state = &self.clients[client];
+        let (Some(waiting), Some((machine, epoch))) = (&state.waiting, state.at) else { return };
         let Some(delivered) = waiting.delivered_us else { return };
+
         let waiting = waiting.clone();
         let since = waiting.delay.noticed_us.unwrap_or(delivered);
         let now = self.now;
         let was_paused = self.invariants.was_paused(machine, delivered);
-        let slack = self.plan.delay_us.1 + self.plan.drift_ppm as u64 * 4;
+        let (_, longest_delay_us) = self.plan.delay_us;
+        let slack = longest_delay_us + self.plan.drift_ppm as u64 * 4;
         if self.process(machine, epoch).is_some() && !was_paused {
             assert!(
                 now - since <= (ANSWERED_WITHIN_US + slack) * self.plan.timeouts(),
@@ -441,38 +464,42 @@ impl World {
         }
     }
 
+    /// Opens a new connection if a client has none, and now and then also if it has one.
     fn connect(&mut self, client: usize) {
         self.enter(self.clients[client].shard);
-        let at = self.clients[client].at;
-        let alive = at.is_some_and(|(machine, epoch)| self.process(machine, epoch).is_some());
-        if alive && !self.rng.random_bool(0.02) {
-            return;
-        }
-        if let Some((machine, epoch)) = at
+        if let Some((machine, epoch)) = self.clients[client].at
             && self.process(machine, epoch).is_some()
         {
+            let reconnects = self.rng.random_bool(0.02);
+            if !reconnects {
+                return;
+            }
             let connection = self.clients[client].connection;
             self.input(machine, Input::ConnectionClosed { connection });
         }
+
         let machine = self.enter_any_machine();
-        let it = &mut self.clients[client];
-        it.connection = ((client as u64 + 1) << 32) + (it.connection & 0xffff_ffff) + 1;
-        it.at = self.machines[machine].process.as_ref().map(|process| (machine, process.epoch));
-        it.shard = self.shard;
-        it.knows_slots = self.plan.has_shards() && self.rng.random_bool(0.2);
-        if it.knows_slots {
-            let connection = it.connection;
+        let state = &mut self.clients[client];
+        // The upper half identifies the client, and the lower half counts its connections.
+        state.connection = ((client as u64 + 1) << 32) + (state.connection & 0xffff_ffff) + 1;
+        state.at = self.machines[machine].process.as_ref().map(|process| (machine, process.epoch));
+        state.shard = self.shard;
+
+        state.knows_slots = self.plan.has_shards() && self.rng.random_bool(0.2);
+        if state.knows_slots {
+            let connection = state.connection;
             self.input(machine, Input::ClusterClient(connection));
         }
     }
 
     fn choose(&mut self, client: usize) -> Act {
-        let it = &self.clients[client];
-        if it.has_session && it.session.is_none() {
+        let state = &self.clients[client];
+        if state.has_session && state.session.is_none() {
             return Act::OpenSession;
         }
+
         let name = REGISTERS[self.rng.random_range(0..REGISTERS.len())];
-        let seen = it.seen.get(name).copied();
+        let seen = state.seen.get(name).copied();
         let value = self.next_number();
         match self.rng.random_range(0..100) {
             0..25 => Act::Get(name),
@@ -496,58 +523,71 @@ impl World {
     /// `applied`, or it passes on a reply of the leader.
     pub fn client_is_told(&self, ticket: Ticket, reply: &Reply, applied: u64) {
         // With shards, no single log has the history of the key.
-        let Some(client) = self.client_of(ticket).filter(|_| !self.plan.has_shards()) else {
+        if self.plan.has_shards() {
             return;
-        };
-        let waiting = self.clients[client].waiting.as_ref().filter(|it| it.ticket == ticket);
+        }
+
+        let Some(client) = self.client_of(ticket) else { return };
+        let waiting =
+            self.clients[client].waiting.as_ref().filter(|waiting| waiting.ticket == ticket);
         let Some(Waiting { act: Act::GetMortal, .. }) = waiting else { return };
         let Reply::Answers(answers) = reply else { return };
+
         let told = found(&answers[0]).map(|item| number(&item.value));
-        let is_so = self.invariants.logs.mortal.explains(applied, told);
-        assert!(is_so, "{MORTAL} = {told:?} contradicts the log from index {applied} on");
+        let is_explained = self.invariants.logs.mortal.explains(applied, told);
+        assert!(is_explained, "{MORTAL} = {told:?} contradicts the log from index {applied} on");
     }
 
     /// The connection is broken, so the outcome of the request is unknown.
     pub fn client_disconnected(&mut self, client: usize, ticket: Ticket) {
-        let it = &mut self.clients[client];
-        let Some(waiting) = it.waiting.take_if(|waiting| waiting.ticket == ticket) else { return };
-        it.at = None;
+        let state = &mut self.clients[client];
+        let Some(waiting) = state.waiting.take_if(|waiting| waiting.ticket == ticket) else {
+            return;
+        };
+        state.at = None;
         self.unknown(client, waiting);
     }
 
     fn unknown(&mut self, client: usize, waiting: Waiting) {
         self.trace.count("unknown outcomes");
-        let it = &mut self.clients[client];
+        let state = &mut self.clients[client];
         if waiting.delivered_us.is_none() && !waiting.is_retry {
             // The node never received the request.
-        } else if it.stamp(&waiting.act).is_some() {
-            it.unknown_outcome = Some(waiting);
+        } else if state.stamp(&waiting.act).is_some() {
+            state.unknown_outcome = Some(waiting);
         } else {
             self.record(&waiting, None);
         }
+
         let rest = self.within((MS, 300 * MS));
         self.client_later(client, rest);
     }
 
     pub fn client_reply(&mut self, client: usize, ticket: Ticket, reply: Reply) {
-        let it = &mut self.clients[client];
-        let Some(waiting) = it.waiting.take_if(|waiting| waiting.ticket == ticket) else { return };
+        let state = &mut self.clients[client];
+        let Some(waiting) = state.waiting.take_if(|waiting| waiting.ticket == ticket) else {
+            return;
+        };
         self.trace.record(self.now, "reply", &[client as u64, ticket.number, kind_of(&reply)]);
         self.trace.log(self.now, || format!("client {client}: {:?} -> {reply:?}", waiting.act));
-        if self.plan.has_shards() && it.stamp(&waiting.act).is_some() {
+
+        if self.plan.has_shards() && state.stamp(&waiting.act).is_some() {
             let is_error = matches!(reply, Reply::Error(..));
             if is_error && waiting.is_retry && self.rng.random_bool(0.3) {
                 // A move carries no replies, so the outcome may stay unknown for good.
-                (it.sequence, it.at) = (it.sequence + 1, None);
+                state.sequence += 1;
+                state.at = None;
                 self.record(&waiting, None);
                 return self.rest(client);
-            } else if !is_error && self.has_faults && self.rng.random_bool(0.1) {
+            }
+            if !is_error && self.has_faults && self.rng.random_bool(0.1) {
                 // The reply is lost, and the slot may move before the write is repeated.
-                it.unknown_outcome = Some(waiting);
+                state.unknown_outcome = Some(waiting);
                 let pause = self.within((MS, SECOND));
                 return self.client_later(client, pause);
             }
         }
+
         match reply {
             Reply::Error(ErrorKind::Unknown, _) => return self.unknown(client, waiting),
             Reply::Error(ErrorKind::SessionExpired, why) => {
@@ -557,7 +597,7 @@ impl World {
                 }
                 self.trace.count("expired sessions");
                 self.trace.log(self.now, || why);
-                (self.clients[client].session, self.clients[client].sequence) = (None, 1);
+                self.clients[client].set_session(None);
             }
             Reply::Error(ErrorKind::Invalid, why) => panic!("client {client}: {waiting:?}: {why}"),
             Reply::Error(_, _) if waiting.is_retry => return self.unknown(client, waiting),
@@ -571,9 +611,7 @@ impl World {
                 self.trace.count("refused requests");
                 self.clients[client].at = None;
             }
-            Reply::SessionOpened { session } => {
-                (self.clients[client].session, self.clients[client].sequence) = (Some(session), 1);
-            }
+            Reply::SessionOpened { session } => self.clients[client].set_session(Some(session)),
             Reply::Answers(answers) => {
                 self.trace.count("operations");
                 if waiting.is_retry {
@@ -588,12 +626,12 @@ impl World {
     }
 
     fn rest(&mut self, client: usize) {
-        let it = &mut self.clients[client];
-        let rest = if it.burst > 0 {
-            it.burst -= 1;
+        let state = &mut self.clients[client];
+        let rest = if state.burst > 0 {
+            state.burst -= 1;
             self.within((50, 2 * MS))
         } else {
-            it.burst = self.rng.random_range(2..20);
+            state.burst = self.rng.random_range(2..20);
             self.within((MS, self.plan.rest_ms * MS))
         };
         self.client_later(client, rest);
@@ -611,29 +649,33 @@ impl World {
         if let Act::Swap(..) = waiting.act {
             self.trace.count("conditional operations");
         }
+
         self.record(waiting, Some(answers));
-        let it = &mut self.clients[client];
-        if it.stamp(&waiting.act).is_some() {
-            it.sequence += 1;
+        let state = &mut self.clients[client];
+        if state.stamp(&waiting.act).is_some() {
+            state.sequence += 1;
         }
+
         match (&waiting.act, answers) {
             (Act::Get(name), [answer]) => {
                 match found(answer) {
-                    Some(item) => it.seen.insert(name, number(&item.value)),
-                    None => it.seen.remove(name),
+                    Some(item) => state.seen.insert(name, number(&item.value)),
+                    None => state.seen.remove(name),
                 };
             }
             (Act::GetStale(name), [answer]) => {
-                let (node, incarnation) = at.map_or((0, 0), |at| (at.0 as u64, at.1));
-                let (connection, key) = (it.connection, (*name).to_owned());
+                let (node, incarnation) =
+                    at.map_or((0, 0), |(machine, epoch)| (machine as u64, epoch));
+                let connection = state.connection;
+                let key = (*name).to_owned();
                 // At the cluster port, the leader may serve this read, which is then ahead of the node.
-                let incarnation = if it.knows_slots { connection } else { incarnation };
+                let incarnation = if state.knows_slots { connection } else { incarnation };
                 let version = found(answer).map(|item| item.version);
                 let seen = stale::Seen { connection, node, incarnation, key, version };
                 self.told.stale.push(seen);
             }
             (Act::Set(name, value) | Act::Swap(name, _, value), [Answer::Stored { .. }]) => {
-                it.seen.insert(name, *value);
+                state.seen.insert(name, *value);
             }
             _ => {}
         }
@@ -642,24 +684,29 @@ impl World {
     /// Adds a request to the history for the checkers. Without `answers` its outcome is unknown.
     fn record(&mut self, waiting: &Waiting, answers: Option<&[Answer]>) {
         let returned_at = answers.map(|_| self.next_number());
-        let one = answers.map(|answers| &answers[0]);
-        let flag = |answer: &Answer| match answer {
+        let first_answer = answers.map(|answers| &answers[0]);
+        let succeeded = |answer: &Answer| match answer {
             Answer::Stored { .. } | Answer::Integer(1) => true,
             Answer::NotStored { .. } | Answer::Integer(0) => false,
             other => panic!("unexpected answer {other:?} to {waiting:?}"),
         };
         let value = |answer: &Answer| found(answer).map(|item| number(&item.value));
-        let action = match &waiting.act {
+
+        let (name, action) = match &waiting.act {
             Act::OpenSession | Act::GetStale(_) => return,
-            Act::Get(name) => (*name, one.map(|answer| Action::Get { found: value(answer) })),
+            Act::Get(name) => {
+                (*name, first_answer.map(|answer| Action::Get { found: value(answer) }))
+            }
             Act::Set(name, value) => (*name, Some(Action::Set { value: *value })),
-            Act::Delete(name) => (*name, Some(Action::Delete { existed: one.map(flag) })),
+            Act::Delete(name) => {
+                (*name, Some(Action::Delete { existed: first_answer.map(succeeded) }))
+            }
             Act::Swap(name, old, new) => {
-                let (expected, outcome) = (Some(*old), one.map(flag));
-                (*name, Some(Action::CompareAndSet { expected, value: *new, outcome }))
+                let outcome = first_answer.map(succeeded);
+                (*name, Some(Action::CompareAndSet { expected: Some(*old), value: *new, outcome }))
             }
             Act::Increment => {
-                let result = one.map(|answer| match answer {
+                let result = first_answer.map(|answer| match answer {
                     Answer::Integer(number) => *number,
                     other => panic!("unexpected answer {other:?} to {waiting:?}"),
                 });
@@ -677,24 +724,23 @@ impl World {
                 }
                 ("pair", both.map(|[first, _]| Action::Get { found: first }))
             }
-            Act::SetMortal(..) | Act::GetMortal | Act::DeleteMortal => {
-                return self.record_mortal(
-                    waiting,
-                    one.map(|answer| match waiting.act {
-                        Act::GetMortal => value(answer),
-                        _ => None,
-                    }),
-                );
+            Act::GetMortal => return self.record_mortal(waiting, first_answer.map(value)),
+            Act::SetMortal(..) | Act::DeleteMortal => {
+                return self.record_mortal(waiting, first_answer.map(|_| None));
             }
         };
-        if let (name, Some(action)) = action {
-            if let Some((answer, at)) = one.zip(returned_at).filter(|_| self.plan.has_shards()) {
-                self.check_version(name, answer, waiting.called_at, at);
-            }
-            let client = (waiting.ticket.connection >> 32) - 1;
-            let operation = Operation { client, called_at: waiting.called_at, returned_at, action };
-            self.told.history.record(name, operation);
+
+        // A read without an answer says nothing about the key.
+        let Some(action) = action else { return };
+        if self.plan.has_shards()
+            && let Some((answer, at)) = first_answer.zip(returned_at)
+        {
+            self.check_version(name, answer, waiting.called_at, at);
         }
+
+        let client = (waiting.ticket.connection >> 32) - 1;
+        let operation = Operation { client, called_at: waiting.called_at, returned_at, action };
+        self.told.history.record(name, operation);
     }
 
     /// Checks that no version is below one that was told before the call, and that a write raises it.
@@ -704,14 +750,17 @@ impl World {
             Answer::Item(Some(item)) => (item.version, 0),
             _ => return,
         };
+
         let all = self.told.versions.entry(name).or_default();
-        let before = all.iter().filter(|it| it.0 < called_at).map(|it| it.1).max().unwrap_or(0);
+        let earlier = all.iter().filter(|&&(returned_at, _)| returned_at < called_at);
+        let before = earlier.map(|&(_, version)| version).max().unwrap_or(0);
         assert!(version >= before + rise, "{name} has version {version} after {before}");
         all.push((at, version));
     }
 
     fn record_mortal(&mut self, waiting: &Waiting, outcome: Option<Option<Value>>) {
-        let (called_us, now) = (waiting.called_us, self.now);
+        let called_us = waiting.called_us;
+        let now = self.now;
         let event = match waiting.act {
             Act::SetMortal(value, ms) => ttl::Event::Wrote {
                 key: MORTAL.to_owned(),
@@ -737,16 +786,20 @@ impl World {
 
     /// Stops all clients from starting new requests, or lets them continue.
     pub fn rest_all(&mut self, resting: bool) {
-        self.clients.iter_mut().for_each(|client| client.resting = resting);
+        for client in &mut self.clients {
+            client.resting = resting;
+        }
     }
 
     /// Reads all keys at this node, sets one, and increments the counter. Adds the replies to the
     /// history.
     pub fn read_all_at(&mut self, machine: usize) {
-        let acts: Vec<Act> = REGISTERS.iter().map(|name| Act::Get(name)).collect();
-        for act in acts.into_iter().chain([Act::ReadPair, Act::GetMortal]) {
-            self.ask_once(machine, act);
+        for name in REGISTERS {
+            self.ask_once(machine, Act::Get(name));
         }
+        self.ask_once(machine, Act::ReadPair);
+        self.ask_once(machine, Act::GetMortal);
+
         let value = self.next_number();
         self.ask_once(machine, Act::Set(REGISTERS[0], value));
         self.ask_once(machine, Act::Increment);
@@ -755,30 +808,45 @@ impl World {
     /// Sends a request that must succeed, because all faults are healed. It is repeated, because
     /// leadership may still change once or twice.
     fn ask_once(&mut self, machine: usize, act: Act) {
-        let told = format!("n{} is healthy, but {act:?} fails", machine + 1);
-        let answered = (0..10).any(|_| self.is_answered(machine, act.clone()));
-        assert!(answered, "{told}:\n{}", self.states());
+        for _ in 0..10 {
+            if self.is_answered(machine, act.clone()) {
+                return;
+            }
+        }
+        panic!("n{} is healthy, but {act:?} fails:\n{}", machine + 1, self.states());
     }
 
+    /// Lets the first client send a request on a new connection, and returns whether it succeeds.
     fn is_answered(&mut self, machine: usize, act: Act) -> bool {
         let process = self.machines[machine].process.as_ref().expect("all nodes run at the end");
-        let (client, epoch, called_us) = (0, process.epoch, self.now);
-        let (called_at, number, before) =
-            (self.next_number(), self.next_number(), self.operations());
-        let it = &mut self.clients[client];
-        it.connection += 1;
-        (it.shard, it.at, it.session) = (self.shard, Some((machine, epoch)), None);
-        let (ticket, request) =
-            (Ticket { connection: it.connection, number }, it.request(&act, &self.plan));
-        let (delivered_us, is_retry) = (Some(called_us), false);
-        let delay = Delay::default();
-        it.waiting =
-            Some(Waiting { ticket, act, called_at, called_us, delivered_us, is_retry, delay });
+        let epoch = process.epoch;
+        let called_at = self.next_number();
+        let number = self.next_number();
+        let operations_before = self.operations();
+
+        let client = &mut self.clients[0];
+        client.connection += 1;
+        client.shard = self.shard;
+        client.at = Some((machine, epoch));
+        client.session = None;
+
+        let ticket = Ticket { connection: client.connection, number };
+        let request = client.request(&act, &self.plan);
+        client.waiting = Some(Waiting {
+            ticket,
+            act,
+            called_at,
+            called_us: self.now,
+            delivered_us: Some(self.now),
+            is_retry: false,
+            delay: Delay::default(),
+        });
         self.input(machine, Input::Request { ticket, request, claim: Default::default() });
+
         let until = self.now + 4 * SECOND * self.plan.timeouts();
-        let is_told = self.run_until(until, |world| world.clients[client].waiting.is_none());
+        let is_told = self.run_until(until, |world| world.clients[0].waiting.is_none());
         assert!(is_told, "n{} sends no reply:\n{}", machine + 1, self.states());
-        self.operations() > before
+        self.operations() > operations_before
     }
 }
 

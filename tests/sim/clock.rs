@@ -14,7 +14,7 @@ const PPM: i64 = 1_000_000;
 /// read before.
 pub fn read_by_node(last_reading: &mut Option<Now>, now: Now) -> Now {
     let before = last_reading.replace(now);
-    before.filter(|_| mutants::on(Mutant::StaleClock)).unwrap_or(now)
+    if mutants::on(Mutant::StaleClock) { before.unwrap_or(now) } else { now }
 }
 
 /// A monotonic clock that drifts, and a wall clock that can jump.

@@ -158,7 +158,9 @@ impl World {
         let mut frontend = Frontend::for_each(vec![sockets], &ClientLimits::default(), 1).remove(0);
         frontend.set_request_timeout(Duration::from_micros(TIMEOUT_US));
         let mut node = Node { now: Instant::now(), format: self.plan.first_format() };
-        (0..2).for_each(|_| frontend.poll(&mut node).unwrap());
+        for _ in 0..2 {
+            frontend.poll(&mut node).unwrap();
+        }
 
         let machine = self.enter_any_machine();
         let client = Client {
@@ -187,6 +189,7 @@ impl World {
             },
             _ => None,
         };
+
         client.lengths.insert(ticket.number, length);
         client.has_failed |=
             matches!(reply, Reply::Error(Busy | NoLeader | NotServing | Unknown, _));
@@ -207,6 +210,7 @@ impl World {
         if !self.runs(client.shard, (client.machine, client.epoch)) {
             return;
         }
+
         let now = client.closed_at + Duration::from_micros(self.now - client.closed_us);
         let mut node = Node { now, format: self.plan.first_format() };
         let mut inputs = Vec::new();
@@ -236,6 +240,7 @@ impl World {
             }
             self.in_shard(client.shard, |world| world.input(client.machine, input));
         }
+
         if !has_ended {
             self.closing.0.insert(connection, client);
         }

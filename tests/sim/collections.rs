@@ -38,11 +38,18 @@ pub fn write_pair(pair: [&str; 2], value: u64, tag: &str, format: Format) -> Vec
     let write = |key| call(&format!("HSET {tag}{key} value {value} {}", fields.join(" ")));
     let mut commands = Vec::from(pair.map(write));
     commands.push(call(&format!("HPEXPIRE {tag}{} 500 FIELDS 1 {}", pair[0], value % 300)));
+    if !tag.is_empty() {
+        return commands;
+    }
+
     let rng = &mut SmallRng::seed_from_u64(value);
-    for _ in (0..3).filter(|_| tag.is_empty()) {
+    for _ in 0..3 {
         let args = templates::ALL.choose(rng).unwrap().draw(rng, 0.0);
-        let command = Call::parse(0, &args).map(Command::Call);
-        commands.extend(command.ok().filter(|command| command.format() <= format));
+        if let Ok(command) = Call::parse(0, &args).map(Command::Call)
+            && command.format() <= format
+        {
+            commands.push(command);
+        }
     }
     commands
 }

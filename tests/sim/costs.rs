@@ -56,20 +56,26 @@ impl World {
         let Some(load) = self.plan.load else { return };
         let busy_until = self.now + self.time_for_us(machine, bytes);
         let Some(process) = &mut self.machines[machine].process else { return };
-        let (applied, last) = (process.raft().applied().index, process.raft().last().index);
+        let applied = process.raft().applied().index;
+        let last = process.raft().last().index;
         // A new leader can't help the backlog that it has inherited.
         let admits_writes = process.leads() && process.router.group().is_current();
         let is_applying = process.router.group().fsm().is_applying();
+
         let costs = &mut process.costs;
         costs.busy_until = busy_until;
         costs.add(bytes);
-        if std::mem::replace(&mut costs.applied, applied) != applied {
+        if costs.applied != applied {
+            costs.applied = applied;
             // The turn may have begun the next entry too.
             costs.entry_bytes = if is_applying { bytes } else { 0 };
         }
+
         if !admits_writes {
             return costs.marks.clear();
         }
+
+        // The work between a mark and the application of its entry was the backlog at that mark.
         while let Some(mark) = costs.marks.pop_front_if(|mark| mark.last <= applied) {
             let backlog_bytes = costs.done_bytes - mark.done_bytes;
             let most_bytes = load.tolerated_backlog_bytes() + mark.largest_bytes;
@@ -81,6 +87,7 @@ impl World {
                 mark.last
             );
         }
+
         if last > costs.marks.back().map_or(applied, |mark| mark.last) {
             costs.marks.push_back(Mark { last, done_bytes: costs.done_bytes, largest_bytes: 0 });
         }
@@ -90,12 +97,14 @@ impl World {
     pub fn run_job(&mut self, machine: usize, epoch: u64, work: Work) {
         let Some(process) = self.process(machine, epoch) else { return };
         let is_applied = work.is_entry() && process.router.group().fsm().awaits_job();
+
         let rows_before = work.rows_left();
         let work = work.run();
         let bytes = (rows_before - work.rows_left()) as u64 * ROW_BYTES;
         if is_applied {
             process.costs.add(bytes);
         }
+
         match self.time_for_us(machine, bytes) {
             0 => self.input(machine, Input::Worked(work)),
             time_us => self.after(time_us, Event::JobDone { machine, epoch, work }),

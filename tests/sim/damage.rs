@@ -45,8 +45,11 @@ struct Batch {
 
 /// All batches that are complete up to their seals.
 fn batches(segment: &[u8]) -> Vec<Batch> {
-    let (mut at, mut batches) = (DATA_START, Vec::new());
-    let (mut begin, mut last_entry) = (at, None);
+    let mut batches = Vec::new();
+    let mut at = DATA_START;
+    let mut begin = at;
+    let mut last_entry = None;
+
     while at + RECORD_HEADER <= segment.len() {
         let next = at + RECORD_HEADER + number(segment, at, 4);
         match segment[at + RECORD_KIND] {
@@ -62,7 +65,9 @@ fn batches(segment: &[u8]) -> Vec<Batch> {
             }
             0 => break,
             kind => {
-                last_entry = (kind == ENTRY).then_some(at).or(last_entry);
+                if kind == ENTRY {
+                    last_entry = Some(at);
+                }
                 at = next;
             }
         }
@@ -76,7 +81,8 @@ fn batches(segment: &[u8]) -> Vec<Batch> {
 fn damage(disk: &FaultyDisk, name: &str, rng: &mut Xoshiro256PlusPlus) -> Option<String> {
     let content = disk.content(name).expect("the file was listed");
     let is_segment = name.starts_with("journal");
-    let (marked, batches) = (marked(&content), batches(&content));
+    let marked = marked(&content);
+    let batches = batches(&content);
     let last = batches.last().filter(|_| is_segment);
     let end = match last {
         // A batch is only written when the previous one is synced.
@@ -84,14 +90,16 @@ fn damage(disk: &FaultyDisk, name: &str, rng: &mut Xoshiro256PlusPlus) -> Option
         None if is_segment => marked,
         None => content.len(),
     };
-    let data = if is_segment && rng.random_bool(0.8) { DATA_START } else { 0 };
+
+    let start = if is_segment && rng.random_bool(0.8) { DATA_START } else { 0 };
     // Only change written bytes, so that the damage matters.
-    let written: Vec<usize> = (data..end).filter(|&at| content[at] != 0).collect();
+    let written: Vec<usize> = (start..end).filter(|&at| content[at] != 0).collect();
     if written.is_empty() {
         return None;
     }
     let at = written[rng.random_range(0..written.len())];
     let until = (at + rng.random_range(1..600)).min(end);
+
     let kind = rng.random_range(0..6);
     let done = match kind {
         0 => disk.flip_bit(name, at as u64, rng.random_range(0..8)),
@@ -106,12 +114,17 @@ fn damage(disk: &FaultyDisk, name: &str, rng: &mut Xoshiro256PlusPlus) -> Option
             disk.damage(name, |bytes| bytes.copy_within(from..from + length, at))
         }
         // The last batch lacks its last entry, and is complete otherwise.
-        _ => match last.filter(|last| last.at < marked).and_then(|it| Some((it, it.last_entry?))) {
-            Some((last, entry)) => disk.damage(name, |bytes| {
-                bytes.copy_within(last.seal..last.end, entry);
-                bytes[entry + last.end - last.seal..last.end].fill(0);
-            }),
-            None => disk.flip_bit(name, at as u64, rng.random_range(0..8)),
+        _ => match last {
+            Some(last)
+                if last.at < marked
+                    && let Some(entry) = last.last_entry =>
+            {
+                disk.damage(name, |bytes| {
+                    bytes.copy_within(last.seal..last.end, entry);
+                    bytes[entry + last.end - last.seal..last.end].fill(0);
+                })
+            }
+            _ => disk.flip_bit(name, at as u64, rng.random_range(0..8)),
         },
     };
     done.expect("the file exists");
@@ -123,26 +136,32 @@ impl World {
     pub fn damage_at_rest(&mut self, victim: usize) {
         let seed = self.rng.random();
         self.crash(victim, [Crash::Kept, Crash::Killed, Crash::Torn(seed)][(seed % 3) as usize]);
-        let back = self.within((10 * MS, SECOND));
-        self.after(back, Event::Start { machine: victim });
+        let downtime = self.within((10 * MS, SECOND));
+        self.after(downtime, Event::Start { machine: victim });
+
         let disk = self.machines[victim].disk.clone();
         let names = disk.list().expect("listing a simulated disk never fails");
-        let mostly = if self.rng.random_bool(0.8) { "journal-0" } else { "" };
-        let is_meant = |name: &String| !name.ends_with(".tmp") && name.starts_with(mostly);
-        let names: Vec<String> = names.into_iter().filter(is_meant).collect();
-        if mostly.len() > 1 && !names.is_empty() && self.rng.random_bool(0.1) {
+        let only_segments = self.rng.random_bool(0.8);
+        let prefix = if only_segments { "journal-0" } else { "" };
+        let is_candidate = |name: &String| !name.ends_with(".tmp") && name.starts_with(prefix);
+        let names: Vec<String> = names.into_iter().filter(is_candidate).collect();
+        if names.is_empty() {
+            return;
+        }
+
+        if only_segments && self.rng.random_bool(0.1) {
             for name in &names {
                 disk.remove(name).expect("the file was listed");
             }
             disk.sync_dir().expect("no sync is to fail now");
+            return self.damaged(victim);
+        }
+
+        // More than half of the choices fall on the last file.
+        let which = self.rng.random_range(0..2 * names.len()).min(names.len() - 1);
+        if let Some(description) = damage(&disk, &names[which], &mut self.rng) {
+            self.trace.log(self.now, || description);
             self.damaged(victim);
-        } else if !names.is_empty() {
-            let which = self.rng.random_range(0..2 * names.len()).min(names.len() - 1);
-            let name = &names[which];
-            if let Some(what) = damage(&disk, name, &mut self.rng) {
-                self.trace.log(self.now, || what);
-                self.damaged(victim);
-            }
         }
     }
 

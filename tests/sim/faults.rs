@@ -11,11 +11,20 @@ use super::operator::OPERATOR;
 use super::plan::{Fault, MS, SECOND, SLOWEST};
 use super::world::{Event, World};
 
+/// Whether two machines are on different sides of a partition. `sides` has a bit for each machine.
+fn are_apart(sides: u64, a: usize, b: usize) -> bool {
+    (sides >> a ^ sides >> b) & 1 == 1
+}
+
 impl World {
     pub fn send_as_operator(&mut self, machine: usize, request: Request) {
+        self.send_as_operator_after(1, machine, request);
+    }
+
+    pub fn send_as_operator_after(&mut self, delay_us: u64, machine: usize, request: Request) {
         let ticket = Ticket { connection: OPERATOR, number: self.next_number() };
         let epoch = self.machines[machine].epoch;
-        self.after(1, Event::Request { machine, epoch, ticket, request: Box::new(request) });
+        self.after(delay_us, Event::Request { machine, epoch, ticket, request: Box::new(request) });
     }
 
     /// Causes a fault, and schedules the next one.
@@ -30,20 +39,25 @@ impl World {
 
     /// Causes a fault of this shard, or of tunnels, while slots move.
     pub fn fault_in_move(&mut self) {
-        match self.rng.random_bool(0.5) {
-            _ if !self.has_faults => {}
-            true => self.one_fault(),
-            false => self.disturb_tunnels(),
+        let is_in_shard = self.rng.random_bool(0.5);
+        if !self.has_faults {
+            return;
         }
+        if is_in_shard { self.one_fault() } else { self.disturb_tunnels() }
     }
 
     fn one_fault(&mut self) {
         let fault = self.plan.faults[self.rng.random_range(0..self.plan.faults.len())];
-        let random_machine = self.rng.random_range(0..self.machines.len());
+        let mut victim = self.rng.random_range(0..self.machines.len());
         // Faults of leaders are the most interesting ones.
-        let victim = self.leader().filter(|_| self.rng.random_bool(0.5)).unwrap_or(random_machine);
+        if let Some(leader) = self.leader()
+            && self.rng.random_bool(0.5)
+        {
+            victim = leader;
+        }
         self.trace.log(self.now, || format!("{fault:?} n{}", victim + 1));
         self.trace.record(self.now, "fault", &[fault as u64, victim as u64]);
+
         // A fault that no client notices proves little.
         if self.rng.random_bool(0.7) {
             self.wake_clients(1500 * MS);
@@ -75,26 +89,20 @@ impl World {
             }
             Fault::CrashAll => {
                 self.trace.count("crashes of all nodes");
-                (0..self.machines.len()).for_each(|number| self.crash_randomly(number));
+                for number in 0..self.machines.len() {
+                    self.crash_randomly(number);
+                }
             }
-            Fault::Isolate if self.plan.read_replicas > 0 && self.rng.random_bool(0.5) => {
-                self.leave_leader_with_read_replicas();
-            }
-            Fault::Isolate => {
-                self.trace.count("isolations");
-                self.cut_off(victim);
-            }
+            Fault::Isolate => self.isolate(victim),
             Fault::Split => {
                 self.trace.count("splits");
-                let side: u64 = self.rng.random();
-                self.block_links(|a, b| (side >> a ^ side >> b) & 1 == 1);
+                let sides: u64 = self.rng.random();
+                self.block_links(|a, b| are_apart(sides, a, b));
             }
             Fault::Bridge => {
                 self.trace.count("bridges");
-                let side: u64 = self.rng.random();
-                self.block_links(|a, b| {
-                    a != victim && b != victim && (side >> a ^ side >> b) & 1 == 1
-                });
+                let sides: u64 = self.rng.random();
+                self.block_links(|a, b| a != victim && b != victim && are_apart(sides, a, b));
             }
             Fault::OneWay => {
                 self.trace.count("one-way cuts");
@@ -144,7 +152,9 @@ impl World {
                 self.trace.count("crashes of all nodes with wrong clocks");
                 self.go_wrong(Fault::CrashAll, victim);
                 let by_ms = self.rng.random_range(-5 * 3_600_000..5 * 3_600_000);
-                self.machines.iter_mut().for_each(|machine| machine.clock.jump(by_ms));
+                for machine in &mut self.machines {
+                    machine.clock.jump(by_ms);
+                }
             }
             Fault::WallStuck => {
                 self.trace.count("stuck wall clocks");
@@ -156,16 +166,7 @@ impl World {
             Fault::SplitChange => self.split_change(),
             Fault::ReturningLeader => self.returning_leader(),
             Fault::LateSnapshot => self.scenarios.delays_snapshot = true,
-            Fault::Transfer if self.rng.random_bool(0.2) => {
-                self.trace.count("changes of the election timeout");
-                let election_timeout = ElectionTimeout::from_millis(self.within((300, 900)) as u32);
-                let change = SettingsChange { election_timeout, ..SettingsChange::default() };
-                self.send_as_operator(victim, Request::Configure(change));
-            }
-            Fault::Transfer => {
-                self.trace.count("requested transfers");
-                self.send_as_operator(victim, Request::Transfer { to: None });
-            }
+            Fault::Transfer => self.transfer_or_change_timeout(victim),
             Fault::Membership => self.change_members(),
             Fault::SameName => self.add_namesake(victim),
             Fault::RemovalWithHungDisk => self.remove_while_disk_hangs(victim),
@@ -173,6 +174,26 @@ impl World {
                 self.use_wrong_disk(fault, victim);
             }
             Fault::ChangeAddress => self.move_machine(victim),
+        }
+    }
+
+    fn isolate(&mut self, victim: usize) {
+        if self.plan.read_replicas > 0 && self.rng.random_bool(0.5) {
+            return self.leave_leader_with_read_replicas();
+        }
+        self.trace.count("isolations");
+        self.cut_off(victim);
+    }
+
+    fn transfer_or_change_timeout(&mut self, victim: usize) {
+        if self.rng.random_bool(0.2) {
+            self.trace.count("changes of the election timeout");
+            let election_timeout = ElectionTimeout::from_millis(self.within((300, 900)) as u32);
+            let change = SettingsChange { election_timeout, ..SettingsChange::default() };
+            self.send_as_operator(victim, Request::Configure(change));
+        } else {
+            self.trace.count("requested transfers");
+            self.send_as_operator(victim, Request::Transfer { to: None });
         }
     }
 
@@ -205,8 +226,7 @@ impl World {
             CrashPoint::Elected | CrashPoint::Commit => {
                 self.trace.count("crashes of new leaders");
                 self.crash(number, Crash::Kept);
-                let back = self.soon();
-                self.after(back, Event::Start { machine: number });
+                self.start_soon(number);
                 self.wake_clients(SECOND);
             }
             _ => self.crash_after_sending(number),
@@ -220,25 +240,18 @@ impl World {
         let torn = Crash::Torn(self.rng.random());
         let crash = if self.rng.random_bool(0.6) { Crash::Lost } else { torn };
         self.crash(number, crash);
-        let back = self.soon();
-        self.after(back, Event::Start { machine: number });
+        self.start_soon(number);
+
         // The node that remembers the most may be cut off when this one comes back.
-        let holds = |machine: &Machine| {
+        let durable_index = |machine: &Machine| {
             machine.process.as_ref().map(|process| process.raft().durable_index())
         };
         let machines = 0..self.machines.len();
-        let other = machines.max_by_key(|&other| holds(&self.machines[other])).unwrap_or(0);
+        let other = machines.max_by_key(|&other| durable_index(&self.machines[other])).unwrap_or(0);
         if self.rng.random_bool(0.6) {
             self.cut_off(other);
         }
         self.wake_clients(SECOND);
-    }
-
-    /// How long a node stays down: mostly a few milliseconds, sometimes seconds.
-    pub fn soon(&mut self) -> u64 {
-        let longest = [10 * MS, 100 * MS, SECOND, 3 * SECOND];
-        let longest = longest[self.rng.random_range(0..longest.len())];
-        self.within((MS, longest))
     }
 
     /// Crashes the leader, and most other nodes when they vote. All of them restart.
@@ -266,7 +279,10 @@ impl World {
                 self.crash_at_next(number, point);
             }
         }
-        if let Some(leader) = self.leader().filter(|_| self.rng.random_bool(0.5)) {
+
+        if let Some(leader) = self.leader()
+            && self.rng.random_bool(0.5)
+        {
             self.crash_randomly(leader);
         }
         self.wake_clients(SECOND);
@@ -281,11 +297,12 @@ impl World {
         let deaf = self.rng.random_range(0..self.machines.len());
         self.blocked.clear();
         self.block_links(|a, b| (a == leader && b == deaf) || (a == deaf && b == leader));
-        let beat = self.plan.heartbeat_ms * MS;
-        let delay = self.within((4 * beat, 12 * beat));
+
+        let heartbeat_us = self.plan.heartbeat_ms * MS;
+        let delay = self.within((4 * heartbeat_us, 12 * heartbeat_us));
         // No writes in the meantime: a node that lacked them could not be elected.
         self.pause_clients(delay);
-        self.heals_from = self.now + delay + 12 * beat;
+        self.heals_from = self.now + delay + 12 * heartbeat_us;
         self.after(delay, Event::RestartVoters { leader, deaf });
     }
 
@@ -295,11 +312,16 @@ impl World {
         }
         self.cut_off(leader);
         self.wake_clients(300 * MS);
-        let ends = self.rng.random_bool(0.7);
-        for number in (0..self.machines.len()).filter(|&n| ends && n != leader && n != deaf) {
+
+        let voters_restart = self.rng.random_bool(0.7);
+        if !voters_restart {
+            return;
+        }
+        for number in (0..self.machines.len()).filter(|&number| number != leader && number != deaf)
+        {
             if self.crash(number, Crash::Killed) {
-                let back = self.within((100, 20 * MS));
-                self.after(back, Event::Start { machine: number });
+                let downtime = self.within((100, 20 * MS));
+                self.after(downtime, Event::Start { machine: number });
             }
         }
     }
@@ -321,21 +343,24 @@ impl World {
     }
 
     fn pause(&mut self, victim: usize) {
-        let (now, until) = (self.now, self.now + self.rng.random_range(50 * MS..4 * SECOND));
-        if let Some(process) = &mut self.machines[victim].process
-            && process.paused.is_none()
-        {
-            process.paused = Some((now, until));
-            self.invariants.note_pause(victim, until + 200 * MS);
-            self.trace.count("pauses");
-            // Clients of this node send their requests late, when the others may have a new leader.
-            let (early, late) = ((until - now) / 2, until - now);
-            self.delay_clients_of(victim, (early, late));
-            // The node may be cut off, so that it doesn't learn what it has missed.
-            if self.rng.random_bool(0.5) {
-                self.cut_off(victim);
-                self.heals_from = until + 300 * MS;
-            }
+        let duration_us = self.rng.random_range(50 * MS..4 * SECOND);
+        let until = self.now + duration_us;
+        let Some(process) = &mut self.machines[victim].process else { return };
+        if process.paused.is_some() {
+            return;
+        }
+
+        process.paused = Some((self.now, until));
+        self.invariants.note_pause(victim, until + 200 * MS);
+        self.trace.count("pauses");
+
+        // Clients of this node send their requests late, when its peers may have a new leader.
+        self.delay_clients_of(victim, (duration_us / 2, duration_us));
+
+        // The node may be cut off, so that it doesn't learn what it has missed.
+        if self.rng.random_bool(0.5) {
+            self.cut_off(victim);
+            self.heals_from = until + 300 * MS;
         }
     }
 
@@ -367,8 +392,11 @@ impl World {
         self.scenarios.end();
         // Messages on a slow connection may be overtaken now, as on a new one.
         self.links.clear();
+
         for machine in &mut self.machines {
-            (machine.disk_slowdown, machine.network_slowdown, machine.late) = (1, 1, None);
+            machine.disk_slowdown = 1;
+            machine.network_slowdown = 1;
+            machine.late = None;
             machine.blocked_class = None;
             machine.disk.set_capacity(None);
             machine.disk.fail_sync_after(u64::MAX);
@@ -378,11 +406,15 @@ impl World {
     /// Ends all faults, and heals everything.
     pub fn heal_all(&mut self) {
         self.has_faults = false;
-        (self.plan.drop_ppm, self.plan.double_ppm, self.plan.corrupt_ppm) = (0, 0, 0);
+        self.plan.drop_ppm = 0;
+        self.plan.double_ppm = 0;
+        self.plan.corrupt_ppm = 0;
         self.heal();
+
         for number in 0..self.machines.len() {
             let machine = &mut self.machines[number];
-            (machine.disk_stalled_until, machine.crashes_after_stall) = (0, false);
+            machine.disk_stalled_until = 0;
+            machine.crashes_after_stall = false;
             if let Some(process) = &mut machine.process {
                 process.crash_point = None;
             }

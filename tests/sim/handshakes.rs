@@ -33,7 +33,9 @@ impl Process {
     /// Closes the connections of a process instance. Its next frame that is admitted opens a new
     /// one.
     pub fn close_run(&mut self, node: NodeId, run: Run) {
-        if let Some((known, _)) = self.connected.get_mut(&node).filter(|it| it.0 == run.0) {
+        if let Some((known, _)) = self.connected.get_mut(&node)
+            && *known == run.0
+        {
             *known = 0;
             self.inbox.push(Input::PeerDisconnected(node));
         }
@@ -41,7 +43,8 @@ impl Process {
 
     /// Whether a frame of a process that has exited can still arrive.
     pub fn can_receive_from_exited(&self, node: NodeId, epoch: u64, reads: Format) -> bool {
-        let is_replaced = self.connected.get(&node).is_some_and(|it| it.0 > epoch || it.0 == 0);
+        let is_replaced =
+            self.connected.get(&node).is_some_and(|&(known, _)| known > epoch || known == 0);
         let verdict = self.router.group().run_verdict(node, instance_of(epoch, reads));
         reads == Format::V1 || (!is_replaced && verdict == RunVerdict::Admitted)
     }
@@ -51,12 +54,12 @@ impl World {
     /// Whether the process of one machine admits that of another. If it hasn't decided yet, it is
     /// asked to.
     pub fn admits(&mut self, own: usize, other: usize) -> bool {
-        let (Some(process), Some(there)) =
-            (&self.machines[own].process, &self.machines[other].process)
-        else {
-            return true;
-        };
-        let (own_node, node, run) = (process.node(), there.node(), there.run);
+        let Some(process) = &self.machines[own].process else { return true };
+        let Some(peer) = &self.machines[other].process else { return true };
+        let own_node = process.node();
+        let node = peer.node();
+        let run = peer.run;
+
         match process.router.group().run_verdict(node, run) {
             RunVerdict::Admitted => return true,
             RunVerdict::Pending => self.input(own, Input::Run(node, RunEvent::Appeared(run))),
@@ -81,9 +84,8 @@ impl World {
     /// Tells the nodes to which this process was connected that it no longer is.
     pub fn disconnect(&mut self, node: NodeId, epoch: u64) {
         for number in 0..self.machines.len() {
-            let known =
-                self.machines[number].process.as_ref().and_then(|it| it.connected.get(&node));
-            if known.is_some_and(|&(known, _)| known == epoch) {
+            let Some(process) = &self.machines[number].process else { continue };
+            if process.connected.get(&node).is_some_and(|&(known, _)| known == epoch) {
                 self.input(number, Input::PeerDisconnected(node));
             }
         }

@@ -30,6 +30,22 @@ struct Seen {
     log_time_ms: u64,
 }
 
+impl Seen {
+    /// Checks that a turn has undone nothing but uncommitted entries.
+    fn check_follows(&self, before: &Self, name: &str, trace: &mut Trace) {
+        assert!(self.term >= before.term, "{name}: the term decreases");
+        assert!(self.commit >= before.commit, "{name}: the commit index decreases");
+        assert!(self.applied >= before.applied, "{name}: the applied index decreases");
+        assert!(self.applied <= self.commit, "{name}: applied an entry that is not committed");
+        assert!(self.log_time_ms >= before.log_time_ms, "{name}: log time decreases");
+
+        if self.last < before.last {
+            assert!(self.last >= before.commit, "{name}: committed entries were cut off");
+            trace.count("truncations");
+        }
+    }
+}
+
 #[derive(Default)]
 pub struct Invariants {
     /// The leader of each term.
@@ -64,6 +80,7 @@ impl Invariants {
         if !machine.is_copy {
             self.logs.started(raft.id(), &process.recovered);
         }
+
         self.seen.insert(
             number,
             Seen {
@@ -90,8 +107,8 @@ impl Invariants {
 
     /// Notes that a machine is suspended until this time.
     pub fn note_pause(&mut self, number: usize, until: u64) {
-        let still = self.paused_until.entry(number).or_default();
-        *still = until.max(*still);
+        let paused_until = self.paused_until.entry(number).or_default();
+        *paused_until = until.max(*paused_until);
     }
 
     /// Whether a machine was suspended after this time.
@@ -102,7 +119,7 @@ impl Invariants {
     /// Fails the test if a node stops serving without a reason.
     pub fn fault(&mut self, number: usize, machine: &Machine, fault: Option<String>) {
         let has_reason = machine.state_fault != StateFault::None || machine.is_copy;
-        if let Some(fault) = fault.filter(|_| !has_reason) {
+        if !has_reason && let Some(fault) = fault {
             panic!("n{} (damaged: {}): {fault}", number + 1, machine.damaged);
         }
     }
@@ -173,50 +190,51 @@ impl Invariants {
         trace: &mut Trace,
     ) {
         let Some(process) = &machine.process else { return };
-        let (raft, fsm) = (process.raft(), process.router.group().fsm());
+        let raft = process.raft();
         let now_seen = Seen {
             term: raft.term().0,
             commit: raft.commit().0,
             applied: raft.applied().index.0,
             last: raft.last().index.0,
-            log_time_ms: fsm.log_time_ms(),
+            log_time_ms: process.router.group().fsm().log_time_ms(),
         };
         let before = self.seen.insert(number, now_seen).unwrap_or_default();
+
         let log_ms = now_seen.log_time_ms % 100_000_000;
         let numbers = [number as u64, now_seen.term, now_seen.last, now_seen.commit, log_ms];
         trace.record(now, "turn", &numbers);
+
         let name = &machine.name;
-        assert!(now_seen.term >= before.term, "{name}: the term decreases");
-        assert!(now_seen.commit >= before.commit, "{name}: the commit index decreases");
-        assert!(now_seen.applied >= before.applied, "{name}: the applied index decreases");
-        assert!(
-            now_seen.applied <= now_seen.commit,
-            "{name}: applied an entry that is not committed"
-        );
-        assert!(now_seen.log_time_ms >= before.log_time_ms, "{name}: log time decreases");
-        if now_seen.last < before.last {
-            assert!(now_seen.last >= before.commit, "{name}: committed entries were cut off");
-            trace.count("truncations");
-        }
+        now_seen.check_follows(&before, name, trace);
         self.commit = self.commit.max(now_seen.commit);
+
         if process.leads() {
             let leader = raft.id();
-            let known = self.leaders.insert(now_seen.term, leader);
-            let known = known.unwrap_or_else(|| {
-                trace.count("elections");
-                leader
-            });
-            assert_eq!(known, leader, "two leaders of term {}", now_seen.term);
+            match self.leaders.insert(now_seen.term, leader) {
+                Some(known) => assert_eq!(known, leader, "two leaders of term {}", now_seen.term),
+                None => trace.count("elections"),
+            }
             if now_seen.commit > before.commit && raft.durable_index() < raft.commit() {
                 trace.count("commits before the own disk");
             }
         }
+
         if now_seen.applied != before.applied && machine.state_fault == StateFault::None {
             self.compare_states(process, name, trace);
         }
+        Self::check_resources(machine, process, plan, trace);
+    }
+
+    /// Checks that a node's queues, data set, log and files stay within their limits.
+    fn check_resources(machine: &Machine, process: &Process, plan: &Plan, trace: &mut Trace) {
+        let name = &machine.name;
+        let raft = process.raft();
+        let fsm = process.router.group().fsm();
+
         let jobs = process.journal.as_ref().map_or(0, |journal| journal.queue.len())
             + process.snapshots.as_ref().map_or(0, |snapshots| snapshots.queue.len());
         assert!(process.inbox.len() + jobs < QUEUE_LIMIT, "{name}: too many inputs and jobs wait");
+
         let limit = if plan.has_bulk_load { 20 << 20 } else { MEMORY_LIMIT_BYTES };
         assert!(fsm.memory_bytes() < limit, "{name}: the state takes too much memory");
         if let Some(load) = plan.load
@@ -231,6 +249,7 @@ impl Invariants {
                 trace.count("turns with a full cache");
             }
         }
+
         let log_bytes = raft.memory_bytes();
         // Nothing slows down a leader for a node that applies entries more slowly than they arrive,
         // as one does that waits for the worker of long calls.
@@ -238,26 +257,29 @@ impl Invariants {
         let is_slow = plan.applies_slowly || plan.has_collections() || plan.load.is_some();
         // After a start, a node holds its whole journal, and may need several turns to apply it.
         let may_wait =
-            |it: &&Entry| is_slow || machine.is_copy || it.id.index <= process.replays_until;
+            |entry: &&Entry| is_slow || machine.is_copy || entry.id.index <= process.replays_until;
         let unapplied = raft.peek_committed().take_while(may_wait);
         let most = plan.log_limit_bytes() + unapplied.map(Entry::size).sum::<usize>();
         assert!(
             log_bytes < most,
             "{name}: the log takes {log_bytes} bytes in memory, more than {most}"
         );
+
         let used = machine.disk.used_bytes();
         let limit = if plan.has_bulk_load { 200 * plan.segment_bytes } else { DISK_LIMIT_BYTES };
         assert!(used < limit, "{name}: the disk holds too much: {:?}", files(machine));
     }
 
     fn compare_states(&mut self, process: &Process, name: &str, trace: &mut Trace) {
-        let (raft, fsm) = (process.raft(), process.router.group().fsm());
+        let raft = process.raft();
+        let fsm = process.router.group().fsm();
         let index = raft.applied().index.0;
         assert_eq!(
             index,
             fsm.applied(),
             "{name}: consensus and the state machine have applied different indexes"
         );
+
         let mut members = Vec::new();
         raft.applied_membership().encode(&mut members);
         let members = u64::from(crc32fast::hash(&members));
@@ -267,6 +289,7 @@ impl Invariants {
             known, state,
             "{name}: the state at index {index} differs from that of other nodes"
         );
+
         let newest = self.states.last_key_value().is_some_and(|(&newest, _)| newest == index);
         if newest && members != self.members {
             let voters = raft.applied_membership().voters().count();
@@ -277,7 +300,8 @@ impl Invariants {
                 trace.count("removals");
             }
             trace.count("membership changes");
-            (self.members, self.voters) = (members, voters);
+            self.members = members;
+            self.voters = voters;
         }
     }
 }

@@ -17,7 +17,7 @@ use rand::{RngExt, seq::IndexedRandom};
 
 use super::collections::{call, input_for, script};
 use super::costs::ROW_BYTES;
-use super::pipelines::increment;
+use super::pipelines::{By, increment};
 use super::plan::{MS, SECOND};
 use super::world::{Event, World};
 
@@ -146,14 +146,17 @@ fn sources(rng: &mut Xoshiro256PlusPlus, _: u64, number: u64) -> Vec<Command> {
 }
 
 fn busy_collection(rng: &mut Xoshiro256PlusPlus, burst: u64, number: u64) -> Vec<Command> {
-    let (name, value) = (format!("busy{}", burst % 5), text(rng, burst + number));
-    let mut commands = vec![call(&match burst % 5 {
+    let name = format!("busy{}", burst % 5);
+    let value = text(rng, burst + number);
+    let line = match burst % 5 {
         0 => format!("RPUSH {name} {value}"),
         1 => format!("XADD {name} * field {value}"),
         2 => format!("HSET {name} {burst}.{number} {value}"),
         3 => format!("SADD {name} {value}"),
         _ => format!("ZADD {name} 1 {value}"),
-    })];
+    };
+
+    let mut commands = vec![call(&line)];
     if number == 0 {
         commands.push(make_volatile(&name));
     }
@@ -193,13 +196,15 @@ fn chain_of_copies(rng: &mut Xoshiro256PlusPlus, burst: u64, number: u64) -> Vec
 
 /// As in Redis, a script that begins with a removal isn't refused for memory at its start.
 fn growing_script(rng: &mut Xoshiro256PlusPlus, burst: u64, number: u64) -> Vec<Command> {
-    let first = ["'DEL', 'absent'", "'LPOP', 'scripted'", "'HDEL', 'absent', 'field'"];
-    let (first, count) = (first.choose(rng).unwrap(), rng.random_range(1..6));
+    let removals = ["'DEL', 'absent'", "'LPOP', 'scripted'", "'HDEL', 'absent', 'field'"];
+    let first = removals.choose(rng).unwrap();
+    let count = rng.random_range(1..6);
     let write = match rng.random_range(0..3) {
         0 => "'RPUSH', 'scripted', value".to_owned(),
         1 => format!("'SET', 'scripted{burst}.{number}.' .. i, value"),
         _ => format!("'COPY', 'list', 'scripted{burst}.{number}.' .. i"),
     };
+
     let text = format!(
         "redis.call({first}) local value = ('x'):rep({VALUE_BYTES}) \
          for i = 1, {count} do redis.call({write}) end return 1"
@@ -267,10 +272,12 @@ impl World {
             }
             return 500 * MS;
         }
+
         let source_us = 2 * SOURCE_MEMBERS * ROW_BYTES * load.nanos_per_byte / 1000;
         let mut left_us = self.within((500 * MS, 6 * SECOND));
         let pause = self.within((left_us / 2, 2 * left_us + 3 * SECOND));
-        let pipeline = self.rng.random_bool(0.25).then(|| self.next_number());
+        let pipeline = if self.rng.random_bool(0.25) { Some(self.next_number()) } else { None };
+
         // A single command that takes longer than the timeout makes committed writes wait.
         let mut pairs = if self.rng.random_bool(0.3) { 4 * SECOND / source_us } else { 1 };
         while left_us > 0 {
@@ -281,10 +288,14 @@ impl World {
                 self.send_batch(machine, pipeline, vec![store]);
             } else {
                 // The counter shows whether a write has had an effect.
-                let ticket =
-                    self.send_batch(machine, pipeline, vec![increment("tally", false), store]);
-                self.pipelines.0[0].insert(ticket, None);
+                let ticket = self.send_batch(
+                    machine,
+                    pipeline,
+                    vec![increment("tally", By::Command), store],
+                );
+                self.pipelines.counters[0].insert(ticket, None);
             }
+
             self.trace.count("long commands");
             left_us = left_us.saturating_sub(2 * source_us * pairs);
             pairs = self.rng.random_range(1..=2);
@@ -303,14 +314,17 @@ impl World {
     /// Sends writes of one kind, as a pipeline or from many clients. Returns the time until the next
     /// burst.
     fn fill_cache(&mut self) -> u64 {
-        let (machine, burst) = (self.enter_any_machine(), self.next_number());
+        let machine = self.enter_any_machine();
+        let burst = self.next_number();
         // Without this, a cache that can't evict would refuse nearly everything from some point on.
         if self.rng.random_bool(0.03) {
             self.send_batch(machine, None, vec![Command::Clear { db: None }]);
         }
+
         let (name, writer) = *FILLERS.choose(&mut self.rng).unwrap();
         self.trace.log(self.now, || format!("burst {burst} at n{}: {name}", machine + 1));
         let pipeline = self.rng.random_bool(0.5).then_some(burst);
+
         for number in 0..5 {
             let batch = sources(&mut self.rng, burst, burst + number);
             self.send_batch(machine, pipeline, batch);
@@ -327,6 +341,7 @@ impl World {
         let Some(load) = self.plan.load else { return };
         let Reply::Error(kind, reason) = reply else { return };
         self.trace.log(self.now, || format!("request {} is refused: {reason}", ticket.number));
+
         match kind {
             ErrorKind::Busy => self.trace.count("writes refused as busy"),
             ErrorKind::OutOfMemory => self.trace.count("writes refused for memory"),
@@ -343,29 +358,42 @@ impl World {
         if self.plan.load.is_none() {
             return;
         }
-        // Leadership may still change once or twice.
-        let is_taken = (0..10).any(|_| {
-            let Some(leader) = self.leader() else {
-                return self.run_until(self.now + SECOND, |_| false);
-            };
-            let ticket = self.send_batch(leader, None, vec![increment("tally", false)]);
-            self.pipelines.0[0].insert(ticket, None);
-            self.run_until(self.now + SECOND, |world| {
-                matches!(world.pipelines.0[0].get(&ticket), Some(Some(_)))
-            })
-        });
+
+        let is_taken = self.takes_write();
         assert!(is_taken, "the cluster takes no write after its load:\n{}", self.states());
         self.pipelines.check();
+    }
+
+    /// Sends a write until it is acknowledged, because leadership may still change once or twice.
+    fn takes_write(&mut self) -> bool {
+        for _ in 0..10 {
+            let Some(leader) = self.leader() else {
+                self.pass(SECOND);
+                continue;
+            };
+
+            let ticket = self.send_batch(leader, None, vec![increment("tally", By::Command)]);
+            self.pipelines.counters[0].insert(ticket, None);
+            let is_acknowledged = self.run_until(self.now + SECOND, |world| {
+                matches!(world.pipelines.counters[0].get(&ticket), Some(Some(_)))
+            });
+            if is_acknowledged {
+                return true;
+            }
+        }
+        false
     }
 
     /// Runs a seed with a full cache. It has no other clients, because their keys would be evicted.
     pub fn run_full_cache(&mut self) {
         self.wait_until_formed();
         self.begin_faults();
-        self.run_until(self.now + self.plan.faults_us(), |_| false);
+        self.pass(self.plan.faults_us());
+
         self.heal_all();
-        self.run_until(self.now + 4 * SECOND, |_| false);
+        self.pass(4 * SECOND);
         self.wait_until_healthy();
+
         // A cache that can't evict has to be emptied first, and a full one has to allow that.
         let leader = self.leader().unwrap();
         self.send_batch(leader, None, vec![Command::Clear { db: None }]);

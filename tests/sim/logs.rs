@@ -123,6 +123,7 @@ impl Logs {
         let base = recovered.snapshot.as_ref().map_or(EntryId::ZERO, |meta| meta.last);
         self.held.insert(node, BTreeMap::from([(base.index.0, base)]));
         self.append(node, &recovered.entries, 0);
+
         let state = &recovered.hard_state;
         let voted = self.votes.range((node, 0)..=(node, u64::MAX)).next_back();
         if let Some((&(_, term), &candidate)) = voted {
@@ -130,10 +131,11 @@ impl Logs {
             let remembers = state.term.0 > term || state.vote == Some(candidate);
             assert!(remembers, "{node} has forgotten its vote in term {term}");
         }
+
         let Some(last) = self.acknowledged.get(&node) else { return };
         let held = self.held[&node].get(&last.index.0);
-        let has = base.index >= last.index || held == Some(last);
-        assert!(has, "{node} has lost {last:?}, which it may have acknowledged");
+        let is_kept = base.index >= last.index || held == Some(last);
+        assert!(is_kept, "{node} has lost {last:?}, which it may have acknowledged");
     }
 
     fn append(&mut self, node: NodeId, entries: &[Entry], log_time_ms: u64) {
@@ -142,19 +144,25 @@ impl Logs {
         held.split_off(&first.id.index.0);
         let before = held.last_key_value().and_then(|(_, id)| self.known.get(id));
         let mut latest_ms = before.map_or(0, |known| known.log_time_ms);
+
         for entry in entries {
             let proposal = proposal(entry);
             // The first node that writes an entry is the leader that created it.
             let is_new = !self.known.contains_key(&entry.id);
-            let goes_on = proposal.as_ref().is_none_or(|it| it.stamp_ms >= log_time_ms);
-            assert!(!is_new || goes_on, "log time decreases at {:?} of {node}", entry.id);
-            let counted = proposal.as_ref().filter(|it| latest_ms > 0 || starts_log_time(it));
-            latest_ms = latest_ms.max(counted.map_or(0, |it| it.stamp_ms));
+            let is_monotonic =
+                proposal.as_ref().is_none_or(|proposal| proposal.stamp_ms >= log_time_ms);
+            assert!(!is_new || is_monotonic, "log time decreases at {:?} of {node}", entry.id);
+
+            let counted =
+                proposal.as_ref().filter(|proposal| latest_ms > 0 || starts_log_time(proposal));
+            latest_ms = latest_ms.max(counted.map_or(0, |proposal| proposal.stamp_ms));
             self.is_fenced |= proposal.as_ref().is_some_and(fences_shard);
+
             let change = proposal.as_ref().and_then(change);
             let new = Known { hash: hash(entry), log_time_ms: latest_ms, change };
             let known = *self.known.entry(entry.id).or_insert(new);
             assert_eq!(known.hash, new.hash, "{:?} differs at {node}", entry.id);
+
             latest_ms = known.log_time_ms;
             held.insert(entry.id.index.0, entry.id);
         }
@@ -162,11 +170,13 @@ impl Logs {
 
     /// Notes after a turn what is durable, because the node may have acknowledged it.
     pub fn check_turn(&mut self, raft: &Raft) {
-        let (node, index) = (raft.id(), raft.durable_index());
+        let node = raft.id();
+        let index = raft.durable_index();
         let held = self.held.get(&node).and_then(|held| held.get(&index.0));
         if let Some(&durable) = held {
             self.acknowledged.insert(node, durable);
         }
+
         if self.has_gap {
             return;
         }
@@ -174,7 +184,8 @@ impl Logs {
         for index in self.mortal.next()..=raft.commit().0 {
             let id = self.held.get(&node).and_then(|held| held.get(&index));
             let known = id.and_then(|id| self.known.get(id));
-            let (time_ms, change) = known.map_or((0, None), |it| (it.log_time_ms, it.change));
+            let (time_ms, change) =
+                known.map_or((0, None), |known| (known.log_time_ms, known.change));
             self.mortal.committed(time_ms, change);
         }
     }

@@ -201,21 +201,26 @@ impl World {
     /// Whether all nodes that were not removed are running, have their roles, and have applied the whole
     /// log.
     fn is_healthy(&self) -> bool {
-        let Some(leader) = self.leader() else { return false };
-        let Some(leading) = &self.machines[leader].process else { return false };
+        let Some(leading) = self.leader_process() else { return false };
         let raft = leading.raft();
+
         let is_healthy = |machine: &Machine| {
             let Some(process) = &machine.process else { return machine.retired };
-            let there = process.raft();
-            let (node, members) = (process.node(), raft.applied_membership());
-            let is_read_replica =
-                members.is_read_replica(node) && members.replacements().is_empty();
-            (if machine.read_replica { is_read_replica } else { members.is_voter(node) })
-                && there.applied() == raft.applied()
-                && there.leader() == Some(raft.id())
-                && there.has_room()
+            let own = process.raft();
+            let node = process.node();
+            let members = raft.applied_membership();
+            let has_role = if machine.read_replica {
+                members.is_read_replica(node) && members.replacements().is_empty()
+            } else {
+                members.is_voter(node)
+            };
+            has_role
+                && own.applied() == raft.applied()
+                && own.leader() == Some(raft.id())
+                && own.has_room()
                 && process.paused.is_none()
         };
+
         self.operator.is_at_rest(self.now)
             && raft.applied().index == raft.commit()
             && self.machines.iter().all(is_healthy)
@@ -233,9 +238,12 @@ impl World {
             }
             errors_ms.push(now.wall_ms as i64 - note.log_ms as i64 - note.offset_ms);
         }
+
         errors_ms.sort_unstable();
-        let (least, most) = (errors_ms[0], errors_ms[errors_ms.len() - 1]);
-        most - least > 5000 || least.abs() < 70_000
+        let least = errors_ms[0];
+        let most = errors_ms[errors_ms.len() - 1];
+        let clocks_disagree = most - least > 5000;
+        clocks_disagree || least.abs() < 70_000
     }
 
     /// Starts the clients that close early, and those that look at their keys after UNKNOWN.
@@ -254,6 +262,7 @@ impl World {
         must(stale::check(&told.stale));
         let last = told.increments.iter().copied().max().unwrap_or(0);
         must(exactly_once::check(&told.increments, told.unknown_increments, last));
+
         if let Some(bound_us) = self.plan.ttl_tolerance_us() {
             must(match self.plan.has_shards() {
                 // A move lengthens a TTL.
@@ -270,8 +279,8 @@ impl World {
     pub fn states(&self) -> String {
         let state = |machine: &Machine| match &machine.process {
             Some(process) => {
-                let (replica, members) = (process.raft(), process.raft().membership());
-                format!("{}: {replica:?}, {members:?}", machine.name)
+                let raft = process.raft();
+                format!("{}: {raft:?}, {:?}", machine.name, raft.membership())
             }
             None => format!("{}: down, retired: {}", machine.name, machine.retired),
         };
@@ -307,20 +316,25 @@ impl World {
     }
 
     fn wait_until_formed(&mut self) {
-        if !self.run_until(TIMEOUT_US, Self::is_formed) {
-            // A snapshot in tiny chunks on a lossy network may be outdated each time it arrives.
-            self.rest_all(true);
-            // Each lost chunk costs a second, so the wait goes on while the new node's disk fills.
-            let (mut copied, mut setbacks) = (self.bytes_of_shortest_log(), 0);
-            while !self.run_until(self.now + TIMEOUT_US, Self::is_formed) {
-                let before = std::mem::replace(&mut copied, self.bytes_of_shortest_log());
-                // Three losses in a row can end a transfer, which then begins at its first byte.
-                setbacks += usize::from(copied < before);
-                let may_wait = copied != before && setbacks <= 2;
-                assert!(may_wait, "the cluster doesn't form:\n{}", self.states());
-            }
-            self.rest_all(false);
+        if self.run_until(TIMEOUT_US, Self::is_formed) {
+            return;
         }
+
+        // A snapshot in tiny chunks on a lossy network may be outdated each time it arrives.
+        self.rest_all(true);
+
+        // Each lost chunk costs a second, so the wait goes on while the new node's disk fills.
+        let mut copied = self.bytes_of_shortest_log();
+        let mut setbacks = 0;
+        while !self.run_until(self.now + TIMEOUT_US, Self::is_formed) {
+            let before = copied;
+            copied = self.bytes_of_shortest_log();
+            // Three losses in a row can end a transfer, which then begins at its first byte.
+            setbacks += usize::from(copied < before);
+            let may_wait = copied != before && setbacks <= 2;
+            assert!(may_wait, "the cluster doesn't form:\n{}", self.states());
+        }
+        self.rest_all(false);
     }
 
     /// The bytes on the disk of the running node that is furthest behind.
@@ -335,6 +349,7 @@ impl World {
         self.wait_for("the last replies to clients", TIMEOUT_US, |world| {
             world.clients.iter().all(clients::Client::is_done)
         });
+
         self.in_each_shard(|world| {
             for number in 0..world.machines.len() {
                 if world.machines[number].process.is_some() && world.shards.serves(world.shard) {
@@ -366,6 +381,7 @@ impl World {
         if self.plan.load.is_some_and(|load| load.memory.is_some()) {
             return self.run_full_cache();
         }
+
         self.wait_until_formed();
         self.begin_faults();
         self.use_channel();
@@ -374,45 +390,49 @@ impl World {
         if self.plan.checks_order {
             self.send_in_order();
         }
-        let end = self.now + self.plan.faults_us();
-        self.run_until(end, |_| false);
+        self.pass(self.plan.faults_us());
+
         self.heal_all();
         // The limits on logs are so small that a new node may never catch up while clients write:
         // the entries behind the snapshot that it receives are deleted too early. So the clients
         // pause.
         self.rest_all(true);
         // A disk that has stalled, and a request of the operator, may need this long to finish.
-        self.run_until(self.now + 4 * SECOND, |_| false);
+        self.pass(4 * SECOND);
         self.end_rollout();
         self.wait_until_healthy();
+
         self.finish_upgrade();
         self.check_load();
         self.check_unknown_writes();
         self.check_queues();
-        self.rest_all(false);
-        for _ in 0..2 * TIMEOUT_US / SECOND {
-            self.wake_clients(SECOND);
-            let until = self.now + SECOND;
-            if self.run_until(until, |world| world.operations() >= OPERATIONS) {
-                break;
-            }
-        }
-        assert!(
-            self.operations() >= OPERATIONS,
-            "only {} operations were completed",
-            self.operations()
-        );
+
+        self.complete_operations();
         self.read_everywhere();
+
         let before = self.trace.count_of("membership changes");
         self.add_machine();
         self.wait_for("one more member", TIMEOUT_US, |world| {
             world.trace.count_of("membership changes") > before
         });
         self.wait_until_healthy();
+
         self.wait_for("the time that the wall clocks agree on", TIMEOUT_US, Self::has_right_time);
         self.check_subscribers();
         self.corrupt_a_state();
         self.check();
+    }
+
+    /// Lets the clients continue until the seed has enough operations.
+    fn complete_operations(&mut self) {
+        self.rest_all(false);
+        for _ in 0..2 * TIMEOUT_US / SECOND {
+            self.wake_clients(SECOND);
+            if self.run_until(self.now + SECOND, |world| world.operations() >= OPERATIONS) {
+                return;
+            }
+        }
+        panic!("only {} operations were completed", self.operations());
     }
 
     /// Starts a node with a state that doesn't match its log. The node must notice that and stop
@@ -422,33 +442,38 @@ impl World {
         let Some(process) = &self.machines[leader].process else { return };
         let members = process.raft().membership();
         let is_up = |node| {
-            let is_it = |process: &node::Process| process.node() == node;
-            self.machines.iter().any(|machine| machine.process.as_ref().is_some_and(is_it))
+            let runs_node = |process: &node::Process| process.node() == node;
+            self.machines.iter().any(|machine| machine.process.as_ref().is_some_and(runs_node))
         };
+        if !members.voters().all(is_up) {
+            return;
+        }
+
         let has_snapshot = |machine: &Machine| {
             let names = machine.disk.list().unwrap();
             machine.process.is_some() && names.iter().any(|name| name.starts_with("snapshot-"))
         };
         let mut machines = self.machines.iter().enumerate();
-        let found = machines.find(|&(number, it)| number != leader && has_snapshot(it));
-        if let Some((number, _)) = found.filter(|_| members.voters().all(is_up)) {
-            self.trace.count("wrong states");
-            self.crash(number, Crash::Killed);
-            self.machines[number].state_fault = StateFault::Undetected;
-            self.after(1, Event::Start { machine: number });
-            // The node either detects the wrong state, or gets a snapshot before it could.
-            self.wait_for("a right state on all nodes", TIMEOUT_US, |world| {
-                let state = |number: usize| {
-                    let process = world.machines[number].process.as_ref()?;
-                    Some(process.router.group().fsm().contents_hash())
-                };
-                let is_right = |leader| state(leader) == state(number);
-                world.is_healthy()
-                    && world.leader().is_some_and(is_right)
-                    && world.machines[number].state_fault != StateFault::Detected
-            });
-            self.machines[number].state_fault = StateFault::None;
-        }
+        let found = machines.find(|&(number, machine)| number != leader && has_snapshot(machine));
+        let Some((number, _)) = found else { return };
+
+        self.trace.count("wrong states");
+        self.crash(number, Crash::Killed);
+        self.machines[number].state_fault = StateFault::Undetected;
+        self.after(1, Event::Start { machine: number });
+
+        // The node either detects the wrong state, or gets a snapshot before it could.
+        self.wait_for("a right state on all nodes", TIMEOUT_US, |world| {
+            let state = |number: usize| {
+                let process = world.machines[number].process.as_ref()?;
+                Some(process.router.group().fsm().contents_hash())
+            };
+            let is_right = |leader| state(leader) == state(number);
+            world.is_healthy()
+                && world.leader().is_some_and(is_right)
+                && world.machines[number].state_fault != StateFault::Detected
+        });
+        self.machines[number].state_fault = StateFault::None;
     }
 }
 
@@ -481,11 +506,34 @@ fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
+/// The results of many seeds together.
+#[derive(Default)]
+struct Totals {
+    virtual_us: u64,
+    counts: BTreeMap<&'static str, u64>,
+    failed: Vec<u64>,
+}
+
+impl Totals {
+    fn record(&mut self, seed: u64, outcome: Outcome) {
+        for (kind, number) in outcome.counts {
+            *self.counts.entry(kind).or_insert(0) += number;
+        }
+        self.virtual_us += outcome.virtual_us;
+        if outcome.failed {
+            println!("FAILED: {seed}");
+            self.failed.push(seed);
+        }
+    }
+}
+
 /// Runs many seeds on all cores. Returns the failed ones, and the number of events of each kind.
 fn run_all(first: u64, count: u64) -> (Vec<u64>, BTreeMap<&'static str, u64>) {
     println!("seeds {first} to {}", first + count - 1);
-    let begun = Instant::now();
-    let (next, sums) = (AtomicU64::new(first), Mutex::new((BTreeMap::new(), 0, Vec::new())));
+    let started_at = Instant::now();
+    let next = AtomicU64::new(first);
+    let totals = Mutex::new(Totals::default());
+
     std::thread::scope(|scope| {
         for _ in 0..threads() {
             scope.spawn(|| {
@@ -495,24 +543,18 @@ fn run_all(first: u64, count: u64) -> (Vec<u64>, BTreeMap<&'static str, u64>) {
                         return;
                     }
                     let outcome = run(seed, false);
-                    let mut sums = sums.lock().unwrap();
-                    for (kind, number) in outcome.counts {
-                        *sums.0.entry(kind).or_insert(0) += number;
-                    }
-                    sums.1 += outcome.virtual_us;
-                    if outcome.failed {
-                        println!("FAILED: {seed}");
-                        sums.2.push(seed);
-                    }
+                    totals.lock().unwrap().record(seed, outcome);
                 }
             });
         }
     });
-    let (counts, virtual_us, failed) = sums.into_inner().unwrap();
+
+    let Totals { virtual_us, counts, failed } = totals.into_inner().unwrap();
     for (kind, number) in &counts {
         println!("{number:>10} {kind}");
     }
-    let (took, virtual_s) = (begun.elapsed().as_secs_f64(), virtual_us / SECOND);
+    let took = started_at.elapsed().as_secs_f64();
+    let virtual_s = virtual_us / SECOND;
     println!(
         "{count} seeds, {virtual_s} virtual seconds in {took:.1} s: {:.0} a second, {:.0} seeds a \
          minute",
@@ -531,6 +573,7 @@ fn every_check_passes_for_all_seeds() {
         assert!(!outcome.failed, "the seed failed; repeat it: make sim SEED={seed} VERBOSE=1");
         return;
     }
+
     let count = setting("SEEDS").unwrap_or(5);
     let first = setting("FIRST").unwrap_or(UNLISTED_SEEDS + 1);
     let (mut failed, counts) = run_all(first, count);
@@ -541,18 +584,28 @@ fn every_check_passes_for_all_seeds() {
     let (load_failed, load_counts) = run_all(LOAD_SEEDS + first, load_count);
     let bulk_count = setting("BULK_SEEDS").unwrap_or(count.div_ceil(10));
     let (bulk_failed, _) = run_all(BULK_SEEDS + first, bulk_count);
+
     failed.extend([slow_failed, shard_failed, load_failed, bulk_failed].concat());
     if let Some(seed) = failed.iter().min() {
         panic!("seeds {failed:?} failed; repeat the first one:\nmake sim SEED={seed} VERBOSE=1");
     }
+
     let has_pauses = count == 0 || slow_counts.contains_key("pauses within entries");
     assert!(has_pauses, "no entry took several turns");
-    let never = |kind: &&&str| count >= MANY_SEEDS && !counts.contains_key(**kind);
-    let mut missing: Vec<_> = EVENT_KINDS.iter().filter(never).collect();
-    let never = |kind: &&&str| shard_count >= 10 && !shard_counts.contains_key(**kind);
-    missing.extend(shards::EVENT_KINDS.iter().filter(never));
-    let never = |kind: &&&str| load_count >= 10 && !load_counts.contains_key(**kind);
-    missing.extend(load::EVENT_KINDS.iter().filter(never));
+
+    let mut missing: Vec<&str> = Vec::new();
+    if count >= MANY_SEEDS {
+        missing.extend(EVENT_KINDS.into_iter().filter(|kind| !counts.contains_key(kind)));
+    }
+    if shard_count >= 10 {
+        missing.extend(
+            shards::EVENT_KINDS.into_iter().filter(|kind| !shard_counts.contains_key(kind)),
+        );
+    }
+    if load_count >= 10 {
+        missing
+            .extend(load::EVENT_KINDS.into_iter().filter(|kind| !load_counts.contains_key(kind)));
+    }
     assert!(missing.is_empty(), "never happened: {missing:?}");
 }
 

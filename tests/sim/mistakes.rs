@@ -1,12 +1,10 @@
 //! Mistakes of operators: the same name for two machines, and a removal while a disk hangs.
 
 use raftcache::format::Format;
-use raftcache::group::Ticket;
 use raftcache::raft::NodeId;
 use raftcache::request::Request;
 use rand::RngExt;
 
-use super::operator::OPERATOR;
 use super::plan::{MS, SECOND};
 use super::read_replicas::unsettled;
 use super::world::{Event, World};
@@ -44,31 +42,36 @@ impl World {
 
     /// Like [`World::voter_at_rest`], also for a read replica.
     pub fn member_at_rest(&self, machine: usize) -> Option<NodeId> {
-        let raft = self.machines[self.leader()?].process.as_ref()?.raft();
+        let raft = self.leader_process()?.raft();
         let node = self.machines[machine].process.as_ref()?.node();
         let is_at_rest = self.operator.is_at_rest(self.now)
             && raft.applied_membership() == raft.membership()
             && unsettled(raft.membership()).next().is_none();
-        (is_at_rest && raft.membership().contains(node) && !self.machines[machine].damaged)
-            .then_some(node)
+        let is_intact_member = raft.membership().contains(node) && !self.machines[machine].damaged;
+        (is_at_rest && is_intact_member).then_some(node)
     }
 
     /// Starts an empty machine with the name of a member, which may be cut off for some seconds.
     pub fn add_namesake(&mut self, first: usize) {
         let Some(node) = self.voter_at_rest(first) else { return };
         self.trace.count("namesakes");
-        let (second, name) = (self.add_node(), self.machines[first].name.clone());
+
+        let second = self.add_node();
+        let name = self.machines[first].name.clone();
         let moves = 1000 * self.next_number();
         let machine = &mut self.machines[second];
         let spare_name = std::mem::replace(&mut machine.name, name);
         // The addresses are made of the name and this number.
-        (machine.moves, machine.rebuild) = (moves, false);
+        machine.moves = moves;
+        machine.rebuild = false;
+
         if self.rng.random_bool(0.6) {
             self.cut_off(first);
             let silence = self.within((2 * SECOND, 5 * SECOND));
             self.heals_from = self.now + silence;
             self.after(silence, Event::Reconnect);
         }
+
         let insists_from = self.now + self.within((0, 8 * SECOND));
         let uses_request = self.rng.random_bool(0.5);
         self.operator.namesakes =
@@ -80,11 +83,12 @@ impl World {
     pub fn settle_names(&mut self) {
         let Some(namesakes) = self.operator.namesakes.clone() else { return };
         let Namesakes { first, node, second, spare_name, insists_from, uses_request } = namesakes;
-        let leading = self.leader().and_then(|leader| self.machines[leader].process.as_ref());
+        let leading = self.leader_process();
         // An outdated leader may not have applied the entry that added the first one.
-        let is_removed =
-            leading.is_some_and(|it| it.raft().has_removed(node)) || self.machines[first].retired;
-        let format = leading.map(|it| it.router.group().fsm().format());
+        let is_removed = leading.is_some_and(|leader| leader.raft().has_removed(node))
+            || self.machines[first].retired;
+        let format = leading.map(|leader| leader.router.group().fsm().format());
+
         if is_removed || self.machines[second].retired {
             let (loser, event) = match is_removed {
                 true => (first, "members replaced by a namesake"),
@@ -106,15 +110,13 @@ impl World {
         let asks_from = insists_from + if tries_rebuild { REBUILD_PATIENCE } else { 0 };
         if self.now >= asks_from && format.is_some() {
             let machine = self.rng.random_range(0..self.machines.len());
-            let epoch = self.machines[machine].epoch;
-            let ticket = Ticket { connection: OPERATOR, number: self.next_number() };
-            let request = Box::new(if can_replace {
+            let request = if can_replace {
                 let old = self.machines[first].name.clone();
                 Request::Replace { old, peer_address: self.machines[second].peer_address() }
             } else {
                 Request::Leave { name: format!("{:032x}", node.0) }
-            });
-            self.after(MS, Event::Request { machine, epoch, ticket, request });
+            };
+            self.send_as_operator_after(MS, machine, request);
         }
         self.after(300 * MS, Event::SettleNames);
     }
@@ -122,19 +124,21 @@ impl World {
     /// Asks to remove one of three voters while the disk of another one hangs. A new node is added
     /// afterwards.
     pub fn remove_while_disk_hangs(&mut self, victim: usize) {
-        let machine =
-            (victim + self.rng.random_range(1..self.machines.len())) % self.machines.len();
+        let distance = self.rng.random_range(1..self.machines.len());
+        let machine = (victim + distance) % self.machines.len();
         let Some(leaving) = self.voter_at_rest(victim) else { return };
         let process = self.machines[victim].process.as_ref();
-        let voters = process.map(|it| it.raft().membership().voters().count());
-        if voters == Some(3) && self.voter_at_rest(machine).is_some() {
-            self.trace.count("removals while a disk hangs");
-            let until = self.now + self.within((SECOND, 4 * SECOND));
-            self.machines[machine].disk_stalled_until = until;
-            let epoch = self.machines[machine].epoch;
-            self.operator.hung_disk = Some(HungDisk { machine, epoch, until, leaving });
-            self.remove(victim);
+        let voters = process.map(|process| process.raft().membership().voters().count());
+        if voters != Some(3) || self.voter_at_rest(machine).is_none() {
+            return;
         }
+
+        self.trace.count("removals while a disk hangs");
+        let until = self.now + self.within((SECOND, 4 * SECOND));
+        self.machines[machine].disk_stalled_until = until;
+        let epoch = self.machines[machine].epoch;
+        self.operator.hung_disk = Some(HungDisk { machine, epoch, until, leaving });
+        self.remove(victim);
     }
 
     /// Checks that a node has no configuration whose majority needs the disk that still hangs.
@@ -143,14 +147,19 @@ impl World {
             return;
         };
         let hung = &self.machines[machine];
-        let (Some(process), Some(there)) = (&self.machines[number].process, &hung.process) else {
-            return;
-        };
+        let Some(process) = &self.machines[number].process else { return };
+        let Some(hung_process) = &hung.process else { return };
+
         let still_hangs =
             self.now < until && hung.disk_stalled_until == until && hung.epoch == epoch;
-        let (raft, members) = (process.raft(), process.raft().membership());
-        let needs_it = members.voters().count() == 2 && members.is_voter(there.node());
+        let raft = process.raft();
+        let members = raft.membership();
+        let needs_hung_disk =
+            members.voters().count() == 2 && members.is_voter(hung_process.node());
         let removes = raft.applied_membership().is_voter(leaving) && !members.contains(leaving);
-        assert!(!(still_hangs && needs_it && removes), "a removal waits for a disk that hangs");
+        assert!(
+            !(still_hangs && needs_hung_disk && removes),
+            "a removal waits for a disk that hangs"
+        );
     }
 }

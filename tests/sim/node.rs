@@ -116,6 +116,16 @@ impl Machine {
         self.process.as_ref().is_some_and(|process| process.journal.is_none())
     }
 
+    /// The record of its node as the initial member of a cluster.
+    pub fn as_voter(&self) -> Member {
+        Member {
+            name: self.name.clone(),
+            peer_address: self.peer_address(),
+            client_address: self.client_address(),
+            voter: true,
+        }
+    }
+
     pub fn peer_address(&self) -> String {
         format!("{}.{}:peer", self.name, self.moves)
     }
@@ -204,43 +214,43 @@ pub fn wal_config(plan: &Plan, identity: &Identity, cluster: ClusterId) -> wal::
     }
 }
 
+/// Loads the identity from a machine's disk. A disk without one gets a new one, with these ids.
+fn load_or_create_identity(
+    machine: &Machine,
+    node: NodeId,
+    cluster: ClusterId,
+) -> Result<Identity, WalError> {
+    if let Some(identity) = Identity::load(&machine.disk)? {
+        return Ok(identity);
+    }
+
+    let identity = Identity {
+        node,
+        cluster: machine.bootstraps.then_some(cluster),
+        founder: machine.bootstraps,
+        has_journal: false,
+        name: machine.name.clone(),
+        format: Format::V1,
+    };
+    identity.save(&machine.disk)?;
+    Ok(identity)
+}
+
 /// Starts the node of a machine with what is on its disk.
 pub fn boot(
     machine: &mut Machine,
     plan: &Plan,
     shard: usize,
-    fresh: (NodeId, ClusterId, u64),
+    (fresh_node, fresh_cluster, seed): (NodeId, ClusterId, u64),
     now_us: u64,
 ) -> Result<Process, WalError> {
     let disk = machine.disk.clone();
-    let (fresh_node, fresh_cluster, seed) = fresh;
-    let mut identity = match Identity::load(&disk)? {
-        Some(identity) => identity,
-        None => {
-            let cluster = machine.bootstraps.then_some(fresh_cluster);
-            let name = machine.name.clone();
-            let (founder, has_journal) = (machine.bootstraps, false);
-            let identity = Identity {
-                node: fresh_node,
-                cluster,
-                founder,
-                has_journal,
-                name,
-                format: Format::V1,
-            };
-            identity.save(&disk)?;
-            identity
-        }
-    };
+    let mut identity = load_or_create_identity(machine, fresh_node, fresh_cluster)?;
+
     let (wal, recovered, fsm, newest_snapshot) = match identity.cluster {
         Some(cluster) => {
             let config = wal_config(plan, &identity, cluster);
-            let member = Member {
-                name: machine.name.clone(),
-                peer_address: machine.peer_address(),
-                client_address: machine.client_address(),
-                voter: true,
-            };
+            let member = machine.as_voter();
             let initial_state = || Founding {
                 member,
                 format: if plan.start.is_upgraded {
@@ -257,6 +267,7 @@ pub fn boot(
         }
         None => (None, Recovered::default(), Fsm::new(Limits::default()), None),
     };
+
     let fsm = match machine.state_fault {
         StateFault::Undetected if fsm.applied() > 0 => empty_state(fsm.applied()),
         _ => {
@@ -264,43 +275,13 @@ pub fn boot(
             fsm
         }
     };
+
     let raft_config = raft_config(plan, &machine.program, identity.node, seed);
     let raft = Raft::new(raft_config, recovered.clone(), machine.clock.read(now_us).time);
-    let run = instance_of(machine.epoch, machine.program.reads);
-    let stored = machine.acknowledged.clone().filter(|it| it.0 == identity.node);
-    let mut config = group::Config {
-        run,
-        evidence: stored.map(|(_, acknowledged)| acknowledged).unwrap_or_default(),
-        cluster: identity.cluster,
-        shard: (shard > 0).then(|| format!("s{shard}")),
-        cluster_port: if plan.has_shards() { 5001 } else { 0 },
-        slots_per_move: plan.slots_per_move,
-        program: machine.program.clone(),
-        boot: machine.boot,
-        clock_note: machine.clock_note.filter(|it| it.0 == identity.node).map(|(_, note)| note),
-        snapshot_log_bytes: plan.snapshot_log_bytes,
-        snapshot_piece_keys: plan.snapshot_piece_keys,
-        snapshot_pieces_under_way: plan.snapshot_pieces_in_flight,
-        // The defaults are longer than a whole run.
-        lost_after: std::time::Duration::from_secs(2),
-        longest_snapshot_refusal: std::time::Duration::from_secs(8),
-        interpreter: Some(raftcache::group::Interpreter::new(None)),
-        ..group::Config::new(machine.name.clone(), 1 << 30)
-    };
-    if plan.has_bulk_load {
-        config.snapshot_allowance_bytes = 256 << 10;
-    }
-    if plan.applies_slowly {
-        config.applied_bytes_per_turn = 32;
-    } else if let Some(load) = plan.load {
-        // A turn has to stay well below the interval of heartbeats.
-        config.applied_bytes_per_turn = [3000, 10_000][(seed % 2) as usize];
-        load.configure(&mut config);
-    } else if plan.has_collections() {
-        // Nodes differ in which calls they take for long.
-        config.applied_bytes_per_turn = [3000, 10_000, 1 << 20][(seed % 3) as usize];
-    }
+    let config = group_config(machine, plan, shard, &identity, seed);
+    let run = config.run;
     let router = Router::new(Group::new(config, raft, fsm, newest_snapshot));
+
     let mut process = Process {
         epoch: machine.epoch,
         run,
@@ -334,8 +315,57 @@ pub fn boot(
 /// An empty state in which all entries up to `applied` are applied.
 fn empty_state(applied: u64) -> Fsm {
     let mut fsm = Fsm::new(Limits::default());
-    (1..=applied).for_each(|index| fsm.apply_non_command(index));
+    for index in 1..=applied {
+        fsm.apply_non_command(index);
+    }
     fsm
+}
+
+fn group_config(
+    machine: &Machine,
+    plan: &Plan,
+    shard: usize,
+    identity: &Identity,
+    seed: u64,
+) -> group::Config {
+    // The machine may still have what an earlier node has stored there.
+    let stored = machine.acknowledged.clone().filter(|(node, _)| *node == identity.node);
+    let clock_note = machine.clock_note.filter(|(node, _)| *node == identity.node);
+
+    let mut config = group::Config {
+        run: instance_of(machine.epoch, machine.program.reads),
+        evidence: stored.map(|(_, acknowledged)| acknowledged).unwrap_or_default(),
+        cluster: identity.cluster,
+        shard: (shard > 0).then(|| format!("s{shard}")),
+        cluster_port: if plan.has_shards() { 5001 } else { 0 },
+        slots_per_move: plan.slots_per_move,
+        program: machine.program.clone(),
+        boot: machine.boot,
+        clock_note: clock_note.map(|(_, note)| note),
+        snapshot_log_bytes: plan.snapshot_log_bytes,
+        snapshot_piece_keys: plan.snapshot_piece_keys,
+        snapshot_pieces_under_way: plan.snapshot_pieces_in_flight,
+        // The defaults are longer than a whole run.
+        lost_after: std::time::Duration::from_secs(2),
+        longest_snapshot_refusal: std::time::Duration::from_secs(8),
+        interpreter: Some(raftcache::group::Interpreter::new(None)),
+        ..group::Config::new(machine.name.clone(), 1 << 30)
+    };
+    if plan.has_bulk_load {
+        config.snapshot_allowance_bytes = 256 << 10;
+    }
+
+    if plan.applies_slowly {
+        config.applied_bytes_per_turn = 32;
+    } else if let Some(load) = plan.load {
+        // A turn has to stay well below the interval of heartbeats.
+        config.applied_bytes_per_turn = [3000, 10_000][(seed % 2) as usize];
+        load.configure(&mut config);
+    } else if plan.has_collections() {
+        // Nodes differ in which calls they take for long.
+        config.applied_bytes_per_turn = [3000, 10_000, 1 << 20][(seed % 3) as usize];
+    }
+    config
 }
 
 fn raft_config(plan: &Plan, program: &Program, node: NodeId, seed: u64) -> raft::Config {
@@ -357,10 +387,12 @@ fn raft_config(plan: &Plan, program: &Program, node: NodeId, seed: u64) -> raft:
 
 impl Process {
     fn begin_journal(&mut self, plan: &Plan, wal: Wal<FaultyDisk>) {
-        let (disk, cluster) = (wal.disk().clone(), wal.cluster());
+        let disk = wal.disk().clone();
+        let cluster = wal.cluster();
         let mut journal = JournalWorker::new(wal);
         journal.report_space(&mut |input| self.inbox.push(input));
         self.journal = Some(Thread::new(journal));
+
         // Queues and scripts make the state several times as large, and each chunk takes a round trip.
         let chunk_bytes = plan.chunk_bytes * if plan.has_queues() { 4 } else { 1 };
         let config = SnapshotConfig { chunk_bytes, ..SnapshotConfig::default() };
@@ -408,6 +440,17 @@ impl Process {
             machine_limit_bytes: None,
             read_replica: machine.read_replica,
             member: self.raft().applied_membership().contains(self.node()),
+        }
+    }
+
+    /// Replaces the addresses from the log. One that has changed overrides the result of a probe.
+    pub fn set_log_addresses(&mut self, addresses: BTreeMap<NodeId, String>) {
+        let old = std::mem::replace(&mut self.log_addresses, addresses);
+        self.probed_addresses.retain(|node, _| self.log_addresses.get(node) == old.get(node));
+
+        // Nodes that were removed still get a last message.
+        for (node, address) in old {
+            self.announced_addresses.entry(node).or_insert(address);
         }
     }
 

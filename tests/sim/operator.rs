@@ -1,12 +1,12 @@
 //! The operator of the cluster: adds, removes, replaces and moves nodes, one at a time.
 
-use raftcache::group::Ticket;
 use raftcache::raft::NodeId;
 use raftcache::request::Request;
 use rand::RngExt;
 
 use super::faulty_disk::Crash;
 use super::mistakes::{HungDisk, Namesakes};
+use super::node::Process;
 use super::plan::{MS, SECOND};
 use super::read_replicas::unsettled;
 use super::world::{Event, World};
@@ -15,8 +15,11 @@ use super::wrong_disks::WrongDisk;
 /// The number of the operator's connection. New nodes and clients use others.
 pub const OPERATOR: u64 = 1;
 
-/// The smallest and the largest number of voters.
-pub const VOTERS: (usize, usize) = (3, 5);
+/// The smallest number of voters.
+const MIN_VOTERS: usize = 3;
+
+/// The largest number of voters.
+pub const MAX_VOTERS: usize = 5;
 
 /// The operator, who does one thing at a time.
 #[derive(Default)]
@@ -69,6 +72,11 @@ impl World {
         (0..self.machines.len()).filter(leads).max_by_key(term)
     }
 
+    /// The process of the leader with the highest term.
+    pub fn leader_process(&self) -> Option<&Process> {
+        self.machines[self.leader()?].process.as_ref()
+    }
+
     /// Whether this machine can lose its disk: a majority without it must have all committed
     /// entries on their disks. The operator must be idle, because removing another node at the same
     /// time could destroy that majority.
@@ -76,30 +84,35 @@ impl World {
         if !self.operator.is_at_rest(self.now) {
             return false;
         }
-        let Some(leader) = self.leader() else { return false };
-        let Some(leading) = &self.machines[leader].process else { return false };
+
+        let Some(leading) = self.leader_process() else { return false };
         let raft = leading.raft();
         let members = raft.membership();
         if raft.is_changing() || raft.commit().0 < self.invariants.commit {
             return false;
         }
+
         let Some(own) = &self.machines[number].process else { return false };
         let own = own.node();
         if unsettled(members).any(|node| node != own) {
             return false;
         }
-        let holds = |node: &NodeId| {
-            let on = |process: &super::node::Process| process.node() == *node;
-            let machine = self.machines.iter().find(|m| m.process.as_ref().is_some_and(on));
+
+        let holds_committed = |node: &NodeId| {
+            let runs_node = |process: &Process| process.node() == *node;
+            let machine = self
+                .machines
+                .iter()
+                .find(|machine| machine.process.as_ref().is_some_and(runs_node));
             let Some(machine) = machine else { return false };
             let Some(process) = &machine.process else { return false };
-            let raft_there = process.raft();
+            let peer = process.raft();
             !machine.damaged
-                && raft_there.last().term == raft.term()
-                && raft_there.durable_index() >= raft.commit()
+                && peer.last().term == raft.term()
+                && peer.durable_index() >= raft.commit()
         };
         let others = members.voters().filter(|&node| node != own);
-        others.filter(holds).count() > members.voters().count() / 2
+        others.filter(holds_committed).count() > members.voters().count() / 2
     }
 
     /// Adds, removes or replaces a node.
@@ -111,15 +124,17 @@ impl World {
         if !is_settled || !self.operator.is_at_rest(self.now) {
             return;
         }
+
         if self.plan.read_replicas > 0 && self.rng.random_bool(0.5) {
             return self.change_read_replicas(voters);
         }
-        let anyone = self.rng.random_range(0..self.machines.len());
-        let victim = if self.rng.random_bool(0.4) { leader } else { anyone };
+
+        let random_machine = self.rng.random_range(0..self.machines.len());
+        let victim = if self.rng.random_bool(0.4) { leader } else { random_machine };
         match self.rng.random_range(0..3) {
-            0 if voters < VOTERS.1 => _ = self.add_node(),
+            0 if voters < MAX_VOTERS => _ = self.add_node(),
             // A machine that has lost its disk runs another node than the member with its name.
-            1 if voters > VOTERS.0 && self.voter_at_rest(victim).is_some() => self.remove(victim),
+            1 if voters > MIN_VOTERS && self.voter_at_rest(victim).is_some() => self.remove(victim),
             2 if self.can_lose(victim) => {
                 self.crash(victim, Crash::Lost);
                 self.rebuild(victim);
@@ -132,8 +147,10 @@ impl World {
     /// Adds a node, or starts a removed machine again, with an empty disk. Returns the machine.
     pub fn add_node(&mut self) -> usize {
         self.trace.count("nodes added");
-        let retired = self.machines.iter().position(|m| m.retired && m.process.is_none());
+        let retired =
+            self.machines.iter().position(|machine| machine.retired && machine.process.is_none());
         let Some(number) = retired else { return self.add_machine() };
+
         self.machines[number].retired = false;
         self.machines[number].disk = Default::default();
         self.machines[number].bootstraps = false;
@@ -154,11 +171,10 @@ impl World {
     /// learn that, so it is switched off.
     pub fn operate(&mut self) {
         let Some((victim, node)) = self.operator.leaving else { return };
-        let has_left = self.leader().and_then(|leader| {
-            let process = self.machines[leader].process.as_ref()?;
-            Some(!process.raft().applied_membership().contains(node))
-        });
-        if has_left == Some(true) {
+        let has_left = self
+            .leader_process()
+            .is_some_and(|leader| !leader.raft().applied_membership().contains(node));
+        if has_left {
             let process = &self.machines[victim].process;
             if process.as_ref().is_none_or(|process| process.node() == node) {
                 self.removed(victim);
@@ -170,21 +186,23 @@ impl World {
             self.operator.busy_until = self.now + REQUEST_TIME_US;
             return;
         }
+
         if self.scenarios.is_splitting() && self.has_faults {
-            (0..self.machines.len()).for_each(|whom| self.ask_to_remove(whom, victim));
+            for asked in 0..self.machines.len() {
+                self.ask_to_remove(asked, victim);
+            }
             return self.after(50 * MS, Event::Operate);
         }
-        let whom = self.rng.random_range(0..self.machines.len());
-        self.ask_to_remove(whom, victim);
+
+        let asked = self.rng.random_range(0..self.machines.len());
+        self.ask_to_remove(asked, victim);
         self.after(500 * MS, Event::Operate);
     }
 
     /// Sends a request to remove a node.
     pub fn ask_to_remove(&mut self, machine: usize, victim: usize) {
         let name = self.machines[victim].name.clone();
-        let ticket = Ticket { connection: OPERATOR, number: self.next_number() };
-        let (epoch, request) = (self.machines[machine].epoch, Box::new(Request::Leave { name }));
-        self.after(MS, Event::Request { machine, epoch, ticket, request });
+        self.send_as_operator_after(MS, machine, Request::Leave { name });
     }
 
     /// Stops a node that has learned that it was removed.
@@ -201,8 +219,8 @@ impl World {
         if self.crash(number, Crash::Killed) {
             self.machines[number].moves += 1;
             self.trace.count("address changes");
-            let back = self.within((MS, 500 * MS));
-            self.after(back, Event::Start { machine: number });
+            let downtime = self.within((MS, 500 * MS));
+            self.after(downtime, Event::Start { machine: number });
         }
     }
 }

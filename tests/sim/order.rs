@@ -88,24 +88,30 @@ impl Order {
     fn note_forward(&mut self, connection: u64, batch: &Batch) {
         for command in &batch.commands {
             let Command::Set { value, .. } = command else { continue };
-            let Some(number) = str::from_utf8(value).ok().and_then(|it| it.parse().ok()) else {
+            let Some(number) = str::from_utf8(value).ok().and_then(|text| text.parse().ok()) else {
                 continue;
             };
             let ticket = Ticket { connection, number };
-            self.pipelined.entry(ticket).and_modify(|set| set.was_forwarded = true);
+            if let Some(set) = self.pipelined.get_mut(&ticket) {
+                set.was_forwarded = true;
+            }
         }
     }
 
     /// Checks the replies of one turn. Returns the number of writes that were cut off.
     fn check_replies(&mut self, replies: &[(Ticket, Reply)], arrived_before: u64) -> usize {
         let mut refused_later = 0;
-        for (ticket, reply) in replies.iter().filter(|it| it.0.connection >= FIRST_CONNECTION) {
+        for (ticket, reply) in
+            replies.iter().filter(|(ticket, _)| ticket.connection >= FIRST_CONNECTION)
+        {
             self.check_race(*ticket, reply);
+
             let Some(set) = self.pipelined.remove(ticket) else { continue };
             if let Some(hole) = set.follows_hole {
                 assert!(matches!(reply, Reply::Error(..)), "{ticket:?} follows the hole {hole}");
                 refused_later += 1;
             }
+
             if matches!(reply, Reply::Error(ErrorKind::NoLeader, _)) && !set.was_forwarded {
                 let later = self.pipelined.range_mut(*ticket..);
                 let later = later.take_while(|(other, _)| other.connection == ticket.connection);
@@ -121,6 +127,7 @@ impl Order {
         let is_in = |race: &&mut Race| race.set == ticket || race.delete == Some(ticket);
         let Some(race) = self.races.values_mut().find(is_in) else { return };
         let Reply::Answers(answers) = reply else { return };
+
         if race.set == ticket {
             race.is_stored = true;
         } else {
@@ -138,25 +145,31 @@ impl World {
         }
         let pause = self.within((MS, 150 * MS));
         self.after(pause, Event::Order);
+
         // Only a leader has entries that can be replaced.
-        let any = self.rng.random_range(0..self.machines.len());
-        let leads = |it: &usize| self.machines[*it].process.as_ref().is_some_and(|it| it.leads());
+        let random_machine = self.rng.random_range(0..self.machines.len());
+        let leads = |&machine: &usize| {
+            self.machines[machine].process.as_ref().is_some_and(|process| process.leads())
+        };
         let mut machines = Vec::from_iter((0..self.machines.len()).filter(leads));
-        machines.push(any);
+        machines.push(random_machine);
         for machine in machines {
             if self.machines[machine].process.is_some() {
                 self.send_to_pipeline(machine);
             }
         }
-        if self.machines[any].process.is_some() && self.rng.random_bool(0.3) {
-            self.begin_race(any);
+
+        if self.machines[random_machine].process.is_some() && self.rng.random_bool(0.3) {
+            self.begin_race(random_machine);
         }
     }
 
     fn send_to_pipeline(&mut self, machine: usize) {
-        let (number, epoch) = (self.next_number(), self.machines[machine].epoch);
+        let number = self.next_number();
+        let epoch = self.machines[machine].epoch;
         let connection =
             *self.order.connections.entry((machine, epoch)).or_insert(FIRST_CONNECTION + number);
+
         let ticket = Ticket { connection, number };
         self.order.pipelined.insert(ticket, Pipelined::default());
         let set = Command::set(Key::new("in order"), number.to_string());
@@ -186,6 +199,7 @@ impl World {
         if self.order.connections.is_empty() {
             return;
         }
+
         let mut commands = Vec::new();
         for (_, message) in &effects.messages {
             let message = if let PeerMessage::PassOn(_, inner) = message { inner } else { message };
@@ -195,6 +209,7 @@ impl World {
             commands.extend(batch.commands.iter().cloned());
         }
         commands.extend(commands_in(effects.write.iter().flat_map(|write| &write.entries)));
+
         // A leader with a busy disk sends an entry, and may commit it, before it writes it.
         for (_, message) in &effects.messages {
             let PeerMessage::Raft { envelope, .. } = message else { continue };
@@ -202,6 +217,7 @@ impl World {
             let is_delete = |command: &Command| matches!(command, Command::Delete(_));
             commands.extend(commands_in(&append.entries).into_iter().filter(is_delete));
         }
+
         let process = (machine, self.machines[machine].epoch);
         for command in commands {
             let Some(key) = self.order.note_sent_on(process, &command) else { continue };
@@ -211,7 +227,9 @@ impl World {
             self.input(machine, input_for(ticket, Batch::of(Command::Delete(key))));
             self.trace.count("deletes behind a write in flight");
         }
-        for _ in 0..self.order.check_replies(&effects.replies, arrived_before) {
+
+        let refused = self.order.check_replies(&effects.replies, arrived_before);
+        for _ in 0..refused {
             self.trace.count("writes refused behind a failed one");
         }
     }

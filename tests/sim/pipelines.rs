@@ -16,26 +16,41 @@ use super::world::{Event, World};
 /// The connection to a process has this number plus that of the process.
 const PIPELINE: u64 = 1 << 52;
 
-/// The increments of each counter that weren't refused, with their results if those are known,
-/// and the versions of the SETs.
 #[derive(Default)]
-pub struct Pipelines(pub [BTreeMap<Ticket, Option<i64>>; 2], BTreeMap<Ticket, Option<u64>>);
+pub struct Pipelines {
+    /// The increments of each counter that weren't refused, with their results if those are known.
+    pub counters: [BTreeMap<Ticket, Option<i64>>; 2],
+    /// The SETs, with their versions if those are known.
+    versions: BTreeMap<Ticket, Option<u64>>,
+}
+
+/// The way in which a counter is incremented.
+#[derive(Clone, Copy)]
+pub enum By {
+    Command,
+    Script,
+}
 
 /// Increments a counter. A script that misses an earlier write returns a result twice.
-pub fn increment(key: &str, by_script: bool) -> Command {
-    match by_script {
-        true => script("return redis.call('HINCRBY', KEYS[1], 'n', 1)", &[key]),
-        false => call(&format!("HINCRBY {key} n 1")),
+pub fn increment(key: &str, by: By) -> Command {
+    match by {
+        By::Script => script("return redis.call('HINCRBY', KEYS[1], 'n', 1)", &[key]),
+        By::Command => call(&format!("HINCRBY {key} n 1")),
     }
 }
 
 impl Pipelines {
     pub fn reply(&mut self, ticket: Ticket, reply: &Reply) {
-        if let (Some(stored), Reply::Answers(answers)) = (self.1.get_mut(&ticket), reply) {
+        if let (Some(stored), Reply::Answers(answers)) = (self.versions.get_mut(&ticket), reply) {
             let [Answer::Stored { version }] = answers[..] else { panic!("a SET got {reply:?}") };
-            assert_eq!(stored.replace(version), None, "{ticket:?} has two replies");
+            assert_eq!(*stored, None, "{ticket:?} has two replies");
+            *stored = Some(version);
         }
-        let Some(counter) = self.0.iter_mut().find(|it| it.contains_key(&ticket)) else { return };
+
+        let Some(counter) = self.counters.iter_mut().find(|counter| counter.contains_key(&ticket))
+        else {
+            return;
+        };
         match reply {
             Reply::Error(ErrorKind::Unknown, _) => None,
             Reply::Answers(answers) => match &answers[0] {
@@ -50,15 +65,28 @@ impl Pipelines {
     }
 
     pub fn check(&self) {
-        for [a, b] in Vec::from_iter(self.1.iter().filter(|it| it.1.is_some())).array_windows() {
-            assert!(a.0.connection != b.0.connection || a.1 <= b.1, "{b:?} has overtaken {a:?}");
+        let stored = Vec::from_iter(self.versions.iter().filter(|(_, version)| version.is_some()));
+        for [earlier, later] in stored.array_windows() {
+            let (ticket, version) = earlier;
+            let (later_ticket, later_version) = later;
+            let is_in_order =
+                ticket.connection != later_ticket.connection || version <= later_version;
+            assert!(is_in_order, "{later:?} has overtaken {earlier:?}");
         }
-        for counter in &self.0 {
-            let known = Vec::from_iter(counter.iter().filter_map(|(at, it)| Some((at, (*it)?))));
-            for [a, b] in known.array_windows() {
-                assert!(a.0.connection != b.0.connection || a.1 < b.1, "{b:?} has overtaken {a:?}");
+
+        for counter in &self.counters {
+            let known = Vec::from_iter(
+                counter.iter().filter_map(|(ticket, &result)| Some((ticket, result?))),
+            );
+            for [earlier, later] in known.array_windows() {
+                let (ticket, result) = earlier;
+                let (later_ticket, later_result) = later;
+                let is_in_order =
+                    ticket.connection != later_ticket.connection || result < later_result;
+                assert!(is_in_order, "{later:?} has overtaken {earlier:?}");
             }
-            let results = Vec::from_iter(known.iter().map(|it| it.1));
+
+            let results = Vec::from_iter(known.iter().map(|&(_, result)| result));
             let last = results.iter().copied().max().unwrap_or(0);
             exactly_once::check(&results, counter.len() - results.len(), last).unwrap();
         }
@@ -67,7 +95,7 @@ impl Pipelines {
 
 impl World {
     pub fn pipeline_reply(&mut self, ticket: Ticket, reply: &Reply) {
-        if self.pipelines.0.iter().any(|counter| counter.contains_key(&ticket)) {
+        if self.pipelines.counters.iter().any(|counter| counter.contains_key(&ticket)) {
             self.trace.log(self.now, || format!("{ticket:?} gets {reply:?}"));
         }
         self.pipelines.reply(ticket, reply);
@@ -77,22 +105,26 @@ impl World {
         if !self.has_faults {
             return;
         }
+
         let machine = self.enter_any_machine();
         let connection = PIPELINE + self.machines[machine].epoch;
         for _ in 0..self.rng.random_range(1..6) {
-            let (counter, by_script) = (self.rng.random_range(0..2), self.rng.random_bool(0.1));
-            let command = increment(&self.plan.tag(["a", "b"][counter]), by_script);
+            let counter = self.rng.random_range(0..2);
+            let by = if self.rng.random_bool(0.1) { By::Script } else { By::Command };
+            let command = increment(&self.plan.tag(["a", "b"][counter]), by);
             self.pipe(machine, connection, counter, command);
         }
+
         for _ in 0..self.plan.pipelined_sets {
             let ticket = Ticket { connection, number: self.next_number() };
             let set = Command::set(Key::new(self.plan.tag("bundled")), "value");
-            self.pipelines.1.insert(ticket, None);
+            self.pipelines.versions.insert(ticket, None);
             self.input(machine, input_for(ticket, Batch::of(set)));
         }
         if self.plan.pipelined_sets % 2 == 1 {
             self.send_transaction_near_limit(machine, connection);
         }
+
         let longest = if self.shards.map().moving.is_some() { 150 * MS } else { 600 * MS };
         let pause = self.within((100, longest));
         self.after(pause, Event::Pipeline);
@@ -101,7 +133,7 @@ impl World {
     pub fn pipe(&mut self, machine: usize, connection: u64, counter: usize, command: Command) {
         let ticket = Ticket { connection, number: self.next_number() };
         if self.machines[machine].process.is_some() {
-            self.pipelines.0[counter].insert(ticket, None);
+            self.pipelines.counters[counter].insert(ticket, None);
             self.trace.log(self.now, || format!("{ticket:?} increments counter {counter}"));
             self.input(machine, input_for(ticket, Batch::of(command)));
         }

@@ -242,6 +242,13 @@ pub struct Plan {
     pub rest_ms: u64,
 }
 
+/// The number of read replicas in a cluster of this seed.
+fn read_replicas(seed: u64, start: Start) -> usize {
+    let is_listed = seed % SLOW_APPLY_SEEDS < UNLISTED_SEEDS;
+    let has_some = !is_listed && seed % 3 == 1 && start.format.has(Feature::ReadReplicas);
+    if has_some { 1 + (seed / 3 % 2) as usize } else { 0 }
+}
+
 impl Plan {
     pub fn has_shards(&self) -> bool {
         self.shards > 1
@@ -254,8 +261,10 @@ impl Plan {
 
     /// The prefix of a group of keys. With shards, it is a hash tag in the half that moves first.
     pub fn tag(&self, group: &str) -> String {
-        let tags = (self.slots_per_move..).map(|number| format!("{{{group}.{number}}}"));
-        let mut tags = tags.take_while(|_| self.has_shards());
+        if !self.has_shards() {
+            return String::new();
+        }
+        let mut tags = (self.slots_per_move..).map(|number| format!("{{{group}.{number}}}"));
         tags.find(|tag| slot_of(tag.as_bytes()) >= SLOTS / 2).unwrap_or_default()
     }
 
@@ -287,16 +296,27 @@ impl Plan {
     /// have crashed, it can be late by the delay of that message.
     pub fn ttl_tolerance_us(&self) -> Option<u64> {
         let has = |fault| self.faults.contains(&fault);
-        let blurs = [Fault::WallJump, Fault::WallStuck, Fault::CrashWithWrongClocks, Fault::Pause]
-            .into_iter()
-            .any(has);
+        let clock_faults =
+            [Fault::WallJump, Fault::WallStuck, Fault::CrashWithWrongClocks, Fault::Pause];
+        if self.read_mode != ReadMode::Lease || clock_faults.into_iter().any(has) {
+            return None;
+        }
+
         // When all nodes have restarted, they only know the time from their wall clocks.
-        let has_no_restarts = self.faults.iter().all(|fault| NO_RESTARTS.contains(fault));
-        let walls = self.wall_off_ms < 100 || has_no_restarts;
-        let sane = self.read_mode == ReadMode::Lease && !blurs && walls;
+        if self.has_restarts() && self.wall_off_ms >= 100 {
+            return None;
+        }
+
         let run_us = 2 * FAULTS_US;
-        let delay_us = self.delay_us.1 * if has(Fault::SlowPeer) { SLOWEST } else { 1 };
-        sane.then(|| 2 * run_us / 1_000_000 * self.drift_ppm as u64 + delay_us + 600 * MS)
+        let drift_us = 2 * run_us / 1_000_000 * self.drift_ppm as u64;
+        let (_, longest_delay_us) = self.delay_us;
+        let slowdown = if has(Fault::SlowPeer) { SLOWEST } else { 1 };
+        Some(drift_us + longest_delay_us * slowdown + 600 * MS)
+    }
+
+    /// Whether any of the faults is outside [`NO_RESTARTS`].
+    fn has_restarts(&self) -> bool {
+        self.faults.iter().any(|fault| !NO_RESTARTS.contains(fault))
     }
 
     /// The shortest election timeout, and the longest promise. Only version 0.1 asks for all of it.
@@ -317,8 +337,8 @@ impl Plan {
         self.log_tail_bytes + 2 * self.disk_lag_bytes + self.inflight_bytes() + entry_bytes
     }
 
-    /// Generates a plan.
-    pub fn generate(rng: &mut Xoshiro256PlusPlus, seed: u64) -> Self {
+    /// Generates the choices that all kinds of seeds have.
+    fn generate_common(rng: &mut Xoshiro256PlusPlus, seed: u64) -> Self {
         let read_mode = if rng.random_bool(0.35) { ReadMode::ReadIndex } else { ReadMode::Lease };
         let drift_ppm = match read_mode {
             // The lease allows for a difference of ten percent between two clocks.
@@ -329,8 +349,9 @@ impl Plan {
         let rate = |rng: &mut Xoshiro256PlusPlus, most: u32| {
             if rng.random_bool(0.5) { 0 } else { rng.random_range(0..=most) }
         };
-        let slow = rng.random_bool(0.3);
-        let small = rng.random_bool(0.7);
+        let has_slow_network = rng.random_bool(0.3);
+        let has_small_logs = rng.random_bool(0.7);
+
         let share = rng.random_range(0.2..0.7);
         let mut faults: Vec<Fault> =
             FAULTS.into_iter().filter(|_| rng.random_bool(share)).collect();
@@ -341,8 +362,8 @@ impl Plan {
         if faults.is_empty() {
             faults.push(Fault::Crash);
         }
-        let has_restarts = faults.iter().any(|fault| !NO_RESTARTS.contains(fault));
-        let mut plan = Self {
+
+        Self {
             shards: 1,
             slots_per_move: SLOTS,
             nodes: rng.random_range(3..=5),
@@ -352,17 +373,21 @@ impl Plan {
             drift_ppm,
             wall_off_ms: if has_no_restarts || rng.random_bool(0.5) { 20_000 } else { 50 },
             heartbeat_ms: rng.random_range(50..=120),
-            snapshot_log_bytes: if small { rng.random_range(2_000..20_000) } else { 200_000 },
+            snapshot_log_bytes: if has_small_logs {
+                rng.random_range(2_000..20_000)
+            } else {
+                200_000
+            },
             applies_slowly: seed >= SLOW_APPLY_SEEDS,
             snapshot_piece_keys: rng.random_range(1..4),
             snapshot_pieces_in_flight: rng.random_range(1..4),
             padding_bytes: if rng.random_bool(0.4) { rng.random_range(0..900) } else { 0 },
             segment_bytes: 1 << rng.random_range(15..=16),
             chunk_bytes: rng.random_range(100..2_000),
-            log_tail_bytes: if small { rng.random_range(0..2_000) } else { 100_000 },
+            log_tail_bytes: if has_small_logs { rng.random_range(0..2_000) } else { 100_000 },
             append_bytes: if rng.random_bool(0.3) { 150 } else { rng.random_range(300..4_000) },
             disk_lag_bytes: rng.random_range(3_000..50_000),
-            delay_us: if slow { (500, 30 * MS) } else { (50, 2 * MS) },
+            delay_us: if has_slow_network { (500, 30 * MS) } else { (50, 2 * MS) },
             drop_ppm: rate(rng, 50_000),
             double_ppm: rate(rng, 50_000),
             corrupt_ppm: rate(rng, 5_000),
@@ -384,10 +409,17 @@ impl Plan {
                 && ((UNLISTED_SEEDS..LOAD_SEEDS).contains(&seed)
                     || seed >= SHARD_SEEDS + UNLISTED_SEEDS),
             start: Start::of_cluster(seed),
-        };
+        }
+    }
+
+    /// Generates a plan.
+    pub fn generate(rng: &mut Xoshiro256PlusPlus, seed: u64) -> Self {
+        let mut plan = Self::generate_common(rng, seed);
+        let has_restarts = plan.has_restarts();
         // All seeds generate this value, because some tests name high seeds, whose later random
         // numbers must not change.
         let upgrades_if_listed = has_restarts && rng.random_bool(0.35);
+
         if seed % SLOW_APPLY_SEEDS >= UNLISTED_SEEDS {
             plan.rates = Some(Rates { link: 1 << (20 + seed % 5), disk: 1 << (24 + seed / 5 % 4) });
             if seed % 5 < 2 {
@@ -397,34 +429,36 @@ impl Plan {
         if (LOAD_SEEDS..SLOW_APPLY_SEEDS).contains(&seed) {
             return plan.with_load(Load::generate(rng, seed));
         }
+
         if seed < UNLISTED_SEEDS {
             plan.start = Start::of_listed_cluster(seed, upgrades_if_listed);
         } else if !has_restarts {
             // An upgrade would restart the nodes. Format 1 is simulated only with an upgrade.
             plan.start = Start::staying_in(plan.start.format.max(Format::V2));
         }
-        let read_replicas = |start: Start| {
-            let is_listed = seed % SLOW_APPLY_SEEDS < UNLISTED_SEEDS;
-            let has_some = !is_listed && seed % 3 == 1 && start.format.has(Feature::ReadReplicas);
-            if has_some { 1 + (seed / 3 % 2) as usize } else { 0 }
-        };
+
         if (BULK_SEEDS..LOAD_SEEDS).contains(&seed) {
             let link = rng.random_range(80_000..300_000);
             plan = plan.with_bulk_load(Rates { link, disk: rng.random_range(700_000..3_000_000) });
         }
         if seed < SHARD_SEEDS {
-            return Self { read_replicas: read_replicas(plan.start), ..plan };
+            return Self { read_replicas: read_replicas(seed, plan.start), ..plan };
         }
+        plan.with_shards(rng, seed)
+    }
+
+    /// Adapts a plan to a seed with shards.
+    fn with_shards(self, rng: &mut Xoshiro256PlusPlus, seed: u64) -> Self {
         Self {
             shards: [2, 2, 3, 3, 4][rng.random_range(0..5)],
             nodes: 3,
-            read_replicas: read_replicas(Start::of_shards(seed)).min(1),
+            read_replicas: read_replicas(seed, Start::of_shards(seed)).min(1),
             slots_per_move: rng.random_range(SLOTS / 8..=SLOTS / 2),
             // A move needs up to three shards at once, and each has faults of its own.
-            fault_every_ms: 2 * plan.fault_every_ms,
+            fault_every_ms: 2 * self.fault_every_ms,
             // As on a real node, one entry of a move is less than a disk may lag. Otherwise the
             // target's leader would hand over at each attempt.
-            disk_lag_bytes: if seed.is_multiple_of(3) { 200_000 } else { plan.disk_lag_bytes },
+            disk_lag_bytes: if seed.is_multiple_of(3) { 200_000 } else { self.disk_lag_bytes },
             applies_slowly: seed % 10 == 9,
             wants_collections: seed.is_multiple_of(3),
             wants_queues: seed.is_multiple_of(2),
@@ -434,7 +468,7 @@ impl Plan {
                 2 | 7 => Some(Disaster::RolledBack),
                 _ => None,
             },
-            ..plan
+            ..self
         }
     }
 
@@ -477,6 +511,7 @@ impl Plan {
         if load.has_faults {
             return plan;
         }
+
         Self {
             drift_ppm: plan.drift_ppm.min(1_000),
             log_tail_bytes: 1 << 20,

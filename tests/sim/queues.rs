@@ -115,7 +115,9 @@ pub fn job_in(value: &Value) -> Option<u64> {
 impl World {
     pub fn start_workers(&mut self) {
         if self.plan.has_queues() {
-            (0..WORKERS).for_each(|worker| self.after(1, Event::Worker(worker)));
+            for worker in 0..WORKERS {
+                self.after(1, Event::Worker(worker));
+            }
         }
     }
 
@@ -126,12 +128,14 @@ impl World {
         }
         let pause = self.within((MS, 400 * MS));
         self.after(pause, Event::Worker(worker));
+
         let Worker { shard, at, connection, pending } = self.queues.workers[worker];
         self.enter(shard);
-        let Some((machine, _)) = at.filter(|at| self.process(at.0, at.1).is_some()) else {
+        let Some((machine, _)) = at.filter(|&at| self.runs(shard, at)) else {
             let machine = self.enter_any_machine();
             return self.connect_worker(worker, machine);
         };
+
         let queue = self.now / QUEUE_US;
         match (pending, self.rng.random_range(0..100)) {
             (_, 0) => {
@@ -140,8 +144,8 @@ impl World {
             }
             (Some(_), 1..6) => self.input(machine, Input::Unblock(connection, Unblock::Timeout)),
             (Some(_), 6..9) => self.input(machine, Input::Unblock(connection, Unblock::Close)),
-            (Some(it), _) => {
-                self.queues.workers[worker].pending = Some(Pending { has_waited: true, ..it })
+            (Some(pending), _) => {
+                self.queues.workers[worker].pending = Some(Pending { has_waited: true, ..pending })
             }
             (None, _) => {
                 let Kind { pushes, pops } = kind_of(queue);
@@ -162,7 +166,8 @@ impl World {
     }
 
     fn worker_sends(&mut self, worker: usize, queue: u64, line: &str) {
-        let (number, is_push) = (self.next_number(), line.contains("$job"));
+        let number = self.next_number();
+        let is_push = line.contains("$job");
         let ms = *[0, 5, 50, 100, 200, 1000].choose(&mut self.rng).unwrap();
         let tag = self.plan.tag(&queue.to_string());
         let key = format!("{tag}queue{queue}");
@@ -173,24 +178,29 @@ impl World {
             .replace("$seconds", &format!("{ms}e-3"))
             .replace("$ms", &format!("{ms}"));
         self.trace.log(self.now, || format!("worker {worker}: {line}"));
+
         let batch = match line.strip_prefix("lua ") {
             Some(text) if self.plan.has_shards() => Batch::of(script(text, &[&key])),
             Some(text) => Batch::of(script(text, &[])),
             None => Batch::all(line.split(" ; ").map(call).collect()),
         };
+
         self.queues.ledgers.entry(queue).or_default().unknown_pops += usize::from(!is_push);
-        let it = &mut self.queues.workers[worker];
-        it.pending = Some(Pending { number, queue, is_push, has_waited: false });
-        let (machine, ticket) = (it.at.unwrap().0, Ticket { connection: it.connection, number });
+        let worker = &mut self.queues.workers[worker];
+        worker.pending = Some(Pending { number, queue, is_push, has_waited: false });
+        let (machine, _) = worker.at.unwrap();
+        let ticket = Ticket { connection: worker.connection, number };
         self.input(machine, input_for(ticket, batch));
     }
 
     pub fn worker_reply(&mut self, ticket: Ticket, reply: Reply) {
         let Queues { workers, ledgers } = &mut self.queues;
-        let worker = workers.iter_mut().find(|it| it.connection == ticket.connection);
-        let pending = worker.and_then(|it| it.pending.take_if(|it| it.number == ticket.number));
+        let worker = workers.iter_mut().find(|worker| worker.connection == ticket.connection);
+        let Some(worker) = worker else { return };
+        let pending = worker.pending.take_if(|pending| pending.number == ticket.number);
         let Some(Pending { number, queue, is_push, has_waited }) = pending else { return };
         self.trace.log(self.now, || format!("queue{queue}: request {number} -> {reply:?}"));
+
         let ledger = ledgers.get_mut(&queue).unwrap();
         match &reply {
             Reply::Error(ErrorKind::Unknown, _) => return,
@@ -206,18 +216,18 @@ impl World {
                 match job_in(value) {
                     _ if is_push => _ = ledger.acknowledged.insert(number),
                     Some(job) => {
-                        assert!(ledger.delivered.insert(job), "job {job} was delivered twice");
-                        self.trace.count(if has_waited {
-                            "jobs that workers waited for"
-                        } else {
-                            "other jobs"
-                        });
+                        let is_new = ledger.delivered.insert(job);
+                        assert!(is_new, "job {job} was delivered twice");
+                        let kind =
+                            if has_waited { "jobs that workers waited for" } else { "other jobs" };
+                        self.trace.count(kind);
                     }
                     None => ledger.was_empty = true,
                 }
             }
             other => panic!("a worker got {other:?}"),
         }
+
         ledger.unknown_pops -= usize::from(!is_push);
     }
 
@@ -225,35 +235,42 @@ impl World {
     pub fn check_queues(&mut self) {
         if self.plan.has_queues() {
             // The attempts from the time of the faults end by then.
-            self.run_until(self.now + 5 * SECOND, |_| false);
+            self.pass(5 * SECOND);
         }
+
         for queue in Vec::from_iter(self.queues.ledgers.keys().copied()) {
             let workers = self.queues.workers;
-            let is_blocked = |it: &Worker| {
-                it.pending.is_some_and(|it| it.queue == queue)
-                    && it.at.is_some_and(|at| self.runs(it.shard, at))
+            let is_blocked = |worker: &Worker| {
+                worker.pending.is_some_and(|pending| pending.queue == queue)
+                    && worker.at.is_some_and(|at| self.runs(worker.shard, at))
             };
             let blocked = workers.into_iter().filter(is_blocked).count();
-            let ledger = self.queues.ledgers.get_mut(&queue).unwrap();
-            let delivered_before = ledger.delivered.len();
-            ledger.was_empty = false;
-            while !self.queues.ledgers[&queue].was_empty {
-                self.wait_for("a leader", 30 * SECOND, |world| world.leader().is_some());
-                self.connect_worker(WORKERS, self.leader().unwrap());
-                self.worker_sends(WORKERS, queue, kind_of(queue).pops[0]);
-                self.run_until(self.now + 5 * SECOND, |it| {
-                    it.queues.workers[WORKERS].pending.is_none()
-                });
-            }
+            let delivered_before = self.queues.ledgers[&queue].delivered.len();
+            self.drain_queue(queue);
+
             let Ledger { acknowledged, refused, delivered, unknown_pops, .. } =
                 &self.queues.ledgers[&queue];
-            let (left, lost) = (delivered.len() - delivered_before, acknowledged - delivered);
+            let left = delivered.len() - delivered_before;
+            let lost = acknowledged - delivered;
             assert!(left == 0 || blocked == 0, "a worker waits although queue{queue} has jobs");
             assert!(
                 lost.len() + blocked <= *unknown_pops,
                 "queue{queue} has lost the jobs {lost:?}"
             );
             assert!(delivered.is_disjoint(refused), "queue{queue} has delivered a refused job");
+        }
+    }
+
+    /// Lets the last worker pop jobs at the leader until it finds the queue empty.
+    fn drain_queue(&mut self, queue: u64) {
+        self.queues.ledgers.get_mut(&queue).unwrap().was_empty = false;
+        while !self.queues.ledgers[&queue].was_empty {
+            self.wait_for("a leader", 30 * SECOND, |world| world.leader().is_some());
+            self.connect_worker(WORKERS, self.leader().unwrap());
+            self.worker_sends(WORKERS, queue, kind_of(queue).pops[0]);
+            self.run_until(self.now + 5 * SECOND, |world| {
+                world.queues.workers[WORKERS].pending.is_none()
+            });
         }
     }
 }

@@ -97,12 +97,17 @@ impl World {
         let turn_bytes = rate * TURN_US / SECOND;
         let mut bytes = 0;
         let mut finished = Vec::new();
-        while let Some(first) = transfers.front_mut().filter(|_| bytes < turn_bytes) {
+        while bytes < turn_bytes
+            && let Some(first) = transfers.front_mut()
+        {
             let part_bytes = first.bytes.min(turn_bytes - bytes);
             first.bytes -= part_bytes;
             bytes += part_bytes;
-            finished.extend(transfers.pop_front_if(|first| first.bytes == 0));
+            if let Some(transfer) = transfers.pop_front_if(|first| first.bytes == 0) {
+                finished.push(transfer);
+            }
         }
+
         if !transfers.is_empty() {
             pipe.waiting.push_back((user, transfers));
         }

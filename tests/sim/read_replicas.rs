@@ -7,7 +7,7 @@ use raftcache::request::Request;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
-use super::operator::VOTERS;
+use super::operator::MAX_VOTERS;
 use super::plan::MS;
 use super::world::{Event, World};
 
@@ -30,13 +30,15 @@ impl World {
 
     /// Adds, removes or promotes a read replica, in a cluster with this many voters.
     pub fn change_read_replicas(&mut self, voters: usize) {
-        let is_replica = |&it: &usize| self.machines[it].read_replica && !self.machines[it].retired;
+        let is_replica =
+            |&number: &usize| self.machines[number].read_replica && !self.machines[number].retired;
         let replicas = Vec::from_iter((0..self.machines.len()).filter(is_replica));
         let chosen = replicas.choose(&mut self.rng).copied();
         let chosen = chosen.filter(|&number| self.member_at_rest(number).is_some());
+
         match (self.rng.random_range(0..3), chosen) {
             (0, Some(number)) => self.remove(number),
-            (1, Some(number)) if voters < VOTERS.1 => {
+            (1, Some(number)) if voters < MAX_VOTERS => {
                 self.operator.promoted = Some(number);
                 self.after(MS, Event::Promote);
             }
@@ -49,14 +51,15 @@ impl World {
     pub fn continue_promotion(&mut self) {
         let Some(number) = self.operator.promoted else { return };
         let name = self.machines[number].name.clone();
-        let leading = self.leader().and_then(|leader| self.machines[leader].process.as_ref());
-        let member = leading.and_then(|it| it.raft().applied_membership().by_name(&name));
+        let leading = self.leader_process();
+        let member = leading.and_then(|leader| leader.raft().applied_membership().by_name(&name));
         if member.is_some_and(|(_, member)| member.voter) {
             self.trace.count("read replicas promoted");
             self.machines[number].read_replica = false;
             self.operator.promoted = None;
             return self.operator.delay_removals(self.now);
         }
+
         let asked = self.rng.random_range(0..self.machines.len());
         self.send_as_operator(asked, Request::Promote { name });
         self.after(500 * MS, Event::Promote);
@@ -76,7 +79,8 @@ impl World {
         let machine = &self.machines[number];
         let Some(process) = &machine.process else { return };
         if machine.read_replica && self.operator.promoted != Some(number) {
-            let (raft, name) = (process.raft(), &machine.name);
+            let raft = process.raft();
+            let name = &machine.name;
             assert!(!raft.membership().is_voter(raft.id()), "the read replica {name} is a voter");
             assert!(matches!(raft.role(), Role::Follower(_)), "the read replica {name} campaigns");
         }

@@ -81,6 +81,7 @@ impl Scenarios {
             let last = to.process.as_ref().map_or(Index(0), |to| to.raft().last().index);
             return returning_leader.drops(from, last, envelope);
         }
+
         let SplitChange::Apart { old, with, .. } = self.split_change else { return false };
         from != old && from != with && matches!(envelope.message, Message::Append(_))
     }
@@ -98,13 +99,15 @@ impl World {
     pub fn delay_answers(&mut self) {
         let Some(leader) = self.leader() else { return };
         self.trace.count("delayed answers");
+
         let promise = self.plan.promise_ms() * MS;
         let late = self.within((promise / 3, 3 * promise));
         self.blocked.clear();
         self.machines[leader].late = Some((self.now, late));
-        let mute = 2 * late + self.within((0, promise));
-        self.heals_from = self.now + mute + late + promise;
-        self.after(mute, Event::Silence { machine: leader, late });
+
+        let silent_after = 2 * late + self.within((0, promise));
+        self.heals_from = self.now + silent_after + late + promise;
+        self.after(silent_after, Event::Silence { machine: leader, late });
     }
 
     pub fn silence(&mut self, machine: usize, late: u64) {
@@ -124,11 +127,11 @@ impl World {
             && self.rng.random_bool(0.5)
         {
             self.trace.count("lost transfers");
-            let beat = self.plan.heartbeat_ms * MS;
+            let heartbeat_us = self.plan.heartbeat_ms * MS;
             self.cut_off(leader);
-            self.heals_from = self.now + 8 * beat;
-            self.wake_clients(4 * beat);
-            self.delay_clients_of(leader, (MS, 6 * beat));
+            self.heals_from = self.now + 8 * heartbeat_us;
+            self.wake_clients(4 * heartbeat_us);
+            self.delay_clients_of(leader, (MS, 6 * heartbeat_us));
         }
     }
 
@@ -136,7 +139,8 @@ impl World {
     pub fn stall_and_crash(&mut self, victim: usize) {
         let stall = self.within((SECOND / 2, 3 * SECOND));
         let machine = &mut self.machines[victim];
-        (machine.crashes_after_stall, machine.disk_stalled_until) = (true, self.now + stall);
+        machine.crashes_after_stall = true;
+        machine.disk_stalled_until = self.now + stall;
         for _ in 0..4 {
             self.wake_clients(stall);
         }
@@ -144,13 +148,14 @@ impl World {
 
     /// A node has received a snapshot, but the report is late. By then there is a new leader, which
     /// may have sent it the log instead.
-    pub fn delay_snapshot_report(&mut self, said: &[Input]) -> u64 {
+    pub fn delay_snapshot_report(&mut self, reports: &[Input]) -> u64 {
         let is_complete =
             |input: &Input| matches!(input, Input::Snapshot(SnapshotReport::Complete { .. }));
         let Some(leader) = self.leader() else { return 0 };
-        if !self.has_faults || !self.scenarios.delays_snapshot || !said.iter().any(is_complete) {
+        if !self.has_faults || !self.scenarios.delays_snapshot || !reports.iter().any(is_complete) {
             return 0;
         }
+
         self.trace.count("late snapshots");
         self.scenarios.delays_snapshot = false;
         self.cut_off(leader);
@@ -174,8 +179,8 @@ impl World {
     /// Crashes a node. Its disk keeps everything that was written before that, synced or not.
     pub fn end(&mut self, number: usize) {
         if self.has_faults && self.crash(number, Crash::Kept) {
-            let back = self.within((MS, 20 * MS));
-            self.after(back, Event::Start { machine: number });
+            let downtime = self.within((MS, 20 * MS));
+            self.after(downtime, Event::Start { machine: number });
         }
     }
 
@@ -183,12 +188,10 @@ impl World {
     /// there are many machines already, none are added: if those can't join for a while, more nodes
     /// could exceed the largest number of members.
     pub fn add_two_learners(&mut self) {
-        let there = self.machines.iter().filter(|machine| !machine.retired).count();
-        let voters = self.leader().and_then(|leader| {
-            let raft = self.machines[leader].process.as_ref()?.raft();
-            Some(raft.membership().voters().count())
-        });
-        let is_many = there > Membership::LIMIT / 2;
+        let in_use = self.machines.iter().filter(|machine| !machine.retired).count();
+        let voters =
+            self.leader_process().map(|leader| leader.raft().membership().voters().count());
+        let is_many = in_use > Membership::LIMIT / 2;
         if voters == Some(3) && self.operator.is_at_rest(self.now) && !is_many {
             self.add_node();
             self.add_node();
@@ -215,51 +218,57 @@ impl World {
         let Some(leader) = self.leader() else { return };
         let Some(process) = &self.machines[leader].process else { return };
         let voters: Vec<NodeId> = process.raft().membership().voters().collect();
-        let spare = (voters.len() - 1) / 2;
-        let counts = |&number: &usize| {
+        let minority = (voters.len() - 1) / 2;
+        let is_other_voter = |&number: &usize| {
             let process = self.machines[number].process.as_ref();
             number != leader && process.is_some_and(|process| voters.contains(&process.node()))
         };
-        let mut others: Vec<usize> = (0..self.machines.len()).filter(counts).collect();
-        if spare == 0 || others.len() + 1 < voters.len() {
+        let mut others: Vec<usize> = (0..self.machines.len()).filter(is_other_voter).collect();
+        if minority == 0 || others.len() + 1 < voters.len() {
             return;
         }
+
         self.trace.count("leaders without a majority");
         others.shuffle(&mut self.rng);
-        let old: BTreeSet<usize> = others.into_iter().take(spare - 1).chain([leader]).collect();
+        let old: BTreeSet<usize> = others.into_iter().take(minority - 1).chain([leader]).collect();
         self.blocked.clear();
         self.block_links(|a, b| old.contains(&a) != old.contains(&b));
-        let beat = self.plan.heartbeat_ms * MS;
-        self.heals_from = self.now + 100 * beat;
-        self.delay_clients_of(leader, (0, 4 * beat));
-        self.wake_clients(4 * beat);
+
+        let heartbeat_us = self.plan.heartbeat_ms * MS;
+        self.heals_from = self.now + 100 * heartbeat_us;
+        self.delay_clients_of(leader, (0, 4 * heartbeat_us));
+        self.wake_clients(4 * heartbeat_us);
         self.scenarios.returning_leader = Some(ReturningLeader { old, second: None, until: None });
     }
 
     /// Continues the scenario when a leader has taken a turn.
     fn advance_returning_leader(&mut self, number: usize) {
-        let beat = self.plan.heartbeat_ms * MS;
+        let heartbeat_us = self.plan.heartbeat_ms * MS;
         let Some(ReturningLeader { old, second, until }) = &mut self.scenarios.returning_leader
         else {
             return;
         };
+
         match (*second, *until) {
+            // A second leader is elected. It is cut off, so that the first one can return.
             (None, _) if !old.contains(&number) => {
                 *second = Some(number);
                 self.blocked.clear();
                 self.cut_off(number);
             }
+            // A node of the old minority leads again, and gets time to send its old entries.
             (Some(second), None) if number != second && old.contains(&number) => {
-                *until = Some(self.now + 8 * beat);
+                *until = Some(self.now + 8 * heartbeat_us);
             }
+            // That minority is cut off again, and the second leader comes back.
             (Some(second), Some(until)) if number != second && self.now >= until => {
                 self.trace.count("returning leaders");
                 let old = std::mem::take(old);
                 self.scenarios.returning_leader = None;
                 self.blocked.clear();
                 self.block_links(|a, b| old.contains(&a) != old.contains(&b));
-                self.heals_from = self.now + 40 * beat;
-                self.wake_clients(40 * beat);
+                self.heals_from = self.now + 40 * heartbeat_us;
+                self.wake_clients(40 * heartbeat_us);
             }
             _ => {}
         }
@@ -267,7 +276,9 @@ impl World {
 
     /// Starts or continues scenarios when a leader has taken a turn.
     pub fn advance_scenarios(&mut self, number: usize) {
-        let Some(process) = self.machines[number].process.as_ref().filter(|p| p.leads()) else {
+        let Some(process) =
+            self.machines[number].process.as_ref().filter(|process| process.leads())
+        else {
             return;
         };
         if !self.has_faults {
@@ -276,29 +287,34 @@ impl World {
         if self.scenarios.returning_leader.is_some() {
             return self.advance_returning_leader(number);
         }
+
         let raft = process.raft();
-        let (node, members, applied) = (raft.id(), raft.membership(), raft.applied_membership());
+        let node = raft.id();
+        let members = raft.membership();
+        let applied = raft.applied_membership();
         let promoted = members.voters().find(|&voter| !applied.is_voter(voter));
         let promoted = promoted.filter(|_| members.voters().count() == 5);
-        let is_misled = match self.scenarios.split_change {
+        let removes_old_leader = match self.scenarios.split_change {
             SplitChange::Apart { old, node, .. } => {
                 number != old && applied.is_voter(node) && !members.contains(node)
             }
             _ => false,
         };
+
         let learners: Vec<NodeId> = unsettled(members).collect();
         if learners.len() > 1 && self.now >= self.scenarios.learners_from {
             self.trace.count("leaders left with learners");
             self.scenarios.learners_from = self.now + 5 * SECOND;
             self.cut_off_with(number, &learners);
         }
+
         match self.scenarios.split_change {
             SplitChange::Wanted if self.operator.is_at_rest(self.now) => {
                 if let Some(promoted) = promoted {
                     self.split_leader(number, node, promoted);
                 }
             }
-            SplitChange::Apart { old, with, .. } if is_misled => {
+            SplitChange::Apart { old, with, .. } if removes_old_leader => {
                 self.contact_old_leader(old, with, number)
             }
             _ => {}
@@ -306,12 +322,13 @@ impl World {
     }
 
     pub fn cut_off_with(&mut self, leader: usize, others: &[NodeId]) {
-        let is_here = |world: &Self, machine: usize| {
-            let node = world.machines[machine].process.as_ref().map(|process| process.node());
+        let is_with_leader = |machine: usize| {
+            let node = self.machines[machine].process.as_ref().map(|process| process.node());
             machine == leader || node.is_some_and(|node| others.contains(&node))
         };
-        let here: Vec<bool> = (0..self.machines.len()).map(|m| is_here(self, m)).collect();
-        self.block_links(|a, b| here[a] != here[b]);
+        let sides: Vec<bool> = (0..self.machines.len()).map(is_with_leader).collect();
+
+        self.block_links(|a, b| sides[a] != sides[b]);
         self.heals_from = self.now + self.plan.heartbeat_ms * 30 * MS;
         self.wake_clients(2 * SECOND);
     }
@@ -319,14 +336,17 @@ impl World {
     /// Cuts off a leader together with the node that it is making a voter. The other nodes are
     /// asked to remove the leader.
     fn split_leader(&mut self, old: usize, node: NodeId, promoted: NodeId) {
-        let is_it =
-            |machine: &Machine| machine.process.as_ref().is_some_and(|p| p.node() == promoted);
-        let Some(with) = self.machines.iter().position(is_it) else { return };
+        let is_promoted = |machine: &Machine| {
+            machine.process.as_ref().is_some_and(|process| process.node() == promoted)
+        };
+        let Some(with) = self.machines.iter().position(is_promoted) else { return };
+
         self.trace.count("conflicting changes");
         self.block_links(|a, b| (a == old || a == with) != (b == old || b == with));
         self.severed.extend((0..self.machines.len()).map(|other| (old, other)));
         self.severed.remove(&(old, with));
         self.heals_from = self.now + self.plan.heartbeat_ms * 80 * MS;
+
         self.scenarios.split_change = SplitChange::Apart { old, node, with };
         self.remove(old);
         self.wake_clients(4 * SECOND);
@@ -337,14 +357,17 @@ impl World {
     fn contact_old_leader(&mut self, old: usize, with: usize, new: usize) {
         self.scenarios.split_change = SplitChange::None;
         let others = 0..self.machines.len();
-        let others: Vec<usize> = others.filter(|n| ![old, with, new].contains(n)).collect();
-        if !others.is_empty() {
-            self.trace.count("conflicting changes that went on");
-            let third = others[self.rng.random_range(0..others.len())];
-            self.blocked.clear();
-            let is_here = |n: usize| n == old || n == with || n == third;
-            self.block_links(|a, b| is_here(a) != is_here(b));
-            self.severed = BTreeSet::from([(new, third)]);
+        let others: Vec<usize> =
+            others.filter(|machine| ![old, with, new].contains(machine)).collect();
+        if others.is_empty() {
+            return;
         }
+
+        self.trace.count("conflicting changes that went on");
+        let third = others[self.rng.random_range(0..others.len())];
+        self.blocked.clear();
+        let is_with_old = |machine: usize| machine == old || machine == with || machine == third;
+        self.block_links(|a, b| is_with_old(a) != is_with_old(b));
+        self.severed = BTreeSet::from([(new, third)]);
     }
 }

@@ -60,24 +60,29 @@ pub struct Shards {
 impl Shards {
     /// The first shard's map.
     pub fn map(&self) -> Map {
-        self.committed.get(&0).map(|it| it.1.map.clone()).unwrap_or_default()
+        self.committed.get(&0).map(|(_, standing)| standing.map.clone()).unwrap_or_default()
     }
 
     pub fn serves(&self, shard: usize) -> bool {
-        shard == 0 || self.committed.get(&shard).is_some_and(|it| it.1.is_listed())
+        shard == 0 || self.committed.get(&shard).is_some_and(|(_, standing)| standing.is_listed())
+    }
+
+    /// Lets the operator remove a shard that it has wanted so far, or else add it.
+    fn toggle_wanted(&mut self, shard: usize) {
+        let was_wanted = self.wanted.remove(&shard);
+        if !was_wanted {
+            self.wanted.insert(shard);
+        }
     }
 
     /// Whether exactly the wanted shards have their share of the slots, and all of them know it.
     fn is_balanced(&self) -> bool {
-        let map_of = |shard: &usize| self.committed.get(shard).map(|it| &it.1.map);
-        map_of(&0).is_some_and(|map| {
-            map.shards.len() == self.wanted.len() + 1
-                && map.is_balanced()
-                && self
-                    .wanted
-                    .iter()
-                    .all(|it| map_of(it).is_some_and(|it| it.revision == map.revision))
-        })
+        let map_of = |shard: &usize| self.committed.get(shard).map(|(_, standing)| &standing.map);
+        let Some(map) = map_of(&0) else { return false };
+        let has_map = |shard: &usize| map_of(shard).is_some_and(|own| own.revision == map.revision);
+        map.shards.len() == self.wanted.len() + 1
+            && map.is_balanced()
+            && self.wanted.iter().all(has_map)
     }
 }
 
@@ -85,6 +90,7 @@ impl World {
     /// Runs one seed from the start of the clusters to the last check.
     pub fn run_shards(&mut self) {
         self.in_each_shard(Self::wait_until_formed);
+
         self.has_faults = true;
         self.in_each_shard(|world| {
             let delay = world.within((1, world.plan.fault_every_ms * MS));
@@ -92,25 +98,29 @@ impl World {
             world.after(1, Event::Heal);
             world.after(1, Event::RollOut);
         });
+
         self.shards.wanted.insert(1);
-        [Event::Reshard, Event::PubSub, Event::Pipeline, Event::Split]
-            .into_iter()
-            .for_each(|it| self.after(1, it));
+        for event in [Event::Reshard, Event::PubSub, Event::Pipeline, Event::Split] {
+            self.after(1, event);
+        }
         self.start_workers();
         self.start_outcome_clients();
-        self.run_until(self.now + FAULTS_US, |_| false);
+        self.pass(FAULTS_US);
+
         self.in_each_shard(Self::heal_all);
         self.rest_all(true);
         // Stalled disks and tunnels, and the operator's last orders, may need this long to finish.
-        self.run_until(self.now + 4 * SECOND, |_| false);
+        self.pass(4 * SECOND);
         // A tunnel that was opened during a fault is given up after half the request timeout.
         self.run_until(self.now.max(self.tunnels.troubled_until() + 2 * SECOND), |_| false);
         self.in_each_shard(Self::end_rollout);
         self.in_each_shard(Self::wait_until_healthy);
+
         self.rest_all(false);
         self.wake_clients(SECOND);
         self.wait_for_balance();
         self.read_everywhere();
+
         self.check_unknown_writes();
         self.check_queues();
         self.check_subscribers();
@@ -120,6 +130,7 @@ impl World {
         self.in_each_shard(|world| {
             assert!(!world.invariants.logs.is_fenced, "a node that lags has raised a false alarm");
         });
+
         if self.plan.start.is_upgraded {
             self.in_each_shard(Self::finish_upgrade);
         }
@@ -129,7 +140,8 @@ impl World {
     }
 
     fn wait_for_balance(&mut self) {
-        let is_balanced = self.run_until(self.now + 2 * TIMEOUT_US, |it| it.shards.is_balanced());
+        let is_balanced =
+            self.run_until(self.now + 2 * TIMEOUT_US, |world| world.shards.is_balanced());
         let Shards { wanted, committed, .. } = &self.shards;
         assert!(is_balanced, "no balance with the shards {wanted:?}: {committed:?}");
     }
@@ -138,7 +150,8 @@ impl World {
     pub fn enter_any_machine(&mut self) -> usize {
         if self.plan.has_shards() {
             let is_careless = self.rng.random_bool(0.05);
-            let shards = (0..self.plan.shards).filter(|&it| is_careless || self.shards.serves(it));
+            let shards =
+                (0..self.plan.shards).filter(|&shard| is_careless || self.shards.serves(shard));
             let shard = *Vec::from_iter(shards).choose(&mut self.rng).unwrap();
             self.enter(shard);
         }
@@ -154,43 +167,60 @@ impl World {
         if fsm.applied() <= *index || Arc::ptr_eq(new, known) {
             return;
         }
+
         *index = fsm.applied();
         let old = std::mem::replace(known, Arc::clone(new));
         self.trace.log(self.now, || format!("{new:?}"));
         if self.shards.is_in_disaster {
             return;
         }
+
         assert_eq!(new.marks.doubt, None, "s{} is fenced without a reason", self.shard);
         let served = new.served();
-        for (shard, (_, other)) in self.shards.committed.iter().filter(|it| *it.0 != self.shard) {
+        for (shard, (_, other)) in
+            self.shards.committed.iter().filter(|&(&shard, _)| shard != self.shard)
+        {
             assert!(served.without(&other.served()) == served, "s{shard} serves slots of {new:?}");
         }
-        match (&old.map, &new.map) {
-            _ if self.shard > 0 => {}
-            (old, new) if new.shards.len() < old.shards.len() => self.trace.count("shards removed"),
-            (old, new) if new.moved_at > old.moved_at => {
-                self.trace.count(if self.has_faults {
-                    "moves during faults"
-                } else {
-                    "other moves"
-                });
-            }
-            (old, new) if old.open_move() == new.open_move() => {}
-            (old, _) if old.open_move().is_some() => self.trace.count("moves aborted"),
-            _ if self.has_faults => self.disturb_move(),
-            _ => {}
+
+        if self.shard == 0 {
+            let new = Arc::clone(new);
+            self.note_map_change(&old.map, &new.map);
+        }
+    }
+
+    /// Counts a change of the first shard's map, and disturbs a move that has just begun.
+    fn note_map_change(&mut self, old: &Map, new: &Map) {
+        if new.shards.len() < old.shards.len() {
+            return self.trace.count("shards removed");
+        }
+        if new.moved_at > old.moved_at {
+            let kind = if self.has_faults { "moves during faults" } else { "other moves" };
+            return self.trace.count(kind);
+        }
+        if old.open_move() == new.open_move() {
+            return;
+        }
+
+        if old.open_move().is_some() {
+            self.trace.count("moves aborted");
+        } else if self.has_faults {
+            self.disturb_move();
         }
     }
 
     /// Most moves are too short to meet a request or a fault by chance.
     fn disturb_move(&mut self) {
-        let within_us = 10 * (self.plan.delay_us.1 + self.plan.sync_us.1);
+        let (_, longest_delay_us) = self.plan.delay_us;
+        let (_, longest_sync_us) = self.plan.sync_us;
+        let within_us = 10 * (longest_delay_us + longest_sync_us);
+
         if self.rng.random_bool(0.5) {
             self.wake_clients(within_us);
         }
         if self.rng.random_bool(0.3) {
-            let (shard, delay) =
-                (self.rng.random_range(0..self.plan.shards), self.within((0, within_us)));
+            let shard = self.rng.random_range(0..self.plan.shards);
+            let delay = self.within((0, within_us));
             self.in_shard(shard, |world| world.after(delay, Event::FaultInMove));
         }
     }
@@ -202,11 +232,13 @@ impl World {
         if self.has_faults && self.rng.random_bool(0.01) {
             self.disturb_tunnels();
         }
+
         let chance = if self.shards.is_balanced() { 0.15 } else { 0.01 };
         if self.has_faults && self.shards.map().revision > 0 && self.rng.random_bool(chance) {
             let shard = self.rng.random_range(1..self.plan.shards);
-            self.shards.wanted = &self.shards.wanted ^ &[shard].into();
+            self.shards.toggle_wanted(shard);
         }
+
         if !self.shards.is_balanced() && !self.shards.is_in_disaster {
             self.edit_map();
         }
@@ -224,26 +256,30 @@ impl World {
         if !is_linked {
             return self.order(0, link(first.clone()));
         }
+
         let mut map = old.clone();
         for number in 1..self.plan.shards {
             let Some(Report { shard, standing, .. }) = self.report_of(number) else { continue };
             let is_wanted = self.shards.wanted.contains(&number);
-            match map.shards.iter_mut().find(|it| it.id == shard.id) {
+            match map.shards.iter_mut().find(|listed| listed.id == shard.id) {
                 Some(listed) => {
                     if listed.stage != Stage::Gone {
                         listed.stage = if is_wanted { Stage::Active } else { Stage::Leaving };
                     }
                     // This simulates `relink`, which is needed when all addresses have changed.
-                    let mut addresses = shard.nodes.iter().map(|it| &it.peer_address);
-                    if !addresses.any(|new| listed.nodes.iter().any(|it| it.peer_address == *new)) {
+                    let mut addresses = shard.nodes.iter().map(|node| &node.peer_address);
+                    if !addresses
+                        .any(|new| listed.nodes.iter().any(|node| node.peer_address == *new))
+                    {
                         listed.nodes = shard.nodes;
                     }
                 }
                 None if !is_wanted => {}
-                None if standing.is_some_and(|it| it.map.revision == 0) => map.shards.push(shard),
+                None if standing.is_some_and(|own| own.map.revision == 0) => map.shards.push(shard),
                 None => self.order(number, link(shard)),
             }
         }
+
         if map != old {
             map.revision += 1;
             self.order(0, Order::Change(Change::Map(old.revision, map)));
@@ -260,8 +296,8 @@ impl World {
     fn order(&mut self, shard: usize, order: Order) {
         self.in_shard(shard, |world| {
             let machine = world.leader().unwrap_or(0);
-            let (ticket, request) =
-                (Ticket { connection: TOOL, number: world.next_number() }, order.into());
+            let ticket = Ticket { connection: TOOL, number: world.next_number() };
+            let request = order.into();
             world.input(machine, Input::Request { ticket, request, claim: Default::default() });
         });
     }

@@ -35,18 +35,22 @@ impl World {
         if !self.has_faults {
             return;
         }
+
         let machine = self.enter_any_machine();
         let ended =
             self.splits.writes.iter().filter_map(|(&write, &is_set)| Some((write, is_set?)));
-        match ended.choose(&mut self.rng).filter(|_| self.rng.random_bool(0.4)) {
-            Some((write, is_set)) => self.read_split(machine, write, is_set),
-            None => {
-                let number = self.next_number();
-                self.splits.writes.insert(number, None);
-                let commands = keys_of(number).map(|key| Command::set(key, "v"));
-                self.send_split(machine, number, "mset", commands);
-            }
+        let chosen = ended.choose(&mut self.rng);
+        if let Some((write, is_set)) = chosen
+            && self.rng.random_bool(0.4)
+        {
+            self.read_split(machine, write, is_set);
+        } else {
+            let number = self.next_number();
+            self.splits.writes.insert(number, None);
+            let commands = keys_of(number).map(|key| Command::set(key, "v"));
+            self.send_split(machine, number, "mset", commands);
         }
+
         let longest = if self.shards.map().moving.is_some() { 150 * MS } else { 600 * MS };
         let pause = self.within((MS, longest));
         self.after(pause, Event::Split);
@@ -60,31 +64,33 @@ impl World {
 
     fn send_split(&mut self, machine: usize, number: u64, name: &str, commands: [Command; 2]) {
         let calls = Calls::One(find_declaration(name.as_bytes()).unwrap());
-        let (batch, consistency) = (Batch::all(commands.into()), Consistency::Linearizable);
-        let request = Request::Run { batch, consistency, session: None };
+        let claim = Claim { calls, ..Claim::default() };
+        let batch = Batch::all(commands.into());
+        let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
         let ticket = Ticket { connection: SPLITS + number, number };
-        self.input(
-            machine,
-            Input::Request { ticket, request, claim: Claim { calls, ..Claim::default() } },
-        );
+        self.input(machine, Input::Request { ticket, request, claim });
     }
 
     pub fn split_reply(&mut self, Ticket { connection, number }: Ticket, reply: &Reply) {
         if connection != SPLITS + number {
             return;
         }
+
         if let Some(is_set) = self.splits.writes.get_mut(&number) {
             *is_set = match reply {
                 Reply::Error(ErrorKind::Unknown, _) => None,
                 Reply::Error(..) => Some(false),
                 _ => Some(true),
             };
-        } else if let (is_set, Reply::Answers(answers)) =
-            (self.splits.reads.remove(&number).unwrap(), reply)
-        {
+            return;
+        }
+
+        let is_set = self.splits.reads.remove(&number).unwrap();
+        if let Reply::Answers(answers) = reply {
             self.trace.count("split reads");
-            let found =
-                Vec::from_iter(answers.iter().map(|it| matches!(it, Answer::Item(Some(_)))));
+            let found = Vec::from_iter(
+                answers.iter().map(|answer| matches!(answer, Answer::Item(Some(_)))),
+            );
             assert_eq!(found, [is_set; 2], "an MGET contradicts the reply to its MSET");
         }
     }

@@ -121,6 +121,7 @@ mod tests {
                 assert!(starts.contains(&Start::staying_in(format)), "{kind}: {format}");
             }
         }
+
         let starts = starts_from(LOAD_SEEDS);
         assert!(older_from(Format::V3).all(|format| starts.contains(&Start::staying_in(format))));
     }

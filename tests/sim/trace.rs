@@ -25,6 +25,7 @@ impl Trace {
         for number in [at_us].into_iter().chain(kind_bytes).chain(numbers.iter().copied()) {
             self.hash = (self.hash.rotate_left(5) ^ number).wrapping_mul(0x517c_c1b7_2722_0a95);
         }
+
         if self.verbose {
             let mut line = kind.to_owned();
             for number in numbers {

@@ -56,62 +56,71 @@ impl World {
     /// Lets the client of a machine send its next requests, or opens its connection.
     pub fn use_cache(&mut self, machine: usize) {
         let epoch = self.machines[machine].epoch;
-        self.trackers.open.retain(|_, it| it.machine != machine || it.epoch == epoch);
-        let found = self.trackers.open.iter().find(|(_, it)| it.machine == machine);
+        self.trackers
+            .open
+            .retain(|_, tracker| tracker.machine != machine || tracker.epoch == epoch);
+        let found = self.trackers.open.iter().find(|(_, tracker)| tracker.machine == machine);
         let Some((&connection, tracker)) = found else {
-            if self.runs(self.shard, (machine, epoch)) {
-                let connection = FIRST + self.trackers.count;
-                self.trackers.count += 1;
-                self.trackers
-                    .open
-                    .insert(connection, Tracker { machine, epoch, ..Default::default() });
-                self.input(machine, Input::Track(connection, Note::Mode(Some(Mode::default()))));
-            }
-            return;
+            return self.connect_tracker(machine, epoch);
         };
         if !tracker.slots.is_empty() {
             return;
         }
+
         if !tracker.has_cached {
-            self.send_step(connection, false);
+            self.send_tracked_read(connection);
         }
         if self.trackers.open[&connection].has_cached || self.rng.random_bool(0.5) {
-            self.send_step(connection, true);
+            self.send_step(connection, Step::Write, &["HINCRBY", KEY, "n", "1"]);
             if self.rng.random_bool(0.5) {
-                self.send_step(connection, false);
+                self.send_tracked_read(connection);
             }
         }
     }
 
-    fn send_step(&mut self, connection: u64, is_write: bool) {
+    fn connect_tracker(&mut self, machine: usize, epoch: u64) {
+        if !self.runs(self.shard, (machine, epoch)) {
+            return;
+        }
+
+        let connection = FIRST + self.trackers.count;
+        self.trackers.count += 1;
+        self.trackers.open.insert(connection, Tracker { machine, epoch, ..Default::default() });
+        self.input(machine, Input::Track(connection, Note::Mode(Some(Mode::default()))));
+    }
+
+    fn send_tracked_read(&mut self, connection: u64) {
+        let tracker = self.trackers.open.get_mut(&connection).unwrap();
+        tracker.reads += 1;
+        let number = tracker.reads;
+        let machine = tracker.machine;
+
+        self.input(machine, Input::Track(connection, Note::Read(number, Some(vec![KEY.into()]))));
+        self.send_step(connection, Step::Read(number), &["HGET", KEY, "n"]);
+    }
+
+    fn send_step(&mut self, connection: u64, step: Step, args: &[&str]) {
         let tracker = self.trackers.open.get_mut(&connection).unwrap();
         tracker.requests += 1;
-        tracker.reads += u64::from(!is_write);
-        let step = if is_write { Step::Write } else { Step::Read(tracker.reads) };
-        let (machine, ticket) = (tracker.machine, Ticket { connection, number: tracker.requests });
-        tracker
-            .slots
-            .insert(ticket.number, Slot { step, follows_invalidation: false, is_done: None });
-        let args: &[&str] =
-            if is_write { &["HINCRBY", KEY, "n", "1"] } else { &["HGET", KEY, "n"] };
-        if let Step::Read(number) = step {
-            self.input(
-                machine,
-                Input::Track(connection, Note::Read(number, Some(vec![KEY.into()]))),
-            );
-        }
+        let ticket = Ticket { connection, number: tracker.requests };
+        let slot = Slot { step, follows_invalidation: false, is_done: None };
+        tracker.slots.insert(ticket.number, slot);
+
+        let machine = tracker.machine;
         let batch = Batch::of(Command::Call(Call::parse(11, args).unwrap()));
         self.input(machine, input_for(ticket, batch));
     }
 
     /// Takes the invalidations, replies and closed connections of a turn.
     pub fn tell_trackers(&mut self, machine: usize, effects: &Effects) {
-        let (open, mut notes) = (&mut self.trackers.open, Vec::new());
+        let open = &mut self.trackers.open;
+        let mut notes = Vec::new();
         for &connection in &effects.closed {
             if open.remove(&connection).is_some() {
                 notes.push(Input::ConnectionClosed { connection });
             }
         }
+
         for push in &effects.pushes {
             let (Some(number), Some(to)) = (push.precedes, push.to.first()) else { continue };
             let Some(tracker) = open.get_mut(to) else { continue };
@@ -121,12 +130,15 @@ impl World {
                 _ => tracker.has_cached = false,
             }
         }
+
         for (ticket, reply) in &effects.replies {
             let Some(tracker) = open.get_mut(&ticket.connection) else { continue };
             let slot = tracker.slots.get_mut(&ticket.number).unwrap();
             slot.is_done = Some(matches!(reply, Reply::Answers(_)));
+
+            // The client gets the replies in the order of its requests.
             while let Some(first) =
-                tracker.slots.first_entry().filter(|it| it.get().is_done.is_some())
+                tracker.slots.first_entry().filter(|slot| slot.get().is_done.is_some())
             {
                 let Slot { step, follows_invalidation, is_done } = first.remove();
                 tracker.has_cached &= !follows_invalidation;
@@ -146,6 +158,9 @@ impl World {
                 }
             }
         }
-        notes.into_iter().for_each(|note| self.input(machine, note));
+
+        for note in notes {
+            self.input(machine, note);
+        }
     }
 }

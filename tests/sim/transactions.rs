@@ -5,7 +5,7 @@ use raftcache::group::Ticket;
 use raftcache::request::{Answer, Batch, Command, Failure, Key, Reply, Value};
 
 use super::collections::{call, input_for};
-use super::pipelines::increment;
+use super::pipelines::{By, increment};
 use super::world::World;
 
 /// The errors of our limits have one of these phrases.
@@ -33,7 +33,9 @@ impl World {
         if self.machines[machine].process.is_none() {
             return;
         }
-        let (counter, number) = (self.plan.tag("a"), self.next_number());
+
+        let counter = self.plan.tag("a");
+        let number = self.next_number();
         let members = format!("{counter}members");
         let change = match number % 2 {
             0 => call(&format!("SADD {members} one")),
@@ -43,11 +45,9 @@ impl World {
 
         let ticket = Ticket { connection, number: self.next_number() };
         let sample = call(&format!("SRANDMEMBER {members} -99999999"));
-        self.pipelines.0[0].insert(ticket, None);
+        self.pipelines.counters[0].insert(ticket, None);
         self.trace.log(self.now, || format!("{ticket:?} increments counter 0 near a limit"));
-        self.input(
-            machine,
-            input_for(ticket, Batch::all(vec![increment(&counter, false), sample])),
-        );
+        let batch = Batch::all(vec![increment(&counter, By::Command), sample]);
+        self.input(machine, input_for(ticket, batch));
     }
 }

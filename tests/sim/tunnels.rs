@@ -65,6 +65,10 @@ impl Tunnels {
     }
 }
 
+fn is_single_eval(commands: &[Command]) -> bool {
+    matches!(commands, [Command::Call(call)] if call.declaration().name == "eval")
+}
+
 impl World {
     pub fn disturb_tunnels(&mut self) {
         let (trouble, name) = match self.rng.random_range(0..3) {
@@ -74,6 +78,7 @@ impl World {
         };
         let shard = self.rng.random_range(0..self.plan.shards);
         let until = self.now + self.within((50 * MS, 4 * SECOND));
+
         self.trace.log(self.now, || format!("{trouble:?} s{shard} until {until}"));
         self.trace.count(name);
         self.tunnels.troubles.insert(shard, (trouble, until));
@@ -83,6 +88,7 @@ impl World {
     pub fn use_tunnel(&mut self, from: End, event: Tunnel) {
         self.trace.log(self.now, || format!("{from:?}: {event:?}"));
         self.trace.count("events in tunnels");
+
         match event {
             Tunnel::Open(shard, address) => self.open_tunnel(from, shard, &address),
             Tunnel::Closed => {
@@ -98,6 +104,7 @@ impl World {
                     self.unknown.note_tunnel(&event);
                 }
                 self.check_format(from, &event);
+
                 let mut bytes = Vec::new();
                 encode_tunnel(&event, FRAME_BYTES, &mut bytes);
                 let decoded = decode_tunnel(&mut BytesMut::from(&bytes[..]), FRAME_BYTES);
@@ -110,17 +117,22 @@ impl World {
     /// key. Otherwise the receiving node may reply with its own view of that shard.
     fn open_tunnel(&mut self, from: End, cluster: ShardId, address: &str) {
         let sender = &self.machines[from.machine];
-        let Some(own) = sender.process.as_ref().and_then(|it| it.identity.cluster) else { return };
-        let (open, reads) = (Tunnel::Open(own.0, sender.peer_address()), sender.program.reads);
+        let Some(own) = sender.process.as_ref().and_then(|process| process.identity.cluster) else {
+            return;
+        };
+        let open = Tunnel::Open(own.0, sender.peer_address());
+        let reads = sender.program.reads;
         let tunnel = TunnelEnd::Host.number(self.next_number());
+
         let receiver = (0..self.plan.shards).find_map(|shard| {
             let machines = self.machines_of(shard);
-            let machine = machines.iter().position(|it| it.peer_address() == address)?;
+            let machine = machines.iter().position(|machine| machine.peer_address() == address)?;
             let process = machines[machine].process.as_ref()?;
             let standing = process.router.group().fsm().standing()?.clone();
             let end = End { shard, machine, epoch: process.epoch, tunnel };
             (process.identity.cluster?.0 == cluster).then_some((end, standing))
         });
+
         self.tunnels.arrivals.insert(from, 0);
         let Some((to, standing)) = receiver else { return self.deliver(from, Tunnel::Closed, 0) };
         if standing.map.get(own.0).is_none() {
@@ -131,6 +143,7 @@ impl World {
             }
             return self.deliver(from, Tunnel::Closed, 0);
         }
+
         self.tunnels.arrivals.insert(to, 0);
         self.tunnels.peers.extend([(from, to), (to, from)]);
         self.tunnels.hellos.insert(to, reads);
@@ -146,13 +159,16 @@ impl World {
         let Some(&to) = self.tunnels.peers.get(&from) else { return };
         let needed = match event {
             Tunnel::Reads(_) | Tunnel::Paused(_) | Tunnel::Resume(_) => Format::V4,
-            Tunnel::Request(_, Request::Run { batch, session: Some(_), .. }, _) if matches!(&batch.commands[..], [Command::Call(call)] if call.declaration().name == "eval") => {
+            Tunnel::Request(_, Request::Run { batch, session: Some(_), .. }, _)
+                if is_single_eval(&batch.commands[..]) =>
+            {
                 Format::V6
             }
             Tunnel::Request(_, _, claim) if claim.dedup_table.is_some() => Format::V6,
             Tunnel::Request(_, request, _) => request.format(),
             _ => Format::V3,
         };
+
         let is_read = needed <= self.reads_at(to) || !self.runs(to.shard, (to.machine, to.epoch));
         assert!(is_read, "{to:?} can't read {event:?}");
     }
@@ -160,12 +176,14 @@ impl World {
     fn transmit(&mut self, from: End, event: Tunnel) {
         let Some(&to) = self.tunnels.peers.get(&from) else { return };
         let is_batch = matches!(event, Tunnel::Request(_, Request::Run { .. }, _));
-        if let Some(until) = self.tunnels.delays_next_batch_until.take_if(|_| is_batch) {
+        if is_batch && let Some(until) = self.tunnels.delays_next_batch_until.take() {
             self.deliver(to, event, until);
             return self.deliver(from, Tunnel::Closed, 0);
         }
 
-        let trouble = |end: End| self.tunnels.troubles.get(&end.shard).filter(|it| it.1 > self.now);
+        let trouble = |end: End| {
+            self.tunnels.troubles.get(&end.shard).filter(|&&(_, until)| until > self.now)
+        };
         let is_map = matches!(&event, Tunnel::Request(_, Request::Shards(order), _)
             if matches!(**order, Order::Change(Change::Map(..))));
         let (is_lost, not_before) = match (trouble(from), trouble(to)) {
@@ -177,6 +195,7 @@ impl World {
         if !is_lost && self.runs(to.shard, (to.machine, to.epoch)) {
             return self.deliver(to, event, not_before);
         }
+
         self.trace.count("broken tunnels");
         self.tunnels.peers.remove(&from);
         for end in [from, to] {
@@ -199,20 +218,22 @@ impl World {
     /// Hands an event to the process at this end, unless that has closed the tunnel.
     pub fn leave_tunnel(&mut self, end: End, event: Box<Tunnel>) {
         self.enter(end.shard);
-        if self.tunnels.arrivals.contains_key(&end)
-            && self.runs(end.shard, (end.machine, end.epoch))
-        {
-            if *event == Tunnel::Closed {
-                self.tunnels.peers.remove(&end);
-                self.tunnels.arrivals.remove(&end);
-            }
-            let is_hello = matches!(*event, Tunnel::Open(..));
-            self.input(end.machine, Input::Tunnel(end.tunnel, event));
+        let is_open = self.tunnels.arrivals.contains_key(&end);
+        if !is_open || !self.runs(end.shard, (end.machine, end.epoch)) {
+            return;
+        }
 
-            // The server makes both inputs from one hello, so no turn comes between them.
-            if let Some(reads) = self.tunnels.hellos.remove(&end).filter(|_| is_hello) {
-                self.input(end.machine, Input::Tunnel(end.tunnel, Box::new(Tunnel::Reads(reads))));
-            }
+        if *event == Tunnel::Closed {
+            self.tunnels.peers.remove(&end);
+            self.tunnels.arrivals.remove(&end);
+        }
+        let is_hello = matches!(*event, Tunnel::Open(..));
+        self.input(end.machine, Input::Tunnel(end.tunnel, event));
+
+        // The server makes both inputs from one hello, so no turn comes between them.
+        let sender_reads = self.tunnels.hellos.remove(&end);
+        if is_hello && let Some(reads) = sender_reads {
+            self.input(end.machine, Input::Tunnel(end.tunnel, Box::new(Tunnel::Reads(reads))));
         }
     }
 }

@@ -69,11 +69,8 @@ impl World {
             true => script(WRITE, &[&key_of(id)]),
             false => call(&format!("RPUSH {} 1", key_of(id))),
         };
-        self.send_for(
-            Client { id, shard: self.shard, machine, epoch, only_reads: false },
-            id,
-            command,
-        );
+        let client = Client { id, shard: self.shard, machine, epoch, only_reads: false };
+        self.send_for(client, id, command);
     }
 
     /// Lets a client look at its key, on a new connection.
@@ -101,6 +98,7 @@ impl World {
     pub fn unknown_reply(&mut self, ticket: Ticket, reply: &Reply) {
         let Some(client) = self.unknown.waiting.remove(&ticket) else { return };
         self.trace.log(self.now, || format!("{}: {ticket:?} gets {reply:?}", key_of(client.id)));
+
         let is_unknown = matches!(reply, Reply::Error(ErrorKind::Unknown, _));
         if ticket.connection == client.id {
             if is_unknown && !self.unknown.exempt.contains(&client.id) {

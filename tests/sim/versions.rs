@@ -6,7 +6,7 @@
 //! `tests/end_to_end/upgrades/mod.rs` runs that one.
 
 use raftcache::format::{Format, Program};
-use raftcache::group::{Effects, SnapshotJob, Ticket};
+use raftcache::group::{Effects, SnapshotJob};
 use raftcache::raft::Payload;
 use raftcache::request::Request;
 use raftcache::wal::Identity;
@@ -15,7 +15,6 @@ use rand::RngExt;
 use super::TIMEOUT_US;
 use super::faulty_disk::Crash;
 use super::old_version::release;
-use super::operator::OPERATOR;
 use super::plan::{MS, SECOND};
 use super::world::{Event, World};
 
@@ -37,11 +36,13 @@ impl World {
         if !self.plan.start.is_upgraded || !self.has_faults {
             return;
         }
+
         // With shards, the time of faults is short.
         let next = self.within((MS, if self.plan.has_shards() { SECOND } else { 3 * SECOND }));
         self.after(next, Event::RollOut);
+
         let machine = self.rng.random_range(0..self.machines.len());
-        let old = self.machines.iter().position(|it| it.program == self.old_version());
+        let old = self.machines.iter().position(|machine| machine.program == self.old_version());
         if self.rng.random_bool(0.5) {
             self.ask_for_upgrade();
         }
@@ -58,24 +59,22 @@ impl World {
         if self.machines[machine].program != program {
             self.trace.record(self.now, "install", &[machine as u64, program.reads.0.into()]);
             if self.crash(machine, Crash::Killed) {
-                let back = self.soon();
-                self.after(back, Event::Start { machine });
+                self.start_soon(machine);
             }
             self.machines[machine].program = program;
         }
     }
 
     fn install_everywhere(&mut self) {
-        (0..self.machines.len()).for_each(|machine| self.install(machine, Program::current()));
+        for machine in 0..self.machines.len() {
+            self.install(machine, Program::current());
+        }
     }
 
     fn ask_for_upgrade(&mut self) {
         let machine = self.rng.random_range(0..self.machines.len());
         if self.machines[machine].program == Program::current() {
-            let ticket = Ticket { connection: OPERATOR, number: self.next_number() };
-            let (epoch, request) =
-                (self.machines[machine].epoch, Box::new(Request::Upgrade { check: false }));
-            self.after(MS, Event::Request { machine, epoch, ticket, request });
+            self.send_as_operator_after(MS, machine, Request::Upgrade { check: false });
         }
     }
 
@@ -92,9 +91,12 @@ impl World {
         let goal =
             if self.plan.start.is_upgraded { Format::NEWEST } else { self.plan.first_format() };
         let is_upgraded = |world: &Self| {
-            let mut processes = world.machines.iter().filter_map(|it| it.process.as_ref());
-            world.is_healthy() && processes.all(|it| it.router.group().fsm().format() == goal)
+            let mut processes =
+                world.machines.iter().filter_map(|machine| machine.process.as_ref());
+            world.is_healthy()
+                && processes.all(|process| process.router.group().fsm().format() == goal)
         };
+
         let until = self.now + TIMEOUT_US;
         while !self.run_until(self.now + SECOND / 4, is_upgraded) {
             assert!(self.now < until, "the upgrade doesn't succeed:\n{}", self.states());
@@ -131,15 +133,14 @@ impl World {
             let is_new = matches!(job, SnapshotJob::Begin { head, .. } if head.format > first);
             assert!(!is_new || self.rollout.is_proposed, "a new snapshot is written too early");
         }
-        let mut entries = effects.write.iter().flat_map(|write| &write.entries);
-        let Some(format) =
-            entries.find_map(|entry| entry.payload.format().filter(|&it| it > first))
-        else {
-            return;
-        };
+
+        let entries = effects.write.iter().flat_map(|write| &write.entries);
+        let mut formats = entries.filter_map(|entry| entry.payload.format());
+        let Some(format) = formats.find(|&format| format > first) else { return };
         if !process.leads() {
             return;
         }
+
         // The last committed change of the members may not be applied yet.
         let mut members = process.raft().applied_membership();
         for entry in process.raft().peek_committed() {
@@ -152,6 +153,7 @@ impl World {
                 || process.connected.get(&node).is_some_and(|&(_, reads)| reads >= format);
             assert!(has_agreed, "a new record is written before {} can read it", member.name);
         }
+
         self.rollout.is_proposed = true;
         if self.has_faults {
             self.trace.count("upgrades during faults");

@@ -3,12 +3,10 @@
 
 use std::cell::Cell;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::iter;
-use std::mem::swap;
+use std::mem::{swap, take};
 
-use super::closing::Closing;
-use super::unknown::{self, Unknown};
 use bytes::BytesMut;
 use raftcache::format::Format;
 use raftcache::group::{
@@ -26,6 +24,7 @@ use rand::{RngExt, SeedableRng};
 use super::capacity::Capacity;
 use super::clients::{Client, Told};
 use super::clock::{self, Clock};
+use super::closing::Closing;
 use super::faulty_disk::Crash;
 use super::invariants::Invariants;
 use super::node::{CrashPoint, Machine, Process, StateFault, boot};
@@ -43,6 +42,7 @@ use super::subscribers::Subscribers;
 use super::trace::Trace;
 use super::trackers::Trackers;
 use super::tunnels::{End, Tunnels};
+use super::unknown::{self, Unknown};
 use super::versions::Rollout;
 
 /// A time that no run reaches.
@@ -302,18 +302,74 @@ pub struct World {
     losing: BTreeSet<(usize, NodeId)>,
 }
 
-/// The events in a turn at which the node may be told to crash. `before` says whether it led before
-/// the turn, and its commit index.
-fn crash_points_in(effects: &Effects, before: (bool, Index), process: &Process) -> Vec<CrashPoint> {
+/// The state of a node before a turn.
+#[derive(Clone, Copy)]
+struct BeforeTurn {
+    was_leader: bool,
+    commit: Index,
+}
+
+/// The events in a turn at which the node may be told to crash.
+fn crash_points_in(effects: &Effects, before: BeforeTurn, process: &Process) -> Vec<CrashPoint> {
     let promises =
         effects.messages.iter().filter_map(|(_, message)| Invariants::crash_point_of(message));
     let mut points: Vec<CrashPoint> = promises.collect();
-    points.extend(effects.replies.first().map(|_| CrashPoint::Reply));
-    if process.leads() {
-        points.extend((!before.0).then_some(CrashPoint::Elected));
-        points.extend((process.raft().commit() > before.1).then_some(CrashPoint::Commit));
+    if !effects.replies.is_empty() {
+        points.push(CrashPoint::Reply);
+    }
+    if process.leads() && !before.was_leader {
+        points.push(CrashPoint::Elected);
+    }
+    if process.leads() && process.raft().commit() > before.commit {
+        points.push(CrashPoint::Commit);
     }
     points
+}
+
+/// Lets the router take a turn with all inputs that have arrived.
+fn run_router(process: &mut Process, clock: &Clock, now_us: u64) -> Effects {
+    // A process is suspended just before it takes its inputs. So until it has taken the last one,
+    // its clocks show the time at which it was suspended.
+    let suspended_at = process.paused.take().map(|(since, _)| clock.read(since));
+    let current = clock.read(now_us);
+
+    let is_drained = Cell::new(false);
+    let end_of_inputs = iter::from_fn(|| {
+        is_drained.set(true);
+        None
+    });
+    let inputs = take(&mut process.inbox).into_iter().chain(end_of_inputs);
+
+    let read_clock = || {
+        let now = if is_drained.get() { current } else { suspended_at.unwrap_or(current) };
+        clock::read_by_node(&mut process.last_reading, now)
+    };
+    process.router.turn(inputs, read_clock)
+}
+
+/// Moves the disk work of a turn into the queues of the node's disk threads.
+fn queue_disk_jobs(process: &mut Process, effects: &mut Effects) {
+    if let Some(journal) = &mut process.journal {
+        let queue = &mut journal.queue;
+        if let Some(index) = effects.truncated {
+            queue.push_back(JournalJob::Withdraw(index));
+        }
+        if let Some(write) = effects.write.take() {
+            queue.push_back(JournalJob::Write(write));
+        }
+        queue.extend(take(&mut effects.fetch).into_iter().map(JournalJob::Fetch));
+        if let Some(last) = effects.snapshot_taken {
+            queue.push_back(JournalJob::SnapshotTaken(last));
+        }
+        if process.pinned != effects.pinned {
+            queue.push_back(JournalJob::Pin(effects.pinned));
+        }
+    }
+    process.pinned = effects.pinned;
+
+    if let Some(snapshots) = &mut process.snapshots {
+        snapshots.queue.extend(take(&mut effects.snapshots));
+    }
 }
 
 /// The index that the leader had applied, if the input is its reply. Later entries can overtake a
@@ -334,6 +390,7 @@ impl World {
     pub fn with_plan(plan: Plan, rng: Xoshiro256PlusPlus, verbose: bool) -> Self {
         let trace = Trace { verbose, ..Trace::default() };
         trace.log(0, || format!("{plan:?}"));
+
         let mut world = Self {
             shard: 0,
             clusters: iter::repeat_with(Cluster::default).take(plan.shards).collect(),
@@ -370,6 +427,7 @@ impl World {
             losing: BTreeSet::new(),
             plan,
         };
+
         world.in_each_shard(|world| {
             for number in 0..world.plan.nodes {
                 world.add_machine();
@@ -382,6 +440,7 @@ impl World {
                 world.add_read_replica();
             }
         });
+
         for number in 0..world.plan.clients {
             let client = Client::new(&mut world.rng, &world.plan);
             world.clients.push(client);
@@ -395,6 +454,8 @@ impl World {
         if shard == self.shard {
             return;
         }
+
+        // The first round puts the shown cluster back, and the second takes the other one out.
         for number in [self.shard, shard] {
             let cluster = &mut self.clusters[number];
             swap(&mut self.machines, &mut cluster.machines);
@@ -408,7 +469,9 @@ impl World {
             swap(&mut self.links, &mut cluster.links);
             swap(&mut self.losing, &mut cluster.losing);
         }
-        (self.shard, self.trace.shard) = (shard, shard);
+
+        self.shard = shard;
+        self.trace.shard = shard;
     }
 
     pub fn in_shard(&mut self, shard: usize, act: impl FnOnce(&mut Self)) {
@@ -419,7 +482,9 @@ impl World {
     }
 
     pub fn in_each_shard(&mut self, act: impl Fn(&mut Self)) {
-        (0..self.plan.shards).for_each(|shard| self.in_shard(shard, &act));
+        for shard in 0..self.plan.shards {
+            self.in_shard(shard, &act);
+        }
     }
 
     pub fn machines_of(&self, shard: usize) -> &[Machine] {
@@ -428,24 +493,28 @@ impl World {
 
     /// Whether a machine of any shard still runs the process with this number.
     pub fn runs(&self, shard: usize, (machine, epoch): (usize, u64)) -> bool {
-        self.machines_of(shard)[machine].process.as_ref().is_some_and(|it| it.epoch == epoch)
+        self.machines_of(shard)[machine]
+            .process
+            .as_ref()
+            .is_some_and(|process| process.epoch == epoch)
     }
 
     pub fn add_machine(&mut self) -> usize {
-        let number = self.machines.len();
-        let drift = self.plan.drift_ppm;
-        let drift = self.rng.random_range(-drift..=drift);
+        let Plan { drift_ppm: max_drift_ppm, wall_off_ms: max_offset_ms, .. } = self.plan;
+        let drift_ppm = self.rng.random_range(-max_drift_ppm..=max_drift_ppm);
         let began_us = self.rng.random_range(1..1000 * SECOND);
-        let off_ms = self.plan.wall_off_ms;
-        let clock = Clock::new(drift, began_us, self.rng.random_range(-off_ms..=off_ms));
+        let wall_offset_ms = self.rng.random_range(-max_offset_ms..=max_offset_ms);
+        let clock = Clock::new(drift_ppm, began_us, wall_offset_ms);
+
+        let number = self.machines.len();
         self.machines.push(Machine::new(format!("n{}", number + 1), clock));
         self.after(1, Event::Start { machine: number });
         number
     }
 
     /// A random time within a range.
-    pub fn within(&mut self, range: (u64, u64)) -> u64 {
-        self.rng.random_range(range.0..=range.1)
+    pub fn within(&mut self, (shortest, longest): (u64, u64)) -> u64 {
+        self.rng.random_range(shortest..=longest)
     }
 
     pub fn happens(&mut self, of_a_million: u32) -> bool {
@@ -453,9 +522,9 @@ impl World {
     }
 
     pub fn after(&mut self, delay_us: u64, event: Event) {
-        self.last_number += 1;
-        let (at, shard) = (self.now + delay_us, self.shard);
-        self.events.push(Reverse(Scheduled { at, number: self.last_number, shard, event }));
+        let number = self.next_number();
+        let at = self.now + delay_us;
+        self.events.push(Reverse(Scheduled { at, number, shard: self.shard, event }));
     }
 
     /// A number that grows with each call. It orders events that happen at the same time.
@@ -473,17 +542,25 @@ impl World {
             let Some(Reverse(Scheduled { at, shard, event, .. })) = self.events.pop() else {
                 break;
             };
+
             self.now = at;
             self.event_count += 1;
             assert!(self.event_count < EVENTS, "the run is stuck in a loop:\n{}", self.states());
+
             self.in_shard(shard, |world| world.handle(event));
             if holds(self) {
                 return true;
             }
         }
+
         // After the wait for one shard, the time that is named for the next may have passed.
         self.now = self.now.max(until);
         holds(self)
+    }
+
+    /// Lets this much time pass, and runs all events in it.
+    pub fn pass(&mut self, time_us: u64) {
+        self.run_until(self.now + time_us, |_| false);
     }
 
     fn handle(&mut self, event: Event) {
@@ -561,34 +638,48 @@ impl World {
         if self.machines[number].process.is_some() || self.machines[number].retired {
             return;
         }
+
         self.replace_refused_version(number);
         self.machines[number].epoch = self.next_number();
         let machine = &mut self.machines[number];
-        let before = machine.disk.operations();
-        match boot(machine, &self.plan, self.shard, (node, cluster, seed), self.now) {
-            Ok(mut process) => {
-                let epoch = process.epoch;
-                // Recovery must also work after a crash during a recovery.
-                let fragile = self.has_faults && self.rng.random_bool(0.03);
-                if fragile {
-                    process.reported_operations = before;
-                }
-                machine.process = Some(process);
-                machine.charged_disk_bytes =
-                    (machine.disk.read_bytes() + machine.disk.written_bytes()) as u64;
-                self.check_start(number);
-                self.trace.record(self.now, "start", &[number as u64, epoch]);
-                self.invariants.started(number, &self.machines[number]);
-                if fragile {
-                    self.trace.count("crashes while recovering");
-                    self.crash_randomly(number);
-                    return;
-                }
-                self.wake(number, self.now);
-                self.after(50 * MS, Event::AskToJoin { machine: number, epoch });
-            }
-            Err(error) => self.on_refused_start(number, &error),
+        let operations_before = machine.disk.operations();
+        let mut process =
+            match boot(machine, &self.plan, self.shard, (node, cluster, seed), self.now) {
+                Ok(process) => process,
+                Err(error) => return self.on_refused_start(number, &error),
+            };
+        let epoch = process.epoch;
+
+        // Recovery must also work after a crash during a recovery.
+        let crashes_in_recovery = self.has_faults && self.rng.random_bool(0.03);
+        if crashes_in_recovery {
+            process.reported_operations = operations_before;
         }
+
+        machine.process = Some(process);
+        machine.charged_disk_bytes =
+            (machine.disk.read_bytes() + machine.disk.written_bytes()) as u64;
+
+        self.check_start(number);
+        self.trace.record(self.now, "start", &[number as u64, epoch]);
+        self.invariants.started(number, &self.machines[number]);
+
+        if crashes_in_recovery {
+            self.trace.count("crashes while recovering");
+            self.crash_randomly(number);
+            return;
+        }
+
+        self.wake(number, self.now);
+        self.after(50 * MS, Event::AskToJoin { machine: number, epoch });
+    }
+
+    /// Starts a node after a random time: mostly a few milliseconds, sometimes seconds.
+    pub fn start_soon(&mut self, machine: usize) {
+        let limits = [10 * MS, 100 * MS, SECOND, 3 * SECOND];
+        let longest = limits[self.rng.random_range(0..limits.len())];
+        let downtime = self.within((MS, longest));
+        self.after(downtime, Event::Start { machine });
     }
 
     /// Handles a refused start. A node that has no room for its first segment tries again. Otherwise
@@ -597,10 +688,13 @@ impl World {
         let machine = &mut self.machines[number];
         self.trace.log(self.now, || format!("n{} does not start: {error}", number + 1));
         self.trace.record(self.now, "refused", &[number as u64]);
-        let has_journal = machine.disk.list().unwrap().iter().any(|it| it.starts_with("journal-0"));
+
+        let has_journal =
+            machine.disk.list().unwrap().iter().any(|name| name.starts_with("journal-0"));
         if matches!(error, WalError::Full { .. }) && !has_journal {
             return self.after(SECOND, Event::Start { machine: number });
         }
+
         assert!(machine.damaged, "{} does not start: {error}", machine.name);
         self.trace.count("refused starts");
         self.rebuild(number);
@@ -611,7 +705,9 @@ impl World {
     pub fn rebuild(&mut self, number: usize) {
         let machine = &mut self.machines[number];
         machine.disk = Default::default();
-        (machine.rebuild, machine.damaged, machine.bootstraps) = (true, false, false);
+        machine.rebuild = true;
+        machine.damaged = false;
+        machine.bootstraps = false;
         machine.is_copy = false;
         self.trace.count("rebuilds");
     }
@@ -620,9 +716,14 @@ impl World {
     pub fn crash(&mut self, number: usize, crash: Crash) -> bool {
         let machine = &mut self.machines[number];
         let Some(process) = machine.process.take() else { return false };
-        let note = process.router.group().clock_note(machine.clock.read(self.now));
-        machine.clock_note = note.map(|note| (process.node(), note)).or(machine.clock_note);
-        machine.boot += u128::from(crash != Crash::Killed);
+        if let Some(note) = process.router.group().clock_note(machine.clock.read(self.now)) {
+            machine.clock_note = Some((process.node(), note));
+        }
+        if crash != Crash::Killed {
+            machine.boot += 1;
+        }
+
+        // The crash can undo only those disk operations whose results weren't reported yet.
         let operations = machine.disk.operations();
         let reported = process.reported_operations.min(operations);
         let mut at = self.rng.random_range(reported..=operations);
@@ -635,6 +736,7 @@ impl World {
                 self.trace.count("torn writes");
             }
         }
+
         self.trace.log(self.now, || {
             let last = (at.saturating_sub(5)..=at).map(|at| machine.disk.operation(at));
             format!(
@@ -643,16 +745,19 @@ impl World {
                 last.collect::<Vec<_>>()
             )
         });
+
         machine.disk = machine.disk.image(at, crash);
         if self.rng.random_bool(0.5) {
             machine.silent_up_to = process.epoch;
         }
+
         self.trace.log(self.now, || {
-            let names = raftcache::wal::Disk::list(&machine.disk);
+            let names = machine.disk.list();
             format!("{} has the files {names:?}", machine.name)
         });
         self.trace.record(self.now, "crash", &[number as u64, at as u64]);
         self.trace.count("crashes");
+
         self.invariants.ended(number);
         self.close_connections(number, process.node());
         for client in 0..self.clients.len() {
@@ -669,14 +774,14 @@ impl World {
         let crashes = [Crash::Lost, Crash::Kept, Crash::Torn(seed), Crash::Killed];
         let crash = crashes[self.rng.random_range(0..crashes.len())];
         if self.crash(number, crash) {
-            let back = self.soon();
-            self.after(back, Event::Start { machine: number });
+            self.start_soon(number);
         }
     }
 
     /// Handles a disk error, after which the process stops itself.
     fn on_disk_failure(&mut self, number: usize, error: &WalError) {
         self.trace.log(self.now, || format!("n{} stops itself: {error}", number + 1));
+
         // A full disk only stops a node that has no journal yet.
         let is_planned = match error {
             WalError::Sync { .. } => self.invariants.may_fail_sync(number),
@@ -688,10 +793,11 @@ impl World {
             "n{} stopped itself without a fault: {error}",
             number + 1
         );
+
         self.trace.count("nodes that stopped themselves");
         self.crash(number, Crash::Killed);
-        let back = self.within((5 * MS, 3 * SECOND));
-        self.after(back, Event::Start { machine: number });
+        let downtime = self.within((5 * MS, 3 * SECOND));
+        self.after(downtime, Event::Start { machine: number });
     }
 
     pub fn input(&mut self, number: usize, input: Input) {
@@ -707,7 +813,7 @@ impl World {
         if at < process.turn_at && at < NEVER_US {
             process.turn_at = at;
             let epoch = process.epoch;
-            self.after(at - self.now.min(at), Event::Turn { machine, epoch });
+            self.after(at.saturating_sub(self.now), Event::Turn { machine, epoch });
         }
     }
 
@@ -718,150 +824,113 @@ impl World {
         if process.epoch != epoch || process.turn_at != now {
             return;
         }
-        let until = process.paused.map_or(0, |(_, until)| until).max(process.costs.busy_until);
+
+        let paused_until = process.paused.map_or(0, |(_, until)| until);
+        let until = paused_until.max(process.costs.busy_until);
         if now < until {
             process.turn_at = until;
             self.after(until - now, Event::Turn { machine: number, epoch });
             return;
         }
         process.turn_at = u64::MAX;
-        // The process was suspended just before it took its inputs.
-        let stopped = process.paused.take().map(|(since, _)| machine.clock.read(since));
-        let shows = machine.clock.read(now);
+
         let reply_index = process.inbox.iter().filter_map(index_of_reply).min();
         let arrived_before = process.inbox.iter().filter_map(order::number_of).min();
-        let could_wait = process.inbox.iter().all(|input| process.can_wait.covers(input));
-        let is_drained = Cell::new(false);
-        let arrived = std::mem::take(&mut process.inbox).into_iter().chain(iter::from_fn(|| {
-            is_drained.set(true);
-            None
-        }));
-        let before = (process.leads(), process.raft().commit());
-        let read_clock = || {
-            let now = stopped.filter(|_| !is_drained.get()).unwrap_or(shows);
-            clock::read_by_node(&mut process.last_reading, now)
-        };
-        let mut effects = process.router.turn(arrived, read_clock);
-        let was_waiting = std::mem::replace(&mut process.can_wait, effects.can_wait);
-        if could_wait && was_waiting != CanWait::default() {
+        let could_wait = process.can_wait != CanWait::default()
+            && process.inbox.iter().all(|input| process.can_wait.covers(input));
+        let before = BeforeTurn { was_leader: process.leads(), commit: process.raft().commit() };
+
+        let mut effects = run_router(process, &machine.clock, now);
+        process.can_wait = effects.can_wait;
+        if could_wait {
             // The server would have taken this turn up to a heartbeat later.
             let commit = process.raft().commit();
-            assert_eq!(commit, before.1, "inputs that can wait have committed an entry");
+            assert_eq!(commit, before.commit, "inputs that can wait have committed an entry");
         }
+
         if now >= process.acknowledged_due_us.max(machine.disk_stalled_until) {
             process.acknowledged_due_us = now + STORE_ACKNOWLEDGED_US;
             machine.acknowledged =
                 Some((process.node(), process.router.group().evidence().clone()));
         }
+
         let points = crash_points_in(&effects, before, process);
         let crash_point = process.crash_point.filter(|point| points.contains(point));
         if crash_point == Some(CrashPoint::Elected) {
             effects.messages.clear();
         }
+
         let mut took_us = 1;
         if process.router.group().fsm().is_applying() {
             self.trace.count("pauses within entries");
             took_us = self.rng.random_range(1..5 * MS);
         }
         let wake_at = effects.wake_at.map(|at| machine.clock.moment_us(at).max(now + took_us));
+
         self.check_order(number, &effects, arrived_before.unwrap_or(u64::MAX));
         self.charge_turn(number, effects.applied_bytes as u64);
         self.dispatch(number, epoch, effects, reply_index);
         if let Some(at) = wake_at {
             self.wake(number, at);
         }
+
         let machine = &self.machines[number];
         self.invariants.check_turn(number, machine, &self.plan, now, &mut self.trace);
         self.check_slots(number);
         self.check_removal(number);
         self.check_role(number);
+
         self.advance_scenarios(number);
         if let Some(point) = crash_point {
             self.crash_at_point(number, point);
         }
     }
 
-    fn dispatch(&mut self, number: usize, epoch: u64, effects: Effects, reply_index: Option<u64>) {
+    /// Checks the effects of a turn, and carries them out.
+    fn dispatch(
+        &mut self,
+        number: usize,
+        epoch: u64,
+        mut effects: Effects,
+        reply_index: Option<u64>,
+    ) {
         self.check_formats(number, &effects);
         self.tell_subscribers(number, &effects);
         self.tell_trackers(number, &effects);
-        let fault = effects.fault.clone();
+        self.check_state_fault(number, effects.fault.take());
+
         let machine = &mut self.machines[number];
-        machine.state_fault = match (machine.state_fault, &fault) {
-            (StateFault::Undetected, Some(_)) => StateFault::Detected,
-            (StateFault::Detected, None) => StateFault::None,
-            (as_it_was, _) => as_it_was,
-        };
-        self.invariants.fault(number, &self.machines[number], fault);
-        let Some(process) = self.process(number, epoch) else { return };
-        effects.closed_runs.into_iter().for_each(|(node, run)| process.close_run(node, run));
-        if let Some(addresses) = effects.peer_addresses {
-            let addresses = BTreeMap::from_iter(addresses);
-            let old = std::mem::replace(&mut process.log_addresses, addresses);
-            process
-                .probed_addresses
-                .retain(|node, _| process.log_addresses.get(node) == old.get(node));
-            // Nodes that were removed still get a last message.
-            for (node, address) in old {
-                process.announced_addresses.entry(node).or_insert(address);
-            }
-        }
-        if let Some(write) = &effects.write {
-            let node = process.node();
-            self.invariants.writes(number, node, write);
-        }
-        let applied = self.invariants.applied(number).min(reply_index.unwrap_or(u64::MAX));
-        let Machine { process: Some(process), is_copy, .. } = &mut self.machines[number] else {
+        let Some(process) = machine.process.as_mut().filter(|process| process.epoch == epoch)
+        else {
             return;
         };
-        if !*is_copy {
+        for (node, run) in take(&mut effects.closed_runs) {
+            process.close_run(node, run);
+        }
+        if let Some(addresses) = effects.peer_addresses.take() {
+            process.set_log_addresses(BTreeMap::from_iter(addresses));
+        }
+
+        if let Some(write) = &effects.write {
+            self.invariants.writes(number, process.node(), write);
+        }
+        let applied = self.invariants.applied(number).min(reply_index.unwrap_or(u64::MAX));
+        if !machine.is_copy {
             self.invariants.logs.check_turn(process.raft());
         }
-        let mut jobs: VecDeque<JournalJob> =
-            effects.truncated.map(JournalJob::Withdraw).into_iter().collect();
-        jobs.extend(effects.write.map(JournalJob::Write));
-        jobs.extend(effects.fetch.into_iter().map(JournalJob::Fetch));
-        jobs.extend(effects.snapshot_taken.map(JournalJob::SnapshotTaken));
-        if std::mem::replace(&mut process.pinned, effects.pinned) != effects.pinned {
-            jobs.push_back(JournalJob::Pin(effects.pinned));
-        }
-        if let Some(journal) = &mut process.journal {
-            journal.queue.extend(jobs);
-        }
-        if let Some(snapshots) = &mut process.snapshots {
-            snapshots.queue.extend(effects.snapshots);
-        }
+
+        queue_disk_jobs(process, &mut effects);
         self.begin_journal_work(number, epoch);
         self.begin_snapshot_work(number, epoch);
-        let mut asks_for_transfer = false;
-        for (to, message) in effects.messages {
-            if mutants::on(Mutant::StateHashIgnored) && matches!(message, PeerMessage::State(_)) {
-                continue;
-            }
-            if matches!(message, PeerMessage::PassedOn(..)) {
-                self.trace.count("relayed requests");
-            } else if matches!(message, PeerMessage::Inquiry(_)) {
-                self.trace.count("inquiries");
-            }
-            self.note_forward(&message);
-            self.capacity.note_sent(to, &message);
-            self.check_copy(number, &message);
-            self.invariants.check_vote(&message);
-            self.send(number, epoch, to, &message);
-            asks_for_transfer |= Invariants::is_transfer_request(&message);
-        }
-        if asks_for_transfer {
-            self.lose_transfer(number);
-        }
+
+        self.send_messages(number, epoch, effects.messages);
         for (tunnel, event) in effects.tunnels {
             self.use_tunnel(End { shard: self.shard, machine: number, epoch, tunnel }, event);
         }
+
         for work in effects.work {
-            self.trace.count(if work.is_entry() {
-                "long calls in entries"
-            } else {
-                "long queries"
-            });
+            let kind = if work.is_entry() { "long calls in entries" } else { "long queries" };
+            self.trace.count(kind);
             let delay = self.within((10, 10 * MS));
             self.after(delay, Event::Worked { machine: number, epoch, work });
         }
@@ -869,7 +938,54 @@ impl World {
             let delay = self.within((MS, 20 * MS));
             self.after(delay, Event::Probed { machine: number, epoch, probe });
         }
-        for (ticket, reply) in effects.replies {
+
+        self.send_replies(effects.replies, applied);
+        if effects.removed {
+            self.removed(number);
+        }
+    }
+
+    /// Notes that a wrong state was detected or repaired, and checks that a fault has a reason.
+    fn check_state_fault(&mut self, number: usize, fault: Option<String>) {
+        let machine = &mut self.machines[number];
+        machine.state_fault = match (machine.state_fault, &fault) {
+            (StateFault::Undetected, Some(_)) => StateFault::Detected,
+            (StateFault::Detected, None) => StateFault::None,
+            (unchanged, _) => unchanged,
+        };
+        self.invariants.fault(number, &self.machines[number], fault);
+    }
+
+    /// Checks and sends the messages of a turn.
+    fn send_messages(&mut self, number: usize, epoch: u64, messages: Vec<(NodeId, PeerMessage)>) {
+        let mut asks_for_transfer = false;
+        for (to, message) in messages {
+            if mutants::on(Mutant::StateHashIgnored) && matches!(message, PeerMessage::State(_)) {
+                continue;
+            }
+
+            if matches!(message, PeerMessage::PassedOn(..)) {
+                self.trace.count("relayed requests");
+            } else if matches!(message, PeerMessage::Inquiry(_)) {
+                self.trace.count("inquiries");
+            }
+            self.note_forward(&message);
+            self.capacity.note_sent(to, &message);
+
+            self.check_copy(number, &message);
+            self.invariants.check_vote(&message);
+            self.send(number, epoch, to, &message);
+            asks_for_transfer |= Invariants::is_transfer_request(&message);
+        }
+
+        if asks_for_transfer {
+            self.lose_transfer(number);
+        }
+    }
+
+    /// Checks and sends the replies of a turn. They must reflect the log at least up to `applied`.
+    fn send_replies(&mut self, replies: Vec<(Ticket, Reply)>, applied: u64) {
+        for (ticket, reply) in replies {
             let reply = match reply {
                 Reply::Error(ErrorKind::Unknown, why)
                     if mutants::on(Mutant::UnknownCalledRefused) =>
@@ -878,13 +994,11 @@ impl World {
                 }
                 reply => reply,
             };
+
             self.client_is_told(ticket, &reply, applied);
             super::transactions::check_is_whole(ticket, &reply);
             self.check_reply_under_load(ticket, &reply);
             self.reply(ticket, reply);
-        }
-        if effects.removed {
-            self.removed(number);
         }
     }
 
@@ -909,7 +1023,9 @@ impl World {
 
         let Machine { disk, charged_disk_bytes, .. } = &mut self.machines[machine];
         let total_bytes = (disk.read_bytes() + disk.written_bytes()) as u64;
-        let bytes = total_bytes.saturating_sub(std::mem::replace(charged_disk_bytes, total_bytes));
+        let bytes = total_bytes.saturating_sub(*charged_disk_bytes);
+        *charged_disk_bytes = total_bytes;
+
         let user =
             if let Event::JournalDone { .. } = done { User::Journal } else { User::Snapshots };
         let late_us = self.disk_time(machine) + late;
@@ -922,14 +1038,16 @@ impl World {
         if journal.reports.is_some() || journal.queue.is_empty() {
             return;
         }
+
         let mut reports = Vec::new();
         let mut report = |input| reports.push(input);
         let mut outcome = Ok(());
-        for job in std::mem::take(&mut journal.queue) {
+        for job in take(&mut journal.queue) {
             outcome = outcome.and_then(|()| journal.worker.accept_job(job, &mut report));
         }
         outcome = outcome.and_then(|()| journal.worker.flush(&mut report));
         journal.reports = Some(reports);
+
         self.end_stall(machine);
         self.finish_disk_work(machine, outcome, 0, Event::JournalDone { machine, epoch });
     }
@@ -938,16 +1056,18 @@ impl World {
         let operations = self.machines[machine].disk.operations();
         let Some(process) = self.process(machine, epoch) else { return };
         let Some(journal) = &mut process.journal else { return };
-        let said = journal.reports.take().unwrap_or_default();
-        let patience = journal.worker.idle_timeout();
+        let reports = journal.reports.take().unwrap_or_default();
+        let idle_timeout = journal.worker.idle_timeout();
         process.reported_operations = operations;
-        for input in said {
+
+        for input in reports {
             self.input(machine, input);
         }
         self.begin_journal_work(machine, epoch);
-        if let Some(patience) = patience {
-            let patience = patience.as_micros() as u64 + 1;
-            self.after(patience, Event::JournalIdle { machine, epoch });
+
+        if let Some(timeout) = idle_timeout {
+            let delay_us = timeout.as_micros() as u64 + 1;
+            self.after(delay_us, Event::JournalIdle { machine, epoch });
         }
     }
 
@@ -957,9 +1077,10 @@ impl World {
         if journal.reports.is_some() || journal.worker.idle_timeout().is_none() {
             return;
         }
+
         let mut reports = Vec::new();
-        let rested = journal.worker.do_idle_work();
-        let outcome = rested.and_then(|()| journal.worker.flush(&mut |input| reports.push(input)));
+        let outcome = journal.worker.do_idle_work();
+        let outcome = outcome.and_then(|()| journal.worker.flush(&mut |input| reports.push(input)));
         journal.reports = Some(reports);
         self.finish_disk_work(machine, outcome, 0, Event::JournalDone { machine, epoch });
     }
@@ -971,11 +1092,15 @@ impl World {
             return;
         }
         let Some(job) = snapshots.queue.pop_front() else { return };
+
         let mut reports = Vec::new();
         let mut report = |report| reports.push(Input::Snapshot(report));
         let outcome = snapshots.worker.run_job(job, &mut report);
+
         let late = self.delay_snapshot_report(&reports);
-        if let Some(snapshots) = self.process(machine, epoch).and_then(|it| it.snapshots.as_mut()) {
+        if let Some(snapshots) =
+            self.process(machine, epoch).and_then(|process| process.snapshots.as_mut())
+        {
             snapshots.reports = Some(reports);
         }
         self.finish_disk_work(machine, outcome, late, Event::SnapshotsDone { machine, epoch });
@@ -985,9 +1110,10 @@ impl World {
         let operations = self.machines[machine].disk.operations();
         let Some(process) = self.process(machine, epoch) else { return };
         let Some(snapshots) = &mut process.snapshots else { return };
-        let said = snapshots.reports.take().unwrap_or_default();
+        let reports = snapshots.reports.take().unwrap_or_default();
         process.reported_operations = operations;
-        for input in said {
+
+        for input in reports {
             self.invariants.snapshot(machine, &input, self.now, &mut self.trace);
             self.input(machine, input);
         }
@@ -1004,16 +1130,17 @@ impl World {
         self.trace.messages += 1;
         let address = self.machines[from].peer_address();
         let Some(process) = self.process(from, epoch) else { return };
-        let there = process.address_of(to).cloned();
-        let (Some(cluster), sender) = (process.identity.cluster, process.node()) else { return };
-        let target = there.and_then(|address| self.machine_at(&address));
+        let target_address = process.address_of(to).cloned();
+        let Some(cluster) = process.identity.cluster else { return };
+        let sender = process.node();
+        let target = target_address.and_then(|address| self.machine_at(&address));
         let Some(target) = target else { return self.lose(from, epoch, to) };
-        let swallowed = self.scenarios.drops(from, &self.machines[target], message);
+
         let class = LinkClass::of(message);
-        let blocked = swallowed
+        let is_blocked = self.scenarios.drops(from, &self.machines[target], message)
             || self.machines[from].blocked_class == Some(class)
             || self.blocked.contains(&(from, target));
-        if blocked || self.happens(self.plan.drop_ppm) {
+        if is_blocked || self.happens(self.plan.drop_ppm) {
             self.trace.count("messages lost");
             // Some connections break. On others, the message is just lost.
             if self.rng.random_bool(0.5) {
@@ -1021,13 +1148,15 @@ impl World {
             }
             return;
         }
+
         let mut bytes = Vec::new();
         encode_frame(&Endpoints::new(cluster, sender, to), message, &mut bytes);
         if self.happens(self.plan.corrupt_ppm) {
             let at = self.rng.random_range(0..bytes.len());
             bytes[at] ^= 1 << self.rng.random_range(0..8);
         }
-        let copies = 1 + u32::from(self.happens(self.plan.double_ppm));
+
+        let copies: u32 = if self.happens(self.plan.double_ppm) { 2 } else { 1 };
         for copy in 0..copies {
             let is_late = copy > 0 && self.rng.random_bool(0.3);
             let late_us = if is_late { self.within((0, SECOND)) } else { 0 };
@@ -1055,6 +1184,7 @@ impl World {
         let late =
             self.machines[to].late.map_or(0, |(since, late)| late.min((self.now - since) / 2));
         let arrives = self.now + wait_us + self.within(self.plan.delay_us) * factor + late;
+
         let last = self.links.entry((from, to, class)).or_default();
         let arrives = if self.plan.reorder { arrives } else { arrives.max(*last) };
         *last = arrives;
@@ -1072,13 +1202,15 @@ impl World {
     fn arrive(&mut self, frame: Frame) {
         let Frame { from, epoch, sender, reads, address, cluster, to, addressee, reaches, bytes } =
             frame;
-        let is_same = self.machines[from].epoch == epoch;
-        if reaches.is_some_and(|reaches| !is_same || reaches != self.machines[to].epoch) {
+
+        let is_same_sender = self.machines[from].epoch == epoch;
+        if reaches.is_some_and(|reaches| !is_same_sender || reaches != self.machines[to].epoch) {
             return;
         }
         if epoch <= self.machines[from].silent_up_to || self.severed.contains(&(from, to)) {
             return;
         }
+
         let disk = self.machines[to].disk.clone();
         let receiver_reads = self.machines[to].program.reads;
         let Some(process) = &mut self.machines[to].process else {
@@ -1087,6 +1219,7 @@ impl World {
         if process.node() != addressee {
             return self.lose(from, epoch, addressee);
         }
+
         match process.identity.cluster {
             Some(ours) if ours != cluster => return self.lose(from, epoch, addressee),
             Some(_) => {}
@@ -1098,6 +1231,7 @@ impl World {
                 }
             }
         }
+
         let is_live = self.process(from, epoch).is_some();
         if is_live && !(self.admits(to, from) && self.admits(from, to)) {
             return self.lose(from, epoch, addressee);
@@ -1106,6 +1240,7 @@ impl World {
         if !is_live && !process.can_receive_from_exited(sender, epoch, reads) {
             return;
         }
+
         let endpoints = Endpoints::new(cluster, sender, addressee);
         let mut bytes = BytesMut::from(&bytes[..]);
         match decode_frame(&endpoints, FRAME_BYTES, &mut bytes) {
@@ -1130,14 +1265,17 @@ impl World {
 
     fn probed(&mut self, number: usize, epoch: u64, probe: Probe) {
         let Probe { id, address, .. } = probe;
-        let there = self.machine_at(&address).filter(|&there| {
-            !self.blocked.contains(&(number, there)) && !self.blocked.contains(&(there, number))
+        let reachable = self.machine_at(&address).filter(|&target| {
+            !self.blocked.contains(&(number, target)) && !self.blocked.contains(&(target, number))
         });
-        let found = there.filter(|&there| self.admits(number, there)).and_then(|there| {
-            let machine = &self.machines[there];
-            let process = machine.process.as_ref()?;
-            Some(process.peer(machine))
-        });
+        let mut found = None;
+        if let Some(target) = reachable
+            && self.admits(number, target)
+        {
+            let machine = &self.machines[target];
+            found = machine.process.as_ref().map(|process| process.peer(machine));
+        }
+
         let Some(process) = self.process(number, epoch) else { return };
         if let Some(peer) = &found
             && process.log_addresses.contains_key(&peer.node)
@@ -1145,6 +1283,7 @@ impl World {
         {
             process.probed_addresses.insert(peer.node, address.clone());
         }
+
         let found = found.ok_or_else(|| format!("cannot reach {address}"));
         self.input(number, Input::Probed { id, found });
     }
@@ -1152,36 +1291,43 @@ impl World {
     /// Sends a join request to some node, if this one isn't a member with its current address.
     fn ask_to_join(&mut self, number: usize, epoch: u64) {
         let machine = &self.machines[number];
-        let (name, peer_address) = (machine.name.clone(), machine.peer_address());
+        let name = machine.name.clone();
+        let peer_address = machine.peer_address();
         let Some(process) = self.process(number, epoch) else { return };
         let raft = process.raft();
         let known = raft.applied_membership().get(raft.id());
         let is_settled = known.is_some_and(|member| member.peer_address == peer_address)
             && raft.leader().is_some();
+
         self.after(700 * MS, Event::AskToJoin { machine: number, epoch });
-        let whom = self.rng.random_range(0..self.machines.len());
-        if is_settled || (whom == number && self.machines.len() > 1) {
+        let asked = self.rng.random_range(0..self.machines.len());
+        if is_settled || (asked == number && self.machines.len() > 1) {
             return;
         }
+
         let ticket = Ticket { connection: 1000 + number as u64, number: self.next_number() };
-        let epoch = self.machines[whom].epoch;
+        let epoch = self.machines[asked].epoch;
         let request = Request::Join { name, peer_address };
-        self.after(MS, Event::Request { machine: whom, epoch, ticket, request: Box::new(request) });
+        self.after(
+            MS,
+            Event::Request { machine: asked, epoch, ticket, request: Box::new(request) },
+        );
     }
 
     fn request(&mut self, machine: usize, epoch: u64, ticket: Ticket, request: Request) {
-        if self.process(machine, epoch).is_some() {
-            self.client_delivered(ticket);
-            match self.try_serve_read(machine, ticket, &request) {
-                Some(reply) => self.reply(ticket, reply),
-                None => self.input(
-                    machine,
-                    Input::Request { ticket, request, claim: self.claim_of(ticket) },
-                ),
+        if self.process(machine, epoch).is_none() {
+            if let Some(client) = self.client_of(ticket) {
+                self.client_disconnected(client, ticket);
             }
-        } else if let Some(client) = self.client_of(ticket) {
-            self.client_disconnected(client, ticket);
+            return;
         }
+
+        self.client_delivered(ticket);
+        if let Some(reply) = self.try_serve_read(machine, ticket, &request) {
+            return self.reply(ticket, reply);
+        }
+        let claim = self.claim_of(ticket);
+        self.input(machine, Input::Request { ticket, request, claim });
     }
 
     /// Tries to serve a read without a turn. Sometimes it doesn't try, because otherwise some nodes
@@ -1195,21 +1341,24 @@ impl World {
         if self.rng.random_bool(0.3) {
             return None;
         }
+
         let machine = &mut self.machines[machine];
         let now = machine.clock.read(self.now);
-        let process = machine
-            .process
-            .as_mut()
-            .filter(|process| process.paused.is_none() && process.costs.busy_until <= self.now)?;
-        let (mut permit, connection) = (ReadPermit::default(), ticket.connection);
+        let process = machine.process.as_mut()?;
+        if process.paused.is_some() || process.costs.busy_until > self.now {
+            return None;
+        }
+
+        let mut permit = ReadPermit::default();
         let read_clock = || clock::read_by_node(&mut process.last_reading, now);
         let reply = process.router.try_serve_read(
             &mut permit,
-            connection,
+            ticket.connection,
             request,
             &Default::default(),
             read_clock,
         )?;
+
         let applied = process.router.group().fsm().applied();
         self.client_is_told(ticket, &reply, applied);
         self.trace.count("reads between turns");
@@ -1220,16 +1369,17 @@ impl World {
         if let Some(client) = self.client_of(ticket) {
             self.note_reply(client, ticket, &reply);
             let delay = self.within(self.plan.delay_us);
-            self.after(delay, Event::Reply { client, ticket, reply: Box::new(reply) });
-        } else {
-            self.operator_reply(ticket, &reply);
-            self.console_reply(ticket, &reply);
-            self.capacity.note_reply(ticket, &reply);
-            self.closing_reply(ticket, &reply);
-            self.unknown_reply(ticket, &reply);
-            self.split_reply(ticket, &reply);
-            self.pipeline_reply(ticket, &reply);
-            self.worker_reply(ticket, reply);
+            return self.after(delay, Event::Reply { client, ticket, reply: Box::new(reply) });
         }
+
+        // Each other kind of client ignores the tickets that aren't its own.
+        self.operator_reply(ticket, &reply);
+        self.console_reply(ticket, &reply);
+        self.capacity.note_reply(ticket, &reply);
+        self.closing_reply(ticket, &reply);
+        self.unknown_reply(ticket, &reply);
+        self.split_reply(ticket, &reply);
+        self.pipeline_reply(ticket, &reply);
+        self.worker_reply(ticket, reply);
     }
 }

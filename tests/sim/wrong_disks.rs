@@ -45,23 +45,27 @@ enum Stage {
 
 impl Machine {
     fn mount(&mut self, Volume { disk, acknowledged }: Volume) {
-        (self.disk, self.acknowledged, self.bootstraps, self.rebuild) =
-            (disk, acknowledged, false, false);
+        self.disk = disk;
+        self.acknowledged = acknowledged;
+        self.bootstraps = false;
+        self.rebuild = false;
     }
 }
 
 impl World {
     /// The node of a machine, if it is a voter, the machines are exactly the members, and all are intact.
     fn voter_among_intact(&self, machine: usize) -> Option<NodeId> {
-        let in_use = || (0..self.machines.len()).filter(|&it| !self.machines[it].retired);
-        let raft = self.machines[self.leader()?].process.as_ref()?.raft();
+        let in_use = || (0..self.machines.len()).filter(|&number| !self.machines[number].retired);
+        let raft = self.leader_process()?.raft();
         let voters = raft.membership().voters().count();
         let members = raft.membership().iter().count();
-        let is_current = |it: usize| {
-            let own = self.machines[it].process.as_ref().map(|process| process.raft());
+
+        let is_current = |number: usize| {
+            let own = self.machines[number].process.as_ref().map(|process| process.raft());
             own.is_some_and(|own| own.membership() == raft.membership())
         };
-        let are_intact = in_use().all(|it| self.member_at_rest(it).is_some() && is_current(it));
+        let are_intact =
+            in_use().all(|number| self.member_at_rest(number).is_some() && is_current(number));
         self.voter_at_rest(machine)
             .filter(|_| are_intact && members == in_use().count() && voters > 2)
     }
@@ -74,10 +78,12 @@ impl World {
             self.trace.count("unmounted volumes");
             until = self.now + self.within((100 * MS, 6 * SECOND));
             self.restart_soon(number);
+
             let machine = &mut self.machines[number];
-            let (disk, acknowledged) =
-                (std::mem::take(&mut machine.disk), machine.acknowledged.take());
-            (machine.bootstraps, machine.rebuild) = (false, false);
+            let disk = std::mem::take(&mut machine.disk);
+            let acknowledged = machine.acknowledged.take();
+            machine.bootstraps = false;
+            machine.rebuild = false;
             Stage::Unmounted(Volume { disk, acknowledged })
         } else {
             let machine = &self.machines[number];
@@ -86,11 +92,13 @@ impl World {
             if group.fsm().format() < Format::V2 || raft.durable_index() < raft.last().index {
                 return;
             }
+
             let disk = machine.disk.image(machine.disk.operations(), Crash::Killed);
             let volume = Volume { disk, acknowledged: machine.acknowledged.clone() };
             let is_for_clone = fault == Fault::ClonedMachine;
             Stage::Copied { volume, term: raft.term(), last: raft.last(), is_for_clone }
         };
+
         self.operator.wrong_disk = Some(WrongDisk { machine: number, node, stage, until });
         self.wake_clients(SECOND);
         self.after(MS, Event::SettleDisks);
@@ -98,8 +106,7 @@ impl World {
 
     fn restart_soon(&mut self, machine: usize) {
         self.crash(machine, Crash::Lost);
-        let back = self.soon();
-        self.after(back, Event::Start { machine });
+        self.start_soon(machine);
     }
 
     /// Takes the next step of the mistake, or of its correction.
@@ -130,7 +137,8 @@ impl World {
             }
             Stage::Cloned { clone, spare_name } if is_over => {
                 self.removed(clone);
-                (self.machines[clone].name, self.machines[clone].is_copy) = (spare_name, false);
+                self.machines[clone].name = spare_name;
+                self.machines[clone].is_copy = false;
                 return None;
             }
             Stage::Unmounted(volume) if is_over => {
@@ -139,7 +147,13 @@ impl World {
                 until = self.now + 4 * SECOND;
                 Stage::Mounted
             }
-            Stage::Mounted if is_over && self.settle_mounted(machine, node) => return None,
+            Stage::Mounted if is_over => {
+                let is_settled = self.settle_mounted(machine, node);
+                if is_settled {
+                    return None;
+                }
+                Stage::Mounted
+            }
             unchanged => unchanged,
         };
         Some(WrongDisk { machine, node, stage, until })
@@ -149,8 +163,11 @@ impl World {
     /// disk to be stale.
     fn all_know_better(&self, own: usize, node: NodeId, term: Term, last: EntryId) -> bool {
         let knows_better = |machine: &Machine| {
-            let known = machine.acknowledged.as_ref().and_then(|it| it.1.acknowledged.get(&node));
-            machine.retired || known.is_some_and(|it| it.is_missing_from(term, last))
+            let known = machine
+                .acknowledged
+                .as_ref()
+                .and_then(|(_, stored)| stored.acknowledged.get(&node));
+            machine.retired || known.is_some_and(|known| known.is_missing_from(term, last))
         };
         self.machines.iter().enumerate().all(|(at, machine)| at == own || knows_better(machine))
     }
@@ -163,7 +180,8 @@ impl World {
     fn start_copy(&mut self, original: usize, volume: Volume, is_for_clone: bool) -> Stage {
         let (number, stage) = if is_for_clone {
             self.trace.count("clones");
-            let (clone, name) = (self.add_node(), self.machines[original].name.clone());
+            let clone = self.add_node();
+            let name = self.machines[original].name.clone();
             // The addresses are made of the name and this number.
             self.machines[clone].moves = 1000 * self.next_number();
             let spare_name = std::mem::replace(&mut self.machines[clone].name, name);
@@ -172,6 +190,7 @@ impl World {
             self.restart_soon(original);
             (original, Stage::RolledBack)
         };
+
         self.machines[number].mount(volume);
         self.machines[number].is_copy = true;
         stage
@@ -186,17 +205,18 @@ impl World {
     /// Rebuilds a machine whose member was replaced while its volume was missing. Returns false
     /// while the cluster hasn't decided about the member.
     fn settle_mounted(&mut self, machine: usize, node: NodeId) -> bool {
-        let leading = self.leader().and_then(|leader| self.machines[leader].process.as_ref());
-        let Some(raft) = leading.map(|process| process.raft()) else { return false };
+        let Some(leading) = self.leader_process() else { return false };
+        let raft = leading.raft();
         if raft.is_changing() || raft.commit().0 < self.invariants.commit {
-            false
-        } else if raft.membership().contains(node) {
-            raft.membership().replacements().is_empty() && raft.durable_at(node).is_some()
-        } else {
-            self.trace.count("members replaced without their volume");
-            self.rebuild_machine(machine);
-            true
+            return false;
         }
+        if raft.membership().contains(node) {
+            return raft.membership().replacements().is_empty() && raft.durable_at(node).is_some();
+        }
+
+        self.trace.count("members replaced without their volume");
+        self.rebuild_machine(machine);
+        true
     }
 
     /// Checks that a node on an old copy takes no part in Raft.

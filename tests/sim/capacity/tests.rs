@@ -185,6 +185,7 @@ fn share_of_join(snapshot_log_bytes: u64, leader_sync_us: u64) -> u64 {
         let set = world.set_random(key(number), VALUE_BYTES);
         assert!(world.succeeds_at(leader, set));
     }
+
     world.plan.delay_us = (40 * MS, 40 * MS);
     world.plan.sync_us = (1, 1);
     world.machines[leader].disk_slowdown = leader_sync_us;
@@ -195,6 +196,7 @@ fn share_of_join(snapshot_log_bytes: u64, leader_sync_us: u64) -> u64 {
         let all = world.capacity.sent.iter().flat_map(BTreeMap::values);
         all.map(|sent| sent.new_bytes).max().unwrap_or(0)
     };
+
     world.wait_for("the first megabyte", TIMEOUT_US, |world| sent_bytes(world) > 1_000_000);
     let began_at = world.now;
     world.wait_for("two more", TIMEOUT_US, |world| sent_bytes(world) > 3_000_000);

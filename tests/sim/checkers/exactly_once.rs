@@ -10,11 +10,13 @@ pub fn check(results: &[i64], unknown: usize, last: i64) -> Result<(), String> {
     if distinct.len() < results.len() {
         return Err(format!("two increments have the same result: {results:?}"));
     }
+
     if let Some(result) = results.iter().find(|&&result| result < 1 || last < result) {
         return Err(format!(
             "an increment returned {result}, but the counter went from 1 to {last}"
         ));
     }
+
     // All results are different and at most `last`, so no acknowledged increment is missing.
     let most = results.len() + unknown;
     match usize::try_from(last).is_ok_and(|last| last <= most) {

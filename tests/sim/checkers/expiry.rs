@@ -31,7 +31,7 @@ enum State {
 #[derive(Default)]
 pub struct Key {
     /// The log time and the state after each committed entry, by index.
-    behind: Vec<(u64, State)>,
+    states: Vec<(u64, State)>,
     done: BTreeSet<(u64, u64)>,
     has_jumped: bool,
 }
@@ -39,29 +39,34 @@ pub struct Key {
 impl Key {
     /// The index of the next entry.
     pub fn next(&self) -> u64 {
-        self.behind.len() as u64
+        self.states.len() as u64
     }
 
     /// Adds the next committed entry. `time_ms` is the log time at that entry.
     pub fn committed(&mut self, time_ms: u64, change: Option<Change>) {
-        let (before_ms, before) = self.behind.last().copied().unwrap_or((0, State::Absent));
+        let (before_ms, before) = self.states.last().copied().unwrap_or((0, State::Absent));
         let time_ms = time_ms.max(before_ms);
         self.has_jumped |= before_ms > 0 && time_ms > before_ms + SESSION_MS;
+
+        let session = change.and_then(|change| change.session);
+        let is_repeated = session.is_some_and(|stamp| self.done.contains(&stamp));
+        if let Some(stamp) = session {
+            self.done.insert(stamp);
+        }
+
         let state = match change {
             None => before,
-            Some(Change { session: Some(stamp), .. }) if !self.done.insert(stamp) => before,
+            Some(_) if is_repeated => before,
             Some(Change { session: Some(_), .. }) if self.has_jumped => State::Unknown,
-            Some(Change { to: Some((value, lives_ms)), .. }) => {
-                State::Until(value, time_ms + lives_ms)
-            }
+            Some(Change { to: Some((value, ttl_ms)), .. }) => State::Until(value, time_ms + ttl_ms),
             Some(Change { to: None, .. }) => State::Absent,
         };
-        self.behind.push((time_ms, state));
+        self.states.push((time_ms, state));
     }
 
     /// Whether a read can return `found` after some entry with at least the index `first`.
     pub fn explains(&self, first: u64, found: Option<u64>) -> bool {
-        self.behind.iter().skip(first as usize).any(|&(now_ms, state)| match state {
+        self.states.iter().skip(first as usize).any(|&(now_ms, state)| match state {
             State::Until(value, end_ms) if now_ms < end_ms => found == Some(value),
             State::Unknown => true,
             _ => found.is_none(),

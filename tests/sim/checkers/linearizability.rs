@@ -120,12 +120,14 @@ fn check_key(key: &str, operations: &[Operation], steps: u64) -> Result<(), Fail
 /// Describes the shortest start of a history that has no order. If a start can't be explained, all
 /// longer ones can't either, so a binary search finds the shortest.
 fn explain(operations: &[Operation], steps: u64) -> String {
-    let mut returns: Vec<u64> = operations.iter().filter_map(|o| o.returned_at).collect();
+    let mut returns: Vec<u64> =
+        operations.iter().filter_map(|operation| operation.returned_at).collect();
     returns.sort_unstable();
     let explained = returns.partition_point(|&until| {
         // If the search gives up on a start, a longer one is described.
         !matches!(Search::new(&start_of(operations, until)).run(steps), Verdict::Unexplained)
     });
+
     let until = returns.get(explained).copied().unwrap_or(u64::MAX);
     let mut search = Search::new(&start_of(operations, until));
     search.run(steps);
@@ -134,7 +136,7 @@ fn explain(operations: &[Operation], steps: u64) -> String {
 
 /// The history up to the time `until`. Outcomes that clients learned later are unknown in it.
 fn start_of(operations: &[Operation], until: u64) -> Vec<Operation> {
-    let called = operations.iter().filter(|o| o.called_at <= until).cloned();
+    let called = operations.iter().filter(|operation| operation.called_at <= until).cloned();
     called
         .map(|operation| match operation.returned_at {
             Some(at) if at <= until => operation,
@@ -228,17 +230,25 @@ fn merge_unread_values(operations: &mut [Operation]) {
     if has_increments(operations) {
         return;
     }
-    let mut compared: Vec<Value> = operations.iter().filter_map(|o| o.action.compared()).collect();
+
+    let mut compared: Vec<Value> =
+        operations.iter().filter_map(|operation| operation.action.compared()).collect();
     compared.sort_unstable();
     let is_unseen = |value: Value| compared.binary_search(&value).is_err();
     let unseen = |action: &Action| action.written().filter(|&value| is_unseen(value));
-    let Some(one) = operations.iter().find_map(|o| unseen(&o.action)) else { return };
-    let actions = operations.iter_mut().map(|o| &mut o.action);
-    actions.filter(|action| unseen(action).is_some()).for_each(|action| action.write_instead(one));
+    let Some(one) = operations.iter().find_map(|operation| unseen(&operation.action)) else {
+        return;
+    };
+
+    for Operation { action, .. } in operations {
+        if unseen(action).is_some() {
+            action.write_instead(one);
+        }
+    }
 }
 
 fn has_increments(operations: &[Operation]) -> bool {
-    operations.iter().any(|o| matches!(o.action, Action::Increment { .. }))
+    operations.iter().any(|operation| matches!(operation.action, Action::Increment { .. }))
 }
 
 /// The result of a search.
@@ -305,13 +315,16 @@ struct Search {
 
 impl Search {
     fn new(operations: &[Operation]) -> Self {
-        let is_idle = |o: &Operation| o.returned_at.is_none() && o.action.is_read();
+        let is_idle =
+            |operation: &Operation| operation.returned_at.is_none() && operation.action.is_read();
         let mut described: Vec<Operation> =
-            operations.iter().filter(|o| !is_idle(o)).cloned().collect();
-        described.sort_by_key(|o| (o.returned_at.is_none(), o.called_at));
+            operations.iter().filter(|operation| !is_idle(operation)).cloned().collect();
+        described.sort_by_key(|operation| (operation.returned_at.is_none(), operation.called_at));
+
         let mut operations = described.clone();
         merge_unread_values(&mut operations);
-        let completed = operations.partition_point(|o| o.returned_at.is_some());
+        let completed = operations.partition_point(|operation| operation.returned_at.is_some());
+
         Self {
             completed,
             twins: twins(&operations[completed..], completed),
@@ -334,15 +347,22 @@ impl Search {
             if self.events.is_empty() {
                 return Verdict::Explained;
             }
+
+            // The search backtracks to the last position that still has a choice.
             while self.choices.len() == self.order.last().map_or(0, |placed| placed.choices) {
                 if self.order.is_empty() {
                     return Verdict::Unexplained;
                 }
                 self.undo();
             }
+
             let next = self.choices.pop().expect("there are choices that were not tried");
             self.place(next);
-            if !self.is_dead_end() && self.seen.insert(self.situation()) {
+            if self.is_dead_end() {
+                continue;
+            }
+            let is_new = self.seen.insert(self.situation());
+            if is_new {
                 self.choose();
             }
         }
@@ -366,6 +386,7 @@ impl Search {
             self.action(operation).apply(self.state).expect("only possible operations are chosen");
         let choices = self.choices.len();
         self.order.push(Placed { operation, before: self.state, choices });
+
         self.state = after;
         self.set[operation / 64] |= 1 << (operation % 64);
         self.demands.count(&self.operations[operation], |count| *count -= 1);
@@ -378,6 +399,7 @@ impl Search {
         if self.order.len() > self.furthest.len() {
             self.furthest = self.order.iter().map(|placed| placed.operation).collect();
         }
+
         let Placed { operation, before, .. } = self.order.pop().expect("the order is not empty");
         self.state = before;
         self.set[operation / 64] &= !(1 << (operation % 64));
@@ -411,15 +433,17 @@ impl Search {
         let (called, first_return) = self.events.called();
         // A read whose outcome matches the state can come now. It has no effect on the others, and
         // moving it to this place makes the order less (criterion 4, or 5 among reads).
-        let is_due = |&&o: &&usize| self.action(o).is_read() && self.is_possible(o);
+        let is_due =
+            |&&operation: &&usize| self.action(operation).is_read() && self.is_possible(operation);
         if let Some(&read) = called.iter().find(is_due) {
             self.choices.push(read);
             return;
         }
+
         let open = self.operations[self.completed..].iter();
-        let opened = open.take_while(|o| o.called_at <= first_return).count();
+        let opened = open.take_while(|operation| operation.called_at <= first_return).count();
         let all = called.into_iter().chain(self.completed..self.completed + opened);
-        let choices: Vec<usize> = all.filter(|&o| self.is_possible(o)).collect();
+        let choices: Vec<usize> = all.filter(|&operation| self.is_possible(operation)).collect();
         self.choices.extend(choices.into_iter().rev());
     }
 
@@ -435,7 +459,9 @@ impl Search {
     /// necessary. That makes the order less by criterion 3, and leaves 1 and 2 equal.
     fn is_useful(&self, operation: usize, after: State) -> bool {
         let twin = self.twins[operation - self.completed];
-        !self.is_placed(operation) && after != self.state && twin.is_none_or(|o| self.is_placed(o))
+        !self.is_placed(operation)
+            && after != self.state
+            && twin.is_none_or(|twin| self.is_placed(twin))
     }
 
     /// Whether the last operation is open, and this one could come before it or replace it, with
@@ -461,9 +487,12 @@ impl Search {
         }
         lines.sort_by_key(|&(when, _)| when);
         let lines: String = lines.into_iter().map(|(_, line)| line).collect();
-        let order: Vec<String> = self.furthest.iter().map(|o| format!("#{o}")).collect();
-        let state =
-            self.furthest.iter().try_fold(None, |state, &o| self.described[o].action.apply(state));
+
+        let order: Vec<String> = self.furthest.iter().map(|number| format!("#{number}")).collect();
+        let state = self
+            .furthest
+            .iter()
+            .try_fold(None, |state, &number| self.described[number].action.apply(state));
         let state = state.map_or_else(|| "?".to_owned(), show);
         let order = order.join(" ");
         format!("no order explains\n{lines}the furthest order: {order}; it leaves {state}")
@@ -473,7 +502,7 @@ impl Search {
 /// For each open operation: the number of the nearest previous one with the same action. Numbers
 /// start at `first`.
 fn twins(open: &[Operation], first: usize) -> Vec<Option<usize>> {
-    let twin = |i: usize| open[..i].iter().rposition(|o| o.action == open[i].action);
+    let twin = |i: usize| open[..i].iter().rposition(|earlier| earlier.action == open[i].action);
     (0..open.len()).map(|i| twin(i).map(|twin| twin + first)).collect()
 }
 
@@ -481,14 +510,18 @@ impl Demands {
     fn new(operations: &[Operation]) -> Self {
         let sums = usize::from(has_increments(operations));
         let mut demands = Self { of: BTreeMap::new(), sums };
-        operations.iter().for_each(|o| demands.count(o, |count| *count += 1));
+        for operation in operations {
+            demands.count(operation, |count| *count += 1);
+        }
         demands
     }
 
     /// Changes the counts of the values that an operation needs or produces.
     fn count(&mut self, operation: &Operation, change: impl Fn(&mut usize)) {
         let Operation { returned_at, action, .. } = operation;
-        if let Some(value) = action.required().filter(|_| returned_at.is_some()) {
+        if returned_at.is_some()
+            && let Some(value) = action.required()
+        {
             change(&mut self.of(value).wanted);
         }
         if let Some(value) = action.written() {
@@ -523,16 +556,21 @@ impl Events {
     }
 
     fn new(completed: &[Operation]) -> Self {
-        let times = completed.iter().flat_map(|o| [o.called_at, o.returned_at.unwrap_or(u64::MAX)]);
+        let times = completed
+            .iter()
+            .flat_map(|operation| [operation.called_at, operation.returned_at.unwrap_or(u64::MAX)]);
         let at: Vec<u64> = std::iter::once(0).chain(times).collect();
         let mut order: Vec<usize> = (1..at.len()).collect();
         // Calls have odd numbers. They come first among entries with the same time, because then
         // neither operation precedes the other.
         order.sort_by_key(|&entry| (at[entry], entry % 2 == 0));
-        let (mut next, mut previous) = (vec![Self::HEAD; at.len()], vec![Self::HEAD; at.len()]);
+
+        let mut next = vec![Self::HEAD; at.len()];
+        let mut previous = vec![Self::HEAD; at.len()];
         let mut last = Self::HEAD;
         for entry in order {
-            (next[last], previous[entry]) = (entry, last);
+            next[last] = entry;
+            previous[entry] = last;
             last = entry;
         }
         previous[Self::HEAD] = last;
@@ -556,16 +594,20 @@ impl Events {
 
     fn remove(&mut self, operation: usize) {
         for entry in [Self::call(operation), Self::call(operation) + 1] {
-            let (next, previous) = (self.next[entry], self.previous[entry]);
-            (self.next[previous], self.previous[next]) = (next, previous);
+            let next = self.next[entry];
+            let previous = self.previous[entry];
+            self.next[previous] = next;
+            self.previous[next] = previous;
         }
     }
 
     /// Undoes [`Self::remove`]. Operations must be restored in the reverse order.
     fn restore(&mut self, operation: usize) {
         for entry in [Self::call(operation) + 1, Self::call(operation)] {
-            let (next, previous) = (self.next[entry], self.previous[entry]);
-            (self.next[previous], self.previous[next]) = (entry, entry);
+            let next = self.next[entry];
+            let previous = self.previous[entry];
+            self.next[previous] = entry;
+            self.previous[next] = entry;
         }
     }
 }

@@ -49,6 +49,7 @@ pub fn check_within(events: &[Event], early_us: u64, late_us: u64) -> Result<(),
             return Err(format!("{key} had the value {value}, which no client wrote: {event:?}"));
         }
     }
+
     lives.iter().try_for_each(|life| life.check(early_us, late_us))
 }
 
@@ -57,7 +58,9 @@ impl<'a> Life<'a> {
         let &Event::Wrote { ref key, value, at_earliest_us, at_latest_us, ttl_us } = event else {
             return None;
         };
-        let (mut reads, mut others) = (Vec::new(), Vec::new());
+
+        let mut reads = Vec::new();
+        let mut others = Vec::new();
         for other in
             events.iter().filter(|other| other.key() == key && !std::ptr::eq(*other, event))
         {
@@ -86,6 +89,7 @@ impl<'a> Life<'a> {
                 false if self.must_be_found(read, bound_us) => "missing before it expired",
                 _ => continue,
             };
+
             let Self { key, value, at_earliest_us, at_latest_us, ttl_us, .. } = self;
             return Err(format!(
                 "{key} = {value}, written in {at_earliest_us}..{at_latest_us:?} \
@@ -122,9 +126,11 @@ impl<'a> Life<'a> {
     /// The time of the first read that did not find the value, although it had been acknowledged or
     /// seen before.
     fn first_missed_us(&self) -> Option<u64> {
-        let seen = self.reads.iter().filter(|read| self.is_found(read)).map(|r| r.returned_us);
+        let seen =
+            self.reads.iter().filter(|read| self.is_found(read)).map(|read| read.returned_us);
         let known_us = seen.chain(self.at_latest_us).min()?;
-        let missed = self.reads.iter().filter(|r| !self.is_found(r) && r.called_us > known_us);
+        let missed =
+            self.reads.iter().filter(|read| !self.is_found(read) && read.called_us > known_us);
         missed.map(|read| read.returned_us).min()
     }
 }

@@ -11,7 +11,7 @@ impl World {
     /// Returns two keys that the first shard serves, in different slots.
     fn two_own_keys(&mut self) -> [String; 2] {
         self.enter(0);
-        let own = &self.shards.committed[&0].1;
+        let (_, own) = &self.shards.committed[&0];
         let names = (0..).map(|number| format!("k{number}"));
         let mut served = names.filter(|name| own.serves(slot_of(name.as_bytes())));
         let keys = [served.next().unwrap(), served.next().unwrap()];

@@ -6,7 +6,7 @@
 //! no client may get an old value of a slot that has left the shard.
 
 use raftcache::group::Evidence;
-use raftcache::raft::{ClusterId, Member, NodeId};
+use raftcache::raft::{ClusterId, NodeId};
 use raftcache::request::shards::relink::{Candidate, find_strangers, renewed};
 use raftcache::request::shards::{Details, SLOTS, ShardId, Slots, slot_of};
 use raftcache::request::{Answer, Command, Item, Key, Request};
@@ -16,7 +16,7 @@ use rand::seq::IteratorRandom;
 
 use super::*;
 use crate::faulty_disk::{Crash, FaultyDisk};
-use crate::node::wal_config;
+use crate::node::{Machine, wal_config};
 
 /// The connection on which the operator waits for each reply.
 pub(super) const CONSOLE: u64 = 3;
@@ -55,6 +55,7 @@ impl World {
     pub fn have_disaster(&mut self, disaster: Disaster) {
         self.shards.wanted.insert(1);
         self.wait_for_balance();
+
         let listed = [0].into_iter().chain(self.shards.wanted.iter().copied());
         let victim = listed.choose(&mut self.rng).unwrap();
         let changed = (1..self.plan.shards).filter(|&shard| shard != victim).choose(&mut self.rng);
@@ -68,7 +69,10 @@ impl World {
             .log(self.now, || format!("{disaster:?} s{victim}, after a change of {changed:?}"));
         self.write_markers("old");
         let copy = self.copy_disks(victim);
-        self.shards.wanted = &self.shards.wanted ^ &changed.into_iter().collect();
+
+        if let Some(shard) = changed {
+            self.shards.toggle_wanted(shard);
+        }
         self.wait_for_balance();
         let highest_version = self.write_markers("new");
         let last = self.copy_disks(victim);
@@ -81,6 +85,7 @@ impl World {
             Disaster::Restored => world.restore(&copy),
         });
         self.pass(NOTICED_WITHIN_US);
+
         self.check_owners();
         let kept = copy.slots.within(&last.slots);
         for &shard in &listed {
@@ -94,6 +99,7 @@ impl World {
         self.check_owners();
         self.shards.is_in_disaster = false;
         self.wait_for_balance();
+
         // A shard that has left since the copy can't tell where its slots went.
         let are_moves_known = victim > 0 || listed.len() > 1;
         self.check_markers(0, |slot, read| match read {
@@ -104,6 +110,7 @@ impl World {
         });
         let version = self.write_marker(markers().next().unwrap(), "last");
         assert!(version > highest_version, "a version has gone back");
+
         self.trace.count(if disaster == Disaster::RolledBack {
             "shards rolled back"
         } else {
@@ -112,18 +119,16 @@ impl World {
         last
     }
 
-    pub fn pass(&mut self, time_us: u64) {
-        self.run_until(self.now + time_us, |_| false);
-    }
-
     /// Sends a request to a shard's leader, and waits for the reply.
     pub fn ask(&mut self, shard: usize, request: impl Into<Request>) -> Reply {
         let before = self.shard;
         self.enter(shard);
         self.wait_for("a leader", TIMEOUT_US, |world| world.leader().is_some());
+
         let ticket = Ticket { connection: CONSOLE, number: self.next_number() };
         let input = Input::Request { ticket, request: request.into(), claim: Default::default() };
         self.input(self.leader().unwrap(), input);
+
         self.wait_for("a reply", TIMEOUT_US, |world| world.shards.answers.contains_key(&ticket));
         self.enter(before);
         self.shards.answers.remove(&ticket).unwrap()
@@ -137,7 +142,8 @@ impl World {
 
     /// Sends a request until it has answers. A leader may change even without faults.
     pub fn insist(&mut self, shard: usize, request: impl Into<Request>) -> Vec<Answer> {
-        let (request, until) = (request.into(), self.now + TIMEOUT_US);
+        let request: Request = request.into();
+        let until = self.now + TIMEOUT_US;
         loop {
             match self.ask(shard, request.clone()) {
                 Reply::Answers(answers) => return answers,
@@ -166,11 +172,13 @@ impl World {
         is_right: impl Fn(usize, Result<Option<&str>, ()>) -> bool,
     ) {
         for key in markers() {
-            let (slot, request) = (slot_of(&key.name), Request::run(Command::Get(key)));
+            let slot = slot_of(&key.name);
+            let request = Request::run(Command::Get(key));
             let reply = match self.shards.is_in_disaster {
                 true => self.ask(shard, request),
                 false => Reply::Answers(self.insist(shard, request)),
             };
+
             let read = match &reply {
                 Reply::Answers(answers) => Ok(match &answers[0] {
                     Answer::Item(Some(Item { value, .. })) => Some(str::from_utf8(value).unwrap()),
@@ -204,13 +212,14 @@ impl World {
     pub fn copy_disks(&mut self, shard: usize) -> Copy {
         self.enter(shard);
         self.wait_until_healthy();
-        let image = |disk: &FaultyDisk| disk.image(disk.operations(), Crash::Killed);
-        let volumes =
-            self.machines.iter().map(|it| (image(&it.disk), it.acknowledged.clone())).collect();
+
+        let volume =
+            |machine: &Machine| (machine.disk.crash(Crash::Killed), machine.acknowledged.clone());
+        let (_, standing) = &self.shards.committed[&shard];
         let copy = Copy {
-            volumes,
+            volumes: self.machines.iter().map(volume).collect(),
             leader: self.leader().unwrap(),
-            slots: self.shards.committed[&shard].1.slots.clone(),
+            slots: standing.slots.clone(),
         };
         self.enter(0);
         copy
@@ -223,6 +232,7 @@ impl World {
             self.machines[machine].silent_up_to = self.machines[machine].epoch;
             self.after(100 * MS, Event::Start { machine });
         }
+
         *self.invariants = Default::default();
         self.invariants.logs.has_gap = true;
         self.shards.committed.remove(&self.shard);
@@ -244,26 +254,29 @@ impl World {
         let old = Identity::load(source).unwrap().unwrap();
         backup::plant_journal(source, wal_config(&self.plan, &old, old.cluster.unwrap())).unwrap();
         let file = source.content(SEED).unwrap();
+
         for machine in &mut self.machines {
             machine.disk = FaultyDisk::default();
-            (machine.bootstraps, machine.rebuild) = (false, false);
+            machine.bootstraps = false;
+            machine.rebuild = false;
         }
+
         let new = Identity { node: NodeId(self.rng.random()), ..old };
         let journal = wal_config(&self.plan, &new, ClusterId(self.rng.random()));
         let machine = &self.machines[copy.leader];
-        backup::plant(&machine.disk, &mut backup::open(&file[..], SEED).unwrap(), true, true)
-            .unwrap();
-        let member = Member {
-            name: machine.name.clone(),
-            peer_address: machine.peer_address(),
-            client_address: machine.client_address(),
-            voter: true,
-        };
+        let mut reader = backup::open(&file[..], SEED).unwrap();
+        let is_copy = true;
+        let keeps_users = true;
+        backup::plant(&machine.disk, &mut reader, is_copy, keeps_users).unwrap();
+
+        let member = machine.as_voter();
         let now_ms = machine.clock.read(self.now).wall_ms;
         let disk = &machine.disk;
         let mut seed = SnapshotReader::of_file(disk.open(SEED).unwrap(), disk.path(SEED)).unwrap();
         let founder = Founder { member, users: Vec::new(), journal, now_ms };
-        backup::found(disk, &mut seed, founder).unwrap().0.save(disk).unwrap();
+        let (identity, _) = backup::found(disk, &mut seed, founder).unwrap();
+        identity.save(disk).unwrap();
+
         self.pass(SECOND);
         self.wait_until_healthy();
     }
@@ -285,18 +298,13 @@ impl World {
         assert!(find_strangers(&chosen).is_none(), "the shards of one cluster look foreign");
 
         for (&shard, candidate) in named.iter().zip(&chosen) {
-            self.insist(shard, candidate.link(all[0].shard(), all[0].report().index, false));
+            let is_new = false;
+            self.insist(shard, candidate.link(all[0].shard(), all[0].report().index, is_new));
         }
         let linked = Vec::from_iter(named.iter().map(|&shard| self.describe(shard)));
-        let moved_at = (0..10).find_map(|_| {
-            let current = self.describe(0).map();
-            let mut map = renewed(&current, &linked, true).unwrap();
-            map.revision += 1;
-            let moved_at = map.moved_at;
-            matches!(self.ask(0, Change::Map(current.revision, map)), Reply::Answers(_))
-                .then_some(moved_at)
-        });
-        let moved_at = moved_at.expect("the first shard refuses the new map");
+
+        let moved_at = self.renew_map(&linked);
+
         let ids = Vec::<ShardId>::from_iter(linked.iter().map(Candidate::id));
         self.wait_for("the map of relink", TIMEOUT_US, |world| {
             named.iter().zip(&ids).all(|(shard, &id)| {
@@ -304,5 +312,22 @@ impl World {
                 known.is_some_and(|(_, own)| own.id == id && own.map.moved_at >= moved_at)
             })
         });
+    }
+
+    /// Gives the first shard a new map of the linked shards, and returns the map's `moved_at`.
+    fn renew_map(&mut self, linked: &[Candidate]) -> u64 {
+        for _ in 0..10 {
+            let current = self.describe(0).map();
+            let is_forced = true;
+            let mut map = renewed(&current, linked, is_forced).unwrap();
+            map.revision += 1;
+            let moved_at = map.moved_at;
+
+            let reply = self.ask(0, Change::Map(current.revision, map));
+            if matches!(reply, Reply::Answers(_)) {
+                return moved_at;
+            }
+        }
+        panic!("the first shard refuses the new map");
     }
 }

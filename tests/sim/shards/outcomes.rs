@@ -124,7 +124,9 @@ impl World {
     fn stall_second_shard(&mut self, until: u64) {
         self.in_shard(1, |world| {
             let leader = world.leader().unwrap();
-            for (_, machine) in world.machines.iter_mut().enumerate().filter(|it| it.0 != leader) {
+            for (_, machine) in
+                world.machines.iter_mut().enumerate().filter(|(number, _)| *number != leader)
+            {
                 machine.disk_stalled_until = until;
             }
         });

@@ -10,7 +10,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 
 use super::*;
 use crate::faulty_disk::Crash;
-use crate::pipelines::increment;
+use crate::pipelines::{By, increment};
 use crate::plan::Plan;
 use crate::starts::Start;
 
@@ -52,14 +52,15 @@ impl World {
 
     /// A key that the present shard serves.
     pub(super) fn own_key(&self) -> String {
-        let own = &self.shards.committed[&self.shard].1;
-        (0..).map(|it| format!("k{it}")).find(|it| own.serves(slot_of(it.as_bytes()))).unwrap()
+        let (_, own) = &self.shards.committed[&self.shard];
+        let mut names = (0..).map(|number| format!("k{number}"));
+        names.find(|name| own.serves(slot_of(name.as_bytes()))).unwrap()
     }
 
     /// Has the leader propose a change, as another node would. Returns the reply if it comes soon.
     pub(super) fn propose(&mut self, change: Change) -> Option<Reply> {
-        let (ticket, request) =
-            (Ticket { connection: TOOL, number: self.next_number() }, change.into());
+        let ticket = Ticket { connection: TOOL, number: self.next_number() };
+        let request = change.into();
         self.shards.replies.clear();
         self.input(
             self.leader().unwrap(),
@@ -69,8 +70,8 @@ impl World {
         self.shards.replies.remove(&self.shard)
     }
 
-    fn increment(&mut self, connection: u64, by_script: bool) {
-        self.pipe(self.leader().unwrap(), connection, 0, increment(&self.own_key(), by_script));
+    fn increment(&mut self, connection: u64, by: By) {
+        self.pipe(self.leader().unwrap(), connection, 0, increment(&self.own_key(), by));
         self.pass(10 * MS);
     }
 }
@@ -83,12 +84,14 @@ fn commands_are_planned_for_the_oldest_format_among_the_shards() {
         world.shards.wanted.insert(1);
         world.reshard();
         world.wait_for_balance();
+
         for (upgraded, usable) in [(1, oldest), (0, Format::NEWEST)] {
             world.in_shard(upgraded, World::finish_upgrade);
             // In this time, each node probes the other shard again.
             world.pass(5 * SECOND);
             world.in_each_shard(|world| {
-                for process in world.machines.iter().filter_map(|it| it.process.as_ref()) {
+                for process in world.machines.iter().filter_map(|machine| machine.process.as_ref())
+                {
                     assert_eq!(process.router.counts().usable_format, usable, "from {oldest}");
                 }
             });
@@ -115,8 +118,10 @@ fn a_shard_that_is_linked_again_ignores_a_map_from_before_its_removal() {
     let old = world.shards.map();
     world.shards.wanted.clear();
     world.wait_for_balance();
+
     world.enter(1);
-    let (first, Shard { id, name, .. }) = (old.shards[0].clone(), old.shards[1].clone());
+    let first = old.shards[0].clone();
+    let Shard { id, name, .. } = old.shards[1].clone();
     world.propose(Change::Link { id, name, first, horizon: 0 }).unwrap();
     world.propose(Change::Map(0, old)).unwrap();
     assert_eq!(world.shards.committed[&1].1.map.revision, 0);
@@ -126,18 +131,24 @@ fn a_shard_that_is_linked_again_ignores_a_map_from_before_its_removal() {
 fn a_write_that_an_aborted_move_refuses_is_not_seen_by_a_script_or_repeated_out_of_order() {
     let mut world = World::balanced(2);
     let map @ Map { revision, .. } = world.shards.map();
-    let (source, target, slots) = (map.first(), map.shards[1].id, map.shards[0].slots.clone());
+    let source = map.first();
+    let target = map.shards[1].id;
+    let slots = map.shards[0].slots.clone();
     let moving = Some(Move { id: revision + 1, source, target, slots, decided_at: 0 });
-    world.increment(CLIENT, true);
+    world.increment(CLIENT, By::Script);
+
     // All of the following is proposed before any of it is applied.
-    world.machines.iter_mut().for_each(|it| it.disk_stalled_until = world.now + 100 * MS);
+    for machine in &mut world.machines {
+        machine.disk_stalled_until = world.now + 100 * MS;
+    }
     world.propose(Change::Map(revision, Map { revision: revision + 1, moving, ..map.clone() }));
-    world.increment(CLIENT, false);
+    world.increment(CLIENT, By::Command);
     world.propose(Change::Map(revision + 1, Map { revision: revision + 2, ..map }));
-    world.increment(CLIENT, false);
-    world.increment(CLIENT + 1, true);
+    world.increment(CLIENT, By::Command);
+    world.increment(CLIENT + 1, By::Script);
+
     world.pass(SECOND);
-    assert_eq!(Vec::from_iter(world.pipelines.0[0].values().copied()), [1, 2, 3].map(Some));
+    assert_eq!(Vec::from_iter(world.pipelines.counters[0].values().copied()), [1, 2, 3].map(Some));
 }
 
 #[test]
@@ -145,10 +156,12 @@ fn a_write_from_before_the_shards_is_not_overtaken_while_its_slot_leaves_and_com
     let mut world = World::unlinked(2);
     world.enter(0);
     let key = key_in_last_slot();
+
     // The follower learns of all moves, but its first write doesn't reach the leader.
     let follower = (world.leader().unwrap() + 1) % world.machines.len();
     world.block_links(|from, _| from == follower);
-    world.pipe(follower, CLIENT, 0, increment(&key, false));
+    world.pipe(follower, CLIENT, 0, increment(&key, By::Command));
+
     let is_served_by = |shard: usize| {
         move |world: &World| {
             world.shards.committed.get(&shard).is_some_and(|(_, own)| own.serves(SLOTS - 1))
@@ -158,15 +171,17 @@ fn a_write_from_before_the_shards_is_not_overtaken_while_its_slot_leaves_and_com
     world.reshard();
     world.wait_for("the move", TIMEOUT_US, is_served_by(1));
     world.pass(2 * world.plan.heartbeat_ms * MS);
+
     world.enter(0);
-    world.pipe(follower, CLIENT, 0, increment(&key, false));
+    world.pipe(follower, CLIENT, 0, increment(&key, By::Command));
     world.pass(50 * MS);
+
     world.shards.wanted.clear();
     world.wait_for("the move back", TIMEOUT_US, is_served_by(0));
     world.enter(0);
     world.heal();
     world.pass(5 * SECOND);
-    assert_eq!(Vec::from_iter(world.pipelines.0[0].values().copied()), [1, 2].map(Some));
+    assert_eq!(Vec::from_iter(world.pipelines.counters[0].values().copied()), [1, 2].map(Some));
 }
 
 #[test]
@@ -207,11 +222,15 @@ fn a_shard_refuses_a_newer_map_that_has_forgotten_moves() {
 fn a_hold_stops_a_move_that_was_already_chosen_and_ends_by_itself() {
     let mut world = World::balanced(2);
     world.insist(1, Order::Hold(7, true));
+
     let map @ Map { revision, moved_at, .. } = world.shards.map();
-    let (source, target, slots) = (map.first(), map.shards[1].id, map.shards[0].slots.clone());
+    let source = map.first();
+    let target = map.shards[1].id;
+    let slots = map.shards[0].slots.clone();
     let moving = Some(Move { id: revision + 1, source, target, slots, decided_at: 0 });
     let reply = world.propose(Change::Map(revision, Map { revision: revision + 1, moving, ..map }));
     assert!(matches!(reply, Some(Reply::Error(ErrorKind::Refused, _))), "{reply:?}");
+
     world.shards.wanted.clear();
     world.pass(HOLD_MS * MS - SECOND);
     assert_eq!(world.shards.map().moved_at, moved_at);
@@ -223,12 +242,15 @@ fn an_outage_of_the_target_is_not_added_to_expiry_times() {
     const TTL_MS: u64 = 60_000;
     let mut world = World::balanced(2);
     let key = Key::new(key_in_last_slot());
-    let (expiry, condition) = (Expiry::AfterMs(TTL_MS), Condition::Always);
+    let set = Command::Set {
+        key: key.clone(),
+        value: "v".into(),
+        expiry: Expiry::AfterMs(TTL_MS),
+        condition: Condition::Always,
+    };
     let written_at = world.now;
-    world.insist(
-        0,
-        Request::run(Command::Set { key: key.clone(), value: "v".into(), expiry, condition }),
-    );
+    world.insist(0, Request::run(set));
+
     world.shards.wanted.clear();
     world.wait_for_balance();
     world.shards.wanted.insert(1);
@@ -236,6 +258,7 @@ fn an_outage_of_the_target_is_not_added_to_expiry_times() {
         world.shards.map().moving.is_some_and(|moving| moving.decided_at > 0)
     });
     assert!(world.shards.committed[&1].1.map.open_move().is_some(), "the target has the decision");
+
     world.tunnels.cut_off(1, world.now + 8 * SECOND);
     world.in_shard(1, |world| {
         for machine in 0..world.machines.len() {
@@ -245,6 +268,7 @@ fn an_outage_of_the_target_is_not_added_to_expiry_times() {
     });
     world.pass(8 * SECOND);
     world.wait_for_balance();
+
     world.pass(written_at + (TTL_MS - 100) * MS - world.now);
     assert_eq!(world.insist(0, Request::run(Command::Exists(key.clone()))), [Answer::Integer(1)]);
     world.pass(2 * SECOND);
@@ -253,28 +277,30 @@ fn an_outage_of_the_target_is_not_added_to_expiry_times() {
 
 #[test]
 fn writes_whose_tunnel_breaks_take_effect_once_and_have_their_replies() {
-    for by_script in [false, true] {
-        increment_through_breaking_tunnels(by_script);
+    for by in [By::Command, By::Script] {
+        increment_through_breaking_tunnels(by);
     }
 }
 
-fn increment_through_breaking_tunnels(by_script: bool) {
+fn increment_through_breaking_tunnels(by: By) {
     let mut world = World::balanced(2);
     world.enter(1);
     let key = world.own_key();
     world.enter(0);
+
     for round in 0..40 {
         for _ in 0..3 {
-            world.pipe(world.leader().unwrap(), CLIENT, 0, increment(&key, by_script));
+            world.pipe(world.leader().unwrap(), CLIENT, 0, increment(&key, by));
             world.pass(round * 30);
         }
         world.tunnels.cut_off(1, world.now + 50 * MS);
         world.pass(4 * SECOND);
     }
+
     assert!(
-        world.pipelines.0[0].values().copied().eq((1..=120).map(Some)),
+        world.pipelines.counters[0].values().copied().eq((1..=120).map(Some)),
         "{:?}",
-        world.pipelines.0[0]
+        world.pipelines.counters[0]
     );
 }
 
@@ -282,15 +308,17 @@ fn increment_through_breaking_tunnels(by_script: bool) {
 fn messages_per_request(shards: usize) -> f64 {
     const ROUNDS: usize = 500;
     let mut world = World::balanced(shards);
-    world.in_each_shard(|it| it.input(it.leader().unwrap(), Input::ClusterClient(CLIENT)));
+    world.in_each_shard(|world| world.input(world.leader().unwrap(), Input::ClusterClient(CLIENT)));
     world.trace = Default::default();
+
     for _ in 0..ROUNDS {
-        world.in_each_shard(|it| {
-            it.pipe(it.leader().unwrap(), CLIENT, 0, increment(&it.own_key(), false))
+        world.in_each_shard(|world| {
+            world.pipe(world.leader().unwrap(), CLIENT, 0, increment(&world.own_key(), By::Command))
         });
         world.pass(10 * MS);
     }
-    let requests = world.pipelines.0[0].values().flatten().count();
+
+    let requests = world.pipelines.counters[0].values().flatten().count();
     assert_eq!((requests, world.trace.count_of("batches in tunnels")), (ROUNDS * shards, 0));
     let [messages, reports] = [world.trace.messages, world.trace.count_of("events in tunnels")]
         .map(|count| count as f64 / requests as f64);

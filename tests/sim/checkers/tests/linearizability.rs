@@ -42,7 +42,9 @@ fn add(by: i64, result: impl Into<Option<i64>>) -> Action {
 
 fn history(operations: &[Operation]) -> History {
     let mut history = History::default();
-    operations.iter().for_each(|operation| history.record("k", operation.clone()));
+    for operation in operations {
+        history.record("k", operation.clone());
+    }
     history
 }
 
@@ -134,6 +136,7 @@ fn an_unknown_write_takes_effect_late_or_never_but_only_once() {
     passes(&late(&[]));
     passes(&late(&[at(90, 91, get(1)), at(92, 93, get(1))]));
     passes(&late(&[at(90, 91, get(2))]));
+
     let again = [at(6, 7, get(1)), at(8, 9, set(3)), at(10, 11, get(1))];
     fails_at(&late(&again), "get -> 1");
     let sums = [unknown(1, add(1, None)), at(2, 3, add(1, 1)), at(4, 5, get(3))];
@@ -236,6 +239,7 @@ fn many_unknown_writes_need_few_steps() {
         ),
         ("mixed", (1..=30).map(|i| if i % 2 == 0 { set(i) } else { delete(None) }).collect()),
     ];
+
     for (name, actions) in stories {
         println!("{name}");
         let mut operations: Vec<Operation> =
@@ -254,6 +258,7 @@ fn many_unknown_writes_need_few_steps() {
             }
         }
         check_in_few_steps(&operations, true);
+
         let mut disturbed = operations.clone();
         match name {
             "never seen" => {
@@ -288,6 +293,7 @@ fn many_unknown_writes_that_are_all_read_need_few_steps() {
         operations.push(at(101 + 10 * i, 109 + 10 * i, cas(100 + i, 200 + i, false)));
         operations.push(at(1_000 + i, 1_030 + i, get(31 - i)));
     }
+
     check_in_few_steps(&operations, true);
     operations.push(at(900, 901, delete(true)));
     check_in_few_steps(&operations, true);
@@ -302,6 +308,7 @@ fn has_order(operations: &[Operation]) -> bool {
         if left.iter().all(|&i| operations[i].returned_at.is_none()) {
             return true;
         }
+
         left.iter().any(|&i| {
             let called_at = operations[i].called_at;
             let precedes = |&j: &usize| operations[j].returned_at.is_some_and(|at| at < called_at);
@@ -309,6 +316,7 @@ fn has_order(operations: &[Operation]) -> bool {
             if left.iter().any(precedes) {
                 return false;
             }
+
             done.push(i);
             let is_found = go(operations, done, state);
             done.pop();
@@ -320,8 +328,8 @@ fn has_order(operations: &[Operation]) -> bool {
 
 /// The state after an action. `None` if the action would have had another outcome.
 fn outcome(state: Option<u64>, action: Action) -> Option<Option<u64>> {
-    let run = run(state, action);
-    (run.1 == action || without_outcome(run.1) == action).then_some(run.0)
+    let (after, actual) = run(state, action);
+    (actual == action || without_outcome(actual) == action).then_some(after)
 }
 
 /// The state after an action, and the action with the outcome that it has then.
@@ -374,9 +382,14 @@ impl Clients {
     }
 
     fn action(&mut self, number: u64) -> Action {
-        let value = self.values.map_or(number, |values| self.rng.random_range(0..values));
+        let value = match self.values {
+            Some(values) => self.rng.random_range(0..values),
+            None => number,
+        };
         let known = self.values.unwrap_or(number).max(1);
-        let expected = self.rng.random_bool(0.8).then(|| self.rng.random_range(0..known));
+        let expected =
+            if self.rng.random_bool(0.8) { Some(self.rng.random_range(0..known)) } else { None };
+
         match self.rng.random_range(0..10) {
             0..3 => get(None),
             3..5 if self.swaps => set(value),
@@ -400,14 +413,17 @@ impl Clients {
             let mut returned_at = Some(end);
             let mut effect = self.rng.random_range(called_at..=end);
             free[client as usize] = end + 1;
+
             if self.rng.random_range(0..100) < self.unknown {
                 returned_at = None;
                 effect = called_at + self.rng.random_range(0..20);
             }
+
             let action = self.action(number);
             operations.push(Operation { client, called_at, returned_at, action });
             effects.insert((effect, number), operations.len() - 1);
         }
+
         let mut state = None;
         for i in effects.into_values() {
             let operation = &mut operations[i];
@@ -447,6 +463,7 @@ fn compare(seeds: std::ops::Range<u64>, lengths: std::ops::RangeInclusive<u64>) 
         let length = clients.rng.random_range(lengths.clone());
         let mut operations = clients.history(length);
         assert!(has_order(&operations), "seed {seed}: the history was created with an order");
+
         for _ in 0..clients.rng.random_range(0..3) {
             clients.change_one(&mut operations);
         }
@@ -482,7 +499,9 @@ fn busy(seed: u64) -> Vec<Vec<Operation>> {
 fn of_keys(keys: &[Vec<Operation>]) -> History {
     let mut history = History::default();
     for (key, operations) in keys.iter().enumerate() {
-        operations.iter().for_each(|o| history.record(&format!("k{key}"), o.clone()));
+        for operation in operations {
+            history.record(&format!("k{key}"), operation.clone());
+        }
     }
     history
 }
@@ -503,6 +522,7 @@ fn a_stale_read_in_a_long_history_is_found_quickly() {
         let mut keys = busy(seed);
         keys[3].push(at(1_000_000, 1_000_001, set(1_000_000)));
         keys[3].push(at(1_000_002, 1_000_003, get(5)));
+
         let history = of_keys(&keys);
         let began = Instant::now();
         let told = check(&history).unwrap_err();

@@ -65,6 +65,7 @@ fn stale_reads_are_compared_per_connection_and_process() {
     seen(&[(1, 1, "a", Some(7)), (2, 1, "a", Some(5))]).unwrap();
     seen(&[(1, 1, "a", Some(7)), (1, 2, "a", Some(5))]).unwrap();
     seen(&[(1, 1, "a", Some(7)), (1, 1, "b", Some(5))]).unwrap();
+
     let on = |node, version| Seen {
         connection: 1,
         node,
@@ -127,10 +128,12 @@ fn a_value_that_comes_back_is_an_error() {
     let gone = read(None, 1_100, 1_110);
     lives(&[write.clone(), gone.clone(), read(1, 1_110, 1_120)]).unwrap();
     fails(lives(&[write, gone.clone(), read(1, 1_111, 1_120)]), "read again");
+
     // The write was not acknowledged, but its value was read.
     lives(&[wrote(1, 100, None), gone.clone(), read(1, 2_000, 2_001)]).unwrap();
     let seen = read(1, 900, 1_000);
     fails(lives(&[wrote(1, 100, None), seen, gone, read(1, 2_000, 2_001)]), "read again");
+
     let overwritten = [wrote(1, 1, 2), wrote(2, 3, 4), read(2, 5, 6), read(1, 7, 8)];
     fails(lives(&overwritten), "read again");
 }
@@ -140,6 +143,7 @@ fn a_value_that_was_never_written_is_an_error() {
     fails(lives(&[read(1, 5, 6)]), "no client wrote");
     fails(lives(&[wrote(1, 100, 200), read(1, 98, 99)]), "before it was written");
     lives(&[wrote(1, 100, 200), read(1, 98, 100)]).unwrap();
+
     let Event::Wrote { value, at_earliest_us, at_latest_us, ttl_us, .. } = wrote(1, 1, 2) else {
         panic!("wrote() returns a write")
     };
@@ -167,6 +171,7 @@ fn a_key_expires_with_the_first_entry_at_its_expiry_time() {
     assert!(key.explains(2, None), "it expires by a later entry");
     assert!(key.explains(3, None) && !key.explains(3, Some(7)), "it has expired");
     assert!(!key.explains(0, Some(8)), "this value was never written");
+
     let mut alive = Key::default();
     alive.committed(0, Some(Change { to: Some((7, 100)), session: None }));
     alive.committed(99, None);
@@ -188,6 +193,7 @@ fn a_repeated_write_takes_effect_once() {
     key.committed(1300, Some(Change { to: None, session: None }));
     key.committed(1400, Some(Change { to: Some((8, 1000)), session }));
     assert!(key.explains(6, None) && !key.explains(6, Some(8)));
+
     // After an hour the session may have been forgotten, so the write may be refused.
     key.committed(3_600_000, Some(Change { to: Some((9, 1000)), session: Some((1, 2)) }));
     assert!(key.explains(7, None) && key.explains(7, Some(9)));
