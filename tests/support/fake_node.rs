@@ -86,9 +86,15 @@ fn start(state: &Arc<Mutex<State>>, number: usize) -> Fake {
         leader: number == 1,
         durable: None,
     });
-    let mode = Arc::new(Mutex::new(Mode::Serve));
-    let (hang_up, cluster) = (watch::Sender::new(()), Arc::new(Mutex::new(1)));
-    let fake = Fake { address, state: state.clone(), mode, hang_up, name, cluster };
+
+    let fake = Fake {
+        address,
+        state: state.clone(),
+        mode: Arc::new(Mutex::new(Mode::Serve)),
+        hang_up: watch::Sender::new(()),
+        name,
+        cluster: Arc::new(Mutex::new(1)),
+    };
     let serving = fake.clone();
     std::thread::spawn(move || serve(listener, &serving));
     fake
@@ -131,7 +137,9 @@ impl Fake {
         hang_up: &mut watch::Receiver<()>,
     ) -> Option<()> {
         let mut codec = BinaryCodec::default();
-        let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
+        let mut input = BytesMut::new();
+        let mut output = BytesMut::new();
+
         loop {
             while let Some(incoming) = codec.decode(&mut input).ok()? {
                 let mode = *self.mode.lock().unwrap();
@@ -140,6 +148,7 @@ impl Fake {
                 {
                     tokio::time::sleep(delay).await;
                 }
+
                 let reply = match incoming {
                     Decoded::Reply(reply) => reply,
                     Decoded::EncodedReply(_) | Decoded::DelayedReply(..) | Decoded::NoReply => {
@@ -151,6 +160,7 @@ impl Fake {
                     ) if mode == Mode::FirstVersion => return None,
                     Decoded::Request(request) => self.answer(request, mode),
                 };
+
                 match mode {
                     Mode::SwallowReplies => return None,
                     Mode::SwallowBatchReplies if matches!(reply, Reply::Answers(_)) => return None,
@@ -162,6 +172,7 @@ impl Fake {
                 }
                 codec.encode(&reply, &mut output);
             }
+
             stream.write_all_buf(&mut output).await.ok()?;
             tokio::select! {
                 read = stream.read_buf(&mut input) => if read.ok()? == 0 { return None },
@@ -202,7 +213,9 @@ impl Fake {
             (Request::Members, _) => Reply::Members(state.members.clone()),
             (Request::ReadReplicas, _) => Reply::Members(Vec::new()),
             (Request::Status, _) => Reply::Status(Box::new(self.status(&state))),
-            (Request::Leave { name }, _) if state.members.iter().all(|m| m.name != name) => {
+            (Request::Leave { name }, _)
+                if state.members.iter().all(|member| member.name != name) =>
+            {
                 Reply::Error(ErrorKind::Refused, format!("no member is called {name}"))
             }
             (

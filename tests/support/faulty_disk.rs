@@ -88,7 +88,8 @@ struct State {
 
 fn write_content(content: &mut Content, offset: u64, bytes: &[u8]) {
     let content = Arc::make_mut(content);
-    let (start, end) = (offset as usize, offset as usize + bytes.len());
+    let start = offset as usize;
+    let end = start + bytes.len();
     if content.len() < end {
         content.resize(end, 0);
     }
@@ -143,6 +144,7 @@ impl State {
             Crash::Torn(seed) => Some(Xoshiro256PlusPlus::seed_from_u64(seed)),
         };
         let mut survives = || rng.as_mut().map_or(crash == Crash::Kept, |rng| rng.random());
+
         for file in &mut self.inodes {
             file.tear(&mut survives);
         }
@@ -246,7 +248,7 @@ impl Machine {
 
     /// Whether a mutant lets the disk skip the sync of this file and report success.
     fn skips_file_sync(&self, inode: usize) -> bool {
-        let is_snapshot = |(name, &it): (&String, &usize)| it == inode && is_snapshot(name);
+        let is_snapshot = |(name, &named): (&String, &usize)| named == inode && is_snapshot(name);
         mutants::on(Mutant::SyncSkipped)
             || (mutants::on(Mutant::SnapshotNotSynced)
                 && self.state.visible.iter().any(is_snapshot))
@@ -367,10 +369,10 @@ impl FaultyDisk {
     pub fn damage(&self, name: &str, change: impl Fn(&mut Vec<u8>)) -> io::Result<()> {
         let mut machine = self.machine();
         let inode = machine.inode(name)?;
-        for state in [0, 1] {
-            let file = &mut machine.state.inodes[inode];
-            change(Arc::make_mut(if state == 0 { &mut file.cache } else { &mut file.disk }));
-        }
+        let file = &mut machine.state.inodes[inode];
+        change(Arc::make_mut(&mut file.cache));
+        change(Arc::make_mut(&mut file.disk));
+
         // Crash points are counted from the damaged disk on.
         machine.start = machine.state.clone();
         machine.history.clear();
@@ -404,8 +406,8 @@ impl Disk for FaultyDisk {
 
     fn open(&self, name: &str) -> io::Result<FaultyFile> {
         let machine = self.machine();
-        let (inode, open) = (machine.inode(name)?, Arc::clone(&machine.open));
-        Ok(FaultyFile { disk: self.clone(), inode, _open: open })
+        let inode = machine.inode(name)?;
+        Ok(FaultyFile { disk: self.clone(), inode, _open: Arc::clone(&machine.open) })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -458,12 +460,14 @@ impl DiskFile for FaultyFile {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let mut machine = self.disk.machine();
         machine.read_bytes += into.len();
-        let content = &machine.state.inodes[self.inode].cache;
-        let start = offset as usize;
+
         let span = offset..offset + into.len() as u64;
         if machine.unreadable.iter().any(|(inode, at)| *inode == self.inode && span.contains(at)) {
             return Err(io::Error::other("injected failure"));
         }
+
+        let content = &machine.state.inodes[self.inode].cache;
+        let start = offset as usize;
         match content.get(start..start.saturating_add(into.len())) {
             Some(bytes) => into.copy_from_slice(bytes),
             None => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -481,6 +485,7 @@ impl DiskFile for FaultyFile {
         {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         let span = offset..offset + bytes.len() as u64;
         machine.unreadable.retain(|(inode, at)| *inode != self.inode || !span.contains(at));
         machine.written_bytes += bytes.len();
@@ -492,8 +497,11 @@ impl DiskFile for FaultyFile {
     /// Half of the files can reserve space, so that both ways to prepare a segment are tested with
     /// all faults.
     fn reserve(&self, end: u64, bytes: u64) -> io::Result<bool> {
-        let can = self.inode.is_multiple_of(2);
-        if can { self.write_at(end, &vec![0; bytes as usize]).map(|()| true) } else { Ok(false) }
+        if !self.inode.is_multiple_of(2) {
+            return Ok(false);
+        }
+        self.write_at(end, &vec![0; bytes as usize])?;
+        Ok(true)
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -67,7 +67,9 @@ impl RespClient {
         let mut line = Vec::new();
         self.stream.read_until(b'\n', &mut line).unwrap();
         assert!(line.ends_with(b"\r\n"), "the connection was closed: {}", line.escape_ascii());
-        let (kind, text) = (line[0], line[1..line.len() - 2].to_vec());
+
+        let kind = line[0];
+        let text = line[1..line.len() - 2].to_vec();
         let count = || std::str::from_utf8(&text).unwrap().parse::<i64>().unwrap();
         match kind {
             b'$' | b'=' if count() >= 0 => {

@@ -34,7 +34,7 @@ pub struct Template {
 pub static ALL: LazyLock<Vec<Template>> = LazyLock::new(|| {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compatibility/differential/types");
     let mut files: Vec<_> =
-        std::fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()).collect();
+        std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     // File managers and editors leave hidden files, such as `.DS_Store`.
     files.retain(|file| !file.file_name().unwrap().as_encoded_bytes().starts_with(b"."));
     files.sort();
@@ -50,6 +50,7 @@ pub fn parse(text: &str) -> Vec<Template> {
     };
     let common = ["$word = a|b|c|d|e|1|2|10|-3", "$int = 0|1|2|3|5|-1|-2|-4"];
     let choices: BTreeMap<_, _> = common.into_iter().chain(lines()).filter_map(choice).collect();
+
     let template = |line: &str| {
         let (mark, words) = line.split_once(": ").unwrap_or(("", line));
         let words = words.split_whitespace().map(str::to_owned).collect();
@@ -61,6 +62,20 @@ pub fn parse(text: &str) -> Vec<Template> {
 /// All keys that templates use.
 pub fn keys() -> impl Iterator<Item = String> {
     TYPES.into_iter().flat_map(|kind| (0..3).map(move |number| format!("{kind}:{number}")))
+}
+
+/// The position of the bracket that closes the first word, or 0 if that word is no bracket.
+fn end_of_group(words: &[String]) -> usize {
+    let mut depth = 0;
+    let is_end = |word: &String| {
+        match word.as_str() {
+            "[" | "{" => depth += 1,
+            "]" | "}" => depth -= 1,
+            _ => {}
+        }
+        depth == 0
+    };
+    words.iter().position(is_end).unwrap()
 }
 
 impl Template {
@@ -82,17 +97,12 @@ impl Template {
 
     fn expand(&self, mut rest: &[String], rng: &mut SmallRng, words: &mut Vec<String>) {
         while let Some(first) = rest.first() {
-            let mut depth = 0;
-            let is_end = |word: &String| {
-                depth +=
-                    i32::from(word == "[" || word == "{") - i32::from(word == "]" || word == "}");
-                depth == 0
-            };
-            let end = rest.iter().position(is_end).unwrap();
+            let end = end_of_group(rest);
             if end == 0 {
                 words.push(self.word(first, rng));
             } else {
-                for _ in 0..rng.random_range(if first == "[" { 0..2 } else { 1..5 }) {
+                let repeats = rng.random_range(if first == "[" { 0..2 } else { 1..5 });
+                for _ in 0..repeats {
                     self.expand(&rest[1..end], rng, words);
                 }
             }

@@ -88,6 +88,7 @@ impl Data {
                     user.ask(async |client| client.get_many(keys.clone(), consistency).await);
                 items.map_err(|error| error.to_string())
             });
+
             for (number, item) in numbers.zip(items) {
                 let found = item.map(|item| item.value);
                 assert!(
@@ -109,17 +110,20 @@ pub struct Churn {
 
 impl Churn {
     pub fn start(cluster: &Cluster, data: Data) -> Self {
-        let (stop, writes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let (told, counts) = (Arc::clone(&stop), Arc::clone(&writes));
+        let stop = Arc::new(AtomicBool::new(false));
+        let writes = Arc::new(AtomicU64::new(0));
+
+        let should_stop = Arc::clone(&stop);
+        let written = Arc::clone(&writes);
         let mut user = cluster.user();
         let thread = std::thread::spawn(move || {
             for round in 0.. {
                 for numbers in data.numbers() {
-                    if told.load(Ordering::Relaxed) {
+                    if should_stop.load(Ordering::Relaxed) {
                         return;
                     }
                     match data.write_some(&mut user, numbers, round) {
-                        Ok(()) => _ = counts.fetch_add(1, Ordering::Relaxed),
+                        Ok(()) => _ = written.fetch_add(1, Ordering::Relaxed),
                         Err(_) => std::thread::sleep(Duration::from_millis(5)),
                     }
                 }
@@ -219,7 +223,10 @@ impl Cluster {
         write();
         self.wait_caught_up();
         let running = self.nodes.iter().filter(|node| node.is_running());
-        let newest = |node: &Node| node.data_dir.join(node.files("journal-0").pop().unwrap().0);
+        let newest = |node: &Node| {
+            let (name, _) = node.files("journal-0").pop().unwrap();
+            node.data_dir.join(name)
+        };
         let segments = Vec::from_iter(running.map(newest));
         for _ in 0..=tail_bytes / BATCH_BYTES {
             write();
@@ -249,14 +256,18 @@ impl Cluster {
         let running = self.nodes.iter().filter(|node| node.is_running()).count();
         let statuses = eventually("all have applied the same, and none warns", || {
             let statuses = self.statuses();
-            let all_there = statuses.len() == running;
+            let all_reply = statuses.len() == running;
             // A follower calls a member silent until the leader's next report says otherwise.
             let is_calm = statuses.iter().all(|(_, status)| status.warnings.is_empty());
-            match statuses.windows(2).all(|pair| pair[0].1.applied == pair[1].1.applied) {
-                true if all_there && is_calm => Ok(statuses),
-                _ => Err(format!("{statuses:?}")),
+            let are_level =
+                statuses.array_windows().all(|[(_, one), (_, next)]| one.applied == next.applied);
+            if all_reply && is_calm && are_level {
+                Ok(statuses)
+            } else {
+                Err(format!("{statuses:?}"))
             }
         });
+
         for (_, status) in &statuses {
             assert_eq!(status.state_hash, statuses[0].1.state_hash, "{statuses:?}");
         }

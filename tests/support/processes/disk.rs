@@ -20,6 +20,7 @@ pub fn is_permitted() -> bool {
     if tools::find("unshare").is_none() || tools::find("nsenter").is_none() {
         return false;
     }
+
     let dir = tempfile::tempdir().expect("a directory");
     let permitted = Disk::at(dir.path(), "1m").is_some_and(|disk| {
         let inside = disk.inside(&Command::new("true")).stderr(Stdio::null()).status();
@@ -43,7 +44,8 @@ impl Disk {
     /// Creates a disk at this directory. `size` is in the format of `mount`. Returns `None` if the
     /// system doesn't permit it.
     fn at(dir: &Path, size: &str) -> Option<Self> {
-        Self::mount(dir, true, &["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"])
+        let is_unprivileged = true;
+        Self::mount(dir, is_unprivileged, &["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"])
     }
 
     /// Creates a disk with a file system such as `btrfs`, in an image beside this directory. Returns
@@ -54,7 +56,12 @@ impl Disk {
         File::create(&image).and_then(|file| file.set_len(320 << 20)).expect("an image");
         let made = Command::new(format!("mkfs.{kind}")).arg(&image).output().ok()?;
         let image = image.to_str().expect("a path in UTF-8");
-        made.status.success().then(|| Self::mount(dir, false, &["-o", "loop", image]))?
+        if !made.status.success() {
+            return None;
+        }
+
+        let is_unprivileged = false;
+        Self::mount(dir, is_unprivileged, &["-o", "loop", image])
     }
 
     /// Runs `mount` with these arguments in a new namespace. The mount and its loop device end with
@@ -72,11 +79,12 @@ impl Disk {
             .stderr(Stdio::null())
             .spawn()
             .ok()?;
-        let mut said = String::new();
+
+        let mut first_line = String::new();
         let stdout = keeper.stdout.take().expect("standard output is a pipe");
-        let read = BufReader::new(stdout).read_line(&mut said);
+        let read = BufReader::new(stdout).read_line(&mut first_line);
         let disk = Self { dir: dir.to_owned(), keeper, is_unprivileged };
-        (read.is_ok() && said == "mounted\n").then_some(disk)
+        (read.is_ok() && first_line == "mounted\n").then_some(disk)
     }
 
     /// Returns a command that does the same as the given one, but sees the disk.
@@ -87,6 +95,7 @@ impl Disk {
         if self.is_unprivileged {
             inside.args(["--user", "--preserve-credentials"]);
         }
+
         inside.arg(command.get_program()).args(command.get_args());
         for (name, value) in command.get_envs() {
             match value {
@@ -112,10 +121,14 @@ impl Disk {
                 let end = file.metadata().expect("the file exists").len().to_string();
                 let mut command = Command::new("fallocate");
                 command.args(["--offset", &end, "--length", &step_bytes.to_string()]);
-                command.arg(self.path_of("filler")).output().is_ok_and(|it| it.status.success())
+                command
+                    .arg(self.path_of("filler"))
+                    .output()
+                    .is_ok_and(|output| output.status.success())
             };
             while reserve() {}
         }
+
         file.seek(SeekFrom::End(0)).expect("the file has an end");
         let block = [0; 4096];
         while file.write_all(&block).is_ok() {}
@@ -173,6 +186,7 @@ impl Cluster {
             node.disk = size.map(|size| {
                 Disk::at(&node.data_dir, size).expect("the system permits mount namespaces")
             });
+
             node.start();
             cluster.wait_serving(number);
             cluster.wait_voter(number);

@@ -69,7 +69,8 @@ impl Load {
     pub fn start(cluster: &Cluster, name: &str, writers: usize) -> Self {
         let shared = Arc::new(Shared::default());
         let start = |number| {
-            let (user, shared) = (cluster.user_from(number), Arc::clone(&shared));
+            let user = cluster.user_from(number);
+            let shared = Arc::clone(&shared);
             let prefix = format!("{name}:{number}");
             std::thread::spawn(move || write(user, &prefix, &shared))
         };
@@ -116,6 +117,7 @@ fn write(mut user: User, prefix: &str, shared: &Shared) -> BTreeMap<String, Coun
             if shared.stop.load(Ordering::Relaxed) {
                 return all_counts;
             }
+
             counts.attempted += 1;
             match user.set(&key, value(&key, counts.attempted)) {
                 Ok(_) => {
@@ -185,12 +187,13 @@ impl Written {
             found.extend(items.into_iter().map(|item| item.map(|item| item.value)));
         }
         assert_eq!(found.len(), self.keys.len());
+
         let lost = self.keys.iter().zip(&found).filter(|((key, counts), found)| {
-            let is = |count| match count {
+            let has_count = |count| match count {
                 0 => found.is_none(),
                 count => **found == Some(value(key, count)),
             };
-            !is(counts.acknowledged) && !is(counts.attempted)
+            !has_count(counts.acknowledged) && !has_count(counts.attempted)
         });
         let lost: Vec<_> = lost.collect();
         let first = &lost[..lost.len().min(10)];

@@ -100,7 +100,8 @@ impl User {
     }
 
     pub fn set(&mut self, key: &str, value: impl Into<Bytes>) -> Result<u64, Error> {
-        let (key, value) = (Key::new(key.to_owned()), value.into());
+        let key = Key::new(key.to_owned());
+        let value: Bytes = value.into();
         self.ask(async |client| client.set(key, value).await)
     }
 
@@ -164,6 +165,7 @@ impl Node {
         if !self.join.is_empty() {
             command.arg("--join").arg(self.join.join(","));
         }
+
         match &self.disk {
             Some(disk) => disk.inside(&command),
             None => command,
@@ -181,15 +183,28 @@ impl Node {
     /// Fills the directory as if an earlier release had bootstrapped a cluster without
     /// authentication there.
     fn write_first_entries(&self, format: Format) {
-        let (node, cluster, name) = (NodeId(1), ClusterId(1), self.name.clone());
-        let (peer_address, client_address) = (self.peer_address.clone(), self.address.clone());
-        let member = Member { name: name.clone(), peer_address, client_address, voter: true };
-        let founding = || Founding { member, format, secret: Secret(5), users: Vec::new() };
+        let node = NodeId(1);
+        let cluster = ClusterId(1);
+        let member = Member {
+            name: self.name.clone(),
+            peer_address: self.peer_address.clone(),
+            client_address: self.address.clone(),
+            voter: true,
+        };
+        let initial_state = || Founding { member, format, secret: Secret(5), users: Vec::new() };
+
         let config = wal::Config { segment_bytes: 1 << 20, ..wal::Config::new(node, cluster) };
-        let (cluster, has_journal) = (Some(cluster), false);
-        let mut identity = Identity { node, cluster, founder: true, has_journal, name, format };
+        let mut identity = Identity {
+            node,
+            cluster: Some(cluster),
+            founder: true,
+            has_journal: false,
+            name: self.name.clone(),
+            format,
+        };
+
         let disk = StdDisk::open(&self.data_dir).expect("a data directory");
-        storage::open(&disk, &mut identity, config, founding).expect("a write-ahead log");
+        storage::open(&disk, &mut identity, config, initial_state).expect("a write-ahead log");
     }
 
     pub fn start(&mut self) {
@@ -210,6 +225,7 @@ impl Node {
         command.env("CACHED_EXIT_WITH_STDIN", "1").env("CACHED_IO_THREADS", self.io_threads());
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
         os::make_stoppable(&mut command);
+
         let mut child = command.spawn().expect("the node can be started");
         let stdin = child.stdin.take();
         self.process = Some((child, stdin));
@@ -220,6 +236,7 @@ impl Node {
         let (mut child, _stdin) = self.process.take().expect("the node is running");
         child.kill().expect("the process can be killed");
         child.wait().expect("the process has exited");
+
         // On Windows, the node is a child of the killed process, and exits a moment after it.
         if cfg!(windows) || std::env::var_os("TESTED_PROGRAMS").is_some() {
             eventually("the node's port is free", || {
@@ -279,7 +296,8 @@ impl Node {
     }
 
     pub fn pid(&self) -> u32 {
-        self.process.as_ref().expect("the node is running").0.id()
+        let (child, _) = self.process.as_ref().expect("the node is running");
+        child.id()
     }
 
     /// A client that connects only to this node.
@@ -309,8 +327,8 @@ impl Node {
     pub fn wait_warning(&self, text: &str) -> Status {
         eventually(text, || {
             let status = self.user().status().map_err(|error| error.to_string())?;
-            let has_it = status.warnings.iter().any(|warning| warning.contains(text));
-            if has_it { Ok(status) } else { Err(format!("{status:?}")) }
+            let has_warning = status.warnings.iter().any(|warning| warning.contains(text));
+            if has_warning { Ok(status) } else { Err(format!("{status:?}")) }
         })
     }
 
@@ -415,6 +433,7 @@ impl Cluster {
             true => (own_host(), 0),
             false => ("127.0.0.1".to_owned(), 500 + 50 * permit),
         };
+
         Self {
             nodes: Vec::new(),
             dir: tempfile::tempdir().expect("a directory"),
@@ -448,6 +467,7 @@ impl Cluster {
         }
         cluster.nodes[0].start_afresh();
         cluster.wait_serving(0);
+
         for _ in 1..count {
             let node = cluster.add_joining();
             cluster.nodes[node].start();
@@ -490,6 +510,7 @@ impl Cluster {
         let node = &mut self.nodes[number];
         node.join = others;
         node.flags.push("--rebuild".to_owned());
+
         let before = node.count_set_aside();
         node.start();
         node.flags.pop();
@@ -502,13 +523,18 @@ impl Cluster {
             if self.nodes[number].count_set_aside() == before {
                 return Err("it still has its data".to_owned());
             }
+
             let status = self.nodes[number].user().status().map_err(|error| error.to_string())?;
-            let counts = |member: &MemberInfo| {
+            let is_rebuilt_voter = |member: &MemberInfo| {
                 member.node == status.node
                     && member.voter
                     && status.members.len() == self.nodes.len()
             };
-            if status.members.iter().any(counts) { Ok(()) } else { Err(format!("{status:?}")) }
+            if status.members.iter().any(is_rebuilt_voter) {
+                Ok(())
+            } else {
+                Err(format!("{status:?}"))
+            }
         });
     }
 
@@ -559,6 +585,7 @@ impl Cluster {
             let leaders = statuses.iter().filter(|(_, status)| leads(status));
             let (number, leader) =
                 leaders.max_by_key(|(_, status)| status.term).ok_or("no node is the leader")?;
+
             let follows = |status: &Status| {
                 status.term == leader.term && status.leader.as_ref() == Some(&leader.name)
             };
@@ -609,6 +636,7 @@ impl Drop for Cluster {
                 node.kill9();
             }
         }
+
         if thread::panicking() {
             for node in &self.nodes {
                 eprintln!("---- the log of {} ----\n{}", node.name, node.log());
@@ -626,19 +654,21 @@ fn wait_for_permit() -> (usize, File) {
     #[cfg(not(unix))]
     let user = 0;
 
-    let open = |number| {
-        let path = std::env::temp_dir().join(format!("raftcache-tests-{user}-{number}.lock"));
-        // Windows doesn't lock a file that is open only for appending.
-        (
-            number,
-            File::options().create(true).read(true).append(true).open(path).expect("a lock file"),
-        )
-    };
     loop {
-        match (0..CLUSTERS_AT_ONCE).map(open).find(|(_, file)| file.try_lock().is_ok()) {
-            Some(permit) => return permit,
-            None => thread::sleep(LOOK_AGAIN),
+        for number in 0..CLUSTERS_AT_ONCE {
+            let path = std::env::temp_dir().join(format!("raftcache-tests-{user}-{number}.lock"));
+            // Windows doesn't lock a file that is open only for appending.
+            let file = File::options()
+                .create(true)
+                .read(true)
+                .append(true)
+                .open(path)
+                .expect("a lock file");
+            if file.try_lock().is_ok() {
+                return (number, file);
+            }
         }
+        thread::sleep(LOOK_AGAIN);
     }
 }
 
@@ -672,6 +702,7 @@ pub fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
             }
         }
     }
+
     found.sort();
     found
 }
