@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::integrity::acknowledged::{Evidence, Run};
+use super::integrity::acknowledged::{AcknowledgedIndexes, Run};
 use super::time::clock_note::ClockNote;
 use crate::format::Program;
 use crate::lua::stack::Interpreter;
@@ -92,7 +92,7 @@ pub struct Config {
     /// Identifies this process instance among all instances that have had the node's identity.
     pub run: Run,
     /// The members' acknowledged indexes that were on the disk at startup.
-    pub evidence: Evidence,
+    pub evidence: AcknowledgedIndexes,
     /// Identifies the present boot of the machine; 0 if the system doesn't tell.
     pub boot: u128,
     /// A wall clock that shows less than this is wrong, because this binary wasn't built yet.
@@ -124,7 +124,7 @@ impl Config {
             has_certificate: false,
             clock_note: None,
             run: Run::default(),
-            evidence: Evidence::default(),
+            evidence: AcknowledgedIndexes::default(),
             boot: 0,
             built_ms: 0,
             interpreter: None,

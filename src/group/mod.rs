@@ -67,7 +67,7 @@ pub use effects::{ARRIVAL_BYTES, CanWait, Effects, Input, RunEvent};
 pub(crate) use effects::{Outcome, Output};
 pub use group::Group;
 pub(crate) use group::Turn;
-pub use integrity::acknowledged::{Acknowledged, Evidence, Report, Run};
+pub use integrity::acknowledged::{Acknowledged, AcknowledgedIndexes, Report, Run};
 pub use integrity::clone_check::RunVerdict;
 pub(crate) use members::joining::explain_read_replica_format;
 pub use messages::{
@@ -85,3 +85,6 @@ pub use snapshots::window::TransferWindow;
 pub use time::clock_note::ClockNote;
 pub use time::log_clock::Now;
 pub use tunnels::{Tunnel, TunnelEnd};
+
+#[doc(hidden)]
+pub use AcknowledgedIndexes as Evidence;

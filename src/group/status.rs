@@ -8,7 +8,7 @@ use super::capacity::settings::explain_too_small;
 use super::config::Config;
 use super::core::Counts;
 use super::group::Group;
-use super::integrity::acknowledged::{Evidence, Run};
+use super::integrity::acknowledged::{AcknowledgedIndexes, Run};
 use super::integrity::clone_check::RunVerdict;
 use super::members::lookup::member_called;
 use super::members::read_replicas::flag_warning;
@@ -225,7 +225,7 @@ impl Group {
     }
 
     /// The acknowledged indexes of the members, which this node has to keep on its disk.
-    pub fn evidence(&self) -> &Evidence {
+    pub fn evidence(&self) -> &AcknowledgedIndexes {
         self.disk_check.evidence()
     }
 

@@ -4,7 +4,7 @@ use super::pushes::SharedPush;
 use super::requests::ticket::Ticket;
 use crate::acl::Claim;
 use crate::format::Format;
-use crate::request::shards::{ShardId, Testimony};
+use crate::request::shards::{ShardId, WitnessView};
 use crate::request::{Reply, Request};
 use crate::types::Unblock;
 
@@ -48,7 +48,7 @@ pub enum Tunnel {
     },
     /// The caller tells the sending node that the receiving node has refused it. The value is the
     /// other shard's signed view of this shard.
-    Dismissed(Testimony),
+    Dismissed(WitnessView),
 }
 
 /// The part that a node has in a tunnel. Each end numbers its tunnels itself: the router those that

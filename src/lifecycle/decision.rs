@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::address;
-use crate::protocol::peer::{Stage, Standing};
+use crate::protocol::peer::{JoinState, Stage};
 use crate::raft::{Change, ClusterId, InvalidChange, Member, Membership, NodeId};
 use crate::request::warnings::{self, Warning};
 pub(crate) use restoring::{Restored, Restoring, Sightings};
@@ -34,7 +34,7 @@ pub struct Answer {
     /// The address, as the list has it.
     pub address: String,
     /// The different nodes that it leads to, at least one, or why there is none.
-    pub nodes: Result<Vec<Standing>, Failure>,
+    pub nodes: Result<Vec<JoinState>, Failure>,
     /// Whether all these nodes have proved the password or the node key.
     pub is_proved: bool,
 }
@@ -110,7 +110,7 @@ pub fn agrees(stage: &Stage, sender: u128, offered: &[u128]) -> bool {
 }
 
 /// Returns each node that has answered, with its address in the list.
-fn nodes(answers: &[Answer]) -> impl Iterator<Item = (&Answer, &Standing)> {
+fn nodes(answers: &[Answer]) -> impl Iterator<Item = (&Answer, &JoinState)> {
     answers.iter().flat_map(|answer| answer.nodes.iter().flatten().map(move |node| (answer, node)))
 }
 
@@ -197,7 +197,7 @@ fn initial_voters(
         return Err(Decision::Wait(reason));
     }
 
-    let add = |voters: Membership, (answer, node): (&Answer, &Standing)| {
+    let add = |voters: Membership, (answer, node): (&Answer, &JoinState)| {
         let member = Member {
             name: node.name.clone(),
             peer_address: address::with_host_of(&node.peer_address, &answer.address),
@@ -374,7 +374,7 @@ pub enum Review {
 pub fn review(own: Own, cluster: u128, holdings: Holdings, answers: &[Answer]) -> Review {
     // The node that bootstrapped the cluster may have lost its disk before any other voter had the
     // first entry.
-    let has_log = |node: &Standing| match node.stage {
+    let has_log = |node: &JoinState| match node.stage {
         Stage::Joined { cluster: theirs, has_log, .. } => has_log && theirs == cluster,
         _ => false,
     };

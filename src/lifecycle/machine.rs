@@ -57,7 +57,7 @@ use super::decision::{
 use super::facts::Facts;
 use super::join_list::JoinList;
 use super::plan::{Course, StartFlags, Way};
-use crate::protocol::peer::{Stage, Standing};
+use crate::protocol::peer::{JoinState, Stage};
 use crate::raft::{ClusterId, Membership, NodeId, Time};
 use crate::request::warnings::{self, Warning};
 pub use leaving::{Invitation, Restart, UNPROVED};
@@ -406,7 +406,7 @@ impl Lifecycle {
     /// Leaves out the addresses that lead only to the original of a copy.
     fn without_original(&self, mut answers: Vec<Answer>) -> Vec<Answer> {
         let Some(ClusterId(original)) = self.origin.original else { return answers };
-        let is_original = |node: &Standing| match node.stage {
+        let is_original = |node: &JoinState| match node.stage {
             Stage::Joined { cluster, .. } => cluster == original,
             _ => false,
         };

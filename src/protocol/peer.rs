@@ -127,12 +127,15 @@ pub use channel::{Binding, Channel, Intent, Proof, Side, Step, trusts_unproved};
 pub use frames::{Endpoints, FRAME_HEAD_BYTES, FrameDecoder, decode_frame, encode_frame};
 pub use handshake::{Hello, Refusal, Welcome};
 pub use large_frames::{LARGE_FRAME_BYTES, LargeFrame};
-pub use standing::{Stage, Standing};
+pub use standing::{JoinState, Stage};
 pub use tunnel::{decode_tunnel, encode_tunnel};
 
 use crate::encoding::Malformed;
 use crate::group::PeerMessage;
 use crate::raft::Message;
+
+#[doc(hidden)]
+pub use JoinState as Standing;
 
 /// The highest version of the handshake.
 pub const VERSION: u16 = 2;

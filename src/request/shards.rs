@@ -17,9 +17,12 @@ use super::{Answer, ErrorKind, Reply, Request, Value};
 use crate::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
 use crate::format::Format;
 pub use crate::slots::{
-    Doubt, Hold, MAX_SHARDS, Map, Marks, Move, Node, SLOTS, Shard, ShardId, Slots, Stage, Standing,
-    Testimony, slot_of,
+    Fence, Hold, MAX_SHARDS, Map, Marks, Move, Node, SLOTS, Shard, ShardId, ShardState, Slots,
+    Stage, WitnessView, slot_of,
 };
+
+// Programs know these types by their first names too.
+pub use crate::slots::{Fence as Doubt, ShardState as Standing, WitnessView as Testimony};
 
 /// The name of the first shard.
 pub const FIRST_NAME: &str = "first";
@@ -121,7 +124,7 @@ pub enum Change {
     Port(u128, u32),
     /// Fences the shard: it stops serving any slots that might no longer be its own, according to
     /// another shard's view of it.
-    Doubt(Testimony),
+    Doubt(WitnessView),
     /// Pauses the moves, or resumes them.
     Pause(bool),
     /// Begins or renews the hold of the tool with this number, or ends it.
@@ -136,7 +139,7 @@ pub struct Report {
     /// Its present id, voters and keys, and the name in `--shard`.
     pub shard: Shard,
     /// What it has stored, if it was ever linked.
-    pub standing: Option<Standing>,
+    pub standing: Option<ShardState>,
     /// The serial number of its last entry, which is no lower than the ids of its sessions.
     pub index: u64,
     /// The number of its keys.

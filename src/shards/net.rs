@@ -21,7 +21,7 @@ use crate::group::requests::pending::is_one_entry;
 use crate::group::{Group, Input, SharedPush, Ticket, Tunnel};
 use crate::raft::Time;
 use crate::request::directory::Directory;
-use crate::request::shards::{Health, ShardId, Standing, Testimony};
+use crate::request::shards::{Health, ShardId, ShardState, WitnessView};
 use crate::request::{Reply, Request};
 use crate::types::Unblock;
 use crate::types::hidden::sources::ScriptSources;
@@ -50,7 +50,7 @@ pub struct OwnShard {
     /// The id of its cluster.
     pub id: ShardId,
     /// Its last applied standing.
-    pub standing: Arc<Standing>,
+    pub standing: Arc<ShardState>,
     /// Whether keys are divided by their slots.
     pub is_sharded: bool,
     /// Whether the users were ever changed.
@@ -81,7 +81,7 @@ pub struct Net {
     links: BTreeMap<ShardId, Link>,
     pub probes: BTreeMap<ShardId, Probes>,
     /// The other shards' views of this shard that aren't examined yet, by the shard that sent each.
-    pub shard_views: BTreeMap<ShardId, Testimony>,
+    pub shard_views: BTreeMap<ShardId, WitnessView>,
     /// The revision of a map that is proved to be out of date, in a format that can't store that.
     pub outdated_revision: Option<u64>,
     pub client_lists: ClientLists,
@@ -122,7 +122,7 @@ impl Net {
         Ticket::FIRST_OF_SHARDS + self.last_number
     }
 
-    pub fn standing(&self) -> &Standing {
+    pub fn standing(&self) -> &ShardState {
         &self.own.standing
     }
 

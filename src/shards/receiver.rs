@@ -235,7 +235,7 @@ mod tests {
 
     use super::*;
     use crate::acl::Claim;
-    use crate::request::shards::{Node, Shard, Standing};
+    use crate::request::shards::{Node, Shard, ShardState};
     use crate::request::{Command, Key, Request};
 
     /// Returns a receiving node with one sending node, which reads this format, and the ticket of
@@ -293,7 +293,7 @@ mod tests {
         const SHARD: u128 = 1;
         let mut sender = Net::default();
         let mut of_receiver = Net::default();
-        let mut standing = Standing::default();
+        let mut standing = ShardState::default();
         standing.map.shards.push(Shard {
             id: SHARD,
             nodes: vec![Node::default()],

@@ -14,7 +14,7 @@ use crate::acl::Claim;
 use crate::encoding::Wire;
 use crate::group::Group;
 use crate::raft::Time;
-use crate::request::shards::{ShardId, Stage, Standing, elsewhere, result_of};
+use crate::request::shards::{ShardId, ShardState, Stage, elsewhere, result_of};
 use crate::request::{Answer, Batch, Call, Command, Consistency, ErrorKind, Reply, Request};
 
 pub type Task<T> = Pin<Box<dyn Future<Output = T>>>;
@@ -104,7 +104,7 @@ impl TaskContext {
         self.net().standing().first
     }
 
-    pub fn standing(&self) -> Arc<Standing> {
+    pub fn standing(&self) -> Arc<ShardState> {
         Arc::clone(&self.net().own.standing)
     }
 

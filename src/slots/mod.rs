@@ -8,4 +8,4 @@ mod standing;
 
 pub use map::{MAX_SHARDS, Map, Move, Node, Shard, ShardId, Stage};
 pub use set::{SLOTS, Slots, slot_of};
-pub use standing::{Doubt, Hold, Marks, Standing, Testimony};
+pub use standing::{Fence, Hold, Marks, ShardState, WitnessView};

@@ -8,7 +8,7 @@ use crate::encoding::{Malformed, Reader, Wire, wire_options, wire_structs};
 
 /// What a shard stores about its place among the others.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct ShardState {
     /// The id of its cluster when it was last linked. A restored cluster has another one.
     pub id: ShardId,
     /// Its name.
@@ -27,7 +27,7 @@ pub struct Standing {
     pub marks: Marks,
 }
 
-/// The parts of a [`Standing`] that format 4 has added.
+/// The parts of a [`ShardState`] that format 4 has added.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Marks {
@@ -38,7 +38,7 @@ pub struct Marks {
     pub former_firsts: Vec<ShardId>,
     /// The fence, which is set once there is proof that the shard was replaced or rolled back. Only
     /// `relink` lifts it.
-    pub doubt: Option<Doubt>,
+    pub doubt: Option<Fence>,
     /// Whether the operator has paused the moves. Only the first shard has this and the holds.
     pub is_paused: bool,
     /// The backups for which moves wait.
@@ -49,7 +49,7 @@ pub struct Marks {
 /// therefore must not serve.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Doubt {
+pub struct Fence {
     /// The name of the shard whose view has last proved this.
     pub witness: String,
     /// The fenced slots: this shard stores them, but another shard may own them by now.
@@ -72,7 +72,7 @@ pub struct Hold {
 /// The view counts only if it has come with the witness's signature.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Testimony {
+pub struct WitnessView {
     /// The id of the witness.
     pub witness: ShardId,
     /// The present id of its first shard, and the former ones.
@@ -89,7 +89,7 @@ pub struct Testimony {
     pub slots: Option<Slots>,
 }
 
-impl Standing {
+impl ShardState {
     /// The name of the hidden key.
     pub(crate) const KEY: &str = "shard";
 
@@ -173,8 +173,8 @@ impl Standing {
     }
 
     /// Returns this shard's view of another one.
-    pub fn testimony_on(&self, other: ShardId) -> Testimony {
-        Testimony {
+    pub fn testimony_on(&self, other: ShardId) -> WitnessView {
+        WitnessView {
             witness: self.id,
             firsts: [&[self.first], &self.marks.former_firsts[..]].concat(),
             revision: self.map.revision,
@@ -189,7 +189,7 @@ impl Standing {
     /// proves anything new.
     ///
     /// The standing has to be newer than the view. Otherwise it could merely lag behind.
-    pub fn doubt_after(&self, view: &Testimony) -> Option<Doubt> {
+    pub fn doubt_after(&self, view: &WitnessView) -> Option<Fence> {
         let witness = self.map.get(view.witness)?;
         if !self.is_listed() || self.map.revision == 0 {
             return None;
@@ -206,7 +206,7 @@ impl Standing {
             // a later move or relink either.
             let knows_later_relink = view.least_version > self.map.least_version;
             let witness = witness.name.clone();
-            let dismissal = Doubt { witness, slots: self.slots.clone(), is_dismissed: true };
+            let dismissal = Fence { witness, slots: self.slots.clone(), is_dismissed: true };
             return (knows_later_move || knows_later_relink).then_some(dismissal);
         };
 
@@ -230,18 +230,18 @@ impl Standing {
     }
 
     /// Returns the fence extended by these slots, or `None` if they are all fenced already.
-    pub fn doubt_with(&self, witness: &str, slots: &Slots) -> Option<Doubt> {
+    pub fn doubt_with(&self, witness: &str, slots: &Slots) -> Option<Fence> {
         let Some(known) = &self.marks.doubt else {
             let witness = witness.to_owned();
-            return Some(Doubt { witness, slots: slots.clone(), is_dismissed: false });
+            return Some(Fence { witness, slots: slots.clone(), is_dismissed: false });
         };
         let all = known.slots.with(slots);
-        (all != known.slots).then(|| Doubt { witness: witness.to_owned(), slots: all, ..*known })
+        (all != known.slots).then(|| Fence { witness: witness.to_owned(), slots: all, ..*known })
     }
 }
 
 /// The form of format 3, which all versions that support shards can read.
-impl Wire for Standing {
+impl Wire for ShardState {
     fn encode(&self, buffer: &mut Vec<u8>) {
         self.id.encode(buffer);
         self.name.encode(buffer);
@@ -266,13 +266,13 @@ impl Wire for Standing {
     }
 }
 
-wire_options!(Standing Doubt Slots);
+wire_options!(ShardState Fence Slots);
 
 wire_structs! {
     Marks { relinks_until_ms, former_firsts, doubt, is_paused, holds }
-    Doubt { witness, slots, is_dismissed }
+    Fence { witness, slots, is_dismissed }
     Hold { holder, until_ms }
-    Testimony { witness, firsts, revision, least_version, moved_at, is_balanced, slots }
+    WitnessView { witness, firsts, revision, least_version, moved_at, is_balanced, slots }
 }
 
 #[cfg(test)]
@@ -281,7 +281,7 @@ mod tests {
     use crate::slots::{Move, Shard};
 
     /// The standing of shard `id` in a map whose shards 1, 2 and so on end at these slots.
-    fn standing(id: ShardId, revision: u64, ends: &[usize]) -> Standing {
+    fn standing(id: ShardId, revision: u64, ends: &[usize]) -> ShardState {
         let starts = [0].iter().chain(ends);
         let shards = starts.zip(ends).zip(1..).map(|((&start, &end), id)| Shard {
             id,
@@ -290,10 +290,10 @@ mod tests {
             ..Shard::default()
         });
         let map = Map { revision, moved_at: revision, shards: shards.collect(), ..Map::default() };
-        Standing { id, first: 1, slots: map.slots_of(id), map, ..Standing::default() }
+        ShardState { id, first: 1, slots: map.slots_of(id), map, ..ShardState::default() }
     }
 
-    fn doubt(own: &Standing, witness: &Standing) -> Option<Doubt> {
+    fn doubt(own: &ShardState, witness: &ShardState) -> Option<Fence> {
         own.doubt_after(&witness.testimony_on(own.id))
     }
 
@@ -323,7 +323,7 @@ mod tests {
         let mut own = standing(3, 10, &[5462, 10_923, SLOTS]);
         assert_eq!(doubt(&own, &standing(2, 10, &[8192, SLOTS])), None);
         let later = standing(2, 11, &[8192, SLOTS]);
-        assert_eq!(doubt(&own, &Standing { first: 9, ..later.clone() }), None);
+        assert_eq!(doubt(&own, &ShardState { first: 9, ..later.clone() }), None);
 
         own.marks.doubt = doubt(&own, &later);
         assert!(!own.is_listed() && own.served().is_empty());
@@ -332,7 +332,7 @@ mod tests {
     #[test]
     fn a_first_shard_that_was_replaced_is_dismissed_even_if_it_knew_of_later_moves() {
         let own = standing(1, 30, &[8000, SLOTS]);
-        let mut witness = Standing { first: 9, ..standing(2, 11, &[8192, SLOTS]) };
+        let mut witness = ShardState { first: 9, ..standing(2, 11, &[8192, SLOTS]) };
         witness.map.shards[0].id = 9;
         witness.map.least_version = 1 << 40;
         assert_eq!(doubt(&own, &witness), None, "the witness may be of another cluster");
@@ -350,6 +350,6 @@ mod tests {
         marked.marks.doubt = marked.doubt_with("b", &Slots::of(1..5));
         marked.marks.holds.push(Hold { holder: 1, until_ms: 2 });
         assert_eq!(marked.encoded(), plain.encoded());
-        assert_eq!(Standing::from_stored(marked.stored().into()), Ok(marked));
+        assert_eq!(ShardState::from_stored(marked.stored().into()), Ok(marked));
     }
 }

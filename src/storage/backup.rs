@@ -20,6 +20,9 @@ use crate::wal::{
     self, Disk, DiskFile, Identity, Result, SnapshotReader, SnapshotWriter, Wal, WalError,
 };
 
+#[doc(hidden)]
+pub use InitialMember as Founder;
+
 /// The name of the seed in a data directory.
 pub const SEED: &str = "restored";
 
@@ -137,7 +140,7 @@ pub fn first_index(highest: Index, written_ms: u64, now_ms: u64) -> Index {
 }
 
 /// The initial member of a cluster that is bootstrapped from a seed.
-pub struct Founder {
+pub struct InitialMember {
     /// Its name and addresses.
     pub member: Member,
     /// The changes that make the first users, if the seed's user `default` was never changed.
@@ -153,7 +156,7 @@ pub struct Founder {
 pub fn found<D: Disk>(
     disk: &D,
     seed: &mut SnapshotReader<D::File>,
-    Founder { member, users, journal, now_ms }: Founder,
+    InitialMember { member, users, journal, now_ms }: InitialMember,
 ) -> Result<(Identity, SnapshotHead)> {
     let mut head = head_of(seed)?;
     let highest = seed.meta().last.index.max(Index(head.last_serial()));
@@ -277,7 +280,8 @@ mod tests {
 
         let journal = journal(2);
         let now_ms = THEN_MS + 2 * DAY_MS;
-        let founder = Founder { member: member("new"), users, journal: journal.clone(), now_ms };
+        let founder =
+            InitialMember { member: member("new"), users, journal: journal.clone(), now_ms };
         let (mut identity, _) = found(&disk, &mut seed, founder).unwrap();
 
         let opened = storage::open(&disk.crash(Crash::Lost), &mut identity, journal, || panic!());

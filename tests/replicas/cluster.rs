@@ -10,8 +10,8 @@ use raftcache::acl::Claim;
 use raftcache::format::{Format, Program, Secret};
 use raftcache::fsm::{Fsm, Limits};
 use raftcache::group::{
-    ClockNote, Config, Effects, Evidence, Group, Input, Now, Peer, PeerMessage, Probe, Run,
-    RunEvent, Ticket, Work,
+    AcknowledgedIndexes, ClockNote, Config, Effects, Group, Input, Now, Peer, PeerMessage, Probe,
+    Run, RunEvent, Ticket, Work,
 };
 use raftcache::raft::{
     self, ClusterId, DiskWrite, Entry, EntryId, HardState, Index, Member, Membership, NodeId,
@@ -105,7 +105,7 @@ pub struct Cluster {
     pub boot: u128,
     clock_notes: BTreeMap<NodeId, ClockNote>,
     /// The acknowledged indexes that each node had recorded when it was last killed.
-    pub acknowledged: BTreeMap<NodeId, Evidence>,
+    pub acknowledged: BTreeMap<NodeId, AcknowledgedIndexes>,
     /// The id of the process instance that the next started node gets, instead of a new id.
     pub next_instance: Option<Run>,
     /// The process instances whose connections were closed, each with the node that closed them and

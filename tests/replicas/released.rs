@@ -24,7 +24,7 @@ use raftcache::request::{Answer, Call, Command, Key, Reply, Request, Ttl, Upgrad
 use raftcache::router::Router;
 use raftcache::server::disk::{acknowledged_file, clock_file};
 use raftcache::server::peer_auth::key_file::KeyFile;
-use raftcache::storage::backup::{self, Founder, SEED};
+use raftcache::storage::backup::{self, InitialMember, SEED};
 use raftcache::storage::{self, JournalJob, JournalWorker};
 use raftcache::wal::{self, Disk, Identity, SnapshotReader, StdDisk};
 use tempfile::TempDir;
@@ -415,7 +415,7 @@ fn restore(dir: &TempDir, name: &str) -> Nodes {
     backup::plant(&disk, &mut backup::open(file, "backup").unwrap(), false, true).unwrap();
     let mut seed = SnapshotReader::of_file(disk.open(SEED).unwrap(), SEED.to_owned()).unwrap();
     let [name, peer_address, client_address] = ["new", "new:4001", "new:3001"].map(String::from);
-    let founder = Founder {
+    let founder = InitialMember {
         member: Member { name, peer_address, client_address, voter: true },
         users: Vec::new(),
         journal: wal::Config::new(NodeId(1), ClusterId(1)),

@@ -1,7 +1,9 @@
 //! A node notices a disk that has lost entries, and only one process with an identity counts.
 
 use raftcache::format::Format;
-use raftcache::group::{Evidence, Input, PeerMessage, Report, Run, RunEvent, RunVerdict};
+use raftcache::group::{
+    AcknowledgedIndexes, Input, PeerMessage, Report, Run, RunEvent, RunVerdict,
+};
 use raftcache::raft::{NodeId, Recovered};
 use raftcache::request::{Reply, Request};
 
@@ -216,7 +218,7 @@ fn the_loss_of_a_clone_is_not_held_against_its_original() {
     let (leader, node) = (cluster.leader().unwrap(), cluster.follower());
     write(&mut cluster, "old");
     cluster.paused.insert(node);
-    let evidence = Evidence { is_lost: true, ..Evidence::default() };
+    let evidence = AcknowledgedIndexes { is_lost: true, ..AcknowledgedIndexes::default() };
     let message = PeerMessage::Report(Box::new(Report { evidence, ..Report::default() }));
     cluster.run_ms(10);
     cluster.input(leader, Input::Run(node, RunEvent::Connected(CLONE)));

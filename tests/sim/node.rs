@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use raftcache::format::{Format, Program, Secret};
 use raftcache::fsm::{Fsm, Limits};
 use raftcache::group::{
-    self, CanWait, ClockNote, Evidence, Group, Input, Now, Peer, Run, SnapshotJob,
+    self, AcknowledgedIndexes, CanWait, ClockNote, Group, Input, Now, Peer, Run, SnapshotJob,
 };
 use raftcache::protocol::peer::LinkClass;
 use raftcache::raft::{self, ClusterId, Index, Member, NodeId, Raft, Recovered};
@@ -41,7 +41,7 @@ pub struct Machine {
     pub boot: u128,
     pub clock_note: Option<(NodeId, ClockNote)>,
     /// The acknowledged indexes that a node has last stored here.
-    pub acknowledged: Option<(NodeId, Evidence)>,
+    pub acknowledged: Option<(NodeId, AcknowledgedIndexes)>,
     /// Whether its disk is an old copy of a member's.
     pub is_copy: bool,
     pub process: Option<Process>,

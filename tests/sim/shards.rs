@@ -13,7 +13,7 @@ use std::sync::Arc;
 use raftcache::group::{Input, Ticket};
 use raftcache::request::Reply;
 use raftcache::request::shards::{
-    Change, FIRST_NAME, Map, Order, Report, Shard, Stage, Standing, result_of,
+    Change, FIRST_NAME, Map, Order, Report, Shard, ShardState, Stage, result_of,
 };
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -46,7 +46,7 @@ pub const EVENT_KINDS: [&str; 10] = [
 #[derive(Default)]
 pub struct Shards {
     /// The newest standing that any node of each shard has applied, after its index.
-    committed: BTreeMap<usize, (u64, Arc<Standing>)>,
+    committed: BTreeMap<usize, (u64, Arc<ShardState>)>,
     /// The shards that the operator wants besides the first.
     wanted: BTreeSet<usize>,
     /// The last reply of each shard that the operator hasn't used yet.

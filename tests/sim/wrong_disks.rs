@@ -6,7 +6,7 @@
 //! time.
 
 use raftcache::format::Format;
-use raftcache::group::{Evidence, PeerMessage};
+use raftcache::group::{AcknowledgedIndexes, PeerMessage};
 use raftcache::raft::{EntryId, NodeId, Term};
 
 use super::faulty_disk::{Crash, FaultyDisk};
@@ -27,7 +27,7 @@ pub struct WrongDisk {
 /// A disk that no machine uses.
 struct Volume {
     disk: FaultyDisk,
-    acknowledged: Option<(NodeId, Evidence)>,
+    acknowledged: Option<(NodeId, AcknowledgedIndexes)>,
 }
 
 enum Stage {

@@ -33,7 +33,7 @@ use super::walk::{Piece, Walk};
 use crate::format::Format;
 use crate::request::event::{Event, Events};
 use crate::request::notification::{ALL_SHARDS, Classes, SETTING};
-use crate::request::shards::{SlotSize, Standing};
+use crate::request::shards::{ShardState, SlotSize};
 use crate::request::tracking::Writer;
 use crate::request::{DATABASES, Expected, Key, max_answer_bytes};
 use crate::types::base::key::HIDDEN;
@@ -98,7 +98,7 @@ pub struct Store {
     /// The mode of the import that has begun and not ended, if there is one.
     pub(in crate::fsm) import_mode: Option<Mode>,
     /// A copy of the hidden standing of a shard.
-    pub(in crate::fsm) standing: Option<Arc<Standing>>,
+    pub(in crate::fsm) standing: Option<Arc<ShardState>>,
     /// The client of the current entry.
     pub(in crate::fsm) writer: Option<Writer>,
 }
@@ -192,8 +192,8 @@ impl Store {
             self.notifies_all_shards = item.value == b"yes";
         } else if item.name == backups::KEY.as_bytes() {
             self.last_backup_ms = backups::time_in(item.value);
-        } else if item.name == Standing::KEY.as_bytes() {
-            self.standing = Standing::from_stored(item.value.to_vec().into()).ok().map(Arc::new);
+        } else if item.name == ShardState::KEY.as_bytes() {
+            self.standing = ShardState::from_stored(item.value.to_vec().into()).ok().map(Arc::new);
         } else {
             return false;
         }

@@ -9,7 +9,7 @@ use crate::encoding::{Wire, digest};
 use crate::format::Feature;
 use crate::fsm::state::Fsm;
 use crate::request::Key;
-use crate::request::shards::{SlotSize, Standing};
+use crate::request::shards::{ShardState, SlotSize};
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::sources::ScriptSources;
 use crate::types::hidden::{functions, scripts};
@@ -24,7 +24,7 @@ pub(super) fn hidden(name: impl Into<Bytes>) -> Key {
 
 impl Fsm {
     /// What this shard knows of the others; `None` in a cluster that never had shards.
-    pub fn standing(&self) -> Option<&Arc<Standing>> {
+    pub fn standing(&self) -> Option<&Arc<ShardState>> {
         self.store.standing.as_ref()
     }
 
@@ -48,8 +48,8 @@ impl Fsm {
         self.store.size_of_slot(slot)
     }
 
-    pub(super) fn store_standing(&mut self, standing: &Standing) {
-        self.put_hidden(&hidden(Standing::KEY), Content::String(standing.stored().into()));
+    pub(super) fn store_standing(&mut self, standing: &ShardState) {
+        self.put_hidden(&hidden(ShardState::KEY), Content::String(standing.stored().into()));
     }
 
     /// The version of the keys that the entry with this index writes.

@@ -11,7 +11,7 @@ use crate::format::Feature;
 use crate::fsm::sessions::Sessions;
 use crate::fsm::state::Fsm;
 use crate::request::event::Event;
-use crate::request::shards::{FIRST_NAME, Map, Marks, Shard, ShardId, Slots, Stage, Standing};
+use crate::request::shards::{FIRST_NAME, Map, Marks, Shard, ShardId, ShardState, Slots, Stage};
 use crate::types::Content;
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::outbox::{OUTBOX, RELAYED, empty_outbox};
@@ -36,7 +36,7 @@ impl Fsm {
         first: &Shard,
         horizon: u64,
     ) -> Result<(), Refusal> {
-        let mut own = self.standing().map(|own| Standing::clone(own)).unwrap_or_default();
+        let mut own = self.standing().map(|own| ShardState::clone(own)).unwrap_or_default();
         let is_gone = own.map.get(own.id).is_some_and(|listed| listed.stage == Stage::Gone);
         let is_free = own.is_free();
         let is_new = !name.is_empty();
@@ -105,7 +105,7 @@ impl Fsm {
         Ok(())
     }
 
-    fn prepare_relink(&mut self, own: &mut Standing, first: ShardId, is_new: bool) {
+    fn prepare_relink(&mut self, own: &mut ShardState, first: ShardId, is_new: bool) {
         // Without a time limit, a shard that is later rolled back to this moment would mistake any
         // map for that of `relink`.
         own.marks.relinks_until_ms = self.log_time_ms + RELINK_MS;
@@ -120,7 +120,7 @@ impl Fsm {
     /// Returns whether a map is new to this shard.
     pub(super) fn check_map(
         &self,
-        own: &Standing,
+        own: &ShardState,
         replaces: u64,
         map: &Map,
     ) -> Result<bool, Refusal> {
@@ -160,7 +160,7 @@ impl Fsm {
 
     /// Deletes the keys of lost slots, and installs those of gained ones. Returns `None` if it pauses.
     /// The standing changes last, so each call of a paused entry decides alike.
-    pub(super) fn take_map(&mut self, own: &Standing, map: &Map, max_bytes: usize) -> Option<()> {
+    pub(super) fn take_map(&mut self, own: &ShardState, map: &Map, max_bytes: usize) -> Option<()> {
         let mut new = self.standing_after(own, map);
         let arriving = own.map.open_move().filter(|open| open.target == own.id);
         let gained = arriving.map(|open| &open.slots);
@@ -188,9 +188,9 @@ impl Fsm {
     }
 
     /// Returns the standing with a new map, and with the slots that the shard stores from then on.
-    fn standing_after(&self, own: &Standing, map: &Map) -> Standing {
+    fn standing_after(&self, own: &ShardState, map: &Map) -> ShardState {
         let assigned = map.slots_of(own.id);
-        let mut new = Standing { slots: assigned.clone(), map: map.clone(), ..own.clone() };
+        let mut new = ShardState { slots: assigned.clone(), map: map.clone(), ..own.clone() };
         if !self.format.has(Feature::ShardFencing) {
             return new;
         }
@@ -215,7 +215,7 @@ impl Fsm {
     }
 
     /// Stores a standing in which the shard may serve fewer slots.
-    pub(super) fn replace_standing(&mut self, old: &Standing, new: &Standing) {
+    pub(super) fn replace_standing(&mut self, old: &ShardState, new: &ShardState) {
         if !old.served().without(&new.served()).is_empty() {
             // This invalidates what clients have cached, and sends waiters to the next owner.
             self.store.events.emit(|| Event::Flushed(Some(0)));

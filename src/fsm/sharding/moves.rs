@@ -22,7 +22,7 @@ use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::fsm::sessions::Summary;
 use crate::fsm::state::Fsm;
 use crate::request::Key;
-use crate::request::shards::{SLOTS, Slots, Standing, slot_of};
+use crate::request::shards::{SLOTS, ShardState, Slots, slot_of};
 use crate::types::base::key::{HIDDEN, MAX_TIME_MS};
 use crate::types::{Content, Object, put_shifted};
 
@@ -205,7 +205,7 @@ impl Fsm {
     /// Stores the next piece of the open move with this id.
     pub(super) fn take_piece(
         &mut self,
-        own: &Standing,
+        own: &ShardState,
         id: u64,
         number: u32,
         bytes: &Bytes,

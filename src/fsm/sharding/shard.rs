@@ -16,7 +16,9 @@ use crate::format::Secret;
 use crate::fsm::data::hasher::Hasher;
 use crate::fsm::entries::import_step::step_of;
 use crate::fsm::state::Fsm;
-use crate::request::shards::{Change, HOLD_MS, Hold, Place, ShardId, Standing, Testimony, answer};
+use crate::request::shards::{
+    Change, HOLD_MS, Hold, Place, ShardId, ShardState, WitnessView, answer,
+};
 use crate::request::{Batch, Command, ErrorKind, Reply};
 use crate::types::Content;
 use crate::types::base::key::HIDDEN;
@@ -128,7 +130,7 @@ impl Fsm {
         self.put_hidden_value(PORTS, &ports);
     }
 
-    fn adopt_session(&mut self, own: &Standing, id: u64, owner: u64) {
+    fn adopt_session(&mut self, own: &ShardState, id: u64, owner: u64) {
         if id > self.horizon() && !own.is_first() {
             self.sessions.adopt(id, owner, self.applied + 1, self.log_time_ms);
             self.sessions.evict(owner, &self.limits.sessions, self.format);
@@ -138,7 +140,7 @@ impl Fsm {
     /// Fences the slots that may have another owner according to another shard's view, so that this
     /// shard stops serving them. The node that has proposed the view may have lagged, so only the
     /// standing at this entry decides.
-    fn fence_if_stale(&mut self, own: &Standing, view: &Testimony) {
+    fn fence_if_stale(&mut self, own: &ShardState, view: &WitnessView) {
         if let Some(doubt) = own.doubt_after(view) {
             let mut new = own.clone();
             new.marks.doubt = Some(doubt);
@@ -146,7 +148,7 @@ impl Fsm {
         }
     }
 
-    fn pause(&mut self, own: &Standing, is_on: bool) -> Result<(), Refusal> {
+    fn pause(&mut self, own: &ShardState, is_on: bool) -> Result<(), Refusal> {
         if !own.is_first() {
             return Err(NOT_FIRST);
         }
@@ -156,7 +158,7 @@ impl Fsm {
         Ok(())
     }
 
-    fn hold(&mut self, own: &Standing, holder: u64, is_on: bool) -> Result<(), Refusal> {
+    fn hold(&mut self, own: &ShardState, holder: u64, is_on: bool) -> Result<(), Refusal> {
         if !own.is_first() {
             return Err(NOT_FIRST);
         }
@@ -193,7 +195,7 @@ impl Fsm {
 
     fn copy_common(
         &mut self,
-        own: &Standing,
+        own: &ShardState,
         first: ShardId,
         index: u64,
         common: &Bytes,
@@ -205,7 +207,7 @@ impl Fsm {
             return Ok(());
         }
 
-        self.store_standing(&Standing { common_index: index, ..own.clone() });
+        self.store_standing(&ShardState { common_index: index, ..own.clone() });
         self.take_common(Reader::new(common.clone())).map_err(|Malformed(reason)| reason)
     }
 
@@ -253,7 +255,7 @@ impl Fsm {
     }
 }
 
-fn refuses(own: &Standing, batch: &Batch) -> bool {
+fn refuses(own: &ShardState, batch: &Batch) -> bool {
     // The sender of a scan or a flush has to know that it reaches only some slots. INFO only counts.
     let step = batch.commands.first().and_then(step_of);
     let is_aware = match batch.commands.last() {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{Check, RestoreError, SnapshotHead};
 use crate::request::Key;
-use crate::request::shards::Standing;
+use crate::request::shards::ShardState;
 use crate::types::Object;
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::functions;
@@ -48,7 +48,7 @@ impl Export {
         let mut refused = None;
         let checked = self.check.push_and_see(piece, |db, item| {
             let is_hidden = |name: &str| db == HIDDEN && item.name() == name.as_bytes();
-            if is_hidden(Standing::KEY) {
+            if is_hidden(ShardState::KEY) {
                 self.standing = Some(item.value_bytes());
             }
             if is_hidden(import::KEY) {
@@ -81,13 +81,13 @@ impl Export {
     }
 
     /// Returns the unfinished file and the standing of a shard, if no key is missing or differs.
-    pub fn finish(mut self) -> Result<(Option<Writer>, Option<Standing>), ExportError> {
+    pub fn finish(mut self) -> Result<(Option<Writer>, Option<ShardState>), ExportError> {
         self.check.finish().map_err(ExportError::Damaged)?;
-        let standing = self.standing.map(Standing::from_stored).transpose();
+        let standing = self.standing.map(ShardState::from_stored).transpose();
         let standing = standing.map_err(|error| ExportError::Damaged(error.into()))?;
 
         if let (Some(writer), Some(libraries)) = (&mut self.writer, &self.libraries)
-            && standing.as_ref().is_none_or(Standing::is_first)
+            && standing.as_ref().is_none_or(ShardState::is_first)
         {
             writer
                 .add(HIDDEN, functions::HIDDEN[0].as_bytes(), libraries)

@@ -1,4 +1,4 @@
-//! The speculative state, [`Preview`]: the keys as they will be once the leader's whole log is
+//! The speculative state, [`SpeculativeState`]: the keys as they will be once the leader's whole log is
 //! applied.
 //!
 //! A script has to see the writes before it, but waiting for their commit would cost each script a
@@ -36,6 +36,9 @@ use crate::request::{Batch, Command, Condition, Expected, Key, MAX_PARTS, Reply}
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::scripts;
 
+#[doc(hidden)]
+pub use SpeculativeState as Preview;
+
 /// The speculative state is rebuilt after this many entries. Otherwise it would come to hold a
 /// second copy of a busy collection.
 const MAX_AGE_ENTRIES: u64 = 4096;
@@ -43,7 +46,7 @@ const MAX_AGE_ENTRIES: u64 = 4096;
 /// The placeholder for the entry of the running script, which has no index yet.
 const RUNNING: u64 = u64::MAX;
 
-/// The reason why a batch has no reply yet. [`Preview::run`] has to be called again with it.
+/// The reason why a batch has no reply yet. [`SpeculativeState::run`] has to be called again with it.
 #[derive(Debug)]
 pub enum Delay {
     /// An entry has to be applied first, or a job to come back.
@@ -63,7 +66,7 @@ struct Garbage {
 
 /// The leader's speculative state; see the [module](self).
 #[derive(Debug, Default)]
-pub struct Preview {
+pub struct SpeculativeState {
     store: Store,
     keys: Uses,
     /// The last entry that is accounted for.
@@ -88,7 +91,7 @@ pub struct Preview {
     pub changes: Changes,
 }
 
-impl Preview {
+impl SpeculativeState {
     /// The last entry that is accounted for.
     pub fn seen(&self) -> u64 {
         self.seen

@@ -10,7 +10,7 @@ use super::*;
 use crate::fsm::costs::demand::Demand;
 use crate::fsm::costs::forecast::{Basis, Cost, Forecast, Measuring};
 use crate::fsm::speculative::preview::dry_run::DryRun;
-use crate::fsm::speculative::preview::{Delay, Preview};
+use crate::fsm::speculative::preview::{Delay, SpeculativeState};
 use crate::request::{Call, Test, Value};
 use crate::templates;
 use crate::types::Budget;
@@ -18,19 +18,19 @@ use crate::types::base::data::ROW_BYTES;
 use crate::types::base::limit_errors;
 
 /// Runs a batch on the speculative state of a node that has applied its whole log.
-fn dry_run(fsm: &Fsm, batch: &Batch, stamp_ms: u64, max_bytes: usize) -> (Reply, Preview) {
-    let mut preview = Preview::default();
+fn dry_run(fsm: &Fsm, batch: &Batch, stamp_ms: u64, max_bytes: usize) -> (Reply, SpeculativeState) {
+    let mut speculative = SpeculativeState::default();
     let mut run = DryRun::of(batch);
-    preview.release(fsm);
-    preview.begin(fsm, stamp_ms).unwrap();
+    speculative.release(fsm);
+    speculative.begin(fsm, stamp_ms).unwrap();
     loop {
-        match preview.dry_run(fsm, &mut run, max_bytes) {
-            Ok(reply) => return (reply, preview),
+        match speculative.dry_run(fsm, &mut run, max_bytes) {
+            Ok(reply) => return (reply, speculative),
             Err(Delay::Wait) => panic!("there is nothing to wait for"),
             Err(Delay::Pause) => {}
             Err(Delay::Job(mut job)) => {
                 job.run();
-                preview.finish_job(job);
+                speculative.finish_job(job);
             }
         }
     }
@@ -124,10 +124,10 @@ fn no_transaction_uses_more_than_its_bounds_and_its_dry_run_has_its_reply() {
             let mut demand = Demand::default();
             forecast.follow_batch(&leader, &batch, Measuring::NEVER, Some(&mut demand));
 
-            let (dry_reply, preview) =
+            let (dry_reply, speculative) =
                 dry_run(&plain.fsm, &batch, stamp_ms, rng.random_range(1..50_000));
             let is_reliable =
-                preview.is_reliable(&plain.fsm, &DryRun::of(&batch), plain.fsm.applied() + 1);
+                speculative.is_reliable(&plain.fsm, &DryRun::of(&batch), plain.fsm.applied() + 1);
             let action = Action::Run { batch: batch.clone(), session: None };
             let reply = plain.apply(stamp_ms, action.clone());
             let Reply::Answers(answers) = &reply else {
@@ -141,7 +141,7 @@ fn no_transaction_uses_more_than_its_bounds_and_its_dry_run_has_its_reply() {
             }
 
             if !demand.is_unbounded {
-                let used = preview.progress();
+                let used = speculative.progress();
                 let steps = Budget::ENTRY.rows - used.budget.rows;
                 let pairs = [
                     ("work", steps * ROW_BYTES, demand.call_work),

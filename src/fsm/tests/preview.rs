@@ -5,7 +5,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::calls::{any_command, node};
 use super::*;
-use crate::fsm::speculative::preview::{Delay, Preview};
+use crate::fsm::speculative::preview::{Delay, SpeculativeState};
 
 /// Applies a part of the next entry.
 pub fn apply_some(fsm: &mut Fsm, log: &[Proposal], rng: &mut SmallRng) {
@@ -38,7 +38,7 @@ fn each_speculative_command_has_the_answer_and_the_effect_that_it_has_when_appli
         let rng = &mut SmallRng::seed_from_u64(seed);
         let mut plain = node();
         let mut leader = node().fsm;
-        let mut preview = Preview::default();
+        let mut speculative = SpeculativeState::default();
         let mut log = Vec::<Proposal>::new();
 
         for stamp_ms in 1_700_000_000_000..1_700_000_000_600 {
@@ -64,31 +64,31 @@ fn each_speculative_command_has_the_answer_and_the_effect_that_it_has_when_appli
                 continue;
             }
 
-            preview.release(&leader);
+            speculative.release(&leader);
             let mut budget_bytes = rng.random_range(0..200_000);
-            for proposal in &log[preview.seen() as usize - 1..] {
-                preview.follow(&leader, Some(&proposal.encode()), &mut budget_bytes);
+            for proposal in &log[speculative.seen() as usize - 1..] {
+                speculative.follow(&leader, Some(&proposal.encode()), &mut budget_bytes);
             }
-            while preview.begin(&leader, stamp_ms).is_none() {
+            while speculative.begin(&leader, stamp_ms).is_none() {
                 apply_some(&mut leader, &log, rng);
-                preview.release(&leader);
+                speculative.release(&leader);
             }
 
             let run = |command: &Command| loop {
                 let batch = Batch::of(command.clone());
-                match preview.run(&leader, &batch, rng.random_range(1..5000)) {
+                match speculative.run(&leader, &batch, rng.random_range(1..5000)) {
                     Ok(reply) => break visible(command, one(reply)),
                     Err(Delay::Wait) => apply_some(&mut leader, &log, rng),
                     Err(Delay::Pause) => {}
                     Err(Delay::Job(mut job)) => {
                         job.run();
-                        preview.finish_job(job);
+                        speculative.finish_job(job);
                     }
                 }
             };
             let speculated: Vec<_> = commands.iter().map(run).collect();
             if rng.random_bool(0.1) {
-                preview.end(None, false);
+                speculative.end(None, false);
                 continue;
             }
 
@@ -98,12 +98,12 @@ fn each_speculative_command_has_the_answer_and_the_effect_that_it_has_when_appli
                 commands.iter().zip(answers).map(|(command, answer)| visible(command, answer));
             assert_eq!(speculated, Vec::from_iter(answers), "seed {seed}: {commands:?}");
 
-            let batch = Batch::all(preview.changes.take_commands());
+            let batch = Batch::all(speculative.changes.take_commands());
             log.push(Proposal {
                 stamp_ms,
                 action: Action::Scripted { batch, reply: Bytes::new(), seed: 0, write_id: None },
             });
-            preview.end(Some(plain.fsm.applied()), true);
+            speculative.end(Some(plain.fsm.applied()), true);
         }
 
         while leader.applied() < plain.fsm.applied() {

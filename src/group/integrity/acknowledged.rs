@@ -32,14 +32,14 @@ impl Acknowledged {
 /// The acknowledged indexes of the members. A node keeps them on its disk, to notice stale disks,
 /// which have lost entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Evidence {
+pub struct AcknowledgedIndexes {
     /// The highest acknowledgement of each member that this node knows of.
     pub acknowledged: BTreeMap<NodeId, Acknowledged>,
     /// Whether this node's own disk is stale, which means that it has lost acknowledged entries.
     pub is_lost: bool,
 }
 
-impl Evidence {
+impl AcknowledgedIndexes {
     /// The largest number of nodes in it. A node that lags is also told about members that it
     /// doesn't know yet.
     pub const LIMIT: usize = 2 * Membership::LIMIT;
@@ -66,7 +66,7 @@ pub struct Report {
     /// Whether the sender wants a report in return.
     pub wants_reply: bool,
     /// The acknowledged indexes that the sender knows.
-    pub evidence: Evidence,
+    pub evidence: AcknowledgedIndexes,
     /// The other nodes whose acknowledged indexes the sender has just merged into its own.
     pub witnesses: Vec<NodeId>,
     /// The last entry of the sender's log.
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn the_highest_acknowledgement_stays_with_the_instance_that_made_it_first() {
-        let mut evidence = Evidence::default();
+        let mut evidence = AcknowledgedIndexes::default();
         let members = Membership::default();
         for (term, index, run) in [(2, 20, 1), (3, 10, 2), (3, 10, 3), (2, 30, 4)] {
             evidence.note(NodeId(1), acknowledged(term, index, run), &members);
@@ -110,7 +110,7 @@ mod tests {
 
         for node in 0..200 {
             evidence.note(NodeId(node), acknowledged(1, 1, 1), &members);
-            assert!(evidence.acknowledged.len() <= Evidence::LIMIT);
+            assert!(evidence.acknowledged.len() <= AcknowledgedIndexes::LIMIT);
         }
     }
 }

@@ -4,13 +4,13 @@
 //! that it has, so the others remember it:
 //!
 //! 1. The leader notes the last entry that each member has acknowledged, and from which process
-//!    instance. It sends these *acknowledged indexes* ([`Evidence`]) with its heartbeats, and every
+//!    instance. It sends these *acknowledged indexes* ([`AcknowledgedIndexes`]) with its heartbeats, and every
 //!    node keeps them on its disk.
 //! 2. A node that starts asks all members for the acknowledged indexes that they know. It doesn't
 //!    vote until voters that are a majority together with it have answered. Otherwise it could help
 //!    to elect a leader that lacks the lost entries.
 //! 3. If another process instance has acknowledged an entry that the disk lacked when this instance
-//!    started, the disk is *stale* ([`Evidence::is_lost`]). The node records that, and takes no
+//!    started, the disk is *stale* ([`AcknowledgedIndexes::is_lost`]). The node records that, and takes no
 //!    part in Raft until it is rebuilt.
 //!
 //! | rule | reason |
@@ -26,7 +26,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::acknowledged::{Acknowledged, Evidence, Report, Run};
+use super::acknowledged::{Acknowledged, AcknowledgedIndexes, Report, Run};
 use super::clone_check::ProcessInstances;
 use crate::format::Feature;
 use crate::group::core::Core;
@@ -69,7 +69,7 @@ struct MemberLog {
 pub struct DiskCheck {
     /// The term and the last entry on the disk when this process started.
     at_start: (Term, EntryId),
-    evidence: Evidence,
+    evidence: AcknowledgedIndexes,
     /// The nodes that have reported their acknowledged indexes to this process instance; `None`
     /// once they are enough.
     witnesses: Option<BTreeSet<NodeId>>,
@@ -111,7 +111,7 @@ impl DiskCheck {
         check
     }
 
-    pub fn evidence(&self) -> &Evidence {
+    pub fn evidence(&self) -> &AcknowledgedIndexes {
         &self.evidence
     }
 
@@ -213,7 +213,7 @@ impl DiskCheck {
     }
 
     /// Merges the acknowledged indexes that another node knows, and checks this disk against them.
-    fn merge_acknowledged(&mut self, core: &Core, reported: &Evidence) {
+    fn merge_acknowledged(&mut self, core: &Core, reported: &AcknowledgedIndexes) {
         let id = core.raft.id();
         let members = core.raft.membership();
         for (&node, acknowledged) in &reported.acknowledged {

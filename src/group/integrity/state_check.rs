@@ -142,7 +142,7 @@ fn is_up(core: &Core, now: Time, node: NodeId) -> bool {
 
 /// Why this node doesn't trust its state.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::group) enum Doubt {
+pub(in crate::group) enum Distrust {
     /// The state is damaged, or a majority has another one.
     Wrong,
     /// The states differ, and no majority agrees.
@@ -158,7 +158,7 @@ pub(in crate::group) struct Agreement {
     check: Option<StateCheck>,
     /// A node that asked for the hash at an index which is not applied here yet.
     deferred_answer: Option<(NodeId, Index)>,
-    doubt: Option<Doubt>,
+    doubt: Option<Distrust>,
 }
 
 impl Agreement {
@@ -179,7 +179,7 @@ impl Agreement {
 
     /// Whether this node's state has to be replaced by a snapshot.
     fn is_wrong(&self) -> bool {
-        matches!(self.doubt, Some(Doubt::Wrong))
+        matches!(self.doubt, Some(Distrust::Wrong))
     }
 
     fn sample_at(&self, index: Index) -> Option<u64> {
@@ -409,7 +409,7 @@ impl Agreement {
     ) {
         let can_compare = core.fault.is_none() || self.doubt.is_some();
         let stopped_earlier =
-            index > core.applied.index && matches!(self.doubt, Some(Doubt::Undecided));
+            index > core.applied.index && matches!(self.doubt, Some(Distrust::Undecided));
         if !can_compare || self.is_wrong() || (own.is_none() && !stopped_earlier) {
             return;
         }
@@ -422,7 +422,7 @@ impl Agreement {
             Some(_) => {
                 self.distrust_state(
                     core,
-                    Doubt::Wrong,
+                    Distrust::Wrong,
                     format!(
                         "this node's state differs from a majority's at index {index}: a snapshot \
                          will replace it; use another node until then"
@@ -431,7 +431,7 @@ impl Agreement {
             }
             None if self.doubt.is_none() => self.distrust_state(
                 core,
-                Doubt::Undecided,
+                Distrust::Undecided,
                 format!(
                     "the nodes' states differ at index {index}, and no majority agrees: start the \
                      members that are down, or restart one by one, so that each reads its state \
@@ -448,11 +448,11 @@ impl Agreement {
         if core.fault.is_none() || self.doubt.is_some() {
             let why = "this node's keys differ from its state hash, so check its memory: the \
                        leader's snapshot will replace them; if it is the only node, restart it";
-            self.distrust_state(core, Doubt::Wrong, why.to_owned());
+            self.distrust_state(core, Distrust::Wrong, why.to_owned());
         }
     }
 
-    fn distrust_state(&mut self, core: &mut Core, doubt: Doubt, why: String) {
+    fn distrust_state(&mut self, core: &mut Core, doubt: Distrust, why: String) {
         core.fail(why);
         self.doubt = Some(doubt);
         core.wanted_snapshot.wish = self.is_wrong().then_some(Wish::Replace(Index(0)));

@@ -57,7 +57,8 @@ impl Speculation {
         batch: &Batch,
         session: Option<SessionStamp>,
     ) -> Option<Tried> {
-        let Self { running: Some(Running::DryRun(dry_run)), stopwatch, turn, preview, .. } = self
+        let Self { running: Some(Running::DryRun(dry_run)), stopwatch, turn, speculative, .. } =
+            self
         else {
             unreachable!("the dry run has begun")
         };
@@ -65,8 +66,8 @@ impl Speculation {
         stopwatch.resume(now.time);
 
         if dry_run.stamp_ms.is_none() {
-            preview.release(&core.fsm);
-            dry_run.stamp_ms = preview.begin(&core.fsm, core.log_time_ms(now));
+            speculative.release(&core.fsm);
+            dry_run.stamp_ms = speculative.begin(&core.fsm, core.log_time_ms(now));
         }
         let stamp_ms = dry_run.stamp_ms?;
 
@@ -88,16 +89,16 @@ impl Speculation {
                 return None;
             }
 
-            let work_before = preview.changes.work_bytes + preview.changes.opening_bytes;
-            let result = preview.dry_run(&core.fsm, &mut dry_run.run, turn_bytes);
-            let work_after = preview.changes.work_bytes + preview.changes.opening_bytes;
+            let work_before = speculative.changes.work_bytes + speculative.changes.opening_bytes;
+            let result = speculative.dry_run(&core.fsm, &mut dry_run.run, turn_bytes);
+            let work_after = speculative.changes.work_bytes + speculative.changes.opening_bytes;
             turn.tried_bytes += work_after - work_before;
             turn.has_tried_enough = turn.tried_bytes >= turn_bytes.saturating_mul(TURNS_OF_WORK);
 
             match result {
                 Ok(reply) => break reply,
                 // The result of the last command may be larger, because nothing follows it.
-                Err(_) if super::limits::is_too_large(core, preview) => {
+                Err(_) if super::limits::is_too_large(core, speculative) => {
                     return Some(Tried::TooLarge);
                 }
                 Err(Delay::Pause) => {}
@@ -113,10 +114,10 @@ impl Speculation {
             }
         };
 
-        if !preview.is_reliable(&core.fsm, &dry_run.run, core.raft.last().index.0 + 1) {
+        if !speculative.is_reliable(&core.fsm, &dry_run.run, core.raft.last().index.0 + 1) {
             return Some(Tried::GivenUp(dry_run.estimate));
         }
-        let cost = preview.changes.cost(dry_run.estimate.reserve);
+        let cost = speculative.changes.cost(dry_run.estimate.reserve);
         Some(Tried::Measured { cost, reply, stamp_ms })
     }
 }

@@ -1,7 +1,7 @@
 //! The checks that stop a script: on each command that it calls, and on the sum of its changes.
 
 use crate::fsm::entries::import_step::{READ_ONLY, is_kept_out};
-use crate::fsm::speculative::preview::Preview;
+use crate::fsm::speculative::preview::SpeculativeState;
 use crate::group::core::Core;
 use crate::group::members::upgrade::explain_format;
 use crate::lua::Stop;
@@ -38,14 +38,14 @@ pub fn check_commands(core: &Core, batch: &Batch, place: Option<Place>) -> Resul
 
 /// Whether the running batch has added more than memory can be found for. It then has to stop,
 /// because the speculative state itself takes that memory on the leader.
-pub fn is_too_large(core: &Core, preview: &Preview) -> bool {
+pub fn is_too_large(core: &Core, speculative: &SpeculativeState) -> bool {
     let used_bytes = core.fsm.memory_bytes() + core.backlog.growth().likely_bytes;
-    preview.changes.peak_bytes > core.ceiling.room_for_speculation(&core.config, used_bytes)
+    speculative.changes.peak_bytes > core.ceiling.room_for_speculation(&core.config, used_bytes)
 }
 
 /// Checks everything that the running batch has changed so far.
-pub fn check_changes(core: &Core, preview: &Preview) -> Result<(), Stop> {
-    let changes = &preview.changes;
+pub fn check_changes(core: &Core, speculative: &SpeculativeState) -> Result<(), Stop> {
+    let changes = &speculative.changes;
     let exceeds = |what: String| {
         Err(Stop(format!("ERR the script {what}, not applied: split its work into several calls")))
     };
@@ -65,7 +65,7 @@ pub fn check_changes(core: &Core, preview: &Preview) -> Result<(), Stop> {
     if changes.bytes > MAX_ENTRY_BYTES {
         return Err(too_large());
     }
-    if is_too_large(core, preview) {
+    if is_too_large(core, speculative) {
         return Err(Stop(OUT_OF_MEMORY.to_owned()));
     }
     Ok(())

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::fsm::Job;
 use crate::fsm::costs::forecast::Cost;
-use crate::fsm::speculative::preview::Preview;
+use crate::fsm::speculative::preview::SpeculativeState;
 use crate::fsm::speculative::preview::dry_run::DryRun;
 use crate::group::core::Core;
 use crate::group::requests::long_calls::Work;
@@ -94,7 +94,7 @@ pub struct Speculation {
     /// Whether a batch has ever run here. Until then, a turn has nothing to do for the speculative
     /// state.
     pub(super) is_in_use: bool,
-    pub(super) preview: Preview,
+    pub(super) speculative: SpeculativeState,
     /// The term whose entries the speculative state contains.
     term: Term,
 
@@ -152,16 +152,16 @@ impl Speculation {
         self.stopwatch = Stopwatch::default();
         core.log_holder = Some(ticket);
 
-        self.preview.release(&core.fsm);
+        self.speculative.release(&core.fsm);
         let mut budget_bytes = core.config.applied_bytes_per_turn;
-        for entry in core.raft.entries_after(Index(self.preview.seen())) {
+        for entry in core.raft.entries_after(Index(self.speculative.seen())) {
             match &entry.payload {
                 Payload::Command(command) => {
-                    self.preview.follow(&core.fsm, Some(command), &mut budget_bytes)
+                    self.speculative.follow(&core.fsm, Some(command), &mut budget_bytes)
                 }
                 // The same command may have another effect in the next format.
-                Payload::Format { .. } => self.preview.follow_blindly(),
-                _ => self.preview.follow(&core.fsm, None, &mut budget_bytes),
+                Payload::Format { .. } => self.speculative.follow_blindly(),
+                _ => self.speculative.follow(&core.fsm, None, &mut budget_bytes),
             }
         }
     }
@@ -178,7 +178,7 @@ impl Speculation {
             stack.stop();
         }
 
-        self.preview.end(entry.map(|entry| entry.index.0), is_certain);
+        self.speculative.end(entry.map(|entry| entry.index.0), is_certain);
         self.job = None;
         core.log_holder = None;
     }
@@ -191,7 +191,7 @@ impl Speculation {
 
     /// Ends a batch that [needs no entry](Self::needs_no_entry).
     pub fn finish_without_effect(&mut self, core: &mut Core) {
-        self.preview.close_unchanged_keys();
+        self.speculative.close_unchanged_keys();
         self.abandon(core);
     }
 
@@ -200,7 +200,7 @@ impl Speculation {
         if self.term != core.raft.term() {
             self.term = core.raft.term();
             self.abandon(core);
-            self.preview.reset();
+            self.speculative.reset();
             self.clock = Rc::default();
         }
     }
@@ -209,7 +209,7 @@ impl Speculation {
     pub fn on_worked(&mut self, job: Box<Job>) {
         self.is_worker_busy = false;
         if self.job.is_none() {
-            self.preview.finish_job(job);
+            self.speculative.finish_job(job);
         }
     }
 
@@ -239,8 +239,8 @@ impl Speculation {
         }
         self.is_held = wants_next || self.running.is_some();
 
-        self.preview.release(&core.fsm);
-        let has_garbage = self.preview.reclaim(reclaimed_keys);
+        self.speculative.release(&core.fsm);
+        let has_garbage = self.speculative.reclaim(reclaimed_keys);
         has_garbage || wants_next
     }
 }

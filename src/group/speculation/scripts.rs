@@ -20,7 +20,7 @@ use crate::acl::{Calls, Claim};
 use crate::format::Feature;
 use crate::fsm::costs::forecast::{Cost, Measuring, Reserve};
 use crate::fsm::costs::growth::argument_bytes;
-use crate::fsm::speculative::preview::{Delay, Preview};
+use crate::fsm::speculative::preview::{Delay, SpeculativeState};
 use crate::fsm::{Action, Proposal, to_wall_ms};
 use crate::group::admission::memory::check_log;
 use crate::group::core::Core;
@@ -94,7 +94,7 @@ impl Speculation {
 
     /// Whether the finished batch has changed nothing, and its reply rests on the applied state alone.
     pub fn needs_no_entry(&self, batch: &Batch) -> bool {
-        let changes = &self.preview.changes;
+        let changes = &self.speculative.changes;
         let rests_on_log = changes.rests_on_log || self.clock.was_read.get();
         changes.is_empty() && batch.guards.is_empty() && !rests_on_log
     }
@@ -109,7 +109,7 @@ impl Speculation {
         let Some(Running::Script(running)) = &self.running else {
             unreachable!("the batch holds back other writes")
         };
-        proposal_of(core, &mut self.preview, batch, running, reply)
+        proposal_of(core, &mut self.speculative, batch, running, reply)
             .map_err(|stop| refusal(batch, stop))
     }
 
@@ -125,7 +125,7 @@ impl Speculation {
             running: Some(Running::Script(running)),
             stack: Some(stack),
             stopwatch,
-            preview,
+            speculative,
             clock,
             ..
         } = self
@@ -147,21 +147,21 @@ impl Speculation {
 
             let input = match &mut running.need {
                 None => {
-                    preview.release(&core.fsm);
-                    let Some(stamp_ms) = preview.begin(&core.fsm, core.log_time_ms(now)) else {
+                    speculative.release(&core.fsm);
+                    let Some(stamp_ms) = speculative.begin(&core.fsm, core.log_time_ms(now)) else {
                         return Ok(None);
                     };
                     check_at_start(core, batch, running.write_id)?;
 
                     running.place = place_of(core, batch);
                     running.stamp_ms = stamp_ms;
-                    preview.seed = running.seed;
+                    speculative.seed = running.seed;
                     clock.was_read.set(false);
                     let mut setting = setting_of(core, pending, stamp_ms, clock);
                     setting.is_full = running.is_full;
                     // In a transaction, an earlier command may flush or evict the sources.
                     if batch.commands.len() == 1 {
-                        setting.sources_version = preview.sources_version(&core.fsm);
+                        setting.sources_version = speculative.sources_version(&core.fsm);
                     }
                     Resume::Begin(batch.commands.clone(), setting)
                 }
@@ -176,9 +176,9 @@ impl Speculation {
                 Some(Need::Turn) => Resume::With(Ok(Reply::Done)),
                 Some(Need::Reply(commands, claim)) => {
                     check_commands(core, commands, running.place)?;
-                    match run_and_count(core, preview, now.time, commands, claim) {
+                    match run_and_count(core, speculative, now.time, commands, claim) {
                         Ok(reply) => {
-                            check_changes(core, preview)?;
+                            check_changes(core, speculative)?;
                             Resume::With(Ok(reply))
                         }
                         Err(Delay::Pause) => continue,
@@ -218,19 +218,19 @@ fn check_at_start(core: &Core, batch: &Batch, write_id: Option<SessionStamp>) ->
 /// Runs or continues the commands of one call by a script, and counts the keys that they use.
 fn run_and_count(
     core: &mut Core,
-    preview: &mut Preview,
+    speculative: &mut SpeculativeState,
     now: Time,
     commands: &Batch,
     claim: &Claim,
 ) -> Result<Reply, Delay> {
-    let changed_bytes_before = preview.changes.bytes;
-    preview.lookups().begin();
-    let result = preview.run(&core.fsm, commands, core.config.applied_bytes_per_turn);
-    let lookups = preview.lookups().end();
+    let changed_bytes_before = speculative.changes.bytes;
+    speculative.lookups().begin();
+    let result = speculative.run(&core.fsm, commands, core.config.applied_bytes_per_turn);
+    let lookups = speculative.lookups().end();
     core.count_lookups(now, &lookups, commands, claim);
 
     // A write with an effect counts as a use when the script's entry is applied.
-    if result.is_ok() && preview.changes.bytes == changed_bytes_before {
+    if result.is_ok() && speculative.changes.bytes == changed_bytes_before {
         core.note_writes_without_entry(now, commands);
     }
     result
@@ -286,7 +286,7 @@ pub(super) fn setting_of(
 
 fn proposal_of(
     core: &mut Core,
-    Preview { changes, .. }: &mut Preview,
+    SpeculativeState { changes, .. }: &mut SpeculativeState,
     original: &Batch,
     &ScriptState { stamp_ms, seed, write_id, .. }: &ScriptState,
     answers: &Reply,

@@ -10,26 +10,26 @@ use crate::lifecycle::facts::Facts;
 use crate::lifecycle::join_list::JoinList;
 use crate::lifecycle::machine::{Action, Beginning, Event, Lifecycle};
 use crate::lifecycle::plan::{Directory, Plan, StartFlags, plan_start};
-use crate::protocol::peer::{Stage, Standing};
+use crate::protocol::peer::{JoinState, Stage};
 use crate::raft::{ClusterId, Member, Membership, NodeId, Time};
 
 /// The nodes behind each address of a list.
-type Nodes<'a> = &'a [&'a [&'a Standing]];
+type Nodes<'a> = &'a [&'a [&'a JoinState]];
 
 fn own(node: u128) -> Own {
     Own { node, is_willing: true, is_read_replica: false, is_closed: false }
 }
 
-fn standing(node: u128, stage: Stage) -> Standing {
+fn standing(node: u128, stage: Stage) -> JoinState {
     let [client_address, peer_address, list] = [":1", ":2", "x:1,y:1"].map(str::to_owned);
-    Standing { node, name: format!("n{node}"), client_address, peer_address, list, stage }
+    JoinState { node, name: format!("n{node}"), client_address, peer_address, list, stage }
 }
 
-fn waiting(node: u128, voters: &[u128]) -> Standing {
+fn waiting(node: u128, voters: &[u128]) -> JoinState {
     standing(node, Stage::Waiting { voters: voters.to_vec(), is_forced: false })
 }
 
-fn member(node: u128, cluster: u128, has_leader: bool) -> Standing {
+fn member(node: u128, cluster: u128, has_leader: bool) -> JoinState {
     standing(node, Stage::Joined { cluster, has_log: true, has_leader })
 }
 
@@ -37,7 +37,7 @@ fn address(place: usize) -> String {
     format!("{}:1", char::from(b'a' + place as u8))
 }
 
-fn answer(place: usize, nodes: Vec<Standing>) -> Answer {
+fn answer(place: usize, nodes: Vec<JoinState>) -> Answer {
     let address = address(place);
     let silent = Failure::Silent(format!("cannot reach {address}"));
     Answer {
@@ -86,7 +86,7 @@ fn an_empty_node_decides_by_the_answers() {
     let [one, two, three] = &[1, 2, 3].map(|node| waiting(node, &[1, 2, 3]));
     let unready = &waiting(3, &[]);
     let other = &waiting(3, &[1, 3, 4]);
-    let twin = &Standing { name: "n2".into(), ..three.clone() };
+    let twin = &JoinState { name: "n2".into(), ..three.clone() };
     let never = &standing(3, Stage::Unwilling);
     let led = &member(2, 7, true);
     let unled = &member(2, 7, false);

@@ -14,7 +14,7 @@
 //!  rebuild    without a key, an admission that ends with <- Done     -> Rebuild
 //!             <- Role and -> Done, for a running member of format 5     <- Done
 //!  inspection <- LastEntry, if the hello names the cluster of the node
-//!  question   a login, unless a key was proved      <- Standing
+//!  question   a login, unless a key was proved      <- JoinState
 //!  bootstrap  a login      <- Done      -> Offer    <- Done
 //!  invitation a login      <- Done      -> Invitation     <- Done; nothing if a key was proved
 //!  tunnel     -> Signatures      <- Signatures, or Dismissal
@@ -29,7 +29,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use ring::{aead, hmac};
 use subtle::ConstantTimeEq;
 
-use super::standing::{Standing, decode_voters};
+use super::standing::{JoinState, decode_voters};
 use super::{Hello, PeerError};
 use crate::encoding::{Malformed, Reader, Wire, put_bytes, wire_enum};
 use crate::group::{KeyRing, Stamp};
@@ -109,7 +109,7 @@ pub enum Step {
     /// The sender gives up, for this reason.
     Failed(String),
     /// The sender's identity, and whether it belongs to a cluster.
-    Standing(Standing),
+    Standing(JoinState),
     /// The voters of a new cluster in ascending order, and its node key.
     Offer(Vec<u128>, KeyRing),
     /// The name of the node that is to leave its unused cluster; empty if any will do.

@@ -9,8 +9,8 @@ use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, w
 use crate::group::capacity::eviction::MAX_READ_KEYS;
 use crate::group::time::log_clock::{ClockReading, WallReading};
 use crate::group::{
-    Acknowledged, Author, Evidence, Forward, Inquiry, LeaderReply, MasterChoice, MemoryReport,
-    PeerMessage, Report, Run, SentinelReport, SnapshotMessage, StateMessage,
+    Acknowledged, AcknowledgedIndexes, Author, Forward, Inquiry, LeaderReply, MasterChoice,
+    MemoryReport, PeerMessage, Report, Run, SentinelReport, SnapshotMessage, StateMessage,
 };
 use crate::protocol::resp::find_declaration;
 use crate::raft::message::{
@@ -347,7 +347,7 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
         INSTANCE_ANSWER => PeerMessage::RunAnswer(reader.u64()?),
         READ_KEYS => PeerMessage::ReadKeys(decode_list(reader, MAX_READ_KEYS)?),
         MEMORY => PeerMessage::Memory(Wire::decode(reader)?),
-        PROBLEMS => PeerMessage::Problems(decode_list(reader, 2 * Evidence::LIMIT)?),
+        PROBLEMS => PeerMessage::Problems(decode_list(reader, 2 * AcknowledgedIndexes::LIMIT)?),
         APPLIED => PeerMessage::Applied(Wire::decode(reader)?),
         CLIENTS => PeerMessage::Clients(ClientList::decode(reader)?.into()),
         SENTINEL => {
@@ -442,7 +442,7 @@ wire_structs! {
     Report { term, leads, wants_reply, evidence, witnesses = decode_nodes, last, voters = decode_nodes, runs = decode_nodes, silent = decode_nodes }
 }
 
-impl Wire for Evidence {
+impl Wire for AcknowledgedIndexes {
     fn encode(&self, buffer: &mut Vec<u8>) {
         (self.is_lost, Vec::from_iter(self.acknowledged.clone())).encode(buffer);
     }
@@ -455,7 +455,7 @@ impl Wire for Evidence {
 
 /// Reads a list with one item for each node.
 fn decode_nodes<T: Wire>(reader: &mut Reader) -> Result<Vec<T>, Malformed> {
-    decode_list(reader, Evidence::LIMIT)
+    decode_list(reader, AcknowledgedIndexes::LIMIT)
 }
 
 fn decode_list<T: Wire>(reader: &mut Reader, limit: usize) -> Result<Vec<T>, Malformed> {

@@ -95,7 +95,7 @@ mod tests {
         let standing = |stage| {
             let [name, client_address, peer_address, list] =
                 ["a", "a:1", "a:2", "a:1,b:1"].map(str::to_owned);
-            Step::Standing(Standing { node: 1, name, client_address, peer_address, list, stage })
+            Step::Standing(JoinState { node: 1, name, client_address, peer_address, list, stage })
         };
         for step in [
             Step::Open(Intent::Join, proofs.clone()),

@@ -15,7 +15,7 @@ use crate::raft::Membership;
 
 /// What a node tells another one that has it in its `--join` list.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct JoinState {
     /// The identity of the node.
     pub node: u128,
     /// Its name.
@@ -30,8 +30,8 @@ pub struct Standing {
     pub stage: Stage,
 }
 
-impl Standing {
-    /// The maximum length of a string in a [`Standing`].
+impl JoinState {
+    /// The maximum length of a string in a [`JoinState`].
     pub const TEXT_LIMIT_BYTES: usize = Membership::TEXT_LIMIT_BYTES;
 }
 
@@ -75,7 +75,7 @@ pub enum Stage {
 /// These strings are logged, where a line break could forge a line.
 fn text(reader: &mut Reader) -> Result<String, Malformed> {
     let text = reader.string()?;
-    if text.len() > Standing::TEXT_LIMIT_BYTES || text.contains(char::is_control) {
+    if text.len() > JoinState::TEXT_LIMIT_BYTES || text.contains(char::is_control) {
         return Err(Malformed("a name or an address is too long, or has a control character"));
     }
     Ok(text)
@@ -87,7 +87,7 @@ pub(super) fn decode_voters(reader: &mut Reader) -> Result<Vec<u128>, Malformed>
 }
 
 wire_structs! {
-    Standing { node, name = text, client_address = text, peer_address = text, list = text, stage }
+    JoinState { node, name = text, client_address = text, peer_address = text, list = text, stage }
 }
 
 wire_enum! { Stage, "unknown stage of a node";

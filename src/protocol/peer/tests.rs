@@ -12,8 +12,8 @@ use crate::encoding::Wire;
 use crate::format::{Format, Program};
 use crate::group::time::log_clock::{ClockReading, WallReading};
 use crate::group::{
-    Acknowledged, Author, Evidence, Forward, Inquiry, KeyRing, LeaderReply, MemoryReport, NodeKey,
-    Peer, Report, Run, SnapshotMessage, StateMessage,
+    Acknowledged, AcknowledgedIndexes, Author, Forward, Inquiry, KeyRing, LeaderReply,
+    MemoryReport, NodeKey, Peer, Report, Run, SnapshotMessage, StateMessage,
 };
 use crate::raft::message::{
     Append, AppendResponse, Heartbeat, HeartbeatResponse, PreVote, PreVoteResponse, ReadIndex,
@@ -276,7 +276,7 @@ fn the_bytes_of_format_2_do_not_change() {
         term,
         leads: false,
         wants_reply: true,
-        evidence: Evidence { acknowledged, is_lost: true },
+        evidence: AcknowledgedIndexes { acknowledged, is_lost: true },
         witnesses: vec![NodeId(6)],
         last: EntryId::new(2, 7),
         voters: vec![TO],

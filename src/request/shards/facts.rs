@@ -2,7 +2,7 @@
 
 use crate::encoding::{Malformed, Reader, Wire, wire_options, wire_structs};
 use crate::format::Format;
-use crate::slots::{Map, ShardId, Slots, Testimony};
+use crate::slots::{Map, ShardId, Slots, WitnessView};
 
 /// The size of a slot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -76,7 +76,7 @@ pub struct Survey {
     /// The slots that it should serve, and won't before `relink`.
     pub withheld: Slots,
     /// Its view of the shard that sent the probe, according to its map.
-    pub testimony: Testimony,
+    pub testimony: WitnessView,
     /// Its nodes that have a list of named connections.
     pub listing_nodes: Vec<u128>,
     /// The time of the last backup that has ended in this shard, in milliseconds since 1970, or 0.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Change, Details, FIRST_NAME, Map, Report, Shard, ShardId, Slots, Stage, Standing};
+use super::{Change, Details, FIRST_NAME, Map, Report, Shard, ShardId, ShardState, Slots, Stage};
 
 /// No lost shard has given out this many versions more than the others.
 const VERSION_MARGIN: u64 = 1 << 40;
@@ -47,7 +47,7 @@ impl Candidate {
     }
 
     /// Its standing, which is empty if it was never linked.
-    pub fn standing(&self) -> Standing {
+    pub fn standing(&self) -> ShardState {
         self.report.standing.clone().unwrap_or_default()
     }
 
@@ -215,7 +215,7 @@ mod tests {
     fn candidate(id: ShardId, listed: &[ShardId], lineage: Option<u64>) -> Candidate {
         let shards = listed.iter().map(|&id| Shard { id, ..Shard::default() }).collect();
         let map = Map { revision: listed.len() as u64, shards, ..Map::default() };
-        let standing = listed.last().map(|&id| Standing { id, map, ..Standing::default() });
+        let standing = listed.last().map(|&id| ShardState { id, map, ..ShardState::default() });
         let shard = Shard { id, ..Shard::default() };
         let report = Report { shard, standing, keys: 1, ..Report::default() };
         Candidate::new(report, lineage.map(|lineage| Details { lineage, ..Details::default() }))

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use super::topics::Standing;
+use super::topics::TopicState;
 use crate::group::SharedPush;
 use crate::request::call::pubsub::Topic;
 use crate::request::event::MAX_PUSHED_BYTES;
@@ -69,11 +69,11 @@ impl HeldMessages {
         &mut self,
         topic: Topic,
         mut push: SharedPush,
-        standing: impl Fn(u64, &Topic) -> Standing,
+        state: impl Fn(u64, &Topic) -> TopicState,
     ) -> Option<SharedPush> {
         let waits = |connection: &u64| {
             self.queues.get(connection).is_some_and(|queue| {
-                !queue.messages.is_empty() || standing(*connection, &topic) != Standing::Live
+                !queue.messages.is_empty() || state(*connection, &topic) != TopicState::Live
             })
         };
         if self.queues.is_empty() || !push.to.iter().any(waits) {
@@ -101,15 +101,15 @@ impl HeldMessages {
     pub fn release(
         &mut self,
         connection: u64,
-        standing: impl Fn(&Topic) -> Standing,
+        state: impl Fn(&Topic) -> TopicState,
         pushes: &mut Vec<SharedPush>,
     ) {
         let Some(queue) = self.queues.get_mut(&connection) else { return };
         let is_last = queue.requests == 0;
         let is_decided =
-            |message: &mut Rc<Message>| is_last || standing(&message.topic) != Standing::Awaited;
+            |message: &mut Rc<Message>| is_last || state(&message.topic) != TopicState::Awaited;
         while let Some(message) = queue.messages.pop_front_if(is_decided) {
-            if standing(&message.topic) == Standing::Live {
+            if state(&message.topic) == TopicState::Live {
                 pushes.push(message.push_to(connection));
             }
             queue.bytes -= message.size_bytes();
@@ -171,7 +171,7 @@ mod tests {
             let push =
                 SharedPush { to: (0..=100).collect(), tail: tail.clone(), ..Default::default() };
             let topic = (TopicKind::Channel, "news".into());
-            let rest = held.filter(topic, push, |_, _| Standing::Awaited).unwrap();
+            let rest = held.filter(topic, push, |_, _| TopicState::Awaited).unwrap();
             assert_eq!((&rest.to[..], held.overflowed.len()), (&[0][..], expected));
         }
 

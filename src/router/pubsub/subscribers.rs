@@ -17,7 +17,7 @@ use std::time::Duration;
 use super::delivery::Audiences;
 use super::held_messages::HeldMessages;
 use super::starts::Starts;
-use super::topics::{Stage, Standing, Topics, standing_in};
+use super::topics::{Stage, TopicState, Topics, state_in};
 use crate::group::{Group, SharedPush, Ticket};
 use crate::raft::{EntryId, Index, Time};
 use crate::request::call::pubsub::{
@@ -241,7 +241,7 @@ impl Subscribers {
         if is_collecting {
             self.held.end(connection);
         }
-        self.held.release(connection, |topic| standing_in(Some(topics), topic), &mut self.pushes);
+        self.held.release(connection, |topic| state_in(Some(topics), topic), &mut self.pushes);
         if topics.is_empty() {
             self.topics.remove(&connection);
         }
@@ -255,7 +255,7 @@ impl Subscribers {
         let topics = self.topics.get(&connection);
         let is_leaving = |topic: &Topic| {
             pending.changes.get(topic) == Some(&false)
-                && standing_in(topics, topic) == Standing::Live
+                && state_in(topics, topic) == TopicState::Live
         };
         if pending.changes.values().any(|is_on| !is_on) {
             self.held.release_leaving(connection, is_leaving, &mut self.pushes);
@@ -451,9 +451,9 @@ impl Subscribers {
         }
         self.deliveries += delivery.count;
 
-        let standing = |id, topic: &Topic| standing_in(self.topics.get(&id), topic);
+        let state = |id, topic: &Topic| state_in(self.topics.get(&id), topic);
         for (topic, push) in delivery.into_pushes() {
-            if let Some(push) = self.held.filter(topic, push, standing) {
+            if let Some(push) = self.held.filter(topic, push, state) {
                 self.pushes.push(push);
             }
         }

@@ -28,7 +28,7 @@ pub type Topics = BTreeMap<Topic, Asked>;
 
 /// What a connection may get on a topic at present.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum TopicState {
     /// The client knows that it is subscribed.
     Live,
     /// Its SUBSCRIBE isn't confirmed yet.
@@ -37,10 +37,10 @@ pub enum Standing {
     Gone,
 }
 
-pub fn standing_in(topics: Option<&Topics>, topic: &Topic) -> Standing {
+pub fn state_in(topics: Option<&Topics>, topic: &Topic) -> TopicState {
     match topics.and_then(|topics| topics.get(topic)) {
-        Some(Asked { is_live: true, .. }) => Standing::Live,
-        Some(_) => Standing::Awaited,
-        None => Standing::Gone,
+        Some(Asked { is_live: true, .. }) => TopicState::Live,
+        Some(_) => TopicState::Awaited,
+        None => TopicState::Gone,
     }
 }

@@ -1,4 +1,4 @@
-//! Stores the acknowledged indexes ([`Evidence`]): the last entry that each member has acknowledged
+//! Stores the acknowledged indexes ([`AcknowledgedIndexes`]): the last entry that each member has acknowledged
 //! as durable. They show when a member's disk was rolled back.
 //!
 //! The file has two slots of 4 KiB, which are overwritten in turn. So a write needs no space on a
@@ -20,10 +20,13 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::encoding::{Reader, Wire};
-use crate::group::Evidence;
+use crate::group::AcknowledgedIndexes;
 use crate::router::Router;
 use crate::storage::backup::SEED;
 use crate::wal::{Disk, DiskFile, StdDisk};
+
+#[doc(hidden)]
+pub use AcknowledgedFile as EvidenceFile;
 
 const NAME: &str = "acknowledged";
 
@@ -34,7 +37,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Reads the acknowledged indexes in a data directory, and the number of their slot. Without an
 /// intact slot they are empty, and the node learns them from its peers again.
-pub fn load(dir: &Path) -> (u64, Evidence) {
+pub fn load(dir: &Path) -> (u64, AcknowledgedIndexes) {
     let mut bytes = Vec::new();
     if let Ok(file) = std::fs::File::open(dir.join(NAME)) {
         // After an error, the bytes before it may still hold a slot.
@@ -46,7 +49,7 @@ pub fn load(dir: &Path) -> (u64, Evidence) {
 }
 
 /// Returns the number and the content of a slot, if it is intact.
-fn decode_slot(slot: &[u8]) -> Option<(u64, Evidence)> {
+fn decode_slot(slot: &[u8]) -> Option<(u64, AcknowledgedIndexes)> {
     let (crc, body) = slot.split_at(4);
     if crc != crc32fast::hash(body).to_le_bytes() {
         return None;
@@ -56,20 +59,20 @@ fn decode_slot(slot: &[u8]) -> Option<(u64, Evidence)> {
 
 /// Does what [`load`] does, unless the directory has a seed. The file then belongs to the old
 /// member, and stays as it is in case the operator cancels the recovery.
-pub(crate) fn load_own(dir: &Path) -> (u64, Evidence) {
+pub(crate) fn load_own(dir: &Path) -> (u64, AcknowledgedIndexes) {
     if dir.join(SEED).exists() { Default::default() } else { load(dir) }
 }
 
 /// The file in which a running node stores the acknowledged indexes.
-pub struct EvidenceFile {
+pub struct AcknowledgedFile {
     disk: StdDisk,
     /// The content of the newer slot. The lock is held during a write.
-    saved: Mutex<(u64, Evidence)>,
+    saved: Mutex<(u64, AcknowledgedIndexes)>,
     /// Logs the first failure only.
     warning: Once,
 }
 
-impl EvidenceFile {
+impl AcknowledgedFile {
     /// Continues the file in `dir`, which is the directory of `disk`.
     pub fn new(dir: &Path, disk: StdDisk) -> Arc<Self> {
         Arc::new(Self { disk, saved: Mutex::new(load_own(dir)), warning: Once::new() })
@@ -77,7 +80,7 @@ impl EvidenceFile {
 
     /// Makes the acknowledged indexes durable. This blocks. After a failure, the next call tries
     /// again.
-    pub fn save(&self, acknowledged: Evidence) {
+    pub fn save(&self, acknowledged: AcknowledgedIndexes) {
         let mut saved = self.saved.lock().expect("no write panics");
         let (number, previous) = &*saved;
         if acknowledged == *previous {
@@ -95,7 +98,7 @@ impl EvidenceFile {
         }
     }
 
-    fn write(&self, content: &(u64, Evidence), is_first: bool) -> io::Result<()> {
+    fn write(&self, content: &(u64, AcknowledgedIndexes), is_first: bool) -> io::Result<()> {
         let mut body = content.encoded();
         body.resize(SLOT_BYTES - 4, 0);
         let slot = [&crc32fast::hash(&body).to_le_bytes(), &body[..]].concat();
@@ -130,21 +133,22 @@ mod tests {
     use crate::group::{Acknowledged, Run};
     use crate::raft::{EntryId, NodeId};
 
-    fn largest(index: u64) -> Evidence {
+    fn largest(index: u64) -> AcknowledgedIndexes {
         let acknowledged = Acknowledged { entry: EntryId::new(2, index), run: Run(3) };
-        let nodes = (0..Evidence::LIMIT as u128).map(|node| (NodeId(node), acknowledged));
-        Evidence { acknowledged: nodes.collect(), is_lost: index > 1 }
+        let nodes =
+            (0..AcknowledgedIndexes::LIMIT as u128).map(|node| (NodeId(node), acknowledged));
+        AcknowledgedIndexes { acknowledged: nodes.collect(), is_lost: index > 1 }
     }
 
     #[test]
     fn an_interrupted_write_leaves_the_previous_indexes() {
         let dir = tempfile::tempdir().unwrap();
         let disk = StdDisk::open(&dir).unwrap();
-        EvidenceFile::new(dir.path(), disk.clone()).save(Evidence::default());
+        AcknowledgedFile::new(dir.path(), disk.clone()).save(AcknowledgedIndexes::default());
         assert!(!dir.path().join(NAME).exists(), "format 1 has nothing to store in the file");
 
         for index in 1..=4 {
-            EvidenceFile::new(dir.path(), disk.clone()).save(largest(index));
+            AcknowledgedFile::new(dir.path(), disk.clone()).save(largest(index));
             assert_eq!(load(dir.path()), (index, largest(index)));
         }
 

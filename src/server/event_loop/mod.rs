@@ -58,7 +58,7 @@ use tokio::task::{LocalSet, spawn_local};
 use tokio::time::Instant;
 
 use super::config::Settings;
-use super::disk::acknowledged_file::EvidenceFile;
+use super::disk::acknowledged_file::AcknowledgedFile;
 use super::disk::journal::Journal;
 use super::error::StartError;
 use super::front_ends::FrontEnds;
@@ -101,7 +101,7 @@ pub(super) struct EventLoop {
     inbox: Rc<Inbox>,
     peers: Rc<Peers>,
     journal: Rc<Journal>,
-    acknowledged_file: Arc<EvidenceFile>,
+    acknowledged_file: Arc<AcknowledgedFile>,
     reports: Reports,
     front_ends: FrontEnds,
     bell: Bell,

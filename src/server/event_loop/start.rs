@@ -16,7 +16,7 @@ use crate::lifecycle::machine::Beginning;
 use crate::request::tracking::Note;
 use crate::router::Router;
 use crate::server::config::{PeerLimits, Settings};
-use crate::server::disk::acknowledged_file::EvidenceFile;
+use crate::server::disk::acknowledged_file::AcknowledgedFile;
 use crate::server::disk::clock_file;
 use crate::server::disk::history::Keeper;
 use crate::server::disk::journal::Journal;
@@ -101,7 +101,7 @@ impl EventLoop {
             own_requests: Rc::clone(&peers.access.requests),
             peers,
             journal: parts.journal,
-            acknowledged_file: EvidenceFile::new(&settings.data_dir, disk),
+            acknowledged_file: AcknowledgedFile::new(&settings.data_dir, disk),
             reports,
             front_ends,
             bell,

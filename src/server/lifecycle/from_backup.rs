@@ -23,7 +23,7 @@ use crate::server::disk::rebuilt;
 use crate::server::disk::set_aside::{self, HELD, REBUILT, may_remain, own_names, unexpected_file};
 use crate::server::error::StartError;
 use crate::server::system::os;
-use crate::storage::backup::{self, Founder, SEED};
+use crate::storage::backup::{self, InitialMember, SEED};
 use crate::storage::{self, Opened};
 use crate::wal::{self, Disk, Identity, SnapshotReader, StdDisk, WalError};
 
@@ -158,7 +158,7 @@ fn write_cluster(
     cluster: ClusterId,
 ) -> io::Result<(Identity, KeyRing)> {
     let mut seed = SnapshotReader::of_file(disk.open(SEED)?, disk.path(SEED)).map_err(explain)?;
-    let founder = Founder {
+    let founder = InitialMember {
         member: first_member(settings),
         users: group_config(settings, None).founding_changes(),
         journal: wal::Config {

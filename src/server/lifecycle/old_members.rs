@@ -16,7 +16,7 @@ use crate::client::Client;
 use crate::format::Program;
 use crate::group::Peer;
 use crate::lifecycle::decision::Answer;
-use crate::protocol::peer::{Hello, Intent, LinkClass, Stage, Standing, Step};
+use crate::protocol::peer::{Hello, Intent, JoinState, LinkClass, Stage, Step};
 use crate::raft::{ClusterId, EntryId, Member, Membership, NodeId};
 use crate::request::Status;
 use crate::server::peers::auth::access::Access;
@@ -36,9 +36,9 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    pub(crate) fn standing(&self, ClusterId(cluster): ClusterId, has_leader: bool) -> Standing {
+    pub(crate) fn standing(&self, ClusterId(cluster): ClusterId, has_leader: bool) -> JoinState {
         let stage = Stage::Joined { cluster, has_log: true, has_leader };
-        Standing { name: self.member.name.clone(), stage, ..Standing::default() }
+        JoinState { name: self.member.name.clone(), stage, ..JoinState::default() }
     }
 }
 

@@ -16,7 +16,7 @@ use clap::Parser;
 
 use crate::acl::Users;
 use crate::fsm::Fsm;
-use crate::group::{Acknowledged, Evidence};
+use crate::group::{Acknowledged, AcknowledgedIndexes};
 use crate::os;
 use crate::raft::{EntryId, Membership, NodeId, Payload, Term};
 use crate::request::security::LoginMode;
@@ -128,7 +128,7 @@ struct StoppedMember<'a> {
     term: Term,
     last: EntryId,
     /// The acknowledged indexes that it has stored.
-    indexes: Evidence,
+    indexes: AcknowledgedIndexes,
     /// The last members in its log.
     members: Membership,
 }

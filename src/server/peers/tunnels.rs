@@ -26,7 +26,7 @@ use crate::encoding::Wire;
 use crate::format::Feature;
 use crate::group::{Input, Tunnel, TunnelEnd};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Side, Step, decode_tunnel, encode_tunnel};
-use crate::request::shards::{ShardId, Standing, Testimony};
+use crate::request::shards::{ShardId, ShardState, WitnessView};
 
 /// The maximum number of tunnels of a node.
 const MAX_TUNNELS: usize = 1024;
@@ -54,7 +54,7 @@ struct Output {
 /// All tunnels of a node.
 #[derive(Default)]
 pub struct Tunnels {
-    standing: RefCell<Arc<Standing>>,
+    standing: RefCell<Arc<ShardState>>,
     outputs: RefCell<BTreeMap<u64, Rc<Output>>>,
     accepted: Cell<u64>,
 }
@@ -66,7 +66,7 @@ impl Tunnels {
 }
 
 /// Carries out the effects of a turn, after which the node has this standing.
-pub fn dispatch(peers: &Rc<Peers>, standing: Option<&Arc<Standing>>, events: Vec<(u64, Tunnel)>) {
+pub fn dispatch(peers: &Rc<Peers>, standing: Option<&Arc<ShardState>>, events: Vec<(u64, Tunnel)>) {
     if let Some(standing) = standing {
         peers.tunnels.standing.borrow_mut().clone_from(standing);
     }
@@ -161,7 +161,7 @@ async fn connect(
             let text = [&text[..], &encoded].concat();
             let keys = verify(peers, shard, text, signatures).await?;
             if !keys.is_empty()
-                && let Ok(view) = Testimony::decode_all(encoded)
+                && let Ok(view) = WitnessView::decode_all(encoded)
             {
                 submit(peers, id, Tunnel::Dismissed(view));
             }
@@ -206,7 +206,7 @@ pub async fn admit(
 
 /// Returns this shard's view of a sending shard that isn't in the map. A restored copy reports
 /// none.
-fn dismissal_of(peers: &Peers, sender: ShardId) -> Option<Testimony> {
+fn dismissal_of(peers: &Peers, sender: ShardId) -> Option<WitnessView> {
     let own = peers.tunnels.standing.borrow();
     let may_report = own.id == peers.access.ring().cluster && own.is_listed();
     let is_stranger = own.map.get(sender).is_none();

@@ -23,7 +23,7 @@ use super::task::{Principal, Task, TaskContext, poll};
 use crate::acl::Claim;
 use crate::format::Feature;
 use crate::group::{Group, Ticket};
-use crate::request::shards::{Order, ShardId, Stage, Standing};
+use crate::request::shards::{Order, ShardId, ShardState, Stage};
 use reports::Reports;
 
 /// The purpose of a task. Each has at most one task.
@@ -48,7 +48,7 @@ pub struct Duties {
     connection_ids: BTreeMap<Duty, u64>,
     reports: Reports,
     /// The standing for which the probes were last assigned.
-    probed_by: Option<Arc<Standing>>,
+    probed_by: Option<Arc<ShardState>>,
     /// Whether the shard has stored this node's port for clients of Redis Cluster.
     has_named_port: bool,
 }

@@ -7,7 +7,7 @@ use crate::format::{Feature, Format};
 use crate::group::Group;
 use crate::raft::{NodeId, Time};
 use crate::request::client_list::{ClientList, PAUSE_PER_CLIENT};
-use crate::request::shards::{Change, Order, Report, ShardId, Survey, Testimony};
+use crate::request::shards::{Change, Order, Report, ShardId, Survey, WitnessView};
 use crate::shards::errors::Outcome;
 use crate::shards::health::Members;
 use crate::shards::net::Net;
@@ -88,14 +88,14 @@ async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<(Survey, Members)> {
 
 /// Whether another shard's view of this one means that slots have to be fenced, according to the
 /// entries that this node has applied.
-pub fn is_proof(group: &Group, view: &Testimony) -> bool {
+pub fn is_proof(group: &Group, view: &WitnessView) -> bool {
     let own = group.fsm().standing();
     own.is_some_and(|own| own.doubt_after(view).is_some())
 }
 
 /// Fences this shard: it stops serving the slots that might no longer be its own, according to
 /// another shard's view of it. If that fails, the next probe brings that view again.
-pub async fn examine(cx: &TaskContext, view: Testimony) {
+pub async fn examine(cx: &TaskContext, view: WitnessView) {
     // Most often this node merely lags behind its own shard.
     if cx.catch_up().await.is_err() {
         return;

@@ -5,7 +5,7 @@ use crate::request::MemberInfo;
 use crate::request::released::Terms;
 use crate::request::shards::{
     Change, Details, FIRST_NAME, Map, Node, Overview, Report, SLOTS, Settings, Shard, ShardId,
-    Slots, Standing, Survey,
+    ShardState, Slots, Survey,
 };
 use crate::types::hidden::outbox::{OUTBOX, waiting_in};
 
@@ -80,7 +80,7 @@ pub fn report(group: &Group) -> Report {
 
     Report {
         shard,
-        standing: fsm.standing().map(|own| Standing::clone(own)),
+        standing: fsm.standing().map(|own| ShardState::clone(own)),
         index: fsm.serial_at(fsm.applied()),
         keys: fsm.keys(),
         memory_bytes: fsm.memory_bytes(),

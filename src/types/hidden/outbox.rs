@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use crate::collection::{Kind, Name, Rows};
 use crate::encoding::Wire;
-use crate::slots::Standing;
+use crate::slots::ShardState;
 use crate::types::Call;
 use crate::types::base::args::Args;
 use crate::types::base::data::{Content, Data, Outcome};
@@ -35,7 +35,7 @@ commands! {
     group "cluster"
     /// Returns the slots that the shard serves, and those whose keys it stores.
     "_SLOTS"
-    "_slots" 1 [INTERNAL] [] => Query(slots), hidden: &[Standing::KEY];
+    "_slots" 1 [INTERNAL] [] => Query(slots), hidden: &[ShardState::KEY];
     /// Publishes a shard's messages, which begin at a number, unless that was done before.
     "_RELAY shard first-number [message ...]"
     "_relay" -3 [INTERNAL] [] => Change(relay), hidden: &[RELAYED];
@@ -97,9 +97,9 @@ fn decoded<T: Wire>(bytes: Bytes) -> Outcome<T> {
 }
 
 fn slots(_: &Args, data: &Data) -> Outcome {
-    let content = data.object(Standing::KEY.as_bytes())?.map(|object| &object.content);
+    let content = data.object(ShardState::KEY.as_bytes())?.map(|object| &object.content);
     let Some(Content::String(bytes)) = content else { return Err(SYNTAX) };
-    let standing = Standing::from_stored(bytes.clone()).or(Err(SYNTAX))?;
+    let standing = ShardState::from_stored(bytes.clone()).or(Err(SYNTAX))?;
     Ok(Value::Bytes((standing.served(), standing.slots).encoded().into()))
 }
 

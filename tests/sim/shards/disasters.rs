@@ -5,12 +5,12 @@
 //! Slots move in between. The shard loses its own later writes, but no other shard may lose any, and
 //! no client may get an old value of a slot that has left the shard.
 
-use raftcache::group::Evidence;
+use raftcache::group::AcknowledgedIndexes;
 use raftcache::raft::{ClusterId, NodeId};
 use raftcache::request::shards::relink::{Candidate, find_strangers, renewed};
 use raftcache::request::shards::{Details, SLOTS, ShardId, Slots, slot_of};
 use raftcache::request::{Answer, Command, Item, Key, Request};
-use raftcache::storage::backup::{self, Founder, SEED};
+use raftcache::storage::backup::{self, InitialMember, SEED};
 use raftcache::wal::{Disk, Identity, SnapshotReader};
 use rand::seq::IteratorRandom;
 
@@ -37,7 +37,7 @@ pub enum Disaster {
 
 /// The disks of all machines of a shard at one moment.
 pub struct Copy {
-    volumes: Vec<(FaultyDisk, Option<(NodeId, Evidence)>)>,
+    volumes: Vec<(FaultyDisk, Option<(NodeId, AcknowledgedIndexes)>)>,
     leader: usize,
     slots: Slots,
 }
@@ -273,7 +273,7 @@ impl World {
         let now_ms = machine.clock.read(self.now).wall_ms;
         let disk = &machine.disk;
         let mut seed = SnapshotReader::of_file(disk.open(SEED).unwrap(), disk.path(SEED)).unwrap();
-        let founder = Founder { member, users: Vec::new(), journal, now_ms };
+        let founder = InitialMember { member, users: Vec::new(), journal, now_ms };
         let (identity, _) = backup::found(disk, &mut seed, founder).unwrap();
         identity.save(disk).unwrap();
 

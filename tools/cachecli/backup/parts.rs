@@ -6,7 +6,7 @@
 
 use jiff::Timestamp;
 use raftcache::request::call::export::Writer;
-use raftcache::request::shards::{FIRST_NAME, Shard, Standing};
+use raftcache::request::shards::{FIRST_NAME, Shard, ShardState};
 use raftcache::storage::backup;
 use raftcache::wal::{DiskFile, SnapshotReader, WalError};
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ use crate::output::{Shown, size};
 pub struct Part {
     cluster: u128,
     /// `None` in a cluster that never had shards.
-    pub standing: Option<Standing>,
+    pub standing: Option<ShardState>,
     /// The unfinished RDB file of an export, with this part and those before it.
     pub writer: Option<Writer>,
     pub index: u64,
@@ -29,7 +29,7 @@ pub struct Part {
 impl Part {
     pub fn of<F: DiskFile>(
         reader: &SnapshotReader<F>,
-        standing: Option<Standing>,
+        standing: Option<ShardState>,
         writer: Option<Writer>,
     ) -> Result<Self, WalError> {
         let head = backup::head_of(reader)?;
@@ -67,7 +67,7 @@ impl Part {
 
     /// The id of its cluster; with shards, that of the first one.
     pub fn family(&self) -> u128 {
-        let is_further = |own: &&Standing| !own.is_first();
+        let is_further = |own: &&ShardState| !own.is_first();
         self.standing.as_ref().filter(is_further).map_or(self.cluster, |own| own.first)
     }
 
@@ -100,7 +100,7 @@ pub fn next_shard(parts: &[Part]) -> Result<Option<Shard>, Failure> {
 }
 
 /// Checks that a part is the snapshot of `shard`, as the map in `own`, of the first part, lists it.
-fn check_part(part: &Part, shard: Option<&Shard>, own: &Standing) -> Result<(), Failure> {
+fn check_part(part: &Part, shard: Option<&Shard>, own: &ShardState) -> Result<(), Failure> {
     let unlinked = || {
         let name = shard.map_or(&own.name, |shard| &shard.name);
         Failure::Condition(format!(
@@ -117,7 +117,7 @@ fn check_part(part: &Part, shard: Option<&Shard>, own: &Standing) -> Result<(), 
     }
 
     let fenced = [theirs, own].into_iter().find(|standing| standing.marks.doubt.is_some());
-    if let Some(Standing { name, .. }) = fenced {
+    if let Some(ShardState { name, .. }) = fenced {
         return Err(Failure::Condition(format!(
             "shard {name} was rolled back to an old copy: run `cachecli shards relink`"
         )));

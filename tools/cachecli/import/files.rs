@@ -13,7 +13,7 @@ use indicatif::ProgressBar;
 use raftcache::fsm::snapshot::Export;
 use raftcache::request::call::export::{Dialect, Writer};
 use raftcache::request::call::rdb::{Converter, Key, Partial, Product, Record};
-use raftcache::request::shards::Standing;
+use raftcache::request::shards::ShardState;
 use raftcache::storage::backup::{self, Backup};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -39,7 +39,7 @@ pub struct Opened {
 #[derive(Default)]
 pub struct Ending {
     /// The shard's place in its cluster, if this is the backup of a shard.
-    pub standing: Option<Standing>,
+    pub standing: Option<ShardState>,
     /// The number of bytes behind an RDB file, such as the commands of an append-only file.
     pub further_bytes: u64,
 }
@@ -118,7 +118,7 @@ struct BackupAsRdb<R> {
     /// `None` after the last block.
     export: Option<Export>,
     bytes: Cursor<Vec<u8>>,
-    standing: Option<Standing>,
+    standing: Option<ShardState>,
     has_unfinished_import: bool,
     /// The keys that had expired when the backup was taken. The RDB file lacks them.
     expired_keys: u64,
@@ -199,7 +199,7 @@ impl Ending {
     /// that are on their way to it.
     pub fn share(&self) -> Share {
         let of_shard =
-            |own: &Standing| Share { slots: own.slots.clone(), is_first: own.is_first() };
+            |own: &ShardState| Share { slots: own.slots.clone(), is_first: own.is_first() };
         self.standing.as_ref().map_or_else(Share::whole, of_shard)
     }
 }

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use raftcache::request::security::LoginMode;
 use raftcache::request::shards::relink::{Candidate, Kinship, find_strangers, renewed};
-use raftcache::request::shards::{FIRST_NAME, Map, Order, Report, Shard, Stage, Standing};
+use raftcache::request::shards::{FIRST_NAME, Map, Order, Report, Shard, ShardState, Stage};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -125,7 +125,7 @@ async fn check_replaced(options: &Options, all: &[Contact]) -> Result<(), Failur
 async fn is_serving(options: &Options, shard: &Shard) -> bool {
     let report = order_once::<Report>(&mut client_of(options, shard), &Order::Report).await;
     // A shard that was removed may still run, although an old copy lists it.
-    let has_left = |report: &Report| report.standing.as_ref().is_none_or(Standing::is_free);
+    let has_left = |report: &Report| report.standing.as_ref().is_none_or(ShardState::is_free);
     report.is_ok_and(|report| report.shard.id == shard.id && !has_left(&report))
 }
 

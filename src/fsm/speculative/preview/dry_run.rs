@@ -4,7 +4,7 @@
 //! The dry run has the limits of an entry, so its answers show whether the entry would exceed one.
 //! It ignores guards and the step of an import, which decide only whether the commands run at all.
 
-use super::{Delay, Preview, RUNNING, reads_unnamed_keys, steps, tests_version};
+use super::{Delay, RUNNING, SpeculativeState, reads_unnamed_keys, steps, tests_version};
 use crate::fsm::entries::import_step::step_of;
 use crate::fsm::execution::execute::{COMMAND_COST_BYTES, Execution};
 use crate::fsm::execution::job::LongCall;
@@ -50,8 +50,8 @@ fn flushes(command: &Command) -> bool {
     matches!(command, Command::Clear { .. })
 }
 
-impl Preview {
-    /// Continues a dry run that has begun with [`Preview::begin`], until its work reaches `max_bytes`.
+impl SpeculativeState {
+    /// Continues a dry run that has begun with [`SpeculativeState::begin`], until its work reaches `max_bytes`.
     pub fn dry_run(
         &mut self,
         fsm: &Fsm,

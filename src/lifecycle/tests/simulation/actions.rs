@@ -9,7 +9,7 @@ use crate::lifecycle::calls::CallKind;
 use crate::lifecycle::decision::{Answer, Failure};
 use crate::lifecycle::machine::{Action, Event};
 use crate::lifecycle::plan::Contents;
-use crate::protocol::peer::{Stage, Standing};
+use crate::protocol::peer::{JoinState, Stage};
 use crate::raft::{ClusterId, NodeId, Time};
 use crate::wal::Identity;
 
@@ -136,7 +136,7 @@ impl World {
             self.receive_call(to, self.call_from(from, CallKind::Question, log.cluster));
         }
 
-        let standing = Standing {
+        let standing = JoinState {
             node,
             name: self.hosts[to].flags.name.clone(),
             client_address: address.clone(),

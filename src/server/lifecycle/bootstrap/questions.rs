@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use crate::format::Feature;
 use crate::group::KeyRing;
 use crate::lifecycle::decision::{Answer, Failure};
-use crate::protocol::peer::{Hello, Intent, LinkClass, Stage, Standing, Step};
+use crate::protocol::peer::{Hello, Intent, JoinState, LinkClass, Stage, Step};
 use crate::raft::{Member, Membership, NodeId};
 use crate::server::lifecycle::handle::Handle;
 use crate::server::lifecycle::join::{PROBE_TIMEOUT, find_peer_address, first_release_status};
@@ -32,7 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 /// A node that a listed address leads to.
 struct Reached {
-    node: Standing,
+    node: JoinState,
     /// Whether it has proved the node key or the password.
     is_proved: bool,
 }
@@ -77,7 +77,7 @@ async fn ask_address(address: String, lifecycle: &Handle, peers: &Peers) -> Answ
     nodes.sort_by_key(|node| node.node);
     nodes.dedup_by_key(|node| node.node);
 
-    let is_member = |node: &Standing| matches!(node.stage, Stage::Joined { .. });
+    let is_member = |node: &JoinState| matches!(node.stage, Stage::Joined { .. });
     let refusal = errors.iter().find(|error| error.kind() == io::ErrorKind::PermissionDenied);
     let nodes = match refusal {
         Some(error) if !nodes.iter().any(is_member) => {
@@ -144,9 +144,9 @@ async fn ask_node(address: &str, peers: &Peers) -> io::Result<Reached> {
 
 /// Recognises an empty node, and the original of a copy, without their password. A restored node
 /// needs none, because its users come from the backup.
-async fn find_harmless(address: &str, lifecycle: &Handle, peers: &Peers) -> Option<Standing> {
+async fn find_harmless(address: &str, lifecycle: &Handle, peers: &Peers) -> Option<JoinState> {
     if peers.probe_address(address).await.is_ok_and(|peer| peer.cluster.is_none()) {
-        return Some(Standing::default());
+        return Some(JoinState::default());
     }
 
     let original = lifecycle.machine().original()?;
@@ -162,7 +162,7 @@ async fn find_harmless(address: &str, lifecycle: &Handle, peers: &Peers) -> Opti
 }
 
 /// Asks a node of version 0.1 as a client would.
-async fn ask_first_release(socket: &str) -> io::Result<Standing> {
+async fn ask_first_release(socket: &str) -> io::Result<JoinState> {
     let status = first_release_status(socket).await?;
     if status.cluster == 0 {
         return Err(denied("it runs version 0.1, which can't bootstrap a cluster with others"));
@@ -170,7 +170,7 @@ async fn ask_first_release(socket: &str) -> io::Result<Standing> {
 
     let has_log = status.last > 0;
     let has_leader = status.leader.is_some();
-    Ok(Standing {
+    Ok(JoinState {
         node: status.node,
         name: status.name,
         client_address: socket.to_owned(),
@@ -203,7 +203,7 @@ pub async fn answer(
     let mut list = String::new();
     if sender.cluster.is_none() {
         list = lifecycle.machine().addresses().join(",").replace(char::is_control, "");
-        list.truncate(list.floor_char_boundary(Standing::TEXT_LIMIT_BYTES));
+        list.truncate(list.floor_char_boundary(JoinState::TEXT_LIMIT_BYTES));
     }
 
     // An older caller can't read the newer stages.
@@ -217,7 +217,7 @@ pub async fn answer(
         stage = Stage::Unwilling;
     }
 
-    let own = Standing {
+    let own = JoinState {
         node: sender.node.0,
         name: sender.name,
         client_address: sender.client_address,

@@ -9,11 +9,11 @@ use std::path::Path;
 
 use clap::Parser;
 
-use crate::group::Evidence;
+use crate::group::AcknowledgedIndexes;
 use crate::raft::ClusterId;
 use crate::server::Flags;
 use crate::server::config::Settings;
-use crate::server::disk::acknowledged_file::EvidenceFile;
+use crate::server::disk::acknowledged_file::AcknowledgedFile;
 use crate::server::disk::key_file;
 use crate::server::disk::set_aside::{INVITED, LEAVING, REBUILT, ROLE, names_in};
 use crate::server::lifecycle::rebuild;
@@ -37,8 +37,8 @@ const CONTENTS: [Contents; 11] = [
     ("a member", |dir| drop(member(dir))),
     ("another member", |dir| drop(start_with(dir, "--id=other"))),
     ("a member that was rolled back", |dir| {
-        let file = EvidenceFile::new(dir, member(dir).disk);
-        file.save(Evidence { is_lost: true, ..Evidence::default() });
+        let file = AcknowledgedFile::new(dir, member(dir).disk);
+        file.save(AcknowledgedIndexes { is_lost: true, ..AcknowledgedIndexes::default() });
     }),
     ("a member without its log", |dir| {
         drop(member(dir));
