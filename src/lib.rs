@@ -223,3 +223,7 @@ pub mod mutants;
 mod old_paths;
 #[cfg(feature = "server")]
 pub mod os;
+
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use lua::isolated::isolated_interpreter;

@@ -13,6 +13,7 @@
 //! | `libraries.rs` | `cjson`, `cmsgpack`, `bit`, `struct`, and stock functions that have to tick |
 //! | `convert.rs` | Lua's values to arguments and replies, and back |
 //! | `guard.rs` | the limits on time and memory |
+//! | `isolated.rs` | scripts without a node, for the fuzzer |
 //!
 //! # The sandbox
 //!
@@ -37,6 +38,7 @@ mod commands;
 mod convert;
 mod guard;
 mod host;
+pub(crate) mod isolated;
 mod libraries;
 mod natives;
 mod sandbox;

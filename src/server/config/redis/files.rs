@@ -16,6 +16,14 @@ const MAX_DEPTH: usize = 16;
 /// The maximum number of files that are read.
 const MAX_FILES: usize = 1024;
 
+/// Returns the directives in a text. It starts at the maximum depth, so an `include` is refused
+/// before any file is looked up.
+pub fn parse_without_includes(content: &[u8]) -> Result<Directives, String> {
+    let mut reader = Reader { depth: MAX_DEPTH, ..Reader::default() };
+    reader.add_lines(Path::new("redis.conf"), content)?;
+    Ok(reader.directives)
+}
+
 /// Collects the directives of files and flags.
 #[derive(Default)]
 pub struct Reader {

@@ -13,6 +13,7 @@
 //! | `ports` | finds the addresses to listen on, and applies protected mode |
 //! | `tunables` | reads the settings that CONFIG SET changes |
 //! | `data` | refuses to hide the data of a Redis |
+//! | `isolated` | checks a text without files or sockets, for the fuzzer |
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../../../docs/use/redis-conf.md"))]
 
@@ -20,6 +21,7 @@ mod arguments;
 pub(in crate::server) mod data;
 mod directive;
 mod files;
+mod isolated;
 mod own_flags;
 mod ports;
 mod table;
@@ -41,6 +43,8 @@ use crate::server::system::os;
 use arguments::Arguments;
 use directive::Directives;
 use files::Reader;
+#[doc(hidden)]
+pub use isolated::check_isolated;
 use own_flags::Translation;
 pub use table::rows_for_manual;
 
