@@ -31,6 +31,8 @@ SETTINGS  = NODES=$(NODES) HOST=$(HOST) PORT_BASE=$(PORT_BASE) PEER_BASE=$(PEER_
 COMPARISON = --manifest-path tools/bench/Cargo.toml --target-dir '$(TARGET)'
 # So is the soak, which shares no code with the product.
 SOAK       = --manifest-path tools/soak/Cargo.toml --target-dir '$(TARGET)'
+# And so is the fuzzer. This is for its lints; tools/fuzz/run.sh makes the instrumented build.
+FUZZER     = --manifest-path tools/fuzz/Cargo.toml --target-dir '$(TARGET)'
 # The client for etcd needs protoc and its include files.
 PROTOBUF   = $(shell ls "$$(dirname "$$(command -v protoc)")/../include/google/protobuf/descriptor.proto" 2>/dev/null)
 # The tests that need speed share one build.
@@ -60,7 +62,7 @@ ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($
 
 .PHONY: help demo test test-all build build-nodes dist install run runfollower1 runfollower2 \
         runset runget cluster clean clean-data check lint fix docs bench bench-build bench-release \
-        instructions sim mutants soak clients upgrades memcheck verify hosts platforms
+        instructions sim mutants soak clients upgrades memcheck fuzz verify hosts platforms
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9%-]+:.*## / { sub("%", "N", $$1); printf "make %-13s %s\n", $$1, $$2 }' Makefile
@@ -145,6 +147,9 @@ else
 		scripts::a_script_waits scripts::a_forwarded_script
 endif
 
+fuzz: ## fuzz each parser under AddressSanitizer for FUZZ_SECONDS=300; ONLY='resp log' selects targets, ONLY=resp INPUT=file replays a finding
+	@CARGO='$(CARGO)' bash tools/fuzz/run.sh '$(TARGET)/fuzz' $(ONLY)
+
 # The soak gets no SETTINGS, because their SHARDS would keep it from choosing the number of shards.
 soak: PROFILE = release
 soak: RUN_SOAK = PATH="$(SERVERS)/redis/bin:$$PATH" RESULTS='$(TARGET)/soak' '$(TARGET)/debug/raftcache-soak'
@@ -184,6 +189,7 @@ verify: ## run the long checks that .ci/run leaves out
 	$(MAKE) demo PROFILE=optimized
 	$(MAKE) mutants
 	$(MAKE) memcheck
+	$(MAKE) fuzz FUZZ_SECONDS=15
 	$(MAKE) platforms
 	$(MAKE) soak MINUTES=5 SHARDS=1 PROFILE=packaged
 	FUZZ_SECONDS=60 $(CARGO) test --locked --lib types::rdb
@@ -202,20 +208,24 @@ lint: ## check only format, lints and documentation
 	$(CARGO) fmt --check
 	$(CARGO) fmt --check --manifest-path tools/bench/Cargo.toml
 	$(CARGO) fmt --check --manifest-path tools/soak/Cargo.toml
+	$(CARGO) fmt --check --manifest-path tools/fuzz/Cargo.toml
 	$(CARGO) clippy --locked --all-targets -- -D warnings
 	@# That leaves out the second tier of tests.
 	$(CARGO) clippy --locked --test '*' -- -D warnings
 	$(CARGO) clippy --locked --lib --no-default-features -- -D warnings
 	$(CARGO) clippy --locked --all-targets $(COMPARISON) -- -D warnings
 	$(CARGO) clippy --locked --all-targets $(SOAK) -- -D warnings
+	$(CARGO) clippy --locked $(FUZZER) -- -D warnings
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked --no-deps
 
 fix: ## format the code, and fix what the lints can fix
 	$(CARGO) clippy --locked --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) clippy --locked --test '*' --fix --allow-dirty --allow-staged
+	$(CARGO) clippy --locked --bins $(FUZZER) --fix --allow-dirty --allow-staged
 	$(CARGO) fmt
 	$(CARGO) fmt --manifest-path tools/bench/Cargo.toml
 	$(CARGO) fmt --manifest-path tools/soak/Cargo.toml
+	$(CARGO) fmt --manifest-path tools/fuzz/Cargo.toml
 
 docs: ## write the manual's tables of flags, commands, warnings, metrics and Redis' settings
 	RECORD=1 $(CARGO) test --locked --test repository --test compatibility -- the_table_of_warnings the_table_of_metrics \

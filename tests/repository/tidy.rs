@@ -154,7 +154,8 @@ const FOLDERS: [(&str, &str); 8] = [
 
 /// Returns all Rust files of the project.
 pub fn all_sources() -> impl Iterator<Item = PathBuf> {
-    let folders = ["src", "tools/cachecli", "tools/bench/src", "tools/soak/src", "tests"];
+    let folders =
+        ["src", "tools/cachecli", "tools/bench/src", "tools/fuzz/src", "tools/soak/src", "tests"];
     folders.into_iter().flat_map(sources)
 }
 
