@@ -155,8 +155,8 @@ pub struct Core {
     pub wanted_snapshot: WantedSnapshot,
     /// The events that the router wants.
     pub interests: Interests,
-    /// Whether a snapshot has replaced the state since the router last took them.
-    pub has_gap: bool,
+    /// Whether a snapshot has replaced the state since the router last took the events.
+    pub has_skipped_events: bool,
     /// Why this node doesn't serve clients, if so.
     pub fault: Option<String>,
     /// Whether the node serves no keys because a shard expects another cluster at its address.
@@ -196,7 +196,7 @@ impl Core {
             last_seal: EntryId::ZERO,
             last_slot_change: EntryId::ZERO,
             interests: Interests::default(),
-            has_gap: false,
+            has_skipped_events: false,
             fault: None,
             awaits_link: false,
             out: Effects::default(),
@@ -274,7 +274,7 @@ impl Core {
     /// Without such settings, a default limit grows with the data until the node has caught up.
     /// Otherwise a start in a smaller container would evict keys that the operator never meant to
     /// give up.
-    pub fn note_memory(&mut self) {
+    pub fn update_memory_peak_and_limit(&mut self) {
         let bytes = self.fsm.memory_bytes();
         self.counts.peak_memory_bytes = self.counts.peak_memory_bytes.max(bytes);
 

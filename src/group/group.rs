@@ -29,7 +29,7 @@ use super::time::offset::WallClocks;
 use super::time::ticks;
 use crate::format::Feature;
 use crate::fsm::Fsm;
-use crate::raft::{Message, NodeId, Raft, Ready, Role, Term, Time};
+use crate::raft::{EntryId, Message, NodeId, Raft, Ready, Role, Term, Time};
 use crate::request::event::Event;
 use crate::request::shards::FIRST_NAME;
 use crate::request::{ErrorKind, MemoryChange, Reply};
@@ -78,7 +78,7 @@ impl Group {
         snapshots.own.newest = newest;
         let mut core = Core::new(config, raft, fsm);
         let memory = Memory::new(&core);
-        core.note_memory();
+        core.update_memory_peak_and_limit();
 
         Self {
             agreement: Agreement::of(core.raft.applied_membership()),
@@ -324,19 +324,19 @@ impl Group {
     pub(crate) fn decide(&mut self, now: Now) -> Turn {
         let core = &mut self.core;
         if let Some(stopping) = &mut self.stopping {
-            stopping.advance(core, now.time);
+            stopping.hand_over_leadership(core, now.time);
         }
 
-        self.instances.advance(core, now.time);
+        self.instances.close_unresponsive(core, now.time);
         self.disk_check.restrain_raft(core, &self.instances, now.time);
 
         key_rotation::begin_turn(core);
         let stops = self.stopping == Some(Stopping::NoSuccessor);
-        self.tasks.advance(core, now.time, &self.memory, stops);
-        self.replacements.advance(core, now.time);
-        self.passwords.advance(core, now);
-        self.wall_clocks.advance(core, now);
-        self.memory.advance(core, now);
+        self.tasks.take_next_steps(core, now.time, &self.memory, stops);
+        self.replacements.take_next_steps(core, now.time);
+        self.passwords.compare_with_members(core, now);
+        self.wall_clocks.share_and_correct_offset(core, now);
+        self.memory.report_or_propose_settings(core, now);
         ticks::tick(core, &self.queues.reads, now);
         victims::evict(core, now);
 
@@ -346,51 +346,85 @@ impl Group {
     }
 
     /// The second step: applies entries, serves reads, and continues snapshots and state checks.
-    pub(crate) fn serve(&mut self, now: Now, turn: &mut Turn, listener: &mut dyn Listener) {
-        let Self { core, queues, snapshots, agreement, .. } = self;
+    pub(crate) fn apply_and_answer(
+        &mut self,
+        now: Now,
+        turn: &mut Turn,
+        listener: &mut dyn Listener,
+    ) {
         if let Some(meta) = &turn.ready.restore {
-            snapshots.restore(core, meta.last);
-            queues.on_restored(core);
-            core.has_gap = true;
-            agreement.on_state_replaced(core);
-            core.early_users.take_if(|early| early.are_outdated(&core.raft));
+            self.restore_snapshot(meta.last);
+        }
+        self.apply_committed(now, turn, listener);
+        self.adapt_to_applied_state(now.time);
+
+        if self.core.fault.is_none() {
+            // The state lacks keys until a received snapshot is fully loaded.
+            let has_keys = !self.core.raft.is_loading();
+            if has_keys {
+                turn.has_more_work |= self.queues.serve_ready(&mut self.core, now);
+            }
+            self.continue_snapshots(now, turn);
+        } else {
+            // A node with a fault sends no snapshots, so Raft must not wait for them.
+            for &node in &turn.ready.snapshot_to {
+                self.core.raft.snapshot_ended(node);
+            }
         }
 
+        // Even a node with a fault downloads the snapshot that is to replace its state.
+        if self.core.wanted_snapshot.replaces_state() {
+            self.snapshots.request_snapshot_and_chunks(&mut self.core, now.time);
+        }
+        self.agreement.compare_states(&mut self.core, now.time);
+        self.abandon_untrusted_snapshot();
+    }
+
+    /// Replaces the state with that of the received snapshot, which ends at the entry `last`.
+    fn restore_snapshot(&mut self, last: EntryId) {
+        let core = &mut self.core;
+        self.snapshots.restore(core, last);
+        self.queues.on_restored(core);
+        core.has_skipped_events = true;
+        self.agreement.on_state_replaced(core);
+
+        // The users that were known at the start stand in only until the state has caught up.
+        core.early_users.take_if(|early| early.are_outdated(&core.raft));
+    }
+
+    /// Applies this turn's share of the entries, and records events if the router wants any.
+    fn apply_committed(&mut self, now: Now, turn: &mut Turn, listener: &mut dyn Listener) {
+        let Self { core, queues, agreement, applier, .. } = self;
         core.fsm.listen(core.interests.any());
+        // This node may send more classes of keyspace notifications than the cluster has enabled.
         core.fsm.set_own_classes(core.config.own_classes);
+
         // A leader that doesn't know log time yet applies nothing, so reads and writes wait.
         if core.clock.undecided_until.is_none() {
-            turn.has_more_work |= self.applier.apply(core, queues, agreement, now, listener);
+            turn.has_more_work |= applier.apply(core, queues, agreement, now, listener);
         }
+    }
 
-        core.note_memory();
-        snapshots.outgrown.advance(core);
-        self.lag.advance(core, now.time);
+    /// Follows what applying may have changed: the data's size, the lag and the cluster's settings.
+    fn adapt_to_applied_state(&mut self, now: Time) {
+        let core = &mut self.core;
+        core.update_memory_peak_and_limit();
+        self.snapshots.outgrown.stop_replica_if_too_small(core);
+        self.lag.measure_and_react(core, now);
+
         core.raft.set_delivery_reports(core.fsm.format().has(Feature::DeliveryReports));
         if let Some(timeout) = core.fsm.election_timeout() {
-            core.raft.set_election_timeout(now.time, timeout.duration());
+            core.raft.set_election_timeout(now, timeout.duration());
         }
+    }
 
-        if core.fault.is_none() {
-            let has_keys = !core.raft.is_loading();
-            if has_keys {
-                turn.has_more_work |= queues.serve_ready(core, now);
-            }
-            snapshots.backups.advance(core, &mut snapshots.own, queues.confirmed);
-            snapshots.send_snapshots(core, now.time, &turn.ready.snapshot_to);
-            snapshots.skip_backlog(core, now.time, &self.lag);
-            turn.has_more_work |= snapshots.advance(core, now);
-        } else {
-            for &node in &turn.ready.snapshot_to {
-                core.raft.snapshot_ended(node);
-            }
-        }
-
-        if core.wanted_snapshot.replaces_state() {
-            snapshots.advance_receiving(core, now.time);
-        }
-        agreement.advance(core, now.time);
-        self.abandon_untrusted_snapshot();
+    /// Finds out which snapshots the backups, the followers and this node need, and works on them.
+    fn continue_snapshots(&mut self, now: Now, turn: &mut Turn) {
+        let Self { core, queues, snapshots, lag, .. } = self;
+        snapshots.backups.prepare_copies(core, &mut snapshots.own, queues.confirmed);
+        snapshots.send_snapshots(core, now.time, &turn.ready.snapshot_to);
+        snapshots.skip_backlog(core, now.time, lag);
+        turn.has_more_work |= snapshots.take_and_transfer(core, now);
     }
 
     /// Says whether the next entries have to record their events.
@@ -404,8 +438,8 @@ impl Group {
     /// Removes the events of the finished entries.
     pub(crate) fn take_events(&mut self) -> Vec<Event> {
         let mut events = self.core.fsm.take_events();
-        if self.core.has_gap {
-            self.core.has_gap = false;
+        if self.core.has_skipped_events {
+            self.core.has_skipped_events = false;
             events.insert(0, Event::Gap);
         }
         events
@@ -416,6 +450,7 @@ impl Group {
         let Turn { ready, mut has_more_work } = turn;
         let core = &mut self.core;
         has_more_work |= core.fsm.reclaim(RECLAIM_KEYS_PER_TURN);
+        // The draft of a large entry has to survive a turn that had no time for its request.
         if self.speculation.is_turn_full() {
             core.draft.keep();
         }

@@ -40,7 +40,7 @@ impl Router {
             entries: watches || !subscribers.starts.is_empty(),
         });
 
-        group.serve(now, turn, &mut WhileApplying { forwarding, clients });
+        group.apply_and_answer(now, turn, &mut WhileApplying { forwarding, clients });
         self.pass_on_events(now.time);
     }
 
@@ -60,7 +60,7 @@ impl Router {
         forwarding.delayed.release(clients, now, group.applied());
 
         let has_new_directory =
-            sentinel.advance(group, monitor, &subscribers.audiences, clients, now);
+            sentinel.refresh_directory(group, monitor, &subscribers.audiences, clients, now);
         if has_new_directory {
             self.shards.set_directory(&sentinel.directory);
         }

@@ -221,7 +221,7 @@ impl Router {
         let Self { group, clients, pathfinder, .. } = self;
         group.update_role(now);
         clients.take_outputs(group);
-        pathfinder.advance(group, now.time, &mut clients.outbox.messages);
+        pathfinder.search_for_relay(group, now.time, &mut clients.outbox.messages);
         self.dispatch_waiting(now)
     }
 
@@ -245,7 +245,7 @@ impl Router {
         let Clients { waiters, outbox, unsettled, .. } = &mut self.clients;
         unsettled.note_applied(self.group.applied());
 
-        let attempts = waiters.advance(&self.group, now, &mut outbox.replies);
+        let attempts = waiters.expire_and_wake(&self.group, now, &mut outbox.replies);
         let mut has_moved = !attempts.is_empty();
         for (ticket, attempt, claim) in attempts {
             self.accept_new(now, ticket, attempt, claim);
@@ -314,14 +314,14 @@ impl Router {
             return Some(now);
         }
         let mut earliest = EarliestDeadline::default();
-        earliest.note_any(group_wake_at);
-        earliest.note_any(self.timeouts.wake_at(group, &clients.connections, now));
-        earliest.note_any(forwarding.sent.deadline());
-        earliest.note_any(forwarding.delayed.wake_at());
-        earliest.note_any(self.pathfinder.wake_at());
-        earliest.note_any(clients.waiters.wake_at(group));
-        earliest.note_any(clients.waiter_order.wake_at);
-        earliest.note_any(clients.unsettled.wake_at(now));
+        earliest.include_any(group_wake_at);
+        earliest.include_any(self.timeouts.wake_at(group, &clients.connections, now));
+        earliest.include_any(forwarding.sent.deadline());
+        earliest.include_any(forwarding.delayed.wake_at());
+        earliest.include_any(self.pathfinder.wake_at());
+        earliest.include_any(clients.waiters.wake_at(group));
+        earliest.include_any(clients.waiter_order.wake_at);
+        earliest.include_any(clients.unsettled.wake_at(now));
         earliest.at()
     }
 }

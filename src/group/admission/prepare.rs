@@ -145,6 +145,8 @@ impl Group {
         admission
     }
 
+    /// Continues the dry run of a batch, and admits the batch by its measured cost. If the dry run
+    /// is given up, the estimate decides.
     fn admit_after_dry_run(&mut self, now: Now, pending: &mut PendingRequest) -> Stage<Admission> {
         let core = &mut self.core;
         let Request::Run { batch, session, .. } = &pending.request else {

@@ -56,7 +56,7 @@ pub struct KeyHolders {
 
 impl KeyHolders {
     /// Records the end of a visit.
-    pub fn note(&mut self, node: NodeId, now: Time, visit: Visit) {
+    pub fn record_visit(&mut self, node: NodeId, now: Time, visit: Visit) {
         if let Ok(stamp) = visit.stored {
             self.confirmed.insert(node, stamp);
         }
@@ -93,7 +93,7 @@ mod tests {
         let down = || Err("down".to_owned());
         let lags = [Ok((1, 1)), down(), Ok((1, 2)), down()].map(|stored| {
             let visit = Visit { offered: ring.stamp, stored, tls_problem: None };
-            holders.note(NodeId(1), Time::ZERO, visit);
+            holders.record_visit(NodeId(1), Time::ZERO, visit);
             holders.lags(NodeId(1), &ring)
         });
         assert_eq!(lags, [true, true, false, false]);

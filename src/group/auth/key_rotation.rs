@@ -34,7 +34,7 @@ pub fn on_report(core: &mut Core, now: Time, report: KeyReport) {
             }
             core.keys.ring = Some(ring);
         }
-        KeyReport::Visited(node, visit) => core.keys.note(node, now, visit),
+        KeyReport::Visited(node, visit) => core.keys.record_visit(node, now, visit),
     }
 }
 

@@ -37,7 +37,7 @@ pub struct Passwords {
 
 impl Passwords {
     /// Logs changes, tells the members this node's tag, and offers a password that all have.
-    pub fn advance(&mut self, core: &mut Core, now: Now) {
+    pub fn compare_with_members(&mut self, core: &mut Core, now: Now) {
         if now.time < self.next_at || !core.is_current() {
             return;
         }

@@ -24,7 +24,7 @@ pub(in crate::group) struct Outgrown {
 
 impl Outgrown {
     /// Checks the size of the applied state, and asks for a later state if one was too large.
-    pub fn advance(&mut self, core: &mut Core) {
+    pub fn stop_replica_if_too_small(&mut self, core: &mut Core) {
         if let Some(machine_bytes) = replica_machine_bytes(core)
             && let Some(settings) = core.fsm.memory_settings()
             && core.fault.is_none()

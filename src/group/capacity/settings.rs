@@ -97,7 +97,7 @@ impl Memory {
     }
 
     /// As a follower, sends this node's report. As the leader, proposes settings that have changed.
-    pub fn advance(&mut self, core: &mut Core, now: Now) {
+    pub fn report_or_propose_settings(&mut self, core: &mut Core, now: Now) {
         let is_due = self.last_term != core.raft.term() || self.next_at <= now.time;
         // The first settings follow the entry of an upgrade at once, so that they are those of the
         // leader that was asked for it.

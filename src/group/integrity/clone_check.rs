@@ -186,7 +186,7 @@ impl ProcessInstances {
     }
 
     /// Closes the connections of process instances that haven't answered in time.
-    pub fn advance(&mut self, core: &mut Core, now: Time) {
+    pub fn close_unresponsive(&mut self, core: &mut Core, now: Time) {
         if self.questions.is_empty() && self.refused_by.is_empty() && self.doubled.is_empty() {
             return;
         }

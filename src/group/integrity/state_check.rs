@@ -84,7 +84,7 @@ impl StateCheck {
     /// Stores the answer of a member. An answer without a hash doesn't replace an earlier one with
     /// a hash, because the member may just have forgotten it. But once the majority is known, it
     /// means that the member is replacing its state.
-    fn note(&mut self, from: NodeId, hash: Option<u64>) {
+    fn store_answer(&mut self, from: NodeId, hash: Option<u64>) {
         let known = self.answers.entry(from).or_insert(hash);
         if hash.is_some() || self.majority.is_some() {
             *known = hash;
@@ -236,7 +236,7 @@ impl Agreement {
                     && check.index == index
                     && core.raft.membership().contains(from)
                 {
-                    check.note(from, hash);
+                    check.store_answer(from, hash);
                     // More answers may already have arrived in this turn, so it isn't late yet.
                     let is_late = false;
                     self.evaluate_check(core, now.time, is_late);
@@ -270,7 +270,7 @@ impl Agreement {
     }
 
     /// Continues the state check if this node leads.
-    pub fn advance(&mut self, core: &mut Core, now: Time) {
+    pub fn compare_states(&mut self, core: &mut Core, now: Time) {
         if !core.leads {
             self.check = None;
             return;

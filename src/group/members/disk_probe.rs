@@ -16,6 +16,7 @@ pub struct DiskProbe {
 
 impl DiskProbe {
     /// Holds back a change until `needed` of these nodes have stored an empty entry.
+    /// Returns `None` once the change may proceed.
     pub fn await_stored(
         &mut self,
         core: &mut Core,

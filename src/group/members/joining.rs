@@ -38,7 +38,7 @@ pub struct Joining {
 
 impl Joining {
     /// Takes the next step for the node that was found at the address.
-    pub fn advance(&mut self, core: &mut Core, now: Time, peer: &Peer) -> Step {
+    pub fn try_add_member(&mut self, core: &mut Core, now: Time, peer: &Peer) -> Step {
         if let Some(step) = self.check_node(core, peer) {
             return step;
         }
@@ -238,9 +238,9 @@ impl Joining {
             return step;
         }
         match earlier {
-            Some(earlier) => self.removal.advance(core, now, earlier),
+            Some(earlier) => self.removal.try_remove(core, now, earlier),
             None if !core.latest_format().has(Feature::Replacement) => {
-                self.removal.advance(core, now, old)
+                self.removal.try_remove(core, now, old)
             }
             None => propose_change(core, now, &Change::Replace(node, member, replacement)),
         }

@@ -77,7 +77,7 @@ struct Goal {
 
 impl Pursuit {
     /// Notes what this node has applied, and the present value of the pursued index.
-    fn advance(&mut self, now: Time, applied: Index, pursued: Index) {
+    fn record_progress(&mut self, now: Time, applied: Index, pursued: Index) {
         if applied >= pursued {
             *self = Self::default();
             return;
@@ -182,7 +182,7 @@ impl Lag {
     }
 
     /// Measures the lag and acts on it, if that is due. The entries of the turn are applied by now.
-    pub fn advance(&mut self, core: &mut Core, now: Time) {
+    pub fn measure_and_react(&mut self, core: &mut Core, now: Time) {
         self.tell_others(core, now);
         if now < self.look_at {
             return;
@@ -195,14 +195,14 @@ impl Lag {
         let is_waiting = core.clock.undecided_until.is_some();
         let pursued = |index| if is_waiting { applied } else { index };
         for other in self.others.values_mut() {
-            other.pursuit.advance(now, applied, pursued(other.applied));
+            other.pursuit.record_progress(now, applied, pursued(other.applied));
         }
 
         // If loading a snapshot counted as lag, a slow machine would request the next one at once.
         // A node that its own snapshot has paced would lose that one.
         let commit =
             if core.raft.is_loading() || core.is_paced() { applied } else { core.raft.commit() };
-        self.of_commit.advance(now, applied, pursued(commit));
+        self.of_commit.record_progress(now, applied, pursued(commit));
 
         self.is_behind_leader = self.is_too_far_behind_leader(core, now);
         core.raft.set_lagging(core.raft.id(), self.lets_others_campaign(core, now));

@@ -57,7 +57,7 @@ impl Rebuild {
     }
 
     /// Takes the next step.
-    pub fn advance(&mut self, core: &mut Core, now: Time) -> Step {
+    pub fn try_approve(&mut self, core: &mut Core, now: Time) -> Step {
         if core.raft.is_changing() || !core.raft.is_settled(now) {
             return Step::Wait;
         }
@@ -106,6 +106,6 @@ impl Rebuild {
         {
             return Step::Wait;
         }
-        self.removal.advance(core, now, node)
+        self.removal.try_remove(core, now, node)
     }
 }

@@ -25,7 +25,7 @@ pub struct Removal {
 
 impl Removal {
     /// Takes the next step towards removing a member.
-    pub fn advance(&mut self, core: &mut Core, now: Time, node: NodeId) -> Step {
+    pub fn try_remove(&mut self, core: &mut Core, now: Time, node: NodeId) -> Step {
         if core.raft.is_changing() || core.raft.is_transferring() {
             return Step::Wait;
         }

@@ -38,7 +38,7 @@ pub struct Replacements(BTreeMap<NodeId, ReplacementProgress>);
 
 impl Replacements {
     /// Tries to take the next step of each replacement in the configuration.
-    pub fn advance(&mut self, core: &mut Core, now: Time) {
+    pub fn take_next_steps(&mut self, core: &mut Core, now: Time) {
         let recorded = core.raft.membership().replacements();
         if recorded.is_empty() && self.0.is_empty() {
             return;
@@ -70,6 +70,7 @@ impl Replacements {
     }
 }
 
+/// Takes the next step towards putting `new` in the place of `old`: a promotion or a removal.
 fn take_step(
     core: &mut Core,
     now: Time,
@@ -82,7 +83,7 @@ fn take_step(
     if is_learner && responds && !is_requested {
         // The old member wasn't lost after all, so two machines have been given the same name.
         let name = core.raft.name_of(old);
-        let step = removal.advance(core, now, new);
+        let step = removal.try_remove(core, now, new);
         if matches!(step, Step::Proposed) {
             log::warn!("{name} responds again, so the new node in its place is removed");
         }
@@ -99,6 +100,6 @@ fn take_step(
     if is_learner && lives && !core.raft.membership().is_read_replica(new) {
         propose_change(core, now, &Change::Promote(new))
     } else {
-        removal.advance(core, now, old)
+        removal.try_remove(core, now, old)
     }
 }

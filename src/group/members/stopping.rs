@@ -30,7 +30,7 @@ pub enum Stopping {
 
 impl Stopping {
     /// Starts to hand over leadership if this node leads.
-    pub fn advance(&mut self, core: &mut Core, now: Time) {
+    pub fn hand_over_leadership(&mut self, core: &mut Core, now: Time) {
         if !core.leads || *self == Self::NoSuccessor || core.raft.is_transferring() {
             return;
         }

@@ -155,7 +155,7 @@ impl Tasks {
 
     /// Tries to take the next step of each task, and replies to the finished ones. `stops` says
     /// that this node stops without a successor.
-    pub fn advance(&mut self, core: &mut Core, now: Time, memory: &Memory, stops: bool) {
+    pub fn take_next_steps(&mut self, core: &mut Core, now: Time, memory: &Memory, stops: bool) {
         if !core.leads {
             return;
         }
@@ -228,7 +228,7 @@ fn finish_transfer(core: &mut Core, task: &Task, leader: NodeId) {
 
 fn take_step(core: &mut Core, now: Time, task: &mut Task, memory: &Memory, stops: bool) -> Step {
     match &mut task.goal {
-        Goal::Member { joining, found: Some(peer), .. } => joining.advance(core, now, peer),
+        Goal::Member { joining, found: Some(peer), .. } => joining.try_add_member(core, now, peer),
         Goal::Member { joining, probe, .. } => {
             if probe.is_none() {
                 let invites = joining.is_invited && joining.replaces.is_none();
@@ -239,7 +239,7 @@ fn take_step(core: &mut Core, now: Time, task: &mut Task, memory: &Memory, stops
         }
         Goal::Upgraded { check, progress } => upgrade(core, now, *check, progress),
         Goal::Voter { name, disks } => promote(core, now, name, memory, disks),
-        Goal::Spared(rebuild) => rebuild.advance(core, now),
+        Goal::Spared(rebuild) => rebuild.try_approve(core, now),
         Goal::Durable(wait) => wait.check(&core.raft, now, stops),
         Goal::Absent { name, nodes, removal } => remove_members(core, now, name, nodes, removal),
         Goal::Transferred { to, has_started } => {
@@ -273,7 +273,7 @@ fn remove_members(
     }
 
     match nodes.iter().rfind(|&&node| membership.contains(node)) {
-        Some(&node) => removal.advance(core, now, node),
+        Some(&node) => removal.try_remove(core, now, node),
         None => finish_when_committed(core),
     }
 }

@@ -146,6 +146,7 @@ pub fn explain_format(core: &Core, needed: Format) -> String {
 }
 
 /// Takes the next step towards the highest format that any member reads.
+/// With `check`, it only reports what an upgrade would do, and proposes nothing.
 pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradeProgress) -> Step {
     let from = core.fsm.format();
     // The members and the format have to be committed, and the members need time to respond to

@@ -29,6 +29,7 @@ use crate::request::{Command, ElectionTimeout, Expected, Reply};
 /// much as may arrive in a turn. Otherwise a follower whose disk is faster than its CPU would hold
 /// more and more entries in memory.
 const CATCH_UP_FACTOR: usize = 8;
+const CATCH_UP_LOG_DIVISOR: usize = 32;
 
 /// The largest number of turns whose proposal time is kept until their entries are applied.
 const MAX_PROPOSAL_TIMES: usize = 1024;
@@ -54,8 +55,8 @@ impl Applier {
     ) -> bool {
         self.record_proposal_time(core, now.time);
         let usual_bytes = core.config.applied_bytes_per_turn;
-        let max_bytes =
-            (core.raft.memory_bytes() / 32).clamp(usual_bytes, CATCH_UP_FACTOR * usual_bytes);
+        let max_bytes = (core.raft.memory_bytes() / CATCH_UP_LOG_DIVISOR)
+            .clamp(usual_bytes, CATCH_UP_FACTOR * usual_bytes);
 
         // A snapshot may have replaced the state in the middle of an entry.
         if self.unfinished.is_some() && !core.fsm.is_applying() {

@@ -26,14 +26,14 @@ pub struct EarliestDeadline(Option<Time>);
 
 impl EarliestDeadline {
     /// Includes the deadline of another request.
-    pub fn note(&mut self, deadline: Time) {
+    pub fn include(&mut self, deadline: Time) {
         self.0 = Some(self.0.map_or(deadline, |due| due.min(deadline)));
     }
 
     /// Includes another deadline, if there is one.
-    pub fn note_any(&mut self, deadline: Option<Time>) {
+    pub fn include_any(&mut self, deadline: Option<Time>) {
         if let Some(deadline) = deadline {
-            self.note(deadline);
+            self.include(deadline);
         }
     }
 

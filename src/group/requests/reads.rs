@@ -80,14 +80,14 @@ pub(in crate::group) struct Reads {
 impl Reads {
     /// Adds a read that waits for its read index. It is the newest.
     pub fn wait_for_read_index(&mut self, read: Read) {
-        self.due.note(read.deadline);
+        self.due.include(read.deadline);
         self.bytes += read.bytes;
         self.for_read_index.push_back(read);
     }
 
     /// Adds a read that needs no read index, or has it, and waits for an entry or for log time.
     pub fn wait_for_log(&mut self, read: Read) {
-        self.due.note(read.deadline);
+        self.due.include(read.deadline);
         self.bytes += read.bytes;
         if read.stamp_ms > 0 {
             self.for_log_time.insert(read.ticket, read);

@@ -71,7 +71,7 @@ impl Writes {
     /// Adds the write that this entry carries.
     pub fn insert(&mut self, entry: EntryId, write: PendingWrite) {
         self.entry_bytes += write.entry_bytes;
-        self.due.note(write.deadline);
+        self.due.include(write.deadline);
 
         // The new entry is the last one, unless this node has led before and a later leader has
         // replaced entries that it had proposed then.

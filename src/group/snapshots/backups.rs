@@ -134,7 +134,12 @@ impl Backups {
 
     /// Moves each backup on, and asks for the snapshot that they need. The node has applied the
     /// read indexes up to `confirmed`.
-    pub fn advance(&mut self, core: &mut Core, own: &mut OwnSnapshots, confirmed: Option<ReadId>) {
+    pub fn prepare_copies(
+        &mut self,
+        core: &mut Core,
+        own: &mut OwnSnapshots,
+        confirmed: Option<ReadId>,
+    ) {
         let failure = own.failure.take();
         own.backup_since = Index(0);
         for backup in self.0.values_mut() {

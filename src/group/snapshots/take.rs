@@ -161,7 +161,7 @@ impl OwnSnapshots {
     }
 
     /// Continues the snapshot, or abandons it. Returns whether there is more for the next turn.
-    pub fn advance(&mut self, core: &mut Core, now: Time, is_sending: bool) -> bool {
+    pub fn continue_or_abandon(&mut self, core: &mut Core, now: Time, is_sending: bool) -> bool {
         let is_finishing = self.current.is_some_and(|own| own.is_finishing);
         if self.pieces_in_flight == 0 && !is_finishing {
             self.disk_worked_at = now;

@@ -136,17 +136,17 @@ impl Snapshots {
 
     /// Does the work that is due for all snapshots. Returns whether there is more for the next
     /// turn.
-    pub fn advance(&mut self, core: &mut Core, now: Now) -> bool {
+    pub fn take_and_transfer(&mut self, core: &mut Core, now: Now) -> bool {
         // Another leader may still have had the entries.
         self.refusal.take_if(|refusal| refusal.snapshot.last.index < core.applied.index);
 
         self.own.start(core, now.time);
         let is_sending =
             self.sending.values().any(|sending| !sending.has_arrived) || self.backups.are_reading();
-        let has_more = self.own.advance(core, now.time, is_sending);
+        let has_more = self.own.continue_or_abandon(core, now.time, is_sending);
 
-        self.advance_sending(core, now.time);
-        self.advance_receiving(core, now.time);
+        self.repeat_offers_or_end_transfers(core, now.time);
+        self.request_snapshot_and_chunks(core, now.time);
         has_more
     }
 
@@ -200,7 +200,9 @@ impl Snapshots {
         }
     }
 
-    fn advance_sending(&mut self, core: &mut Core, now: Time) {
+    /// Repeats the offers that followers haven't acted on, and ends the transfers that are finished
+    /// or have timed out.
+    fn repeat_offers_or_end_transfers(&mut self, core: &mut Core, now: Time) {
         let mut ended = Vec::new();
         for (&node, sending) in &mut self.sending {
             let has_snapshot = !sending.is_repair && !core.raft.needs_snapshot(node);
@@ -252,7 +254,7 @@ impl Snapshots {
     }
 
     /// Requests the wanted snapshot, and the next chunks.
-    pub fn advance_receiving(&mut self, core: &mut Core, now: Time) {
+    pub fn request_snapshot_and_chunks(&mut self, core: &mut Core, now: Time) {
         // The snapshot in transfer may be too old to replace the state.
         let is_needed = self.receiving.is_none() || core.wanted_snapshot.replaces_state();
         if is_needed

@@ -45,7 +45,7 @@ impl Speculation {
             && now >= self.attempts.paused_until
     }
 
-    /// Runs such a batch as of a log time. Returns `None` if it has to go to the leader.
+    /// Runs a read-only script as of a log time. Returns `None` if it has to go to the leader.
     pub fn run_at_follower(
         &mut self,
         core: &mut Core,
@@ -64,8 +64,9 @@ impl Speculation {
         let slice = Rc::clone(&self.stack.as_ref()?.slice);
         let granted = slice_of(core) * if self.attempts.is_warm { 1 } else { COLD_FACTOR };
         let left_in_turn = slice.left.replace(granted);
+        // This reading is dropped, so that the script isn't charged for the time before it.
         slice.read();
-        let ending = self.serve_needs(core, now, pending, batch, at_ms);
+        let ending = self.run_script_commands(core, now, pending, batch, at_ms);
         let used = if slice.is_over() { granted } else { granted - slice.left.get() };
         slice.left.set(left_in_turn.saturating_sub(used));
 
@@ -81,7 +82,7 @@ impl Speculation {
     }
 
     /// Executes the commands of the script on the applied state, until the script ends.
-    fn serve_needs(
+    fn run_script_commands(
         &mut self,
         core: &mut Core,
         now: Now,
@@ -100,7 +101,9 @@ impl Speculation {
         loop {
             let (commands, claim) = match stack.resume(input) {
                 Need::Reply(commands, claim) if !stack.slice.is_over() => (commands, claim),
+                // The script has used up its time, and can't continue in a later turn.
                 Need::Reply(..) | Need::Turn => break,
+                // The stack asks for the next batch when this one has finished.
                 Need::Batch(Err(_)) => return Ending::Stopped,
                 Need::Batch(Ok(_)) if needs_leader || clock.was_read.get() => {
                     return Ending::NeedsLeader;
@@ -120,9 +123,9 @@ impl Speculation {
             }
 
             needs_leader |= core.fsm.may_see_expiry(&commands, at_ms);
-            self.count += 1;
+            self.seed_counter += 1;
             core.begin_query(&commands);
-            let reply = core.fsm.try_query(&commands, at_ms, self.count, &mut rows).ok();
+            let reply = core.fsm.try_query(&commands, at_ms, self.seed_counter, &mut rows).ok();
             core.count_query(now.time, &commands, &claim, reply.as_ref());
             let Some(reply) = reply else { break };
             input = Resume::With(Ok(reply));

@@ -103,6 +103,7 @@ impl Speculation {
                 }
                 Err(Delay::Pause) => {}
                 Err(Delay::Wait) => {
+                    // The time limit covers a wait for the worker, but not for an entry.
                     stopwatch.ran_at = self.is_worker_busy.then_some(now.time);
                     return None;
                 }

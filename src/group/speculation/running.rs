@@ -111,8 +111,9 @@ pub struct Speculation {
 
     pub(super) stack: Option<Stack>,
     pub(super) clock: Rc<ScriptClock>,
-    /// The number of batches with scripts so far.
-    pub(super) count: u64,
+    /// The source of random seeds. It grows with each batch of scripts on the leader, and with each
+    /// query of a script on a follower.
+    pub(super) seed_counter: u64,
     pub(super) attempts: Attempts,
 }
 

@@ -56,8 +56,8 @@ impl Speculation {
             .map_err(|(kind, reason)| NotTaken::error(kind, reason))?;
         self.open_stack(core, batch)?;
 
-        self.count += 1;
-        let random = FixedState::with_seed(core.raft.seed()).hash_one(self.count);
+        self.seed_counter += 1;
+        let random = FixedState::with_seed(core.raft.seed()).hash_one(self.seed_counter);
         let seed = if core.fsm.format().has(Feature::ScriptSeeds) { random.max(1) } else { 0 };
         let state = ScriptState { is_full, seed, write_id, ..ScriptState::default() };
         self.begin(core, pending.ticket, Running::Script(state));
@@ -134,9 +134,11 @@ impl Speculation {
         };
         let limit = time_limit(core);
         stopwatch.resume(now.time);
+        // This reading is dropped, so that the script isn't charged for the time before it.
         stack.slice.read();
 
         loop {
+            // The stack asks for the next batch when this one has finished.
             let is_done = matches!(running.need, Some(Need::Batch(_)));
             if !is_done && stack.slice.is_over() {
                 stopwatch.spent += slice_of(core);
@@ -183,6 +185,7 @@ impl Speculation {
                         }
                         Err(Delay::Pause) => continue,
                         Err(Delay::Wait) => {
+                            // The time limit covers a wait for the worker, but not for an entry.
                             stopwatch.ran_at = self.is_worker_busy.then_some(now.time);
                             return Ok(None);
                         }

@@ -66,7 +66,7 @@ impl WallClocks {
     }
 
     /// Sends this node's reading to all voters. As the leader, corrects the offset.
-    pub fn advance(&mut self, core: &mut Core, now: Now) {
+    pub fn share_and_correct_offset(&mut self, core: &mut Core, now: Now) {
         if !core.fsm.format().has(Feature::ClockOffset) || !core.is_current() {
             return;
         }

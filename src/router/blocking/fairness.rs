@@ -116,12 +116,22 @@ impl WaiterOrder {
             return false;
         }
 
-        self.note_attempt(group, now, pending.ticket, call, timeout, node());
+        self.evict_idle_waiters(now);
+        self.find_or_add_waiter(group, now, pending.ticket, call, timeout, node());
         self.holds_attempt(group, now, pending.ticket)
     }
 
-    /// Finds or adds the waiter of an attempt.
-    fn note_attempt(
+    /// Forgets the idle waiters whose time is up, and further ones while [`MAX_BYTES`] is exceeded.
+    fn evict_idle_waiters(&mut self, now: Time) {
+        while let Some(&(ends_at, connection)) = self.idle.first()
+            && (ends_at <= now || self.bytes > MAX_BYTES)
+        {
+            self.remove(connection);
+        }
+    }
+
+    /// Records an attempt in its waiter. A different call replaces the connection's earlier waiter.
+    fn find_or_add_waiter(
         &mut self,
         group: &Group,
         now: Time,
@@ -130,12 +140,6 @@ impl WaiterOrder {
         timeout: Duration,
         node: Option<u128>,
     ) {
-        while let Some(&(ends_at, connection)) = self.idle.first()
-            && (ends_at <= now || self.bytes > MAX_BYTES)
-        {
-            self.remove(connection);
-        }
-
         // A waiter that repeats its call keeps its place.
         let Ticket { connection, number } = ticket;
         if let Some(waiter) = self.waiters.get_mut(&connection)
@@ -165,11 +169,15 @@ impl WaiterOrder {
             held_until: None,
         };
         self.waiters.insert(connection, waiter);
+
+        // If others wait for one of its keys, the waiter has to queue behind them now. Otherwise it
+        // joins the queues only when its attempt gets a nil or is refused.
         if self.queues.has_any_of(call) {
             self.join(connection);
         }
     }
 
+    /// Whether a recorded attempt is held back. If not, it counts as submitted from now on.
     fn holds_attempt(&mut self, group: &Group, now: Time, ticket: Ticket) -> bool {
         let Ticket { connection, number } = ticket;
         let Waiter { node, attempt, attempted_at, .. } = self.waiters[&connection];

@@ -249,6 +249,7 @@ impl Waiters {
         if is_nil {
             waiter.seen = seen;
             waiter.nil_at = self.now;
+            // Stream entries can become idle enough to be claimed without any write to their key.
             if !waiter.call.due_queries().is_empty() {
                 waiter.set_look(&mut self.looks, Some(self.now + FIRST_LOOK_AFTER));
             }
@@ -304,6 +305,8 @@ impl Waiters {
             for connection in self.ready_readers(key, state) {
                 // A reader that names a stream twice is in two of its queues.
                 let Some(waiter) = self.by_connection.get(&connection) else { continue };
+                // A waiter without a timer has an attempt in flight. A deadline of zero means that
+                // it has been unblocked.
                 let is_idle = waiter.timer.is_some() && waiter.deadline != Time::ZERO;
                 if !is_idle || waiter.seen > state.entry() {
                     continue;
@@ -366,7 +369,7 @@ impl Waiters {
     }
 
     /// Ends the commands whose time is up, and returns the attempts that are due, the oldest first.
-    pub fn advance(
+    pub fn expire_and_wake(
         &mut self,
         group: &Group,
         now: Now,
@@ -440,7 +443,7 @@ impl Waiters {
         }
     }
 
-    /// The time at which [`Self::advance`] has more to do.
+    /// The time at which [`Self::expire_and_wake`] has more to do.
     pub fn wake_at(&self, group: &Group) -> Option<Time> {
         let timer = self.timers.first().map(|&(at, _)| at.max(self.now));
         let check = self.can_check(group).then_some(self.now);

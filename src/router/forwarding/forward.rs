@@ -127,6 +127,7 @@ impl Forwarding {
             self.last_id_in_format_1 = id;
         }
 
+        // A traced write names this process instance in its entry, so the log shows its outcome.
         let is_traced = has_author && is_one_entry(&request);
         if is_traced {
             clients.trackers.note_forward(id, pending.ticket);
@@ -168,6 +169,8 @@ impl Forwarding {
         }
     }
 
+    /// Asks the leader for the outcome of the requests that have waited since the last inquiry, or
+    /// of all requests of its term if the path `has_changed`.
     fn send_inquiry(&mut self, group: &Group, clients: &mut Clients, now: Time, has_changed: bool) {
         let Some(path @ Path { leader, term, relay }) = self.last_path else { return };
         let overdue_id = self.overdue_id;

@@ -64,7 +64,7 @@ impl SentForwards {
     /// Adds a request.
     pub fn insert(&mut self, sent: SentForward) {
         self.bytes += sent.bytes;
-        self.due.note(sent.pending.deadline);
+        self.due.include(sent.pending.deadline);
         self.lowest_term = self.lowest_term.min(sent.path.term);
         self.sent.add(sent.id, sent);
     }
@@ -158,7 +158,7 @@ impl SentForwards {
     pub fn restore_deadlines(&mut self) {
         for sent in self.sent.values_mut().filter(|sent| sent.is_committed) {
             sent.is_committed = false;
-            self.due.note(sent.pending.deadline);
+            self.due.include(sent.pending.deadline);
         }
     }
 
@@ -166,7 +166,7 @@ impl SentForwards {
     pub fn postpone(&mut self, id: u64, deadline: Time) {
         if let Some(sent) = self.sent.get_mut(id) {
             sent.pending.deadline = sent.pending.deadline.max(deadline);
-            self.due.note(sent.pending.deadline);
+            self.due.include(sent.pending.deadline);
         }
     }
 

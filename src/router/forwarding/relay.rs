@@ -62,7 +62,7 @@ struct Search {
 /// Finds the path to the leader.
 #[derive(Debug, Default)]
 pub struct Pathfinder {
-    /// The direct path at the last call of [`Self::advance`].
+    /// The direct path at the last call of [`Self::search_for_relay`].
     direct: Option<Path>,
     search: Option<Search>,
 }
@@ -99,7 +99,12 @@ impl Pathfinder {
     }
 
     /// Adapts to the leader that Raft knows, and asks the members if that is due.
-    pub fn advance(&mut self, group: &Group, now: Time, out: &mut Vec<(NodeId, PeerMessage)>) {
+    pub fn search_for_relay(
+        &mut self,
+        group: &Group,
+        now: Time,
+        out: &mut Vec<(NodeId, PeerMessage)>,
+    ) {
         let raft = group.raft();
         let direct = direct_path(raft);
         let has_changed = self.direct != direct;

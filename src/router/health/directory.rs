@@ -69,7 +69,7 @@ impl MemberStates {
     }
 
     /// Decides anew about each member.
-    pub fn advance(&mut self, group: &Group, now: Time, objections: &Objections) {
+    pub fn reassess(&mut self, group: &Group, now: Time, objections: &Objections) {
         let raft = group.raft();
         let has_reports = group.fsm().format().has(Feature::AppliedReports);
         self.0.retain(|&node, _| raft.membership().contains(node));

@@ -89,7 +89,12 @@ impl Problems {
     }
 
     /// Follows the disks. Returns the report for the other members, if one is due.
-    pub fn advance(&mut self, group: &Group, now: Time, is_ready: bool) -> Option<PeerMessage> {
+    pub fn check_disks_and_report(
+        &mut self,
+        group: &Group,
+        now: Time,
+        is_ready: bool,
+    ) -> Option<PeerMessage> {
         if now < self.look_at && is_ready == self.is_ready {
             return None;
         }

@@ -120,7 +120,7 @@ impl Monitor {
     pub fn report(&mut self, group: &Group, now: Time, out: &mut Vec<(NodeId, PeerMessage)>) {
         let raft = group.raft();
         let is_ready = self.is_ready(raft);
-        if let Some(report) = self.problems.advance(group, now, is_ready) {
+        if let Some(report) = self.problems.check_disks_and_report(group, now, is_ready) {
             let others = raft.membership().iter().filter(|&(node, _)| node != raft.id());
             out.extend(others.map(|(node, _)| (node, report.clone())));
         }

@@ -103,7 +103,7 @@ impl Sentinel {
 
     /// Looks at the members if that is due, and tells the subscribers about a change. Returns whether
     /// there is a new directory.
-    pub fn advance(
+    pub fn refresh_directory(
         &mut self,
         group: &Group,
         monitor: &mut Monitor,
@@ -134,7 +134,7 @@ impl Sentinel {
 
         let silent = leader.and_then(|_| monitor.silent(group, peers, now));
         let unreachable = peers.unreachable().collect();
-        monitor.members.advance(group, now, &Objections { silent, unreachable, unfit });
+        monitor.members.reassess(group, now, &Objections { silent, unreachable, unfit });
         if monitor.leaderless_since.is_none() {
             self.was_master = master == Some(group.raft().id());
         }

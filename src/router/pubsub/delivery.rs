@@ -93,7 +93,8 @@ impl<'a> Delivery<'a> {
         steps
     }
 
-    /// Adds a message for one topic. `head` has the parts before its body.
+    /// Adds a message for one topic. `head` has the parts before its body. Returns the work that
+    /// this counts for, in steps.
     fn put(
         &mut self,
         kind: TopicKind,

@@ -237,6 +237,7 @@ impl Window {
 
     /// Takes the reply to a request. Returns false if that wasn't charged.
     #[inline]
+    /// The request's share of the window becomes free.
     pub fn discharge(
         &mut self,
         totals: &mut Totals,
