@@ -19,6 +19,11 @@ use super::membership::Membership;
 use crate::encoding::{Malformed, Reader};
 use crate::format::{Feature, Format, Secret};
 
+const KIND_NOOP: u8 = 0;
+const KIND_COMMAND: u8 = 1;
+const KIND_MEMBERSHIP: u8 = 2;
+const KIND_FORMAT: u8 = 3;
+
 /// The id of a node: a random number that its data directory got when it was created.
 ///
 /// A user can give a node's name to another machine, but an id is never reused. So the votes and
@@ -226,17 +231,17 @@ impl Entry {
     /// Appends the bytes described in the module's documentation.
     pub fn encode(&self, buffer: &mut Vec<u8>) {
         match &self.payload {
-            Payload::Noop => self.encode_with(0, &[], buffer),
-            Payload::Command(bytes) => self.encode_with(1, bytes, buffer),
+            Payload::Noop => self.encode_with(KIND_NOOP, &[], buffer),
+            Payload::Command(bytes) => self.encode_with(KIND_COMMAND, bytes, buffer),
             Payload::Membership(membership) => {
                 let mut bytes = Vec::new();
                 membership.encode(&mut bytes);
-                self.encode_with(2, &bytes, buffer);
+                self.encode_with(KIND_MEMBERSHIP, &bytes, buffer);
             }
             Payload::Format { format, secret } => {
                 let mut bytes = vec![format.0];
                 Secret::encode(*secret, &mut bytes);
-                self.encode_with(3, &bytes, buffer);
+                self.encode_with(KIND_FORMAT, &bytes, buffer);
             }
         }
     }
@@ -263,16 +268,16 @@ impl Entry {
         let bytes = reader.bytes()?;
 
         let payload = match kind {
-            0 if bytes.is_empty() => Payload::Noop,
-            0 => return Err(Malformed("no-op entry with a payload")),
-            1 => Payload::Command(bytes),
-            2 => {
+            KIND_NOOP if bytes.is_empty() => Payload::Noop,
+            KIND_NOOP => return Err(Malformed("no-op entry with a payload")),
+            KIND_COMMAND => Payload::Command(bytes),
+            KIND_MEMBERSHIP => {
                 let mut inner = Reader::new(bytes);
                 let membership = Membership::decode(&mut inner)?;
                 inner.finish()?;
                 Payload::Membership(membership)
             }
-            3 => {
+            KIND_FORMAT => {
                 let mut inner = Reader::new(bytes);
                 let format = Format::decode(&mut inner)?;
                 let secret = Secret::decode(&mut inner)?;

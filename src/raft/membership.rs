@@ -297,6 +297,7 @@ impl Membership {
         Ok(())
     }
 
+    /// Records that `new` is to replace a member, and adds it as a learner if it is no member yet.
     fn replace(
         &mut self,
         new: NodeId,

@@ -152,7 +152,7 @@ impl Connection {
             ends_at: net.now + timeout,
             ending: None,
         });
-        self.client.has_ids = false;
+        self.client.has_pinned_ids = false;
         self.is_routed = true;
         self.last_number = pending.ticket.number;
 
@@ -176,10 +176,16 @@ impl Connection {
         self.block = Some(Block { ticket, ends_at: pending.deadline, ending: None });
         self.is_routed = true;
         ledger.add(net, &pending);
-        self.note_sent(ticket.number, net.own.id, Target::Shard(net.own.id), pending);
+        self.add_in_flight(ticket.number, net.own.id, Target::Shard(net.own.id), pending);
     }
 
-    fn note_sent(&mut self, number: u64, shard: ShardId, target: Target, pending: PendingRequest) {
+    fn add_in_flight(
+        &mut self,
+        number: u64,
+        shard: ShardId,
+        target: Target,
+        pending: PendingRequest,
+    ) {
         let progress = Progress::InFlight(pending);
         self.sent.push_back(Sent { number, shard, target, progress, is_paused: false });
         self.in_flight += 1;
@@ -292,13 +298,14 @@ impl Connection {
     }
 
     /// Sends what may be sent. `unlisted` is the error of a node that knows that it is in no shard.
-    pub fn advance(
+    pub fn start_waiting_requests(
         &mut self,
         ledger: &mut Ledger,
         shared: &Rc<RefCell<Net>>,
         unlisted: Option<&str>,
     ) {
         // The client can't take the reply to a refused request before the later ones have ended.
+        // A refusal sets `queue` to `None`.
         if self.queue.is_none() {
             self.resume_shards(&mut shared.borrow_mut(), |_| true);
         }
@@ -342,6 +349,8 @@ impl Connection {
         }
     }
 
+    /// Answers the request of the task that has ended. If the task has only prepared the request,
+    /// that returns to the front of the queue.
     fn finish_task(&mut self, ledger: &mut Ledger, net: &mut Net, finish: Finish) {
         let Some((mut pending, _)) = self.task.take() else { return };
         match finish {
@@ -368,7 +377,7 @@ impl Connection {
                 ledger.remove(net, &pending);
                 pending.request = run_call(call);
                 ledger.add(net, &pending);
-                self.client.has_ids = true;
+                self.client.has_pinned_ids = true;
             }
         }
 
@@ -396,7 +405,7 @@ impl Connection {
 
         let follows_unrouted = net.unrouted.contains(&connection_id);
         match self.client.way(net, &pending) {
-            // The router keeps the order of those that stay here.
+            // The router keeps the order of the requests for this node's own shard.
             Way::To(shard, _) if follows_unrouted && shard != net.own.id => Step::Waits(pending),
             Way::To(shard, target) => self.send(ledger, net, pending, shard, target),
             Way::Task(_) if follows_unrouted || !self.sent.is_empty() => Step::Waits(pending),
@@ -432,6 +441,7 @@ impl Connection {
         }
     }
 
+    /// Sends a request to its shard, unless it has to wait or fail.
     fn send(
         &mut self,
         ledger: &Ledger,
@@ -471,7 +481,7 @@ impl Connection {
         let shortened = block.and_then(|block| block.with_time_left(&pending, net.now));
         let request = shortened.unwrap_or_else(|| pending.request.clone());
         let ticket = net.send(pending.ticket.connection, shard, request, pending.claim.clone());
-        self.note_sent(ticket.number, shard, target, pending);
+        self.add_in_flight(ticket.number, shard, target, pending);
         self.queue = Some(queue);
         Step::Started
     }

@@ -331,7 +331,7 @@ impl Link {
 
     /// Does what is due. Returns whether a connection that waits for this link may be able to
     /// proceed.
-    pub fn advance(&mut self, now: Time, timeout: Duration, out: &mut Traffic) -> bool {
+    pub fn run_timers(&mut self, now: Time, timeout: Duration, out: &mut Traffic) -> bool {
         let ended_pause = self.dial_at.take_if(|at| *at <= now);
         let mut has_changed = ended_pause.is_some();
         has_changed |= self.dedup_tables.announce_renewal(now);
@@ -356,7 +356,7 @@ impl Link {
         has_changed
     }
 
-    /// The time at which [`Self::advance`] has more to do.
+    /// The time at which [`Self::run_timers`] has more to do.
     pub fn wake_at(&self) -> Option<Time> {
         let own = if self.is_open() { Some(self.pulse.due_at) } else { self.dial_at };
         own.into_iter().chain(self.dedup_tables.wake_at()).min()

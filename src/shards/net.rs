@@ -211,8 +211,8 @@ impl Net {
         Some(self.probes.get(&shard)?.survey.as_ref()?.format)
     }
 
-    /// Looks at a shard's reply before a client gets it.
-    pub fn note_reply(&mut self, shard: ShardId, request: &Request, reply: &Reply) {
+    /// Marks the keys of a request as unsettled, if the shard's reply leaves its outcome open.
+    pub fn track_undecided_write(&mut self, shard: ShardId, request: &Request, reply: &Reply) {
         if is_undecided(reply)
             && let Request::Run { batch, .. } = request
             && let Some(link) = self.links.get_mut(&shard)
@@ -358,10 +358,10 @@ impl Net {
     }
 
     /// Does what is due at the present time.
-    pub fn advance(&mut self) {
+    pub fn run_timers(&mut self) {
         let mut has_changed = false;
         for link in self.links.values_mut() {
-            has_changed |= link.advance(self.now, self.timeout, &mut self.traffic);
+            has_changed |= link.run_timers(self.now, self.timeout, &mut self.traffic);
         }
         if has_changed {
             self.notify();
@@ -376,7 +376,7 @@ impl Net {
         self.woken.extend(due.map(|(_, connection_id)| connection_id));
     }
 
-    /// The time at which [`Self::advance`] has more to do.
+    /// The time at which [`Self::run_timers`] has more to do.
     pub fn wake_at(&self) -> Option<Time> {
         let timer = self.timers.first().map(|&(at, _)| at);
         self.links.values().filter_map(Link::wake_at).chain(timer).min()

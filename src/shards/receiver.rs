@@ -17,7 +17,7 @@ use crate::types::Unblock;
 struct SendingNode {
     pulse: Pulse,
     /// Whether its version reads format 4, and so knows of pauses.
-    is_current: bool,
+    knows_pauses: bool,
     is_leaving: bool,
     /// The local connection for each of its remote connections.
     connections: BTreeMap<u64, u64>,
@@ -43,7 +43,7 @@ pub struct ReceivingNode {
     senders: BTreeMap<u64, SendingNode>,
     /// The origin of each connection.
     origins: BTreeMap<u64, Origin>,
-    /// The size of the messages for each connection since the last call of [`Self::advance`].
+    /// The size of the messages for each connection since the last call of [`Self::check_tunnels`].
     pushed_bytes: BTreeMap<u64, usize>,
 }
 
@@ -66,7 +66,7 @@ impl ReceivingNode {
 
         match event {
             Tunnel::Reads(format) if format.min(self.reads).has(Feature::TunnelControl) => {
-                sender.is_current = true;
+                sender.knows_pauses = true;
                 net.traffic.events.push((tunnel, Tunnel::Reads(self.reads)));
             }
             Tunnel::Request(Ticket { connection: remote_id, number }, request, claim) => {
@@ -132,7 +132,7 @@ impl ReceivingNode {
     }
 
     /// Sends heartbeats, and asks the sending nodes to leave if this node can't serve them.
-    pub fn advance(&mut self, net: &mut Net) {
+    pub fn check_tunnels(&mut self, net: &mut Net) {
         self.pushed_bytes.clear();
         let mut silent = Vec::new();
         for (&tunnel, sender) in &mut self.senders {
@@ -186,7 +186,7 @@ impl ReceivingNode {
             return false;
         };
         match self.senders.get_mut(&tunnel) {
-            Some(sender) if sender.is_current && !sender.is_leaving => {
+            Some(sender) if sender.knows_pauses && !sender.is_leaving => {
                 sender.pauses.insert(remote_id, ticket);
                 let ticket = Ticket { connection: remote_id, ..ticket };
                 net.traffic.events.push((tunnel, Tunnel::Paused(ticket)));
@@ -318,11 +318,11 @@ mod tests {
             for (tunnel, event) in std::mem::take(&mut sender.traffic.events) {
                 receiver.on_tunnel(&mut of_receiver, tunnel, event);
             }
-            receiver.advance(&mut of_receiver);
+            receiver.check_tunnels(&mut of_receiver);
             for (tunnel, event) in std::mem::take(&mut of_receiver.traffic.events) {
                 sender.on_tunnel(tunnel, event);
             }
-            sender.advance();
+            sender.run_timers();
         }
 
         assert!(!receiver.serves, "the request was never sent");

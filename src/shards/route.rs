@@ -35,7 +35,7 @@ pub struct Client {
     /// The session of its last stamped write.
     pub session: KnownSession,
     /// Whether the ids in its blocking command are pinned.
-    pub has_ids: bool,
+    pub has_pinned_ids: bool,
 }
 
 /// The result of a task.
@@ -82,6 +82,7 @@ impl Way {
 }
 
 impl Client {
+    /// Decides where a request goes: to a shard, through a task, or to an error.
     pub fn way(&self, net: &Net, pending: &PendingRequest) -> Way {
         let PendingRequest { ticket, request, claim, .. } = pending;
         let own = Way::to_shard(net.own.id);
@@ -250,13 +251,15 @@ impl Client {
 
         if let Some(earlier) = shard_to_await(net, ticket.connection, batch, shard) {
             return Some(Way::task(async move |cx| {
-                // The request itself hasn't been sent, whatever became of this one.
+                // The client's request hasn't been sent, however the wait has failed.
                 preparations::await_messages(cx, earlier).await.or(Err(unreachable()))?;
                 Ok(Finish::Again)
             }));
         }
 
-        if self.has_ids {
+        // A blocking XREAD first gets an id for each `$`, so that it misses no stream entry if its
+        // slot moves.
+        if self.has_pinned_ids {
             return None;
         }
         let (call, _) = claim.blocking_call(request)?;

@@ -220,7 +220,7 @@ impl TaskContext {
         loop {
             self.reach(to, &request, end).await?;
             let reply = self.send_once(to, request.clone()).await;
-            self.net().note_reply(to, &request, &reply);
+            self.net().track_undecided_write(to, &request, &reply);
 
             // Noticing a dead node can take most of the timeout, so a client's request gets one more.
             if self.principal == Principal::Client && is_interrupted(&reply) {

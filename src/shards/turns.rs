@@ -256,6 +256,7 @@ impl Shards {
         }
     }
 
+    /// Passes an input to its connection or tunnel, or else queues it for this node's router.
     pub fn take(&mut self, group: &Group, input: Input) {
         self.is_active = true;
         self.ledger.limit_bytes = group.config().max_pending_bytes;
@@ -281,7 +282,7 @@ impl Shards {
             }
             Input::Held { ticket, failed } => {
                 if let Some(connection) = self.connections.get_mut(&ticket.connection) {
-                    connection.note_held(ticket, failed);
+                    connection.extend_cutoffs(ticket, failed);
                 }
             }
             Input::HungUp { connection } => {
@@ -336,8 +337,8 @@ impl Shards {
     /// Advances all connections, until each of them waits.
     fn run(&mut self, group: &Group) {
         self.observe(group);
-        self.net.borrow_mut().advance();
-        self.receiver.advance(&mut self.net.borrow_mut());
+        self.net.borrow_mut().run_timers();
+        self.receiver.check_tunnels(&mut self.net.borrow_mut());
 
         loop {
             let local = std::mem::take(&mut self.net.borrow_mut().local);
@@ -469,7 +470,7 @@ impl Shards {
 
         let unlisted = warnings::unlisted(group).filter(|_| self.net.borrow().own.is_ready);
         let refusal = unlisted.map(warnings::Unlisted::refusal);
-        connection.advance(&mut self.ledger, &self.net, refusal.as_deref());
+        connection.start_waiting_requests(&mut self.ledger, &self.net, refusal.as_deref());
 
         if connection.is_closed && connection.is_idle() {
             self.connections.remove(&connection_id);

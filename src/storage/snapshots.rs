@@ -358,6 +358,7 @@ impl<D: Disk> SnapshotWorker<D> {
         }
     }
 
+    /// Checks a received snapshot, and keeps it unless it is damaged or too large for this machine.
     fn finish_receiving(
         &mut self,
         last: EntryId,

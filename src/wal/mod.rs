@@ -248,7 +248,8 @@ impl<D: Disk> Wal<D> {
         wal.remove_leftovers(|name| name.ends_with(".tmp"))?;
 
         let Some(found) = found else {
-            wal.rotate(0)?;
+            let batch_bytes = 0;
+            wal.rotate(batch_bytes)?;
             return Ok((wal, Recovered::default(), None));
         };
         wal.segments = found.segments;

@@ -202,6 +202,8 @@ struct OpenStretch {
 }
 
 impl Scan<'_> {
+    /// Adds a segment to the open stretch. A gap before the segment, or damage in it, ends a
+    /// stretch.
     fn add(&mut self, segment: &PastSegment<impl DiskFile>) -> Result<()> {
         let header = &segment.header;
         if self.open.as_ref().is_some_and(|open| open.position != header.position) {

@@ -36,6 +36,7 @@
 //! perhaps those of the other nodes, too.
 
 use std::io;
+use std::ops::Range;
 
 use byteorder::{ByteOrder, LittleEndian};
 use bytes::{BufMut, Bytes};
@@ -52,6 +53,10 @@ use crate::raft::{ClusterId, EntryId, Index, SnapshotMeta};
 const MAGIC: u64 = u64::from_le_bytes(*b"RAFTSNAP");
 const VERSION: u32 = 1;
 const HEADER_BYTES: usize = 20;
+const MAGIC_FIELD: Range<usize> = 0..8;
+const VERSION_FIELD: Range<usize> = 8..12;
+const CRC_FIELD: Range<usize> = 12..16;
+const LENGTH_FIELD: Range<usize> = 16..20;
 const BLOCK_BYTES: usize = 8;
 const FOOTER_BYTES: usize = BLOCK_BYTES + 16;
 const COMPRESSED_FLAG: u32 = 1 << 31;
@@ -123,11 +128,11 @@ impl<D: Disk> SnapshotWriter<D> {
         put_bytes(&mut body, state);
 
         let mut header = vec![0; HEADER_BYTES];
-        LittleEndian::write_u64(&mut header[0..8], MAGIC);
-        LittleEndian::write_u32(&mut header[8..12], VERSION);
-        LittleEndian::write_u32(&mut header[16..20], body.len() as u32);
-        let chain = chained_crc(0, &[&header[..12], &header[16..], &body]);
-        LittleEndian::write_u32(&mut header[12..16], chain);
+        LittleEndian::write_u64(&mut header[MAGIC_FIELD], MAGIC);
+        LittleEndian::write_u32(&mut header[VERSION_FIELD], VERSION);
+        LittleEndian::write_u32(&mut header[LENGTH_FIELD], body.len() as u32);
+        let chain = chained_crc(0, &[&header[..CRC_FIELD.start], &header[CRC_FIELD.end..], &body]);
+        LittleEndian::write_u32(&mut header[CRC_FIELD], chain);
         header.extend_from_slice(&body);
 
         let file = TemporaryFile::create(disk, temporary)?;
@@ -279,11 +284,11 @@ impl<F: DiskFile> SnapshotReader<F> {
             return Err(damaged("the header ends early"));
         }
         file.read_at(0, &mut header).read_back(0, || path.clone())?;
-        if LittleEndian::read_u64(&header[0..8]) != MAGIC {
+        if LittleEndian::read_u64(&header[MAGIC_FIELD]) != MAGIC {
             return Err(damaged("it doesn't begin like a snapshot"));
         }
 
-        let length = LittleEndian::read_u32(&header[16..20]) as usize;
+        let length = LittleEndian::read_u32(&header[LENGTH_FIELD]) as usize;
         let end = HEADER_BYTES as u64 + length as u64;
         if length > HEADER_LIMIT_BYTES || end > size {
             return Err(damaged("the header ends early"));
@@ -292,11 +297,11 @@ impl<F: DiskFile> SnapshotReader<F> {
         let at = HEADER_BYTES as u64;
         file.read_at(at, &mut body).read_back(at, || path.clone())?;
 
-        let chain = chained_crc(0, &[&header[..12], &header[16..], &body]);
-        if LittleEndian::read_u32(&header[12..16]) != chain {
+        let chain = chained_crc(0, &[&header[..CRC_FIELD.start], &header[CRC_FIELD.end..], &body]);
+        if LittleEndian::read_u32(&header[CRC_FIELD]) != chain {
             return Err(damaged("the header's checksum is wrong"));
         }
-        if LittleEndian::read_u32(&header[8..12]) != VERSION {
+        if LittleEndian::read_u32(&header[VERSION_FIELD]) != VERSION {
             return Err(damaged("the snapshot has an unknown version"));
         }
 

@@ -339,7 +339,7 @@ impl<'a> Demand<'a> {
                 // RESTORE spends for the strings of its payload, and a step for each row.
                 let payload_steps = 2 * args.size_bytes().min(512) as u64;
                 self.add_work(named_bytes * STEP / 8 + payload_steps * STEP);
-                self.forget(key);
+                self.reset_one_time_costs(key);
                 continue;
             }
 

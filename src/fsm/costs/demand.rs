@@ -96,7 +96,7 @@ impl<'a> Demand<'a> {
     }
 
     /// Notes that a key may get another value, which causes its one-time costs again.
-    pub(super) fn forget(&mut self, key: &Key) {
+    pub(super) fn reset_one_time_costs(&mut self, key: &Key) {
         self.paid.remove(key);
     }
 }

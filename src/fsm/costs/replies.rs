@@ -130,6 +130,7 @@ impl Fsm {
         bytes
     }
 
+    /// Estimates the bytes of a command's reply, and adds what the command writes to the context.
     fn forecast_command(&self, command: &Command, context: &mut ForecastContext<'_>) -> usize {
         let is_readable = !context.is_loading && !self.is_applying();
         let view = is_readable.then(|| self.view(0));

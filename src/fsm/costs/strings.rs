@@ -209,7 +209,7 @@ impl<'a> Demand<'a> {
             }
             Command::Set { key, condition, .. } => {
                 self.add_condition(keys, key, condition);
-                self.forget(key);
+                self.reset_one_time_costs(key);
             }
             Command::Append { key, value } => {
                 let size = keys.size(key);
@@ -223,8 +223,8 @@ impl<'a> Demand<'a> {
             // A tree is shared and not copied, and a small collection is as short as a small string.
             Command::Rename { from, to, .. } | Command::Copy { from, to, .. } => {
                 self.altered_bytes += keys.string_bytes(from);
-                self.forget(from);
-                self.forget(to);
+                self.reset_one_time_costs(from);
+                self.reset_one_time_costs(to);
             }
             Command::Operation(operation) => {
                 let value_bytes: u64 =
@@ -234,7 +234,7 @@ impl<'a> Demand<'a> {
                 self.altered_bytes += grown_bytes * operation.keys().len() as u64;
                 self.answer_bytes += value_bytes + SHORT_REPLY_BYTES;
                 for key in operation.keys() {
-                    self.forget(key);
+                    self.reset_one_time_costs(key);
                 }
             }
             Command::Many(many) if many.verb() == Verb::Get => {
@@ -249,7 +249,7 @@ impl<'a> Demand<'a> {
             Command::Scan { .. } | Command::ScanKind { .. } => self.is_unbounded = true,
             Command::IncrementFloat { key, .. } => {
                 self.answer_bytes += DECIMAL_BYTES;
-                self.forget(key);
+                self.reset_one_time_costs(key);
             }
             // Any other expiry time may have passed, which deletes the key.
             Command::Expire { expiry: Expiry::AfterMs(1..) | Expiry::Never, .. }
@@ -257,7 +257,7 @@ impl<'a> Demand<'a> {
             Command::Delete(key)
             | Command::Increment { key, .. }
             | Command::Expire { key, .. }
-            | Command::ExpireOnly { key, .. } => self.forget(key),
+            | Command::ExpireOnly { key, .. } => self.reset_one_time_costs(key),
             // There is no arm for all others, so that a new command has to state its demand.
             Command::Exists(_)
             | Command::Ttl(_)

@@ -173,7 +173,7 @@ impl Store {
                 if let Some(walk) = &mut self.walk
                     && new_item.tree.is_none()
                 {
-                    walk.retain(db, new_item.name);
+                    walk.count_retained_tree(db, new_item.name);
                 }
                 database.slots.replace(key_hash, found, new_item);
                 found
@@ -212,7 +212,7 @@ impl Store {
 
         unregister(database, db, key_hash, found, self.walk.as_mut());
         if let Some(walk) = &mut self.walk {
-            walk.retain(db, name);
+            walk.count_retained_tree(db, name);
         }
         database.slots.remove(found);
 

@@ -215,7 +215,7 @@ impl Walk {
 
     /// Notes that the store drops a key. If the walk has a clone of its tree, that keeps the memory.
     /// Leaves that a write copies don't count, or a large, busy tree would hold up all writes.
-    pub fn retain(&mut self, db: u8, name: &[u8]) {
+    pub fn count_retained_tree(&mut self, db: u8, name: &[u8]) {
         let Pieces { trees, retained_bytes, .. } = &mut self.pieces;
         if !trees.is_empty()
             && let Some(tree) = trees.get_mut(&(db, name.to_vec()))

@@ -49,7 +49,8 @@ impl View<'_> {
         self.try_query(batch, 0, &mut { usize::MAX }).expect("no call is too long here")
     }
 
-    /// Does the same if the calls need at most `rows`, and takes what they need from that.
+    /// Answers a batch of reads, and takes the rows that it needs from `rows`. If those are too few,
+    /// it returns a job for a worker thread.
     pub(in crate::fsm) fn try_query(
         &self,
         batch: &Batch,

@@ -43,6 +43,7 @@ impl Execution<'_> {
 
         let count = match batch.commands.first().and_then(step_of) {
             Some(_) => answers.iter().filter(|answer| has_failed(answer)).count(),
+            // While the import follows its source, any change of keys by another client counts.
             None if self.format.has(Feature::ImportGuard)
                 && follows(self.store.import().position) =>
             {

@@ -125,6 +125,8 @@ impl Departure {
         (!records.is_empty()).then(|| records.encoded().into())
     }
 
+    /// Returns the next key of the slots, or a part of a large one. The records of the tail come
+    /// last.
     fn next_record(&mut self, fsm: &Fsm, slots: &Slots) -> Option<Record> {
         while self.keys.is_empty() {
             let take = |item: Item| {
@@ -314,6 +316,8 @@ impl Fsm {
         }
     }
 
+    /// Installs one record of a move. Each shard has its own log time, so a key keeps the TTL that
+    /// it had at the source, counted from `arrived_ms`.
     fn install(&mut self, record: Record, arrived_ms: u64, highest_version: &mut u64) {
         let key = |head: &Head| Key::new(head.name.clone());
         let to_own_time = |head: &Head, expiry_ms: u64| {

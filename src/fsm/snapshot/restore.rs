@@ -188,7 +188,9 @@ impl Decoder {
         mut see: impl FnMut(u8, &NewItem) -> Result<(), Malformed>,
     ) -> Result<(), RestoreError> {
         let mut reader = Reader::new(piece);
-        for _ in 0..reader.count(1 + 8 + 8 + 4 + 4)? {
+        // Each item has a database, an expiry time, a version, and the lengths of name and value.
+        let least_item_bytes = 1 + 8 + 8 + 4 + 4;
+        for _ in 0..reader.count(least_item_bytes)? {
             let db = reader.u8()?;
             let deadline_ms = reader.u64()?;
             let version = reader.u64()?;

@@ -34,7 +34,7 @@ impl Connection {
             sent.progress = Progress::Refused(pending, reply);
             self.queue = None;
         } else {
-            self.end(ledger, net, shard, &pending, reply);
+            self.pass_on_reply(ledger, net, shard, &pending, reply);
         }
 
         while self.sent.pop_front_if(|sent| matches!(sent.progress, Progress::Ended)).is_some() {}
@@ -44,7 +44,7 @@ impl Connection {
     }
 
     /// Gives the client the reply of a shard.
-    fn end(
+    fn pass_on_reply(
         &mut self,
         ledger: &mut Ledger,
         net: &mut Net,
@@ -52,7 +52,7 @@ impl Connection {
         pending: &PendingRequest,
         reply: Reply,
     ) {
-        net.note_reply(shard, &pending.request, &reply);
+        net.track_undecided_write(shard, &pending.request, &reply);
 
         let connection_id = pending.ticket.connection;
         let was_blocked = self.block_of(pending.ticket).is_some();
@@ -135,7 +135,7 @@ impl Connection {
     }
 
     /// Notes that the front end held this request when an earlier one failed.
-    pub fn note_held(&mut self, ticket: Ticket, failed: u64) {
+    pub fn extend_cutoffs(&mut self, ticket: Ticket, failed: u64) {
         for cutoff in self.cutoffs.values_mut() {
             cutoff.extend(failed, ticket.number);
         }

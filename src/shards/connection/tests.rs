@@ -34,12 +34,12 @@ fn waiting_requests_go_on_only_when_the_client_has_taken_a_large_reply() {
     let large = Reply::Error(ErrorKind::Invalid, "x".repeat(UNTAKEN_BYTES));
     connection.on_reply(&mut ledger, &mut net.borrow_mut(), 0, large);
     for _ in 0..2 {
-        connection.advance(&mut ledger, &net, Some("no shard"));
+        connection.start_waiting_requests(&mut ledger, &net, Some("no shard"));
     }
     assert_eq!((&ledger.paused[..], connection.waiting.len()), (&[ticket(1)][..], 1));
 
     connection.resume(&mut net.borrow_mut(), ticket(1));
-    connection.advance(&mut ledger, &net, Some("no shard"));
+    connection.start_waiting_requests(&mut ledger, &net, Some("no shard"));
     assert!(connection.waiting.is_empty());
 }
 
@@ -50,7 +50,7 @@ fn a_paused_shard_is_resumed_by_the_client_or_by_a_refusal_before_it() {
         let (mut connection, mut ledger, net) = with_requests(2);
         connection.queue = Some(Queue::Slots { moved_at: 0 });
         assert!(connection.on_paused(&mut ledger, 1));
-        connection.advance(&mut ledger, &net, None);
+        connection.start_waiting_requests(&mut ledger, &net, None);
         assert!(ledger.paused == [ticket(1)] && net.borrow().local.is_empty());
 
         if is_refused {
@@ -58,7 +58,7 @@ fn a_paused_shard_is_resumed_by_the_client_or_by_a_refusal_before_it() {
         } else {
             connection.resume(&mut net.borrow_mut(), ticket(1));
         }
-        connection.advance(&mut ledger, &net, None);
+        connection.start_waiting_requests(&mut ledger, &net, None);
         assert!(matches!(net.borrow().local[..], [Input::Resume(at)] if at == ticket(1)));
     }
 }
@@ -74,7 +74,7 @@ fn the_writes_behind_a_failed_task_are_refused_for_every_shard() {
 
     let busy = Reply::Error(ErrorKind::Busy, "busy".to_owned());
     connection.task = Some((first, Box::pin(std::future::ready(Err(busy)))));
-    connection.advance(&mut ledger, &net, None);
+    connection.start_waiting_requests(&mut ledger, &net, None);
 
     let shard = net.borrow().own.id;
     let step = connection.send(&ledger, &mut net.borrow_mut(), second, shard, Target::Slot(0));
@@ -140,7 +140,7 @@ fn a_refusal_for_lack_of_memory_cuts_off_the_held_writes() {
     let net = &mut net.borrow_mut();
     connection.add(&mut ledger, net, write(0));
     connection.refuse(&mut ledger, ticket(1));
-    connection.note_held(ticket(2), 1);
+    connection.extend_cutoffs(ticket(2), 1);
     connection.add(&mut ledger, net, write(2));
     // The second refusal must not release the write that still waits behind the first.
     connection.refuse(&mut ledger, ticket(3));

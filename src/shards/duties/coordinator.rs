@@ -96,7 +96,7 @@ impl Coordinator<'_> {
             }
             // The first shard has refused to open the move, which is no failure.
             Err(_) if is_held(&cx.net()) => {}
-            Err(error) => self.note_failure(candidate, &error),
+            Err(error) => self.warn_and_back_off(candidate, &error),
         }
     }
 
@@ -120,7 +120,11 @@ impl Coordinator<'_> {
         (map != *present || may_move).then_some(map)
     }
 
-    fn note_failure(&mut self, Candidate { source, target, .. }: Candidate<'_>, error: &Reply) {
+    fn warn_and_back_off(
+        &mut self,
+        Candidate { source, target, .. }: Candidate<'_>,
+        error: &Reply,
+    ) {
         let reason = if let Reply::Error(_, reason) = error { reason } else { "no reply" };
         self.problem = warnings::move_failed(&source.name, &target.name, reason).into();
         log::warn!("{}", self.problem);

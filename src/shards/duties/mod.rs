@@ -48,7 +48,7 @@ pub struct Duties {
     connection_ids: BTreeMap<Duty, u64>,
     reports: Reports,
     /// The standing for which the probes were last assigned.
-    probed_by: Option<Arc<ShardState>>,
+    probes_assigned_for: Option<Arc<ShardState>>,
     /// Whether the shard has stored this node's port for clients of Redis Cluster.
     has_named_port: bool,
 }
@@ -148,13 +148,15 @@ impl Duties {
         }
     }
 
+    /// Starts and ends the tasks that probe each shard and renew its deduplication tables, so that
+    /// they match the map.
     fn assign_probes(&mut self, net: &Rc<RefCell<Net>>, group: &Group) {
         let standing = Arc::clone(&net.borrow().own.standing);
         // With many shards, this would otherwise be a large part of each turn.
-        if self.probed_by.as_ref().is_some_and(|known| Arc::ptr_eq(known, &standing)) {
+        if self.probes_assigned_for.as_ref().is_some_and(|known| Arc::ptr_eq(known, &standing)) {
             return;
         }
-        self.probed_by = Some(Arc::clone(&standing));
+        self.probes_assigned_for = Some(Arc::clone(&standing));
 
         let knows_probes = group.config().program.reads.has(Feature::ShardProbes);
         let may_probe = knows_probes && net.borrow().is_listed() && standing.map.shards.len() > 1;

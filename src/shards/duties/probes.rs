@@ -25,13 +25,13 @@ pub async fn probe(cx: &TaskContext, shard: ShardId) {
 
         let interval = INTERVAL.min(timeout / 6);
         let pause = if result.is_ok() { interval } else { interval / 10 };
-        note(&mut cx.net(), shard, begun_at, result);
+        store_result(&mut cx.net(), shard, begun_at, result);
         cx.sleep(pause).await;
     }
 }
 
 /// Stores the result of a probe, and wakes the waiting connections if it is news.
-fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<(Survey, Members)>) {
+fn store_result(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<(Survey, Members)>) {
     let probes = net.probes.entry(shard).or_default();
     let was_down = probes.is_down();
     let is_first = probes.survey.is_none();

@@ -91,7 +91,9 @@ impl Reports {
 
             revision = map.revision;
             if !is_first {
-                cx.order::<()>(shard, Change::Map(0, map)).await?;
+                // Only the first shard checks which revision a map replaces.
+                let replaced_revision = 0;
+                cx.order::<()>(shard, Change::Map(replaced_revision, map)).await?;
             }
         }
     }

@@ -30,7 +30,7 @@ pub async fn keep_dedup_tables(cx: &TaskContext, shard: ShardId, seed: u64) {
         let opened = FIRST_DEDUP_TABLE | digest(&(seed, attempt).encoded());
         let renewal = Change::Receipts(opened, asked.clone());
         let result = cx.order(shard, renewal).await;
-        note_renewal(&mut cx.net(), shard, opened, &asked, &result);
+        store_renewal(&mut cx.net(), shard, opened, &asked, &result);
 
         if result.is_err() {
             // Lost writes have little time.
@@ -40,7 +40,7 @@ pub async fn keep_dedup_tables(cx: &TaskContext, shard: ShardId, seed: u64) {
 }
 
 /// Stores the result of an order to open a table and to seal those that were `asked`.
-fn note_renewal(
+fn store_renewal(
     net: &mut Net,
     shard: ShardId,
     opened: u64,

@@ -238,6 +238,8 @@ impl<F: DiskFile> History<F> {
         if stretch.continues(EntryId::ZERO) { Ok(Replay::new(None)) } else { Err(failure) }
     }
 
+    /// Applies the entries up to `last`. As the state grows, `has_memory` is asked for further
+    /// bytes. `on_progress` gets the number of applied entries and their total.
     fn apply_until(
         &self,
         stretch: &Stretch,
@@ -251,11 +253,11 @@ impl<F: DiskFile> History<F> {
             return Ok(());
         }
 
-        let mut checked_bytes = 0;
+        let mut next_check_bytes = 0;
         let ended = self.log.walk(stretch, base.next(), |entry| {
             on_progress(replay.fsm.applied() - base.0, last.0 - base.0);
-            if replay.fsm.memory_bytes() >= checked_bytes {
-                checked_bytes = replay.fsm.memory_bytes() + CHECK_EVERY_BYTES;
+            if replay.fsm.memory_bytes() >= next_check_bytes {
+                next_check_bytes = replay.fsm.memory_bytes() + CHECK_EVERY_BYTES;
                 if !has_memory(2 * CHECK_EVERY_BYTES) {
                     return ControlFlow::Break(Err(RewindError::NoMemory(2 * CHECK_EVERY_BYTES)));
                 }

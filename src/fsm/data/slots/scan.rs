@@ -9,8 +9,11 @@ fn leaf_span(number: usize, leaves: usize) -> u64 {
     let doubled = leaves.next_power_of_two();
     let is_split = number >= doubled / 2 || number + doubled / 2 < leaves;
     let parts = if is_split { doubled } else { doubled / 2 };
-    (1 << 32) / parts.max(1) as u64
+    (1 << HASH_BITS) / parts.max(1) as u64
 }
+
+/// The number of bits below the slot in a cursor.
+const HASH_BITS: u32 = 32;
 
 impl Slots {
     /// Calls `show` for about `count` items, beginning at a cursor. Returns the next cursor. The
@@ -26,10 +29,11 @@ impl Slots {
     /// been shown, and nothing after it.
     pub fn scan(&self, mut cursor: u64, count: u32, mut show: impl FnMut(Item)) -> u64 {
         let mut shown = 0;
-        while let Some(slot) = self.slots.get((cursor >> 32) as usize) {
+        while let Some(slot) = self.slots.get((cursor >> HASH_BITS) as usize) {
             // A slot keeps its leaves when its last key is deleted.
             if slot.keys == 0 {
-                cursor = (self.occupied.first_from((cursor >> 32) as usize + 1) as u64) << 32;
+                cursor = (self.occupied.first_from((cursor >> HASH_BITS) as usize + 1) as u64)
+                    << HASH_BITS;
                 continue;
             }
             if shown >= count.max(1) {
@@ -50,7 +54,7 @@ impl Slots {
 
             let end =
                 u64::from((number as u32).reverse_bits()) + leaf_span(number, slot.leaves.len());
-            cursor = ((cursor >> 32) << 32) + end;
+            cursor = ((cursor >> HASH_BITS) << HASH_BITS) + end;
         }
         0
     }

@@ -105,6 +105,7 @@ impl<'a> View<'a> {
             };
             // A scan always finishes its leaf, which need not be the last one any more.
             if !count.checked_sub(new_count + LEAF_KEYS as u32).is_some_and(is_complete) {
+                // Any cursor but 0 says that the scan is unfinished.
                 *cursor = 1;
             }
         }
