@@ -333,6 +333,7 @@ impl Client {
     /// Sends all requests that are still to be sent, and receives their replies. Keeps the connection
     /// if it can be used again.
     async fn exchange(&mut self, mut connection: Connection, calls: &mut [PendingCall]) {
+        // If the caller cancels the exchange, the flag stays set, and the next request avoids the node.
         self.is_suspect = true;
         for call in unsettled(calls) {
             let sent = match &call.frame {
@@ -354,6 +355,7 @@ impl Client {
                 continue;
             }
 
+            // A write that can't be sent again gets further timeouts to wait for its reply.
             let extensions = if call.is_repeatable() { 0 } else { self.extensions };
             match self.receive_from(&mut connection, call.wait(), extensions).await {
                 Ok(reply) => {

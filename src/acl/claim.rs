@@ -203,7 +203,7 @@ fn meaning_of(command: &Command) -> (&'static Declaration, KeyAccess) {
         Command::SetRange { .. } => (SETRANGE, KeyAccess::WRITE),
         Command::Rename { .. } => (RENAME, KeyAccess::ALL),
         Command::Copy { .. } => (COPY, KeyAccess::READ),
-        // Their steps are authorised one by one.
+        // The steps of these two commands are authorised one by one.
         Command::When { .. } | Command::Chain { .. } => (EXISTS, KeyAccess::INSPECT),
         Command::Operation(operation) => (&operation.definition().declaration, KeyAccess::ALL),
         Command::Call(call) => (call.declaration(), KeyAccess::ALL),

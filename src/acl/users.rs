@@ -334,6 +334,7 @@ impl Users {
         }
     }
 
+    /// Applies rules to a user. If there is none of this name, it is created with the id `new_id`.
     fn set_user(&mut self, new_id: u64, name: &str, rules: &[Rule]) -> Result<(), String> {
         use Rule::{AddPassword, NoPassword, RemovePassword, Reset, ResetPasswords};
 

@@ -116,6 +116,18 @@ impl Context<'_> {
         self.common.budget = self.common.budget.saturating_sub(work);
     }
 
+    /// Deducts as much work from the budget as this many commands take.
+    #[inline]
+    pub(super) fn spend_commands(&mut self, commands: usize) {
+        self.spend(commands, 0);
+    }
+
+    /// Deducts the work of reading or writing this many bytes from the budget.
+    #[inline]
+    pub(super) fn spend_bytes(&mut self, bytes: usize) {
+        self.spend(0, bytes);
+    }
+
     fn with_authorizer<T>(&mut self, decide: impl FnOnce(&mut Authorizer) -> T) -> T {
         let Common { clients, logins, inputs, .. } = &mut *self.common;
         let gate = &mut clients.get_mut(&self.id).expect("the connection is open").gate;
@@ -358,7 +370,7 @@ impl NodeContext for Context<'_> {
             let listed = clients.iter().filter(|(_, client)| !client.is_killed);
             all.extend(listed.map(|(&id, client)| client.info(id, logins.users(), now)));
         });
-        self.spend(all.len() / CLIENTS_PER_COMMAND, 0);
+        self.spend_commands(all.len() / CLIENTS_PER_COMMAND);
         all.sort_by_cached_key(|client| client.id);
         all
     }

@@ -193,7 +193,7 @@ impl Lifecycle {
         };
         let stage = match phase {
             // The digest follows once the seed is read. Until then, other restored nodes wait.
-            Phase::Restored(_) => Restored::default().stage(0),
+            Phase::Restored(_) => Restored::default().stage(Restored::NONE_CHOSEN),
             _ => {
                 let (_, stage) = decide(own, &[], &[], None);
                 stage
@@ -261,7 +261,7 @@ impl Lifecycle {
         if matches!(self.phase, Phase::Restored(_)) && self.origin.seed != Some(seed) {
             self.origin.seed = Some(seed);
             self.origin.original = seed.is_copy.then_some(ClusterId(seed.original));
-            self.stage = seed.stage(0);
+            self.stage = seed.stage(Restored::NONE_CHOSEN);
             self.enter(Phase::Restored(Sightings::default()), facts.now);
         }
     }

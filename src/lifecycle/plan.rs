@@ -176,7 +176,8 @@ pub fn plan_start(flags: &StartFlags, found: &Directory) -> Plan {
         joins_as_read_replica: dir.was_read_replica.unwrap_or(flags.read_replica),
     };
 
-    // Such a node would write a first entry that names only itself. No other node knows its cluster.
+    // A node whose bootstrap was interrupted would write a first entry that names only itself. No
+    // other node knows its cluster.
     let is_half_bootstrapped = identity.is_some_and(|own| own.founder && !own.has_journal);
     if is_half_bootstrapped && !course.list.is_empty() && !dir.has_seed && !dir.has_unfinished_seed
     {

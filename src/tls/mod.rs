@@ -222,6 +222,7 @@ struct Watch {
 }
 
 impl Watch {
+    /// Adopts changed files if they are valid. Otherwise returns a warning, once for each change.
     fn reload(&mut self, tls: &Tls) -> Option<String> {
         let files = tls.read_files();
         // Files count only if two checks find them the same, because they may be half written.

@@ -285,9 +285,9 @@ impl Connection {
         Ok(None)
     }
 
-    /// Notes that a call on the socket has failed. That ends only the replies.
+    /// Handles a failed call on the socket. That ends only the replies.
     #[cold]
-    fn note_failure(&mut self, error: &io::Error, cx: &Context) {
+    fn give_up_replies(&mut self, error: &io::Error, cx: &Context) {
         log::debug!("lost the socket of {cx}: {error}");
         self.note_readiness(Readiness { has_failed: true, ..Readiness::default() });
         self.pipeline.lose_client(cx);
@@ -428,7 +428,7 @@ impl Connection {
         let count = match &self.tls {
             Some(tls) if tls.has_client_closed() => Some(0),
             _ => unless_blocked(self.socket.receive(input, room)).unwrap_or_else(|error| {
-                self.note_failure(&error, cx);
+                self.give_up_replies(&error, cx);
                 None
             }),
         };
@@ -440,11 +440,12 @@ impl Connection {
             return Ok(false);
         };
 
-        cx.spend(0, count);
+        cx.spend_bytes(count);
         cx.common.info.received_bytes += count as u64;
         let now = cx.read_clock();
         let client = cx.client();
         client.last_active_at = now;
+        // An earlier catch-up doesn't cover the requests that have just arrived.
         client.gate.is_caught_up = None;
 
         if count == 0 {
@@ -529,6 +530,7 @@ impl Connection {
         }
 
         if self.ready.has_failed {
+            // The replies can't reach the client any more, so they are discarded.
             output.advance(output.remaining());
             self.waits.output = None;
         } else if self.ready.is_writable && output.has_remaining() {
@@ -540,12 +542,12 @@ impl Connection {
                     return Ok(());
                 }
                 Err(error) => {
-                    self.note_failure(&error, cx);
+                    self.give_up_replies(&error, cx);
                     return Ok(());
                 }
             };
             self.waits.room = None;
-            cx.spend(0, count);
+            cx.spend_bytes(count);
             cx.common.info.sent_bytes += count as u64;
             self.waits.output = None;
         }

@@ -177,6 +177,7 @@ impl Encryption {
         }
         pipeline.certificate_refusal = refusal;
 
+        // Encrypting no data yields the pending messages of the handshake.
         session.encrypt(&[], &mut self.output.buffer)?;
         match data {
             Ok(data) => {

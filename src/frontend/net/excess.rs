@@ -43,7 +43,9 @@ impl ExcessClients {
 
     /// Serves a client whose socket or handshake is ready. Any other number is ignored.
     pub fn on_ready(&mut self, id: u64, acceptor: Option<&Acceptor>) {
-        self.0.retain_mut(|client| client.id != id || client.advance(acceptor).unwrap_or(false));
+        self.0.retain_mut(|client| {
+            client.id != id || client.continue_refusal(acceptor).unwrap_or(false)
+        });
     }
 
     /// Refuses the clients whose wait is over.
@@ -90,13 +92,14 @@ impl Excess {
 
     /// Continues the handshake, or refuses the first request. Returns whether the client keeps
     /// waiting.
-    fn advance(&mut self, acceptor: Option<&Acceptor>) -> io::Result<bool> {
+    fn continue_refusal(&mut self, acceptor: Option<&Acceptor>) -> io::Result<bool> {
         let request = loop {
             if let Some(step) = &mut self.step {
                 let Some(Progress { session, data, .. }) = step.take() else { return Ok(true) };
                 self.step = None;
                 let session = self.session.insert(session);
                 let mut output = Vec::new();
+                // Encrypting no data yields the pending messages of the handshake.
                 session.encrypt(&[], &mut output)?;
                 if !output.is_empty() {
                     self.socket.send(&output)?;

@@ -107,6 +107,8 @@ impl Listener {
 
         let (queues, ends): (Vec<_>, Vec<_>) =
             wakes.iter().map(|_| sync_channel(MAX_QUEUED.div_ceil(wakes.len()))).unzip();
+        // Each socket holds a clone of its front end's counter, so the references count the
+        // clients.
         let counters: Vec<Arc<()>> = wakes.iter().map(|_| Arc::default()).collect();
         let hand_over = move |mut client: Accepted| {
             let fewest = (0..counters.len()).min_by_key(|&at| Arc::strong_count(&counters[at]));
@@ -154,6 +156,7 @@ fn close_queued(closing: &Closing, next: Option<Vec<TcpStream>>) {
     drop(sockets);
 }
 
+/// Accepts clients and closes queued sockets, until [`STOP`] is reported.
 fn run(mut poll: Poll, listeners: &[TcpListener], hand_over: impl Fn(Accepted)) {
     let closing = Closing::default();
     let mut events = Events::with_capacity(listeners.len() + 1);
@@ -186,6 +189,8 @@ fn run(mut poll: Poll, listeners: &[TcpListener], hand_over: impl Fn(Accepted)) 
             timeout = Some(Duration::ZERO);
         }
 
+        // While this thread sleeps, it has no queue of sockets to close: waking it would save
+        // nothing.
         let stays_awake = timeout.is_some();
         close_queued(&closing, stays_awake.then(Vec::new));
     }

@@ -131,6 +131,7 @@ impl Connections {
         }
     }
 
+    /// Hands the router's replies to their connections, and wakes those connections.
     pub fn set_replies(
         &mut self,
         replies: Vec<(Ticket, Reply)>,
@@ -202,10 +203,14 @@ impl Connections {
         }
 
         self.limit_buffers(cx);
+
+        // Dropping a socket closes it. Closing thousands in one round would delay heartbeats.
         let closed_count = self.ended.len().min(CLOSES_PER_ROUND);
         self.ended.drain(..closed_count);
         cx.shared.note_closed(closed_count);
 
+        // CLIENT UNPAUSE has ended a pause early. Without this, the paused clients would sleep
+        // until its planned end.
         let Common { is_unpaused, woken, blocked, .. } = &mut *cx.common;
         if *is_unpaused {
             *is_unpaused = false;

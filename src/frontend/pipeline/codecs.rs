@@ -102,7 +102,7 @@ pub fn authorize_request(
         (Ok(()), Request::Login { .. }) => Some(Reply::Done),
         (Ok(()), Request::Security) => {
             // Counting the anonymous clients visits all of them.
-            cx.spend(cx.shared.connection_count() / 64, 0);
+            cx.spend_commands(cx.shared.connection_count() / 64);
             Some(Reply::Security(Box::new(cx.security())))
         }
         (Ok(()), _) if names_password(request) => {

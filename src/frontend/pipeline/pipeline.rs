@@ -113,6 +113,8 @@ impl Pipeline {
             if self.lines.is_some() && !self.scan_lines(cx) {
                 break;
             }
+            // The keys of the next requests are prefetched in groups, unless those requests will
+            // probably wait for a turn, as the last one did.
             if count % expected::MOST == 0
                 && self.input.len() >= PREFETCH_FROM_BYTES
                 && !self.was_passed_on
@@ -215,6 +217,7 @@ impl Pipeline {
                 Poll::Ready(None) => {}
                 Poll::Ready(Some(reply)) => decoded = Decoded::Reply(reply),
                 Poll::Pending => {
+                    // A later call authorises the request again. The PING only fills its place.
                     self.held = Some(Box::new(std::mem::replace(request, Request::Ping)));
                     return None;
                 }
@@ -241,7 +244,7 @@ impl Pipeline {
             Decoded::Reply(reply) => SlotReply::Reply(reply),
             Decoded::EncodedReply(bytes) => {
                 // Listing ten thousand clients is as much work as thousands of commands.
-                cx.spend(0, bytes.len());
+                cx.spend_bytes(bytes.len());
                 SlotReply::Encoded(bytes)
             }
             Decoded::DelayedReply(after, bytes) => {
@@ -265,7 +268,7 @@ impl Pipeline {
         cx: &mut Context,
     ) {
         match &mut request {
-            Request::Run { batch, .. } => cx.spend(batch.work(), 0),
+            Request::Run { batch, .. } => cx.spend_commands(batch.work()),
             // A node that asks to join may not know under which address others reach it, but this
             // connection shows where it comes from.
             Request::Join { peer_address, .. } => {

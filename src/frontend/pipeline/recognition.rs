@@ -87,7 +87,7 @@ impl Pipeline {
 
         let before = scanner.scanned_bytes;
         let finding = scanner.scan(&self.input, cx.common.limits.plain_lines);
-        cx.spend((scanner.scanned_bytes - before) / SCANNED_BYTES_PER_COMMAND, 0);
+        cx.spend_commands((scanner.scanned_bytes - before) / SCANNED_BYTES_PER_COMMAND);
 
         let limits = &cx.common.limits;
         let max_bytes =

@@ -51,7 +51,7 @@ pub struct Metrics {
     requests: Counters<(Protocol, &'static str)>,
     /// The last kind of request, and how many in a row aren't in `requests` yet. Most often the
     /// next request is of the same kind, which saves a lookup.
-    streak: ((Protocol, &'static str), u64),
+    uncounted_requests: ((Protocol, &'static str), u64),
     refused: Counters<ErrorKind>,
     pub errors: ErrorCounts,
     request_durations: RequestDurations,
@@ -118,7 +118,7 @@ impl Default for Metrics {
     fn default() -> Self {
         Self {
             requests: Counters::default(),
-            streak: ((Protocol::Text, ""), 0),
+            uncounted_requests: ((Protocol::Text, ""), 0),
             refused: Counters::default(),
             errors: ErrorCounts::default(),
             request_durations: RequestDurations::default(),
@@ -140,7 +140,7 @@ impl Default for Durations {
 impl Metrics {
     /// Counts a request. The names are compile-time constants, so their number is bounded.
     pub fn count_request(&mut self, protocol: Protocol, command: &'static str) {
-        let (last_kind, count) = &mut self.streak;
+        let (last_kind, count) = &mut self.uncounted_requests;
         if *last_kind != (protocol, command) {
             *self.requests.entry(*last_kind).or_default() += *count;
             *last_kind = (protocol, command);
@@ -165,7 +165,7 @@ impl Metrics {
 
     /// Adds the metrics of another front end.
     pub fn add(&mut self, other: &Self) {
-        for (kind, count) in other.requests.clone().into_iter().chain([other.streak]) {
+        for (kind, count) in other.requests.clone().into_iter().chain([other.uncounted_requests]) {
             *self.requests.entry(kind).or_default() += count;
         }
         for (&kind, count) in &other.refused {
@@ -220,7 +220,7 @@ impl Metrics {
 
     fn register_requests(&self, registry: &mut Registry, of_node: &Durations) {
         let requests = Family::<_, Counter>::default();
-        let counts = self.requests.clone().into_iter().chain([self.streak]);
+        let counts = self.requests.clone().into_iter().chain([self.uncounted_requests]);
         for ((protocol, command), count) in counts.filter(|&(_, count)| count > 0) {
             let labels = [("protocol", protocol.name()), ("command", command)];
             requests.get_or_create(&labels).inc_by(count);
@@ -249,10 +249,10 @@ impl Metrics {
             registry.register_with_unit(name, help, Unit::Seconds, histogram.clone());
         }
 
-        let reads =
+        let help =
             "Time from reading a request until its reply, for requests that the router handled";
         let durations = self.request_durations.clone();
-        registry.register_with_unit("request_duration", reads, Unit::Seconds, durations);
+        registry.register_with_unit("request_duration", help, Unit::Seconds, durations);
 
         let help = "Duration of the longest turn of the event loop since startup";
         let longest = Duration::from_nanos(of_node.longest_turn_ns.load(Ordering::Relaxed));

@@ -51,6 +51,9 @@ const TAKE_BACK: &str = "move the file `restored` out of the data directory, and
                          again with a member in --join";
 
 impl Restored {
+    /// Stands for the chosen node in [`Self::stage`] while none is chosen.
+    pub const NONE_CHOSEN: u128 = 0;
+
     /// The stage of a node that has chosen the node `founder` to bootstrap the cluster.
     pub fn stage(self, founder: u128) -> Stage {
         Stage::Restored { backup: self.backup, index: self.index, founder }
@@ -74,7 +77,7 @@ impl Restored {
 
         let obstacle = || self.obstacle(answers, caller).map(Restoring::Wait);
         if let Some(step) = self.meet_clusters(answers, seen, now).or_else(obstacle) {
-            return (step, self.stage(0));
+            return (step, self.stage(Self::NONE_CHOSEN));
         }
 
         let rivals = || {
@@ -123,6 +126,7 @@ impl Restored {
             }
         }
 
+        // A restored cluster has the digest of its seed as the lower half of its id.
         let is_foreign = |cluster: &u128| *cluster as u64 != self.backup;
         // If a cluster with authentication refuses a node, it doesn't say whether it has a leader.
         let may_be_led = with_leader.iter().any(is_foreign) || refusal(answers).is_some();

@@ -47,6 +47,8 @@ impl DiskThread {
         let mut idle_work_at = Instant::now();
         let mut gathering = Gathering::default();
         loop {
+            // On a full disk, arriving jobs must not postpone the idle work, which tries to get
+            // room.
             let waited = if journal.is_full() { idle_work_at.elapsed() } else { Duration::ZERO };
             let idle_timeout = journal.idle_timeout().unwrap_or(Duration::MAX);
             match self.queue.recv_timeout(idle_timeout.saturating_sub(waited)) {

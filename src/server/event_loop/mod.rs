@@ -152,6 +152,8 @@ impl EventLoop {
 
             let wait = effects.wake_at.map_or(STOP_TIMEOUT, |at| at.since(os::now().time));
             if wait.is_zero() {
+                // Work that takes many turns may only free memory, which glibc would later sort all
+                // at once.
                 os::sort_freed_memory();
             }
             self.wait_for_turn(Instant::now() + wait.min(STOP_TIMEOUT), &tasks)?;

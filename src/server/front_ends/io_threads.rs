@@ -194,6 +194,7 @@ impl IoThreads {
                     *room_bytes = room_bytes.saturating_sub(reply.size_bytes());
                     replies.push((*ticket, reply));
                 } else {
+                    // Later reads of the connection must not overtake this request.
                     self.waiting_connections.insert(id);
                 }
             }
@@ -279,6 +280,7 @@ impl IoThreads {
                 handle.leave(|mailbox| mailbox.outputs.extend(list));
             }
         }
+        // The threads wait for the first turn, because they can't check logins without its users.
         self.exchange.has_begun.get_or_init(|| ());
     }
 
@@ -318,11 +320,11 @@ impl Drop for IoThread {
 
 impl IoThread {
     fn run(mut self) {
-        let failure = self.serve().err();
+        let failure = self.run_rounds().err();
         *self.exchange.failure.lock() = failure;
     }
 
-    fn serve(&mut self) -> io::Result<()> {
+    fn run_rounds(&mut self) -> io::Result<()> {
         self.exchange.has_begun.wait();
         let mut view = View::default();
         let mut outputs = Vec::new();

@@ -144,8 +144,8 @@ impl Driver {
             }
             Action::Create => self.create(memory.offered.take().expect("an offer comes first")),
 
-            // These do nothing if the operator is repeating the command, or has done so during the
-            // survey.
+            // The actions on a seed do nothing if the operator is repeating `cached restore` or
+            // `cached recover`, or has done so during the survey.
             Action::CreateFromSeed(seed) => {
                 let is_unchanged = self.lock_seed(seed);
                 if is_unchanged {

@@ -151,6 +151,8 @@ pub fn found_cluster(
     Ok((opened, ring))
 }
 
+/// Writes the files of a new cluster with the seed's data, a new node key, and this node as its
+/// member.
 fn write_cluster(
     settings: &Settings,
     disk: &StdDisk,
@@ -171,7 +173,8 @@ fn write_cluster(
 
     let mut keys = KeyFile::default();
     keys.ring.cluster = cluster.0;
-    keys.ring.change(KeyChange::Draw(head.users().key_epoch), 0, os::random_key());
+    let term = 0;
+    keys.ring.change(KeyChange::Draw(head.users().key_epoch), term, os::random_key());
     keys.ring.is_demanded = true;
     keys.ring.is_closed = !head.users().admits_any_node();
     keys.save(disk)?;

@@ -59,6 +59,7 @@ pub async fn probe(
     found
 }
 
+/// Probes an address. A node of another cluster is invited, and probed until it has restarted.
 async fn probe_until_new(
     address: &str,
     name: &str,
@@ -115,6 +116,7 @@ async fn invite(address: &str, name: &str, peers: &Peers) -> io::Result<()> {
     let patience = peers.patience(peers.limits.probe_timeout);
     let opened = open(address, &hello, Intent::Invite, access, patience).await;
     let Opened { mut talk, is_proved, .. } = opened.map_err(io::Error::other)?;
+    // Version 0.1 exchanges no keys, and knows no invitations.
     if talk.binding().is_none() {
         return Err(Unsupported.into());
     }

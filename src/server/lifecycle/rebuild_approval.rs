@@ -53,6 +53,8 @@ pub async fn ask(
     Err(failures.join("; "))
 }
 
+/// Asks the node with this address for clients to approve the rebuild. Version 0.1 names no port
+/// for nodes, and gets ordinary client requests.
 async fn ask_at(
     address: &str,
     remembered: &[String],
@@ -100,7 +102,7 @@ async fn ask_at(
     talk.send(Step::Rebuild(reason)).await?;
     let mut answer = talk.receive().await?;
     if let Step::Role(is_read_replica) = answer {
-        note_role(is_read_replica, own, access).await?;
+        store_role(is_read_replica, own, access).await?;
         talk.send(Step::Done).await?;
         answer = talk.receive().await?;
     }
@@ -108,7 +110,7 @@ async fn ask_at(
 }
 
 /// Stores the role in which this node joins again after the rebuild.
-async fn note_role(is_read_replica: bool, own: &Peer, access: &Access) -> io::Result<()> {
+async fn store_role(is_read_replica: bool, own: &Peer, access: &Access) -> io::Result<()> {
     let dir = access.disk.as_ref().ok_or(io::ErrorKind::NotFound)?.root().to_owned();
     // A voter that would join as one anyway needs no note, so its directory can be renamed.
     let needs_note = is_read_replica || own.read_replica || dir.join(ROLE).exists();

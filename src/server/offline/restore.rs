@@ -175,7 +175,7 @@ impl Recover {
     /// Writes the seed. Returns what the operator has to do next, or what is wrong.
     pub fn run(self) -> Result<String, String> {
         let all = self.data_dir.iter().map(|dir| inspect(dir)).collect::<Result<Vec<_>, _>>()?;
-        // Of equal ones, this takes the first.
+        // The member with the latest entry is recovered. Among equal ranks, `rev` picks the first.
         let rank = |member: &&StoppedMember| {
             (member.last, !member.is_old_copy(&all), !member.is_read_replica())
         };

@@ -74,14 +74,14 @@ pub async fn run(
         let mut linked = Vec::new();
         for node in members.into_iter().filter(|&node| node != own.node) {
             let check = checks.entry(node).or_default();
-            check.advance(&peers, node).await;
+            check.probe_if_due(&peers, node).await;
             problems.extend_from_slice(&check.found);
             if check.has_connected && peers.announced.borrow().contains_key(&node) {
                 linked.push(node);
             }
         }
 
-        if let Some(problem) = disk.advance(&router.borrow(), own.node) {
+        if let Some(problem) = disk.sync_if_due(&router.borrow(), own.node) {
             problems.push(problem);
         }
         if let Some(tls) = &tls {
@@ -111,7 +111,7 @@ fn check_certificate(tls: &Tls, own: &Peer, peers: &Peers) -> Vec<Problem> {
 
 impl DiskCheck {
     /// Begins the next sync if it is due. Returns a problem if the last one hangs.
-    fn advance(&mut self, router: &Router, own: NodeId) -> Option<Problem> {
+    fn sync_if_due(&mut self, router: &Router, own: NodeId) -> Option<Problem> {
         let raft = router.group().raft();
         if self.sync.as_ref().is_some_and(|sync| !sync.is_finished()) {
             let hangs = self.begun_at.elapsed() >= STALLED_AFTER;
@@ -137,7 +137,7 @@ impl DiskCheck {
 impl Check {
     /// Takes the result of a check, and begins the next one if it is due. It is due at once if the
     /// member has connected or disconnected.
-    async fn advance(&mut self, peers: &Rc<Peers>, node: NodeId) {
+    async fn probe_if_due(&mut self, peers: &Rc<Peers>, node: NodeId) {
         if let Some(task) = self.task.take_if(|task| task.is_finished()) {
             self.found = task.await.unwrap_or_default();
             self.has_connected =

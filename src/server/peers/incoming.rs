@@ -259,6 +259,8 @@ async fn receive_messages(
 
     peers.unregister_incoming(hello, &close_requested);
     if let Err(LinkError::Outdated) = ended {
+        // A node with the old key may have answered probes, so their results aren't trusted any
+        // more.
         peers.forget_probed_addresses();
     }
     ended

@@ -188,6 +188,7 @@ impl Link {
         }
     }
 
+    /// Writes queued frames without blocking. An error marks the connection as broken.
     fn flush(&self, state: &mut State) {
         let Some(stream) = state.stream.clone() else { return };
         while state.queued_bytes() > 0 {

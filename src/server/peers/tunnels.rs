@@ -269,7 +269,7 @@ async fn carry(
         output: Rc::clone(output),
         sending: Bytes::new(),
     };
-    let registration = peers.sockets.add(socket, move |socket| carrier.serve(socket))?;
+    let registration = peers.sockets.add(socket, move |socket| carrier.write_and_read(socket))?;
     output.token.set(Some(registration.token));
 
     let check = async {
@@ -299,7 +299,7 @@ struct Carrier {
 }
 
 impl Carrier {
-    fn serve(&mut self, socket: &mut Socket) -> io::Result<Progress> {
+    fn write_and_read(&mut self, socket: &mut Socket) -> io::Result<Progress> {
         // The router may have closed the tunnel, and its task may not have run since.
         if !self.peers.tunnels.outputs.borrow().contains_key(&self.id) {
             return Ok(Progress::Ended);

@@ -111,7 +111,8 @@ pub async fn open(
         return Err(denied(if is_waiting(peers) { NEEDS_JOIN } else { &too_old }));
     }
 
-    let binding = talk.exchange_keys(hello, None).await?;
+    let received_challenge = None;
+    let binding = talk.exchange_keys(hello, received_challenge).await?;
     let Step::Open(intent, proofs) = talk.receive().await? else { return Err(out_of_turn()) };
     peers.lifecycle.on_hello(hello, intent, source);
     if access.requires_tls() && !talk.has_tls() && intent != Intent::Inspect {
@@ -208,6 +209,7 @@ fn explain_refused_link(hello: &Hello, peers: &Peers) -> &'static str {
     NO_COMMON_KEY
 }
 
+/// Passes a request to join on to the router. A caller without the node key is enrolled first.
 async fn serve_join(
     talk: &mut Conversation,
     hello: &Hello,
@@ -243,6 +245,8 @@ async fn serve_join(
     }
 }
 
+/// Receives and stores the leader's node keys. A sender that isn't trusted has to prove the
+/// password, which only a node without a cluster accepts.
 async fn take_ring(
     talk: &mut Conversation,
     hello: &Hello,
@@ -281,6 +285,7 @@ async fn take_ring(
 
     let ring = access.ring();
     if ring.keys.last() != keys_before.last() {
+        // This node's links need time to prove the new key, before the old one is dropped.
         sleep(PROVING_TIME).await;
     }
     talk.send(Step::Stored(ring.stamp)).await

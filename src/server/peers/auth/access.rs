@@ -147,6 +147,8 @@ impl Access {
         // The entry that adds a learner may be lost. Then no leader tells it of later terms.
         let is_member = raft.applied_membership().contains(raft.id())
             || raft.membership().get(raft.id()).is_some_and(|own| own.voter);
+        // A leader refuses all delivered key rings. Any other member accepts those of earlier
+        // terms, and those of its own term if it knows the leader.
         self.first_refused_term.set(is_member.then(|| match raft.leader() {
             Some(leader) if leader == raft.id() => 0,
             Some(_) => raft.term().0.saturating_add(1),

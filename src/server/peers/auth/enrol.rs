@@ -208,6 +208,7 @@ async fn check_application(
     check_password(talk, name, hashes, shares).await
 }
 
+/// The member's side of [`log_in`]: checks that the caller has a password with one of these hashes.
 async fn check_password(
     talk: &mut Conversation,
     user: String,

@@ -43,7 +43,7 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>) {
 
         let mut made = None;
         let updated = peers.access.update(|file| {
-            note_cluster(file, router.borrow().group());
+            record_for_rebuild(file, router.borrow().group());
             if let Some(KeyWork::Change(change, term, stamp)) = work
                 && file.ring.stamp == stamp
             {
@@ -96,7 +96,7 @@ fn applied_members(group: &Group) -> BTreeSet<NodeId> {
 }
 
 /// Notes what a rebuilt node has to know before it has a log.
-fn note_cluster(file: &mut KeyFile, group: &Group) {
+fn record_for_rebuild(file: &mut KeyFile, group: &Group) {
     if group.is_current() {
         let others =
             group.raft().membership().iter().filter(|(node, _)| *node != group.raft().id());
