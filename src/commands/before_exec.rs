@@ -17,6 +17,8 @@ use crate::request::{Answer, Command, Key, Request};
 pub fn resume(mut before: Box<BeforeExec>, answers: &[Answer], state: &mut State) -> Step {
     let next = match before.stage {
         UsageStage::FirstRead => {
+            // A follower may forward the first read, so only a second one is sure to wait until
+            // this node has applied the connection's earlier commands.
             before.stage = UsageStage::SecondRead;
             let read = keys::read_before_usage(state.settings.db, state.settings.consistency);
             return (read, Continuation::BeforeExec(before));
@@ -64,15 +66,15 @@ fn count_own_uses(BeforeExec { batch, calls, exec, .. }: &mut BeforeExec, no_tou
             continue;
         }
 
-        let mut note = |key: &Key| {
+        let mut record_first_use = |key: &Key| {
             if let Some(first_use) = first_uses.get_mut(key) {
                 *first_use = position.min(*first_use);
             }
         };
-        command.each_key(&mut |key| note(key));
+        command.each_key(&mut |key| record_first_use(key));
         if let Command::Many(many) = command {
             for single in Command::all_of(many) {
-                single.each_key(&mut |key| note(key));
+                single.each_key(&mut |key| record_first_use(key));
             }
         }
     }

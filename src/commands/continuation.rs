@@ -35,6 +35,7 @@ pub fn write(
             return None;
         }
         if let Continuation::Exec(exec) = continuation {
+            // The transaction has run, so commands such as SELECT in it still take effect.
             exec::apply_settings(*exec, state, node);
         }
         out.error(REPLY_TOO_LARGE);
@@ -59,6 +60,7 @@ pub fn write(
         // The client goes to the other node without an UNWATCH, and may use this connection again later.
         (Continuation::Watch(_), _) if Moved::of(reply).is_some() => shape::write_error(reply, out),
         (Continuation::Watch(_), _) => {
+            // The keys aren't watched, so the next EXEC has to fail as if they had changed.
             state.watched.has_failed = true;
             shape::write_error(reply, out);
         }

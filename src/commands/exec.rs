@@ -89,6 +89,7 @@ pub fn write_exec(
             // The reply is too large already and will be replaced by an error.
             _ if own_start - start > max_encoded_bytes(limits) => {}
             Queued::Planned(name, shape) => shape.write(name, &mut answers, out),
+            // OBJECT IDLETIME and FREQ have an EXISTS in the batch. An absent key gives nil.
             Queued::Usage(query) if answers.next() == Some(&Answer::Integer(1)) => {
                 let usage = [query.idle_s, query.frequency].map(Answer::Integer);
                 query.shape.write(name, &mut usage.iter(), out);

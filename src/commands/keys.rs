@@ -478,8 +478,11 @@ fn usage(call: &Invocation<'_>, figure: Usage) -> PlanResult {
         return Ok(Plan::Request(query));
     }
 
+    // The first read waits for the connection's earlier commands, and the second until this node
+    // has applied them.
+    let held_bytes = 0;
     let after_read =
-        |next: Step| (read.clone(), Continuation::Then(0, Box::new(|_, _| Some(next))));
+        |next: Step| (read.clone(), Continuation::Then(held_bytes, Box::new(|_, _| Some(next))));
     Ok(Plan::Request(after_read(after_read(query))))
 }
 

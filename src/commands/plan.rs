@@ -216,6 +216,7 @@ impl Invocation<'_> {
         let count = (self.len() - 1) / step;
         let queued =
             self.state.transaction.as_ref().map_or(0, |transaction| transaction.commands.len());
+        // The keys become one command if the batch would exceed the number of parts in format 1.
         let is_packed = count > 1 && queued + count > FORMAT_1_PARTS;
 
         let commands = if is_packed {

@@ -136,6 +136,7 @@ impl Session {
         if self.held.is_some() { self.held.take() } else { None }
     }
 
+    /// Checks and plans a command. Returns `None` if it has to wait, and be tried again later.
     fn try_command(&mut self, input: &Input, node: &mut dyn NodeContext) -> Option<Action> {
         let args = &input.args;
         let found = self.look_up(args);
@@ -315,7 +316,7 @@ impl Session {
             return Some(request);
         }
 
-        self.forget(shown_length);
+        self.clean_up_oldest_command(shown_length);
         if let Some(number) = read {
             node.track(Note::Replied(number));
         }
@@ -340,7 +341,7 @@ impl Session {
         let pending = self.pending.pop_front_if(|pending| {
             pending.is_plain_value() && pending.wants_reply && pending.read.is_none()
         })?;
-        self.forget(pending.shown_length);
+        self.clean_up_oldest_command(pending.shown_length);
         Some(Writer { bytes: output, dialect: pending.dialect }.around_bulk(length))
     }
 
@@ -354,13 +355,13 @@ impl Session {
         if let Value::Error(error) = value {
             node.count_command(pending.spec.name, CommandEvent::Failed(error.as_bytes()));
         }
-        self.forget(pending.shown_length);
+        self.clean_up_oldest_command(pending.shown_length);
         true
     }
 
     /// Cleans up after the oldest command, which has left `pending`.
     #[inline(always)]
-    fn forget(&mut self, shown_length: Length) {
+    fn clean_up_oldest_command(&mut self, shown_length: Length) {
         self.pending_commands.pop(shown_length);
         // Only the newest request can block later commands, so none is blocked once all are done.
         self.awaits_reply &= !self.pending.is_empty();

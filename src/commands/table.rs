@@ -145,6 +145,7 @@ fn with_subcommands(family: &[Spec]) -> Spec {
 
     let (parent, mut subcommands) = match family {
         [parent, rest @ ..] if parent.name == name => (*parent, rest.to_vec()),
+        // An arity of -2 requires at least the command and a subcommand.
         _ => (derive(name, -2, &[], "Has subcommands, which HELP lists."), family.to_vec()),
     };
 

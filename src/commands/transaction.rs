@@ -177,6 +177,7 @@ fn exec(call: &mut Invocation<'_>) -> PlanResult {
         disks: None,
     };
 
+    // OBJECT IDLETIME and FREQ need this node's own figures, which are fetched before the batch.
     let Some((_, query)) = exec.usage_query_from(0) else {
         return Ok(Plan::Request(send(batch, calls, exec, call.state)));
     };
@@ -302,6 +303,7 @@ fn append(
         return Err(format!("ERR a transaction exceeds the limit of {limit}").into());
     }
 
+    // The group checks the permissions for `calls`. A command that needs no login needs none.
     if !spec.has(Flags::NO_LOGIN) {
         transaction.calls.push((&spec.declaration, batch.commands.len() as u32));
     }

@@ -32,7 +32,9 @@ use crate::types::{Args, Flags, Script};
 
 /// Runs a call that needs Lua, with the table of all commands.
 pub fn run(engine: &mut Engine, call: &Call, run: &Rc<Run>) -> Result<Value, Stop> {
-    let mut state = State::new(0, run.setting.unix_ms);
+    let client_id = 0;
+    let seed = run.setting.unix_ms;
+    let mut state = State::new(client_id, seed);
     state.settings.db = call.db();
     state.dialect = Dialect::Tokens;
     let Setting { clock, unix_ms, run: (node, run_number), .. } = &run.setting;
@@ -44,6 +46,7 @@ pub fn run(engine: &mut Engine, call: &Call, run: &Rc<Run>) -> Result<Value, Sto
         has_written: Cell::new(false),
     });
 
+    // KEYS in a transaction runs like a script of one command, without the interpreter.
     if call.lists_keys() {
         let mode = Mode { resp3: false, may_write: false, oom: Oom::Refuse };
         return caller.call(Args::of([b"keys", &call.args()[1]].into_iter()), mode);

@@ -239,6 +239,7 @@ unsafe extern "C" fn allocate(
     let used = (guard.used_bytes.get() - old).saturating_add(new);
     if new > old && used > MAX_MEMORY_BYTES {
         guard.halt(NO_MEMORY);
+        // A small block is still granted, because `mlua` allocates some without protection.
         if new > SMALL_BYTES {
             return null_mut();
         }
@@ -254,6 +255,7 @@ unsafe extern "C" fn allocate(
         if old.max(new) >= LARGE_BYTES {
             let large = |bytes| if bytes >= LARGE_BYTES { bytes } else { 0 };
             guard.large_bytes.update(|bytes| bytes + large(new) - large(old));
+            // This is an upper bound: no block is larger than all large blocks together.
             guard.largest_bytes.update(|bytes| bytes.max(new).min(guard.large_bytes.get()));
 
             // Instructions can be slow on a large block, so the hook has to run more often.

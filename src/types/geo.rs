@@ -202,12 +202,14 @@ struct Found<'a> {
 }
 
 impl<'a> Search<'a> {
+    /// Parses GEOSEARCH, GEORADIUS or one of their variants.
     fn parse(args: &'a Args, data: &Data, form: Form, may_store: bool) -> Outcome<Self> {
         let is_geosearch = form == Form::Options;
         let target = (is_geosearch && may_store).then(|| &args[1]);
         let key = 1 + usize::from(target.is_some());
         let set = data.get(&args[key], SortedSet)?;
 
+        // The GEORADIUS commands have their center and radius before the `first` option.
         let (center, area, first) = match form {
             Form::Position => (Some(parse_point(args, 2)?), Some(parse_circle(args, 4)?), 6),
             Form::Member if set.is_empty() => (None, None, 5),

@@ -121,6 +121,7 @@ impl<'a> Sort<'a> {
                     sort.limit = args.integer(i + 2)?.try_into().unwrap_or(usize::MAX);
                 }
                 b"store" if store == Store::Allowed => sort.target = Some(argument),
+                // Once a BY without `*` has turned sorting off, later ones are ignored.
                 b"by" if sort.by == Pattern::Nothing => {}
                 b"by" => sort.by = Pattern::parse(argument),
                 b"get" if argument == b"#" => sort.gets.push(Pattern::Element),
@@ -145,6 +146,7 @@ impl<'a> Sort<'a> {
             data.spend(ranks.len()).map(|()| ranks)
         };
 
+        // `Pattern::Nothing` turns sorting off, except for a set whose result is stored.
         match (kind, self.by) {
             (Kind::List, Pattern::Nothing) => {
                 let ranks = window(order, rows.len())?;

@@ -196,6 +196,7 @@ struct Options {
 }
 
 impl Options {
+    /// Parses the options of XADD or XTRIM. `end` is the position of the first other argument.
     fn parse(args: &Args, format: Format) -> Outcome<Self> {
         let mut options = Self::default();
         let mut i = 2;

@@ -245,6 +245,7 @@ pub fn announce(plan: &PlanResult, call: &mut Invocation<'_>) -> Option<u64> {
     let is_wanted = tracking.opts_in == tracking.has_opted;
     if reads && is_wanted && !has_failed {
         let keys = spec.keys_of(args.len(), |i| &args[i]);
+        // One key beyond the limit is enough to show that there are too many.
         let keys = keys.take(MAX_READ_KEYS + 1 - tracking.keys.len());
         tracking.keys.extend(keys.map(|(i, _)| Bytes::copy_from_slice(&args[i])));
     }

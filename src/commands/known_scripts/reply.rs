@@ -73,6 +73,7 @@ impl ReplyRule {
         }
 
         match self {
+            // The first command whose tests passed has nested answers, and gives the reply.
             Self::First(parts, or) => {
                 let mut parts = parts.iter().zip(answers);
                 match parts.find_map(|(part, answer)| Some((part, nested_answers(answer)?))) {
@@ -87,6 +88,7 @@ impl ReplyRule {
                 let held = answers.iter().filter(|answer| nested_answers(answer).is_some()).count();
                 out.integer(held as i64);
             }
+            // The answers are those of an increment, and of setting the TTL of a new window.
             Self::Window(call, part) => {
                 check_call(*call, answers[0])?;
                 if let Some(nested) = nested_answers(answers[1]) {

@@ -190,6 +190,7 @@ fn nodes(view: &View, out: &mut Writer<'_>) {
             let id = long_id(node.id);
             let host = host(node);
             let port = node.cluster_port;
+            // The zeros are the port of the cluster bus, and the times of the last ping and pong.
             let _ = write!(text, "{id} {host}:{port}@0 {myself}{role} 0 0 {epoch} {link}");
             if is_master {
                 for range in slots.ranges() {

@@ -166,7 +166,7 @@ fn own_id(_: &mut Invocation<'_>) -> PlanResult {
 
 /// Names the leader. If that is the master already, it hands leadership over first.
 fn fail_over(call: &mut Invocation<'_>) -> PlanResult {
-    // Applications have the permission for SENTINEL.
+    // Applications have the permission for SENTINEL, so a failover needs that for a transfer too.
     let transfer = Request::Transfer { to: None };
     let check = |user: &User| user.check_request(&Calls::Implied, &transfer);
     match call.node.authorize(Judgement::Admin, &check) {
@@ -185,6 +185,7 @@ fn fail_over(call: &mut Invocation<'_>) -> PlanResult {
     let view = View::of(call);
     let master = view.named().ok_or(NO_MASTER)?;
     let mut successors = view.directory.voters().filter(|voter| !voter.is_named && voter.serves());
+    // A master that leads can hand over to any serving voter. Otherwise the leader has to be one.
     if !successors.any(|voter| master.is_leader || voter.is_leader) {
         return Err("NOGOODSLAVE No suitable replica to promote".into());
     }

@@ -93,6 +93,8 @@ impl ReplyShape {
             }
             Self::OldValue | Self::OldValueIfPresent => match next() {
                 Answer::Nested(Some(answers)) => match (self, &answers[..]) {
+                    // GETEX reads the key, and then sets its TTL. An absent key gives nil, even if
+                    // the TTL is invalid.
                     (Self::OldValueIfPresent, [absent @ Answer::Item(None), _]) => absent,
                     _ => failure_or_first(answers),
                 },

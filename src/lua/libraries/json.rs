@@ -379,6 +379,7 @@ impl Reader<'_> {
             let (character, length) = match rest {
                 [b'"', ..] => break,
                 [b'\\', b'u', ..] => match unicode_escape(rest) {
+                    // Each UTF-16 unit takes the six bytes of `\uXXXX`.
                     Some(character) => (character, 6 * character.len_utf16()),
                     None => return Ok(Token::Invalid("invalid unicode escape code")),
                 },

@@ -15,6 +15,27 @@ use crate::lua::convert::{push_string, string_at};
 /// Tables at this depth are packed as nil, which also ends cycles.
 const MAX_PACKED_DEPTH: usize = 16;
 
+// These tags have their names from the MessagePack specification.
+const FIXSTR: u8 = 0xa0;
+const NIL: u8 = 0xc0;
+const FALSE: u8 = 0xc2;
+const TRUE: u8 = 0xc3;
+const FLOAT_32: u8 = 0xca;
+const FLOAT_64: u8 = 0xcb;
+const UINT_8: u8 = 0xcc;
+const UINT_32: u8 = 0xce;
+const UINT_64: u8 = 0xcf;
+const INT_8: u8 = 0xd0;
+const INT_16: u8 = 0xd1;
+const INT_32: u8 = 0xd2;
+const INT_64: u8 = 0xd3;
+const STR_8: u8 = 0xd9;
+const STR_32: u8 = 0xdb;
+const ARRAY_16: u8 = 0xdc;
+const ARRAY_32: u8 = 0xdd;
+const MAP_16: u8 = 0xde;
+const MAP_32: u8 = 0xdf;
+
 pub fn library(lua: &Lua, context: &Rc<Context>, tick: &Function) -> mlua::Result<Table> {
     let library = context.library(lua, &[("pack", pack)])?;
     let readers: [(_, lua_CFunction); _] =
@@ -41,29 +62,29 @@ fn pack(call: &mut Call) -> Result {
 fn put_value(out: &mut Buffer, value: &Value, depth: usize) -> Result<()> {
     out.call.spend(VALUE_STEPS)?;
     match *value {
-        Value::Boolean(flag) => out.put(&[0xc2 + u8::from(flag)]),
+        Value::Boolean(flag) => out.put(&[FALSE + u8::from(flag)]),
         Value::Integer(small @ -32..128) => out.put(&[small as u8]),
-        Value::Integer(whole) => put_integer(out, if whole < 0 { 0xd0 } else { 0xcc }, 1, whole),
+        Value::Integer(whole) => put_integer(out, if whole < 0 { INT_8 } else { UINT_8 }, 1, whole),
         // This is -0, which `mlua` doesn't pass as an integer.
         Value::Number(0.0) => out.put(&[0]),
         Value::Number(number) if f64::from(number as f32) == number => {
-            out.put(&[0xca])?;
+            out.put(&[FLOAT_32])?;
             out.put(&(number as f32).to_be_bytes())
         }
         Value::Number(number) => {
-            out.put(&[0xcb])?;
+            out.put(&[FLOAT_64])?;
             out.put(&number.to_be_bytes())
         }
         Value::String(ref text) => {
             let text = text.as_bytes();
             match text.len() {
-                short @ ..32 => out.put(&[0xa0 + short as u8])?,
-                long => put_integer(out, 0xd9, 1, long as i64)?,
+                short @ ..32 => out.put(&[FIXSTR + short as u8])?,
+                long => put_integer(out, STR_8, 1, long as i64)?,
             }
             out.put(&text)
         }
         Value::Table(ref table) if depth < MAX_PACKED_DEPTH => put_table(out, table, depth),
-        _ => out.put(&[0xc0]),
+        _ => out.put(&[NIL]),
     }
 }
 
@@ -74,7 +95,7 @@ fn put_table(out: &mut Buffer, table: &Table, depth: usize) -> Result<()> {
     let is_array = highest == Some(count);
     match count {
         ..16 => out.put(&[count as u8 + if is_array { 0x90 } else { 0x80 }])?,
-        _ => put_integer(out, if is_array { 0xdc } else { 0xde }, 2, count)?,
+        _ => put_integer(out, if is_array { ARRAY_16 } else { MAP_16 }, 2, count)?,
     }
 
     let mut put = |value: Value| put_value(out, &value, depth + 1);
@@ -185,11 +206,12 @@ impl<'a> Reader<'a> {
         let tag = self.take(1)[0];
         // The tag holds a number or a length, or says how many bytes do.
         let number = match tag {
+            // A short map or array has its length in the low four bits.
             0x80..=0x9f => (tag & 15).into(),
-            0xca | 0xcb => self.unsigned(4 << (tag & 1)),
-            0xcc..=0xd3 => self.unsigned(1 << (tag & 3)),
-            0xd9..=0xdb => self.unsigned(1 << (tag - 0xd9)),
-            0xdc..=0xdf => self.unsigned(2 << (tag & 1)),
+            FLOAT_32 | FLOAT_64 => self.unsigned(4 << (tag & 1)),
+            UINT_8..=INT_64 => self.unsigned(1 << (tag & 3)),
+            STR_8..=STR_32 => self.unsigned(1 << (tag - STR_8)),
+            ARRAY_16..=MAP_32 => self.unsigned(2 << (tag & 1)),
             _ => (tag & 31).into(),
         };
 
@@ -203,23 +225,26 @@ impl<'a> Reader<'a> {
             }
 
             let number = match tag {
+                // A small integer is its own tag.
                 ..=0x7f | 0xe0.. => (tag as i8).into(),
-                0xca => f32::from_bits(number as u32).into(),
-                0xcb => f64::from_bits(number),
-                0xcc..=0xce => number as f64,
-                0xd0 => (number as i8).into(),
-                0xd1 => (number as i16).into(),
-                0xd2 => (number as i32).into(),
+                FLOAT_32 => f32::from_bits(number as u32).into(),
+                FLOAT_64 => f64::from_bits(number),
+                UINT_8..=UINT_32 => number as f64,
+                INT_8 => (number as i8).into(),
+                INT_16 => (number as i16).into(),
+                INT_32 => (number as i32).into(),
                 // Redis takes all integers of 64 bits as signed.
-                0xcf | 0xd3 => number as i64 as f64,
-                0xc0 => return lua_pushnil(state),
-                0xc2 | 0xc3 => return lua_pushboolean(state, (tag == 0xc3).into()),
-                0xa0..=0xbf | 0xd9..=0xdb => {
+                UINT_64 | INT_64 => number as i64 as f64,
+                NIL => return lua_pushnil(state),
+                FALSE | TRUE => return lua_pushboolean(state, (tag == TRUE).into()),
+                FIXSTR..=0xbf | STR_8..=STR_32 => {
                     self.steps += number as usize / 32;
                     return push_string(state, self.take(number));
                 }
-                0x80..=0x8f | 0xde | 0xdf => return self.push_table(number, Shape::Map, depth),
-                0x90..=0x9f | 0xdc | 0xdd => return self.push_table(number, Shape::Array, depth),
+                0x80..=0x8f | MAP_16 | MAP_32 => return self.push_table(number, Shape::Map, depth),
+                0x90..=0x9f | ARRAY_16 | ARRAY_32 => {
+                    return self.push_table(number, Shape::Array, depth);
+                }
                 _ => self.fail(c"Bad data format in input."),
             };
             lua_pushnumber(state, number);

@@ -98,7 +98,8 @@ unsafe extern "C-unwind" fn call_and_raise(state: *mut lua_State) -> c_int {
             return lua_gettop(state);
         }
 
-        // The stack holds the three results that `FAILED` describes.
+        // The stack holds `FAILED`, the error, and the number of the bad argument. That number is 0
+        // for another message, and nil for a value that is raised as it is.
         if lua_isnil(state, 3) != 0 {
             lua_settop(state, 2);
             lua_error(state);

@@ -114,6 +114,7 @@ fn substitute(call: &mut Call, index: &Function) -> Result {
         from = found.end.max(found.start + 1);
 
         let value = match call.get(3) {
+            // The function gets at least one argument: without captures, the whole match.
             Value::Function(function) => call.call_back(function, matcher.captures(1, &found)?)?,
             Value::Table(table) => {
                 call.call_back(index, call.results((table, matcher.capture(0, &found)?))?)?

@@ -160,11 +160,13 @@ fn unpack(call: &mut Call) -> Result {
             b'f' => Value::Number(f32::from_bits(bits() as u32).into()),
             b'd' => Value::Number(f64::from_bits(bits())),
             b'A'..=b'Z' => Value::Number(bits() as f64),
+            // The two shifts extend the sign of a signed integer.
             _ => Value::Number(((bits() << unused_bits) as i64 >> unused_bits) as f64),
         };
         add_result(&mut results, value).map(|()| size)
     })?;
 
+    // The last result is the position of the first unread byte, counted from 1.
     results.push_back(Value::Number(end as f64 + 1.0));
     Ok(results)
 }

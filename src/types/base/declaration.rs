@@ -59,6 +59,7 @@ impl Declaration {
                 Extent::Counted { step } => {
                     let args = leading_number(arg(spec.first)).saturating_mul(step);
                     let end = args.saturating_add(spec.first + 1);
+                    // If the number exceeds the arguments that follow it, the call has no keys.
                     (spec.first + 1..if end <= count { end } else { 0 }, step)
                 }
                 Extent::After(option) => {
@@ -67,6 +68,7 @@ impl Declaration {
                 }
                 Extent::Streams => {
                     let first = find_options("STREAMS", 1..count, &arg).next();
+                    // The first half of the arguments after STREAMS are keys, and the rest ids.
                     (first.map_or(0..0, |first| first..first.midpoint(count)), 1)
                 }
             };

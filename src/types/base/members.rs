@@ -63,6 +63,7 @@ impl<'a> Page<'a> {
         {
             match &args.keyword(i)[..] {
                 b"count" if options.next().is_some() => {
+                    // A count that isn't an integer has another error than one below 1.
                     args.integer(i + 1)?;
                     count = args.at_least(i + 1, 1).ok_or(SYNTAX)?;
                 }
@@ -79,6 +80,7 @@ impl<'a> Page<'a> {
 
         let mut pattern = pattern.map(Pattern::new);
         let len = rows.section(MEMBERS).end;
+        // As in Redis, a small collection is returned at once. Expired members don't count.
         page.is_whole = len <= SMALL + rows.due(data.now_ms).len();
         let start = if page.is_whole { 0 } else { rows.rank(Name::new(MEMBERS, cursor, &[])) };
 
@@ -89,6 +91,7 @@ impl<'a> Page<'a> {
                 data.spend(1)?;
                 continue;
             }
+            // The cursor is a digest, so a page can't end between members with equal digests.
             if seen >= count && row.name.number != last_digest && !page.is_whole {
                 page.cursor = row.name.number;
                 break;

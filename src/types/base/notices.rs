@@ -38,6 +38,7 @@ pub fn record(data: &mut Data, command: &Definition, keys: &[(Key, Access)]) {
         let new = slots[at].kind();
         let Some(kind) = new.or(old) else { continue };
 
+        // The letters are the classes of `notify-keyspace-events`: `n` is new, `g` generic.
         if old.is_none() || (new.is_some() && command.creates_anew) {
             classes.notify(events, 'n', "new", key);
         }

@@ -162,6 +162,7 @@ impl Shape {
 
         let columns = |level| LONGITUDE.cover(center.longitude, east, level);
         let rows = |level| LATITUDE.cover(center.latitude, north, level);
+        // If three columns and three rows don't cover the area, the next larger cells are used.
         let fits = level == 1 || (columns(level).is_complete && rows(level).is_complete);
         let level = if fits { level } else { level - 1 };
         let columns = columns(level).cells;

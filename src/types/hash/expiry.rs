@@ -217,6 +217,7 @@ struct Options {
 }
 
 impl Options {
+    /// Parses the options of HGETEX, HSETEX, or HEXPIRE and its relatives.
     fn parse(args: &Args, unix_ms: u64) -> Outcome<Self> {
         let is_get = args.is(0, "hgetex");
         let is_set = args.is(0, "hsetex");

@@ -221,6 +221,8 @@ pub(super) fn flush(args: &Args, data: &mut Data, key: &[u8], usage: &'static st
     Ok(ok())
 }
 
+/// Stores a script source. The arguments are its digest, the source, and LOAD if it is permanent.
+/// Any other source is evictable, and evicts the oldest such sources beyond the limits.
 fn put(args: &Args, data: &mut Data) -> Outcome {
     let digest = &args[1];
     let is_loaded = args.is(3, "load");
@@ -239,6 +241,7 @@ fn put(args: &Args, data: &mut Data) -> Outcome {
     let mut rows = old.clone();
     rows.put(new.name, new.value);
     if is_loaded {
+        // Evictable sources don't count towards the limit of the permanent ones.
         if old.totals().memory_bytes + new.memory_bytes() > MAX_LOADED_BYTES + evictable_bytes {
             return Err(SCRIPTS_TOO_LARGE.into());
         }

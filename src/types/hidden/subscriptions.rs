@@ -224,6 +224,8 @@ fn add_subscribers(rows: &mut Rows, topic: Name, added: isize) {
     };
 }
 
+/// Adds and removes subscriptions of the connection whose [`Owner`] is argument 1. A removal spares
+/// a subscription with a later sequence number, so it is safe to repeat.
 fn change(args: &Args, data: &mut Data) -> Outcome {
     let Owner { node, run, connection, sequence } =
         Owner::decode(&mut Reader::new(args.bytes(1))).map_err(|_| SYNTAX)?;

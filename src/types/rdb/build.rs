@@ -97,6 +97,7 @@ impl Sink for Builder<'_> {
             }
             Part::Pending(pending) => {
                 ensure(Pending::find(stream, group, pending.id).is_none())?;
+                // Owner 0 stands for none, until `Owned` or `Released` assigns the entry.
                 pending.give(stream, group, 0);
                 self.unowned += 1;
             }

@@ -295,6 +295,8 @@ impl Converter<'_> {
                         "the settings of the module type {module}"
                     )))?;
                 }
+                // Under this code, Valkey has the slots of an unfinished move, and Redis has the
+                // data that modules keep beside the next key. Both are skipped.
                 METADATA if input.is_valkey => {
                     input.string()?;
                     input.repeat(|input| skip_numbers(input, 2))?;
@@ -330,6 +332,7 @@ impl Converter<'_> {
             }
         }
 
+        // Files have a checksum only since version 5.
         if version < 5 {
             return Ok(());
         }

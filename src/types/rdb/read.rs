@@ -97,6 +97,7 @@ impl<R: Read, S: Sink> Decoder<R, S> {
     }
 
     pub fn value(&mut self, code: u8) -> Outcome<()> {
+        // Later codes have the meanings of Redis, so they are refused in data from Valkey.
         ensure(!self.is_valkey || code <= HASH_TTL_1)?;
         let has_earliest = matches!(code, HASH_TTL_2 | HASH_TTL_LISTPACK_2);
         let earliest_ms = if has_earliest { self.time()? as u64 } else { 1 };
@@ -116,6 +117,7 @@ impl<R: Read, S: Sink> Decoder<R, S> {
             LIST_ZIPLIST => self.block(Ziplist, LIST),
             QUICKLIST_1 => self.repeat(|this| this.block(Ziplist, LIST)),
             QUICKLIST_2 => self.repeat(|this| match this.number()? {
+                // A quicklist node is either one plain element (1) or a packed block (2).
                 1 => this.element(LIST),
                 2 => this.block(Listpack, LIST),
                 _ => Err(DAMAGED),
@@ -246,7 +248,9 @@ impl<R: Read, S: Sink> Decoder<R, S> {
             let is_same = flags & SAME_FIELDS != 0;
             let (fields, each) = if is_same { (shared.len(), 1) } else { (block.number()?, 2) };
             let own = elements(block, fields, each)?;
-            ensure(block.number() == Ok(2 + each + own.len()))?;
+            // The flags and the id take three elements, and a count of fields takes a fourth.
+            let prefix_elements = if is_same { 3 } else { 4 };
+            ensure(block.number() == Ok(prefix_elements + own.len()))?;
 
             if flags & DELETED != 0 {
                 deleted_left = deleted_left.checked_sub(1).ok_or(DAMAGED)?;
@@ -270,6 +274,8 @@ impl<R: Read, S: Sink> Decoder<R, S> {
         ensure(live_left == 0 && deleted_left == 0)
     }
 
+    /// Reads a consumer group. Its pending entries come first, with owner 0 for none. Then each
+    /// consumer lists the ids that it owns.
     fn group(&mut self, code: u8) -> Outcome<()> {
         let name = &self.string()?;
         let last = self.id()?;

@@ -97,6 +97,7 @@ impl Encoder<'_> {
 
         self.each(Group::all(stream), |out, group| {
             out.string(group.name)?;
+            // Redis stores -1 if the number of entries that the group has read is unknown.
             out.id(group.last).number(group.read.unwrap_or(-1) as u64);
             out.each(group.pending(stream, ..), |out, pending| {
                 out.raw(&pending.id.0.to_be_bytes())?;
@@ -114,27 +115,34 @@ impl Encoder<'_> {
         })
     }
 
-    /// Writes at least one entry. The others refer to its id and, if they can, to its fields.
+    /// Writes one block of a stream, which has at least one entry. Each entry refers to the id of
+    /// the first one and, if it has the same fields, to those too.
     fn block(&mut self, entries: &[Entry]) -> Outcome<()> {
+        const DELETED_ENTRIES: i64 = 0;
+        const END_OF_HEAD: i64 = 0;
+        const NO_FLAGS: i64 = 0;
+        /// An entry begins with its flags and the two halves of its id.
+        const PREFIX_ELEMENTS: i64 = 3;
+
         let base = entries[0].id;
         let shared = entries[0].elements().step_by(2);
 
         // The head counts the live entries, the deleted ones, and the shared fields.
         let mut block = Listpack::default();
         block.number(entries.len() as i64);
-        block.number(0);
+        block.number(DELETED_ENTRIES);
         block.number(shared.len() as i64);
         for field in shared.clone() {
             block.string(field);
         }
-        block.number(0);
+        block.number(END_OF_HEAD);
 
         for entry in entries {
             let elements = entry.reply(self.data)?.elements();
             let fields = elements.len() as i64 / 2;
             let is_same = elements.clone().step_by(2).eq(shared.clone());
 
-            block.number(if is_same { SAME_FIELDS } else { 0 });
+            block.number(if is_same { SAME_FIELDS } else { NO_FLAGS });
             block.number(entry.id.ms().wrapping_sub(base.ms()) as i64);
             block.number(entry.id.sequence().wrapping_sub(base.sequence()) as i64);
             if is_same {
@@ -148,7 +156,9 @@ impl Encoder<'_> {
                 }
             }
             // An entry ends with the number of its elements in the block.
-            block.number(if is_same { fields + 3 } else { 2 * fields + 4 });
+            // After the prefix, it has either only values, or a count and pairs.
+            let body_elements = if is_same { fields } else { 1 + 2 * fields };
+            block.number(PREFIX_ELEMENTS + body_elements);
         }
 
         self.string(&base.0.to_be_bytes())?;

@@ -153,6 +153,7 @@ fn combine<'a>(
     let entries = match operator {
         Operator::Union => union(data, &sources, aggregate),
         Operator::Intersection => select(data, &sources, Some(aggregate), limit),
+        // Without an aggregate, `select` keeps the members that all other sources lack.
         Operator::Difference => select(data, &sources, None, limit),
     };
     Ok((entries?, with_scores))

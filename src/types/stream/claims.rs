@@ -61,6 +61,7 @@ impl Claim {
             only_ids: false,
             keeps_deleted: false,
             time_ms: now_ms,
+            // A negative number means that RETRYCOUNT isn't given.
             deliveries: -1,
             last: Id::ZERO,
         };
@@ -161,6 +162,7 @@ pub fn xautoclaim(args: &Args, data: &mut Data) -> Outcome {
             None => delivery.gone.push(pending.id),
             Some(_) if idle_ms(data, pending.delivered_ms) < min_idle_ms => {}
             Some(entry) => {
+                // JUSTID doesn't count as a delivery.
                 delivery.give(data, pending, (!only_ids).into())?;
                 claimed.push(entry);
             }

@@ -414,6 +414,7 @@ pub fn xreadgroup(args: &Args, data: &mut Data) -> Outcome {
 
         let delivery = earlier.push_mut(Delivery::new(data, group, &args[at + 1]));
         match parse_group_id(&args[key + read.keys.len()])? {
+            // `Id::MAX` stands for `>`, which asks for entries that are new to the group.
             Id::MAX => delivery.read_new(data, stream, &read),
             last => {
                 // Redis ignores CLAIM for this stream, and for all streams that follow it.

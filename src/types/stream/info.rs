@@ -18,6 +18,7 @@ fn pending_reply(data: &Data, stream: &Rows, pending: Pending, time_ms: i64) -> 
     Ok(Value::List(vec![pending.id.reply(), owner, Integer(time_ms), Integer(pending.deliveries)]))
 }
 
+/// Runs `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`.
 pub fn xpending(args: &Args, data: &Data) -> Outcome {
     let (min_idle_ms, i) = match args.len() {
         3 => return pending_summary(args, data),
@@ -94,14 +95,17 @@ pub fn groups(args: &Args, data: &Data) -> Outcome {
     }))
 }
 
+/// Runs `XINFO STREAM key [FULL [COUNT count]]`.
 pub fn stream(args: &Args, data: &Data) -> Outcome {
+    const DEFAULT_COUNT: usize = 10;
+
     let stream = existing(data, &args[2])?;
     let limit = match args.len() {
         3 => None,
-        4 if args.is(3, "full") => Some(10),
+        4 if args.is(3, "full") => Some(DEFAULT_COUNT),
         6 if args.is(3, "full") && args.is(4, "count") => match args.integer(5)? {
             0 => Some(usize::MAX),
-            limit => Some(limit.try_into().unwrap_or(10)),
+            limit => Some(limit.try_into().unwrap_or(DEFAULT_COUNT)),
         },
         _ => return Err(args.bad_options()),
     };

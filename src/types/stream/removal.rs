@@ -103,6 +103,7 @@ impl Removal {
         }
         if policy == Policy::OnlyAcknowledged {
             let last_read = read_by_all(data, stream)?;
+            // An entry stays while a group has yet to read it or to acknowledge it.
             kept.extend(ids.iter().filter(|&&id| id > last_read));
             kept.extend(removal.references.drain(..).map(|reference| reference.id));
         }
