@@ -311,6 +311,7 @@ impl Codec for HttpCodec {
     ) -> Option<Request> {
         let (format, options) =
             self.reply_formats.pop_front().expect("each reply belongs to a decoded request");
+        // If this reply is to the read that precedes a conditional write, the write follows now.
         if let Some((write, format)) = format.next_write(reply) {
             self.reply_formats.push_front((format, options));
             return Some(write);
@@ -319,6 +320,7 @@ impl Codec for HttpCodec {
         let reply = if format == ReplyFormat::Call {
             match self.caller.finish(reply, node) {
                 Ok(reply) => reply,
+                // A command such as KEYS takes several requests.
                 Err(next) => {
                     self.reply_formats.push_front((format, options));
                     return Some(next);

@@ -88,12 +88,14 @@
 //!        51 snapshot needed     since u64
 //!        52 problems (format 3) count u32, (severity u8, node u128, peer u128, text) …
 //!        53 applied (format 4)  index u64
+//!        54 clients (format 4)  valid for ms u32, count u32, (id u64, is subscriber u8, line) …
 //!        55 sentinel (format 5) port u32, then 0 | 1, term u64, number u64, master u128
 //!        64 ask for state hash  index u64, 0
 //!        65 state hash          index u64, 0 | 1, hash u64
 //!        66 hash of majority    index u64, 0 | 1, hash u64
 //!  calls  0 implied | 1, name | 2, count u32, (name, commands u32) … | 3 exempt
-//!         | 4, deduplication table u64, then one of these (format 6)
+//!         | 4, deduplication table u64, then 5 or one of 0 to 3 (format 6)
+//!         | 5 no touch, then one of 0 to 3 (format 6)
 //!  acknowledged  is lost u8, count u32, (node u128, id, instance u64) …
 //!  clock  0 | 1, wall ms u64 | 2, estimate ms u64, wall ms u64
 //!  id     term u64 | index u64

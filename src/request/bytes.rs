@@ -17,7 +17,10 @@
 //!            11 version
 //!            12 upgrade        check u8 (only sent to a node that reads format 2)
 //!            13 secure         change (format 2)
+//!            14 replace        name of the old member, peer address (format 2)
+//!            15 rebuild        name, reason (format 2)
 //!            16 set memory     optional maxmemory u64, optional policy u8 (format 2)
+//!            17 shards         order (format 3)
 //!            18 promote        name (format 5)
 //! batch     | number of guards u32 | guard … | number of commands u32 | command …
 //! guard     | key | version u64 |

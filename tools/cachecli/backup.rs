@@ -305,7 +305,7 @@ fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Up
         }
         for (number, name) in names.iter().enumerate() {
             if !is_export {
-                keep_other_cluster(name, &temporary(number))?;
+                set_aside_if_of_other_cluster(name, &temporary(number))?;
             }
             os::rename(&temporary(number), name)?;
         }
@@ -314,6 +314,7 @@ fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Up
     };
 
     let store = |parts: &[Part]| {
+        // Only a cluster with shards is saved in a directory.
         if is_dir && parts[0].standing.is_none() {
             return Err(no_file());
         }
@@ -342,7 +343,7 @@ fn follow_links(path: &Path) -> io::Result<PathBuf> {
 
 /// Moves the old backup aside if it is of another cluster than the new one. After a total loss, the
 /// nightly backup of an empty cluster would otherwise replace the only copy of the data.
-fn keep_other_cluster(old: &Path, new: &Path) -> io::Result<()> {
+fn set_aside_if_of_other_cluster(old: &Path, new: &Path) -> io::Result<()> {
     let cluster_of = |path| Some(backup::open(File::open(path).ok()?, "").ok()?.cluster());
     if let Some(other) = cluster_of(old)
         && Some(other) != cluster_of(new)

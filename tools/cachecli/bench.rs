@@ -32,7 +32,7 @@ const PREFIX: &str = "bench:";
 /// Removing the keys tries each name. Beyond this number, that is done only if many were written.
 const MAX_REMOVED_KEYS: u64 = 1_000_000;
 
-/// `bench`
+/// Runs the load, removes the keys that it has written, and reports the measurements.
 pub fn run(options: &Options, plan: &Bench) -> Outcome {
     os::raise_descriptor_limit();
 

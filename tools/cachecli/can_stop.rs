@@ -186,6 +186,7 @@ impl Survey {
         }
 
         let mut after_stop = self.problems.clone();
+        // A problem names both ends of a link, or the same member twice.
         after_stop.push(Problem::new([member.node; 2], Severity::Absent, ""));
         if spare_voters(&self.voters(), &after_stop).is_some() {
             return Ok(());

@@ -82,6 +82,7 @@ pub fn arrange(program: &Command, mut args: Vec<OsString>) -> Result<Arranged, c
         eprintln!("{PORT_WARNING}");
     }
 
+    // To `redis-cli`, the word after `-a` would be a password.
     let may_have_password = words[first_dash..words.len() - 1].contains(&OsStr::new("-a"));
     let args = with_separator(&[program, command], &args, positions[first_dash]);
     Ok(Arranged { args, may_have_password })

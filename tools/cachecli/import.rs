@@ -272,6 +272,7 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
+    /// Verifies, copies or follows the source. Without a source, it ends an unfinished import.
     fn run(mut self) -> Outcome {
         let start = Instant::now();
         let plan = self.plan;
@@ -448,6 +449,9 @@ impl Job<'_> {
 
     /// Ends a complete import, and describes it.
     fn conclude(mut self, start: Instant) -> Outcome {
+        /// The exit code if data is missing or may differ.
+        const INCOMPLETE: u8 = 4;
+
         self.writer.check_libraries()?;
         let counted = self.writer.target.state()?.failures;
         self.writer.finish()?;
@@ -466,6 +470,7 @@ impl Job<'_> {
         let (failures, foreign_writes) = match self.plan.follow {
             // A failed command would have ended the import.
             true => (0, counted + counts.foreign_library_changes),
+            // The failed parts of a large key must not count as one key each.
             false => (counted.saturating_sub(counts.explained_failures), 0),
         };
         let keys = sent.saturating_sub(failures);
@@ -501,6 +506,6 @@ impl Job<'_> {
             "seconds": seconds, "other_writes": foreign_writes,
         });
         let is_complete = left_out + other_losses + foreign_writes == 0;
-        Ok(Shown::text(text, json).exiting(if is_complete { 0 } else { 4 }))
+        Ok(Shown::text(text, json).exiting(if is_complete { 0 } else { INCOMPLETE }))
     }
 }

@@ -157,6 +157,7 @@ fn select(session: &mut Session, db: Option<u8>) -> u8 {
     done("OK").print(output)
 }
 
+/// Executes one line, prints its result, and returns its exit code.
 fn execute(runtime: &Runtime, session: &mut Session, line: &[u8], effect: Effect) -> u8 {
     if let Effect::Select(db) = effect {
         return select(session, db);
@@ -170,6 +171,7 @@ fn execute(runtime: &Runtime, session: &mut Session, line: &[u8], effect: Effect
         Ok(line) => line,
         Err(error) => {
             let _ = error.print();
+            // clap also returns the help as an error, which goes to standard output.
             return if error.use_stderr() { WRONG_USAGE } else { 0 };
         }
     };

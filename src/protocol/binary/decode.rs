@@ -98,6 +98,7 @@ pub(super) fn decode_extended(input: &mut BytesMut, limits: &Limits) -> FrameRes
             one(Request::Found { without })
         }
         op::BACKUP => one(Request::Backup(Wire::decode(&mut fields.reader)?)),
+        // Of the range that was checked above, `op::STATUS` remains.
         _ => one(Request::Status),
     };
 

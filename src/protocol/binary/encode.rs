@@ -196,6 +196,7 @@ impl Writer<'_> {
         Ok(())
     }
 
+    /// Appends the fields of a [`Request::Run`], in the layout of its opcode.
     fn run(
         &mut self,
         opcode: u8,

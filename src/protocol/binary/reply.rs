@@ -365,6 +365,7 @@ fn classic_reply(awaited: &Awaited, status: u8, value: Bytes) -> Result<Reply, M
     }
 }
 
+/// Decodes a reply on a client. The layout of its payload depends on what the request awaits.
 fn reply(awaited: &Awaited, status: u8, payload: Bytes) -> Result<Reply, Malformed> {
     if let Awaited::One(form) = awaited
         && let Some(answer) = answer(*form, status, payload.clone())?

@@ -116,6 +116,8 @@ impl Chunked {
         input: &mut [u8],
         read_at: &mut usize,
     ) -> Result<Step, Response> {
+        const CRLF_BYTES: usize = 2;
+
         let rest = &input[*read_at..];
         match self.next {
             Next::Size => {
@@ -126,7 +128,7 @@ impl Chunked {
                 let size = size.ok_or_else(|| Response::too_large(self.limit))?;
 
                 self.next = if size == 0 { Next::Trailer } else { Next::Data(size) };
-                *read_at += line.len() + 2;
+                *read_at += line.len() + CRLF_BYTES;
             }
             Next::Data(left) => {
                 let arrived = left.min(rest.len());
@@ -142,7 +144,7 @@ impl Chunked {
             }
             Next::DataEnd => match rest {
                 [b'\r', b'\n', ..] => {
-                    *read_at += 2;
+                    *read_at += CRLF_BYTES;
                     self.next = Next::Size;
                 }
                 [] | [_] => return Ok(Step::NeedMore),
@@ -150,8 +152,8 @@ impl Chunked {
             },
             Next::Trailer => {
                 let Some(line) = line(rest)? else { return Ok(Step::NeedMore) };
-                *read_at += line.len() + 2;
-                self.trailer_bytes += line.len() + 2;
+                *read_at += line.len() + CRLF_BYTES;
+                self.trailer_bytes += line.len() + CRLF_BYTES;
 
                 if self.trailer_bytes > MAX_HEAD_BYTES {
                     return Err(Response::error(431, "the trailer is too large"));

@@ -108,6 +108,7 @@ impl ReplyFormat {
             (Self::ReadIf(conditions, format), _) => {
                 conditions.apply(format.response(reply, limits, node_context))
             }
+            // `/ready?reached` is `/ready` with this further condition.
             (Self::Reached, Reply::Answers(_))
                 if node_context.availability() == Availability::Serving
                     && !node_context.node_info().was_reached =>

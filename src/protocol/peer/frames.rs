@@ -138,6 +138,7 @@ impl FrameDecoder {
             return Err(PeerError::OverLimit { size: length, limit: self.limit_bytes });
         }
 
+        // The checksum is computed as the bytes arrive, so each call hashes only the new ones.
         let body = &input[FRAME_HEAD_BYTES..input.len().min(FRAME_HEAD_BYTES + length)];
         let mut hasher = crc32fast::Hasher::new_with_initial(self.partial_crc);
         hasher.update(&body[self.hashed_bytes..]);
@@ -355,6 +356,7 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
             let choice = Wire::decode(reader)?;
             PeerMessage::Sentinel(SentinelReport { choice, port })
         }
+        // The numbers of all variants of `SnapshotMessage`.
         48..=51 => PeerMessage::Snapshot(SnapshotMessage::decode_fields(kind, reader)?),
         WALL_CLOCK => {
             let (offset_ms, is_doubted) = Wire::decode(reader)?;

@@ -91,6 +91,7 @@ impl Parser {
         self.spans.len() + self.missing > FORMAT_1_PARTS
     }
 
+    /// Parses a command that is an array of bulk strings, from where the last call has stopped.
     fn multibulk(
         &mut self,
         input: &mut BytesMut,
@@ -102,6 +103,7 @@ impl Parser {
                 return Err(BAD_COUNT);
             }
             self.position = after;
+            // A negative count is an empty command.
             self.missing = usize::try_from(count).unwrap_or(0);
         }
 

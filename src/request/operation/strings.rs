@@ -62,7 +62,8 @@ struct Increx {
 }
 
 impl Increx {
-    /// Checks the options in the same order as Redis, so that the same error comes first.
+    /// Parses the options after `INCREX key`. It checks them in the same order as Redis, so that the
+    /// same error comes first.
     fn parse(args: &[Bytes]) -> Result<Self, CommandError> {
         let mut by = None;
         let mut lower = None;

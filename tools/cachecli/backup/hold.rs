@@ -34,7 +34,7 @@ impl Hold {
         let (begin, begun) = mpsc::channel();
         let client = options.client(&options.addr);
         let patience = options.timeout();
-        let thread = thread::spawn(move || keep(client, patience, begin, &ended));
+        let thread = thread::spawn(move || hold_until_ended(client, patience, begin, &ended));
 
         // The thread only drops its end of the channel.
         let _ = begun.recv();
@@ -52,7 +52,8 @@ impl Drop for Hold {
     }
 }
 
-fn keep(client: Client, timeout: Duration, begin: Sender<()>, ended: &Receiver<()>) {
+/// Takes a hold, and renews it until `ended` gets a message. Dropping `begin` lets the backup start.
+fn hold_until_ended(client: Client, timeout: Duration, begin: Sender<()>, ended: &Receiver<()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime with one thread can always be built");
 
@@ -63,10 +64,10 @@ fn keep(client: Client, timeout: Duration, begin: Sender<()>, ended: &Receiver<(
     }
 
     let mut client = client.with_timeout(timeout);
-    let holder = RandomState::new().hash_one(()).cast_signed();
+    let random_id = RandomState::new().hash_one(()).cast_signed();
     let start = Instant::now();
     loop {
-        match runtime.block_on(hold(&mut client, holder)) {
+        match runtime.block_on(hold(&mut client, random_id)) {
             Err(Error::Refused(ErrorKind::Busy, _)) if start.elapsed() < LONGEST_MOVE => {
                 thread::sleep(RENEW_AFTER / 20);
             }
@@ -79,7 +80,7 @@ fn keep(client: Client, timeout: Duration, begin: Sender<()>, ended: &Receiver<(
 
     // A renewal that fails is followed by the next, and a hold that isn't ended expires.
     while ended.recv_timeout(RENEW_AFTER) == Err(RecvTimeoutError::Timeout) {
-        let _ = runtime.block_on(hold(&mut client, holder));
+        let _ = runtime.block_on(hold(&mut client, random_id));
     }
-    let _ = runtime.block_on(release(&mut client, holder));
+    let _ = runtime.block_on(release(&mut client, random_id));
 }

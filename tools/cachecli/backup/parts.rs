@@ -27,6 +27,7 @@ pub struct Part {
 }
 
 impl Part {
+    /// Describes a snapshot that has been read, as text and as JSON.
     pub fn of<F: DiskFile>(
         reader: &SnapshotReader<F>,
         standing: Option<ShardState>,

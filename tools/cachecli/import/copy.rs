@@ -198,6 +198,7 @@ impl Scan<'_, '_> {
 
             let mut wanted = Vec::new();
             for name in names.strings() {
+                // SCAN may return a key more than once.
                 if !seen.insert(name) {
                     continue;
                 }
@@ -233,7 +234,7 @@ impl Scan<'_, '_> {
             encode(&[time_command, name], &mut commands);
         }
 
-        // The replies may be read much later, while the cluster is slow.
+        // A TTL counts from now, because a slow cluster can delay the reading of the replies.
         let origin_ms = if self.scope.has_expiry_times { 0 } else { self.scope.clock.now_ms() };
         let start = self.link.offset;
         self.link.write(&commands)?;
@@ -242,6 +243,7 @@ impl Scan<'_, '_> {
         for name in names {
             let payload = self.link.receive()?;
             let ttl = self.link.receive()?;
+            // Neither -1 (no expiry) nor -2 (no key) parses as a `u64`.
             let deadline_ms = ttl.text().parse().ok().map(|ms: u64| ms.saturating_add(origin_ms));
             let key = Key { db, name, deadline_ms };
             self.progress.inc(payload.bytes().len() as u64);

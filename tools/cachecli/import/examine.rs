@@ -19,10 +19,10 @@ use crate::commands::Failure;
 use crate::output::size;
 
 /// The same data can take this many times as much memory in Redis as here.
-const MEMORY_FACTOR: u64 = 3;
+const MAX_REDIS_MEMORY_RATIO: u64 = 3;
 
 /// An empty Redis counts less than this as its data set.
-const EMPTY_BYTES: u64 = 2 << 20;
+const EMPTY_REDIS_BYTES: u64 = 2 << 20;
 
 /// The modules that Redis 8 and Valkey 9 always have.
 const BUILT_IN_MODULES: [&str; 2] = ["vectorset", "lua"];
@@ -136,13 +136,14 @@ pub fn check_fit(
         ));
     }
 
+    // INFO gives only the size of all data, so a selection of keys can't be checked.
     let Some(limit_bytes) = here.number("maxmemory").filter(|_| selection.is_all()) else {
         return Ok(());
     };
     let used_bytes = if replaces { 0 } else { here.number("used_memory").unwrap_or(0) };
     let room_bytes = limit_bytes.saturating_sub(used_bytes).saturating_mul(shards as u64);
     let data_bytes = infos.iter().filter_map(|info| info.number("used_memory_dataset"));
-    let data_bytes: u64 = data_bytes.map(|bytes| bytes.saturating_sub(EMPTY_BYTES)).sum();
+    let data_bytes: u64 = data_bytes.map(|bytes| bytes.saturating_sub(EMPTY_REDIS_BYTES)).sum();
 
     let sizes = format!(
         "the source has about {} of data, and this cluster has room for {}: raise maxmemory, or \
@@ -150,7 +151,7 @@ pub fn check_fit(
         size(data_bytes),
         size(room_bytes)
     );
-    if data_bytes / MEMORY_FACTOR > room_bytes {
+    if data_bytes / MAX_REDIS_MEMORY_RATIO > room_bytes {
         return Err(Failure::Condition(format!("{sizes}; nothing was written")));
     }
     if data_bytes > room_bytes {

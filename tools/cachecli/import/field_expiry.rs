@@ -181,6 +181,8 @@ impl Hashes {
         }
     }
 
+    /// Records how a command changes the fields that were looked up: whether each exists, and whether
+    /// it has an expiry time.
     fn trace_fields(&mut self, db: u64, name: &[u8], args: &[&[u8]]) {
         use State::{Absent, Expiring, Lasting};
 

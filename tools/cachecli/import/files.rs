@@ -75,6 +75,7 @@ impl Opened {
     }
 }
 
+/// Feeds a backup to the converter, by exporting it as an RDB file while it is read.
 fn read_backup(input: impl Read + Send, converter: &mut Converter) -> io::Result<Ending> {
     let damaged = |error| io::Error::other(backup::explain(&error));
     let backup = backup::open(input, "it").map_err(damaged)?;

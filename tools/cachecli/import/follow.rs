@@ -68,12 +68,12 @@ impl Interrupts {
 struct Watch {
     /// The writes of other clients that were found so far.
     foreign_writes: u64,
-    looked_at: Instant,
+    checked_at: Instant,
 }
 
 impl Watch {
     /// Fails if a command of the source has failed. Reports the first write of another client.
-    fn look(&mut self, writer: &mut Writer) -> Result<(), Failure> {
+    fn check_failures(&mut self, writer: &mut Writer) -> Result<(), Failure> {
         let failures = writer.target.state()?.failures;
         let has_risen = failures > self.foreign_writes;
         if writer.target.has_failed {
@@ -98,7 +98,7 @@ impl Watch {
             });
         }
         self.foreign_writes = failures;
-        self.looked_at = Instant::now();
+        self.checked_at = Instant::now();
         Ok(())
     }
 }
@@ -143,8 +143,8 @@ impl Ending {
         self.goal = None;
     }
 
-    /// Notes a write of the source, and warns if a client has made it after Ctrl-C.
-    fn note_write(&mut self, Write { command, offset }: Write, writer: &Writer) {
+    /// Restarts the quiet period, and warns if a client has made the write after Ctrl-C.
+    fn postpone_for_write(&mut self, Write { command, offset }: Write, writer: &Writer) {
         self.restart_quiet_period();
 
         // A write from the backlog says nothing about the source's clients, even if a newer ping
@@ -204,7 +204,7 @@ impl<'a, 'b> Follower<'a, 'b> {
             source,
             server: examined.server.clone(),
             writer,
-            watch: Watch { foreign_writes: 0, looked_at: Instant::now() },
+            watch: Watch { foreign_writes: 0, checked_at: Instant::now() },
             observer: Observer::new(examined.info.as_ref()),
             has_caught_up: false,
             sample: None,
@@ -227,7 +227,7 @@ impl<'a, 'b> Follower<'a, 'b> {
         let mut tick_at = Instant::now();
         loop {
             let offset_before = stream.place.offset;
-            let mut is_linked = self.advance(&mut stream)?.is_ok();
+            let mut is_linked = self.send_next_step(&mut stream)?.is_ok();
             let is_idle = stream.place.offset == offset_before;
             if !is_idle {
                 received_at = Instant::now();
@@ -249,10 +249,10 @@ impl<'a, 'b> Follower<'a, 'b> {
                 continue;
             }
 
-            self.watch.look(self.writer)?;
+            self.watch.check_failures(self.writer)?;
             let answer = self.ask_source();
-            let is_pressed = interrupts.take();
-            if self.has_ended(&mut stream, &answer, is_pressed)? {
+            let has_ctrl_c = interrupts.take();
+            if self.has_ended(&mut stream, &answer, has_ctrl_c)? {
                 return Ok(());
             }
 
@@ -269,7 +269,7 @@ impl<'a, 'b> Follower<'a, 'b> {
 
     /// Sends the next step. It waits for the cluster only if the source has no more. The inner error
     /// is a failure of the link to the source.
-    fn advance(&mut self, stream: &mut Stream) -> Result<io::Result<()>, Failure> {
+    fn send_next_step(&mut self, stream: &mut Stream) -> Result<io::Result<()>, Failure> {
         let offset_before = stream.place.offset;
         let read = stream.read(self.writer, TICK)?;
         if stream.place.offset != offset_before {
@@ -301,7 +301,11 @@ impl<'a, 'b> Follower<'a, 'b> {
         let progress = writer.progress.clone();
         let take = &mut |record: Record| {
             writer.take(record)?;
-            if watch.looked_at.elapsed() >= 4 * TICK { watch.look(writer) } else { Ok(()) }
+            if watch.checked_at.elapsed() >= 4 * TICK {
+                watch.check_failures(writer)
+            } else {
+                Ok(())
+            }
         };
         let read = source.convert(
             product,
@@ -312,7 +316,7 @@ impl<'a, 'b> Follower<'a, 'b> {
         let (link, place) = read.map_err(|stop| explain_stop(stop, &source.name, writer))?;
 
         writer.flush()?;
-        watch.look(writer)?;
+        watch.check_failures(writer)?;
         if writer.counts.keys.left_out + writer.counts.other_losses > 0 {
             return Err(ended("the source has data that can't be imported, so it isn't followed"));
         }
@@ -327,7 +331,7 @@ impl<'a, 'b> Follower<'a, 'b> {
     ) -> Result<Stream, Failure> {
         drop(old.link);
         self.observer.disconnect();
-        self.watch.look(self.writer)?;
+        self.watch.check_failures(self.writer)?;
 
         self.writer.progress.suspend(|| {
             warn(format!("{reason}; connecting again for up to {PATIENCE:?}"));
@@ -389,7 +393,7 @@ impl<'a, 'b> Follower<'a, 'b> {
     }
 
     /// Handles a source that can't continue at a place. `was_running` says that this process has
-    /// received that place from it.
+    /// received that place from the source.
     fn after_lost_place(
         &mut self,
         place: &Place,
@@ -401,10 +405,11 @@ impl<'a, 'b> Follower<'a, 'b> {
             Answer::Refused | Answer::Silence => Info::default(),
         };
         let former_id = info.text("master_replid2");
-        let is_same = reply.text().split(' ').nth(1) == Some(&place.id);
+        // The reply to PSYNC is `FULLRESYNC <replication id> <offset>`.
+        let has_same_id = reply.text().split(' ').nth(1) == Some(&place.id);
         // A master that has only restarted may be empty, and the cluster then has the only copy.
-        let is_successor = !is_same && former_id == place.id && self.server.has_sentinels();
-        self.watch.look(self.writer)?;
+        let is_successor = !has_same_id && former_id == place.id && self.server.has_sentinels();
+        self.watch.check_failures(self.writer)?;
         let has_only_copies = self.writer.has_format_4 && self.watch.foreign_writes == 0;
 
         // A failover can lose writes that the cluster has received. Like any replica, it then
@@ -418,13 +423,13 @@ impl<'a, 'b> Follower<'a, 'b> {
 
         // This is the first offset at which the new master's stream differs from the old one's.
         let fork = info.number("second_repl_offset");
-        if !is_same && former_id == place.id && fork.is_some_and(|fork| fork <= place.offset) {
+        if !has_same_id && former_id == place.id && fork.is_some_and(|fork| fork <= place.offset) {
             return Err(ended(
                 "the address of the source leads to a new master, and the import has followed the \
                  old one beyond the failover",
             ));
         }
-        if is_same || former_id == place.id {
+        if has_same_id || former_id == place.id {
             return Err(ended(
                 "the source no longer has the writes that were missed: raise its repl-backlog-size \
                  and client-output-buffer-limit",
@@ -438,7 +443,7 @@ impl<'a, 'b> Follower<'a, 'b> {
     /// Deletes all keys of the cluster, and copies the source again.
     fn start_over(&mut self) -> Result<Stream, Failure> {
         self.writer.next.progress = Progress::Copying;
-        self.writer.target.push(0, &[b"FLUSHALL"], 0);
+        self.writer.target.push(0, &[b"FLUSHALL"]);
         self.writer.flush()?;
 
         self.writer.replaces = true;
@@ -497,29 +502,30 @@ impl<'a, 'b> Follower<'a, 'b> {
         &mut self,
         stream: &mut Stream,
         answer: &Answer,
-        is_pressed: bool,
+        has_ctrl_c: bool,
     ) -> Result<bool, Failure> {
-        let has_deleted = std::mem::take(&mut self.writer.target.has_probed_living);
+        let has_client_deleted = std::mem::take(&mut self.writer.target.has_probed_living);
         // The reply to a probe comes later than its deletion, so the stream may have continued
         // since.
         let deletion = || Write { command: "DEL".to_owned(), offset: stream.place.offset };
-        let last_write = stream.last_write.take().or(has_deleted.then(deletion));
+        let last_write = stream.last_write.take().or(has_client_deleted.then(deletion));
 
         let Some(ending) = &mut self.ending else {
-            if is_pressed {
+            if has_ctrl_c {
                 self.ending = Some(Ending::new(answer.offset()));
+                // From now on, deletions are probed, so that expiring keys don't delay the end.
                 stream.probes_from = Some(answer.offset().unwrap_or(0));
             } else {
                 stream.probes_from = None;
             }
             return Ok(false);
         };
-        if is_pressed && let Some(obstacle) = ending.obstacle {
+        if has_ctrl_c && let Some(obstacle) = ending.obstacle {
             return Err(unfinished(obstacle));
         }
 
         if let Some(write) = last_write {
-            ending.note_write(write, self.writer);
+            ending.postpone_for_write(write, self.writer);
         }
 
         // A server that refuses INFO isn't the one that has answered it before, or is overloaded.

@@ -172,6 +172,7 @@ impl Pages<'_> {
         })
     }
 
+    /// Adds each field of a Redis hash to the digest once, with its value and expiry time.
     fn hash(&mut self) -> Result<(), Error> {
         let mut seen = Seen::default();
         self.scan(b"HSCAN", |pages, elements| {

@@ -222,7 +222,7 @@ impl Server {
     }
 
     /// Turns the address of a sentinel into that of its master. Any other address stays.
-    pub fn pass_sentinel(&mut self, master_name: Option<&str>) -> io::Result<()> {
+    pub fn resolve_sentinel(&mut self, master_name: Option<&str>) -> io::Result<()> {
         // A sentinel often has no password, although its master has one.
         let (mut link, _) = self.open(&self.address, FIRST_PATIENCE)?;
         let info = Info::of(&link.ask(&[b"INFO", b"server"])?).unwrap_or_default();

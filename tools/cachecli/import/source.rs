@@ -102,6 +102,8 @@ impl<'a> Source<'a> {
         Some(xxh3_64(format!("{files:?} {options:?}").as_bytes()) as u32)
     }
 
+    /// Finds and examines the servers to read: the given one, the master of a sentinel, or all masters
+    /// of a Redis Cluster. Then it chooses the source's database.
     fn open_server(&mut self, mut server: Server) -> Result<(), Failure> {
         // Most URLs end in `/0`, which alone doesn't ask for only that database.
         let named_db = server.db.filter(|&db| db != 0 || self.selection.target_db.is_some());
@@ -115,8 +117,8 @@ impl<'a> Source<'a> {
         }
         self.selection.source_db = self.selection.source_db.or(named_db);
 
-        let passed = server.pass_sentinel(self.plan.source_master.as_deref());
-        passed.map_err(|error| server.unreachable(&error))?;
+        let resolved = server.resolve_sentinel(self.plan.source_master.as_deref());
+        resolved.map_err(|error| server.unreachable(&error))?;
         self.name.clone_from(&server.address);
 
         let examine = |server: Server| {
@@ -126,6 +128,7 @@ impl<'a> Source<'a> {
         let mut cluster = None;
         if servers[0].is_in_cluster() {
             let nodes = server.connect(PATIENCE).and_then(|mut link| Node::all(&mut link));
+            // `--follow` reads only one server, which has only a part of the keys.
             match nodes.ok().filter(|_| !self.plan.follow) {
                 None => self.refuse_partial(Partial::ClusterNode)?,
                 Some(nodes) => {

@@ -94,6 +94,8 @@ impl Stream {
         writer: &mut Writer,
         mut commands: Vec<Reply>,
     ) -> Result<(), Failure> {
+        // Before format 5, a step that exceeds a limit may be stored in part. Shares estimate how
+        // much of those limits the commands can use.
         let mut shares = 0;
         let mut needs_earlier_ones = false;
         for command in &commands {
@@ -136,23 +138,25 @@ impl Stream {
                 "the source replicates whole scripts instead of their effects, as before Redis 5",
             )),
             (b"function", _) => {
-                self.note_write(b"function");
+                self.set_last_write(b"function");
                 change_functions(writer, &args)
             }
             (b"publish" | b"spublish", _) => {
                 writer.counts.commands += 1;
-                writer.target.push(0, &args, 0);
+                writer.target.push(0, &args);
                 Ok(())
             }
             _ => self.change_keys(writer, &name, args),
         }
     }
 
-    fn note_write(&mut self, name: &[u8]) {
+    fn set_last_write(&mut self, name: &[u8]) {
         let command = name.to_ascii_uppercase().escape_ascii().to_string();
         self.last_write = Some(Write { command, offset: self.place.offset });
     }
 
+    /// Adds a write of the source to the step, unless its database isn't imported. `name` is the
+    /// command's name in lower case.
     fn change_keys(
         &mut self,
         writer: &mut Writer,
@@ -175,7 +179,9 @@ impl Stream {
 
         let db = writer.selection.db_here(writer.selection.source_db.unwrap_or(self.place.db));
 
-        // The source replicates an expiry as a deletion. The TTL here tells it from a client's write.
+        // The import ends only once clients have stopped writing to the source, but an expiry is
+        // replicated as a deletion too. So the cluster is asked for the TTL just before it deletes:
+        // if its copy wasn't about to expire, a client has made the deletion.
         let probes_deletions = self.probes_from.is_some_and(|from| self.place.offset >= from);
         match (name, &args[..]) {
             (b"del" | b"unlink", [_, key]) if probes_deletions => {
@@ -188,17 +194,17 @@ impl Stream {
                     &[&[b"HPTTL", *key, b"FIELDS", count.as_bytes()], fields].concat(),
                 );
             }
-            _ => self.note_write(name),
+            _ => self.set_last_write(name),
         }
 
         writer.counts.commands += 1;
         match (name, &args[..]) {
-            (b"xadd" | b"xtrim", _) => writer.target.push(db, &exact_trim(args), 0),
+            (b"xadd" | b"xtrim", _) => writer.target.push(db, &exact_trim(args)),
             (b"restore", [_, key, _, payload, options @ ..]) => {
                 let payload = restorable(self.place.db, key, payload).map_err(ended)?;
-                writer.target.push(db, &[&args[..3], &[&payload], options].concat(), 0);
+                writer.target.push(db, &[&args[..3], &[&payload], options].concat());
             }
-            _ => writer.target.push(db, &args, 0),
+            _ => writer.target.push(db, &args),
         }
         Ok(())
     }
@@ -221,6 +227,7 @@ fn within_database<'a>(
         (b"swapdb", [_, one, other]) => (number(one), number(other)),
         (b"move", [_, _, other]) => (Some(db), number(other)),
         (b"copy", _) => {
+            // The options follow `COPY source destination`.
             match (3..args.len() - 1).find(|&at| args[at].eq_ignore_ascii_case(b"db")) {
                 Some(at) => {
                     // The database may have another number here, so the option is removed.

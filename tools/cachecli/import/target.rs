@@ -116,7 +116,12 @@ impl<'a> Target<'a> {
     }
 
     /// Adds a command to the next step.
-    pub fn push(&mut self, db: u64, args: &[&[u8]], memory_bytes: usize) {
+    pub fn push(&mut self, db: u64, args: &[&[u8]]) {
+        self.push_with_memory(db, args, 0);
+    }
+
+    /// Adds a command that needs `memory_bytes` beyond its arguments, which fills the step sooner.
+    pub fn push_with_memory(&mut self, db: u64, args: &[&[u8]], memory_bytes: usize) {
         self.filling.push(db, args, memory_bytes);
     }
 
@@ -162,6 +167,8 @@ impl<'a> Target<'a> {
         Ok(())
     }
 
+    /// Waits for the reply to the oldest step in flight. Unless that confirms the step, all steps in
+    /// flight are sent again.
     fn settle_oldest(&mut self) -> Result<(), Failure> {
         let Some(oldest) = self.sent.pop_front() else { return Ok(()) };
         match self.link.as_mut().map(|link| receive(link, &oldest.batch)) {
@@ -172,7 +179,8 @@ impl<'a> Target<'a> {
                 Ok(())
             }
             Some(Ok(Reply::Error(text))) if is_final(&text) => {
-                // A shard that has stored its part may still run those of the later steps.
+                // A shard that has stored its part may still run its parts of the later steps, so
+                // their replies are awaited first.
                 let mut unsettled = std::mem::take(&mut self.sent);
                 for later in &unsettled {
                     let Some(link) = &mut self.link else { break };
@@ -203,6 +211,7 @@ impl<'a> Target<'a> {
                 // An earlier attempt may have stored it, in all shards or in some.
                 _ => {
                     is_unsure = true;
+                    // The replies to its TTL probes are lost, so its deletions count as writes.
                     self.has_probed_living |= !sent.batch.probes.is_empty();
                 }
             }

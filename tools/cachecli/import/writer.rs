@@ -143,7 +143,7 @@ impl<'a> Writer<'a> {
         if let Some(stored) = Position::parse(&self.target.position)
             && let Progress::Building(Temporary { db, name }) = &stored.progress
         {
-            self.target.push(*db, &[b"DEL", name.as_bytes()], 0);
+            self.target.push(*db, &[b"DEL", name.as_bytes()]);
             let next = Position { run: self.next.run, progress: Progress::Copying, ..stored };
             self.target.step(next.to_string())?;
         }
@@ -223,6 +223,8 @@ impl<'a> Writer<'a> {
         expires_at_ms.zip(self.clock).is_some_and(|(ms, clock)| ms <= clock.now_ms())
     }
 
+    /// Adds a command that builds the current key, and sends the step once it is full. A large key is
+    /// built under a temporary name, whose TTL each full step renews.
     fn add(&mut self, args: &[&[u8]], memory_bytes: usize) -> Result<(), Failure> {
         let args = match args {
             [b"XCLAIM", .., b"KEEPREF"] if !self.has_format_4 => &args[..args.len() - 1],
@@ -236,18 +238,18 @@ impl<'a> Writer<'a> {
         };
 
         match &mut self.current {
-            Current::Small(db) => self.target.push(*db, args, memory_bytes),
+            Current::Small(db) => self.target.push_with_memory(*db, args, memory_bytes),
             // An expired field would create no key, and so no TTL.
             Current::Large(Large { temporary, has_begun, .. }) if !has_expired => {
-                self.target.push(temporary.db, args, memory_bytes);
+                self.target.push_with_memory(temporary.db, args, memory_bytes);
 
                 // With XX, a key that was evicted and begun again gets no TTL, which `rename` notices.
                 let name = temporary.name.as_bytes();
                 if !*has_begun {
                     *has_begun = true;
-                    self.target.push(temporary.db, &[b"PEXPIRE", name, TEMPORARY_TTL_MS], 0);
+                    self.target.push(temporary.db, &[b"PEXPIRE", name, TEMPORARY_TTL_MS]);
                 } else if self.target.is_full() {
-                    self.target.push(temporary.db, &[b"PEXPIRE", name, TEMPORARY_TTL_MS, b"XX"], 0);
+                    self.target.push(temporary.db, &[b"PEXPIRE", name, TEMPORARY_TTL_MS, b"XX"]);
                 }
             }
             Current::Large(_) | Current::SkippedLarge | Current::None => {}
@@ -273,7 +275,7 @@ impl<'a> Writer<'a> {
 
         let failures_before = self.target.state()?.failures;
         let temporary = Temporary { db, name: temporary.to_owned() };
-        self.target.push(db, &[b"DEL", temporary.name.as_bytes()], 0);
+        self.target.push(db, &[b"DEL", temporary.name.as_bytes()]);
         self.next.progress = Progress::Building(temporary.clone());
         self.current = Current::Large(Large {
             source_db: key.db,
@@ -291,7 +293,7 @@ impl<'a> Writer<'a> {
         self.current = Current::None;
         let progress = std::mem::take(&mut self.next.progress);
         if let Progress::Building(Temporary { db, name }) = progress {
-            self.target.push(db, &[b"DEL", name.as_bytes()], 0);
+            self.target.push(db, &[b"DEL", name.as_bytes()]);
         }
     }
 
@@ -346,11 +348,11 @@ impl<'a> Writer<'a> {
         }
 
         match large.expires_at_ms.map(|ms| ms.clamp(1, MAX_TIME_MS).to_string()) {
-            Some(ms) => self.target.push(db, &[b"PEXPIREAT", temporary, ms.as_bytes()], 0),
-            None => self.target.push(db, &[b"PERSIST", temporary], 0),
+            Some(ms) => self.target.push(db, &[b"PEXPIREAT", temporary, ms.as_bytes()]),
+            None => self.target.push(db, &[b"PERSIST", temporary]),
         }
         let rename: &[u8] = if self.replaces { b"RENAME" } else { b"RENAMENX" };
-        self.target.push(db, &[rename, temporary, &large.name], 0);
+        self.target.push(db, &[rename, temporary, &large.name]);
         self.step()?;
 
         // RENAMENX leaves the temporary key if the name was taken meanwhile.

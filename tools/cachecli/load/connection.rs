@@ -211,7 +211,8 @@ impl Connection {
         }
     }
 
-    /// Removes the complete replies from the received bytes and counts them.
+    /// Removes the complete replies from the received bytes and counts them. `count` is the number
+    /// of new bytes in the shared buffer.
     fn take_replies(&mut self, count: usize, shared: &mut Shared) -> Result<(), String> {
         let Shared { plan, requests, tally, scratch, in_flight, .. } = shared;
         let now = Instant::now();

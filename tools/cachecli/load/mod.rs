@@ -143,11 +143,11 @@ pub fn run(plan: &Plan, mut watch: impl FnMut(Duration, u64)) -> io::Result<Tall
             connection.open(&mut shared);
         }
         while connections[group.clone()].iter().any(Connection::is_opening) {
-            turn(&mut poll, &mut events, &mut connections, &mut shared)?;
+            handle_events(&mut poll, &mut events, &mut connections, &mut shared)?;
         }
     }
     while plan.wire.is_setup_awaited() && shared.in_flight > 0 && shared.tally.errors.is_empty() {
-        turn(&mut poll, &mut events, &mut connections, &mut shared)?;
+        handle_events(&mut poll, &mut events, &mut connections, &mut shared)?;
     }
 
     watch(Duration::ZERO, 0);
@@ -159,7 +159,8 @@ pub fn run(plan: &Plan, mut watch: impl FnMut(Duration, u64)) -> io::Result<Tall
     }
 
     while shared.requests.is_running() || shared.in_flight > 0 {
-        let has_checked_timeouts = turn(&mut poll, &mut events, &mut connections, &mut shared)?;
+        let has_checked_timeouts =
+            handle_events(&mut poll, &mut events, &mut connections, &mut shared)?;
         if has_checked_timeouts {
             watch(start.elapsed(), shared.tally.done());
         }
@@ -169,7 +170,7 @@ pub fn run(plan: &Plan, mut watch: impl FnMut(Duration, u64)) -> io::Result<Tall
 }
 
 /// Waits for events and handles them. Returns whether timeouts were checked.
-fn turn(
+fn handle_events(
     poll: &mut Poll,
     events: &mut Events,
     connections: &mut [Connection],

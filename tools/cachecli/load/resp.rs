@@ -71,7 +71,7 @@ impl Wire for Resp {
             b'$' if line == b"-1" => Ok(Some((Reply::Missing, begin))),
             b'$' => {
                 let length: usize = text(line).parse().map_err(|_| "no length".to_owned())?;
-                let end = begin + length + 2;
+                let end = begin + length + b"\r\n".len();
                 let value = input.get(begin..end).map(|value| &value[..length]);
                 Ok(value.map(|value| (Reply::Value(value), end)))
             }
