@@ -251,7 +251,7 @@ impl Client {
 
         if let Some(earlier) = shard_to_await(net, ticket.connection, batch, shard) {
             return Some(Way::task(async move |cx| {
-                // The client's request hasn't been sent, however the wait has failed.
+                // Whatever error the wait gives, the client's request hasn't been sent.
                 preparations::await_messages(cx, earlier).await.or(Err(unreachable()))?;
                 Ok(Finish::Again)
             }));

@@ -166,7 +166,7 @@ fn own_id(_: &mut Invocation<'_>) -> PlanResult {
 
 /// Names the leader. If that is the master already, it hands leadership over first.
 fn fail_over(call: &mut Invocation<'_>) -> PlanResult {
-    // Applications have the permission for SENTINEL, so a failover needs that for a transfer too.
+    // Applications may run SENTINEL, so a failover also needs the permission to transfer leadership.
     let transfer = Request::Transfer { to: None };
     let check = |user: &User| user.check_request(&Calls::Implied, &transfer);
     match call.node.authorize(Judgement::Admin, &check) {

@@ -236,8 +236,8 @@ impl Window {
     }
 
     /// Takes the reply to a request. Returns false if that wasn't charged.
-    #[inline]
     /// The request's share of the window becomes free.
+    #[inline]
     pub fn discharge(
         &mut self,
         totals: &mut Totals,

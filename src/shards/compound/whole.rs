@@ -37,7 +37,7 @@ pub async fn count_or_flush(cx: &TaskContext, request: Request, is_flush: bool) 
     loop {
         let is_at_rest = |net: &mut Net| net.standing().map.moving.is_none().then_some(());
         cx.until(end, is_at_rest).await.ok_or_else(|| failure_of(elsewhere(), has_written))?;
-        // A fenced shard was rolled back to an old copy, so it may store keys that it doesn't own.
+        // A fenced shard was replaced or rolled back, so it may store keys that it doesn't own.
         if cx.net().is_any_fenced() {
             return Err(failure_of(withheld(), has_written));
         }
@@ -58,7 +58,7 @@ pub async fn count_or_flush(cx: &TaskContext, request: Request, is_flush: bool) 
                 sum += count;
             }
         }
-        // The shards answer at different moments. If a move came between, a slot was either missed,
+        // The shards answer at different moments. If a move came between, a slot may be missed,
         // because no shard served it, or covered twice, because two stored it.
         if served.count() == SLOTS && stored_count == SLOTS {
             let answer = if is_flush { Answer::Done } else { Answer::Integer(sum) };

@@ -59,7 +59,7 @@ impl Declaration {
                 Extent::Counted { step } => {
                     let args = leading_number(arg(spec.first)).saturating_mul(step);
                     let end = args.saturating_add(spec.first + 1);
-                    // If the number exceeds the arguments that follow it, the call has no keys.
+                    // If the number exceeds the arguments that follow it, this spec yields no keys.
                     (spec.first + 1..if end <= count { end } else { 0 }, step)
                 }
                 Extent::After(option) => {

@@ -168,7 +168,7 @@ impl<'a> Target<'a> {
     }
 
     /// Waits for the reply to the oldest step in flight. Unless that confirms the step, all steps in
-    /// flight are sent again.
+    /// flight are sent again. A step that is refused for good is split first, or else this fails.
     fn settle_oldest(&mut self) -> Result<(), Failure> {
         let Some(oldest) = self.sent.pop_front() else { return Ok(()) };
         match self.link.as_mut().map(|link| receive(link, &oldest.batch)) {
