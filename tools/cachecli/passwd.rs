@@ -197,7 +197,7 @@ async fn show_clients(session: &mut Session, plan: &Passwd, effect: Effect) -> O
     let json = json!({ "login": "optional", "changed": is_changed, "nodes": nodes });
     let state = if is_changed { "is set" } else { "was set before, and is unchanged" };
     let note = format!(
-        "The password {state}. Clients without it are still served.\n\
+        "The password {state}. Only nodes with a requirepass refuse clients without it.\n\
          Give it to all clients and nodes, then run `cachecli passwd --require`.\n"
     );
     Ok(Shown::rows(&["id", "clients without the password", &requests], &rows, json)
