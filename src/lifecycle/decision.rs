@@ -182,7 +182,12 @@ fn initial_voters(
         return Err(Decision::Unlisted);
     }
 
-    let call = called(caller, "add that address to --join");
+    // The caller may be listed already, and have refused this node's password.
+    let way_in = match refusal(answers) {
+        Some(reason) => format!("have that address in --join, and mend this: {reason}"),
+        None => "add that address to --join".to_owned(),
+    };
+    let call = called(caller, &way_in);
     if let Some(reason) = call.or_else(|| find_problem(own, answers)) {
         return Err(Decision::Wait(reason));
     }

@@ -140,6 +140,7 @@ fn a_bootstrap_needs_all_nodes_to_be_willing_and_to_have_the_password() {
 
     answers.push(Answer { nodes: Err(Failure::Refused("wrong".into())), ..answer(2, vec![]) });
     assert_says(decide(with_password, &answers, &[address(2)], None), "Wait(\"wrong");
+    assert_says(decide(with_password, &answers, &[], Some("c:1")), "c:1 calls … mend this: wrong");
 }
 
 #[test]
