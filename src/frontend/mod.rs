@@ -85,7 +85,7 @@ use crate::acl::Users;
 use crate::group::{Input, SharedPush, Ticket};
 use crate::protocol::http::HttpSettings;
 use crate::protocol::slow_log::LatencySettings;
-use crate::request::{Reply, Request};
+use crate::request::Reply;
 use crate::tls::Tls;
 use client::Client;
 use context::Context;
@@ -336,20 +336,6 @@ impl<S: Sockets> Frontend<S> {
         // A turn renews the budget.
         let has_budget = true;
         has_inputs || !woken.is_empty() || self.connections.have_work(has_budget)
-    }
-
-    /// Whether writes wait for a turn, and nothing else would suffer if they waited a little longer.
-    pub(crate) fn has_only_writes(&self) -> bool {
-        if !self.has_budget() || self.needs_round() {
-            return false;
-        }
-
-        let is_write = |input: &Input| match input {
-            Input::Request { request: Request::Run { batch, .. }, .. } => !batch.only_reads(),
-            _ => false,
-        };
-        let inputs = &self.common().inputs;
-        !inputs.is_empty() && inputs.iter().all(is_write)
     }
 
     /// Whether a round would make progress now, without a new budget.

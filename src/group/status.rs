@@ -90,19 +90,6 @@ impl Group {
         self.core.fsm.defragment(cursor, budget_bytes)
     }
 
-    /// Whether this node leads, and its disk is syncing many uncommitted entries while many clients
-    /// wait. Further writes then gain nothing from a turn of their own.
-    pub fn is_syncing_many_writes(&self) -> bool {
-        const MANY: usize = 8;
-        if !self.core.leads || self.queues.active.len() < MANY {
-            return false;
-        }
-
-        let raft = &self.core.raft;
-        let stored = raft.commit().max(raft.durable_index());
-        raft.last().index.0.saturating_sub(stored.0) >= MANY as u64
-    }
-
     /// The users against which this node authorises requests.
     pub fn users(&self) -> &Arc<Users> {
         self.core.users()

@@ -183,28 +183,3 @@ fn a_waiting_read_is_served_before_a_later_write() {
     assert!(reply_count(&cluster, &large) < 60, "too few reads were waiting for this test");
     assert_eq!(value(&cluster.wait_for(read)).as_deref(), Some("old"));
 }
-
-#[test]
-fn writes_are_held_only_while_the_leader_syncs_those_of_many_clients() {
-    let is_holding = |clients: u64, stuck_roles: &[usize]| {
-        let mut cluster = Cluster::new(3);
-        let roles = cluster.roles();
-        let leader = roles[0];
-        cluster.call(leader, 1, set("first", "value"));
-
-        let last_before = cluster.raft(leader).last().index.0;
-        cluster.stuck_disks.extend(stuck_roles.iter().map(|&role| roles[role]));
-        for number in 0..10 {
-            cluster.send(leader, 1 + number % clients, set("key", "value"));
-            cluster.run_ms(2);
-        }
-        assert!(cluster.raft(leader).last().index.0 >= last_before + 10);
-
-        cluster.nodes[&leader].router.group().is_syncing_many_writes()
-    };
-
-    assert!(is_holding(10, &[0, 1, 2]));
-    assert!(!is_holding(1, &[0, 1, 2]), "a lone client waits");
-    assert!(!is_holding(10, &[1, 2]), "writes wait for distant followers");
-    assert!(!is_holding(10, &[0]), "writes wait for a disk that no commit needs");
-}

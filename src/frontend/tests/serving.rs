@@ -283,19 +283,3 @@ fn an_operation_is_expected_to_return_a_value() {
     });
     assert_eq!(operations, gets);
 }
-
-#[test]
-fn only_writes_can_wait_for_a_later_turn() {
-    let mut server = Server::start();
-    let client = server.connect_resp();
-    assert!(!server.frontend.has_only_writes());
-
-    client.write("SET key value\r\n");
-    server.poll();
-    assert!(server.frontend.has_only_writes());
-
-    client.write("GET key\r\n");
-    server.poll();
-    assert!(!server.frontend.has_only_writes());
-    assert_eq!(server.turn().len(), 2);
-}

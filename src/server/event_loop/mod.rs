@@ -20,8 +20,7 @@
 //!
 //! Before a turn, all sockets that are ready are read. So all requests that had arrived by then
 //! share one append to the log and one write to the disk. And no timeout expires while the awaited
-//! message lies in a socket, even if the process was paused. Only a busy leader lets writes wait for a
-//! later turn; see `write_hold.rs`.
+//! message lies in a socket, even if the process was paused.
 //!
 //! # The way of a request
 //!
@@ -46,7 +45,6 @@ mod free_memory;
 mod start;
 pub(super) mod tasks;
 pub mod turn_timer;
-mod write_hold;
 
 use std::cell::RefCell;
 use std::io;
@@ -72,13 +70,12 @@ use super::queues::own_requests::OwnRequests;
 use super::system::os;
 use crate::acl::Users;
 use crate::frontend::{Output, Shared};
-use crate::group::{CanWait, Effects, Group, Input};
+use crate::group::{Effects, Group, Input};
 use crate::raft::Index;
 use crate::router::Router;
 use crate::storage::JournalJob;
 use tasks::Tasks;
 use turn_timer::TurnTimer;
-use write_hold::WriteHold;
 
 #[doc(hidden)]
 pub use crate::old_paths::event_loop::*;
@@ -116,7 +113,6 @@ pub(super) struct EventLoop {
     own_requests: Rc<OwnRequests>,
     /// The journal keeps the entries after this index, as it was last told.
     pinned: Option<Index>,
-    write_hold: WriteHold,
     turn_timer: TurnTimer,
     /// The time at which a stopping node exits, even if requests are unanswered. `None` until it is
     /// asked to stop.
@@ -174,7 +170,6 @@ impl EventLoop {
         let mut has_caught_up = false;
         loop {
             let due_at = self.front_ends.wake_at().map_or(turn_at, |at| turn_at.min(at.into()));
-            let due_at = self.writes_held_until().map_or(due_at, |until| due_at.min(until));
             let has_work = self.needs_turn() || self.front_ends.have_news();
             let timeout = if has_work { Duration::ZERO } else { due_at - Instant::now() };
 
@@ -204,15 +199,7 @@ impl EventLoop {
     }
 
     fn needs_turn(&self) -> bool {
-        self.inbox.needs_turn()
-            || self.reports.needs_turn()
-            || (self.front_ends.needs_turn() && self.writes_held_until().is_none())
-    }
-
-    /// The time until which the waiting inputs of clients may stay in the front end, if they may.
-    fn writes_held_until(&self) -> Option<Instant> {
-        let until = self.write_hold.until(Instant::now)?;
-        (self.stop_by.is_none() && self.front_ends.have_only_writes()).then_some(until)
+        self.inbox.needs_turn() || self.reports.needs_turn() || self.front_ends.needs_turn()
     }
 
     /// Lets the other nodes receive the last messages, and closes the connections to them.
@@ -250,16 +237,14 @@ impl EventLoop {
         // This comes first, because the front ends serve some reads as soon as they take them.
         self.restrict_requests();
         self.stop_if_due();
-        if self.writes_held_until().is_none() {
-            self.write_hold.end();
-            self.front_ends.take_inputs(&mut self.inputs, &mut self.router.borrow_mut())?;
-        }
+        self.front_ends.take_inputs(&mut self.inputs, &mut self.router.borrow_mut())?;
         if self.driver.is_waiting() {
             self.take_bootstrap_requests();
         }
 
         let mut effects = self.run_router(reports);
-        self.let_inputs_wait(effects.can_wait);
+        self.inbox.can_wait.set(effects.can_wait);
+        self.reports.let_wait(effects.can_wait);
 
         // Messages go first, because a commit waits for a follower, whose way is the longer one.
         self.send_to_peers(&mut effects);
@@ -299,20 +284,6 @@ impl EventLoop {
             self.shared.note_commit(duration);
         }
         effects
-    }
-
-    /// Decides which of the next inputs need no turn of their own.
-    fn let_inputs_wait(&mut self, mut can_wait: CanWait) {
-        if self.front_ends.is_local() && self.router.borrow().group().is_syncing_many_writes() {
-            self.write_hold.begin(Instant::now());
-            // The report of the sync has to end the hold.
-            can_wait.own_disk = false;
-        } else {
-            self.write_hold.end();
-        }
-
-        self.inbox.can_wait.set(can_wait);
-        self.reports.let_wait(can_wait);
     }
 
     /// Tells the links to other nodes the state of the group, and gives them the messages of a turn.

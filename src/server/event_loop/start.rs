@@ -110,7 +110,6 @@ impl EventLoop {
             outputs: Vec::new(),
             users_hash: 0,
             pinned: None,
-            write_hold: Default::default(),
             turn_timer: TurnTimer::start(),
             stop_by: None,
             is_close_due: false,

@@ -41,11 +41,6 @@ impl FrontEnds {
         }
     }
 
-    /// Whether the only front end runs on the thread of the event loop.
-    pub fn is_local(&self) -> bool {
-        matches!(self, Self::Local(_))
-    }
-
     /// The poll in which the event loop waits.
     pub fn sockets(&mut self) -> &mut TcpSockets {
         match self {
@@ -85,14 +80,6 @@ impl FrontEnds {
             // A front end that was woken needs a round, and each turn ends with one.
             Self::Local(frontend) => frontend.sockets().was_woken || frontend.needs_turn(),
             Self::Threads(threads, _) => threads.needs_turn(),
-        }
-    }
-
-    /// Whether only writes wait for a turn. That is known only of a front end on this thread.
-    pub fn have_only_writes(&self) -> bool {
-        match self {
-            Self::Local(frontend) => !frontend.sockets().was_woken && frontend.has_only_writes(),
-            Self::Threads(..) => false,
         }
     }
 
