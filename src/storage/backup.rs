@@ -280,9 +280,9 @@ mod tests {
 
         let journal = journal(2);
         let now_ms = THEN_MS + 2 * DAY_MS;
-        let founder =
+        let initial_member =
             InitialMember { member: member("new"), users, journal: journal.clone(), now_ms };
-        let (mut identity, _) = found(&disk, &mut seed, founder).unwrap();
+        let (mut identity, _) = found(&disk, &mut seed, initial_member).unwrap();
 
         let opened = storage::open(&disk.crash(Crash::Lost), &mut identity, journal, || panic!());
         let opened = opened.unwrap();

@@ -415,13 +415,13 @@ fn restore(dir: &TempDir, name: &str) -> Nodes {
     backup::plant(&disk, &mut backup::open(file, "backup").unwrap(), false, true).unwrap();
     let mut seed = SnapshotReader::of_file(disk.open(SEED).unwrap(), SEED.to_owned()).unwrap();
     let [name, peer_address, client_address] = ["new", "new:4001", "new:3001"].map(String::from);
-    let founder = InitialMember {
+    let initial_member = InitialMember {
         member: Member { name, peer_address, client_address, voter: true },
         users: Vec::new(),
         journal: wal::Config::new(NodeId(1), ClusterId(1)),
         now_ms: WALL_MS,
     };
-    let (identity, _) = backup::found(&disk, &mut seed, founder).unwrap();
+    let (identity, _) = backup::found(&disk, &mut seed, initial_member).unwrap();
     identity.save(&disk).unwrap();
     drop(disk);
     Nodes::of([Node::open(&restored, identity.format)].into())

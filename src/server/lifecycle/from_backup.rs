@@ -160,7 +160,7 @@ fn write_cluster(
     cluster: ClusterId,
 ) -> io::Result<(Identity, KeyRing)> {
     let mut seed = SnapshotReader::of_file(disk.open(SEED)?, disk.path(SEED)).map_err(explain)?;
-    let founder = InitialMember {
+    let initial_member = InitialMember {
         member: first_member(settings),
         users: group_config(settings, None).founding_changes(),
         journal: wal::Config {
@@ -169,7 +169,7 @@ fn write_cluster(
         },
         now_ms: os::now().wall_ms,
     };
-    let (identity, head) = backup::found(disk, &mut seed, founder).map_err(explain)?;
+    let (identity, head) = backup::found(disk, &mut seed, initial_member).map_err(explain)?;
 
     let mut keys = KeyFile::default();
     keys.ring.cluster = cluster.0;

@@ -48,7 +48,7 @@ struct Check {
 struct DiskCheck {
     file: PathBuf,
     sync: Option<JoinHandle<io::Result<()>>>,
-    /// When the last check began.
+    /// The time at which the last check began.
     begun_at: Instant,
     /// The log's durable index at that time.
     durable: Index,

@@ -273,8 +273,8 @@ impl World {
         let now_ms = machine.clock.read(self.now).wall_ms;
         let disk = &machine.disk;
         let mut seed = SnapshotReader::of_file(disk.open(SEED).unwrap(), disk.path(SEED)).unwrap();
-        let founder = InitialMember { member, users: Vec::new(), journal, now_ms };
-        let (identity, _) = backup::found(disk, &mut seed, founder).unwrap();
+        let initial_member = InitialMember { member, users: Vec::new(), journal, now_ms };
+        let (identity, _) = backup::found(disk, &mut seed, initial_member).unwrap();
         identity.save(disk).unwrap();
 
         self.pass(SECOND);

@@ -153,14 +153,17 @@ fn node_json(node: &Node, lag: Option<u64>) -> Value {
             json["commit"] = status.commit.into();
             json["applied"] = status.applied.into();
             json["lag"] = json!(lag);
+
             json["log_bytes"] = status.log_bytes.into();
             json["keys"] = status.keys.into();
             json["memory_bytes"] = status.memory_bytes.into();
             json["memory_limit_bytes"] = status.memory_limit_bytes.into();
             json["state_hash"] = format!("{:016x}", status.state_hash).into();
+
             json["log_time_ms"] = status.log_time_ms.into();
             json["clock_offset_ms"] = status.clock_offset_ms.into();
             json["cluster"] = format!("{:032x}", status.cluster).into();
+
             json["warnings"] = json!(status.warnings);
             json["warning_details"] = node.warnings().iter().map(Warning::to_json).collect();
             json["history_since_ms"] = json!(node.history_since.map(Timestamp::as_millisecond));
