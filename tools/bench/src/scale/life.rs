@@ -143,9 +143,12 @@ impl Life {
         Ok(result)
     }
 
-    /// Restarts a follower whose log is still short.
+    /// Restarts a follower just after a snapshot of its own, which may come long after the leader's.
     fn restart_after_snapshot(&mut self) -> Outcome<Restart> {
         let follower = self.follower(1);
+        self.overwrite_until_snapshot(follower)?;
+        self.settle()?;
+
         let log_bytes = self.log_bytes(follower)?;
         Ok(Restart { time: self.restart(follower)?, log_bytes })
     }
