@@ -829,6 +829,7 @@ impl World {
         client.shard = self.shard;
         client.at = Some((machine, epoch));
         client.session = None;
+        client.knows_slots = false;
 
         let ticket = Ticket { connection: client.connection, number };
         let request = client.request(&act, &self.plan);

@@ -3,7 +3,7 @@
 //! Each MSET has keys of its own. An acknowledged one has to have set both, and a refused one
 //! neither.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raftcache::acl::{Calls, Claim};
 use raftcache::group::{Input, Ticket};
@@ -22,8 +22,17 @@ const SPLITS: u64 = 1 << 54;
 pub struct Splits {
     /// The MSETs by their numbers, each with whether it has set its keys, once that is known.
     writes: BTreeMap<u64, Option<bool>>,
-    /// The MGETs without a result, each with whether it has to find its keys.
-    reads: BTreeMap<u64, bool>,
+    /// The MGETs without a result, each with the number of the MSET whose keys it reads.
+    reads: BTreeMap<u64, u64>,
+    /// The MSETs whose keys the final check has not read yet.
+    unread: BTreeSet<u64>,
+}
+
+impl Splits {
+    /// The MSETs whose outcome is known.
+    fn settled(&self) -> impl Iterator<Item = u64> {
+        self.writes.iter().filter(|(_, is_set)| is_set.is_some()).map(|(&write, _)| write)
+    }
 }
 
 fn keys_of(write: u64) -> [Key; 2] {
@@ -37,13 +46,11 @@ impl World {
         }
 
         let machine = self.enter_any_machine();
-        let ended =
-            self.splits.writes.iter().filter_map(|(&write, &is_set)| Some((write, is_set?)));
-        let chosen = ended.choose(&mut self.rng);
-        if let Some((write, is_set)) = chosen
+        let chosen = self.splits.settled().choose(&mut self.rng);
+        if let Some(write) = chosen
             && self.rng.random_bool(0.4)
         {
-            self.read_split(machine, write, is_set);
+            self.read_split(machine, write);
         } else {
             let number = self.next_number();
             self.splits.writes.insert(number, None);
@@ -56,9 +63,9 @@ impl World {
         self.after(pause, Event::Split);
     }
 
-    fn read_split(&mut self, machine: usize, write: u64, is_set: bool) {
+    fn read_split(&mut self, machine: usize, write: u64) {
         let number = self.next_number();
-        self.splits.reads.insert(number, is_set);
+        self.splits.reads.insert(number, write);
         self.send_split(machine, number, "mget", keys_of(write).map(Command::Get));
     }
 
@@ -85,24 +92,32 @@ impl World {
             return;
         }
 
-        let is_set = self.splits.reads.remove(&number).unwrap();
+        let write = self.splits.reads.remove(&number).unwrap();
+        let is_set = self.splits.writes[&write].unwrap();
         if let Reply::Answers(answers) = reply {
             self.trace.count("split reads");
             let found = Vec::from_iter(
                 answers.iter().map(|answer| matches!(answer, Answer::Item(Some(_)))),
             );
             assert_eq!(found, [is_set; 2], "an MGET contradicts the reply to its MSET");
+            self.splits.unread.remove(&write);
         }
     }
 
     /// Reads the keys of all writes whose outcome is known. The cluster has to be healthy.
     pub fn check_splits(&mut self) {
         self.enter(0);
-        for (write, is_set) in self.splits.writes.clone() {
-            if let Some(is_set) = is_set {
-                self.read_split(self.leader().unwrap_or(0), write, is_set);
+        self.splits.unread = self.splits.settled().collect();
+
+        // A read can still fail, because leadership may change once or twice.
+        for _ in 0..10 {
+            for write in self.splits.unread.clone() {
+                self.read_split(self.leader().unwrap_or(0), write);
+            }
+            if self.run_until(self.now + SECOND, |world| world.splits.unread.is_empty()) {
+                return;
             }
         }
-        self.run_until(self.now + SECOND, |world| world.splits.reads.is_empty());
+        panic!("the keys of these MSETs can't be read: {:?}", self.splits.unread);
     }
 }
