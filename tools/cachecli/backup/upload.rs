@@ -101,11 +101,15 @@ fn without_secrets(place: &str, text: &str) -> String {
 
 /// Reads an uploaded file back, and compares it with the local one piece by piece.
 fn verify(file: &Path, uploaded: &str) -> io::Result<()> {
+    let ours = File::open(file)?;
     let reader = rclone::command(&["cat"]).arg(uploaded).stdout(Stdio::piped()).spawn();
     let mut reader = reader.map_err(rclone::cannot_start)?;
     let theirs = reader.stdout.take().expect("standard output is a pipe");
-    let is_equal = have_same_bytes(File::open(file)?, theirs)?;
+
+    // The comparison closes the pipe, so rclone also exits if a read has failed.
+    let comparison = have_same_bytes(ours, theirs);
     let status = reader.wait()?;
+    let is_equal = comparison?;
 
     if !is_equal || !status.success() {
         return Err(io::Error::other(format!("{uploaded} doesn't read back as it was written")));
