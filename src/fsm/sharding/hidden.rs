@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crate::collection::Rows;
 use crate::encoding::{Wire, digest};
 use crate::format::Feature;
+use crate::fsm::data::item::Item;
 use crate::fsm::state::Fsm;
 use crate::request::Key;
 use crate::request::shards::{ShardState, SlotSize};
@@ -20,6 +21,14 @@ pub(super) const HORIZON: &str = "horizon";
 
 pub(super) fn hidden(name: impl Into<Bytes>) -> Key {
     Key { db: HIDDEN, name: name.into() }
+}
+
+/// The rows of a collection, which are empty if it is absent.
+fn rows_of(item: Option<Item>) -> Rows {
+    match item.map(|item| item.object().content) {
+        Some(Content::Rows(_, rows)) => rows,
+        _ => Rows::default(),
+    }
 }
 
 impl Fsm {
@@ -61,19 +70,15 @@ impl Fsm {
     /// The stored scripts and libraries. While an entry is applied in part, they may already have its
     /// changes, or lack the collection that it is changing.
     pub(crate) fn script_sources(&self) -> ScriptSources {
-        let rows_of = |name| {
-            let is_lent = self.store.find(&hidden(name)).is_some_and(|item| item.is_lent());
-            if is_lent { Rows::default() } else { self.hidden_rows(name) }
-        };
-        ScriptSources::new(rows_of(scripts::HIDDEN[0]), rows_of(functions::HIDDEN[0]))
+        let available = |name| self.store.find(&hidden(name)).filter(|item| !item.is_lent());
+        let scripts = rows_of(available(scripts::HIDDEN[0]));
+        let functions = rows_of(available(functions::HIDDEN[0]));
+        ScriptSources::new(scripts, functions)
     }
 
     /// The rows of a hidden collection. No entry may be applied in part, because its job may have them.
     pub(crate) fn hidden_rows(&self, name: &'static str) -> Rows {
-        match self.store.find(&hidden(name)).map(|item| item.object().content) {
-            Some(Content::Rows(_, rows)) => rows,
-            _ => Rows::default(),
-        }
+        rows_of(self.store.find(&hidden(name)))
     }
 
     pub(super) fn hidden_value<T: Wire + Default>(&self, name: &'static str) -> T {
