@@ -47,6 +47,7 @@ impl Fsm {
         assert_eq!(index, self.applied + 1, "entries are applied in order, without gaps");
 
         let reply = match &proposal.action {
+            // The entry continues after a pause. Its first part has checked the shard and the session.
             Action::Run { batch, .. } if self.is_applying() => {
                 self.last_work_bytes = 0;
                 self.run(index, batch, None, max_bytes)?
@@ -55,6 +56,7 @@ impl Fsm {
                 self.unfinished = may_pause(batch).then(|| self.begin_entry(Progress::default()));
                 self.advance_log_time(proposal.stamp_ms);
 
+                // A shard refuses a batch that needs data which it doesn't serve.
                 let refuses = self.refuses(batch);
                 match session {
                     _ if refuses => elsewhere(),
@@ -69,6 +71,8 @@ impl Fsm {
                     self.advance_log_time(proposal.stamp_ms);
                 }
 
+                // The script has run on the leader, and the batch only repeats its writes. So the client
+                // gets the reply that is stored in the entry, and not the answers of the batch.
                 let reply = match self.run(index, batch, None, max_bytes)? {
                     Reply::GuardFailed => Reply::GuardFailed,
                     _ => decode_reply(&mut Reader::new(reply.clone())).unwrap_or_else(|_| {
@@ -113,7 +117,9 @@ impl Fsm {
             }
         };
 
-        if self.sessions.ended > 0 {
+        // A shard has to remember the highest id that has ended, to tell ended sessions from new ones.
+        let has_ended_sessions = self.sessions.ended > 0;
+        if has_ended_sessions {
             self.store_horizon();
         }
         self.applied = index;

@@ -309,8 +309,10 @@ impl Sessions {
 
         // A reply above the limit is not kept. Otherwise all other replies would be dropped first.
         let fits = |bytes: &Bytes| bytes.len() as u64 <= limits.replies_bytes;
-        // A reply that is far too large is not even encoded.
-        let may_fit = reply.size_bytes() as u64 <= 16 * limits.replies_bytes;
+        // A reply that is far too large is not even encoded. `size_bytes` counts a fixed overhead for
+        // each answer, so it can be many times the encoded length. The factor is a margin for that.
+        const OVERESTIMATE_FACTOR: u64 = 16;
+        let may_fit = reply.size_bytes() as u64 <= OVERESTIMATE_FACTOR * limits.replies_bytes;
         let bytes = if may_fit { reply::encode(reply).filter(fits) } else { None };
 
         self.update(id, |session| {

@@ -87,7 +87,9 @@ impl Core {
         let membership = snapshot.map(|meta| meta.membership).unwrap_or_default();
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(config.seed);
         let mut core = Core {
+            // With a random start, answers to the reads of an earlier process are ignored.
             reads: Reads::starting_at(rng.random()),
+            // The node may have promised a leader not to vote just before it restarted.
             promise: Promise::at_start(config.longest_promise, now, false),
             was_member: membership.contains(config.id),
             configurations: Configurations::new(base.index, membership),

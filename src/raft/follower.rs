@@ -72,6 +72,7 @@ impl Follower {
             return Ok(());
         }
 
+        // Entries for which memory or the disk has no room are dropped, and asked for again later.
         let is_probe = entries.is_empty();
         let has_backlog = core.backlog_exceeds(core.config.log_limit_bytes());
         let count = Self::count_that_fit(core, &entries, has_backlog);
@@ -94,6 +95,7 @@ impl Follower {
         self.verified = self.verified.max(last);
         // If the entries aren't durable yet, the response is sent when they are.
         self.response_due |= is_probe || core.durability.durable_index() >= self.verified;
+        // A commit index that the leader has announced separately may have overtaken these entries.
         core.commit_to(commit.max(self.announced).min(self.verified));
         Ok(())
     }
@@ -152,7 +154,8 @@ impl Follower {
         core.send(from, Message::AppendResponse(response));
     }
 
-    /// Renews the promise to the leader, and responds at once.
+    /// Renews the promise to vote for no other node, advances the commit index, and responds at once.
+    /// A heartbeat that asks for too long a promise is ignored.
     pub fn on_heartbeat(&mut self, core: &mut Core, now: Time, from: NodeId, heartbeat: Heartbeat) {
         if heartbeat.promise > core.config.longest_promise {
             // When this node restarts, it promises only the length in its own settings. The
@@ -183,6 +186,8 @@ impl Follower {
             is_serving: !core.suspended && !core.is_loading,
         };
         core.send(from, Message::HeartbeatResponse(response));
+
+        // Otherwise the leader would blame its link for the entries that this node has dropped.
         if self.has_dropped {
             self.report_delivery(core, from);
         }

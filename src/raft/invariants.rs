@@ -34,7 +34,7 @@ impl Invariants {
     pub fn check(&mut self, raft: &Raft) {
         check_state(raft);
         if let Some(before) = &self.before {
-            check_step(before, raft);
+            check_transition(before, raft);
         }
         if self.steps.is_multiple_of(FULL_SCAN_EVERY) {
             check_log(raft);
@@ -107,7 +107,7 @@ fn check_state(raft: &Raft) {
     }
 }
 
-fn check_step(before: &Before, raft: &Raft) {
+fn check_transition(before: &Before, raft: &Raft) {
     let core = &raft.core;
     assert!(before.term <= core.term(), "the term has decreased: {before:?} {raft:?}");
     assert!(before.commit <= core.commit(), "the commit index has decreased: {before:?} {raft:?}");

@@ -212,13 +212,14 @@ impl Leader {
         Ok(())
     }
 
-    /// Checks the leader's deadlines. Returns false if it has to step down.
+    /// Returns false if the leader has to step down, because no majority responds or it can't make
+    /// progress. Otherwise it gives up a leadership transfer that has timed out, and starts one if
+    /// another voter should lead.
     pub fn can_keep_leading(&mut self, core: &mut Core, now: Time) -> bool {
         if now >= self.quorum_checked_at + core.config.election_timeout_max {
-            let responded = reached_by_majority(
-                self.voter_values(core, Some(now), |progress| progress.heard_at),
-            );
-            if responded.flatten().is_none_or(|at| at < self.quorum_checked_at) {
+            let heard_at = self.voter_values(core, Some(now), |progress| progress.heard_at);
+            let majority_heard_at = reached_by_majority(heard_at).flatten();
+            if majority_heard_at.is_none_or(|at| at < self.quorum_checked_at) {
                 log::warn!(
                     "{} stops leading, because it can't reach a majority of the nodes. The others \
                      elect a new leader if they can reach each other",

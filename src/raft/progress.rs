@@ -278,7 +278,8 @@ impl Progress {
         }
     }
 
-    /// Notes that the follower's log agrees up to `received` and is durable up to `matched`.
+    /// Notes that the follower's log agrees up to `received` and is durable up to `matched`. If that
+    /// shows where to continue, a probe or a snapshot ends, and replication begins.
     /// `round` is the leader's latest heartbeat round. Returns whether `matched` has grown.
     pub fn on_accepted(&mut self, matched: Index, received: Index, round: u64, now: Time) -> bool {
         let has_grown = matched > self.matched;
@@ -290,7 +291,8 @@ impl Progress {
         }
         if received > self.received {
             self.received = received;
-            // After a lost link, the check stays due.
+            // `None` means that a link has lost messages. Later entries may be among them, so the
+            // leader still has to send a check.
             if self.quiet_since.is_some() {
                 self.quiet_since = Some(now);
             }
@@ -298,7 +300,7 @@ impl Progress {
             self.drops_entries = false;
         }
 
-        let is_in_step = received >= self.next || self.is_probe_answered(received);
+        let can_replicate = received >= self.next || self.is_probe_answered(received);
         match &mut self.state {
             State::Replicate(window) => {
                 window.acknowledge(self.matched);
@@ -306,7 +308,7 @@ impl Progress {
             }
             // Entries that agree but aren't durable yet were sent before, so they don't fill the
             // window.
-            State::Probe { .. } | State::Snapshot { .. } if is_in_step => {
+            State::Probe { .. } | State::Snapshot { .. } if can_replicate => {
                 self.state = State::Replicate(Window::default());
                 self.next = received.max(self.matched).next();
                 self.advanced_at = now;

@@ -106,6 +106,7 @@ impl Raft {
         self.check_invariants();
     }
 
+    /// Passes a message to the current role. [`Raft::receive`] has dealt with its term already.
     fn on_message(&mut self, now: Time, from: NodeId, message: Message) {
         let is_from_leader = matches!(message, Message::Append(_) | Message::Heartbeat(_));
         if is_from_leader && !self.accept_leader(now, from) {

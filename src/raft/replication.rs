@@ -35,7 +35,8 @@ impl Leader {
 
         match response {
             AppendResponse::Accepted { matched, received } => {
-                if matched <= received && core.has_index(received) {
+                let is_possible = matched <= received && core.has_index(received);
+                if is_possible {
                     // The follower loads its snapshot until a heartbeat response says otherwise.
                     if matches!(progress.state, State::Snapshot { .. }) {
                         progress.is_serving = false;
@@ -55,7 +56,9 @@ impl Leader {
         }
     }
 
-    /// Handles the response to a heartbeat.
+    /// Handles the response to a heartbeat. It extends the lease, confirms reads, and acknowledges
+    /// entries like the response to an append. It also shows whether the follower has restarted, has
+    /// lost acknowledged entries, or has stopped receiving entries.
     pub fn on_heartbeat_response(
         &mut self,
         core: &mut Core,
@@ -86,23 +89,25 @@ impl Leader {
             progress.promised_at = self.rounds.sent_at(round).or(progress.promised_at);
         }
 
-        // A response to an earlier round may predate `matched`, and would look like a loss.
+        // The response is compared with what the follower has acknowledged before. If its round began
+        // before that acknowledgement arrived, it may be the older of the two, and would look like a loss.
+        let acknowledged = progress.matched;
         if round > progress.matched_round {
-            if durable < progress.matched && !progress.rolled_back {
+            if durable < acknowledged && !progress.rolled_back {
                 log::error!(
-                    "{name} has lost acknowledged entries: its disk had them up to {matched}, and \
-                     now only up to {durable}. It no longer counts for commits; restart it \
+                    "{name} has lost acknowledged entries: its disk had them up to {acknowledged}, \
+                     and now only up to {durable}. It no longer counts for commits; restart it \
                      with an empty data directory, --rebuild and --join",
                     name = core.name_of(from),
-                    matched = progress.matched,
                 );
                 progress.rolled_back = true;
-            } else if received < progress.matched {
+            } else if received < acknowledged {
                 // The follower has restarted, and doesn't know yet how far the logs agree.
                 if matches!(progress.state, State::Replicate(_)) {
                     progress.probe();
                 }
             } else if received > Index(0) {
+                // A follower reports 0 until it has accepted an append of this leader.
                 progress.on_accepted(matched, received, self.rounds.latest(), now);
             }
         }
@@ -230,6 +235,7 @@ impl Leader {
             if let Some(removal) = progress.removal {
                 entries.retain(|entry| entry.id.index <= last_visible(core, removal));
             }
+            // A probe is sent even without entries, to learn whether the follower has `prev`.
             if entries.is_empty() && !is_probing {
                 break;
             }

@@ -65,19 +65,19 @@ impl Raft {
             return false;
         }
 
-        let has_all = self.core.has_snapshot(last);
+        let log_has_snapshot = self.core.has_snapshot(last);
         if term > self.core.term() || matches!(self.role, Role::PreCandidate(_)) {
             self.become_follower(now, term.max(self.core.term()), None);
         }
-        if !has_all && !matches!(self.role, Role::Follower(_)) {
+        if !log_has_snapshot && !matches!(self.role, Role::Follower(_)) {
             // A candidate or leader has no leader whose snapshot it could install.
             return false;
         }
 
         let repairs_state = self.core.suspended
             && last.index >= self.core.applied().index
-            && (!has_all || last.index <= self.core.durability.issued_index());
-        if has_all {
+            && (!log_has_snapshot || last.index <= self.core.durability.issued_index());
+        if log_has_snapshot {
             // The log has everything that is in the snapshot. The node only learns that it is
             // committed.
             self.core.commit_to(last.index.max(self.core.commit()));
@@ -92,7 +92,7 @@ impl Raft {
             follower.note_verified(last.index);
         }
         self.check_invariants();
-        !has_all || repairs_state
+        !log_has_snapshot || repairs_state
     }
 
     /// Lets a follower take over the state of a received snapshot, instead of applying the committed

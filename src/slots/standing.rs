@@ -1,4 +1,9 @@
 //! What a shard stores about its place among the others, and what proves that this is out of date.
+//!
+//! Shards tell each other what their maps say. The shard that tells is the *witness*. If its view
+//! proves that this shard was replaced or rolled back to an old copy, this shard stores a [`Fence`],
+//! and stops serving the slots that may have another owner by now. A shard is *dismissed* if a newer
+//! map doesn't list it at all.
 
 use bytes::Bytes;
 
@@ -105,11 +110,11 @@ impl ShardState {
     /// Reads the value of the hidden key.
     pub fn from_stored(bytes: Bytes) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
-        let mut standing = Self::decode(&mut reader)?;
+        let mut state = Self::decode(&mut reader)?;
         if reader.remaining() > 0 {
-            standing.marks = Marks::decode(&mut reader)?;
+            state.marks = Marks::decode(&mut reader)?;
         }
-        reader.finish().map(|()| standing)
+        reader.finish().map(|()| state)
     }
 
     /// Whether this is the first shard.
@@ -119,7 +124,7 @@ impl ShardState {
 
     /// Whether the shard is a part of its map, and has no proof of the contrary.
     pub fn is_listed(&self) -> bool {
-        let is_dismissed = self.marks.doubt.as_ref().is_some_and(|doubt| doubt.is_dismissed);
+        let is_dismissed = self.marks.doubt.as_ref().is_some_and(|fence| fence.is_dismissed);
         !is_dismissed && self.map.get(self.id).is_some_and(|own| own.stage != Stage::Gone)
     }
 
@@ -142,7 +147,7 @@ impl ShardState {
         self.slots.has(slot)
             && self.is_listed()
             && self.map.open_move().is_none_or(|open| !open.slots.has(slot))
-            && self.marks.doubt.as_ref().is_none_or(|doubt| !doubt.slots.has(slot))
+            && self.marks.doubt.as_ref().is_none_or(|fence| !fence.slots.has(slot))
     }
 
     /// All slots that the shard serves.
@@ -157,7 +162,7 @@ impl ShardState {
     /// The slots whose keys it stores, without the fenced ones.
     fn trusted(&self) -> Slots {
         match &self.marks.doubt {
-            Some(doubt) => self.slots.without(&doubt.slots),
+            Some(fence) => self.slots.without(&fence.slots),
             None => self.slots.clone(),
         }
     }
@@ -188,41 +193,45 @@ impl ShardState {
     /// Returns the fence that this shard needs according to another shard's view, if that view
     /// proves anything new.
     ///
-    /// The standing has to be newer than the view. Otherwise it could merely lag behind.
+    /// `self` has to include all that this shard had committed when the view was made. Otherwise a node
+    /// that merely lags behind its own shard would look as if it was rolled back.
     pub fn doubt_after(&self, view: &WitnessView) -> Option<Fence> {
         let witness = self.map.get(view.witness)?;
         if !self.is_listed() || self.map.revision == 0 {
             return None;
         }
-        // A shard that was removed may belong to another cluster by now, whose revisions mean
+        // A witness that was removed may belong to another cluster by now, whose revisions mean
         // nothing here.
         if !view.firsts.contains(&self.first) {
             return None;
         }
 
         let knows_later_move = view.moved_at > self.map.moved_at;
-        let Some(confirmed) = &view.slots else {
-            // A witness that merely lags may not know a new shard yet, but then it doesn't know of
-            // a later move or relink either.
+        let Some(assigned) = &view.slots else {
+            // The witness's map doesn't list this shard. If that map is newer, all slots are fenced. A
+            // witness that merely lags may not know a new shard yet, but then it doesn't know of a
+            // later move or relink either.
             let knows_later_relink = view.least_version > self.map.least_version;
             let witness = witness.name.clone();
-            let dismissal = Fence { witness, slots: self.slots.clone(), is_dismissed: true };
-            return (knows_later_move || knows_later_relink).then_some(dismissal);
+            let fence = Fence { witness, slots: self.slots.clone(), is_dismissed: true };
+            return (knows_later_move || knows_later_relink).then_some(fence);
         };
 
         if self.is_first() {
-            // The first shard makes all revisions, so no other can be ahead of it.
+            // The first shard makes all revisions, so a witness that is ahead of it proves a rollback.
             if !knows_later_move && view.revision <= self.map.revision {
                 return None;
             }
-            // If slots were still moving, the witness may have missed the moves that followed.
-            let kept = if view.is_balanced { confirmed } else { &Slots::default() };
+            // If slots were still moving, the witness may have missed the moves that followed, so all
+            // slots are fenced.
+            let kept = if view.is_balanced { assigned } else { &Slots::default() };
             return self.doubt_with(&witness.name, &self.slots.without(kept));
         }
 
         // Any other shard may lag. But it learns of each move that takes its slots before that move
-        // is decided, and stops serving them then.
-        let taken = self.served().without(confirmed);
+        // is decided, and stops serving them then. So only a slot that it still serves, although a
+        // later move has taken it, proves a rollback.
+        let taken = self.served().without(assigned);
         if !knows_later_move || taken.is_empty() {
             return None;
         }

@@ -71,7 +71,11 @@ pub fn head_of<F: DiskFile>(reader: &SnapshotReader<F>) -> Result<SnapshotHead> 
     SnapshotHead::decode(reader.state().clone()).map_err(|error| reader.damaged(error))
 }
 
-/// Checks a backup by loading it, and stores it as the seed. A `copy` may run beside its original.
+/// Checks a backup by loading it, and stores it as the seed. Returns the state of the backup, which
+/// has its users even if the seed doesn't keep them.
+///
+/// With `is_copy`, the seed lists no old members. So the new cluster doesn't wait until they have
+/// stopped, and may run beside its original.
 pub fn plant<D: Disk, F: DiskFile>(
     disk: &D,
     backup: &mut SnapshotReader<F>,
@@ -94,7 +98,7 @@ pub fn plant<D: Disk, F: DiskFile>(
         SnapshotWriter::create_as(disk, temporary, backup.cluster(), &meta, &head.encoded());
     let mut writer = writer?.in_format(head.format);
 
-    let copy = || -> Result<Fsm> {
+    let load_and_store = || -> Result<Fsm> {
         while let Some(block) = backup.next_block()? {
             writer.write_block(&block)?;
             loading.push(block).map_err(|error| backup.damaged(error))?;
@@ -103,7 +107,7 @@ pub fn plant<D: Disk, F: DiskFile>(
         writer.finish_as(SEED)?;
         Ok(fsm)
     };
-    let copied = copy();
+    let copied = load_and_store();
     if copied.is_err() {
         writer.abandon();
     }

@@ -325,7 +325,9 @@ impl<D: Disk> SnapshotWorker<D> {
         }
     }
 
-    /// Stores a chunk. Returns a report if it has changed something.
+    /// Stores a chunk of the snapshot that is being received, and checks the file after the last one. A
+    /// full disk ends the transfer. Returns no report for a chunk that is ignored, because it belongs to
+    /// another snapshot or doesn't continue the file.
     fn store_chunk(
         &mut self,
         last: EntryId,
@@ -366,8 +368,8 @@ impl<D: Disk> SnapshotWorker<D> {
     ) -> Result<Option<SnapshotReport>> {
         let Some(Incoming { receiver, .. }) = self.receiving.take() else { return Ok(None) };
 
-        // This node may never have stored the entry that raised the cluster format, so it marks its
-        // identity before the file gets its name.
+        // This node may never have stored the entry that raised the cluster format. So it records the
+        // snapshot's format in its identity file, before the snapshot gets its final name.
         let mut is_intact = false;
         let check_and_mark = |reader: &mut SnapshotReader<D::File>| {
             let restore = Box::new(check(reader)?);
@@ -389,7 +391,7 @@ impl<D: Disk> SnapshotWorker<D> {
                 Ok(Some(SnapshotReport::Complete { meta, size_bytes, restore }))
             }
             // The file was damaged on the way, or this version can't restore it. The leader will
-            // offer a snapshot again.
+            // offer a snapshot again. Damage that is found after the check is on this node's own disk.
             Err(WalError::Damaged { what, .. }) if !is_intact => {
                 log::error!(
                     "can't use the leader's snapshot at {last}, waiting for another: {what}"

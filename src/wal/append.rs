@@ -114,8 +114,8 @@ impl<D: Disk> Wal<D> {
         Ok(true)
     }
 
-    /// Writes one batch with the records that `fill` adds. `max_bytes` is the largest size they may
-    /// have.
+    /// Writes one batch with the records that `fill` adds, and leaves the sync to the caller. `max_bytes`
+    /// is the largest size that they may have. If they may not fit, this starts the next segment first.
     fn append_batch(
         &mut self,
         max_bytes: usize,
@@ -424,8 +424,10 @@ impl<D: Disk> Wal<D> {
         self.config.reserve_bytes.min(self.next_segment_bytes() / 4)
     }
 
+    /// Continues the log in a new segment of at least `size` bytes, and marks the current one as closed.
     fn start_segment(&mut self, size: u64) -> Result<()> {
         self.prepare(size)?;
+        // Closing the segment writes a mark, and only one of its two marks may be unsynced at a time.
         if self.mark_unsynced {
             self.sync_current()?;
         }

@@ -140,8 +140,9 @@ impl Contents {
         id == self.last || follows || self.term(id.index) == Some(id.term)
     }
 
-    /// Whether the log reaches this entry and doesn't contradict it.
-    pub fn covers(&self, id: EntryId) -> bool {
+    /// Whether the log reaches the index of this entry, and has no other term there. That is also true
+    /// of any entry before the first one, so it doesn't show that the log continues it without a gap.
+    pub fn reaches_without_conflict(&self, id: EntryId) -> bool {
         id.index <= self.last.index && self.term(id.index).is_none_or(|term| term == id.term)
     }
 

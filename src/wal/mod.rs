@@ -248,6 +248,7 @@ impl<D: Disk> Wal<D> {
         wal.remove_leftovers(|name| name.ends_with(".tmp"))?;
 
         let Some(found) = found else {
+            // The directory has no journal yet, so this creates the first segment.
             let batch_bytes = 0;
             wal.rotate(batch_bytes)?;
             return Ok((wal, Recovered::default(), None));
@@ -260,12 +261,14 @@ impl<D: Disk> Wal<D> {
 
         let kept = found.kept;
         if kept != wal.contents.kept {
-            // The next segment's header will repeat which snapshots are kept, and recovery compares
-            // it with the records. So a record has to say it first.
+            // Recovery has skipped a damaged snapshot. The next segment's header will repeat which
+            // snapshots are kept, and recovery compares it with the records. So a record has to say
+            // it first.
             wal.save_kept_snapshots(kept)?;
         }
 
-        // Compaction retires the snapshots before the kept ones.
+        // An unlisted snapshot file is damaged, or a crash came before the journal listed it. Those
+        // before the kept ones are left to compaction, which may keep them as history.
         let oldest = kept.iter().last().map_or(Index(0), |oldest| oldest.index);
         wal.remove_leftovers(|name| {
             let is_abandoned =

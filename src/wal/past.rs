@@ -124,7 +124,7 @@ impl Stretch {
     /// Whether the stretch has this entry, or begins right after it.
     pub fn continues(&self, id: EntryId) -> bool {
         let is_within = self.first() <= id.index.next() && id.index <= self.last;
-        is_within && self.contents.covers(id)
+        is_within && self.contents.reaches_without_conflict(id)
     }
 }
 
@@ -167,7 +167,8 @@ impl<F: DiskFile> PastLog<F> {
             let records = segment.batches(&bytes).flat_map(|batch| batch.records);
             for record in records.filter(|record| record.kind == Kind::Entry) {
                 let Ok(entry) = Entry::decode(&mut Reader::new(record.payload)) else { continue };
-                // Two entries with the same index and term are equal, so any copy will do.
+                // The segments also hold entries that a later leader has replaced, which have another
+                // term. Two entries with the same index and term are equal, so any copy will do.
                 let has_survived = stretch.contents.term(next) == Some(entry.id.term);
                 if entry.id.index != next || !has_survived {
                     continue;

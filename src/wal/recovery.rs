@@ -191,13 +191,15 @@ fn scan<D: Disk>(disk: &D, config: &Config, numbers: Vec<u64>) -> Result<Scanned
     let replay = replay.expect("there is a segment");
     let segment = segments.back().expect("there is a segment");
     let number = segment.header.number;
+    // A segment is marked as closed only once its successor is durable.
     if Mark::find(&bytes, number).is_some_and(|(_, mark)| mark.closed) {
         let missing = disk.path(&segment::name(number + 1));
         return Err(WalError::damaged(missing, 0, "this segment is missing"));
     }
     Scan { disk, header: &segment.header, bytes: &bytes }.check_end(end, &replay)?;
 
-    // Until a batch follows, a closing mark may only be in the page cache.
+    // The closing mark of the segment before the last has to be written again if it is missing, or if it
+    // may only be in the page cache. A batch in the last segment proves that the mark was synced.
     let has_batch = end as u64 != DATA_START;
     let closing = closing.filter(|closing| !closing.was_found || !has_batch);
     Ok(ScannedJournal { segments, replay, bytes, end, closing })
@@ -435,7 +437,8 @@ impl<D: Disk> Scan<'_, D> {
 }
 
 /// Chooses the newest snapshot that is intact. A damaged one is skipped if the log holds all
-/// entries since the one before.
+/// entries since the one before, or since index 1. Returns the snapshots to keep from now on, and the
+/// chosen one with its state.
 fn choose_snapshot<D: Disk, S>(
     disk: &D,
     contents: &Contents,
@@ -445,8 +448,10 @@ fn choose_snapshot<D: Disk, S>(
     let first = contents.first();
     let mut first_damage = None;
 
-    if kept.newest.is_none_or(|newest| contents.covers(newest)) {
-        for id in kept.iter().filter(|id| first <= id.index.next()) {
+    // If the log ends before the newest snapshot or contradicts it, no snapshot is tried.
+    if kept.newest.is_none_or(|newest| contents.reaches_without_conflict(newest)) {
+        let is_continued_by_log = |snapshot: &EntryId| first <= snapshot.index.next();
+        for id in kept.iter().filter(is_continued_by_log) {
             match read(id) {
                 Ok(found) if kept.newest == Some(id) => return Ok((kept, Some(found))),
                 Ok(found) => return Ok((KeptSnapshots::only(id), Some(found))),
@@ -498,7 +503,8 @@ fn repair<D: Disk>(
     file.sync_data().synced(path)?;
     disk.sync_dir().synced(|| disk.path(""))?;
 
-    // A mark may only be written after the sync that it reports.
+    // A mark may only be written after the sync that it reports. The two mark sectors take turns, so
+    // that an interrupted write leaves the previous mark intact.
     let slot = found.map_or(0, |(slot, _)| 1 - slot);
     let mark = Mark { segment: number, end: end as u64, position, closed: false };
     write(Mark::SLOTS[slot] as usize, &mark.encode()).at("write", path)?;

@@ -57,8 +57,8 @@ const MAGIC_FIELD: Range<usize> = 0..8;
 const VERSION_FIELD: Range<usize> = 8..12;
 const CRC_FIELD: Range<usize> = 12..16;
 const LENGTH_FIELD: Range<usize> = 16..20;
-const BLOCK_BYTES: usize = 8;
-const FOOTER_BYTES: usize = BLOCK_BYTES + 16;
+const BLOCK_HEADER_BYTES: usize = 8;
+const FOOTER_BYTES: usize = BLOCK_HEADER_BYTES + 16;
 const COMPRESSED_FLAG: u32 = 1 << 31;
 
 /// A smaller block stays as it is. Only a small snapshot has many of them.
@@ -178,8 +178,8 @@ impl<D: Disk> SnapshotWriter<D> {
         Ok(())
     }
 
-    fn block_header(&mut self, length: u32, bytes: &[u8]) -> [u8; BLOCK_BYTES] {
-        let mut header = [0; BLOCK_BYTES];
+    fn block_header(&mut self, length: u32, bytes: &[u8]) -> [u8; BLOCK_HEADER_BYTES] {
+        let mut header = [0; BLOCK_HEADER_BYTES];
         LittleEndian::write_u32(&mut header[0..4], length);
         self.chain = chained_crc(self.chain, &[&header[0..4], bytes]);
         LittleEndian::write_u32(&mut header[4..8], self.chain);
@@ -352,10 +352,11 @@ impl<F: DiskFile> SnapshotReader<F> {
         }
 
         let block_at = self.at;
-        let header = self.take(BLOCK_BYTES)?;
+        let header = self.take(BLOCK_HEADER_BYTES)?;
         let length_and_flag = LittleEndian::read_u32(&header[0..4]);
         let length = (length_and_flag & !COMPRESSED_FLAG) as usize;
-        let bytes = self.take(if length == 0 { FOOTER_BYTES - BLOCK_BYTES } else { length })?;
+        let bytes =
+            self.take(if length == 0 { FOOTER_BYTES - BLOCK_HEADER_BYTES } else { length })?;
         self.chain = chained_crc(self.chain, &[&header[0..4], &bytes]);
         if self.chain != LittleEndian::read_u32(&header[4..8]) {
             return Err(self.damaged("a block's checksum is wrong"));

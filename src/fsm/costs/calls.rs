@@ -1,5 +1,15 @@
-//! The formulas for calls, which follow from the facts in their rows: what a call adds to memory, its
-//! work, and how much of an entry's limits it uses.
+//! The formulas for calls: what a call adds to memory, its work, and how much of an entry's limits
+//! it uses. They follow from the definition of its command.
+//!
+//! A *row* is a stored element of a collection. Work is counted in bytes, on two scales:
+//!
+//! - A [`Forecast`] estimates time, as the bytes that could be copied meanwhile. A visited row counts
+//!   as [`ROW_COST_BYTES`].
+//! - A [`Demand`] is an upper bound on what calls *spend* from the [`Budget`] of their entry. A copied
+//!   or compared byte counts as 1. Visiting, adding or removing a row is a *step*, and counts as [`STEP`].
+//!
+//! `named_bytes` is the size that the arguments specify for a value, as the offset of SETBIT and the
+//! payload of RESTORE do. It is 0 for most commands.
 
 use super::demand::{Demand, Keys, SHORT_REPLY_BYTES, STEP};
 use super::forecast::{Forecast, Growth, Measuring, Reserve, Sum};
@@ -54,6 +64,13 @@ const PASSES_OVER_STRING: u64 = 8;
 /// The most steps that such a call takes for a short string.
 const STEPS_FOR_STRING: u64 = 96;
 
+/// The work for each byte of a bitmap that grows. Writing a chunk spends twice its length, and that
+/// can happen twice: when the string is lengthened, and when it is split into chunks.
+const WORK_PER_BITMAP_BYTE: u64 = 4;
+
+/// The most rows that the live fields of a small hash have: one for each value and each expiry time.
+const SMALL_HASH_ROWS: u64 = 2 * SMALL as u64;
+
 /// What the elements of a type cost.
 struct Prices {
     /// The steps for each row that a call visits.
@@ -107,7 +124,8 @@ pub(super) fn growth_by_args(call: &Call) -> u64 {
 }
 
 impl Forecast {
-    /// Adds the cost of a call, and notes what it does to its keys.
+    /// Adds the work and the memory of a call to `sum`, and notes how its keys grow, for the forecasts
+    /// of later writes. `likely_bytes` is the memory that its arguments are expected to take.
     pub(super) fn follow_call(
         &mut self,
         fsm: &Fsm,
@@ -136,6 +154,9 @@ impl Forecast {
         // These may each go through all arguments, so they aren't computed for each key.
         let by_args = change_by_args(call);
         let result = self.result(fsm, call, named_bytes);
+
+        // Of the calls that may use the reserve, only XREADGROUP, XCLAIM and XAUTOCLAIM visit rows.
+        // They record each entry that they deliver to a consumer as pending.
         let delivered_rows = if definition.uses_reserve { call.visited_rows() as u64 } else { 0 };
 
         for (place, (key, access)) in keys.iter().enumerate() {
@@ -144,6 +165,7 @@ impl Forecast {
             }
 
             let mut change = by_args;
+            // A small collection may become a tree, and then counts for up to `SMALL_BYTES`.
             sum.cost.growth.max_bytes += change.added.bytes + SMALL_BYTES;
             change.added.likely_bytes = likely_bytes;
 
@@ -164,7 +186,8 @@ impl Forecast {
                     made_bytes.saturating_sub(self.size(fsm, key).likely_bytes);
             }
 
-            // An element that moves here takes no more memory than before, but it enlarges this key.
+            // This is the destination of a command such as LMOVE or SMOVE. The element takes no more
+            // memory than before, so `sum` stays, but it enlarges this key.
             if definition.uses_reserve && place > 0 && delivered_rows == 0 {
                 let (source, _) = &keys[0];
                 let moved_bytes = self.size(fsm, source).most.longest_row_bytes;
@@ -227,8 +250,8 @@ impl Forecast {
         named_bytes + (named_bytes + string_bytes) / 4
     }
 
-    /// The work of a call besides that for its arguments. `named_bytes` is the size that the
-    /// arguments specify for its key.
+    /// Estimates the work of a call besides that for its arguments, from the sizes of its keys. If that
+    /// estimate is high, and `measuring` allows it, the call is run on clones of its keys to count its rows.
     fn visit_bytes(
         &mut self,
         fsm: &Fsm,
@@ -255,7 +278,8 @@ impl Forecast {
             return bound_bytes;
         }
 
-        // A worker may have a collection of an entry that is applied in part.
+        // While an entry is applied in part, a worker thread may have borrowed a collection from the
+        // store. A call that may need that collection can't be measured.
         let is_lent = |(key, _): &(Key, Access)| fsm.find(key).is_some_and(|item| item.is_lent());
         if fsm.is_applying() && (call.reads_other_keys() || call.keys().iter().any(is_lent)) {
             return bound_bytes;
@@ -321,7 +345,7 @@ impl<'a> Demand<'a> {
         }
     }
 
-    /// Adds what a call does with the keys that it names.
+    /// Adds the most work and the largest reply that a call can have for each key that it names.
     fn add_keys(&mut self, keys: Keys, call: &'a Call, reach: Reach) {
         // These facts may each go through all arguments, so they aren't asked for each key.
         let definition = call.definition();
@@ -329,14 +353,15 @@ impl<'a> Demand<'a> {
         let named_bytes = (definition.size)(args);
         let returned_rows = call.returned_rows() as u64;
         let visited_rows = returned_rows.max(call.most_rows_with_steps() as u64);
-        let removed_rows = (definition.removes)(args) as u64;
+        let trimmed_rows = (definition.removes)(args) as u64;
 
         let key_count = call.keys().len() as u64;
         let passes_over_rows = if reach == Reach::EachRowPerKey { key_count } else { 1 };
         let prices = Prices::of(call);
         for (place, (key, access)) in call.keys().iter().enumerate() {
             if *access == Access::REPLACE {
-                // RESTORE spends for the strings of its payload, and a step for each row.
+                // The old value is overwritten without being read, so its size doesn't matter. This
+                // allowance is for RESTORE, which spends for the strings and the rows of its payload.
                 let payload_steps = 2 * args.size_bytes().min(512) as u64;
                 self.add_work(named_bytes * STEP / 8 + payload_steps * STEP);
                 self.reset_one_time_costs(key);
@@ -365,7 +390,7 @@ impl<'a> Demand<'a> {
             // An intersection looks each member up in all other keys.
             self.add_work(bytes.saturating_mul(PASSES_OVER_BYTES + key_count));
             self.add_string(call, size.most.string_bytes);
-            self.add_one_time_work(call, key, &size, removed_rows, named_bytes);
+            self.add_one_time_work(call, key, &size, trimmed_rows, named_bytes);
         }
     }
 
@@ -386,33 +411,40 @@ impl<'a> Demand<'a> {
         }
     }
 
-    /// Adds the work of removing `removed_rows`, or of growing a bitmap to `named_bytes`, as far as the earlier
-    /// commands haven't paid for it.
+    /// Adds the work that a value causes only once, however many commands of the transaction could
+    /// cause it. So the sum for a key is capped at the work for its whole value. There are three cases:
+    ///
+    /// - A trim, such as LTRIM, removes up to `trimmed_rows`. That is 0 for all other calls.
+    /// - A write to a small hash removes the expired fields, and visits the live ones.
+    /// - A bitmap grows to `named_bytes`, and is split into chunks.
     fn add_one_time_work(
         &mut self,
         call: &Call,
         key: &'a Key,
         size: &Size,
-        removed_rows: u64,
+        trimmed_rows: u64,
         named_bytes: u64,
     ) {
         let definition = call.definition();
         let Bound { bytes, string_bytes, rows, longest_row_bytes } = size.most;
-        // A write to a hash removes the expired fields, and visits the others if they are few.
-        let cleans_up = definition.is_in(Category::Hash) && definition.has(Flags::GROWS);
+        let trims = trimmed_rows > 0;
+        let cleans_hash = definition.is_in(Category::Hash) && definition.has(Flags::GROWS);
         let grows_bitmap = definition.is_in(Category::Bitmap) && named_bytes > 0;
-        if !cleans_up && !grows_bitmap && removed_rows == 0 {
+        if !trims && !cleans_hash && !grows_bitmap {
             return;
         }
 
-        let removable_rows = rows.min(rows.saturating_sub(size.lasting_rows) + 2 * SMALL as u64);
+        // Fields without an expiry time are never cleaned up, and are visited only in a small hash.
+        // Other types have no such fields, so all of their rows count.
+        let removable_rows = rows.saturating_sub(size.persistent_fields);
+        let affected_rows = rows.min(removable_rows + SMALL_HASH_ROWS);
+
+        // Each row costs a step and its bytes, and no rows have more bytes than the whole value.
         let work_on =
             |rows: u64| rows * STEP + bytes.min(rows.saturating_mul(longest_row_bytes + STEP));
-        let whole_work = work_on(removable_rows) + 4 * string_bytes.max(named_bytes);
-        let own_work = match removed_rows {
-            0 => whole_work,
-            _ => work_on(removed_rows.min(removable_rows)),
-        };
+        let bitmap_work = WORK_PER_BITMAP_BYTE * string_bytes.max(named_bytes);
+        let whole_work = work_on(affected_rows) + bitmap_work;
+        let own_work = if trims { work_on(trimmed_rows.min(affected_rows)) } else { whole_work };
 
         let paid = self.paid.entry(key).or_default();
         let work = own_work.min(whole_work.saturating_sub(paid.call_work));

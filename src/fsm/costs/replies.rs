@@ -136,6 +136,8 @@ impl Fsm {
         let view = is_readable.then(|| self.view(0));
         let sizes = Sizes(view.as_ref());
 
+        // The first size is `None` if the reply has no stored data. The second is what the command
+        // copies from one key to another, which later reads of this client may return.
         let (reply_bytes, copied_bytes) = match command {
             Command::Get(key) => (Some(sizes.of_string(key)), 0),
             Command::Peek { key, from, to } => {
@@ -158,7 +160,8 @@ impl Fsm {
         // Writes that aren't applied yet may enlarge the value that the command returns.
         let returns_data = reply_bytes.is_some();
         let mut reply_bytes = reply_bytes.map_or(0, |bytes| bytes.max(*context.written_bytes));
-        if context.rows.is_some() && returns_data {
+        let are_large_writes_current = context.rows.is_some();
+        if are_large_writes_current && returns_data {
             reply_bytes = reply_bytes.max(context.large_writes.bytes_for(command));
         }
 

@@ -102,7 +102,7 @@ pub struct Size {
     /// The length of the value if it is a string that isn't in chunks.
     pub whole_string_bytes: u64,
     /// The rows among `most.rows` that are fields of a hash and have no expiry time.
-    pub lasting_rows: u64,
+    pub persistent_fields: u64,
 }
 
 impl Size {
@@ -202,14 +202,14 @@ impl Sizes {
 
         let has_chunks = item.is_some_and(|item| item.form().is_tree());
         let whole_string_bytes = if has_chunks { written.string_bytes } else { base.string_bytes };
-        let is_lasting = |item: Item| item.kind() == Kind::Hash && !item.form().is_timed();
-        let has_lasting_rows = replacements == 0 && item.is_some_and(is_lasting);
+        let is_persistent_hash = |item: Item| item.kind() == Kind::Hash && !item.form().is_timed();
+        let has_persistent_fields = replacements == 0 && item.is_some_and(is_persistent_hash);
         Size {
             likely_bytes: (stored.bytes + added.likely_bytes).min(most.bytes),
             most,
             extension_bytes: added.extension_bytes.min(most.bytes - base.bytes.min(most.bytes)),
             whole_string_bytes: after_appends(whole_string_bytes),
-            lasting_rows: if has_lasting_rows { stored.rows } else { 0 },
+            persistent_fields: if has_persistent_fields { stored.rows } else { 0 },
         }
     }
 

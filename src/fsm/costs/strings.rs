@@ -56,12 +56,14 @@ pub(super) fn gap_bytes(command: &Command) -> u64 {
 }
 
 impl Sizes {
-    /// Notes what a command without nested ones does to its keys. The caller notes that of a call.
+    /// Notes how large a pending command without nested ones can make its keys. For a call,
+    /// [`Forecast::follow_call`] does that.
     pub fn follow(&mut self, store: &Store, format: Format, command: &Command) {
         let likely_bytes = growth_of(command);
         let bytes = likely_bytes + DEADLINE_BYTES;
         let expected = Addition { likely_bytes, ..Addition::default() };
         match command {
+            // Every key is assumed to have `SMALL_BYTES`, so a smaller value needs no note.
             Command::Set { key, .. } if likely_bytes >= SMALL_BYTES => {
                 self.note_replacement(key, Bound::of_string(bytes), expected);
             }
@@ -93,6 +95,7 @@ impl Sizes {
                     self.note(key, Change { added, ..Change::default() });
                 }
             }
+            // There are too many keys to note each, so any key may now have the longest value.
             Command::Many(many) if many.verb() == Verb::Set => {
                 let [_, longest_value] = many.longest();
                 let replacement = Some(Bound::of_string(longest_value as u64));
@@ -108,7 +111,7 @@ impl Sizes {
 }
 
 impl Forecast {
-    /// Adds the cost of a command that contains no others.
+    /// Adds the work and the memory of a command that contains no others to `sum`.
     pub(super) fn follow(
         &mut self,
         fsm: &Fsm,
@@ -116,6 +119,7 @@ impl Forecast {
         measuring: Measuring,
         sum: &mut Sum,
     ) {
+        // The zeros in front of a SETRANGE depend on the stored string, so `follow_part` adds them.
         let likely_bytes = growth_of(command) - gap_bytes(command);
         let by_args = Growth { likely_bytes, max_bytes: likely_bytes + DEADLINE_BYTES };
         sum.cost.work_bytes += likely_bytes;
@@ -197,7 +201,7 @@ impl Forecast {
 }
 
 impl<'a> Demand<'a> {
-    /// Adds a command that contains no others.
+    /// Adds the most that a command without nested ones uses of each limit of its entry.
     pub fn add(&mut self, keys: Keys, command: &'a Command) {
         self.answer_bytes += ANSWER_BYTES as u64;
         match command {
@@ -244,6 +248,7 @@ impl<'a> Demand<'a> {
                     });
                 }
             }
+            // These may replace any key, so the one-time costs of all keys count again.
             Command::Many(_) | Command::Clear { .. } => self.paid = Default::default(),
             // The length of the names that a scan returns isn't known in advance.
             Command::Scan { .. } | Command::ScanKind { .. } => self.is_unbounded = true,
@@ -251,7 +256,7 @@ impl<'a> Demand<'a> {
                 self.answer_bytes += DECIMAL_BYTES;
                 self.reset_one_time_costs(key);
             }
-            // Any other expiry time may have passed, which deletes the key.
+            // These expiry times certainly keep the key. Any other may have passed, which deletes it.
             Command::Expire { expiry: Expiry::AfterMs(1..) | Expiry::Never, .. }
             | Command::ExpireOnly { expiry: Expiry::AfterMs(1..), .. } => {}
             Command::Delete(key)

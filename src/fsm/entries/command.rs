@@ -57,6 +57,9 @@ const SCRIPT_WITH_SEED: u8 = 18;
 const BUNDLE: u8 = 19;
 const SCRIPT_WITH_WRITE_ID: u8 = 20;
 
+/// The id of the user `default`, which [`OPEN_SESSION`] implies.
+const DEFAULT_USER_ID: u64 = 0;
+
 /// The offset of the action's number in a proposal, behind the version and the stamp.
 const ACTION_AT: usize = 1 + 8;
 
@@ -211,6 +214,7 @@ impl Proposal {
                 encode_batch(buffer, batch);
             }
             Action::Scripted { batch, reply, seed, write_id } => {
+                // The oldest encoding that has all fields is used, because the others need later formats.
                 let kind = match (seed, write_id) {
                     (0, None) => SCRIPT,
                     (_, None) => SCRIPT_WITH_SEED,
@@ -230,7 +234,7 @@ impl Proposal {
                 buffer.put_u8(SHARD);
                 change.encode(buffer);
             }
-            Action::OpenSession(0) => buffer.put_u8(OPEN_SESSION),
+            Action::OpenSession(DEFAULT_USER_ID) => buffer.put_u8(OPEN_SESSION),
             Action::OpenSession(user) => (OPEN_SESSION_OF_USER, *user).encode(buffer),
             Action::SetWallOffset(offset_ms) => (WALL_OFFSET, *offset_ms).encode(buffer),
             Action::UpdateMemory(settings) => (UPDATE_MEMORY, *settings).encode(buffer),
@@ -279,7 +283,7 @@ fn decode_action(reader: &mut Reader) -> Result<Action, Malformed> {
             let stamp = decode_stamp(reader)?;
             Action::Run { batch: decode_batch(reader)?, session: Some(stamp) }
         }
-        OPEN_SESSION => Action::OpenSession(0),
+        OPEN_SESSION => Action::OpenSession(DEFAULT_USER_ID),
         OPEN_SESSION_OF_USER => Action::OpenSession(reader.u64()?),
         WALL_OFFSET => Action::SetWallOffset(reader.i64()?),
         UPDATE_MEMORY => Action::UpdateMemory(Wire::decode(reader)?),

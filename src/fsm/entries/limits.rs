@@ -92,9 +92,11 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Checks the lengths of names and values in a batch, and the number of its commands.
+    /// Checks the lengths of names and values in a batch, the number of its commands and of the keys
+    /// that they list or scan, the nesting of conditions, and the rules for IMPORT STEP.
     pub fn check(&self, batch: &Batch) -> Result<(), String> {
-        // These are the most frequent requests, and few limits apply to them.
+        // These are the most frequent requests, and few limits apply to them. IMPORT STEP has rules of
+        // its own, so it takes the long way.
         match &batch.commands[..] {
             [Command::Get(key)] if batch.guards.is_empty() => {
                 return self.check_key(key).map(|_| ());

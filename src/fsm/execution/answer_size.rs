@@ -47,9 +47,12 @@ pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
         _ => 0,
     };
 
-    // Calls check their replies as they run, and keep within the other half.
+    // Calls aren't counted here. They get half of the limit, and check their replies as they run.
     let has_calls = batch.commands.iter().any(|command| matches!(command, Command::Call(_)));
     let limit_bytes = if has_calls { limit_bytes / 2 } else { limit_bytes };
+
+    // Each answer has a fixed overhead. An exchange, such as GETDEL, counts as two parts, but has a
+    // third answer that contains the other two.
     let parts =
         batch.parts() + batch.commands.iter().filter(|command| command.is_exchange()).count();
     let Some(room_bytes) = limit_bytes.checked_sub(parts * ANSWER_BYTES) else {
@@ -117,6 +120,7 @@ impl Sizes<'_> {
                     }
                 }
             }
+            // Only the calls that can write a string matter, because a later GET may return it.
             Command::Call(call) if call.is_write() => {
                 let is_in = |category| call.declaration().is_in(category);
                 let bytes = match () {

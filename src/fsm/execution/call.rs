@@ -146,8 +146,8 @@ impl View<'_> {
 impl Execution<'_> {
     /// Executes a call within an entry. Returns `None` until its job is back, if it needs one.
     pub(super) fn run_call(&mut self, call: &Call) -> Option<Answer> {
-        // The only key of a write is looked up once. A job lasts for several turns, in which the
-        // place may change.
+        // `place` is the position in the store of a write's only key, and saves a second lookup. It
+        // stays `None` after a job, which lasts for several turns, in which the key may move.
         let mut place = None;
         let (opened, answer) = match self.progress.long_call.take() {
             None => {
@@ -170,19 +170,22 @@ impl Execution<'_> {
             }
         };
 
-        // Only a call with an effect moves the seed on, because a script's entry lacks the others.
+        // The entry of a script has only the calls that had an effect on the leader. So only those may
+        // advance the seed, or the nodes would make other choices than the script did. The seed 0
+        // means that the entry has none.
         let has_used_random =
             call.definition().uses_random && opened.slots.iter().any(|slot| slot.is_changed);
         if has_used_random && self.progress.seed != 0 {
             self.progress.seed = hash::words([self.progress.seed, 0, 0, 0]).max(1);
         }
 
-        // A write has borrowed its keys from the store, so it returns the unchanged ones too.
+        // A `Slot` is an opened key with its value, and no hash slot. A write has borrowed its keys
+        // from the store, so it returns the unchanged ones too.
         for Slot { key, object, is_changed } in opened.slots {
-            let index = self.index;
+            let version = self.index;
             match object.filter(|object| object.expiry_ms.is_none_or(|ms| ms > self.now_ms)) {
                 Some(object) if is_changed => {
-                    self.write(key.db, |store| store.put_object_at(&key, place, object, index));
+                    self.write(key.db, |store| store.put_object_at(&key, place, object, version));
                 }
                 Some(object) if call.is_write() => self.store.give_back(&key, object),
                 None if is_changed => _ = self.delete(&key),

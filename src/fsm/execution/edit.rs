@@ -122,7 +122,7 @@ impl Execution<'_> {
         }
     }
 
-    /// Copies or renames a key.
+    /// Executes COPY, RENAME or MOVE. Answers 0 if `to` exists and `replace` is false, and otherwise 1.
     pub(super) fn copy(
         &mut self,
         from: &Key,
@@ -144,7 +144,7 @@ impl Execution<'_> {
         }
 
         self.spend(copied_bytes)?;
-        let old = self.notified_kind(to);
+        let replaced_kind = self.notified_kind(to);
         let version = self.index;
         self.write(to.db, |store| store.put_object(to, object, version));
         self.store.notify('n', "new", to);
@@ -160,7 +160,7 @@ impl Execution<'_> {
                 self.store.notify('g', "move_to", to);
             }
         }
-        self.notify_replaced(old, to);
+        self.notify_replaced(replaced_kind, to);
         Ok(Answer::Integer(1))
     }
 }

@@ -169,15 +169,17 @@ impl<'a> Execution<'a> {
     /// the functions that it calls.
     pub fn run(&mut self, batch: &Batch) -> Option<Reply> {
         let limit_bytes = max_answer_bytes(self.format);
-        // A lone list never both writes and returns values, so it can be refused after it has run.
-        let is_one_list = || batch.many().is_some();
-        if !self.resumes() && !is_one_list() {
+        // A batch that is only one `Many`, such as MGET or MSET, never both writes and returns values.
+        // So if its reply is too large, it can still be refused after it has run.
+        let is_lone_many = || batch.many().is_some();
+        if !self.resumes() && !is_lone_many() {
             self.work_bytes += batch.guards.len() * COMMAND_COST_BYTES;
-            if !self.view().guards_hold(&batch.guards) || !self.allows_step(batch) {
+            if !self.view().guards_hold(&batch.guards) || !self.allows_import_step(batch) {
                 return Some(Reply::GuardFailed);
             }
 
-            // From format 5 on, the leader has checked this, and by no bound that may be too high.
+            // From format 5 on, the leader checks the size of the reply before it proposes the entry.
+            // `answers_fit` only has an upper bound, and could refuse a batch that the leader found to fit.
             let is_checked_here = self.format.has(Feature::ReplyLimitOnApply)
                 && !self.format.has(Feature::ReplyLimitAtLeader);
             let is_limited = is_checked_here && !self.progress.is_script;
@@ -197,14 +199,15 @@ impl<'a> Execution<'a> {
         if self.has_room_for_answers() || self.progress.is_script {
             return Some(Reply::Answers(answers));
         }
-        if is_one_list() {
+        if is_lone_many() {
             return Some(Reply::too_large_to_answer(limit_bytes));
         }
         // The writes have had their effect, but the answers were dropped.
         Some(Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned()))
     }
 
-    /// Executes the command for each key, and sums up the answers.
+    /// Begins or continues MGET, MSET, EXISTS or DEL on a list of keys. MGET collects the values, and
+    /// the last two add up their counts. Returns `None` if it pauses.
     fn execute_many(&mut self, many: &Many) -> Option<Answer> {
         let start = || match many.verb() {
             Verb::Get => Vec::with_capacity(many.count()),
@@ -212,10 +215,11 @@ impl<'a> Execution<'a> {
             Verb::Set => vec![Answer::Done],
         };
         let (mut at, mut answers) = self.progress.lists.pop().unwrap_or_else(|| (0, start()));
+        // Compaction would move items that are about to be deleted. Only the real store defers it.
         self.store.defers_compaction = many.verb() == Verb::Delete && self.beneath.is_none();
 
-        for step in 0.. {
-            if step % expected::MOST == 0 {
+        for finished_keys in 0.. {
+            if finished_keys % expected::MOST == 0 {
                 self.prefetch_keys_of(many, at);
             }
 
@@ -290,7 +294,8 @@ impl<'a> Execution<'a> {
                 self.store.prefetch(&Expected::new(keys));
             }
 
-            // In a chain, a read may have to keep a write from destroying a collection.
+            // Once the answers are dropped, reads are useless, except in a chain. There a GET that finds
+            // a collection ends the chain, and so keeps the next write from destroying that collection.
             if !self.has_room_for_answers() && !command.is_write() && !until_failure {
                 continue;
             }
@@ -309,6 +314,7 @@ impl<'a> Execution<'a> {
                 return None;
             };
 
+            // `Answer::Collection` is the answer of a read that expected a string.
             let has_failed = matches!(answer, Answer::Failed(_) | Answer::Collection(_));
             if self.has_room_for_answers() {
                 answers.push(answer);
@@ -331,7 +337,9 @@ impl<'a> Execution<'a> {
         }
     }
 
+    /// Begins or continues a command. Returns `None` if it pauses; a failure is an answer.
     fn execute(&mut self, command: &Command) -> Option<Answer> {
+        // An operation counts towards the entry's limit on work even if it only reads.
         if !matches!(command, Command::Operation(_))
             && let Some(answer) = self.view().read(command)
         {

@@ -18,7 +18,7 @@ use crate::types::hidden::import::{KEY, State, follows};
 
 impl Execution<'_> {
     /// Whether a batch isn't a step of an import, or is the one that comes next.
-    pub(super) fn allows_step(&self, batch: &Batch) -> bool {
+    pub(super) fn allows_import_step(&self, batch: &Batch) -> bool {
         let Some([old, new]) = batch.commands.first().and_then(step_of) else { return true };
         let begins_grace = follows(new) && !follows(old);
         let is_next = self.store.import().position == old;
@@ -30,8 +30,11 @@ impl Execution<'_> {
         (0..HIDDEN).map(|db| self.store.totals_of(db).hash).fold(0, u64::wrapping_add)
     }
 
-    /// Adds the failures in a step to the import's count, because its reply may be lost. Another
-    /// client's flush counts too, or an import could continue without the keys that it had copied.
+    /// Adds to the import's stored count of failures, after a batch has run.
+    ///
+    /// In a batch of the import itself, which begins with IMPORT STEP, each failed command counts,
+    /// because the reply may be lost. Another client's flush counts too, or an import could continue
+    /// without the keys that it had copied.
     pub(super) fn count_failures(&mut self, batch: &Batch, answers: &[Answer]) {
         fn has_failed(answer: &Answer) -> bool {
             match answer {

@@ -47,6 +47,7 @@ impl Execution<'_> {
         self.count_answer(answer)
     }
 
+    /// Runs an operation, stores all of its writes or none, and returns its reply.
     fn try_operation(&mut self, operation: &Operation) -> Result<Value, CommandError> {
         let error = |failure| failed(operation.definition().declaration.name, failure);
         let scanned_bytes = self.view().scanned_bytes(operation);

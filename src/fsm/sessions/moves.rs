@@ -1,5 +1,8 @@
 //! Sessions in several shards. A move carries the numbers of their executed writes, without the
 //! replies. So a write that is repeated after a move has an unknown outcome, and never runs twice.
+//!
+//! A shard's *horizon* is a session id. If the shard doesn't have a session up to that id, the session
+//! has ended. If it doesn't have one above it, the session was never used there.
 
 use std::sync::Arc;
 
@@ -41,8 +44,8 @@ impl Sessions {
         }
     }
 
-    /// Unites the sessions from one id to another with those of the source. One that has ended on
-    /// either side is dropped, because its executed writes are no longer known.
+    /// Merges the sessions of a move's source into those of this shard, for the ids `first..=last`. A
+    /// session that has ended on either side is dropped, because its executed writes are no longer known.
     pub(crate) fn unite(
         &mut self,
         (first, last): (u64, u64),
@@ -62,10 +65,12 @@ impl Sessions {
         }
 
         for Summary { id, owner, floor, executed } in theirs {
+            // A session that has ended here isn't adopted, so `update` doesn't find it and does nothing.
             if id > own_horizon {
                 self.adopt(id, owner, index, now_ms);
             }
             self.update(id, |session| {
+                // No sequence number up to the floor is ever executed again.
                 session.floor = session.floor.max(floor);
                 let highest = executed.iter().copied().fold(floor, u64::max);
                 session.extend_window(id, highest, limits.window);

@@ -28,7 +28,11 @@ const RELINK_MS: u64 = 10 * 60 * 1000;
 const MAX_FORMER_FIRSTS: usize = 16;
 
 impl Fsm {
-    /// Tells the cluster that it is the shard `id`. It has a `name` only if it is being added.
+    /// Tells the cluster that it is the shard `id`, and which shard is the first.
+    ///
+    /// With a `name`, the cluster is being added, and its state as a shard starts afresh. With an empty
+    /// one, it is a shard already, and is linked again after a restore or a rollback. If it has to drop
+    /// its sessions then, all ids up to `horizon` count as ended.
     pub(super) fn link(
         &mut self,
         id: ShardId,
@@ -37,7 +41,7 @@ impl Fsm {
         horizon: u64,
     ) -> Result<(), Refusal> {
         let mut own = self.standing().map(|own| ShardState::clone(own)).unwrap_or_default();
-        let is_gone = own.map.get(own.id).is_some_and(|listed| listed.stage == Stage::Gone);
+        let was_removed = own.map.get(own.id).is_some_and(|listed| listed.stage == Stage::Gone);
         let is_free = own.is_free();
         let is_new = !name.is_empty();
         let is_first = id == first.id;
@@ -49,14 +53,15 @@ impl Fsm {
         }
         // A removed shard may be the only one that can tell an old copy of the first shard about
         // the removal.
-        if !is_new && is_free && !(is_gone && is_relink) {
+        if !is_new && is_free && !(was_removed && is_relink) {
             return Err("it was never added");
         }
         if is_new && !is_first && self.store.totals().keys > 0 {
             return Err("it has keys, and clusters with data can't be merged");
         }
 
-        if is_gone && is_new {
+        // The map is reset below, but `was_removed_since` still has to recognise the old maps.
+        if was_removed && is_new {
             self.put_hidden_value(REMOVAL, &(own.first, own.map.revision));
         }
         if is_new {
@@ -68,7 +73,8 @@ impl Fsm {
         }
 
         if own.id != id {
-            // The move of these pieces may have been aborted since the backup.
+            // A restored cluster has a new id. Its backup may have pieces of an incoming move, which
+            // may have been aborted since.
             self.drop_pieces();
         }
 
@@ -93,14 +99,15 @@ impl Fsm {
         own.id = id;
         own.first = first.id;
 
-        // A shard that was rolled back would reuse the ids of sessions. Versions that are ahead
-        // already needn't rise.
+        // A shard that was rolled back would reuse the ids of sessions, so its serial numbers skip
+        // those that the lost entries may have had. A version is a serial number plus the offset, so
+        // the offset shrinks by as much: versions that are ahead already needn't rise.
         let skipped = if is_relink { self.count_lost_serials() } else { 0 };
         own.version_offset = own.version_offset.saturating_sub(skipped);
         self.store_standing(&own);
 
-        // The base rises last. Together with the old offset, it would give the standing a version
-        // from the future, and snapshots leave such keys out.
+        // The base rises last. Together with the old offset, it would give the hidden key that was just
+        // stored a version from the future, and snapshots leave such keys out.
         self.serial_base += skipped;
         Ok(())
     }
@@ -117,7 +124,8 @@ impl Fsm {
         self.store.remove(HIDDEN, RELAYED.as_bytes());
     }
 
-    /// Returns whether a map is new to this shard.
+    /// Returns true if this shard has to store a map, and false if the map is old and is ignored. The
+    /// first shard accepts a map only if its present one has the revision `replaces`.
     pub(super) fn check_map(
         &self,
         own: &ShardState,
@@ -207,9 +215,9 @@ impl Fsm {
         let staying = leaving.map_or(own.slots.clone(), |open| own.slots.without(&open.slots));
         new.slots = self.received_slots().within(&assigned).with(&staying);
         if new.slots != assigned
-            && let Some(doubt) = new.doubt_with(FIRST_NAME, &new.slots.without(&assigned))
+            && let Some(fence) = new.doubt_with(FIRST_NAME, &new.slots.without(&assigned))
         {
-            new.marks.doubt = Some(doubt);
+            new.marks.doubt = Some(fence);
         }
         new
     }

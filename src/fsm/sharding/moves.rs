@@ -125,8 +125,8 @@ impl Departure {
         (!records.is_empty()).then(|| records.encoded().into())
     }
 
-    /// Returns the next key of the slots, or a part of a large one. The records of the tail come
-    /// last.
+    /// Returns the next key of the slots, or a part of a large one. After the last key come the
+    /// sessions and [`Record::End`], and then `None`.
     fn next_record(&mut self, fsm: &Fsm, slots: &Slots) -> Option<Record> {
         while self.keys.is_empty() {
             let take = |item: Item| {
@@ -139,8 +139,8 @@ impl Departure {
                 };
                 self.keys.push_back((head, content));
             };
-            let has_visited = fsm.visit(slots, &mut self.cursor, take);
-            if !has_visited {
+            let had_slots_left = fsm.visit(slots, &mut self.cursor, take);
+            if !had_slots_left {
                 return self.tail.get_or_insert_with(|| tail_of(fsm)).pop_front();
             }
         }
@@ -215,7 +215,8 @@ impl Fsm {
         let has = |number| self.store.find(&piece(number)).is_some();
         let is_open =
             own.map.open_move().is_some_and(|open| open.id == id && open.target == own.id);
-        if !is_open || has(number) || !number.checked_sub(1).is_none_or(has) {
+        let is_next = || !has(number) && number.checked_sub(1).is_none_or(has);
+        if !is_open || !is_next() {
             return Err("the piece isn't the next one of the open move");
         }
         // A fenced shard may still have old keys of these slots.
@@ -227,6 +228,7 @@ impl Fsm {
 
         let mut records =
             Vec::<Record>::decode_all(bytes.clone()).map_err(|Malformed(reason)| reason)?;
+        // Only the target adds this record, so the source must not send one.
         if records.iter().any(|record| matches!(record, Record::Arrival(_))) {
             return Err("unknown record of a move");
         }
@@ -328,14 +330,18 @@ impl Fsm {
         let (head, content) = match record {
             Record::String(head, value) => (head, Content::String(value)),
             Record::Rows(head, kind, bytes) => {
-                // Earlier records may have brought the first rows of this key.
-                let installed = self.store.lend(&key(&head), 0);
+                // Earlier records may have brought the first rows of this key. At the time 0, they
+                // are found even if the key has expired.
+                let now_ms = 0;
+                let installed = self.store.lend(&key(&head), now_ms);
                 let mut rows = match installed.map(|object| object.content) {
                     Some(Content::Rows(_, rows)) => rows,
+                    // The rows of a string are its chunks.
                     _ if kind == Kind::String => Rows::empty_tree(),
                     _ => Rows::default(),
                 };
                 each_row(Reader::new(bytes), |row| match kind {
+                    // The fields of a hash have expiry times of their own.
                     Kind::Hash => put_shifted(&mut rows, row, |ms| to_own_time(&head, ms)),
                     _ => _ = rows.put(row.name, row.value),
                 });
@@ -350,6 +356,7 @@ impl Fsm {
                 return;
             }
             Record::End(horizon, version) => {
+                // This raises the horizon of this shard to that of the source.
                 self.sessions.ended = self.sessions.ended.max(horizon);
                 *highest_version = version;
                 self.sessions.evict_all(&self.limits.sessions, self.format);

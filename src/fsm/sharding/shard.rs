@@ -141,9 +141,9 @@ impl Fsm {
     /// shard stops serving them. The node that has proposed the view may have lagged, so only the
     /// standing at this entry decides.
     fn fence_if_stale(&mut self, own: &ShardState, view: &WitnessView) {
-        if let Some(doubt) = own.doubt_after(view) {
+        if let Some(fence) = own.doubt_after(view) {
             let mut new = own.clone();
-            new.marks.doubt = Some(doubt);
+            new.marks.doubt = Some(fence);
             self.replace_standing(own, &new);
         }
     }

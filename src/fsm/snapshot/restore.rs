@@ -181,7 +181,8 @@ struct Decoder {
 }
 
 impl Decoder {
-    /// Calls `see` for each complete item, with its database.
+    /// Decodes and checks a piece, and calls `see` for each complete item, with its database. The rows
+    /// of a tree may span several pieces, so `see` gets it only with the piece that completes it.
     fn each_item(
         &mut self,
         piece: Bytes,

@@ -39,7 +39,7 @@ pub struct Changes {
     /// The work of a dry run on opening its keys, which its entry won't have.
     pub(crate) opening_bytes: usize,
     /// Whether the batch changes more than its opened keys: it flushes, or is the step of an import.
-    pub(super) is_wide: bool,
+    pub(super) affects_unopened_keys: bool,
     /// Whether one of them has freed memory, or is allowed to use the reserve.
     pub(super) takes_something: bool,
     /// The part of `growth_bytes` that comes from commands which are not allowed to use it.

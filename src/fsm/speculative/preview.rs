@@ -149,8 +149,11 @@ impl SpeculativeState {
         self.store.reclaim(budget_keys) || !self.garbage.is_empty()
     }
 
-    /// Accounts for the entry after `seen`, whose command is absent if it can't change a key. Its
-    /// work is taken from `budget_bytes`. Once that is used up, nothing more is predicted.
+    /// Advances `seen` by one entry, whose command is absent if it can't change a key.
+    ///
+    /// If possible, the entry is executed on the scratch store. Otherwise the keys that it names, or all
+    /// keys, are unknown until it is applied. Its work is taken from `budget_bytes`. Once that is used
+    /// up, nothing more is predicted.
     pub fn follow(&mut self, fsm: &Fsm, command: Option<&Bytes>, budget_bytes: &mut usize) {
         self.seen += 1;
         let Some(command) = command else { return };
@@ -164,17 +167,19 @@ impl SpeculativeState {
         };
         self.now_ms = self.now_ms.max(fsm.log_time_ms).max(proposal.stamp_ms);
 
-        let is_wide = |step: &Command| {
-            matches!(step, Command::Many(_) | Command::Clear { .. }) || step_of(step).is_some()
+        // A `Many` may have a million keys, and the other two affect keys that they don't name.
+        let may_affect_any_key = |command: &Command| {
+            matches!(command, Command::Many(_) | Command::Clear { .. }) || is_import_step(command)
         };
         match &proposal.action {
             Action::Tick | Action::OpenSession(_) => {}
+            // This shard doesn't serve the keys of the batch, so the entry will have no effect.
             Action::Run { batch, .. } if fsm.refuses(batch) => {}
             // The entry that raises the format may not be applied yet.
             Action::Run { batch, .. } if batch.format() > fsm.format => {
                 self.unknown_until = self.seen;
             }
-            Action::Run { batch, session } if !steps(batch).any(is_wide) => {
+            Action::Run { batch, session } if !steps(batch).any(may_affect_any_key) => {
                 // The write of a session may be a retry, which has no effect.
                 let can_run =
                     session.is_none() && is_predictable(batch) && self.knows_keys_of(batch);
@@ -243,9 +248,9 @@ impl SpeculativeState {
     pub fn end(&mut self, index: Option<u64>, is_certain: bool) {
         self.seen = index.unwrap_or(self.seen);
         let is_known = is_certain && index.is_some();
-        let Changes { keys: opened, is_wide, has_empty_entry, .. } =
+        let Changes { keys: opened, affects_unopened_keys, has_empty_entry, .. } =
             std::mem::take(&mut self.changes);
-        if is_wide {
+        if affects_unopened_keys {
             self.unknown_until = self.seen;
         }
 
@@ -330,7 +335,9 @@ impl SpeculativeState {
         let Execution { mut progress, work_bytes, .. } = execution;
 
         let added_bytes = self.count_changes(before_bytes, work_bytes);
-        self.changes.freed_bytes -= added_bytes.min(0);
+        if added_bytes < 0 {
+            self.changes.freed_bytes += added_bytes.abs();
+        }
         let may_use_reserve = batch.commands.iter().any(uses_reserve);
         if !may_use_reserve {
             self.changes.plain_bytes += added_bytes;
@@ -343,6 +350,7 @@ impl SpeculativeState {
         };
 
         self.seed = progress.seed;
+        // Each effect emits an event, and the events were cleared when the batch began.
         let has_effect = self.store.events.count() > 0;
         if has_effect {
             self.changes.add(batch, &reply, fsm.format);
@@ -505,6 +513,11 @@ impl SpeculativeState {
     }
 }
 
+fn is_import_step(command: &Command) -> bool {
+    step_of(command).is_some()
+}
+
+/// The commands of a batch, with each `When` and `Chain` replaced by the commands inside it.
 fn steps(batch: &Batch) -> impl Iterator<Item = &Command> {
     batch.commands.iter().flat_map(Command::steps)
 }

@@ -76,7 +76,7 @@ impl Membership {
         for _ in 0..count {
             let node = NodeId(reader.u128()?);
             let role = reader.u8()?;
-            // Without this, a forged entry could give one id the roles of two records.
+            // A forged entry could list an id twice, and so make it both a read replica and a voter.
             if role > READ_REPLICA || membership.is_read_replica(node) {
                 return Err(Malformed("invalid role of a member"));
             }

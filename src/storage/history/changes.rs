@@ -84,6 +84,8 @@ pub fn changes_of(action: &Action) -> Vec<Change> {
     steps.filter_map(change_of).map(mark).collect()
 }
 
+/// Describes a command without nested ones. Returns `None` for a read, and for a call that nodes make
+/// for themselves. The caller sets `is_scripted`.
 fn change_of(step: &Command) -> Option<Change> {
     if !step.is_write() {
         return None;

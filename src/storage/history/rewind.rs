@@ -258,8 +258,10 @@ impl<F: DiskFile> History<F> {
             on_progress(replay.fsm.applied() - base.0, last.0 - base.0);
             if replay.fsm.memory_bytes() >= next_check_bytes {
                 next_check_bytes = replay.fsm.memory_bytes() + CHECK_EVERY_BYTES;
-                if !has_memory(2 * CHECK_EVERY_BYTES) {
-                    return ControlFlow::Break(Err(RewindError::NoMemory(2 * CHECK_EVERY_BYTES)));
+                // This is the growth until the next check, and as much again as a margin.
+                let needed_bytes = 2 * CHECK_EVERY_BYTES;
+                if !has_memory(needed_bytes) {
+                    return ControlFlow::Break(Err(RewindError::NoMemory(needed_bytes)));
                 }
             }
 

@@ -32,8 +32,8 @@ impl Slots {
         while let Some(slot) = self.slots.get((cursor >> HASH_BITS) as usize) {
             // A slot keeps its leaves when its last key is deleted.
             if slot.keys == 0 {
-                cursor = (self.occupied.first_from((cursor >> HASH_BITS) as usize + 1) as u64)
-                    << HASH_BITS;
+                let next_slot = self.occupied.first_from((cursor >> HASH_BITS) as usize + 1);
+                cursor = (next_slot as u64) << HASH_BITS;
                 continue;
             }
             if shown >= count.max(1) {
@@ -50,8 +50,10 @@ impl Slots {
                 show(item);
                 shown = shown.saturating_add(extra_weight(item.name()));
             }
+            // The whole leaf counts towards `count`, also the items before the cursor.
             shown = shown.saturating_add((leaf.entries.len() as u32).max(1));
 
+            // The last leaf ends at 2^32, which carries over into the number of the slot.
             let end =
                 u64::from((number as u32).reverse_bits()) + leaf_span(number, slot.leaves.len());
             cursor = ((cursor >> HASH_BITS) << HASH_BITS) + end;

@@ -88,8 +88,9 @@ impl Store {
         self.walk.as_ref().is_some_and(|walk| !walk.pieces.full.is_empty())
     }
 
-    /// Visits the next leaf, those of cleared databases first. Returns the number of its keys, or
-    /// `None` if all leaves have been visited.
+    /// Adds the items of the next leaf to the snapshot's pieces, except those that were written after
+    /// the snapshot began. Databases that were flushed since then come first. Returns the number of
+    /// all keys in the leaf, or `None` if all leaves have been visited.
     fn visit_leaf(&mut self, walk: &mut Walk) -> Option<usize> {
         let Walk { number, applied, arrived, pieces, cleared, live_db, live_cursor, .. } = walk;
         let mut visit = |db, database: &mut Database, cursor: &mut Cursor| {
@@ -98,7 +99,7 @@ impl Store {
             let old = items.filter(|&item| is_old(db, item, *applied, arrived));
 
             // The items are scattered in memory. Reading all lengths first lets the CPU load the
-            // items in parallel.
+            // items in parallel. Each item takes one more byte, for the number of its database.
             let small = old.clone().filter(|item| item.allocation().is_none());
             pieces.filling.encoded.reserve(small.map(|item| 1 + item.encoded().len()).sum());
             for item in old {

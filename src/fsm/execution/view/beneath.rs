@@ -78,8 +78,10 @@ impl<'a> View<'a> {
         Some(answer)
     }
 
-    /// Answers the scan of a dry run. The entry will find the new keys among the others, so they count
-    /// towards the keys that the scan may look at.
+    /// Answers the scan of a dry run from the real store and the scratch store.
+    ///
+    /// When the entry is applied, the keys that only the scratch store has now will use up a part of
+    /// `count`. So the scan is reported as complete only if it would be complete with those keys too.
     pub(super) fn scan_both(
         &self,
         beneath: Beneath<'a>,
@@ -103,8 +105,10 @@ impl<'a> View<'a> {
                 let (next_cursor, _) = beneath.store.scan(db, 0, count, |_| false);
                 next_cursor == 0
             };
-            // A scan always finishes its leaf, which need not be the last one any more.
-            if !count.checked_sub(new_count + LEAF_KEYS as u32).is_some_and(is_complete) {
+            // A scan always finishes the leaf in which it reaches its count. With the new keys, that
+            // may no longer be the last leaf, so one leaf is subtracted as a margin.
+            let count_for_old_keys = count.checked_sub(new_count + LEAF_KEYS as u32);
+            if !count_for_old_keys.is_some_and(is_complete) {
                 // Any cursor but 0 says that the scan is unfinished.
                 *cursor = 1;
             }

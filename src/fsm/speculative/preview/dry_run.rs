@@ -12,15 +12,15 @@ use crate::fsm::state::Fsm;
 use crate::request::{Answer, Batch, Command, Condition, Key, MAX_PARTS, Reply};
 
 /// The most that the step of an import takes from the budget of its entry.
-const STEP_ROWS: usize = 8;
-const STEP_REPLY_BYTES: usize = 128;
+const IMPORT_STEP_ROWS: usize = 8;
+const IMPORT_STEP_REPLY_BYTES: usize = 128;
 
 /// A dry run, and how far it has come with opening its keys. There may be a million of them.
 #[derive(Debug)]
 pub struct DryRun {
     /// The commands without the step of an import, which would change the rules of the scratch store.
     batch: Batch,
-    has_step: bool,
+    has_import_step: bool,
     /// Whether the result depends on more than the values of the named keys. The speculative state
     /// doesn't predict that, so all earlier entries have to be applied first.
     needs_applied_log: bool,
@@ -32,11 +32,11 @@ pub struct DryRun {
 impl DryRun {
     /// Prepares the dry run of a batch.
     pub fn of(batch: &Batch) -> Self {
-        let has_step = batch.commands.first().and_then(step_of).is_some();
-        let batch = Batch::all(batch.commands[usize::from(has_step)..].to_vec());
-        let is_wide = |step| reads_unnamed_keys(step) || flushes(step);
-        let needs_applied_log = tests_version(&batch) || steps(&batch).any(is_wide);
-        Self { batch, has_step, needs_applied_log, next_command: 0, next_offset: 0 }
+        let has_import_step = batch.commands.first().and_then(step_of).is_some();
+        let batch = Batch::all(batch.commands[usize::from(has_import_step)..].to_vec());
+        let uses_unnamed_keys = |step| reads_unnamed_keys(step) || flushes(step);
+        let needs_applied_log = tests_version(&batch) || steps(&batch).any(uses_unnamed_keys);
+        Self { batch, has_import_step, needs_applied_log, next_command: 0, next_offset: 0 }
     }
 
     /// Whether each command fits into a turn. A scan goes through all opened keys without a pause.
@@ -68,10 +68,12 @@ impl SpeculativeState {
             self.store.events.0 = None;
             self.open_keys(fsm, run, max_bytes)?;
             self.changes.bytes = run.batch.size_bytes();
-            self.changes.is_wide = run.has_step || steps(&run.batch).any(flushes);
-            if run.has_step {
-                self.progress.budget.rows -= STEP_ROWS;
-                self.progress.budget.reply_bytes -= STEP_REPLY_BYTES;
+            self.changes.affects_unopened_keys =
+                run.has_import_step || steps(&run.batch).any(flushes);
+            // The entry will also run IMPORT STEP, which leaves less for the other commands.
+            if run.has_import_step {
+                self.progress.budget.rows -= IMPORT_STEP_ROWS;
+                self.progress.budget.reply_bytes -= IMPORT_STEP_REPLY_BYTES;
             }
         }
 
@@ -87,7 +89,7 @@ impl SpeculativeState {
             return Err(job.map_or(Delay::Pause, Delay::Job));
         };
         // The step of an import was left out, but the answers have to match the original commands.
-        if run.has_step
+        if run.has_import_step
             && let Reply::Answers(answers) = &mut reply
         {
             answers.insert(0, Answer::Done);
@@ -103,6 +105,8 @@ impl SpeculativeState {
                 return Err(Delay::Pause);
             }
 
+            // Each round opens one command, or one key of a `Many`. At the end of its list, `single` is
+            // the `Many` itself, for which `each_key` finds no key.
             let mut offset = run.next_offset;
             let listed = match command {
                 Command::Many(many) => Command::next_of(many, &mut offset),
@@ -163,8 +167,8 @@ impl SpeculativeState {
 
 /// Whether the entry of a batch will have the effect of its dry run, and not none at all.
 pub fn runs_as_tried(fsm: &Fsm, batch: &Batch) -> bool {
-    let has_step = batch.commands.first().and_then(step_of).is_some();
-    batch.guards.is_empty() && !has_step && !tests_version(batch) && !fsm.refuses(batch)
+    let has_import_step = batch.commands.first().and_then(step_of).is_some();
+    batch.guards.is_empty() && !has_import_step && !tests_version(batch) && !fsm.refuses(batch)
 }
 
 /// Whether the state machine will skip a batch, because it is for another shard or repeats the step of
