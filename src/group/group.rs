@@ -172,6 +172,7 @@ impl Group {
             }
             Input::Worked(work) => match work.into_script_job() {
                 Ok(job) => self.speculation.on_worked(job),
+                // This is no error. The work belongs to a long command instead of a script.
                 Err(work) => {
                     let done = self.queues.long_calls.on_done(&mut core.fsm, now.time, work);
                     if let Some((ticket, reply)) = done {
@@ -264,6 +265,7 @@ impl Group {
                 core.evictions.note_read_keys(&hashes, &mut core.fsm, now.time)
             }
             PeerMessage::Removed => core.raft.note_removed(),
+            // These were handled before the match, or by the router or the server.
             PeerMessage::KeyProofs(_)
             | PeerMessage::Problems(_)
             | PeerMessage::Applied(_)

@@ -133,7 +133,8 @@ impl Router {
             }
             Input::Resume(ticket) => self.clients.connections.resume(ticket),
             Input::Held { ticket, failed } => self.clients.connections.note_held(ticket, failed),
-            // Within a shard, a failure cuts off the later writes of any client.
+            // Only the sharding layer needs this. Within a shard, a failure cuts off the later
+            // writes whether or not the client has hung up.
             Input::HungUp { .. } => {}
             Input::Unblock(connection, how) => self.unblock(connection, how),
             Input::ClusterClient(connection) => self.add_cluster_client(connection),

@@ -297,15 +297,18 @@ impl Connection {
         true
     }
 
-    /// Sends what may be sent. `unlisted` is the error of a node that knows that it is in no shard.
+    /// Continues the connection's task, and then starts its waiting requests in order, until one
+    /// has to wait. Also passes the end of a blocking command on to its shard. `unlisted` is the
+    /// error of a node that knows that it is in no shard.
     pub fn start_waiting_requests(
         &mut self,
         ledger: &mut Ledger,
         shared: &Rc<RefCell<Net>>,
         unlisted: Option<&str>,
     ) {
-        // The client can't take the reply to a refused request before the later ones have ended.
-        // A refusal sets `queue` to `None`.
+        // After a refusal, `queue` is `None`, and the refused request is repeated only when the
+        // later ones have ended. If a shard has paused those until the client takes the earlier
+        // replies, each would wait for the other. So they are resumed.
         if self.queue.is_none() {
             self.resume_shards(&mut shared.borrow_mut(), |_| true);
         }
@@ -374,6 +377,7 @@ impl Connection {
                 self.client.session.shards.insert(shard);
             }
             Finish::Pinned(call) => {
+                // The ledger counts the size of the request, which changes here.
                 ledger.remove(net, &pending);
                 pending.request = run_call(call);
                 ledger.add(net, &pending);
@@ -403,6 +407,7 @@ impl Connection {
             return Step::Fails(pending, unreachable());
         }
 
+        // The router may still have a request of this client from before this node knew of shards.
         let follows_unrouted = net.unrouted.contains(&connection_id);
         match self.client.way(net, &pending) {
             // The router keeps the order of the requests for this node's own shard.
@@ -450,7 +455,8 @@ impl Connection {
         shard: ShardId,
         target: Target,
     ) -> Step {
-        // The requests for another shard fail at once below, as soon as that is known to be down.
+        // This node knows only whether its own shard has a leader. Another shard counts as having
+        // one; if it is down, the request fails below.
         let has_leader = shard != net.own.id || net.own.has_path;
         if let Some(error) = self.refusal_of(&pending, Some(shard), has_leader) {
             return Step::Fails(pending, error);
@@ -459,7 +465,8 @@ impl Connection {
         let is_down = net.is_down(shard);
         let is_reachable = !is_down && net.can_send(shard, &pending.request);
         if !is_reachable || net.awaits_write_id(shard, &pending.request, &pending.claim) {
-            // A shard that has just died must not take the memory that the others need.
+            // Requests wait for an unreachable shard only while half of this layer's memory is
+            // free. A shard that has just died must not take the memory that the others need.
             let may_wait = is_reachable || (!is_down && ledger.bytes < ledger.limit_bytes / 2);
             if may_wait && net.now < pending.deadline {
                 return Step::Delayed(pending, unreachable());
@@ -472,7 +479,8 @@ impl Connection {
             Target::Slot(_) => Queue::Slots { moved_at: net.standing().map.moved_at },
             Target::Shard(shard) => Queue::Shard(shard),
         };
-        // A refused request would never be repeated while a blocking command waits for it.
+        // Only requests of the same queue may be in flight together. A blocking command goes alone,
+        // because a refused request before it is repeated only when nothing is in flight.
         let block = self.block_of(pending.ticket);
         if !self.sent.is_empty() && (self.queue != Some(queue) || block.is_some()) {
             return Step::Waits(pending);

@@ -164,6 +164,8 @@ impl Link {
     }
 
     /// Sends a request that the link [takes](Self::takes), to a shard that has at least this format.
+    /// Records what will be known about its outcome if the tunnel breaks. If the request can't be
+    /// sent, its error goes to `out` instead.
     pub fn send(
         &mut self,
         ticket: Ticket,
@@ -172,7 +174,8 @@ impl Link {
         format: Format,
         out: &mut Traffic,
     ) {
-        // The receiving node would close the tunnel, with the requests of all other clients.
+        // A receiving node that can't decode the request would close the tunnel, with the requests
+        // of all other clients.
         if request.format() > self.receiver_reads {
             let needed = request.format();
             let reason = format!("this needs {needed} in all shards: run `cachecli upgrade`");
@@ -182,7 +185,8 @@ impl Link {
         let mut loss = if is_harmless(&request) { Loss::Harmless } else { Loss::Unknown };
         let needs_table = self.needs_table(&request, &claim, format);
         if let Request::Run { consistency, session, .. } = &mut request {
-            // The client's earlier writes may have gone through another receiving node.
+            // A stale read could miss the client's earlier writes, which may have gone through
+            // another receiving node.
             *consistency = Consistency::Linearizable;
             if needs_table {
                 match self.enter_in_table(session, &mut claim) {

@@ -38,7 +38,7 @@ pub struct ReceivingNode {
     /// Whether this node can serve sending nodes.
     pub serves: bool,
     /// The highest format that its version reads.
-    pub reads: Format,
+    pub readable_format: Format,
     /// The sending nodes, by the numbers of their tunnels.
     senders: BTreeMap<u64, SendingNode>,
     /// The origin of each connection.
@@ -65,9 +65,13 @@ impl ReceivingNode {
         sender.pulse.heard_at = net.now;
 
         match event {
-            Tunnel::Reads(format) if format.min(self.reads).has(Feature::TunnelControl) => {
+            // The nodes tell each other the highest format that they can read, if both know this
+            // event.
+            Tunnel::Reads(format)
+                if format.min(self.readable_format).has(Feature::TunnelControl) =>
+            {
                 sender.knows_pauses = true;
-                net.traffic.events.push((tunnel, Tunnel::Reads(self.reads)));
+                net.traffic.events.push((tunnel, Tunnel::Reads(self.readable_format)));
             }
             Tunnel::Request(Ticket { connection: remote_id, number }, request, claim) => {
                 let new_id = net.next_number();
@@ -75,7 +79,8 @@ impl ReceivingNode {
                 self.origins.insert(connection, Origin { tunnel, remote_id });
                 let ticket = Ticket { connection, number };
                 net.local.push(Input::Request { ticket, request, claim });
-                // The sending node sent this before it learned that it has to leave.
+                // The sending node sent this before it learned that it has to leave. The request is
+                // still submitted, but must not block.
                 if sender.is_leaving {
                     net.local.push(Input::Unblock(connection, Unblock::Close));
                 }
@@ -241,8 +246,11 @@ mod tests {
     /// Returns a receiving node with one sending node, which reads this format, and the ticket of
     /// that node's only request.
     fn with_sender(reads: Format) -> (ReceivingNode, Net, Ticket) {
-        let mut receiver =
-            ReceivingNode { serves: true, reads: Format::NEWEST, ..ReceivingNode::default() };
+        let mut receiver = ReceivingNode {
+            serves: true,
+            readable_format: Format::NEWEST,
+            ..ReceivingNode::default()
+        };
         let mut net = Net::default();
         let ticket = Ticket { connection: 7, number: 0 };
         receiver.on_tunnel(&mut net, 1, Tunnel::Open(0, String::new()));

@@ -112,6 +112,7 @@ impl Client {
                 Way::reply_by(async move |cx| common::change(cx, request, allows_reload).await)
             }
             Request::Usage(key) => self.way_to(net, Place::of_key(key.db, &key.name)),
+            // WAIT goes to the shard of the client's last write.
             Request::AwaitDurable { .. } => match net.written.get(&ticket.connection) {
                 Some(&shard) if net.standing().map.get(shard).is_some() => Way::to_shard(shard),
                 _ => own,
@@ -175,12 +176,15 @@ impl Client {
         Way::To(owner, Target::Slot(slot))
     }
 
+    /// Routes a batch. Imports, subscriptions and the settings of notifications have their own
+    /// ways. Any other batch goes by the slots of its keys.
     fn way_of_batch(&self, net: &Net, pending: &PendingRequest, batch: &Batch) -> Way {
         let PendingRequest { ticket, request, claim, .. } = pending;
-        if let Some([old, _]) = batch.commands.first().and_then(step_of) {
+        // IMPORT STEP names the position that the import has had so far, and its new one.
+        if let Some([old_position, _]) = batch.commands.first().and_then(step_of) {
             let batch = batch.clone();
-            let old = old.to_vec().into();
-            return Way::reply_by(async |cx| import::step(cx, batch, old).await);
+            let old_position = old_position.to_vec().into();
+            return Way::reply_by(async |cx| import::step(cx, batch, old_position).await);
         }
         if let Some(changes) = changes_of(request) {
             return self.way_of_subscriptions(net, ticket.connection, changes);
@@ -195,7 +199,8 @@ impl Client {
             return Way::reply_by(async |cx| common::configure_notifications(cx, request).await);
         }
 
-        // By then, the subscription has either reached the first shard, or has failed.
+        // A read may have to follow another connection's SUBSCRIBE. It waits for at most one
+        // timeout, because by then that has either reached the first shard, or has failed.
         let waits_until = pending.arrived_at + net.timeout;
         if net.now < waits_until && awaits_subscription(net, pending, batch) {
             return Way::After(waits_until);
@@ -249,6 +254,7 @@ impl Client {
             return Some(introduction);
         }
 
+        // A batch that may publish must not overtake the client's messages from another shard.
         if let Some(earlier) = shard_to_await(net, ticket.connection, batch, shard) {
             return Some(Way::task(async move |cx| {
                 // Whatever error the wait gives, the client's request hasn't been sent.

@@ -151,6 +151,9 @@ impl Shards {
     }
 
     /// Copies what tasks and routes need to know about the group.
+    ///
+    /// If this shard's state has changed, it also wakes the connections that wait for a change, and
+    /// tells the front ends of cluster clients which slots the shard has lost.
     fn observe(&mut self, group: &Group) {
         let fsm = group.fsm();
         let net = &mut *self.net.borrow_mut();
@@ -159,20 +162,27 @@ impl Shards {
         net.own.is_sharded = needs_routes(group);
         net.own.has_users = !group.users().is_initial();
         net.own.notifies_all_shards = fsm.notifies_all_shards();
+        // An entry that is applied in part may hide some sources, so the last copy stays until its
+        // end.
         if net.own.is_sharded && !fsm.is_applying() {
             net.own.script_sources = fsm.script_sources();
         }
         net.own.has_leader = group.raft().leader().is_some() && group.serves();
-        net.keeps_dedup_tables = group.config().program.reads.has(Feature::TunnelRetries);
-        self.receiver.reads = group.config().program.reads;
 
-        let Some(new) = fsm.standing().filter(|new| !Arc::ptr_eq(new, &net.own.standing)) else {
+        let readable_format = group.config().program.reads;
+        net.keeps_dedup_tables = readable_format.has(Feature::TunnelRetries);
+        self.receiver.readable_format = readable_format;
+
+        // The shard state has the map and this shard's place in it. Each change makes a new `Arc`.
+        let shard_state = fsm.standing();
+        let Some(new) = shard_state.filter(|new| !Arc::ptr_eq(new, &net.own.standing)) else {
             return;
         };
         let old = std::mem::replace(&mut net.own.standing, Arc::clone(new));
         net.notify();
 
-        // Clients of Redis Cluster have to subscribe to a shard channel where its slot is.
+        // Clients of Redis Cluster have to subscribe to a shard channel where its slot is. Before
+        // its first map, this cluster had all slots.
         let old_slots =
             if old.map.shards.is_empty() { Slots::all() } else { old.map.slots_of(old.id) };
         let lost_slots = old_slots.without(&new.map.slots_of(new.id));
@@ -289,6 +299,7 @@ impl Shards {
                 self.connections.entry(connection).or_default().has_hung_up = true;
             }
             Input::ConnectionClosed { connection } => self.close(group, connection),
+            // This node is the guest of the tunnels that it has opened, and the host of the others.
             Input::Tunnel(tunnel, event) => match TunnelEnd::of(tunnel) {
                 TunnelEnd::Guest => self.net.borrow_mut().on_tunnel(tunnel, *event),
                 TunnelEnd::Host => {

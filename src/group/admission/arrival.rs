@@ -7,12 +7,12 @@ use crate::request::{ErrorKind, Request};
 
 impl Group {
     /// Checks a new request. Returns an error if it is invalid, or if this node can't handle it at
-    /// the moment. The number and the bytes of the requests in the router count for the limits.
-    /// A join request may start a probe already here.
+    /// the moment. The pair describes the requests that the router holds, which count towards the
+    /// limits on pending requests. A join request may start a probe already here.
     pub(crate) fn admit(
         &mut self,
         request: &Request,
-        (count, bytes): (usize, usize),
+        (router_requests, router_bytes): (usize, usize),
     ) -> Result<(), (ErrorKind, String)> {
         if let Some(fault) = &self.core.fault {
             return Err((ErrorKind::NotServing, fault.clone()));
@@ -22,8 +22,9 @@ impl Group {
             return Err((ErrorKind::NoLeader, reason.to_owned()));
         }
 
-        let is_full = count + self.pending_requests() >= self.core.config.max_pending_requests
-            || bytes + self.queues.reads.bytes() >= self.core.config.max_pending_bytes;
+        let all_requests = router_requests + self.pending_requests();
+        let is_full = all_requests >= self.core.config.max_pending_requests
+            || router_bytes + self.queues.reads.bytes() >= self.core.config.max_pending_bytes;
         if is_full || self.tasks.is_too_many(request) {
             return Err((ErrorKind::Busy, TOO_MANY_PENDING.to_owned()));
         }

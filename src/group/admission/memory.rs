@@ -66,6 +66,9 @@ pub fn check_write(core: &Core, now: Now, cost: Cost) -> Verdict {
 }
 
 /// Checks whether there is enough memory for the next write.
+///
+/// `basis` says what the estimate of its growth was derived from, and so whether a dry run
+/// ([`Verdict::Try`]) could improve it. `reserve` says how far above the limit the write may go.
 pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> Verdict {
     let Growth { likely_bytes, max_bytes } = growth;
     if max_bytes == 0 {
@@ -79,21 +82,25 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
     let limit_bytes = core.config.memory.bytes;
     let used_bytes = core.fsm.memory_bytes();
     let pending = core.backlog.growth();
-    let most_bytes = used_bytes + pending.max_bytes + max_bytes;
-    if most_bytes <= limit_bytes {
+    let worst_total_bytes = used_bytes + pending.max_bytes + max_bytes;
+    if worst_total_bytes <= limit_bytes {
         return Verdict::Admit;
     }
 
+    // Eviction takes time, so with it the data set may be somewhat above the limit before writes
+    // have to wait.
     let can_evict = victims::can_evict(core);
-    let usual_bytes =
+    let soft_limit_bytes =
         if can_evict { core.ceiling.eviction_bytes(&core.config) } else { limit_bytes };
     // No key is evicted for a write that wouldn't fit even into an empty data set.
     let is_too_large = core.fsm.sessions_bytes() + likely_bytes > limit_bytes;
+
+    // First the likely growth has to fit, unless the write may use the reserve.
     if reserve == Reserve::None && likely_bytes > 0 {
         if is_too_large {
             return Verdict::Refuse;
         }
-        if can_evict && used_bytes + pending.max_bytes > usual_bytes {
+        if can_evict && used_bytes + pending.max_bytes > soft_limit_bytes {
             return Verdict::WaitForMemory;
         }
         let likely_total_bytes = used_bytes + pending.likely_bytes + likely_bytes;
@@ -103,20 +110,27 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
             let awaits_writes = may_help && core.backlog.adds_data();
             return wait_or_refuse(awaits_writes || victims::is_any_due(core));
         }
+        // The likely total leaves out the results that pending writes will store. Their true size
+        // is known once they are applied.
         if !can_evict && likely_total_bytes + core.backlog.result_bytes() > limit_bytes {
             return Verdict::WaitForMemory;
         }
     }
 
-    if basis == Basis::Sources && most_bytes > usual_bytes {
+    // A write that stores a result computed from other keys has only an upper bound, so the checks
+    // above say nothing about it.
+    if basis == Basis::Sources && worst_total_bytes > soft_limit_bytes {
         return Verdict::Try;
     }
 
+    // Then the upper bound has to fit below the ceiling. If it wouldn't even without the pending
+    // writes, a dry run may find a lower one.
     let ceiling_bytes = core.ceiling.bytes_for(&core.config, reserve, can_evict);
-    if most_bytes <= ceiling_bytes {
+    if worst_total_bytes <= ceiling_bytes {
         return Verdict::Admit;
     }
-    if basis != Basis::Final && used_bytes + max_bytes > ceiling_bytes {
+    let can_improve_estimate = basis != Basis::Final;
+    if can_improve_estimate && used_bytes + max_bytes > ceiling_bytes {
         return Verdict::Try;
     }
 

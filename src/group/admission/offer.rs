@@ -23,7 +23,9 @@ pub trait Caller {
 
 impl Group {
     /// Takes the next request of a connection through the stages of admission. If it passes them,
-    /// the group moves it out of its place, and will end it with an output.
+    /// the group takes it out of `pending`, and will end it with an output. An `Err` need not be a
+    /// failure: the request may have to wait, be forwarded or be split, or it has its reply
+    /// already.
     #[inline]
     pub(crate) fn offer(
         &mut self,
@@ -56,6 +58,8 @@ impl Group {
         // An admission holds only for the present end of the log, so the entry follows at once.
         let admission = match self.prepare(now, pending, position) {
             Err(NotTaken::Answered(reply)) => {
+                // Instead of getting OOM, the write waits if an earlier write of its connection may
+                // be about to free memory.
                 self.put_off_oom(pending, &reply)?;
                 return Err(reply.into());
             }

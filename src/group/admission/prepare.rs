@@ -36,7 +36,9 @@ pub enum Admission {
 }
 
 impl Group {
-    /// Admits a request that this node executes.
+    /// Admits a request that this node executes. It is called again each time that a waiting
+    /// request is retried, and then continues that request's scripts or dry run, if they have
+    /// begun.
     pub(super) fn prepare(
         &mut self,
         now: Now,
@@ -46,6 +48,7 @@ impl Group {
         if !is_one_entry(&pending.request) {
             return Ok(Admission::Estimated(Cost::NOTHING));
         }
+        // A long list of keys is copied into its future entry over several turns.
         if let Some(many) = batch_of(&pending.request).and_then(Batch::many)
             && self.core.draft.prepare(many.list())
         {
@@ -56,6 +59,7 @@ impl Group {
         }
 
         self.speculation.follow_term(&mut self.core);
+        // Only this request itself can be the log holder here.
         if self.core.log_holder.is_some() {
             return self.continue_speculation(now, pending);
         }
@@ -154,7 +158,8 @@ impl Group {
         };
         let tried = self.speculation.continue_dry_run(core, now, batch, *session);
         let tried = tried.ok_or(Wait::Script)?;
-        // Later estimates need to know which keys the batch enlarges.
+        // The result isn't needed. The call records which keys the batch enlarges, for later
+        // estimates.
         core.backlog.forecast.cost(&core.fsm, batch, Measuring::NEVER);
 
         match tried {

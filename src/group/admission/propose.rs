@@ -122,6 +122,7 @@ impl Group {
                     deadline,
                 );
             }
+            // Once the cluster has users, only the user who has opened a session may write in it.
             Request::Run { session: Some(stamp), .. }
                 if !self.core.users().is_initial()
                     // A deduplication table serves all users of a node. No client knows its random
@@ -133,8 +134,9 @@ impl Group {
                 self.core.refuse(ticket, ErrorKind::SessionExpired, reason);
             }
             Request::Run { batch, session, .. } => {
-                // The reply to a transaction is checked already. The state machine checks that to a
-                // list of reads, but only against the limit of RESP.
+                // For a long list of reads, the state machine checks the size of the reply only
+                // against the limit of RESP. So the limit of the other protocols, whose requests
+                // have `Calls::Implied`, is checked here. A transaction was checked before.
                 if batch.many().is_some()
                     && pending.claim.calls == Calls::Implied
                     && !session.is_some_and(|stamp| self.core.fsm.is_retry(stamp))
@@ -164,6 +166,7 @@ impl Group {
                 let by = author.map(|author| author.name.clone());
                 return Some(Action::Secure { change, by });
             }
+            // Until the cluster has replicated settings, each node has its own.
             Request::Configure(change) if self.core.fsm.memory_settings().is_none() => {
                 self.memory.change_own(&mut self.core, change.memory);
                 self.core.reply(ticket, Reply::Done);
@@ -210,7 +213,7 @@ impl Group {
     fn append_write(&mut self, now: Now, write: Write, proposal: Proposal) -> Option<EntryId> {
         let Self { core, queues, .. } = self;
         let Write { ticket, deadline, origin, cost, claim, reader, scripts, is_bundle } = write;
-        let seals = matches!(&proposal.action, Action::Shard(change)
+        let seals_dedup_tables = matches!(&proposal.action, Action::Shard(change)
             if matches!(&**change, Change::Receipts(_, sealed) if !sealed.is_empty()));
         let changes_slots = matches!(&proposal.action, Action::Shard(change)
             if matches!(**change, Change::Link { .. } | Change::Map(..) | Change::Doubt(_)));
@@ -224,7 +227,7 @@ impl Group {
             }
         };
 
-        if seals {
+        if seals_dedup_tables {
             core.last_seal = entry;
         }
         if changes_slots {
@@ -239,6 +242,8 @@ impl Group {
         }
         queues.last_appended = entry;
 
+        // If another leader replaces the entry, this node has to repeat the write of its own
+        // client. Only such a write has a `claim`, and keeps its original request.
         let entry_bytes = command.len();
         let original = scripts.map_or(Original::Entry(command), Original::Scripts);
         let original = claim.map(|claim| (original, claim));

@@ -106,7 +106,8 @@ impl Group {
         Ok(())
     }
 
-    /// Decides on a batch that seems to change nothing.
+    /// Decides on a batch that seems to change nothing. `Ok` means that it needs an entry after
+    /// all. `Err` has either its reply or the reason why it waits.
     fn answer_or_wait(
         &mut self,
         now: Now,
@@ -253,6 +254,8 @@ impl Group {
             return None;
         }
 
+        // The batch runs as of the latest log time that this node knows. A follower's own estimate
+        // may be behind the time that its leader has sent.
         let leader_time_ms = if core.leads { 0 } else { core.clock.leader_time_ms() };
         let until_ms = core.log_time_ms(now).max(leader_time_ms);
         if batch.has_script() {

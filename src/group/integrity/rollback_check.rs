@@ -13,6 +13,9 @@
 //!    started, the disk is *stale* ([`AcknowledgedIndexes::is_lost`]). The node records that, and takes no
 //!    part in Raft until it is rebuilt.
 //!
+//! A *witness* is a node whose acknowledged indexes this process instance has received in step 2,
+//! either directly or merged into the report of another node.
+//!
 //! | rule | reason |
 //! |---|---|
 //! | Acknowledged entries are compared, and not a count of starts. | A count would miss a copy that was taken while the node ran. |
@@ -173,6 +176,8 @@ impl DiskCheck {
         }
     }
 
+    /// Takes another node's report: checks this disk against it, and counts the sender as a witness
+    /// unless the sender's own disk is stale. Replies with this node's report if that is needed.
     pub fn on_report(
         &mut self,
         core: &mut Core,
@@ -184,6 +189,7 @@ impl DiskCheck {
         self.merge_acknowledged(core, &report.evidence);
 
         let members = core.raft.membership();
+        // A node reports that its log has diverged by naming itself as silent; see `send_report`.
         let has_diverged = !report.leads && report.silent.contains(&from);
         self.logs.insert(from, MemberLog { last: report.last, has_diverged });
         self.logs.retain(|&node, _| members.contains(node));
@@ -323,11 +329,12 @@ impl DiskCheck {
         let non_member = asked_by.filter(|&node| !members.contains(node));
         let nodes = members.iter().map(|(node, _)| node).chain(non_member);
 
-        let mut evidence = self.evidence.clone();
-        evidence.acknowledged.retain(|&node, _| !core.raft.has_removed(node));
-        for (&node, acknowledged) in &mut evidence.acknowledged {
+        let mut indexes = self.evidence.clone();
+        indexes.acknowledged.retain(|&node, _| !core.raft.has_removed(node));
+        for (&node, acknowledged) in &mut indexes.acknowledged {
             // A machine that was restored with its memory continues as the same process instance,
-            // but has forgotten what that instance did since.
+            // but has forgotten what that instance did since. A node accepts only the entries of
+            // other instances as proof of a loss, so the report hides the instance.
             if core.raft.has_rolled_back(node) && instances.of(node) == Some(acknowledged.run) {
                 acknowledged.run = Run::default();
             }
@@ -340,9 +347,10 @@ impl DiskCheck {
             term: core.raft.term(),
             leads: core.leads,
             wants_reply: asked_by.is_none() && !core.leads,
-            evidence,
+            evidence: indexes,
             voters: members.voters().collect(),
             runs: nodes.filter_map(|node| Some((node, instances.of(node)?))).collect(),
+            // `send_report` fills this in.
             silent: Vec::new(),
         }
     }

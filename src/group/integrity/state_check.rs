@@ -92,7 +92,8 @@ impl StateCheck {
     }
 
     /// Notes the verdict that is about to be sent to `recipients`, and closes the check if nothing
-    /// more is expected of it. `majority` is `None` if no majority has the same hash.
+    /// more is expected of it. `majority` is `None` if no majority has the same hash. `is_late`
+    /// says that the check has lasted for [`ANSWER_TIMEOUT`].
     fn conclude(
         &mut self,
         core: &Core,
@@ -158,7 +159,7 @@ pub(in crate::group) struct Agreement {
     check: Option<StateCheck>,
     /// A node that asked for the hash at an index which is not applied here yet.
     deferred_answer: Option<(NodeId, Index)>,
-    doubt: Option<Distrust>,
+    distrust: Option<Distrust>,
 }
 
 impl Agreement {
@@ -174,12 +175,12 @@ impl Agreement {
 
     /// Whether this node has no reason to distrust its state.
     pub fn is_trusted(&self) -> bool {
-        self.doubt.is_none()
+        self.distrust.is_none()
     }
 
     /// Whether this node's state has to be replaced by a snapshot.
     fn is_wrong(&self) -> bool {
-        matches!(self.doubt, Some(Distrust::Wrong))
+        matches!(self.distrust, Some(Distrust::Wrong))
     }
 
     fn sample_at(&self, index: Index) -> Option<u64> {
@@ -347,7 +348,8 @@ impl Agreement {
         let hashes: Vec<Option<u64>> = core.raft.membership().voters().map(hash_of).collect();
         let finding = check.majority.map_or_else(|| compare_hashes(&hashes), Comparison::Majority);
 
-        // While the unknown hashes will decide, the leader waits for the voters that can tell theirs.
+        // `Pending` means that the outcome depends on the missing hashes. Even after the timeout,
+        // the leader keeps asking the voters that are up, until `IDLE_INTERVAL` has passed.
         if finding == Comparison::Pending {
             if !is_late {
                 return;
@@ -361,6 +363,8 @@ impl Agreement {
             let can_ask_again =
                 self.is_trusted() && now.since(open_since) < IDLE_INTERVAL && !awaited.is_empty();
             if can_ask_again {
+                // These voters have no hash, so any answer of theirs says that they no longer know
+                // it.
                 let has_forgotten = awaited.iter().any(|voter| check.answers.contains_key(voter));
                 if has_forgotten {
                     self.start_check(core, now, self.sample_after(index), open_since);
@@ -407,9 +411,10 @@ impl Agreement {
         own: Option<u64>,
         majority: Option<u64>,
     ) {
-        let can_compare = core.fault.is_none() || self.doubt.is_some();
+        // A verdict must not replace or clear a fault that has another cause than the state.
+        let can_compare = core.fault.is_none() || self.distrust.is_some();
         let stopped_earlier =
-            index > core.applied.index && matches!(self.doubt, Some(Distrust::Undecided));
+            index > core.applied.index && matches!(self.distrust, Some(Distrust::Undecided));
         if !can_compare || self.is_wrong() || (own.is_none() && !stopped_earlier) {
             return;
         }
@@ -429,7 +434,7 @@ impl Agreement {
                     ),
                 );
             }
-            None if self.doubt.is_none() => self.distrust_state(
+            None if self.distrust.is_none() => self.distrust_state(
                 core,
                 Distrust::Undecided,
                 format!(
@@ -445,16 +450,16 @@ impl Agreement {
     /// Treats the state as wrong, because its items differ from its own hash.
     pub fn on_damage(&mut self, core: &mut Core) {
         // A snapshot would mend no other kind of fault.
-        if core.fault.is_none() || self.doubt.is_some() {
+        if core.fault.is_none() || self.distrust.is_some() {
             let why = "this node's keys differ from its state hash, so check its memory: the \
                        leader's snapshot will replace them; if it is the only node, restart it";
             self.distrust_state(core, Distrust::Wrong, why.to_owned());
         }
     }
 
-    fn distrust_state(&mut self, core: &mut Core, doubt: Distrust, why: String) {
+    fn distrust_state(&mut self, core: &mut Core, distrust: Distrust, why: String) {
         core.fail(why);
-        self.doubt = Some(doubt);
+        self.distrust = Some(distrust);
         core.wanted_snapshot.wish = self.is_wrong().then_some(Wish::Replace(Index(0)));
         // From now on, this turn applies and serves nothing more.
         core.raft.suspend();
@@ -462,8 +467,8 @@ impl Agreement {
 
     /// Serves clients again, because the state agrees with a majority's or was replaced.
     fn resume_serving(&mut self, core: &mut Core, reason: &str) {
-        if self.doubt.is_some() || core.wanted_snapshot.replaces_state() {
-            self.doubt = None;
+        if self.distrust.is_some() || core.wanted_snapshot.replaces_state() {
+            self.distrust = None;
             core.wanted_snapshot.wish = None;
             log::warn!("{} serves clients again: {reason}", core.config.name);
             core.fault = None;

@@ -124,7 +124,8 @@ impl Joining {
         })
     }
 
-    /// Refuses or holds back a node that can't be a member.
+    /// Refuses or holds back a node that can't be a member. Returns `None` if it may proceed. A
+    /// removed node is also told of its removal.
     fn check_node(&self, core: &mut Core, peer: &Peer) -> Option<Step> {
         let Self { name, address, .. } = self;
         if !name.is_empty() && peer.name != *name {
@@ -167,6 +168,9 @@ impl Joining {
         } else if !peer.member {
             return check_newcomer(core, peer).map(refused);
         }
+
+        // Either this node has recorded the removal, or the node itself remembers that it was a
+        // member, and is none now.
         let way_back = Membership::WAY_BACK;
         Some(refused(format!("the node at {address} was removed from this cluster; {way_back}")))
     }
@@ -239,6 +243,7 @@ impl Joining {
         }
         match earlier {
             Some(earlier) => self.removal.try_remove(core, now, earlier),
+            // This format can't record a replacement. The node asks again once `old` is gone.
             None if !core.latest_format().has(Feature::Replacement) => {
                 self.removal.try_remove(core, now, old)
             }

@@ -56,7 +56,7 @@ impl Rebuild {
         )))
     }
 
-    /// Takes the next step.
+    /// Takes the next step. The reply `Done` allows the node to set its data aside.
     pub fn try_approve(&mut self, core: &mut Core, now: Time) -> Step {
         if core.raft.is_changing() || !core.raft.is_settled(now) {
             return Step::Wait;
@@ -69,6 +69,9 @@ impl Rebuild {
         let named = membership.by_name(&self.name).map(|(node, _)| node);
         // No majority depends on the data of a read replica.
         let needs_data = |&node: &NodeId| !membership.is_read_replica(node);
+        // This finds the member whose data would be given up. `Unwanted` comes from a node that
+        // still runs on its data. If that is no member any more, its removal only has to be
+        // committed.
         let node = match (self.reason, named) {
             (RebuildReason::Unwanted(node), _) if membership.contains(NodeId(node)) => {
                 Some(NodeId(node))
@@ -89,6 +92,8 @@ impl Rebuild {
         if others.len() < majority {
             return refused(format!("the voters are not a majority without {:?}", self.name));
         }
+        // No operator has asked for the rebuild of a damaged node, so all other voters have to
+        // work, and not just a majority.
         let needs_all = self.reason == RebuildReason::Damaged && node.iter().all(needs_data);
         let needed = if needs_all { others.len() } else { majority.min(others.len()) };
         if let Some(step) = self.removal.disks.await_stored(core, now, &others, needed) {

@@ -95,7 +95,8 @@ fn take_step(
     }
 
     // The majority may need a living member until the new one votes. Beside a dead one, a further
-    // voter would only enlarge the majority.
+    // voter would only enlarge the majority. A member that responds still counts as dead if it has
+    // acknowledged nothing in this term, or if its disk is stale.
     let lives = responds && core.raft.durable_at(old).is_some();
     if is_learner && lives && !core.raft.membership().is_read_replica(new) {
         propose_change(core, now, &Change::Promote(new))

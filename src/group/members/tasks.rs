@@ -95,6 +95,8 @@ impl Tasks {
 
     /// Starts to work on a request, on the leader.
     pub fn start(&mut self, core: &Core, now: Time, pending: PendingRequest) {
+        // An administrator's request needs a permission, whereas a node that asks for itself is
+        // exempt.
         let is_invited = pending.claim.calls != Calls::Exempt;
         let member = |name, address, replaces| {
             let removal = Removal::default();

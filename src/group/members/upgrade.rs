@@ -156,8 +156,9 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
     }
 
     let members = || core.raft.membership().iter().map(|(node, _)| node);
-    // Before the proposal, this shows that all disks work. Afterwards, it lets all members mark
-    // their identities before the operator is told.
+    // This waits twice for all members to store the log. Before the proposal, that shows that their
+    // disks work. Afterwards, it lets them write the new format into their identity files before
+    // the operator is told.
     let (index, until) = *progress.awaited.get_or_insert((core.raft.commit(), now + STORE_TIMEOUT));
     if now < until && members().any(|node| core.raft.durable_at(node) < Some(index)) {
         return Step::Wait;
@@ -166,6 +167,7 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
     let programs = members().filter_map(|node| program_of(core, node));
     let to = programs.map(|program| program.reads).fold(from, Format::max);
     let upgrade = progress.proposed.unwrap_or(Upgrade { from, to });
+    // Either there is nothing to raise, or the entry that an earlier call has proposed is applied.
     if upgrade.to <= from {
         return Step::Finished(Reply::Upgrade(upgrade));
     }
@@ -180,6 +182,7 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
         return Step::Finished(Reply::Upgrade(upgrade));
     }
 
+    // All members have to store the node key first.
     if let Some(step) = await_members(core) {
         return step;
     }

@@ -44,7 +44,8 @@ pub struct Applier {
 }
 
 impl Applier {
-    /// Applies committed entries, up to the limit of a turn. Returns whether there are more.
+    /// Applies committed entries, up to the limit of a turn. Returns whether more could be applied
+    /// at once. That excludes entries which wait for a worker thread or for this node's snapshot.
     pub fn apply(
         &mut self,
         core: &mut Core,
@@ -69,6 +70,7 @@ impl Applier {
         let mut work_bytes = 0;
         let mut prefetched = 0;
         while work_bytes < max_bytes && core.raft.has_committed() && !core.fsm.awaits_job() {
+            // A follower pauses while its own snapshot keeps too much memory.
             if core.holds_entries() {
                 core.allowance.paced_until = core.raft.commit();
                 break;
@@ -78,6 +80,7 @@ impl Applier {
             }
             prefetched -= 1;
 
+            // If applying panics, this guard tells which entry it was.
             let _applying = Applying::begin(core.applied.index.next());
             // The events of a resumed entry are the only ones that aren't taken yet.
             let first_event = if resumes { 0 } else { core.fsm.events().len() };
@@ -155,6 +158,7 @@ impl Applier {
             _ => max_bytes,
         };
 
+        // If the write also reads keys, the node that has its request counts the hits and misses.
         let reader = core.writes.get(id).and_then(|write| write.reader.clone());
         if reader.is_some() {
             core.fsm.lookups().begin();
@@ -180,7 +184,9 @@ impl Applier {
         }
 
         if reply.is_none() {
-            core.replay_time.add_work(0, core.fsm.last_work_bytes());
+            // The size of the entry counts only once, when it is finished.
+            let entry_bytes = 0;
+            core.replay_time.add_work(entry_bytes, core.fsm.last_work_bytes());
             self.unfinished = Some(proposal);
         }
         reply
@@ -234,6 +240,8 @@ fn begin(
     };
 
     queues.serve_reads_before(core, now, id, proposal.stamp_ms);
+    // If this node has forwarded the write and has no reply yet, it takes the request back from the
+    // router, and answers it with the result of applying the entry.
     if let Some(origin) = own_forward
         && let Some(reclaimed) = listener.reclaim(origin.number, id)
     {

@@ -94,8 +94,9 @@ impl Backups {
                 backup.pending.push_back(pending);
                 core.out.snapshots.push(SnapshotJob::ReadBackup { connection, last, offset });
             }
+            // The snapshot isn't ready. An empty chunk makes the client ask again.
             (_, BackupStep::Read(_)) => core.reply(ticket, Reply::Backup(Box::default())),
-            (Stage::Copying(SnapshotInfo { last, size_bytes }), _) => {
+            (Stage::Copying(SnapshotInfo { last, size_bytes }), BackupStep::Finish) => {
                 log::info!("{}: backed up {size_bytes} bytes at {last}", core.config.name);
                 // A shard that isn't added yet would bring the time of its empty backup along.
                 let is_listed = core.fsm.standing().is_some_and(|own| own.is_listed());
@@ -141,6 +142,7 @@ impl Backups {
         confirmed: Option<ReadId>,
     ) {
         let failure = own.failure.take();
+        // The loop finds the index again that the next snapshot has to cover. 0 asks for none.
         own.backup_since = Index(0);
         for backup in self.0.values_mut() {
             if let Stage::CatchingUp(read) = backup.stage

@@ -119,6 +119,7 @@ impl OwnSnapshots {
     /// Starts a snapshot if one is due, or if a backup or a follower needs one.
     pub fn start(&mut self, core: &mut Core, now: Time) {
         let newest = self.newest.map_or(Index(0), |newest| newest.last.index);
+        // Once after each new snapshot, this sets the values by which the next one becomes due.
         if self.uncompressed.is_none_or(|(index, _)| index != newest) {
             self.uncompressed = Some((newest, core.fsm.snapshot_bytes()));
             // All nodes have the same log. If they took their snapshots at the same entry, each

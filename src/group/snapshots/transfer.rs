@@ -207,6 +207,7 @@ impl Snapshots {
         for (&node, sending) in &mut self.sending {
             let has_snapshot = !sending.is_repair && !core.raft.needs_snapshot(node);
             if has_snapshot {
+                // No offer is sent. This only keeps `wake_at` from returning a time in the past.
                 sending.offered_at = now;
                 if !sending.has_arrived {
                     sending.has_arrived = true;
@@ -321,6 +322,8 @@ impl Snapshots {
         }
     }
 
+    /// Starts to read the chunk that a follower asks for, of the snapshot that ends at `last`. If
+    /// the follower should get another snapshot, that one is offered in this turn instead.
     fn on_chunk_requested(
         &mut self,
         core: &mut Core,
@@ -353,6 +356,7 @@ impl Snapshots {
             return;
         }
 
+        // While the follower asks for chunks, the offer needn't be repeated.
         sending.offered_at = now;
         core.out.snapshots.push(SnapshotJob::Read { to: from, last, offset });
     }

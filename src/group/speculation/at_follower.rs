@@ -60,7 +60,8 @@ impl Speculation {
         self.open_stack(core, batch).ok()?;
         self.is_in_use = true;
 
-        // The script gets a whole slice, so that it isn't stopped for the time of earlier ones.
+        // A slice is the time that all scripts of a turn share. This script gets a whole one, so
+        // that it isn't stopped for the time of earlier ones. What it uses is deducted afterwards.
         let slice = Rc::clone(&self.stack.as_ref()?.slice);
         let granted = slice_of(core) * if self.attempts.is_warm { 1 } else { COLD_FACTOR };
         let left_in_turn = slice.left.replace(granted);
@@ -116,7 +117,8 @@ impl Speculation {
 
             let mut rows = core.config.short_rows();
             if commands.is_write() {
-                // Only the calls that store a script's source come here, and their reply is OK.
+                // Only the calls that store a script's source come here. They aren't executed, and
+                // get the reply OK. If one would change anything, the leader has to run the script.
                 needs_leader |= !core.fsm.changes_nothing(&commands, at_ms, rows);
                 input = Resume::With(Ok(Reply::Answers(vec![Answer::Value(ok())])));
                 continue;

@@ -97,7 +97,8 @@ impl Speculation {
 
             match result {
                 Ok(reply) => break reply,
-                // The result of the last command may be larger, because nothing follows it.
+                // Only an unfinished batch is stopped for its size. The caller checks the measured
+                // cost of a finished one.
                 Err(_) if super::limits::is_too_large(core, speculative) => {
                     return Some(Tried::TooLarge);
                 }
@@ -115,7 +116,8 @@ impl Speculation {
             }
         };
 
-        if !speculative.is_reliable(&core.fsm, &dry_run.run, core.raft.last().index.0 + 1) {
+        let entry_index = core.raft.last().index.0 + 1;
+        if !speculative.is_reliable(&core.fsm, &dry_run.run, entry_index) {
             return Some(Tried::GivenUp(dry_run.estimate));
         }
         let cost = speculative.changes.cost(dry_run.estimate.reserve);

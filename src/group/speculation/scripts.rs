@@ -113,7 +113,10 @@ impl Speculation {
             .map_err(|stop| refusal(batch, stop))
     }
 
-    /// Serves the needs of the stack, until the batch has its reply or has to wait.
+    /// Runs the batch until it has its reply, or returns `None` if it has to wait for a later turn.
+    ///
+    /// The scripts run on `stack`, a coroutine that suspends with a [`Need`]. Each pass of the loop
+    /// meets that need and resumes it. `running.need` is `None` until the batch has begun.
     fn run(
         &mut self,
         core: &mut Core,
@@ -167,7 +170,8 @@ impl Speculation {
                     }
                     Resume::Begin(batch.commands.clone(), setting)
                 }
-                // Lua may need further turns to free the script's memory.
+                // The script is resumed with an error instead of being dropped, because Lua may
+                // need further turns to free its memory.
                 Some(Need::Turn | Need::Reply(..)) if stopwatch.spent >= limit => {
                     let text = format!(
                         "ERR the script ran for more than {limit:?}, not applied: split its work \

@@ -65,7 +65,9 @@ impl WallClocks {
         }
     }
 
-    /// Sends this node's reading to all voters. As the leader, corrects the offset.
+    /// Sends this node's reading to all voters, and tells the log clock how far it can trust this
+    /// node's wall clock. As the leader, also corrects the offset; a follower's proposal just
+    /// fails.
     pub fn share_and_correct_offset(&mut self, core: &mut Core, now: Now) {
         if !core.fsm.format().has(Feature::ClockOffset) || !core.is_current() {
             return;
@@ -78,10 +80,10 @@ impl WallClocks {
         self.next_at = now.time + INTERVAL;
 
         // Machines without a battery start in 1970.
-        let is_possible = now.wall_ms >= core.config.built_ms;
+        let is_clock_plausible = now.wall_ms >= core.config.built_ms;
         let voters: Vec<NodeId> = core.raft.membership().voters().collect();
         // Each voter follows the agreement, so that the probation survives a change of the leader.
-        if is_possible {
+        if is_clock_plausible {
             for &node in &voters {
                 if node == core.raft.id() {
                     self.on_reading(core, now.time, node, own);
@@ -96,7 +98,7 @@ impl WallClocks {
         let agreed = agreed(core, trusted.iter().copied());
         // A leader whose own clock is far off would otherwise pull log time away from the others.
         let error_ms = agreed.map_or(0, |agreed_ms| own.offset_ms.saturating_sub(agreed_ms));
-        core.clock.ignores_wall = agreed.is_none() && (own.is_doubted || !is_possible);
+        core.clock.ignores_wall = agreed.is_none() && (own.is_doubted || !is_clock_plausible);
         core.clock.wall_error_ms =
             if error_ms.unsigned_abs() > AGREEMENT_MS { error_ms } else { 0 };
 

@@ -131,16 +131,17 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
     }
 
     let has_waited = now.time.since(core.clock.ticked_at) >= tick_interval(core, now);
-    let has_room = core.raft.majority_has_room(now.time);
+    let has_disk_space = core.raft.majority_has_room(now.time);
     // Writes may wait for the memory of the expired keys.
-    let is_urgent = is_key_due && has_room && is_short_of_memory(core);
-    let expires = is_urgent || (is_key_due && has_waited);
-    if !is_read_waiting && !expires {
+    let is_urgent = is_key_due && has_disk_space && is_short_of_memory(core);
+    let is_round_due = is_urgent || (is_key_due && has_waited);
+    if !is_read_waiting && !is_round_due {
         return;
     }
 
+    // One tick is enough for a read. With full disks, a round also has only one.
     let mut count = 1;
-    if expires && has_room {
+    if is_round_due && has_disk_space {
         let work_bytes = std::mem::take(&mut core.backlog.work_since_ticks_bytes);
         let for_writes = (work_bytes / WORK_PER_TICK_BYTES).min(MAX_TICKS as u64) as usize;
         let most = if is_urgent { MAX_TICKS } else { (USUAL_TICKS + for_writes).min(MAX_TICKS) };

@@ -185,7 +185,8 @@ impl WaiterOrder {
             return false;
         }
 
-        // Only the client's own node sees whether it has hung up, so a forwarded attempt goes back.
+        // Only the client's own node sees whether it has hung up. So after a short time a forwarded
+        // attempt is listed to be refused, and its node repeats it if the client is still there.
         let fresh_until = if node.is_some() { attempted_at + FRESH_FOR } else { Time::MAX };
         if now >= fresh_until {
             self.outdated.push(ticket);
@@ -210,6 +211,7 @@ impl WaiterOrder {
 
         waiter.attempt = Attempt::Submitted(number);
         waiter.held_until = None;
+        // The grace has ended, and these older waiters still have no attempt submitted.
         if !missing.is_empty() {
             self.forget_before(connection, &missing);
         }

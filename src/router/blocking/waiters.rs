@@ -57,7 +57,12 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 ///
 /// The two reads also come first if earlier requests are in flight. The client may hang up while
 /// these take long, and an attempt behind them in the log would still take an element.
+///
+/// This is a value of `Waiter::starts_in`, which counts the two reads and the attempt.
 const DELAYED_START: u8 = 3;
+
+/// The value of `Waiter::starts_in` if the first request is the attempt itself.
+const IMMEDIATE_START: u8 = 1;
 
 /// All waiters. A turn visits only those whose keys have changed or whose timers are due.
 #[derive(Debug, Default)]
@@ -152,7 +157,7 @@ impl Waiters {
             seen: EntryId::ZERO,
             nil_at: Time::ZERO,
             looks_at: None,
-            starts_in: if is_delayed { DELAYED_START } else { 1 },
+            starts_in: if is_delayed { DELAYED_START } else { IMMEDIATE_START },
             was_busy: false,
         };
 
@@ -211,6 +216,7 @@ impl Waiters {
         let starts_again = waiter.starts_in > 0 && self.now < ends_at;
         waiter.starts_in = if starts_again { DELAYED_START } else { 0 };
 
+        // An attempt of XREAD also asks for the last ids of its streams, which later attempts use.
         waiter.take_last_ids(&mut reply);
 
         // A refused attempt is repeated, a nil waits for a change, and any other reply is final.
@@ -290,7 +296,7 @@ impl Waiters {
         }
     }
 
-    /// Answers the readers for which an entry has added something.
+    /// Answers the waiters in XREAD for which the entry that was just applied has added something.
     pub fn serve_readers(
         &mut self,
         state: &mut BetweenEntries,

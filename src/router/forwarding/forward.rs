@@ -121,6 +121,8 @@ impl Forwarding {
         let author = has_author.then(|| Author {
             claim: Claim { no_touch, ..pending.claim.clone() },
             run: group.config().run,
+            // The leader may drop its records up to this id, and must execute none of those
+            // requests.
             ended_id: self.expired_id.max(first_waiting - 1),
         });
         if !has_author {
@@ -188,6 +190,7 @@ impl Forwarding {
             if let Some(forwarded) = forwarded_of(&mut clients.connections, sent) {
                 forwarded.last_inquired = forwarded.last_inquired.max(sent.pending.ticket.number);
                 if has_changed {
+                    // New requests of this connection now wait until the forwarded ones have ended.
                     forwarded.path = None;
                 }
             } else {
@@ -217,6 +220,8 @@ impl Forwarding {
         (from, id): (NodeId, u64),
         LeaderReply { mut reply, applied }: LeaderReply,
     ) {
+        // This isn't the reply yet. The leader says that the write is committed, so it waits
+        // longer.
         if matches!(reply, COMMIT_NOTICE) {
             let span = group.config().request_timeout.max(NOTICE_SPAN);
             let is_its_leader = self.sent.get(id).is_some_and(|sent| sent.path.leader == from);
@@ -299,7 +304,8 @@ impl Forwarding {
     }
 
     /// Ends the requests that were sent to leaders of earlier terms, as far as that is possible
-    /// yet. Those that had no effect are queued again. `led_term` is the term of the present path.
+    /// yet. Those that had no effect are queued again, unless a later request of their connection
+    /// may have had one. `led_term` is the term of the present path.
     pub fn settle(&mut self, group: &Group, clients: &mut Clients, led_term: Option<Term>) {
         if self.sent.len() == 0 {
             return;
@@ -352,6 +358,8 @@ impl Forwarding {
             self.sent.restore_deadlines();
         }
 
+        // A write whose entry is committed here doesn't time out, because applying it will give its
+        // reply. That doesn't hold on a node that has stopped serving.
         let committed = group.committed_forwards().take_while(|_| group.serves());
         // One by one, because the failure of a request ends the wait of those behind it.
         for id in self.sent.find_late(now, committed) {

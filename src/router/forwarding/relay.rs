@@ -116,7 +116,8 @@ impl Pathfinder {
         }
 
         let Some(search) = &mut self.search else { return };
-        // A write for a term that is over would be sent again at once, without end.
+        // An offer for a term that is over is dropped. A write on that path would at once count as
+        // not executed, and be sent again without end.
         search.offer.take_if(|offer| offer.path.term < group.applied().term);
         if now < search.ask_at {
             return;

@@ -42,13 +42,16 @@ impl Remote {
             return;
         }
 
+        // The replies that are still to come will take the path of this inquiry.
         self.received.redirect(from, relay, inquiry);
+        // A request that has arrived gets its stored reply again. One that hasn't gets the refusal.
         let refusal = LeaderReply { reply: no_leader(), applied: group.applied() };
         for (id, answer) in self.stored_replies.answer(from, inquiry, &refusal) {
             let reply = PeerMessage::ForwardReply { id, answer };
             outbox.messages.push(relay::address(from, relay, reply));
         }
 
+        // A notice keeps the node from timing out a write that is committed, but not applied yet.
         if !group.fsm().format().has(Feature::CommitNotices) {
             return;
         }

@@ -52,6 +52,7 @@ impl Events {
         if before != *master {
             // node-redis asks again after `+sdown`, and misses the second message.
             pushes.extend(encode(audiences, "+sdown", &format!("master {name} {before}")));
+            // This empty message isn't sent. It only finds the present subscribers of the channel.
             let subscribers =
                 encode(audiences, SWITCH_CHANNEL, "").flat_map(|push| push.to.to_vec());
             self.switches.push(Switch {

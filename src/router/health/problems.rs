@@ -143,7 +143,8 @@ impl Problems {
         found.chain(gone).chain(self.checked.iter().cloned()).collect()
     }
 
-    /// The first problem that applies to a watched member.
+    /// The first problem that applies to a watched member. `awaited` is the entry that the member
+    /// has to store next. Its time is renewed at each look while the member keeps up.
     fn problem_of(
         &self,
         group: &Group,

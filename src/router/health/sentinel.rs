@@ -44,7 +44,8 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// If this node takes no turn for this long, its peers stop naming it.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// A master without a leader dismisses its clients after this time, and this many election timeouts.
+/// A master that has had no leader for this time, and for this many election timeouts, *dismisses*
+/// its clients: it makes them ask the sentinels again.
 const DISMISS_AFTER: Duration = Duration::from_secs(10);
 const DISMISS_AFTER_TIMEOUTS: u32 = 10;
 
@@ -101,8 +102,9 @@ impl Sentinel {
         self.look_at = Time::ZERO;
     }
 
-    /// Looks at the members if that is due, and tells the subscribers about a change. Returns whether
-    /// there is a new directory.
+    /// If a look at the members is due or the leader has changed: chooses the master, reports that
+    /// choice to the other members, and tells the subscribers what has changed. Returns whether it
+    /// has built a new directory, even if that equals the old one.
     pub fn refresh_directory(
         &mut self,
         group: &Group,
@@ -152,7 +154,8 @@ impl Sentinel {
         self.events.forget_master();
     }
 
-    /// Returns the master.
+    /// Returns the master. A leader first replaces an `unfit` master with itself, and any node
+    /// completes a SENTINEL FAILOVER that waits. Both change the choice that this node reports.
     fn choose(
         &mut self,
         group: &Group,
@@ -175,7 +178,7 @@ impl Sentinel {
             return self.named.filter(may_stay).or(raft.leader());
         }
 
-        // A leader that is cut off takes all other nodes for down.
+        // A leader that is cut off must not choose, because all other nodes seem down to it.
         if raft.leader() == Some(raft.id()) && !raft.leads_without_majority(now) {
             self.confirm(raft, self.master().filter(may_stay).unwrap_or(raft.id()), now);
         }
@@ -247,6 +250,7 @@ impl Sentinel {
         self.report_at = now + REPORT_INTERVAL;
     }
 
+    /// Builds the directory, which lists the members as clients are told about them.
     fn describe(
         &self,
         group: &Group,

@@ -21,6 +21,9 @@ const COPIED_BYTES: usize = 16 << 10;
 /// Copying or comparing this many bytes is as much work as a push to one connection.
 const BYTES_PER_STEP: usize = 256;
 
+/// The space that is reserved for the length and the line ends of a bulk string.
+const BULK_FRAMING_BYTES: usize = 16;
+
 /// The connections that subscribe to each name, for each kind of topic.
 #[derive(Debug, Default)]
 pub struct Audiences([BTreeMap<Bytes, BTreeSet<u64>>; 3]);
@@ -111,8 +114,10 @@ impl<'a> Delivery<'a> {
 
         // The frame is an array of the head's parts, the channel and the payload.
         let start = resp2.len();
-        resp2.reserve(head.iter().map(|part| part.len() + 16).sum::<usize>() + body.copy_bytes());
-        resp2.extend([b'*', b'2' + head.len() as u8, b'\r', b'\n']);
+        let head_bytes: usize = head.iter().map(|part| part.len() + BULK_FRAMING_BYTES).sum();
+        resp2.reserve(head_bytes + body.copy_bytes());
+        let part_count = head.len() as u8 + 2;
+        resp2.extend([b'*', b'0' + part_count, b'\r', b'\n']);
         for part in head {
             put_bulk(&mut resp2, part);
         }
@@ -155,7 +160,7 @@ struct Body<'a> {
 
 impl Body<'_> {
     fn size_bytes(&self) -> usize {
-        self.channel.len() + self.payload.len() + 32
+        self.channel.len() + self.payload.len() + 2 * BULK_FRAMING_BYTES
     }
 
     /// The size of the next copy, or 0 if the body has to be shared.

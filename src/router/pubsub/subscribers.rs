@@ -9,7 +9,8 @@
 //! them after the confirmation. `starts.rs` says where that begins.
 //!
 //! A removal never fails. If its event doesn't come in time, it takes effect here at once, and is
-//! repeated until the log has it. A connection that may have missed a message is closed.
+//! repeated until the log has it. A connection that may have missed a message is closed. That
+//! happens at a *gap*, where this node lacks the events of some entries, as after a snapshot.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -133,7 +134,9 @@ impl Subscribers {
         SubscriberCounts { clients, channels, patterns, shard_channels, deliveries }
     }
 
-    /// Takes a client's request. Returns the one that has to be submitted in its place.
+    /// Takes a client's request to subscribe or unsubscribe. Returns the one that has to be
+    /// submitted in its place, or `None` if no topic goes through the log, so that it is answered
+    /// at once.
     pub fn change(
         &mut self,
         group: &Group,
@@ -159,6 +162,7 @@ impl Subscribers {
             return None;
         }
 
+        // This is the number that `send_changes` is about to give to the new request.
         let sequence = self.sequence + 1;
         self.pending.insert(sequence, pending);
         if adds(&replicated) {
@@ -213,7 +217,8 @@ impl Subscribers {
         self.apply(pending, reply);
     }
 
-    /// The rest of [`Self::finish`], once the messages on the removed topics are sent.
+    /// Updates the topics of a request's connection, releases its held messages, and queues the
+    /// reply. The caller has already sent the messages on the topics that the request removes.
     fn apply(&mut self, pending: Pending, reply: Reply) {
         let Pending { ticket, changes, is_collecting, .. } = pending;
         let connection = ticket.connection;
@@ -227,6 +232,7 @@ impl Subscribers {
                 asked.is_live = true;
                 self.audiences.add(&topic, connection);
             } else if asked.number <= ticket.number {
+                // The request removes the topic or has failed to add it, and no later one adds it.
                 topics.remove(&topic);
                 self.audiences.remove(&topic, connection);
             } else if asked.stage != Stage::Confirmed {
@@ -376,7 +382,7 @@ impl Subscribers {
         }
     }
 
-    /// Delivers messages, and ends requests. Moves `wake_at` forward if work is left.
+    /// Delivers messages, and ends requests. Makes `wake_at` earlier if work is left.
     pub fn end_turn(
         &mut self,
         group: &Group,

@@ -116,6 +116,8 @@ impl Router {
             return self.accept_new(now, ticket, request, Claim::OF_NODE);
         }
 
+        // This records the keys of a WATCH. It fails an EXEC unless each watched key that was absent
+        // is known to have stayed absent, which the versions in its guards can't show.
         if !self.clients.watches.admit(ticket, request, claim) {
             return self.clients.reply(&self.group, ticket, Reply::GuardFailed);
         }

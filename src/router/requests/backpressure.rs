@@ -201,7 +201,8 @@ impl Window {
         }
     }
 
-    /// Estimates the size of the reply to the next request.
+    /// Estimates the size of the reply to the next request, and adds what the request writes to
+    /// `written_bytes`.
     #[inline]
     fn forecast_reply(
         &mut self,
@@ -219,7 +220,9 @@ impl Window {
         }
         let Request::Run { batch, .. } = request else { return 0 };
 
-        // Trying a read doubles its work, which a client without a pipeline shouldn't pay.
+        // The estimate may execute a read to measure its reply. That doubles the work, which a
+        // client without a pipeline shouldn't pay. The budget is in rows, the stored elements of
+        // collections, and shrinks as the estimates of this turn use it.
         let tries_reads = !is_first || self.announced.is_some();
         let granted_rows =
             group.config().short_rows().saturating_sub(totals.tried_rows / ESTIMATE_CALLS_PER_TURN);

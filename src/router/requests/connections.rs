@@ -170,8 +170,9 @@ impl Connections {
     pub fn cut_off(&mut self, ticket: Ticket, reply: &Reply) -> Vec<(Ticket, Reply)> {
         let Some(connection) = self.table.get_mut(&ticket.connection) else { return Vec::new() };
 
-        // Another node would repeat a write after any error but BUSY, perhaps behind a later one that
-        // is already on its way here.
+        // The later writes of another node may only be refused with BUSY. After any other error,
+        // that node would repeat them, perhaps behind a still later write that is already on its
+        // way here.
         let reply = match (ticket.source(), reply) {
             (Source::Peer, Reply::Error(ErrorKind::NoLeader, _)) => return Vec::new(),
             (Source::Peer, Reply::Error(ErrorKind::Unknown, _)) => &leader_busy(),

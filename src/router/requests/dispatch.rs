@@ -98,7 +98,8 @@ impl Router {
         }
     }
 
-    /// Tries the first waiting request of a connection. Returns whether it has left the queue.
+    /// Tries the first waiting request of a connection. Returns whether it has left the queue. A
+    /// bundle that is replaced by its writes counts as having left.
     fn dispatch_first(&mut self, now: Now, id: u64, path: Option<Path>) -> bool {
         let Some(connection) = self.clients.connections.get(id) else { return false };
         let Some(first) = connection.first() else { return false };
@@ -114,6 +115,7 @@ impl Router {
         let connection = connections.get_mut(id).expect("the connection has a request");
         let first = connection.waiting_mut().next().expect("the connection has this request");
         let PendingRequest { arrived_at, deadline, .. } = *first;
+        // This restarts the timeout, so that the time behind earlier requests doesn't count.
         start.apply(group, now.time, first);
         let result = match is_unwanted {
             true => Err(NotTaken::Answered(no_leader())),

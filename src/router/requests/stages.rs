@@ -49,7 +49,8 @@ pub fn try_request(
     if source.is_own_client() && view.unsettled.holds_back(&pending.request) {
         return Err(Wait::UnknownWrite.into());
     }
-    // A read also waits in the group, and its BUSY has to reach the follower in time too.
+    // A forwarded read may go on waiting in the group. Its deadline is made earlier, so that a BUSY
+    // reaches the follower before that gives up.
     if source == Source::Peer && reads_of(&pending.request).is_some() {
         pending.deadline = timeouts::gives_up_at(pending.arrived_at, pending.deadline);
     }
@@ -63,11 +64,13 @@ pub fn try_request(
 #[inline(never)]
 fn redirect(group: &Group, now: Time, pending: &mut PendingRequest, view: &mut View) -> Stage {
     let ticket = pending.ticket;
-    let leader = cluster_port::live_leader(group.raft(), now, view.path);
+    let other_leader = cluster_port::live_leader(group.raft(), now, view.path);
     let leads = group.raft().leader() == Some(group.raft().id());
+    // For a while after a MOVED, the connection's later requests are redirected too, so that they
+    // don't overtake the first. That holds even if this node has become the leader meanwhile.
     let since = if leads { pending.arrived_at } else { now };
-    let recent = view.cluster_clients.redirection_at(since, ticket.connection);
-    if leader.is_none() && recent.is_none() {
+    let recent_redirection = view.cluster_clients.redirection_at(since, ticket.connection);
+    if other_leader.is_none() && recent_redirection.is_none() {
         return Ok(());
     }
 
@@ -77,21 +80,21 @@ fn redirect(group: &Group, now: Time, pending: &mut PendingRequest, view: &mut V
     }
     // A transaction after WATCH isn't redirected, and must not overtake a request that was.
     let has_guards = |batch: &Batch| !batch.guards.is_empty();
-    if recent.is_some() && batch_of(&pending.request).is_some_and(has_guards) {
+    if recent_redirection.is_some() && batch_of(&pending.request).is_some_and(has_guards) {
         return Err(Reply::GuardFailed.into());
     }
     let Some(slot) = cluster_port::slot_to_redirect(pending) else { return Ok(()) };
 
-    let leader_address = leader.and_then(|leader| cluster_port::address_of(group, leader));
-    let address = match recent {
-        // The former leader would send the client back here. So it repeats the request at this node,
-        // once the requests that were on their way have arrived.
+    let leader_address = other_leader.and_then(|leader| cluster_port::address_of(group, leader));
+    let address = match recent_redirection {
+        // The former leader would send the client back here. So the MOVED names this node itself,
+        // but only once the client's requests that were on their way have arrived.
         Some(last) if leads && now < last.until => {
             pending.not_before = last.until;
             return Err(Wait::Redirection.into());
         }
         Some(_) if leads => cluster_port::address_of(group, group.raft().id()),
-        _ => leader_address.clone().or(recent.map(|last| last.address.clone())),
+        _ => leader_address.clone().or(recent_redirection.map(|last| last.address.clone())),
     };
     let Some(address) = &address else { return Ok(()) };
 

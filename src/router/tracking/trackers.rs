@@ -58,6 +58,9 @@ const KEYS_PER_TURN: usize = 4096;
 /// With more waiting invalidations, an own write counts as if they named all its keys.
 const SEARCHED_INVALIDATIONS: usize = 64;
 
+/// A push that precedes this request number precedes all replies that aren't sent yet.
+const ALL_UNANSWERED: u64 = 0;
+
 /// The beginnings of an invalidation in RESP2 and in RESP3. The list of its keys follows.
 const RESP2_HEAD: &str = "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";
 const RESP3_HEAD: &str = ">2\r\n$10\r\ninvalidate\r\n";
@@ -271,7 +274,9 @@ impl Trackers {
         (mode.redirect.is_none() && !mode.skips_own).then(|| push_before(write, None))
     }
 
-    /// Makes the invalidations for the events of a turn, or closes all connections after a gap.
+    /// Makes the invalidations for the events of a turn, and shrinks the table if it is too large.
+    /// If this node has missed events or can't follow the log, it doesn't know which keys have
+    /// changed. Then it adds all tracking connections and their REDIRECT targets to `closed`.
     pub fn on_events(&mut self, events: &[Event], closed: &mut Vec<u64>) {
         let events = if self.listens() { events } else { &[] };
         let mut changes = Vec::new();
@@ -279,6 +284,8 @@ impl Trackers {
         let mut is_flushed = false;
 
         // These two describe the last `Event::Writer`, which has caused the events after it.
+        // `skipped` is its connection if that has NOLOOP. `is_own` says that it is the last of
+        // `own_writes`.
         let mut skipped = None;
         let mut is_own = false;
         for event in events {
@@ -335,7 +342,7 @@ impl Trackers {
     fn ticket_of(&mut self, writer: Writer) -> Option<Ticket> {
         match writer {
             Writer::Request { connection, number } => Some(Ticket { connection, number }),
-            Writer::Connection(connection) => Some(Ticket { connection, number: 0 }),
+            Writer::Connection(connection) => Some(Ticket { connection, number: ALL_UNANSWERED }),
             Writer::Forward(id) => self.forwards.remove(&id),
         }
     }
@@ -357,7 +364,8 @@ impl Trackers {
         self.early.push(push_before(ticket, keys.map(|keys| encode_keys(&keys))));
     }
 
-    /// Sends the invalidations that need not wait any more.
+    /// Sends the invalidations whose reads have been answered. Adds the connections to `closed` for
+    /// which too many bytes of invalidations still wait.
     pub fn send(
         &mut self,
         is_subscriber: impl Fn(u64) -> bool,
@@ -378,8 +386,9 @@ impl Trackers {
                         broken_redirect(connection, target)
                     }
                     Some(target) if is_subscriber(target) => push_of(target, keys),
+                    // In RESP2, only a subscriber can get a push.
                     Some(target) => SharedPush { resp2: Bytes::new(), ..push_of(target, keys) },
-                    None => push_before(Ticket { connection, number: 0 }, keys),
+                    None => push_before(Ticket { connection, number: ALL_UNANSWERED }, keys),
                 });
             }
             if *held_bytes > SCARCE_HELD_BYTES {

@@ -76,7 +76,8 @@ impl Scatter {
         }
     }
 
-    /// Sends the commands that have no answer yet, except for those whose slot is moving.
+    /// Sends the commands that have no answer yet, except for those whose slot is moving. If a
+    /// shard no longer serves a slot, the answers of its part stay `None` for the next round.
     async fn run_round(
         &mut self,
         cx: &TaskContext,
@@ -98,6 +99,7 @@ impl Scatter {
         };
         let replies = side_by_side(parts.iter().map(send)).await;
 
+        // The loop continues after an error, because `has_written` has to cover all parts.
         let mut result = Ok(());
         for (part, reply) in parts.into_values().zip(replies) {
             self.has_written |= may_have_run(&reply) && commands[0].is_write();

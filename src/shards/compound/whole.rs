@@ -42,8 +42,8 @@ pub async fn count_or_flush(cx: &TaskContext, request: Request, is_flush: bool) 
             return Err(failure_of(withheld(), has_written));
         }
 
-        let standing = cx.standing();
-        let owners = standing.map.shards.iter().filter(|shard| !shard.slots.is_empty());
+        let shard_state = cx.standing();
+        let owners = shard_state.map.shards.iter().filter(|shard| !shard.slots.is_empty());
         let parts = side_by_side(owners.map(|shard| ask(cx, shard.id, &request))).await;
         has_written |= is_flush && parts.iter().any(may_have_run);
 
@@ -65,7 +65,8 @@ pub async fn count_or_flush(cx: &TaskContext, request: Request, is_flush: bool) 
             return Ok(Reply::Answers(vec![answer]));
         }
 
-        // The shards would only repeat their replies to the flush of a session.
+        // A flush in a session can't be retried: the shards would take it for a duplicate, and
+        // repeat their stored replies without flushing.
         if is_flush && matches!(request, Request::Run { session: Some(_), .. }) {
             return Err(unknown());
         }

@@ -43,7 +43,7 @@ impl Connection {
         }
     }
 
-    /// Gives the client the reply of a shard.
+    /// Gives the client the reply of a shard. A failure also cuts off the client's later writes.
     fn pass_on_reply(
         &mut self,
         ledger: &mut Ledger,
@@ -56,7 +56,8 @@ impl Connection {
 
         let connection_id = pending.ticket.connection;
         let was_blocked = self.block_of(pending.ticket).is_some();
-        // Workers reconnect by themselves, whereas some of them exit on an error.
+        // If the outcome of a blocking command is unknown, its connection is closed. The workers of
+        // job queues reconnect by themselves, whereas some of them exit on an error.
         if was_blocked
             && shard != net.own.id
             && matches!(reply, Reply::Error(ErrorKind::Unknown, _))
@@ -70,7 +71,8 @@ impl Connection {
         }
 
         if Cutoff::is_caused_by(&reply) {
-            // A PUBLISH goes to the first shard, and may announce the write that was redirected.
+            // A MOVED cuts off the writes for all shards. A later PUBLISH goes to the first shard,
+            // and could otherwise announce the write that was redirected.
             let scope = if Moved::of(&reply).is_some() { Scope::All } else { Scope::Shard(shard) };
             self.cut_off(scope, pending, &reply);
         } else {

@@ -148,7 +148,8 @@ impl Coordinator<'_> {
             return Err(map_has_changed());
         }
 
-        // The copy waits until the source has the open move, and so refuses the slots.
+        // The copy waits until the source has the open move, and so refuses the slots. The id of a
+        // move is the revision that opens it, and `decided_at` is 0 while it is open.
         let id = map.revision + 1;
         map.moving = Some(Move { id, source, target, slots: slots.clone(), decided_at: 0 });
         commit(cx, map).await?;

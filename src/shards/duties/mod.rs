@@ -47,7 +47,7 @@ pub struct Duties {
     tasks: BTreeMap<u64, (Duty, Task<()>)>,
     connection_ids: BTreeMap<Duty, u64>,
     reports: Reports,
-    /// The standing for which the probes were last assigned.
+    /// The state of this shard, with its map, for which the probes were last assigned.
     probes_assigned_for: Option<Arc<ShardState>>,
     /// Whether the shard has stored this node's port for clients of Redis Cluster.
     has_named_port: bool,
@@ -151,17 +151,19 @@ impl Duties {
     /// Starts and ends the tasks that probe each shard and renew its deduplication tables, so that
     /// they match the map.
     fn assign_probes(&mut self, net: &Rc<RefCell<Net>>, group: &Group) {
-        let standing = Arc::clone(&net.borrow().own.standing);
+        let shard_state = Arc::clone(&net.borrow().own.standing);
         // With many shards, this would otherwise be a large part of each turn.
-        if self.probes_assigned_for.as_ref().is_some_and(|known| Arc::ptr_eq(known, &standing)) {
+        if self.probes_assigned_for.as_ref().is_some_and(|known| Arc::ptr_eq(known, &shard_state)) {
             return;
         }
-        self.probes_assigned_for = Some(Arc::clone(&standing));
+        self.probes_assigned_for = Some(Arc::clone(&shard_state));
 
         let knows_probes = group.config().program.reads.has(Feature::ShardProbes);
-        let may_probe = knows_probes && net.borrow().is_listed() && standing.map.shards.len() > 1;
+        let may_probe =
+            knows_probes && net.borrow().is_listed() && shard_state.map.shards.len() > 1;
         let is_probed = |shard| {
-            may_probe && standing.map.get(shard).is_some_and(|listed| listed.stage != Stage::Gone)
+            may_probe
+                && shard_state.map.get(shard).is_some_and(|listed| listed.stage != Stage::Gone)
         };
         self.end_all(net, |duty| match duty {
             Duty::Probe(shard) | Duty::KeepDedupTables(shard) => !is_probed(shard),
@@ -171,10 +173,10 @@ impl Duties {
 
         // No two processes may choose the same ids for their deduplication tables.
         let seed = group.raft().seed() ^ group.config().run.0;
-        let shards = standing.map.shards.iter().map(|listed| listed.id);
+        let shards = shard_state.map.shards.iter().map(|listed| listed.id);
         for shard in shards.filter(|&shard| is_probed(shard)) {
             self.start(net, Duty::Probe(shard), async move |cx| probes::probe(cx, shard).await);
-            if shard != standing.id {
+            if shard != shard_state.id {
                 let keep =
                     async move |cx: &TaskContext| upkeep::keep_dedup_tables(cx, shard, seed).await;
                 self.start(net, Duty::KeepDedupTables(shard), keep);
@@ -184,12 +186,12 @@ impl Duties {
 
     fn examine_shard_views(&mut self, net: &Rc<RefCell<Net>>, group: &Group) {
         let shard_views = std::mem::take(&mut net.borrow_mut().shard_views);
-        for (witness, view) in shard_views {
-            // A restored copy has the standing of its original, and other shards may report
+        for (other_shard, view) in shard_views {
+            // A restored copy has the shard state of its original, and other shards may report
             // anything about that original.
             if net.borrow().is_listed() && probes::is_proof(group, &view) {
                 let examine = async |cx: &TaskContext| probes::examine(cx, view).await;
-                self.start(net, Duty::Examine(witness), examine);
+                self.start(net, Duty::Examine(other_shard), examine);
             }
         }
     }

@@ -52,15 +52,19 @@ fn store_result(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<(
     }
 }
 
-/// Returns the survey and the members of a shard.
+/// Probes a shard once, with the newest kind of order that it understands. Returns its answer, the
+/// *survey*, and as much about its members as that kind of order tells.
 async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<(Survey, Members)> {
     let order = Order::Survey(cx.own());
     cx.reach(shard, &order.clone().into(), cx.deadline()).await?;
 
-    let known = cx.net().reported_format(shard);
-    let receiver_reads = cx.net().link(shard).map(|link| link.receiver_reads);
+    let reported_format = cx.net().reported_format(shard);
+    // This is the highest format that the node at the other end of the tunnel can read. It is
+    // `None` for this node's own shard, which needs no tunnel.
+    let receiver_format = cx.net().link(shard).map(|link| link.receiver_reads);
     // A shard that was restored from an old backup may have an older format than at its last answer.
-    let has = |feature| known.min(receiver_reads).is_some_and(|format| format.has(feature));
+    let has =
+        |feature| reported_format.min(receiver_format).is_some_and(|format| format.has(feature));
     if has(Feature::MemberStates) {
         return cx.order(shard, Order::SurveyWithStates(cx.own())).await;
     }
@@ -68,19 +72,19 @@ async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<(Survey, Members)> {
         let (survey, read_replicas) = cx.order(shard, Order::SurveyWithReplicas(cx.own())).await?;
         return Ok((survey, Members { read_replicas, vitals: Vec::new() }));
     }
-    if receiver_reads.is_none_or(|format| format.has(Feature::ShardProbes)) {
+    if receiver_format.is_none_or(|format| format.has(Feature::ShardProbes)) {
         return Ok((cx.order(shard, order).await?, Members::default()));
     }
 
     // A node of version 0.3 has only the report, which is larger and needs a read index.
     let report: Report = cx.order(shard, Order::Report).await?;
-    let testimony = report.standing.map(|theirs| theirs.testimony_on(cx.own()));
+    let view_of_own_shard = report.standing.map(|theirs| theirs.testimony_on(cx.own()));
     let survey = Survey {
         format: Format::V3,
         keys: report.keys,
         memory_bytes: report.memory_bytes,
         limit_bytes: report.limit_bytes,
-        testimony: testimony.unwrap_or_default(),
+        testimony: view_of_own_shard.unwrap_or_default(),
         ..Survey::default()
     };
     Ok((survey, Members::default()))

@@ -59,7 +59,9 @@ impl Reports {
         self.0.borrow_mut().remove(&shard);
     }
 
-    /// Asks a shard for a report, and then sends it each new map for one interval.
+    /// Asks a shard for a report, and sends it the users and functions if its own differ. Then
+    /// sends it each new map for one interval. The first shard is the source of all these, so for
+    /// it only the report and the revision are recorded.
     async fn follow(&self, cx: &TaskContext, shard: ShardId) -> Outcome<()> {
         let report: Report = cx.order(shard, Order::Report).await?;
         let mut revision = report.standing.as_ref().map_or(0, |own| own.map.revision);

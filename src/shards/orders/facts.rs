@@ -59,6 +59,7 @@ pub fn overview(group: &Group) -> Overview {
     Overview { node: group.raft().id().0, own, map, health: Vec::new() }
 }
 
+/// The answer to `Order::Report`: this shard's nodes, map, size and settings.
 pub fn report(group: &Group) -> Report {
     let fsm = group.fsm();
     let users = group.users();
@@ -71,7 +72,7 @@ pub fn report(group: &Group) -> Report {
         keys: group.public_keys(),
         ..Shard::default()
     };
-    let terms = Terms {
+    let shared_settings = Terms {
         format: &fsm.format().to_string(),
         policy: memory.eviction.name(),
         has_password: !users.admits_any_node(),
@@ -85,7 +86,7 @@ pub fn report(group: &Group) -> Report {
         keys: fsm.keys(),
         memory_bytes: fsm.memory_bytes(),
         limit_bytes: memory.bytes,
-        settings: terms.to_string(),
+        settings: shared_settings.to_string(),
         common_hash: fsm.common_hash(),
         has_messages: has_messages(group),
     }

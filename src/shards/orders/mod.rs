@@ -27,7 +27,8 @@ const OUTBOX_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Executes an order that isn't a change.
 pub async fn execute(cx: &TaskContext, order: Order) -> Outcome {
-    // Reports on health must work without a leader, and many probes must cost the shard nothing.
+    // Most orders first wait for a read index, so that their answers are current. These don't:
+    // reports on health must work without a leader, and many probes must cost the shard nothing.
     let is_survey = matches!(
         order,
         Order::Survey(_) | Order::SurveyWithReplicas(_) | Order::SurveyWithStates(_)
