@@ -280,7 +280,8 @@ impl<S: Sockets> Frontend<S> {
         }
     }
 
-    /// Returns the time at which the round began.
+    /// Hands the outputs to their connections, and serves all connections that have work. Returns
+    /// the time at which the round began.
     fn run_round(
         &mut self,
         outputs: impl IntoIterator<Item = Output>,
@@ -289,6 +290,7 @@ impl<S: Sockets> Frontend<S> {
         let shared = &*self.shared;
         let position = self.position;
         let common = shared.members[position].common.lock();
+        // `id` and `now` are placeholders. Both are set before a connection is served.
         let mut cx = Context { id: 0, now: shared.started_at, common, position, shared, host };
 
         for output in outputs {
@@ -321,7 +323,8 @@ impl<S: Sockets> Frontend<S> {
         self.connections.serve(&mut cx);
         cx.common.sample_rate(now);
 
-        // Without this, a busy front end could take the lock again before a visitor wakes up.
+        // Another front end may wait for this lock in `visit_all`. Without a fair unlock, a busy
+        // front end could take the lock again before that one wakes up.
         MutexGuard::unlock_fair(cx.common);
         now
     }

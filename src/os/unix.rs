@@ -183,12 +183,13 @@ pub fn hand_over(path: &Path, dir: &Path) -> io::Result<()> {
     lchown(path, Some(owner.uid()), Some(owner.gid()))
 }
 
-/// Takes the permissions of other users from a directory and from those of its entries that aren't
-/// exempt, where this process owns them.
+/// Makes a directory and its direct entries private, as `chmod go-rwx` does. It skips symbolic
+/// links, the entries whose names are exempt, and everything that this process's user doesn't own.
 ///
-/// A directory *belongs to a group* if the group has permissions for it, and if it has the setgid
-/// bit, or another owner or group than this process. Kubernetes prepares volumes like that, and the
-/// next process may run as another user of the group. So such a group keeps its permissions.
+/// There is one exception. Kubernetes gives a volume to a group, and may run the next process as
+/// another user of that group, who must still reach the data. So the directory's group keeps its
+/// permissions if it has any, and if they look intended: the directory has the setgid bit, or its
+/// owner or group isn't that of this process. A warning then says so.
 pub fn restrict(dir: &Path, is_exempt: fn(&str) -> bool) -> io::Result<()> {
     const SETGID: u32 = 0o2000;
     const GROUP: u32 = 0o070;
@@ -196,8 +197,8 @@ pub fn restrict(dir: &Path, is_exempt: fn(&str) -> bool) -> io::Result<()> {
 
     let found = dir.metadata()?;
     let (user, group) = user_and_group();
-    let is_assigned = found.mode() & SETGID != 0 || (found.uid(), found.gid()) != (user, group);
-    let shared_with = (is_assigned && found.mode() & GROUP != 0).then_some(found.gid());
+    let looks_intended = found.mode() & SETGID != 0 || (found.uid(), found.gid()) != (user, group);
+    let shared_with = (looks_intended && found.mode() & GROUP != 0).then_some(found.gid());
     if let Some(group) = shared_with {
         log::warn!(
             "{} belongs to group {group}, which keeps its access to the data; if that isn't \
@@ -206,7 +207,7 @@ pub fn restrict(dir: &Path, is_exempt: fn(&str) -> bool) -> io::Result<()> {
         );
     }
 
-    let restrict = |path: &Path, found: Metadata| {
+    let make_private = |path: &Path, found: Metadata| {
         let unwanted = if shared_with == Some(found.gid()) { OTHERS } else { GROUP | OTHERS };
         if found.uid() != user || found.is_symlink() || found.mode() & unwanted == 0 {
             return Ok(());
@@ -214,11 +215,11 @@ pub fn restrict(dir: &Path, is_exempt: fn(&str) -> bool) -> io::Result<()> {
         fs::set_permissions(path, Permissions::from_mode(found.mode() & !unwanted))
     };
 
-    restrict(dir, found)?;
+    make_private(dir, found)?;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if !entry.file_name().to_str().is_some_and(is_exempt) {
-            restrict(&entry.path(), entry.metadata()?)?;
+            make_private(&entry.path(), entry.metadata()?)?;
         }
     }
     Ok(())

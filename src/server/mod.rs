@@ -98,6 +98,8 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     settings.check_data_of_redis().map_err(StartError::DataOfRedis)?;
     let started = lifecycle::rebuild::open(&settings)?;
 
+    // A `requirepass` guards the client ports even in a cluster without authentication, so only the
+    // peer port gets a warning then.
     let of_clients = clients.usual.iter().chain(&clients.cashe);
     let unguarded = of_clients.filter(|_| !settings.demands_password()).chain(&nodes);
     for address in unguarded.flat_map(TcpListener::local_addr) {
@@ -120,8 +122,8 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
         result
     });
 
-    // Freeing the keys one by one would take 100 ms per million. They are freed at once when the
-    // process exits.
+    // The tasks in `local` keep the router, and so all data. Freeing the keys one by one would take
+    // 100 ms per million. They are freed at once when the process exits.
     std::mem::forget(local);
     result
 }

@@ -173,11 +173,14 @@ impl Authorizer<'_> {
         Poll::Ready(*self.gate.is_caught_up.get_or_insert(!self.logins.users.is_provisional()))
     }
 
-    /// Decides whether the connection may make a request.
+    /// Decides whether the connection may make a request. `check` tests the permissions of a user,
+    /// and `judgement` says whether the group will test them again. A denial waits until the node
+    /// has tried to catch up: the repeated call may then find newer users.
     pub fn authorize(&mut self, judgement: Judgement, check: Check<'_>) -> Verdict {
         let users = &self.logins.users;
         let login = self.gate.login;
         let user = users.user_of(login);
+        // A node with a `requirepass` serves no data until its cluster requires that password.
         if users.withhold_keys() && user.is_ok() && uses_data(judgement, check) {
             ready!(self.catch_up());
             return Poll::Ready(Err(Denial::KeysWithheld));
@@ -189,18 +192,20 @@ impl Authorizer<'_> {
         let serves_keys = !users.is_provisional() && !users.withhold_keys();
         self.gate.unrestricted_by = (is_unrestricted && serves_keys).then(|| users.hash());
 
-        let is_repeated = matches!(judgement, Judgement::Repeated | Judgement::Message);
+        let is_checked_again = matches!(judgement, Judgement::Repeated | Judgement::Message);
         let mut verdict = user.and_then(check);
-        // Only a request of `default` can wait for the real users, because no other id is known.
-        if users.is_provisional() && is_repeated && (verdict.is_err() || login.user != 0) {
+        // The users are provisional while the node doesn't know those of its cluster. Only a
+        // request of `default`, whose id is 0, can wait in the group for the real ones, because no
+        // other id is known.
+        if users.is_provisional() && is_checked_again && (verdict.is_err() || login.user != 0) {
             ready!(self.catch_up());
             return Poll::Ready(Err(Denial::Loading));
         }
         if verdict.is_err() || needs_current_users(users, judgement) {
             let is_caught_up = ready!(self.catch_up());
-            // The user may have been granted the permission meanwhile. The state that serves the
-            // request will show that.
-            if !is_caught_up && is_repeated && verdict != Err(Denial::NoLogin) {
+            // The node has failed to catch up, so the user may have a permission that it doesn't
+            // know of. The request is passed on, and the group's own check decides.
+            if !is_caught_up && is_checked_again && verdict != Err(Denial::NoLogin) {
                 verdict = Ok(());
             }
         }
@@ -209,7 +214,8 @@ impl Authorizer<'_> {
         Poll::Ready(verdict)
     }
 
-    /// Logs the connection in. After a failure, it keeps the login that it had.
+    /// Logs the connection in. After a failure, it keeps the login that it had. A failure takes two
+    /// calls: the first starts [`FAILED_LOGIN_DELAY`], and the one after that returns the denial.
     pub fn log_in(&mut self, name: &[u8], password: &[u8], scope: LoginScope) -> Verdict {
         // A longer password stays wrong if it is cut off here.
         let password = &password[..password.len().min(MAX_PASSWORD_BYTES + 1)];
@@ -228,17 +234,22 @@ impl Authorizer<'_> {
         let was_delayed = std::mem::take(&mut self.gate.was_delayed);
         // A proxy in front of a cluster without authentication may pass on credentials that are
         // meant for itself.
-        let is_foreign = scope == LoginScope::Request && user.is_none();
+        let may_be_for_proxy = scope == LoginScope::Request && user.is_none();
         let login = match result {
             Ok(login) if user.is_some_and(|user| user.passwords.contains(&hash)) => {
+                // The next login with this password needs no worker to hash it.
                 self.logins.proved.insert(tag, hash);
                 match user {
+                    // As in Redis, such a login stays valid when its password is removed.
                     Some(user) if is_caught_up => Login::lasting(user),
                     _ => login,
                 }
             }
+            // The user accepts a password that isn't its own, as with `nopass`.
             Ok(login) => login,
-            Err(_) if is_foreign && users.login_mode() != LoginMode::Required => Login::ANONYMOUS,
+            Err(_) if may_be_for_proxy && users.login_mode() != LoginMode::Required => {
+                Login::ANONYMOUS
+            }
             Err(denial) if was_delayed => {
                 self.logins.failed += 1;
                 return Poll::Ready(Err(self.logins.unless_loading(denial)));

@@ -198,7 +198,7 @@ impl Connection {
     }
 
     /// The second half of a round: writes, and checks the limits. Returns the time at which the
-    /// connection needs another round even if nothing happens.
+    /// connection needs another round even if nothing happens. Fails if a timeout has expired.
     pub fn end_round(&mut self, cx: &mut Context) -> io::Result<Option<Instant>> {
         self.write(cx)?;
         let jammed_at = self.check_jam(cx)?;
@@ -425,6 +425,7 @@ impl Connection {
     fn receive(&mut self, cx: &mut Context) -> io::Result<bool> {
         let room = self.reserve_input(cx);
         let input = &mut self.pipeline.input;
+        // The count is `None` if nothing has arrived, and 0 at the end of the input.
         let count = match &self.tls {
             Some(tls) if tls.has_client_closed() => Some(0),
             _ => unless_blocked(self.socket.receive(input, room)).unwrap_or_else(|error| {
@@ -466,7 +467,8 @@ impl Connection {
             self.waits.input = None;
             return Ok(());
         }
-        // No more requests will run, but the client may read its replies only after the last one.
+        // No more requests will run. The input is still read and discarded, because the client may
+        // read its replies only after it has sent its whole pipeline.
         if self.pipeline.is_closing {
             self.pipeline.input.clear();
             return Ok(());
@@ -482,6 +484,8 @@ impl Connection {
         }
         self.pipeline.has_requests = !self.pipeline.input.is_empty();
 
+        // A client that still sends is neither a slow reader nor idle, so these timeouts start
+        // again.
         self.waits.output = None;
         self.waits.idle = None;
         // Until the protocol is known, the timeout counts from the first byte.
@@ -514,6 +518,8 @@ impl Connection {
         if !self.has_unsent() {
             return Ok(());
         }
+        // A request has timed out. All that the client has sent before it sees the error has to be
+        // known.
         if self.pipeline.failure.is_unsent() {
             self.read_before_error(cx)?;
         }
@@ -584,7 +590,8 @@ impl Connection {
         self.has_ended = true;
     }
 
-    /// The time at which the connection is closed unless it makes progress.
+    /// Starts and stops the timeouts in [`Waits`]. Returns the time at which the connection is
+    /// closed unless it makes progress.
     fn deadline(&mut self, cx: &Context) -> Option<Instant> {
         let pipeline = &self.pipeline;
         let limits = &cx.common.limits;
@@ -598,6 +605,7 @@ impl Connection {
 
         let has_input = !pipeline.input.is_empty()
             || self.tls.as_ref().is_some_and(|tls| tls.has_partial_record());
+        // If the pipeline has room, the input that is left in it is an incomplete request.
         let is_partial = (has_input && pipeline.has_room(limits))
             || self.tls.as_ref().is_some_and(|tls| tls.is_handshaking());
         let has_unsent = self.has_unsent();

@@ -118,7 +118,9 @@ impl Encryption {
         })
     }
 
-    /// Decrypts the last `count` bytes of the input. Returns false if the client doesn't use TLS.
+    /// Decrypts the last `count` bytes of the input, or gives them to the worker during the
+    /// handshake. Returns false if the client doesn't use TLS. With `--tls=only`, it then also
+    /// queues a refusal.
     pub fn receive(
         &mut self,
         pipeline: &mut Pipeline,
@@ -130,6 +132,7 @@ impl Encryption {
             State::Open(session) => session,
             State::Unknown if input.starts_with(&[FIRST_BYTE]) => self.acceptor.begin()?,
             State::Unknown => {
+                // A joining node may always ask for the address of the peer port without TLS.
                 if self.acceptor.tls.is_only() && !input.starts_with(JOIN_QUESTION.as_bytes()) {
                     self.acceptor.log_refusal("it doesn't use TLS, but --tls=only is set", cx);
                     pipeline.output.buffer = refusal(&std::mem::take(input), 400, ONLY_TLS);

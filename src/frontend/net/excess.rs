@@ -93,6 +93,8 @@ impl Excess {
     /// Continues the handshake, or refuses the first request. Returns whether the client keeps
     /// waiting.
     fn continue_refusal(&mut self, acceptor: Option<&Acceptor>) -> io::Result<bool> {
+        // With TLS, each pass takes the worker's result for the last bytes, and gives it the next
+        // ones, until a request is decrypted. Without TLS, the first bytes are the request.
         let request = loop {
             if let Some(step) = &mut self.step {
                 let Some(Progress { session, data, .. }) = step.take() else { return Ok(true) };

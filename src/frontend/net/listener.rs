@@ -26,6 +26,9 @@ const MAX_QUEUED: usize = 32;
 /// After the thread has accepted a client, it closes sockets for this long.
 const BUSY_TIME: Duration = Duration::from_millis(3);
 
+/// The token of all listening sockets. They need only one, because each pass tries all of them.
+const NEW_CLIENT: Token = Token(0);
+
 const STOP: Token = Token(1);
 
 /// Sockets that the thread will close; `None` while it sleeps, as waking it would save nothing.
@@ -101,11 +104,11 @@ impl Listener {
         let poll = Poll::new()?;
         let mut listeners: Vec<_> = listeners.into_iter().map(TcpListener::from_std).collect();
         for listener in &mut listeners {
-            poll.registry().register(listener, Token(0), Interest::READABLE)?;
+            poll.registry().register(listener, NEW_CLIENT, Interest::READABLE)?;
         }
         let stop = Waker::new(poll.registry(), STOP)?;
 
-        let (queues, ends): (Vec<_>, Vec<_>) =
+        let (queues, receivers): (Vec<_>, Vec<_>) =
             wakes.iter().map(|_| sync_channel(MAX_QUEUED.div_ceil(wakes.len()))).unzip();
         // Each socket holds a clone of its front end's counter, so the references count the
         // clients.
@@ -126,7 +129,7 @@ impl Listener {
         })?;
         let thread = Arc::new(Thread { handle: Some(handle), stop });
         let listener_of = |accepted| Self { accepted, _thread: Arc::clone(&thread) };
-        Ok(ends.into_iter().map(listener_of).collect())
+        Ok(receivers.into_iter().map(listener_of).collect())
     }
 
     /// Takes the next client.

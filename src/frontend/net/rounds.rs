@@ -66,6 +66,7 @@ impl Connections {
     pub fn set_users(&mut self, users: Arc<Users>, cx: &mut Context) {
         let old = Arc::clone(cx.common.logins.users());
         let change = Change { old: &old, new: &users };
+        // These are the connections to which CLIENT TRACKING REDIRECT sends invalidations.
         change.close_targets(cx);
 
         let common = &mut *cx.common;
@@ -83,6 +84,7 @@ impl Connections {
                 && change.revokes(client, &**codec)
             {
                 connection.pipeline.is_closing = true;
+                // A blocked client is closed at once, without waiting for its last reply.
                 client.is_killed |= common.blocked.contains(id);
                 common.woken.push(*id);
             }
@@ -179,6 +181,7 @@ impl Connections {
             result
         };
 
+        // In the first half of the round, all connections read. In the second half, they write.
         while cx.has_budget()
             && let Some(id) = self.deferred.pop_front()
         {
@@ -245,7 +248,8 @@ impl Connections {
     }
 
     /// Closes the connections with the largest buffers, until all buffers fit into their total or a pause
-    /// is enough. Returns the connection to pause, and the time at which it will be closed.
+    /// is enough. A pause is enough for [`OVERFLOW_TIMEOUT`], while the excess is at most the share
+    /// of one client. Returns the connection to pause, and the time at which it will be closed.
     #[inline]
     fn relieve_buffers(&mut self, cx: &mut Context) -> Option<(u64, Instant)> {
         let shared = cx.shared;
@@ -255,14 +259,14 @@ impl Connections {
             return None;
         }
 
-        let mut holders = BinaryHeap::new();
+        let mut largest_first = BinaryHeap::new();
         cx.visit_all(|common| {
             let clients = common.clients.iter();
-            holders.extend(clients.map(|(&id, client)| (client.buffers.total_bytes, id)));
+            largest_first.extend(clients.map(|(&id, client)| (client.buffers.total_bytes, id)));
         });
 
         while cx.buffered_bytes() > total {
-            let (_, id) = holders.pop()?;
+            let (_, id) = largest_first.pop()?;
             if !self.open.contains_key(&id) {
                 // The front end of that connection comes to the same result in its next round.
                 cx.publish_buffered_bytes();

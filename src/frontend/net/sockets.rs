@@ -241,7 +241,8 @@ impl Sockets for TcpSockets {
             if self.events.iter().count() < self.events.capacity() {
                 return Ok(());
             }
-            // The list grows until all sockets fit, so this loop ends however fast clients send.
+            // The list was full, so more sockets may be ready. It grows until all of them fit, so
+            // this loop ends however fast clients send.
             self.events = Events::with_capacity(2 * self.events.capacity());
         }
     }

@@ -21,6 +21,9 @@ use crate::protocol::{Codec, Protocol};
 use crate::request::security::DEFAULT_USER;
 use crate::request::{Command, ErrorKind, Reply, Request};
 
+/// For the budget of a round, checking the logins of this many clients counts as one command.
+const LOGINS_PER_COMMAND: usize = 64;
+
 const NO_OPTIONS: &str = "SET has no options in the text protocol, not applied: start the nodes with \
                           --plain-lines redis if these are options, or with --plain-lines text if \
                           they are a part of the value";
@@ -77,8 +80,9 @@ pub fn http_codec(cx: &mut Context) -> HttpCodec {
     HttpCodec::of_client(limits, Arc::clone(&cx.common.http), is_loopback)
 }
 
-/// Checks the permissions for a request. Returns its reply if it is denied, or is for the front
-/// end.
+/// Checks the permissions for a request. Returns its reply if it is denied, or if the front end
+/// answers it, as it does a login. `None` means that it goes on to the router; its commands are
+/// then shown to the clients of MONITOR.
 pub fn authorize_request(
     request: &Request,
     calls: &Calls,
@@ -86,8 +90,10 @@ pub fn authorize_request(
 ) -> Poll<Option<Reply>> {
     let check = &|user: &User| user.check_request(calls, request);
     let verdict = match request {
-        // A Redis command was authorised when it was planned.
+        // The request needs no permission, or is a Redis command, which was authorised when it was
+        // translated into this request.
         _ if matches!(calls, Calls::Exempt | Calls::One(_)) => return Poll::Ready(None),
+        // The group repeats the check for these. For all others, this is the only one.
         Request::Run { .. } | Request::OpenSession => cx.authorize(Judgement::Repeated, check),
         Request::Login { user, password } => {
             let user = if user.is_empty() { DEFAULT_USER } else { user };
@@ -102,7 +108,7 @@ pub fn authorize_request(
         (Ok(()), Request::Login { .. }) => Some(Reply::Done),
         (Ok(()), Request::Security) => {
             // Counting the anonymous clients visits all of them.
-            cx.spend_commands(cx.shared.connection_count() / 64);
+            cx.spend_commands(cx.shared.connection_count() / LOGINS_PER_COMMAND);
             Some(Reply::Security(Box::new(cx.security())))
         }
         (Ok(()), _) if names_password(request) => {

@@ -110,6 +110,7 @@ impl Pipeline {
         let mut permit = ReadPermit::NotChecked;
         let mut count = 0;
         while self.has_requests && self.has_room(&cx.common.limits) && cx.has_budget() {
+            // The first plain lines wait until it is clear which protocol they belong to.
             if self.lines.is_some() && !self.scan_lines(cx) {
                 break;
             }
@@ -126,6 +127,7 @@ impl Pipeline {
             let bytes_before = self.input.len();
             let decoded = self.decode_one(cx);
             self.failure.note_decoded(bytes_before.saturating_sub(self.input.len()));
+            // A stalled codec decodes nothing even if the input has a complete request.
             self.has_requests =
                 if decoded.is_some() { !self.input.is_empty() } else { self.is_stalled() };
             let Some(decoded) = decoded else {
@@ -189,7 +191,8 @@ impl Pipeline {
         let mut decoded = match self.held.take() {
             Some(request) => Decoded::Request(*request),
             None => {
-                // The command of another client may have had to wait for its authorisation.
+                // All connections share this field. It may still name the command of another
+                // client, which had to wait for its authorisation.
                 cx.common.decoded_command = None;
                 let decoded = match codec.decode_with(&mut self.input, cx) {
                     Ok(decoded) => decoded?,
@@ -198,7 +201,8 @@ impl Pipeline {
                         return None;
                     }
                 };
-                cx.spend(1, before - self.input.len());
+                let commands = 1;
+                cx.spend(commands, before - self.input.len());
                 self.label = cx.count_request(*protocol, &decoded);
                 decoded
             }
@@ -259,7 +263,8 @@ impl Pipeline {
         self.set_reply(Ticket { connection: cx.id, number }, reply, &mut cx.common);
     }
 
-    /// Queues a request for the ordering thread, unless it is paused or can be answered at once.
+    /// Queues a request for the ordering thread, unless CLIENT PAUSE holds it back, or it is a read
+    /// that can be answered at once. In each case, it gets its slot in the order of replies.
     fn submit(
         &mut self,
         mut request: Request,
@@ -302,7 +307,7 @@ impl Pipeline {
             cx.common.blocked.remove(&cx.id);
         }
 
-        let is_next_read = self.replies.unanswered == 0 && reads_of(&request).is_some();
+        let may_skip_turn = self.replies.unanswered == 0 && reads_of(&request).is_some();
         let is_timed = !is_blocked && request.blocking_call().is_none();
         let requested_at = is_timed.then_some(last_active_at);
         let number = self.replies.add_slot(Some(&request), label, requested_at);
@@ -313,11 +318,12 @@ impl Pipeline {
 
         // A read may skip the turn only if no earlier request of the connection is unanswered.
         let follows_read = matches!(permit, ReadPermit::Granted(_));
-        if is_next_read && let Some(reply) = cx.host.read(permit, cx.id, &request, &claim) {
+        if may_skip_turn && let Some(reply) = cx.host.read(permit, cx.id, &request, &claim) {
             self.was_passed_on = false;
             cx.common.count_reply(&reply);
             self.replies.set(number, SlotReply::Reply(reply));
-            // A read such as GET takes hardly longer than reading the clock, so several share one.
+            // A read such as GET takes hardly longer than reading the clock, so several such reads
+            // share one reading.
             if !(follows_read && is_one_quick_read(&request)) {
                 cx.read_clock();
             }
@@ -392,14 +398,18 @@ impl Pipeline {
     }
 
     /// Encodes replies, and uses the last reading of the clock as the time at which their requests
-    /// ended.
+    /// ended. If the codec needs a further request to finish a command, as for KEYS, this submits
+    /// that follow-up. After the last reply, it encodes the error that ends the connection, if
+    /// there is one.
     fn encode_since_reading(&mut self, cx: &mut Context) {
         // One call encodes only a part, because it doesn't look at the budget.
         let part_end = self.output.remaining() + cx.common.limits.output_pause_bytes;
         let pause_bytes = self.pause_bytes(&cx.common.limits).min(part_end);
         let Some((protocol, codec)) = &mut self.codec else { return };
         let begun = cx.now;
-        // A transaction that asks about the use of keys is sent only after the replies to that.
+        // A transaction that asks about the use of keys first sends those questions, and is itself
+        // their follow-up. So it reaches the router here and not in `decode`, and `failure` is told
+        // below.
         let had_transaction = self.failure.has_taken_bytes() && codec.is_in_transaction();
 
         let before = self.output.remaining();
@@ -541,6 +551,7 @@ fn encode_reply(
         false => codec.oldest_request(),
     });
 
+    // A large value isn't copied: the codec encodes only the bytes around it.
     if let Some(value) = large_value(reply)
         && let Some(at) = codec.encode_around(value.len(), &mut output.buffer)
     {

@@ -23,8 +23,11 @@ const SCANNED_BYTES_PER_COMMAND: usize = 64;
 const ONLY_A_SENTINEL: &str = "-ERR this port is only a sentinel: use the port of --listen\r\n";
 
 impl Pipeline {
-    /// Creates the codec for the client's protocol, if enough bytes have arrived to tell.
+    /// Creates the codec for the client's protocol, if enough bytes have arrived to tell. A client
+    /// that can't be served gets a refusal instead, and its connection ends.
     pub(super) fn recognise(&mut self, cx: &mut Context) {
+        // A joining node knows only the client port, and asks there for the address of the peer
+        // port.
         if self.input.starts_with(JOIN_QUESTION.as_bytes()) {
             self.is_closing = true;
             let answer = format!("{JOIN_QUESTION}{}\n", cx.common.peer_address);

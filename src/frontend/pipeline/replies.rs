@@ -117,7 +117,9 @@ impl ReplyQueue {
         self.slots.get(index as usize).is_none_or(|slot| slot.reply.is_some())
     }
 
-    /// Adds a slot and returns its number. `request` is `None` if the codec makes the reply.
+    /// Adds a slot and returns its number. `request` is `None` if the codec makes the reply. The
+    /// slot reserves the expected size of the reply, which limits how many further requests are
+    /// decoded.
     pub fn add_slot(
         &mut self,
         request: Option<&Request>,
@@ -125,24 +127,25 @@ impl ReplyQueue {
         requested_at: Option<Instant>,
     ) -> u64 {
         let mut values = 0;
-        let mut has_names = false;
+        let mut lists_keys = false;
         if let Some(Request::Run { batch, .. }) = request {
             for command in batch.commands.iter().flat_map(Command::steps) {
                 values += match command {
-                    // Changes of subscriptions have short replies, and have to share a commit.
+                    // Changes of subscriptions have short replies. They reserve nothing, so that
+                    // many are decoded together and share a commit.
                     Command::Call(call) if subscriptions::is_change(call) => 0,
                     Command::Get(_) | Command::Peek { .. } => 1,
                     Command::Operation(_) | Command::Call(_) => 1,
                     Command::Many(many) if many.verb() == Verb::Get => many.count(),
                     _ => 0,
                 };
-                has_names |= matches!(command, Command::Scan { .. } | Command::ScanKind { .. });
+                lists_keys |= matches!(command, Command::Scan { .. } | Command::ScanKind { .. });
             }
         }
 
         // Names of keys may be long, and their number isn't known in advance. So no other request
         // of this client is decoded until such a reply is known.
-        let bytes = if has_names { usize::MAX } else { values.saturating_mul(self.value_bytes) };
+        let bytes = if lists_keys { usize::MAX } else { values.saturating_mul(self.value_bytes) };
         let bytes = bytes.min(self.max_reply_bytes);
 
         self.expected_bytes += bytes;

@@ -105,7 +105,8 @@ impl Monitors {
     }
 
     /// Pushes their lines to the monitors of one front end. If another front end has newer users, the
-    /// lines wait, because they may show commands from after the end of a monitor's login.
+    /// lines wait, because they may show commands from after the end of a monitor's login. A
+    /// monitor with too many unfetched lines is closed.
     pub fn fetch(&self, common: &mut Common, is_caught_up: impl Fn() -> bool) {
         if !self.are_any() {
             return;
@@ -120,11 +121,13 @@ impl Monitors {
                 common.kill(id);
                 continue;
             }
+            // The monitor may belong to another front end.
             let Some(client) = common.clients.get_mut(&id) else { continue };
             if client.awaits_catch_up {
                 continue;
             }
 
+            // The catch-up for the waiting lines is over. Newer lines need one of their own.
             let mut due = std::mem::take(&mut lines.waiting);
             if !lines.new.is_empty() {
                 let is_current = is_caught_up();

@@ -62,6 +62,8 @@ impl Credentials {
         let password = match (&flags.password_file, std::env::var_os(PASSWORD_VARIABLE)) {
             (Some(path), _) => {
                 let mut content = Vec::new();
+                // The factor is only a margin, for line ends and so that a password that is too
+                // long is refused instead of cut off.
                 let limit = 2 * MAX_PASSWORD_BYTES as u64;
                 let read =
                     File::open(path).and_then(|file| file.take(limit).read_to_end(&mut content));

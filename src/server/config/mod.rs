@@ -148,6 +148,7 @@ impl TryFrom<Flags> for Settings {
 
         let config = ServerConfig {
             is_named: flags.id.is_some(),
+            // The id 0 stands for an unknown process instance.
             run: Run((os::random_u128() as u64).max(1)),
             name: flags.id.unwrap_or_else(|| "node1".to_owned()),
             advertise,

@@ -4,6 +4,9 @@
 //! own deletes what the [plan](crate::storage::history::retention) doesn't keep. No failure here
 //! reaches the journal: a file that can't be kept is deleted as usual.
 //!
+//! A *gap* is an index up to which a snapshot has replaced the log, so that the history lacks the
+//! entries before it.
+//!
 //! One wrong clock must not make the history look old. So files are deleted by age only while this
 //! node's clock agrees with the cluster's, and a snapshot is as young as either clock has dated it.
 //!
@@ -67,7 +70,8 @@ pub struct Keeper {
 }
 
 impl Keeper {
-    /// Begins to keep the files of a data directory whose journal isn't open yet.
+    /// Begins to keep the files of a data directory whose journal isn't open yet, and starts the
+    /// thread that prunes them. Returns `None` without `--history`, or if the thread can't start.
     pub fn start(disk: &StdDisk, limits: Option<Limits>, segment_bytes: u64) -> Option<Arc<Self>> {
         let folder = disk.root().join(FOLDER);
         let Some(limits) = limits else {
@@ -90,6 +94,8 @@ impl Keeper {
             deleting: Mutex::default(),
         });
 
+        // The thread holds no strong reference while it sleeps, so it exits once the keeper is
+        // dropped.
         let weak = Arc::downgrade(&keeper);
         let run = move || {
             thread::sleep(INTERVAL);
@@ -197,12 +203,14 @@ impl Keeper {
         os::create_dir_like(&self.folder, &self.data_dir)
     }
 
-    /// Lists the files. The subfolder comes last, so that a file that is retired meanwhile is found.
+    /// Lists the segments, snapshots and gaps from which a plan is made: those that the journal
+    /// still uses, and the retired ones. It also forgets the cached headers of files that are gone.
     fn inventory(&self) -> io::Result<Inventory> {
         let mut segments = BTreeMap::new();
         let mut snapshots = BTreeMap::new();
         let mut gaps = Vec::from_iter(self.new_gaps.lock().iter().copied());
 
+        // The subfolder comes last, so that a file that is moved there meanwhile is found.
         for (folder, is_retired) in [(&self.data_dir, false), (&self.folder, true)] {
             let entries = match fs::read_dir(folder) {
                 // The subfolder is created only when it is needed.

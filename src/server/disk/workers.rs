@@ -44,12 +44,13 @@ impl DiskThread {
         let report = &mut |input| self.report(input);
         journal.report_space(report);
 
-        let mut idle_work_at = Instant::now();
+        let mut last_idle_work_at = Instant::now();
         let mut gathering = Gathering::default();
         loop {
             // On a full disk, arriving jobs must not postpone the idle work, which tries to get
             // room.
-            let waited = if journal.is_full() { idle_work_at.elapsed() } else { Duration::ZERO };
+            let waited =
+                if journal.is_full() { last_idle_work_at.elapsed() } else { Duration::ZERO };
             let idle_timeout = journal.idle_timeout().unwrap_or(Duration::MAX);
             match self.queue.recv_timeout(idle_timeout.saturating_sub(waited)) {
                 Ok(job) => {
@@ -58,8 +59,9 @@ impl DiskThread {
                 }
                 Err(RecvTimeoutError::Timeout) => {
                     journal.do_idle_work()?;
-                    idle_work_at = Instant::now();
-                    // After a pause, the earlier clients are no longer expected.
+                    last_idle_work_at = Instant::now();
+                    // After a pause, the next fsync shouldn't wait for the clients of earlier
+                    // batches.
                     gathering = Gathering::default();
                 }
                 Err(RecvTimeoutError::Disconnected) => return journal.close(),

@@ -125,6 +125,8 @@ pub(super) struct EventLoop {
 
 impl EventLoop {
     /// Takes turns until the node has stopped. `tasks` has the tasks that [`Self::start`] has spawned.
+    /// Afterwards, it closes the links and the journal, stores the acknowledged indexes, and
+    /// restarts the process if the node has to start over.
     pub(super) fn run(mut self, tasks: &LocalSet) -> Result<(), StartError> {
         let tasks = Tasks::new(tasks, self.bell.clone());
         let inbox = Rc::clone(&self.inbox);
@@ -148,11 +150,14 @@ impl EventLoop {
 
             let wait = effects.wake_at.map_or(STOP_TIMEOUT, |at| at.since(os::now().time));
             if wait.is_zero() {
-                // Work that takes many turns may only free memory, which glibc would later sort all
-                // at once.
+                // The next turn is due at once, as during long work that may only free memory.
+                // glibc would sort all those freed blocks in one long pause later, so it is made to
+                // sort them now.
                 os::sort_freed_memory();
             }
             self.wait_for_turn(Instant::now() + wait.min(STOP_TIMEOUT), &tasks)?;
+            // The task above has already begun the stop. An error means that it couldn't wait for
+            // signals.
             if let Some(result) = signal.take() {
                 result?;
                 log::info!("{}: stopping", self.settings.name);
@@ -230,7 +235,9 @@ impl EventLoop {
         self.stop_by = Some(Instant::now() + STOP_TIMEOUT);
     }
 
-    /// Passes all inputs to the router and carries out its effects.
+    /// Passes all inputs to the router and carries out its effects. The returned effects still say
+    /// when the next turn is due, and whether the node can exit. Fails if a disk thread or a front
+    /// end has.
     fn turn(&mut self) -> Result<Effects, StartError> {
         let reports: Vec<_> = self.reports.take().into_iter().collect::<Result<_, _>>()?;
 
@@ -238,7 +245,8 @@ impl EventLoop {
         self.restrict_requests();
         self.stop_if_due();
         self.front_ends.take_inputs(&mut self.inputs, &mut self.router.borrow_mut())?;
-        if self.driver.is_waiting() {
+        let has_no_cluster = self.driver.is_waiting();
+        if has_no_cluster {
             self.take_bootstrap_requests();
         }
 
@@ -295,8 +303,8 @@ impl EventLoop {
         self.peers.election_timeout.set(raft.election_timeout());
         self.peers.access.observe(router.group());
 
-        let standing = router.group().fsm().standing();
-        tunnels::dispatch(&self.peers, standing, std::mem::take(&mut effects.tunnels));
+        let shard_state = router.group().fsm().standing();
+        tunnels::dispatch(&self.peers, shard_state, std::mem::take(&mut effects.tunnels));
         drop(router);
 
         for (node, run) in effects.closed_runs.drain(..) {

@@ -108,6 +108,7 @@ impl EventLoop {
             shared,
             inputs: Vec::new(),
             outputs: Vec::new(),
+            // This is the hash of the initial users, with which the front ends start.
             users_hash: 0,
             pinned: None,
             turn_timer: TurnTimer::start(),

@@ -169,7 +169,9 @@ impl IoThreads {
         self.exchange.failure.lock().take().map_or(Ok(()), Err)
     }
 
-    /// Serves reads, and returns their replies. All other inputs move to those of the next turn.
+    /// Serves reads until their replies have used up `room_bytes`, and returns the replies. The
+    /// served reads stay in `inputs`, for their I/O thread to free. All other inputs move to the
+    /// next turn.
     fn serve_reads(
         &mut self,
         inputs: &mut Vec<Input>,
@@ -221,7 +223,8 @@ impl IoThreads {
         mem::swap(inputs, &mut self.waiting);
     }
 
-    /// Gives the outputs of a turn to the threads that they concern.
+    /// Gives the outputs of a turn to the threads that they concern, and renews the threads' view
+    /// of the node. The first call also lets them begin to serve.
     pub fn deliver(&mut self, outputs: impl Iterator<Item = Output>, router: &Router) {
         let mut users = None;
         let mut closes = false;

@@ -33,7 +33,8 @@ impl ClientPorts {
         Ok(Self { usual, cashe, cluster, sentinel })
     }
 
-    /// Opens the ports and creates the front ends.
+    /// Opens the ports and creates the front ends. It starts the threads that accept clients, hash
+    /// passwords, run TLS handshakes and reload the certificate.
     pub fn open(self, config: &ServerConfig) -> Result<Vec<Frontend>, StartError> {
         let Self { usual, cashe, cluster, sentinel } = self;
         let limits = &config.clients;
@@ -77,7 +78,8 @@ impl ClientPorts {
             frontend.set_sentinel_addresses(sentinel_addresses.clone());
             if let Some(tls) = config.tls.clone() {
                 // With a lower priority, no client could connect to a busy node.
-                let worker = Worker::start("tls", || (), frontend.sockets().reporter())?;
+                let keep_priority = || ();
+                let worker = Worker::start("tls", keep_priority, frontend.sockets().reporter())?;
                 frontend.offer_tls(tls, worker);
             }
         }

@@ -1,7 +1,9 @@
 //! The tasks that do the I/O of the node's state machine. They decide nothing.
 //!
-//! One performs its actions, one after the other. Another makes its calls, so that no slow survey
-//! delays them.
+//! One performs its actions, one after the other. Another makes its *calls*, which tell the nodes
+//! of `--join` that this one has data, so that no slow survey delays them. A *survey* asks those
+//! nodes for their identities and stages. A *seed* is the file of data that `cached restore` or
+//! `cached recover` has left for a new cluster.
 
 mod calls;
 mod creation;
@@ -90,6 +92,8 @@ impl Driver {
             if let Err(source) = task.run(joiner).await {
                 let file = task.settings.data_dir.join(SEED).display().to_string();
                 let error = WalError::Io { what: "bootstrap a cluster from it", file, source };
+                // This creates no journal. It reports the error as one of the disk, so that the
+                // process exits.
                 task.journal.begin::<()>(|_| Err(error));
             }
         });
@@ -121,6 +125,7 @@ impl Driver {
         }
     }
 
+    /// Does the I/O of one action. Returns the event that tells the state machine its outcome.
     async fn perform(&self, action: Action, memory: &mut Memory) -> io::Result<Event> {
         match action {
             Action::Sleep(duration) => {

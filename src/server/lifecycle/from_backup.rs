@@ -171,6 +171,8 @@ fn write_cluster(
     };
     let (identity, head) = backup::found(disk, &mut seed, initial_member).map_err(explain)?;
 
+    // Other nodes have to prove the new key from the start. `is_closed` notes that the cluster has
+    // authentication.
     let mut keys = KeyFile::default();
     keys.ring.cluster = cluster.0;
     let term = 0;

@@ -81,13 +81,15 @@ async fn probe_until_new(
             return found;
         }
 
-        // Each invitation lets the other node guess this one's password. This also paces the loop.
+        // Each invitation gives the other node a guess at this one's password, so it is
+        // rate-limited like a login. That delay is also the only pause of this loop.
         wait_for_turn(&peers.access).await;
         if !is_foreign {
             continue;
         }
 
-        // A node that has agreed is asked again, because a write or a crash may have kept it.
+        // A node that has agreed is asked again, because a write or a crash may have kept it in its
+        // old cluster.
         match invite(address, name, peers).await {
             Ok(()) => has_agreed = true,
             Err(error) if is_refusal(&error) => {
@@ -128,7 +130,8 @@ async fn invite(address: &str, name: &str, peers: &Peers) -> io::Result<()> {
     // authentication for it.
     let anonymous = Access::default();
     let prover = if access.users().admits_any_node() { &anonymous } else { access };
-    // The reason that a login gives would read as if the leader were the newcomer.
+    // A failed login advises a newcomer to correct its password. Here the leader logs in, so that
+    // advice would mislead.
     let explain = |error| if is_refusal(&error) { denied(UNPROVED) } else { error };
     let accepts_no_auth = true;
     let (Step::Done, _) = log_in(&mut talk, prover, accepts_no_auth).await.map_err(explain)? else {
@@ -140,7 +143,8 @@ async fn invite(address: &str, name: &str, peers: &Peers) -> io::Result<()> {
     Ok(())
 }
 
-/// Answers the invitation of a leader that has no node key in common with this node.
+/// Answers the invitation of a leader that has no node key in common with this node. If this node
+/// agrees, it restarts as a new node.
 pub async fn answer(
     talk: &mut Conversation,
     hello: &Hello,
@@ -149,13 +153,15 @@ pub async fn answer(
     peers: &Peers,
 ) -> io::Result<()> {
     let access = &peers.access;
+    // Only a member of another cluster can invite.
     if hello.sender.cluster.is_none() || hello.sender.cluster == access.cluster() {
         // Closing the connection with unread bytes could discard the answer.
         talk.receive().await?;
         return talk.fail(NO_COMMON_KEY).await;
     }
 
-    let had_auth = !access.users().admits_any_node();
+    // With authentication, a caller that passes the check has proved a password.
+    let is_proved = !access.users().admits_any_node();
     check_caller(talk, access).await?;
     talk.send(Step::Done).await?;
     let Step::Invitation(name) = talk.receive().await? else { return Err(out_of_turn()) };
@@ -167,7 +173,7 @@ pub async fn answer(
     }
 
     let outcome = match must_move(&peers.own(), &name, &hello.sender) {
-        Ok(true) => consider(hello, source, had_auth, lifecycle, peers),
+        Ok(true) => consider(hello, source, is_proved, lifecycle, peers),
         Ok(false) => Ok(()),
         Err(reason) => Err(reason),
     };

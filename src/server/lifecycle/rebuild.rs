@@ -127,7 +127,8 @@ fn repair(
     os::sync_directory(dir)
 }
 
-/// Asks until a leader agrees, for a node that can't run. Only a repair gives up.
+/// Asks until a leader agrees, for a node that can't run. Only a repair gives up. There is no event
+/// loop yet, so this blocks on a runtime of its own.
 fn await_approval(
     settings: &Settings,
     course: &Course,
@@ -138,6 +139,8 @@ fn await_approval(
     let remembered = keys.addresses.clone();
     let access = Access::new(settings, disk.clone(), keys, Rc::default());
 
+    // The identity may be unreadable too. `member` tells the other node whether the id is the real
+    // one.
     let identity = Identity::load_node(disk);
     let own = Peer {
         node: identity.unwrap_or_else(|| NodeId(os::random_u128())),

@@ -54,7 +54,9 @@ pub async fn ask(
 }
 
 /// Asks the node with this address for clients to approve the rebuild. Version 0.1 names no port
-/// for nodes, and gets ordinary client requests.
+/// for nodes, and gets ordinary client requests. `remembered` has the client addresses of the
+/// members that this node knew. With `accepts_no_auth`, an approval counts even if the other node
+/// proves neither the node key nor the password.
 async fn ask_at(
     address: &str,
     remembered: &[String],
@@ -63,8 +65,9 @@ async fn ask_at(
     access: &Access,
     accepts_no_auth: bool,
 ) -> io::Result<()> {
-    let Some(member) = within(PROBE_TIMEOUT, find_peer_address(address)).await? else {
-        if !accepts_no_auth || has_left(address, "", remembered, access).await {
+    let Some(peer_address) = within(PROBE_TIMEOUT, find_peer_address(address)).await? else {
+        let no_peer_address = "";
+        if !accepts_no_auth || has_left(address, no_peer_address, remembered, access).await {
             return Err(denied("it has proved neither the key nor the password of the node"));
         }
         let mut client = Client::new([address]).with_timeout(PATIENCE);
@@ -82,12 +85,12 @@ async fn ask_at(
         to: None,
     };
     let Opened { mut talk, is_proved, .. } =
-        open(&member, &hello, Intent::Rebuild, access, PATIENCE).await?;
+        open(&peer_address, &hello, Intent::Rebuild, access, PATIENCE).await?;
     if !is_proved {
         if reason == RebuildReason::Damaged {
             return Err(denied("it hasn't proved the node key"));
         }
-        if has_left(address, &member, remembered, access).await {
+        if has_left(address, &peer_address, remembered, access).await {
             return Err(denied(
                 "it was a member of this node's cluster, and has another one now: if that was \
                  restored or recovered, give this node an empty data directory; if it is empty \
@@ -159,7 +162,8 @@ pub async fn has_left(
     old_members::ask(ClusterId(access.ring().cluster), member).await.is_none()
 }
 
-/// Answers a node that has the node key or could be admitted.
+/// The member's side: passes a request for a rebuild on to the leader, and sends its decision back.
+/// The caller has to prove the node key, or pass the check of a newcomer.
 pub async fn answer(
     talk: &mut Conversation,
     hello: &Hello,
@@ -169,7 +173,8 @@ pub async fn answer(
     let access = &peers.access;
     if !is_proved {
         check_caller(talk, access).await?;
-        // The users of this node may be out of date.
+        // The check has used this node's users, which may be out of date. It counts only if they
+        // are still the same after a catch-up.
         let checked = access.users().hash();
         let has_caught_up = access.requests.catch_up().await;
         if !has_caught_up || access.users().hash() != checked {
@@ -179,8 +184,8 @@ pub async fn answer(
     }
     let Step::Rebuild(reason) = talk.receive().await? else { return Err(out_of_turn()) };
 
-    // The leader would remove the member, and so stop the process instance that the cluster has
-    // admitted.
+    // The caller may run on a copy of a live member's directory. The leader would then remove that
+    // member, and so stop the process instance that the cluster has admitted.
     if let Err(refusal) = peers.admit_run(&hello.sender).await {
         let advice = format!("{refusal}: stop that one first, or make this one a node of its own");
         return talk.send(Step::Failed(advice)).await;
@@ -198,7 +203,8 @@ pub async fn answer(
         return send_outcome(talk, outcome).await;
     }
 
-    // The leader removes a running member, so that has to store its role first.
+    // A caller that still runs as a member is removed when the leader approves. Before that, it has
+    // to store whether it is a read replica, so that it joins again in the same role.
     if let RebuildReason::Unwanted(node) = reason
         && hello.sender.program.reads.has(Feature::ReadReplicas)
         && let Some(is_read_replica) = role_of(node, access).await
@@ -207,6 +213,7 @@ pub async fn answer(
         let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
     }
 
+    // The leader decides by the name alone, so a repair also needs the caller to be that member.
     let reply = call(Request::Rebuild { name: hello.sender.name.clone(), reason }).await;
     let is_repair = reason == RebuildReason::Damaged;
     let checked = if is_repair { check_member(&hello.sender, access).await } else { Ok(()) };

@@ -81,7 +81,9 @@ pub(super) fn start_flags(settings: &Settings) -> StartFlags {
     }
 }
 
-/// Takes the steps that were planned for the directory as it was `found`.
+/// Takes the steps that were planned for the directory as it was `found`: cleans it up, locks it,
+/// and loads the identity, the node keys and the data. `way` says whether the node resumes, creates
+/// a cluster, joins one or restores one. `course` says how it then finds its cluster.
 pub(super) fn carry_out(
     settings: &Settings,
     found: &Directory,
@@ -96,7 +98,8 @@ pub(super) fn carry_out(
     let calls = SystemCalls { discard, ..os::file_calls() };
     let disk = StdDisk::open_with(&settings.data_dir, calls).map_err(unusable)?;
     let identity = take_identity(settings, &disk, way, &found.contents)?;
-    if identity.founder && !identity.has_journal {
+    let is_bootstrapping = identity.founder && !identity.has_journal;
+    if is_bootstrapping {
         settings.extras.check_may_bootstrap()?;
     }
     let keys = match way {
@@ -116,6 +119,8 @@ pub(super) fn carry_out(
     let started = load(settings, disk, identity, keys, beginning)?;
 
     let Beginning { course, cluster, .. } = &started.beginning;
+    // A node without a cluster has no data to replace. The mark keeps `--rebuild` from replacing
+    // the data that it is about to copy, at its next start.
     if course.wants_rebuild && cluster.is_none() && !found.is_rebuilt {
         directory::mark_rebuilt(settings).map_err(unusable)?;
     }
@@ -123,7 +128,9 @@ pub(super) fn carry_out(
     Ok(started)
 }
 
-/// Loads or generates the identity, in a directory that is locked by now.
+/// Loads or generates the identity, in a directory that is locked by now. `found` was read before
+/// the lock was taken, so this fails if another process has changed the contents since. A new
+/// identity is saved, except for a restore, which leaves the old files alone for now.
 fn take_identity(
     settings: &Settings,
     disk: &StdDisk,
@@ -158,7 +165,7 @@ fn take_identity(
     }
 }
 
-/// Opens the journal of a node that has a cluster, and builds the group.
+/// Builds the group: from the journal if the node has a cluster, and otherwise with an empty state.
 fn load(
     settings: &Settings,
     disk: StdDisk,
@@ -172,6 +179,7 @@ fn load(
         name: settings.name.clone(),
         client_address: settings.advertise.clone(),
         rebuild: beginning.course.is_rebuilding,
+        // The event loop sets this after each turn.
         member: false,
         read_replica: beginning.course.joins_as_read_replica,
         program: Program::current(),
@@ -183,6 +191,8 @@ fn load(
     let mut journal = None;
     let mut unjoined = None;
     let (recovered, fsm, newest_snapshot) = if let Some(cluster) = identity.cluster {
+        // The voters and the format matter only if this start writes the first entries of a new
+        // cluster.
         let other_voters = Membership::default();
         let opened = recover(settings, &disk, identity, cluster, &other_voters, Format::NEWEST)?;
         journal = Some(opened.wal);

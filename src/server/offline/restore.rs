@@ -189,12 +189,12 @@ impl Recover {
             return Err(format!("{dir} and {other} belong to different clusters: leave one out"));
         }
 
-        let better = best.better_members(&all);
+        let members_ahead = best.better_members(&all);
         if best.is_old_copy(&all) && !self.force {
             return Err(format!(
                 "{dir} is an old copy, which lacks writes that it had acknowledged: recover {}; \
                  only if no better directory is left, add --force",
-                better.as_deref().unwrap_or("another member")
+                members_ahead.as_deref().unwrap_or("another member")
             ));
         }
         check_none_answers(best, &all)?;
@@ -205,7 +205,7 @@ impl Recover {
         let keys = fsm.keys();
         let access = describe_access(fsm.users());
         let later =
-            better.map_or(String::new(), |names| format!(" Later entries were on {names}."));
+            members_ahead.map_or(String::new(), |names| format!(" Later entries were on {names}."));
         let role = if best.is_read_replica() { WAS_READ_REPLICA } else { "" };
         let name = &best.name;
         let index = best.last.index;
@@ -216,6 +216,8 @@ impl Recover {
     }
 }
 
+/// Locks the directory of a stopped member, and reads its identity, the end of its log and its
+/// latest membership, committed or not.
 fn inspect(dir: &Path) -> Result<StoppedMember<'_>, String> {
     let no_member = || format!("{} holds no member's data: check --data-dir", dir.display());
     if !dir.join(Identity::NAME).exists() {

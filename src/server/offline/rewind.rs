@@ -83,18 +83,20 @@ impl Rewind {
         os::prefer_to_be_killed();
 
         let (cluster, history) = progress::show(Stage::ReadingLog, |_| past::open(&self.data_dir))?;
-        let reach = past::describe(&history.reaches());
-        let with_reach = |error: RewindError| match error {
-            RewindError::OutOfReach | RewindError::BeyondEnd(_) => format!("{error}\n{reach}"),
+        let available_range = past::describe(&history.reaches());
+        let explain_rewind = |error: RewindError| match error {
+            RewindError::OutOfReach | RewindError::BeyondEnd(_) => {
+                format!("{error}\n{available_range}")
+            }
             _ => error.to_string(),
         };
         let locate = || history.locate(self.before, self.uncommitted);
-        let target = progress::show(Stage::ReadingLog, |_| locate()).map_err(with_reach)?;
+        let target = progress::show(Stage::ReadingLog, |_| locate()).map_err(explain_rewind)?;
 
         // The list comes before the long work, so that the operator sees a wrong index at once.
-        let writes = history.writes_after(&target).map_err(with_reach)?;
-        // Standard error may be closed, which does the backup no harm.
+        let writes = history.writes_after(&target).map_err(explain_rewind)?;
         let left_out = describe_left_out(self.before, target.last.next(), &writes);
+        // Standard error may be closed, which does the backup no harm.
         let _ = io::stderr().write_all(left_out.as_bytes());
 
         let spare_bytes = (memory::system_bytes() / SPARE_DIVISOR).min(MAX_SPARE_BYTES);
@@ -105,7 +107,7 @@ impl Rewind {
             let on_progress = |applied, total| enter(Stage::Applying { applied, total });
             history.rebuild(&target, has_memory, on_progress)
         });
-        let mut replay = replay.map_err(with_reach)?;
+        let mut replay = replay.map_err(explain_rewind)?;
 
         let temporary = format!("{name}.{}.tmp", std::process::id());
         progress::show(Stage::WritingBackup, |_| replay.write(&folder, cluster, &temporary, &name))
@@ -120,6 +122,7 @@ impl Rewind {
         let text = format!(
             "the backup{shard} is complete: {keys} keys at index {index}, last written at {time}"
         );
+        // The returned text goes to standard output, where it would become a part of the backup.
         if let Folder::Stdout = folder {
             eprintln!("{text}");
             return Ok(String::new());

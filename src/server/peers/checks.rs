@@ -54,7 +54,8 @@ struct DiskCheck {
     durable: Index,
 }
 
-/// Runs until the node stops. `file` is one in the data directory that is written regularly.
+/// Checks the other members, the disk and the certificate, and gives the router the problems, until
+/// the node stops. `file` is one in the data directory that is written regularly.
 pub async fn run(
     router: Rc<RefCell<Router>>,
     peers: Rc<Peers>,
@@ -76,7 +77,9 @@ pub async fn run(
             let check = checks.entry(node).or_default();
             check.probe_if_due(&peers, node).await;
             problems.extend_from_slice(&check.found);
-            if check.has_connected && peers.announced.borrow().contains_key(&node) {
+            let is_linked_both_ways =
+                check.has_connected && peers.announced.borrow().contains_key(&node);
+            if is_linked_both_ways {
                 linked.push(node);
             }
         }
@@ -155,7 +158,8 @@ impl Check {
     }
 }
 
-/// Probes a member. If it answers, this opens the links that a failover needs.
+/// Probes a member. If it answers, this opens the links that a failover needs. Returns the
+/// problems: that it can't be reached, that TLS has failed, or that its host name doesn't resolve.
 async fn check_member(peers: Rc<Peers>, node: NodeId) -> Vec<Problem> {
     let Some(address) = peers.address_of(node) else { return Vec::new() };
     let hello = peers.hello(LinkClass::Urgent, None);
@@ -166,7 +170,7 @@ async fn check_member(peers: Rc<Peers>, node: NodeId) -> Vec<Problem> {
     let problem =
         |severity, warning: Warning| Problem::new([own.node.0, node.0], severity, warning.text());
 
-    let of_link = match dialled.await {
+    let link_problem = match dialled.await {
         Ok((opened, _)) => {
             if !peers.lifecycle.is_stopping() {
                 let links =
@@ -183,8 +187,8 @@ async fn check_member(peers: Rc<Peers>, node: NodeId) -> Vec<Problem> {
         Err(why) => Some(problem(Severity::Broken, warnings::link_down(&own.name, &name, why))),
     };
 
-    let of_name = names::error(&address).map(|why| {
+    let dns_problem = names::error(&address).map(|why| {
         problem(Severity::Warning, warnings::address_unresolved(&own.name, &address, &name, why))
     });
-    of_link.into_iter().chain(of_name).collect()
+    link_problem.into_iter().chain(dns_problem).collect()
 }

@@ -1,5 +1,6 @@
 //! Sends the list of this node's named connections to the other members, from format 4 on. The router
-//! gets it too, because other shards fetch it there.
+//! gets it too, because other shards fetch it there. With these lists, CLIENT LIST on any node
+//! shows the connections that have a name from CLIENT SETNAME.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -31,7 +32,9 @@ fn receivers(group: &Group) -> Vec<NodeId> {
     members.filter(|&node| node != group.raft().id()).collect()
 }
 
-/// Sends the list whenever a name has changed, and regularly while the list isn't empty.
+/// Sends the list to the other members and to the router whenever a name has changed. A list
+/// expires at its receivers, so it is also sent regularly while it isn't empty. The only node of a
+/// cluster without shards sends nothing.
 pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>, shared: Arc<Shared>) {
     let mut pause = PAUSE;
     let mut refresh_at = None;
@@ -52,6 +55,7 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>, shared: Arc<Shar
         }
 
         let clients = shared.named_clients(now);
+        // A longer list is sent less often, so that it takes only a small part of the node's time.
         pause = PAUSE + PAUSE_PER_CLIENT * clients.len() as u32;
         let interval = REFRESH_AFTER.max(pause);
         refresh_at = (!clients.is_empty()).then_some(now + interval);
@@ -60,9 +64,12 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>, shared: Arc<Shar
         router.set_own_clients(Arc::clone(&list));
 
         let message = PeerMessage::Clients(list);
-        let readers = receivers.into_iter().filter(|&to| router.group().may_send(to, &message));
-        let messages = readers.map(|to| (to, message.clone())).collect();
+        let compatible = receivers.into_iter().filter(|&to| router.group().may_send(to, &message));
+        let messages = compatible.map(|to| (to, message.clone())).collect();
         drop(router);
-        peers.dispatch(None, messages, Vec::new());
+
+        let new_addresses = None;
+        let probes = Vec::new();
+        peers.dispatch(new_addresses, messages, probes);
     }
 }

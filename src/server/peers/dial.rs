@@ -176,6 +176,7 @@ pub async fn open(
 }
 
 /// Sends the hello with TLS if that works, and otherwise without, unless the cluster forbids that.
+/// A timeout of the attempt with TLS is an error too, and leads to no second attempt.
 async fn greet(
     found: &[SocketAddr],
     hello: &Hello,

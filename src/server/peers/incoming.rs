@@ -182,6 +182,7 @@ async fn exchange(
     let opening = accept::open(&mut talk, &hello, source, peers);
     let opening = quotas.unproved.run(limit, source, opening).await??;
 
+    // A node of another shard has no node key of this cluster. It proves its shard's key instead.
     if opening.intent == Intent::Tunnel {
         let admission = tunnels::admit(&mut talk, &hello, peers);
         let sender = quotas.unproved.run(limit, source, admission).await??;
@@ -197,6 +198,7 @@ async fn exchange(
         Ok(link.map(|link| (talk, hello, proofs, link)))
     };
     let accepted = stage.run(limit, source, handshake).await??;
+    // Only a link continues. A probe, and a request such as one to join, have been answered by now.
     let Some((talk, hello, proofs, (endpoints, _permit))) = accepted else { return Ok(()) };
 
     receive_messages(talk, &hello, proofs, endpoints, source, peers).await
@@ -267,7 +269,9 @@ async fn receive_messages(
 }
 
 /// Replies to the hello of a node that has passed authentication. Returns `None` if the hello was
-/// only a probe, which asks who is at this address and opens no link.
+/// only a probe, which asks who is at this address and opens no link. A link takes a permit, and
+/// needs the group to admit the sender's process instance. It also makes a node without a cluster
+/// join the sender's. A refusal is sent, and then returned as the error.
 async fn welcome(
     talk: &mut Conversation,
     hello: &Hello,
@@ -275,6 +279,7 @@ async fn welcome(
     peers: &Peers,
     quotas: &ConnectionQuotas,
 ) -> Result<Option<(Endpoints, OwnedSemaphorePermit)>, LinkError> {
+    // A probe needs no permit, so it is answered even if none is left.
     let permit = Arc::clone(&quotas.links).try_acquire_owned().map_err(|_| Refusal::TooMany);
     let with_permit = |link: Option<Endpoints>| link.map(|link| Ok((link, permit?))).transpose();
     let mut checked = peers.check_hello(hello).and_then(with_permit);
@@ -420,7 +425,8 @@ struct LinkReader {
 }
 
 impl LinkReader {
-    /// Passes the messages that have arrived to the inbox.
+    /// Passes the messages that have arrived to the inbox, up to [`TURN_BYTES`] at a time. Fails if
+    /// the connection no longer has the node key or the TLS that the cluster requires.
     fn receive(&mut self, socket: &mut Socket) -> Result<Progress, LinkError> {
         if self.changes.has_changed().unwrap_or(false) {
             self.changes.mark_unchanged();

@@ -132,7 +132,8 @@ impl Link {
         }
     }
 
-    /// Queues a frame. [`Link::flush_queue`] writes it.
+    /// Queues a frame. [`Link::flush_queue`] writes it. If the frame is too large or the queue is
+    /// full, the frame is dropped, except that a short error replaces the reply to a client.
     pub fn send(&self, message: &PeerMessage) {
         let mut state = self.state.borrow_mut();
         if state.closing {
@@ -173,6 +174,8 @@ impl Link {
             encode_frame(&self.endpoints, &shorter, &mut state.output.buffer);
             return;
         }
+        // The router is told of the first loss now, and of all further ones when the queue is
+        // empty.
         state.dropped += 1;
         if state.dropped == 1 {
             self.peers.inbox.submit(Input::LinkLost(self.to));
@@ -302,7 +305,8 @@ impl Link {
         !self.state.borrow().closing
     }
 
-    /// Uses a connection until it breaks, and returns the reason.
+    /// Uses a connection until it breaks, and returns the reason. It writes the queued frames when
+    /// the socket has room, and proves each new node key to the peer.
     async fn use_connection(&self, mut talk: Conversation, address: String, run: Run) -> String {
         let binding = talk.binding();
         let has_tls = talk.has_tls();
@@ -327,6 +331,7 @@ impl Link {
                 (state.queued_bytes() > 0, state.stalled_since)
             };
 
+            // The peer sends nothing on this connection. The socket is read only to notice its end.
             let interest = if has_queued {
                 Interest::READABLE | Interest::WRITABLE
             } else {
@@ -340,7 +345,8 @@ impl Link {
                             return reason;
                         }
                         self.flush(&mut self.state.borrow_mut());
-                        // The socket may take the next piece of a large frame at once.
+                        // The socket may take the next piece of a large frame at once. Without this
+                        // pause, the whole frame would hold up the event loop.
                         self.peers.sockets.next_poll().await;
                     }
                     Err(error) => return error.to_string(),
@@ -352,6 +358,7 @@ impl Link {
                     }
                 }
                 () = sleep_until(stalled_since + patience), if has_queued => {
+                    // The event loop also writes, and may have made progress during the sleep.
                     if self.state.borrow().stalled_since == stalled_since {
                         return format!("it has accepted no data for {patience:?}");
                     }

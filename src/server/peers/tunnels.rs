@@ -1,10 +1,15 @@
 //! The sockets of the tunnels between shards.
 //!
 //! A tunnel uses the port, the TLS and the key exchange of all nodes. But shards share no node key, so
-//! each side signs the binding with the keys of its shard, and checks the other's against the map.
+//! each side signs the *binding*, the secret of this one connection, with the keys of its shard. It
+//! checks the other side's signatures against the map.
 //!
 //! These keys follow from the shard's node key, and the map has only their public halves. An old
 //! node key is retired only when all shards have the new one.
+//!
+//! A node whose map lacks the caller's shard answers with a *dismissal*: a refusal that carries its
+//! signed view of that shard. From it, a shard can learn that it is no longer a part of the
+//! cluster.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -54,21 +59,26 @@ struct Output {
 /// All tunnels of a node.
 #[derive(Default)]
 pub struct Tunnels {
-    standing: RefCell<Arc<ShardState>>,
+    shard_state: RefCell<Arc<ShardState>>,
     outputs: RefCell<BTreeMap<u64, Rc<Output>>>,
     accepted: Cell<u64>,
 }
 
 impl Tunnels {
     fn keys_of(&self, shard: ShardId) -> Vec<Bytes> {
-        self.standing.borrow().map.get(shard).map(|shard| shard.keys.clone()).unwrap_or_default()
+        self.shard_state.borrow().map.get(shard).map(|shard| shard.keys.clone()).unwrap_or_default()
     }
 }
 
-/// Carries out the effects of a turn, after which the node has this standing.
-pub fn dispatch(peers: &Rc<Peers>, standing: Option<&Arc<ShardState>>, events: Vec<(u64, Tunnel)>) {
-    if let Some(standing) = standing {
-        peers.tunnels.standing.borrow_mut().clone_from(standing);
+/// Carries out the effects of a turn. `shard_state` is the state of this node's shard after that
+/// turn.
+pub fn dispatch(
+    peers: &Rc<Peers>,
+    shard_state: Option<&Arc<ShardState>>,
+    events: Vec<(u64, Tunnel)>,
+) {
+    if let Some(shard_state) = shard_state {
+        peers.tunnels.shard_state.borrow_mut().clone_from(shard_state);
     }
 
     let mut outputs = peers.tunnels.outputs.borrow_mut();
@@ -132,7 +142,9 @@ fn submit(peers: &Peers, id: u64, event: Tunnel) {
     peers.inbox.submit(Input::Tunnel(id, Box::new(event)));
 }
 
-/// Opens a tunnel. Returns it with the keys that the receiving node has proved.
+/// Opens a tunnel, and tells the router that it is connected. Returns it with the keys that the
+/// receiving node has proved. If that node answers with a dismissal, this fails, but first gives
+/// the router the view in it, provided that its signature is valid.
 async fn connect(
     peers: &Peers,
     id: u64,
@@ -144,6 +156,7 @@ async fn connect(
     let mut talk = dial::open(address, &hello, Intent::Tunnel, &peers.access, patience).await?.talk;
 
     let binding = talk.channel()?.binding;
+    // The id of a shard is that of its Raft cluster. The dialling shard comes first.
     let shards = [peers.access.ring().cluster, shard];
     talk.send(Step::Signatures(sign(peers, &binding.to_sign(Side::Dialer, shards)))).await?;
 
@@ -171,7 +184,9 @@ async fn connect(
     }
 }
 
-/// Ends the handshake with a sending node. Returns its shard, and the keys that it has proved.
+/// Ends the handshake with a sending node. Returns its shard, and the keys that it has proved. A
+/// shard that isn't in the map gets a dismissal without any check, because the map has no keys for
+/// it.
 pub async fn admit(
     talk: &mut Conversation,
     hello: &Hello,
@@ -207,7 +222,7 @@ pub async fn admit(
 /// Returns this shard's view of a sending shard that isn't in the map. A restored copy reports
 /// none.
 fn dismissal_of(peers: &Peers, sender: ShardId) -> Option<WitnessView> {
-    let own = peers.tunnels.standing.borrow();
+    let own = peers.tunnels.shard_state.borrow();
     let may_report = own.id == peers.access.ring().cluster && own.is_listed();
     let is_stranger = own.map.get(sender).is_none();
     (may_report && is_stranger).then(|| own.testimony_on(sender))
@@ -250,7 +265,8 @@ async fn verify(
     aside(async { Ok(Vec::from_iter(known.filter(has_signed))) }).await
 }
 
-/// Reads and writes frames, for as long as the other shard has one of these keys.
+/// Lets the event loop read and write the tunnel's frames, and waits until it ends. It is ended
+/// once the map has none of these keys for the other shard, or it lacks TLS that is now required.
 async fn carry(
     peers: &Rc<Peers>,
     id: u64,
@@ -278,6 +294,7 @@ async fn carry(
         {
             sleep(CHECK_INTERVAL).await;
         }
+        // The requests in flight get one more interval for their replies.
         submit(peers, id, Tunnel::Leaving);
         sleep(CHECK_INTERVAL).await;
         Err(denied("it lacks the key or the TLS that is now required"))

@@ -126,6 +126,8 @@ impl Write for ToQueue {
     }
 }
 
+/// The log's thread: writes the queued lines one by one, and reopens the file after SIGHUP. A line
+/// that can't be written counts as dropped. Drops are reported once the queue is idle.
 fn write_lines(mut output: Box<dyn Write + Send>, path: Option<PathBuf>) {
     let mut repeats = Repeats::default();
     let mut reported_drops = 0;

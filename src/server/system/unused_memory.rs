@@ -68,27 +68,27 @@ const MAX_SKIPPED: u32 = 31;
 
 /// Returns memory for as long as the node runs, less often if the last attempt had little effect.
 pub async fn return_it(router: Rc<RefCell<Router>>, shared: Arc<Shared>) {
-    let used_time = || {
+    let cpu_time = || {
         let (user, system) = os::processor_times();
         user + system
     };
-    let mut skips = 0;
+    let mut looks_to_skip = 0;
     let mut skipped = 0;
     let mut defragmenter = Defragmenter::default();
     loop {
-        let time_before = used_time();
+        let time_before = cpu_time();
         sleep(INTERVAL).await;
-        let is_busy = used_time() - time_before > INTERVAL / BUSY_SHARE;
+        let is_busy = cpu_time() - time_before > INTERVAL / BUSY_SHARE;
         let before = Footprint::of(&router);
         defragmenter.observe(before);
 
         let is_purge = shared.is_purge_due.swap(false, Relaxed);
         if !is_purge {
             if !has_surplus(before.resident_bytes, before.used_bytes, is_busy) {
-                skips = 0;
+                looks_to_skip = 0;
                 continue;
             }
-            if skipped < skips {
+            if skipped < looks_to_skip {
                 skipped += 1;
                 continue;
             }
@@ -99,8 +99,9 @@ pub async fn return_it(router: Rc<RefCell<Router>>, shared: Arc<Shared>) {
             defragmenter.run(&router).await;
         }
 
+        // The back-off doubles the time between attempts: 1, 3, 7 and so on looks are skipped.
         let is_worth_it = Footprint::of(&router).is_notably_below(before);
-        skips = if is_worth_it { 0 } else { (2 * skips + 1).min(MAX_SKIPPED) };
+        looks_to_skip = if is_worth_it { 0 } else { (2 * looks_to_skip + 1).min(MAX_SKIPPED) };
         skipped = 0;
     }
 }

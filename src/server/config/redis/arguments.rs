@@ -116,10 +116,12 @@ fn redis_flag(args: &[OsString]) -> Result<Option<(Directive, usize)>, String> {
         directive.values.push(value.to_vec());
     } else if !rest.is_empty() {
         // Compose files often have a name and its values in one argument.
-        let parsed = Directive::parse(&args[0].as_encoded_bytes()[2..], Origin::Flag);
+        let without_dashes = &args[0].as_encoded_bytes()["--".len()..];
+        let parsed = Directive::parse(without_dashes, Origin::Flag);
         directive = parsed.ok_or_else(|| directive.explain("the quotes are unbalanced"))?;
     }
 
+    // As in Redis, all arguments up to the next flag are values.
     let mut count = 1;
     for arg in args[1..].iter().map(|arg| arg.as_encoded_bytes()) {
         // A password may begin with dashes.
@@ -131,7 +133,8 @@ fn redis_flag(args: &[OsString]) -> Result<Option<(Directive, usize)>, String> {
         count += 1;
     }
 
-    // Redis' `user` has rules behind the name, and ours has none.
+    // Both programs have `--user`. Redis' flag has ACL rules behind the name, so a name alone is
+    // ours.
     if directive.setting == "user" && directive.words().len() <= 1 {
         return Ok(None);
     }

@@ -37,7 +37,8 @@ fn port_in(directive: &Directive) -> Result<u16, String> {
     Ok(directive.number(0..=u16::MAX.into())? as u16)
 }
 
-/// Sets the addresses for clients and for other nodes.
+/// Sets `--listen` and `--peer-listen` from Redis' `port`, `tls-port` and `bind`, unless our own
+/// settings take precedence. It also completes the addresses of `--join` that have no port.
 pub fn set_addresses(
     flags: &mut Flags,
     directives: &Directives,
@@ -70,8 +71,11 @@ pub fn set_addresses(
     }
     flags.listen = addresses;
 
-    // The other nodes most likely have the same port.
-    if !has_password(&flags.join.join(",")) && elements(&flags.join).next().is_some() {
+    // A list with a password in a URL stays as it is, so that the later check of `--join` refuses
+    // it.
+    let will_be_refused = has_password(&flags.join.join(","));
+    if !will_be_refused && elements(&flags.join).next().is_some() {
+        // The other nodes most likely have the same port.
         flags.join = elements(&flags.join).map(|address| or_port(address, port)).collect();
     }
     Ok(())
@@ -94,6 +98,7 @@ fn hosts_in(bind: &Directive) -> Result<Vec<String>, String> {
             "::*" => "[::]".to_owned(),
             other => with_brackets(other),
         };
+        // This only checks the syntax of the host, so any port will do.
         parse_addresses("bind", &[format!("{host}:0")])
             .map_err(|_| bind.explain(format!("{word:?} is no address or name of a host")))?;
 
@@ -104,7 +109,8 @@ fn hosts_in(bind: &Directive) -> Result<Vec<String>, String> {
     }
 
     if hosts.iter().any(|host| host == "[::]") {
-        // Redis would accept no client of IPv4 there.
+        // Redis accepts only IPv6 at `::`, but our socket there may also accept IPv4. So `bind` has
+        // to ask for both, or the node could be more exposed than Redis was.
         if !hosts.iter().any(|host| host == "0.0.0.0") {
             return Err(bind.explain(
                 "all addresses of IPv6 include those of IPv4 here: add `*`, or name the addresses",
@@ -116,7 +122,7 @@ fn hosts_in(bind: &Directive) -> Result<Vec<String>, String> {
         return Err(bind.explain("it needs an address of this machine"));
     }
 
-    // The first address is the one that other machines are told.
+    // Loopback goes last, because the first address is the one that other machines are told.
     hosts.sort_by_key(|host| is_loopback(host));
     Ok(hosts)
 }
@@ -135,6 +141,7 @@ fn peer_addresses(clients: &[String], port: u16, has_peers: bool) -> Result<Vec<
 }
 
 /// Moves all ports to loopback, as protected mode demands. Returns a warning if that changes one.
+/// Fails if `--join` names another machine.
 pub fn protect(flags: &mut Flags) -> Result<Option<String>, String> {
     const ADVICE: &str =
         "set `requirepass`, or `protected-mode no` if only trusted machines can connect";

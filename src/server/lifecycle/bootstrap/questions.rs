@@ -56,7 +56,8 @@ pub async fn survey(
     answers.into_iter().map(|(_, answer)| answer).collect()
 }
 
-/// Asks every node that an address leads to.
+/// Asks every node that an address of `--join` leads to for its identity and its stage. A host name
+/// or a load balancer may lead to several.
 async fn ask_address(address: String, lifecycle: &Handle, peers: &Peers) -> Answer {
     let mut found = Vec::new();
     let mut errors = Vec::new();
@@ -77,6 +78,8 @@ async fn ask_address(address: String, lifecycle: &Handle, peers: &Peers) -> Answ
     nodes.sort_by_key(|node| node.node);
     nodes.dedup_by_key(|node| node.node);
 
+    // A node that refuses to talk may hold data. So one refusal outweighs the other answers, unless
+    // they have already shown a member of a cluster.
     let is_member = |node: &JoinState| matches!(node.stage, Stage::Joined { .. });
     let refusal = errors.iter().find(|error| error.kind() == io::ErrorKind::PermissionDenied);
     let nodes = match refusal {
@@ -92,7 +95,8 @@ async fn ask_address(address: String, lifecycle: &Handle, peers: &Peers) -> Answ
     Answer { address, nodes, is_proved }
 }
 
-/// Adds the nodes behind one port for clients to `found`.
+/// Adds the nodes behind one client port to `found`. Each connection to it yields the address of a
+/// peer port, at which the node is then asked.
 async fn ask_socket(
     socket: &str,
     lifecycle: &Handle,
@@ -102,6 +106,7 @@ async fn ask_socket(
     let mut asked = BTreeSet::new();
     for _ in 0..CONNECTIONS {
         let Some(address) = within(PROBE_TIMEOUT, find_peer_address(socket)).await? else {
+            // Version 0.1 names no peer port.
             found.push(Reached { node: ask_first_release(socket).await?, is_proved: false });
             break;
         };
@@ -110,12 +115,14 @@ async fn ask_socket(
             continue;
         }
 
-        // The port for clients has answered, so this node must not count as missing.
+        // The client port has answered, so a node is there. Any failure at its peer port therefore
+        // counts as a refusal, and not as an address that can't be reached.
         let refusal = |error: io::Error| match error.kind() {
             io::ErrorKind::PermissionDenied => error,
             _ => denied(explain_failure(&address, &error)),
         };
         let reached = match ask_node(&address, peers).await.map_err(refusal) {
+            // A node that starts from a backup may have no password with which to ask.
             Err(error) if lifecycle.machine().is_restored() => {
                 let node = find_harmless(&address, lifecycle, peers).await.ok_or(error)?;
                 Reached { node, is_proved: false }
@@ -190,7 +197,9 @@ pub async fn answer(
     peers: &Peers,
 ) -> io::Result<()> {
     if !is_proved {
-        // The reason that the caller gets would read as if it were about this node.
+        // A refusal's text is written for the caller, as in "the node's password is wrong". The
+        // error returned here goes to this node's log, where that would seem to blame this node's
+        // password.
         check_caller(talk, &peers.access).await.map_err(|error| match error.kind() {
             io::ErrorKind::PermissionDenied => {
                 denied("it has this node in --join, but has proved no administrator's password")
@@ -200,6 +209,7 @@ pub async fn answer(
     }
 
     let Hello { sender, peer_address, .. } = peers.hello(LinkClass::Urgent, None);
+    // A node without a cluster also sends its `--join` list, which the caller only logs.
     let mut list = String::new();
     if sender.cluster.is_none() {
         list = lifecycle.machine().addresses().join(",").replace(char::is_control, "");

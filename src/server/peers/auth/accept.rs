@@ -43,7 +43,7 @@ const IS_RESTORED: &str =
 const NEEDS_TLS: &str = "the cluster requires TLS between nodes: check --tls-cert, --tls-key and \
                          --tls-ca";
 
-/// Reads the hello of a connection that begins with this byte.
+/// Reads the hello of a connection, after a TLS handshake if its `first` byte begins one.
 pub async fn greet(
     socket: TcpStream,
     first: u8,
@@ -56,7 +56,8 @@ pub async fn greet(
             let explain = |error| denied(format!("TLS failed: {}", tls::explain(&error)));
             Stream::Right(Box::new(accepted.map_err(explain)?.into()))
         }
-        // A node with a certificate always tries TLS first.
+        // This node has no certificate. A caller with one always tries TLS first, and then connects
+        // again without it, unless it requires TLS. So this is no refusal to warn of.
         None if first == tls::FIRST_BYTE => return Err(io::ErrorKind::Unsupported.into()),
         _ => Stream::Left(socket),
     };
@@ -89,7 +90,8 @@ pub struct Opening {
     pub is_proved: bool,
 }
 
-/// Exchanges proofs with the sender of a hello.
+/// Exchanges proofs of the node key with the sender of a hello. A missing proof is no error here:
+/// [`check`] decides what such a caller may do. This node proves its key only to a caller that has.
 pub async fn open(
     talk: &mut Conversation,
     hello: &Hello,
@@ -97,6 +99,8 @@ pub async fn open(
     peers: &Peers,
 ) -> io::Result<Opening> {
     let access = &peers.access;
+    // Version 0.1 knows neither proofs nor intents. It can only open a link, where no key is
+    // demanded.
     if let Some(too_old) =
         hello.sender.program.explain_too_old("it", Feature::NodeKey.first_format())
     {
@@ -156,6 +160,7 @@ pub async fn check(
     let access = &peers.access;
     let binding = talk.binding();
     let has_tls = talk.has_tls();
+    // This is checked anew at each use, because the node keys may change while the handshake waits.
     let is_trusted = || {
         binding.is_some_and(|binding| binding.verify(Side::Dialer, &access.ring(), &proofs))
             || admits_unproved(hello, has_tls, peers)
@@ -175,6 +180,7 @@ pub async fn check(
             refused
         }
         Intent::Join => serve_join(talk, hello, is_proved, source, peers).await.map(|()| None),
+        // The caller asks whether a member of its old cluster still runs. That needs no key.
         Intent::Inspect => {
             let last = access.last_entry.get();
             let cluster = hello.sender.cluster;
@@ -190,6 +196,7 @@ pub async fn check(
             let caller = Caller { hello, source, intent, is_proved };
             peers.lifecycle.answer(talk, caller, peers).await.map(|()| None)
         }
+        // A tunnel has its own admission, and never gets here.
         Intent::Tunnel => Err(out_of_turn()),
     }
 }
@@ -230,7 +237,8 @@ async fn serve_join(
         let name = if sender.name.is_empty() { &sender.client_address } else { &sender.name };
         log::info!("admitted the newcomer {name:?} from {source}");
 
-        // The leader's probe has to find the key on the newcomer.
+        // The newcomer confirms that it has stored the key. The request has to wait for that,
+        // because the leader then probes the newcomer, and expects a proof of the key.
         let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
         if access.users().key_epoch != epoch {
             return talk.fail("the node key has changed during the admission").await;
@@ -263,6 +271,8 @@ async fn take_ring(
     if needs_password {
         // The sender could be an attacker that is guessing this node's password.
         enrol::wait_for_turn(access).await;
+        // This node logs in at the sender, as a newcomer does. That makes the sender prove the
+        // password.
         let accepts_no_auth = false;
         enrol::apply(talk, access, accepts_no_auth).await?;
     } else {

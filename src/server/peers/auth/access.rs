@@ -137,14 +137,18 @@ impl Access {
         }
     }
 
-    /// Follows the replicated state, after each turn.
+    /// Copies what handshakes need from the group, after each turn: the last entry, the users, and
+    /// the terms whose leaders may deliver node keys. Once the cluster's format has node keys, it
+    /// also begins to demand them. Open connections are checked again if that or the rule for TLS
+    /// changes.
     pub fn observe(&self, group: &Group) {
         let users = group.users();
         let raft = group.raft();
         self.last_entry.set(raft.last());
         self.awaited_password.set(group.awaited_password());
 
-        // The entry that adds a learner may be lost. Then no leader tells it of later terms.
+        // A learner counts only once its entry is applied. If that entry were lost, no leader would
+        // tell it of later terms, and it would refuse their keys for ever.
         let is_member = raft.applied_membership().contains(raft.id())
             || raft.membership().get(raft.id()).is_some_and(|own| own.voter);
         // A leader refuses all delivered key rings. Any other member accepts those of earlier

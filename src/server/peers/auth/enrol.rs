@@ -83,7 +83,7 @@ pub async fn apply(
 }
 
 /// Proves the password of this node. Returns the step that follows, and whether the other node has
-/// proved the password too, which it has to without `accepts_no_auth`.
+/// proved the password too. It is an error if it hasn't, unless `accepts_no_auth` is set.
 pub async fn log_in(
     talk: &mut Conversation,
     access: &Access,
@@ -106,6 +106,7 @@ pub async fn log_in(
 
     let (answers, password) = match (talk.receive().await?, password) {
         (Step::Answers(answers), Some(password)) => (answers, password),
+        // The other node asks for no password, and has gone on to its next step.
         (step, _) if accepts_no_auth => return Ok((step, false)),
         _ => return talk.fail(UNPROVED).await,
     };
@@ -174,6 +175,8 @@ pub async fn wait_for_turn(access: &Access) {
     sleep(DELAY).await;
 }
 
+/// Decides whether the caller of [`log_in`] has to prove a password, and checks that password. An
+/// unknown user, or one without `+join`, has no hashes, and so fails like a wrong password.
 async fn check_application(
     talk: &mut Conversation,
     access: &Access,
@@ -202,6 +205,8 @@ async fn check_application(
         return Ok(());
     }
 
+    // The cluster needs no password, but one has to stand in for the missing certificate, or the
+    // caller wants this node to prove it. That works only if both sides have one.
     if hashes.is_empty() || shares.is_empty() {
         return talk.fail(if lacks_certificate { NO_PROOF } else { UNPROVED }).await;
     }

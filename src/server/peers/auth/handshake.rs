@@ -119,7 +119,10 @@ impl Conversation {
         within(self.patience, read).await
     }
 
-    /// Opens the channel: by answering this challenge, or else by sending one.
+    /// Opens the encrypted channel by an X25519 exchange, and returns the secret of the connection.
+    /// The challenge is the accepting node's public key, and the response is the dialling node's.
+    /// The dialling node passes the `challenge` that it has received; the accepting node passes
+    /// `None`, and sends one.
     pub async fn exchange_keys(
         &mut self,
         hello: &Hello,

@@ -26,7 +26,9 @@ use crate::server::system::os;
 /// The time between two looks at the group.
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// Runs for as long as the node does.
+/// Polls the group for work on the node keys, for as long as the node runs. A leader *visits* nodes
+/// to deliver its ring, with at most one task for each, or changes its own ring. Every node also
+/// keeps in its key file what it would need for a rebuild.
 pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>) {
     let mut visits: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
     loop {
@@ -41,17 +43,19 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>) {
             }
         }
 
-        let mut made = None;
+        let mut made_change = None;
         let updated = peers.access.update(|file| {
             record_for_rebuild(file, router.borrow().group());
+            // The update may have waited for a lock. The change is valid only for the ring that the
+            // group saw.
             if let Some(KeyWork::Change(change, term, stamp)) = work
                 && file.ring.stamp == stamp
             {
                 file.ring.change(change, term, os::random_key());
-                made = Some(change);
+                made_change = Some(change);
             }
         });
-        match (updated.await, made) {
+        match (updated.await, made_change) {
             (Err(why), _) => peers.log_rate_limited(peers.own().name, log::Level::Warn, &why),
             (_, Some(KeyChange::Draw(_))) => log::info!("generated a new node key"),
             (_, Some(KeyChange::Retire)) => log::info!("all members have the new node key"),
