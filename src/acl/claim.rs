@@ -259,7 +259,8 @@ impl User {
         self.commands().any(|command| writes(command) || publishes(command))
     }
 
-    /// Checks that the user has the permissions that a request needs.
+    /// Checks that the user has the permissions that a request needs. `calls` names the Redis commands
+    /// that the client sent. Without one, the request is checked as the closest command.
     pub fn check_request(&self, calls: &Calls, request: &Request) -> Result<(), Denial> {
         let needed: &Declaration = match (request, calls) {
             (Request::Run { batch, .. }, _) => return self.check_batch(calls, batch),
@@ -295,6 +296,10 @@ impl User {
         self.check_command(needed)
     }
 
+    /// Checks the permissions for the channels, commands and keys of a batch, including watched keys.
+    ///
+    /// One Redis command can become several commands of the batch: MGET becomes a `Get` for each key.
+    /// The user then needs the permission for MGET, which `calls` names, and not the one for GET.
     fn check_batch(&self, calls: &Calls, batch: &Batch) -> Result<(), Denial> {
         // Channels come first, because even an unrestricted user may lack some.
         for step in batch.commands.iter().flat_map(Command::steps) {
@@ -306,10 +311,11 @@ impl User {
             return Ok(());
         }
 
-        // Each Redis command that the client has called covers the next `count` commands of the batch.
+        // In order, each Redis command has produced the next `count` commands of the batch.
+        const WHOLE_BATCH: u32 = u32::MAX;
         let mut rest = &batch.commands[..];
         let calls = match calls {
-            Calls::One(command) => &[(*command, u32::MAX)][..],
+            Calls::One(command) => &[(*command, WHOLE_BATCH)][..],
             Calls::Many(calls) => calls,
             Calls::Implied | Calls::Exempt => &[],
         };
@@ -319,11 +325,12 @@ impl User {
             rest = later;
         }
 
-        // The remaining commands are authorised by their effects.
+        // No Redis command is named for the rest, as in a request of another protocol. Each of these
+        // needs the permission for the Redis command with the same effect.
         self.check_effects(rest, &[])?;
-        let inspects = false;
+        let only_inspects = false;
         for command in rest {
-            self.check_keys(command, inspects)?;
+            self.check_keys(command, only_inspects)?;
         }
 
         for guard in &batch.guards {
@@ -344,8 +351,8 @@ impl User {
         }
 
         // STRLEN and WATCH read a value, but don't reveal it.
-        let inspects = matches!(call.keys, [keys] if keys.access == Access::INSPECT);
-        commands.iter().try_for_each(|command| self.check_keys(command, inspects))
+        let only_inspects = matches!(call.keys, [keys] if keys.access == Access::INSPECT);
+        commands.iter().try_for_each(|command| self.check_keys(command, only_inspects))
     }
 
     /// Checks that the user may run the Redis commands that have the same effects as these
@@ -365,14 +372,15 @@ impl User {
         })
     }
 
-    /// Checks the access to each key of a command. With `inspects`, a command that declares no access
-    /// of its own needs only [`KeyAccess::INSPECT`].
-    fn check_keys(&self, command: &Command, inspects: bool) -> Result<(), Denial> {
-        let mut needed = if inspects { KeyAccess::INSPECT } else { meaning_of(command).1 };
+    /// Checks the access to each key of a command. `only_inspects` says that the client won't see the
+    /// values, as with STRLEN, so [`KeyAccess::INSPECT`] is enough. It doesn't affect an `Operation` or
+    /// a `Call`, which declare the access to each of their keys.
+    fn check_keys(&self, command: &Command, only_inspects: bool) -> Result<(), Denial> {
+        let mut needed = if only_inspects { KeyAccess::INSPECT } else { meaning_of(command).1 };
         match command {
             Command::When { tests, then } | Command::Chain { tests, then } => {
                 tests.iter().try_for_each(|test| self.check_key(&test.key.name, needed))?;
-                then.iter().try_for_each(|step| self.check_keys(step, inspects))
+                then.iter().try_for_each(|step| self.check_keys(step, only_inspects))
             }
             Command::Operation(operation) => operation
                 .accesses()
@@ -384,6 +392,7 @@ impl User {
                 let mut keys = call.named_keys().iter();
                 keys.try_for_each(|(key, access)| self.check_key(&key.name, (*access).into()))
             }
+            // If one pattern permits the prefix that all keys share, they needn't be checked one by one.
             Command::Many(many) if self.has_keys_with_prefix(many.common_prefix(), needed) => {
                 Ok(())
             }

@@ -106,6 +106,7 @@ impl User {
         match rule {
             Rule::Enable(is_on) => self.is_on = *is_on,
             Rule::Reset => {
+                // The id and `times_off` stay, because they decide which earlier logins are valid.
                 let new = Self::new(self.id, std::mem::take(&mut self.name));
                 *self = Self { times_off: self.times_off, ..new };
             }
@@ -136,6 +137,7 @@ impl User {
                 self.exceptions = Vec::new();
             }
             Rule::Commands(permits, target) => {
+                // The last matching exception wins, so a repeated target moves to the end.
                 self.exceptions.retain(|(_, known)| known != target);
                 self.exceptions.push((*permits, target.clone()));
             }

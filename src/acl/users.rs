@@ -275,7 +275,8 @@ impl Users {
         self.changed_in(Format::NEWEST, index, change)
     }
 
-    /// Returns the users after the entry at `index`, or why its change is invalid.
+    /// Returns the users after the entry at `index`, or why its change is invalid. The index becomes
+    /// the id of a new user, or the new `key_epoch`, which makes the leader generate a node key.
     pub fn changed_in(
         &self,
         format: Format,
@@ -318,7 +319,7 @@ impl Users {
             new.key_epoch = index;
         }
 
-        new.seal();
+        new.update_hash_and_size();
         if new.users.len() > MAX_USERS || new.size_bytes > MAX_BYTES {
             return Err(format!("a cluster can have {MAX_USERS} users with 1 MiB: delete some"));
         }
@@ -335,6 +336,8 @@ impl Users {
     }
 
     /// Applies rules to a user. If there is none of this name, it is created with the id `new_id`.
+    ///
+    /// An error can leave `self` partly changed. Callers work on a new copy, which they then discard.
     fn set_user(&mut self, new_id: u64, name: &str, rules: &[Rule]) -> Result<(), String> {
         use Rule::{AddPassword, NoPassword, RemovePassword, Reset, ResetPasswords};
 
@@ -379,7 +382,7 @@ impl Users {
     }
 
     /// Computes the hash and the size. The size leaves out the counts, so that `off` always fits.
-    fn seal(&mut self) {
+    fn update_hash_and_size(&mut self) {
         let encoded = self.encoded();
         let counts_bytes = if self.has_times_off() { 8 * self.users.len() } else { 0 };
         self.hash = digest(&encoded).max(1);
@@ -390,7 +393,7 @@ impl Users {
     /// node key.
     pub(crate) fn with_key_epoch(&self, key_epoch: u64) -> Self {
         let mut new = Self { key_epoch, ..self.clone() };
-        new.seal();
+        new.update_hash_and_size();
         new
     }
 }
@@ -420,7 +423,7 @@ impl Wire for Users {
 
         if !matches!(users.first(), Some((0, name, _)) if name == DEFAULT_USER)
             || !users.is_sorted_by(|(id, ..), (next_id, ..)| id < next_id)
-            || flags > REQUIRES_TLS + HAS_TIMES_OFF
+            || flags & !(REQUIRES_TLS | HAS_TIMES_OFF) != 0
             || users.len() > MAX_USERS
             || users.iter().any(|(_, _, rules)| rules.len() > MAX_RULES)
         {
@@ -440,7 +443,7 @@ impl Wire for Users {
         new.is_password_optional = is_password_optional;
         new.had_password = had_password;
         new.requires_tls = flags & REQUIRES_TLS != 0;
-        new.seal();
+        new.update_hash_and_size();
         Ok(new)
     }
 }

@@ -15,7 +15,7 @@ use crate::request::{Answer, Command, Key, Request};
 
 /// Takes the answers to a request that precedes a transaction. Returns the next one, or the transaction.
 pub fn resume(mut before: Box<BeforeExec>, answers: &[Answer], state: &mut State) -> Step {
-    let next = match before.stage {
+    let search_from = match before.stage {
         UsageStage::FirstRead => {
             // A follower may forward the first read, so only a second one is sure to wait until
             // this node has applied the connection's earlier commands.
@@ -35,7 +35,7 @@ pub fn resume(mut before: Box<BeforeExec>, answers: &[Answer], state: &mut State
         }
     };
 
-    if let Some((position, query)) = before.exec.usage_query_from(next) {
+    if let Some((position, query)) = before.exec.usage_query_from(search_from) {
         let request = Request::Usage(query.key.clone());
         state.calls = Calls::One(query.command);
         before.stage = UsageStage::Query(position);
@@ -49,20 +49,23 @@ pub fn resume(mut before: Box<BeforeExec>, answers: &[Answer], state: &mut State
 
 /// Clears the idle time of each key that the transaction uses before it asks about it.
 fn count_own_uses(BeforeExec { batch, calls, exec, .. }: &mut BeforeExec, no_touch: bool) {
-    // A transaction may name a million keys, so only those in questions are kept.
+    const NEVER_USED: usize = usize::MAX;
+
+    // This maps a key to the position of its first use in the batch. A transaction may name a
+    // million keys, so only those that OBJECT asks about are kept.
     let mut first_uses = BTreeMap::new();
     let mut last_question = 0;
     for queued in &exec.queued {
         if let Queued::Usage(query) = queued {
-            first_uses.insert(query.key.clone(), usize::MAX);
+            first_uses.insert(query.key.clone(), NEVER_USED);
             last_question = query.position;
         }
     }
 
     let commands = batch.commands[..last_question].iter().zip(calls.of_each_command());
     for (position, (command, called)) in commands.enumerate() {
-        let row = called.and_then(|called| table::find(called.name.as_bytes()));
-        if !command.changes_keys() && !row.is_some_and(|row| row.reads_are_uses(no_touch)) {
+        let spec = called.and_then(|called| table::find(called.name.as_bytes()));
+        if !command.changes_keys() && !spec.is_some_and(|spec| spec.reads_are_uses(no_touch)) {
             continue;
         }
 

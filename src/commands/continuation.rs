@@ -30,6 +30,7 @@ pub fn write(
     // The reply to WATCH doesn't contain the values, so their size doesn't matter.
     let is_watch = matches!(continuation, Continuation::Watch(_));
     if !is_watch && reply.size_bytes() > limits.reply_bytes {
+        // This shape is that of MGET, which has changed nothing, so its error can say "not applied".
         if let Continuation::Write(shape::ReplyShape::Bulks(_)) = continuation {
             shape::write_error(&Reply::too_large_to_answer(limits.reply_bytes), out);
             return None;
@@ -81,8 +82,10 @@ pub fn write(
             out.ok();
         }
 
-        // After its batch, EXEC counts the disks, changes the cluster's settings and gets the node's
-        // status. It skips each step that none of its commands needs.
+        // After its batch, EXEC makes up to three more requests, in this order: it counts the nodes
+        // with the writes on disk for WAIT, changes the cluster's settings for CONFIG SET, and gets
+        // the node's status for commands such as INFO. It skips those that no queued command needs.
+        // Meanwhile, `exec.answers` keeps the answers of the batch.
         (Continuation::BeforeExec(before), Reply::Answers(answers)) => {
             return Some(before_exec::resume(before, answers, state));
         }
@@ -96,6 +99,7 @@ pub fn write(
                 Reply::Answers(disks) => disks.clone(),
                 _ => Vec::new(),
             });
+            // With `disks` set, the batch's answers now reach one of the arms below.
             let reply = Reply::Answers(std::mem::take(&mut exec.answers));
             let command = (name, Continuation::Exec(exec));
             return write(state, limits, has_later, command, &reply, out, node);
@@ -114,6 +118,7 @@ pub fn write(
             return Some((Request::Status, Continuation::Exec(exec)));
         }
         (Continuation::Exec(exec), Reply::Answers(answers)) => {
+            // No request follows: a queued change of subscriptions would have needed the status.
             exec::write_exec(*exec, answers, None, state, node, limits, out);
         }
         (Continuation::Exec(mut exec), Reply::Status(status)) => {

@@ -60,7 +60,9 @@ fn spec_of(args: &Args) -> &'static Spec {
     table::look_up(args).expect("only known commands are queued")
 }
 
-/// Writes the replies of all commands, or returns them in a step that changes subscriptions.
+/// Writes the reply to EXEC from the `answers` of its batch, runs the queued commands about the node,
+/// and applies the connection's new settings. If the transaction changes subscriptions, it writes
+/// nothing, and returns the request for that change, whose continuation holds the reply.
 pub fn write_exec(
     exec: Exec,
     answers: &[Answer],
@@ -102,9 +104,9 @@ pub fn write_exec(
             Queued::AtExec(args, count) => {
                 let status = status.expect("such a command has made EXEC request the status");
                 let spec = spec_of(args);
-                let counts: Vec<Answer> = answers.by_ref().take(*count).cloned().collect();
+                let own_answers: Vec<Answer> = answers.by_ref().take(*count).cloned().collect();
                 let mut call = Invocation { spec, args, packed: None, state, node, limits };
-                run_at_exec(&mut call, &exec, status, &counts, &mut changes, out);
+                run_at_exec(&mut call, &exec, status, &own_answers, &mut changes, out);
             }
         }
 
@@ -136,7 +138,7 @@ fn run_at_exec(
     let continuation = match call.plan() {
         Err(error) => return out.error(&error.0),
         Ok(Plan::Reply(bytes)) => return out.bytes.extend_from_slice(&bytes),
-        // EXEC makes each kind of request once for all of its commands.
+        // The request is dropped, because EXEC makes each kind of request once for all of its commands.
         Ok(Plan::Request((_, continuation))) => continuation,
         Ok(_) => unreachable!("the command is about the node"),
     };

@@ -216,7 +216,7 @@ fn time(call: &Invocation<'_>, command: fn(Key) -> Command, unit_ms: u64) -> Pla
 }
 
 /// Parses the condition of an EXPIRE command.
-fn only(call: &Invocation<'_>) -> Result<Option<Only>, CommandError> {
+fn parse_expire_condition(call: &Invocation<'_>) -> Result<Option<Only>, CommandError> {
     let mut nx = false;
     let mut xx = false;
     let mut gt = false;
@@ -252,7 +252,7 @@ fn only(call: &Invocation<'_>) -> Result<Option<Only>, CommandError> {
 
 /// EXPIRE, PEXPIRE, EXPIREAT and PEXPIREAT.
 fn expire(call: &Invocation<'_>, unit: TimeUnit) -> PlanResult {
-    let only = only(call)?;
+    let only = parse_expire_condition(call)?;
     let expiry = unit.expiry(&call[2], call.spec.name)?;
     let key = call.key(1);
     let command = match only {
@@ -322,7 +322,8 @@ fn scan(call: &mut Invocation<'_>) -> PlanResult {
         Some(Some(kind)) if call.node.format().has(Feature::ValueTypes) => {
             (Command::ScanKind { db, cursor, count, pattern, kind }, true)
         }
-        // An earlier format has only strings.
+        // A plain scan serves three cases: no TYPE, an unknown type, and an earlier cluster format,
+        // which has only strings. If no key can have the type, the reply keeps only the cursor.
         _ => {
             let wants_strings = matches!(kind, None | Some(Some(Kind::String)));
             (Command::Scan { db, cursor, count, pattern }, wants_strings)
@@ -448,8 +449,11 @@ enum Usage {
     IdleTime,
 }
 
-/// OBJECT FREQ, which needs an LFU policy on this node, and IDLETIME, which needs another. Their
-/// [`Request::Usage`] counts as a hit or a miss, so their rows keep a transaction from counting again.
+/// OBJECT FREQ, which needs an LFU policy on this node, and IDLETIME, which needs another policy.
+///
+/// Each node has its own figures about the use of keys, which [`Request::Usage`] fetches. That request
+/// counts as a keyspace hit or miss, so the declarations of both commands keep a transaction from
+/// counting the key again.
 fn usage(call: &Invocation<'_>, figure: Usage) -> PlanResult {
     const NOTE: &str = "Please note that when switching between policies at runtime LRU and LFU \
                         data will take some time to adjust.";
@@ -474,12 +478,14 @@ fn usage(call: &Invocation<'_>, figure: Usage) -> PlanResult {
     let key = call.key(2);
     let read = read_before_usage(key.db, call.state.settings.consistency);
     let query = (Request::Usage(key), Continuation::Write(shape));
+    // In a transaction, EXEC sends the two reads and the query itself: see `before_exec.rs`.
     if call.state.is_in_transaction() {
         return Ok(Plan::Request(query));
     }
 
-    // The first read waits for the connection's earlier commands, and the second until this node
-    // has applied them.
+    // This node has to apply the connection's earlier commands before the query, so two dummy reads
+    // precede it. The first waits for those commands, but a follower may forward it to the leader
+    // behind them. Only the second is sure to wait until this node has applied them too.
     let held_bytes = 0;
     let after_read =
         |next: Step| (read.clone(), Continuation::Then(held_bytes, Box::new(|_, _| Some(next))));

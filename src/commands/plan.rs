@@ -209,14 +209,16 @@ impl Invocation<'_> {
         Ok(db.ok_or("ERR DB index is out of range")?)
     }
 
-    /// Plans a command whose row has a verb.
+    /// Plans a command such as MGET, EXISTS, DEL or MSET, which does the same to each of its keys.
+    /// The `verb` of its declaration says what.
     pub fn for_each_key(&self) -> PlanResult {
         let verb = self.spec.verb.expect("the row has a verb");
-        let step = verb.words_per_key();
-        let count = (self.len() - 1) / step;
+        let args_per_key = verb.words_per_key();
+        let count = (self.len() - 1) / args_per_key;
         let queued =
             self.state.transaction.as_ref().map_or(0, |transaction| transaction.commands.len());
-        // The keys become one command if the batch would exceed the number of parts in format 1.
+        // Usually each key becomes a command of the batch. If the batch would then have more parts
+        // than cluster format 1 allows, all keys are packed into one `Command::Many`.
         let is_packed = count > 1 && queued + count > FORMAT_1_PARTS;
 
         let commands = if is_packed {
@@ -235,7 +237,7 @@ impl Invocation<'_> {
                 Verb::Delete => Command::Delete(self.key(i)),
                 Verb::Set => Command::set(self.key(i), self.bytes(i + 1)),
             };
-            (1..self.len()).step_by(step).map(command).collect()
+            (1..self.len()).step_by(args_per_key).map(command).collect()
         };
 
         let shape = match verb {

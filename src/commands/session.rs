@@ -144,7 +144,8 @@ impl Session {
             self.awaits_reply = true;
             return None;
         }
-        // The client's own writes since WATCH count too, so they have to end before its transaction.
+        // A watched key that was absent has no version, so the node has to notice each write to it.
+        // That includes the client's own writes, so those in flight finish before its transaction.
         if !self.pending.is_empty() && self.state.guards_absent_key() {
             self.awaits_reply = true;
             return None;
@@ -180,9 +181,9 @@ impl Session {
 
         let is_queued = call.state.is_in_transaction() && !spec.has(Flags::IMMEDIATE);
         let plan = if is_queued { queue(&mut call) } else { plan(&mut call) };
-        let mut read = None;
+        let mut tracked_read = None;
         if call.state.tracking.is_some() {
-            read = tracking::announce(&plan, &mut call);
+            tracked_read = tracking::announce(&plan, &mut call);
         }
         if is_monitored && !matches!(plan, Ok(Plan::Pending)) {
             slow::show_to_monitors(&mut call);
@@ -202,7 +203,7 @@ impl Session {
             }
             Ok(Plan::Request(step)) => step,
         };
-        Some(self.send(spec, args, step, read))
+        Some(self.send(spec, args, step, tracked_read))
     }
 
     /// Returns the command that these arguments name, if it exists and takes this number of
@@ -317,6 +318,7 @@ impl Session {
         }
 
         self.clean_up_oldest_command(shown_length);
+        // CLIENT TRACKING holds invalidations back until the read has its reply.
         if let Some(number) = read {
             node.track(Note::Replied(number));
         }
@@ -329,6 +331,7 @@ impl Session {
             node.count_command(spec.name, error_event(reply, error));
             sentinel::dismiss_if_cut_off(&mut self.state, reply, node);
         }
+        // After CLIENT REPLY OFF or SKIP, the reply was written only for the side effects above.
         if !wants_reply {
             output.truncate(start);
         }

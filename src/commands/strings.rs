@@ -214,7 +214,7 @@ impl Options {
                 None | Some(IfPresent) if call.is(i, "XX") => *condition = Some(IfPresent),
                 _ if call.is(i, "GET") => *get = true,
                 None => {
-                    // A comparison takes the next argument too.
+                    // Only a comparison such as IFEQ remains, which takes the next argument too.
                     args.next().ok_or(SYNTAX)?;
                     *condition = Some(compare(call, i)?.ok_or(SYNTAX)?);
                 }

@@ -130,6 +130,7 @@ fn keys_to_watch(call: &Invocation<'_>) -> Result<Vec<Key>, CommandError> {
     Ok(keys.into_iter().collect())
 }
 
+/// EXEC sends the queued commands as one batch, with the versions of the watched keys as its guards.
 fn exec(call: &mut Invocation<'_>) -> PlanResult {
     // After READONLY, a lagging node would check an administrator's commands against outdated
     // permissions.
@@ -162,9 +163,9 @@ fn exec(call: &mut Invocation<'_>) -> PlanResult {
         return call.reply(|out| out.null_array());
     }
 
-    // The group checks the permissions for MULTI and EXEC too.
-    let own = COMMANDS.iter().filter(|spec| matches!(spec.name, "multi" | "exec"));
-    let calls = own.map(|spec| (&spec.declaration, 0)).chain(transaction.calls);
+    // The group checks the permissions for MULTI and EXEC too. Each has 0 commands in the batch.
+    let multi_and_exec = COMMANDS.iter().filter(|spec| matches!(spec.name, "multi" | "exec"));
+    let calls = multi_and_exec.map(|spec| (&spec.declaration, 0)).chain(transaction.calls);
     let calls = Calls::Many(calls.collect::<Vec<_>>().into());
     let mut batch =
         Batch { guards: call.state.watched.take_guards(), commands: transaction.commands };
@@ -215,6 +216,9 @@ pub fn queue(call: &mut Invocation<'_>) -> PlanResult {
     queue_without_copy(&mut Invocation { args, state: call.state, node: call.node, ..*call })
 }
 
+/// Does the work of [`queue`], keeping the arguments in the buffer that they are in. Most commands are
+/// planned now. One with `AT_EXEC` is about the node, and is planned when EXEC writes its reply.
+/// Each error that passes through `reject` also makes the later EXEC fail.
 fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
     let spec = call.spec;
     if spec.has(Flags::NO_MULTI) {
@@ -222,7 +226,7 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
         return Err(reject(call.state, call.args, error));
     }
 
-    let known = |reply| (Vec::new(), Queued::Planned(spec.name, ReplyShape::Encoded(reply)));
+    let fixed_reply = |reply| (Vec::new(), Queued::Planned(spec.name, ReplyShape::Encoded(reply)));
     let (commands, queued) = if spec.has(Flags::AT_EXEC) {
         if let Err(error) = (spec.check_limits)(call) {
             return Err(reject(call.state, call.args, error));
@@ -236,7 +240,7 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
             Ok(Plan::Request((request, Continuation::Write(shape)))) => {
                 queue_query(call, request, shape)
             }
-            Ok(Plan::Reply(reply)) => known(reply),
+            Ok(Plan::Reply(reply)) => fixed_reply(reply),
             Ok(Plan::Pending) => return Ok(Plan::Pending),
             Ok(_) => unreachable!("commands with such a plan are not queued"),
             Err(error) if cancels_transaction(&error) => {
@@ -246,7 +250,7 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
             Err(error) if is_import(call.state) => {
                 return Err(reject(call.state, call.args, error));
             }
-            Err(error) => known(call.state.dialect.encode(|out| out.error(&error.0))),
+            Err(error) => fixed_reply(call.state.dialect.encode(|out| out.error(&error.0))),
         }
     };
 
@@ -258,6 +262,7 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
 }
 
 /// Adds a command and its part of the batch to the transaction, unless that exceeds a limit.
+/// After an error, the counters stay raised, and the caller has to mark the transaction as failed.
 #[inline]
 fn append(
     call: &mut Invocation<'_>,
@@ -265,7 +270,7 @@ fn append(
     queued: Queued,
 ) -> Result<(), CommandError> {
     let spec = call.spec;
-    let (bytes, is_slow) = match &queued {
+    let (queued_bytes, is_slow) = match &queued {
         Queued::AtExec(args, _) => (args.memory_bytes(), true),
         Queued::Planned(_, ReplyShape::Encoded(bytes)) => (bytes.len(), false),
         Queued::Planned(_, shape) => (0, matches!(shape, ReplyShape::Lcs(_))),
@@ -284,13 +289,15 @@ fn append(
     }
 
     let batch = Batch::all(commands);
-    // A key or a value shares its memory with all arguments, also with an option that is
-    // overridden.
+    // A key or a value is a slice of the buffer with all of the command's arguments, and keeps it
+    // allocated. So the whole buffer counts, even an option that a later one has overridden.
     let shared_bytes = if batch.commands.is_empty() { 0 } else { call.args.size_bytes() };
-    transaction.request_bytes += batch.size_bytes().max(shared_bytes) + bytes + size_of::<Queued>();
-    transaction.heap_bytes += shared_bytes + bytes + BLOCKS_PER_COMMAND * BLOCK_BYTES;
+    transaction.request_bytes +=
+        batch.size_bytes().max(shared_bytes) + queued_bytes + size_of::<Queued>();
+    transaction.heap_bytes += shared_bytes + queued_bytes + BLOCKS_PER_COMMAND * BLOCK_BYTES;
     transaction.heap_bytes += batch.commands.iter().map(heap_bytes_of).sum::<usize>();
 
+    // A typical command counts twice, in `queued` and in the batch, so the limit is doubled too.
     let count = transaction.queued.len() + transaction.commands.len() + batch.commands.len();
     let request_bytes = call.limits.request_bytes;
     if transaction.request_bytes > request_bytes || count > 2 * MAX_PARTS {

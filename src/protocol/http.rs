@@ -138,7 +138,7 @@ pub struct HttpCodec {
     partial: Option<PartialRequest>,
     caller: Caller,
     /// How to write the response to the command whose authorisation is pending.
-    held: Option<ResponseOptions>,
+    awaiting_authorization: Option<ResponseOptions>,
     /// Whether the last decoded request ends the connection.
     is_closing: bool,
 }
@@ -238,12 +238,12 @@ impl HttpCodec {
         node: &mut dyn NodeContext,
     ) -> Option<Decoded> {
         // The options stay here for the next attempt, if the authorisation is pending.
-        self.held = Some(options);
+        self.awaiting_authorization = Some(options);
         let decoded = self.caller.plan(node, |reply, node| {
             let response = ReplyFormat::Call.response(reply, &self.limits, node);
             response.to_bytes(options, node.wall_time_s())
         })?;
-        self.held = None;
+        self.awaiting_authorization = None;
 
         self.is_closing = options.connection == ConnectionHeader::Close;
         if let Decoded::Request(_) = decoded {
@@ -269,7 +269,7 @@ impl Codec for HttpCodec {
         input: &mut BytesMut,
         node: &mut dyn NodeContext,
     ) -> Result<Option<Decoded>, ProtocolError> {
-        if let Some(options) = self.held {
+        if let Some(options) = self.awaiting_authorization {
             return Ok(self.plan_call(options, node));
         }
 
@@ -376,6 +376,7 @@ impl PartialRequest {
         let framing = head.framing()?;
         let expects_continue = head.expects_continue()?;
 
+        // The length of a chunked body is still unknown. It counts as 0 here, and `Body` enforces the limit.
         let limit = route.as_ref().map_or(MAX_SMALL_BODY_BYTES, |route| route.body_limit(limits));
         let (length, body) = match framing {
             Framing::Chunked => (0, Body::chunked(head_bytes, limit)),
@@ -391,6 +392,8 @@ impl PartialRequest {
         // codec can't tell whether the next bytes are that body or a request, so it closes the
         // connection.
         if length > limit || (awaits_continue && partial.route.is_err()) {
+            // The route's own error takes precedence over "too large". With an empty body, the request
+            // is complete, and so is answered at once.
             let (response, options) = partial.into_closing_response(Response::too_large(limit));
             let body = Body::with_length(head_bytes, 0);
             return Ok(Self { route: Err(response), options, body, awaits_continue: false });

@@ -68,6 +68,7 @@ impl LineScanner {
             if rest.starts_with(b"*") {
                 return Finding::Protocol(Protocol::Resp);
             }
+            // Without a further complete line, all lines so far were valid in both protocols.
             let Some(end) = memchr::memchr(b'\n', rest) else {
                 return match rest.len() {
                     length if length > MAX_LINE_BYTES => by_default,

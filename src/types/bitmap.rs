@@ -204,6 +204,7 @@ impl Step {
     }
 }
 
+/// Parses the GET, SET and INCRBY operations of BITFIELD. OVERFLOW applies to those that follow it.
 fn parse_steps(args: &Args) -> Outcome<Vec<Step>> {
     const INVALID_TYPE: &str = "ERR Invalid bitfield type. Use something like i16 u8. \
         Note that u64 is not supported but i64 is.";
@@ -212,6 +213,7 @@ fn parse_steps(args: &Args) -> Outcome<Vec<Step>> {
     let mut overflow = Overflow::Wrap;
     let mut rest = 2..args.len();
     while let Some(i) = rest.next() {
+        // `rest.nth(n)` consumes the operation's n + 1 arguments, and is `None` if one is missing.
         // A bad value is reported only after the type and the offset are checked.
         let action = match &args.keyword(i)[..] {
             b"get" if rest.nth(1).is_some() => Ok(Action::Get),
@@ -234,6 +236,7 @@ fn parse_steps(args: &Args) -> Outcome<Vec<Step>> {
             (b'i', Some(width @ 1..=64)) | (b'u', Some(width @ 1..=63)) => width as usize,
             _ => return Err(INVALID_TYPE.into()),
         };
+        // An offset with `#` counts fields of this width, and any other counts bits.
         let at = match &args[i + 2] {
             [b'#', index @ ..] => parse_offset(index, width)?,
             offset => parse_offset(offset, 1)?,

@@ -91,9 +91,11 @@ impl Call {
             return Err(TOO_MANY_KEYS.into());
         }
 
+        // State such as scripts and subscriptions lives in keys of a hidden database, which no
+        // argument names.
         for &name in definition.hidden {
-            let reads = matches!(definition.code, Code::Query(_));
-            let access = if reads { Access::READ } else { Access::MODIFY };
+            let is_read_only = matches!(definition.code, Code::Query(_));
+            let access = if is_read_only { Access::READ } else { Access::MODIFY };
             keys.push((Key { db: HIDDEN, name: name.into() }, access));
         }
         Ok(Self(Arc::new(Parts { definition, db, resp3, args, keys })))

@@ -212,6 +212,7 @@ impl<'a> Search<'a> {
         // The GEORADIUS commands have their center and radius before the `first` option.
         let (center, area, first) = match form {
             Form::Position => (Some(parse_point(args, 2)?), Some(parse_circle(args, 4)?), 6),
+            // If the key is absent, neither the member nor the radius is checked.
             Form::Member if set.is_empty() => (None, None, 5),
             Form::Member => (Some(center_at(set, &args[2])?), Some(parse_circle(args, 3)?), 5),
             Form::Options => (None, None, key + 1),
@@ -235,6 +236,7 @@ impl<'a> Search<'a> {
                 b"asc" => search.order = Some(Order::Ascending),
                 b"desc" => search.order = Some(Order::Descending),
                 b"count" if options.next().is_some() => {
+                    // A count that isn't an integer has another error than one below 1.
                     args.integer(i + 1)?;
                     search.limit = Some(args.at_least(i + 1, 1).ok_or("ERR COUNT must be > 0")?);
                 }

@@ -158,6 +158,7 @@ impl<'a> Sort<'a> {
             }
             (Kind::Set, Pattern::Nothing) if self.target.is_none() => {
                 let ranks = window(Order::Ascending, rows.len())?;
+                // The members before the offset are visited too.
                 data.spend(ranks.start)?;
                 Ok(set::members(rows).take(ranks.end).skip(ranks.start).collect())
             }

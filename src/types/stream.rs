@@ -187,7 +187,7 @@ enum Keep {
 #[derive(Default)]
 struct Options {
     keep: Option<Keep>,
-    is_rough: bool,
+    is_approximate: bool,
     limit: Option<usize>,
     policy: Option<Policy>,
     needs_stream: bool,
@@ -211,7 +211,7 @@ impl Options {
                         .into());
                 }
                 option @ (b"maxlen" | b"minid") if has_value => {
-                    options.is_rough = &args[i + 1] == b"~";
+                    options.is_approximate = &args[i + 1] == b"~";
                     let has_sign = matches!(&args[i + 1], b"~" | b"=") && i + 2 < args.len();
                     i += 1 + usize::from(has_sign);
                     options.keep = Some(if option == b"minid" {
@@ -255,7 +255,7 @@ impl Options {
     fn most_removed(args: &Args) -> usize {
         match Self::parse(args, Format::NEWEST) {
             Ok(Self { keep: None, .. }) | Err(_) => 0,
-            Ok(Self { is_rough: true, limit: None, .. }) => USUAL_TRIM_ENTRIES,
+            Ok(Self { is_approximate: true, limit: None, .. }) => USUAL_TRIM_ENTRIES,
             Ok(_) => usize::MAX,
         }
     }
@@ -270,7 +270,9 @@ impl Options {
         let reason = match (self.keep, self.limit) {
             (None, Some(1..)) => "LIMIT cannot be used without specifying a trimming strategy",
             (None, _) if args.is(0, "xtrim") => "XTRIM must be called with a trimming strategy",
-            (_, Some(_)) if !self.is_rough => "LIMIT cannot be used without the special ~ option",
+            (_, Some(_)) if !self.is_approximate => {
+                "LIMIT cannot be used without the special ~ option"
+            }
             _ => return Ok(()),
         };
         Err(format!("{SYNTAX}, {reason}").into())
@@ -286,7 +288,7 @@ impl Options {
             Keep::From(id) if new.is_some_and(|new| new < id) => len,
             Keep::From(id) => entries.len() - Entry::range(stream, id..).len(),
         };
-        let wanted = if self.is_rough { self.roughly(stream, excess, len) } else { excess };
+        let wanted = if self.is_approximate { self.roughly(stream, excess, len) } else { excess };
 
         // In place of the entries that ACKED keeps, MAXLEN removes later ones.
         let candidates = if matches!(keep, Keep::Newest(_)) { len } else { excess };
@@ -330,6 +332,7 @@ fn xadd(args: &Args, data: &mut Data) -> Outcome {
         return Err("ERR The ID specified in XADD must be greater than 0-0".into());
     }
 
+    // `is_empty` means that the key is absent: a stream without entries still has its counters.
     let stream = data.get(&args[1], Stream)?;
     if stream.is_empty() && options.needs_stream {
         return Ok(Value::Null);
@@ -351,7 +354,7 @@ fn xadd(args: &Args, data: &mut Data) -> Outcome {
     Entry::insert(stream, id, fields);
     trim.apply(stream);
 
-    // A named notification replaces the usual one, so `xadd` has to be named too.
+    // Once a command calls `notify`, its default event is no longer sent, so `xadd` is repeated here.
     if trim.len() > 0 {
         data.notify(&args[1], "xadd");
         data.notify(&args[1], "xtrim");

@@ -105,6 +105,7 @@ pub fn client_line(client: &ClientInfo) -> String {
         &client.description;
     let Buffers { input_bytes, output_bytes, total_bytes } = client.buffers;
     let [sub, psub, ssub] = client.description.subscriptions;
+    // As in Redis, this is -1 while tracking is off.
     let redirect = client.description.redirect.map_or(-1, u64::cast_signed);
 
     let flags = [

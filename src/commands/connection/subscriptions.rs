@@ -99,6 +99,7 @@ fn change(call: &mut Invocation<'_>, kind: TopicKind, change: Change) -> PlanRes
 
     let mut changes = Changes::new();
     let reply = dialect.encode(|out| {
+        // An UNSUBSCRIBE that finds no subscription still gets one reply, without a name.
         if names.is_empty() {
             write_confirmation(call.spec, None, kind, *counts, out);
         }

@@ -56,6 +56,7 @@ fn set(call: &mut Invocation<'_>, tracking: Option<Tracking>) {
     call.state.publish_description(call.node);
 }
 
+/// CLIENT TRACKING ON or OFF. A repeated ON replaces the options, but adds to the earlier prefixes.
 fn tracking(call: &mut Invocation<'_>) -> PlanResult {
     if call.is(2, "on") && !call.state.knows_slots() && call.node.has_shards() {
         return Err("ERR with shards, tracking needs a cluster client and --listen-cluster".into());
@@ -224,8 +225,11 @@ fn trackinginfo(call: &mut Invocation<'_>) -> PlanResult {
     })
 }
 
-/// Runs after each command of a tracking connection. If it announces a read to the node, it returns
-/// the read's number, because the node has to be notified of the reply too.
+/// Tells the node which keys a tracking connection is about to read, so that it gets their
+/// invalidations. This runs after each command is planned, and before its request is sent.
+///
+/// Returns the number of the announced read, if any. The caller has to send [`Note::Replied`] with
+/// that number once the reply is written, because invalidations wait for the reply.
 pub fn announce(plan: &PlanResult, call: &mut Invocation<'_>) -> Option<u64> {
     let spec = call.spec;
     // CLIENT CACHING applies to the next command that isn't a subcommand of CLIENT.
@@ -233,17 +237,18 @@ pub fn announce(plan: &PlanResult, call: &mut Invocation<'_>) -> Option<u64> {
         return None;
     }
 
-    // All invalidations would have to wait for the reply to a blocked XREAD.
+    // XREAD with BLOCK isn't tracked, because all invalidations would have to wait for its reply.
     let mut options = (1..call.len()).take_while(|&i| !call.is(i, "streams"));
     let blocks = spec.is_in(Category::Blocking) && options.any(|i| call.is(i, "block"));
-    let reads = (spec.is_in(Category::Read) || spec.is_in(Category::Scripting)) && !blocks;
+    let is_trackable = (spec.is_in(Category::Read) || spec.is_in(Category::Scripting)) && !blocks;
 
     let Invocation { args, state, node, .. } = call;
     let tracking = state.tracking.as_mut()?;
     let has_failed = state.transaction.as_ref().is_some_and(|transaction| transaction.failed);
     // With OPTIN, CLIENT CACHING turns tracking on for a command. With OPTOUT, it turns it off.
+    // With neither, both flags are false, so every read is tracked.
     let is_wanted = tracking.opts_in == tracking.has_opted;
-    if reads && is_wanted && !has_failed {
+    if is_trackable && is_wanted && !has_failed {
         let keys = spec.keys_of(args.len(), |i| &args[i]);
         // One key beyond the limit is enough to show that there are too many.
         let keys = keys.take(MAX_READ_KEYS + 1 - tracking.keys.len());
@@ -264,6 +269,7 @@ pub fn announce(plan: &PlanResult, call: &mut Invocation<'_>) -> Option<u64> {
     if !tracking.mode.prefixes.is_empty() {
         keys.clear();
     }
+    // `None` tells the node that the read has too many keys to track.
     let tracked_keys = (keys.len() <= MAX_READ_KEYS).then_some(keys);
     state.tracked_reads += 1;
     node.track(Note::Read(state.tracked_reads, tracked_keys));

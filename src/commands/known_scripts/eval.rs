@@ -7,7 +7,11 @@ use crate::format::Feature;
 use crate::request::{Answer, Command, Value};
 use crate::types::hidden::scripts::{NO_SCRIPT, key_count};
 
-/// Plans a command about scripts, unless it has to become a call.
+/// Plans a command about scripts without Lua. Returns `None` if the caller has to plan it in the
+/// usual way: if the cluster has Lua, or if the script or the command has no emulation here.
+///
+/// Even with Lua, this handles SCRIPT EXISTS, and EVALSHA of a source that this connection loaded
+/// before the upgrade. SCRIPT FLUSH always makes the connection forget such sources.
 pub fn without_lua(call: &mut Invocation<'_>) -> Option<PlanResult> {
     let has_flush_syntax = |call: &Invocation| {
         call.len() == 2 || call.len() == 3 && (call.is(2, "SYNC") || call.is(2, "ASYNC"))

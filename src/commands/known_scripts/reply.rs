@@ -65,28 +65,32 @@ type CallError = (CommandError, Call);
 impl ReplyRule {
     /// Writes the reply of a script. If one of its calls has failed, nothing is written.
     pub fn write(&self, answers: &[&Answer], out: &mut Writer<'_>) -> Result<(), CallError> {
-        let is_wrong = |answer: &&Answer| {
+        const IN_MILLISECONDS: u64 = 1;
+
+        // A key of another type is reported as the failure of a GET that is the script's first call.
+        let is_wrong_type = |answer: &&Answer| {
             matches!(answer, Answer::Collection(_) | Answer::Failed(Failure::WrongType))
         };
-        if answers.iter().any(is_wrong) {
+        if answers.iter().any(is_wrong_type) {
             return Err((WRONG_TYPE, Call("get", 0)));
         }
 
         match self {
             // The first command whose tests passed has nested answers, and gives the reply.
-            Self::First(parts, or) => {
+            Self::First(parts, fallback) => {
                 let mut parts = parts.iter().zip(answers);
                 match parts.find_map(|(part, answer)| Some((part, nested_answers(answer)?))) {
                     Some((part, answers)) => {
                         part.check(answers)?;
                         part.returns.write(answers.first().unwrap_or(&Answer::Done), out);
                     }
-                    None => or.write(&Answer::Done, out),
+                    None => fallback.write(&Answer::Done, out),
                 }
             }
             Self::Count => {
-                let held = answers.iter().filter(|answer| nested_answers(answer).is_some()).count();
-                out.integer(held as i64);
+                let passed =
+                    answers.iter().filter(|answer| nested_answers(answer).is_some()).count();
+                out.integer(passed as i64);
             }
             // The answers are those of an increment, and of setting the TTL of a new window.
             Self::Window(call, part) => {
@@ -103,12 +107,12 @@ impl ReplyRule {
                 }
                 out.array(2);
                 out.integer(lua_number(parts.get(*counted).map_or(0, integer)));
-                out.integer(lua_number(parts.last().map_or(0, |answer| time(answer, 1))));
+                out.integer(lua_number(parts.last().map_or(0, |ttl| time(ttl, IN_MILLISECONDS))));
             }
             Self::ValueAndTime => {
                 out.array(2);
                 write_item(answers[0], out);
-                out.integer(lua_number(time(answers[1], 1)));
+                out.integer(lua_number(time(answers[1], IN_MILLISECONDS)));
             }
         }
         Ok(())

@@ -176,7 +176,8 @@ fn nodes(view: &View, out: &mut Writer<'_>) {
             let is_master = rank == 0;
             let (fail, link) = match view.vitals_of(*id, node).state {
                 MemberState::Down => (",fail", "disconnected"),
-                // Clients would find no node for the slots of a failed master.
+                // Only a replica is marked as failed while it loads. If a master were, clients would
+                // find no node for its slots.
                 MemberState::Loading if !is_master => (",fail", "connected"),
                 _ => ("", "connected"),
             };

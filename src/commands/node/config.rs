@@ -14,6 +14,7 @@ use crate::commands::context::slow_log::LatencySettings;
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec, batch_request};
 use crate::encoding::parse_i64;
 use crate::format::Feature;
+use crate::request::event::MAX_PUSHED_BYTES;
 use crate::request::notification::{ALL_SHARDS, Classes, SETTING};
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::tracking::Note;
@@ -68,7 +69,7 @@ fn settings(
     // A value is made only if it is wanted, because most calls ask for one setting.
     let effective: [(&str, &dyn Fn() -> String); _] = [
         ("client-output-buffer-limit", &|| {
-            format!("normal {output_limit_bytes} 0 0 slave 0 0 0 pubsub 33554432 0 0")
+            format!("normal {output_limit_bytes} 0 0 slave 0 0 0 pubsub {MAX_PUSHED_BYTES} 0 0")
         }),
         ("databases", &|| DATABASES.to_string()),
         ("election-timeout-ms", &|| node_info.election_timeout.as_millis().to_string()),
@@ -99,6 +100,7 @@ fn settings(
         found.push((name, value.to_owned()));
     }
     for (name, default) in settings::ignored().filter(|(name, _)| is_wanted(name)) {
+        // `notify-keyspace-events` is ignored only until the cluster format supports it.
         let value = if name == SETTING && node_info.format.has(Feature::KeyspaceNotifications) {
             node_info.notified.to_string()
         } else {
@@ -208,7 +210,8 @@ fn check_changes(
         {
             let wrong = || failed("Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.");
             changed.notified = Some(Classes::parse(&call[i + 1]).ok_or_else(wrong)?);
-            // This ends the warning about a value from before the upgrade.
+            // A value of `notify-keyspace-events` from before the upgrade was stored as ignored.
+            // Clearing it ends the warning about it.
             ignored.push((*name, String::new()));
             continue;
         }
@@ -217,6 +220,7 @@ fn check_changes(
             if value.len() > MAX_SETTING_BYTES {
                 return Err(format!("ERR a setting exceeds {MAX_SETTING_BYTES} bytes").into());
             }
+            // `tracking-table-max-keys` is stored with the ignored settings, but has an effect too.
             change(name, &value, &mut changed).map_err(|why| failed(&why))?;
             ignored.push((*name, value.into_owned()));
             continue;
@@ -284,7 +288,8 @@ pub struct Changeable {
     pub clients: ClientSettings,
 }
 
-/// Changes a setting. Returns false if it can't be changed.
+/// Parses the value of a setting into `settings`, which the caller has yet to apply. Returns false if
+/// this function doesn't know the setting, and an error if the value is invalid.
 pub fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool, String> {
     let Changeable {
         cluster: SettingsChange { memory, election_timeout }, latency, clients, ..
@@ -315,6 +320,7 @@ pub fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool
         }
         "slowlog-log-slower-than" => {
             let us = number(-1, i64::MAX)?;
+            // -1 becomes `None`, which turns the slow log off.
             latency.slowlog_threshold = u64::try_from(us).ok().map(Duration::from_micros);
         }
         "slowlog-max-len" => latency.slowlog_length = number(0, MAX_SLOWLOG_LENGTH)? as usize,

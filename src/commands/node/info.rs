@@ -113,8 +113,8 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
 
         let mut text = String::new();
         for (title, append_fields) in &sections {
-            let gap = if text.is_empty() { "" } else { "\r\n" };
-            let _ = write!(text, "{gap}# {title}\r\n");
+            let separator = if text.is_empty() { "" } else { "\r\n" };
+            let _ = write!(text, "{separator}# {title}\r\n");
             append_fields(&facts, &mut text);
         }
         out.verbatim(&text);

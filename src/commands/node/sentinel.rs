@@ -164,7 +164,8 @@ fn own_id(_: &mut Invocation<'_>) -> PlanResult {
     Ok(Plan::Request((Request::Status, write)))
 }
 
-/// Names the leader. If that is the master already, it hands leadership over first.
+/// SENTINEL FAILOVER makes the sentinels report the Raft leader as the master. The master is the voter
+/// that they name to clients, and needn't be the leader. If it is, leadership is transferred first.
 fn fail_over(call: &mut Invocation<'_>) -> PlanResult {
     // Applications may run SENTINEL, so a failover also needs the permission to transfer leadership.
     let transfer = Request::Transfer { to: None };

@@ -63,7 +63,8 @@ pub(super) fn decode_extended(input: &mut BytesMut, limits: &Limits) -> FrameRes
     if !matches!(opcode, op::SESSION..=op::REPLICAS) {
         return Err(ProtocolError::UnknownOpcode(opcode));
     }
-    let Some(body) = take_frame(input, 2, limits)? else { return Ok(None) };
+    let opcode_bytes = 2;
+    let Some(body) = take_frame(input, opcode_bytes, limits)? else { return Ok(None) };
 
     let mut fields = Fields { reader: Reader::new(body), limits, arg_count: 0 };
     let one = |request| (request, ReplyFormat::One);
@@ -277,16 +278,20 @@ impl Fields<'_> {
             op::PERSIST => Command::Expire { key: self.key()?, expiry: Expiry::Never },
             op::INCRBY => Command::Increment { key: self.key()?, by: self.reader.i64()? },
             op::OPERATION => {
-                let id = (self.reader.u8()?, self.reader.u8()?);
+                let value_type = self.reader.u8()?;
+                let number_in_type = self.reader.u8()?;
+                let id = (value_type, number_in_type);
                 let keys = self.list(MIN_KEY_BYTES, Self::key)?;
                 Command::Operation(Operation::from_parts(id, keys, self.value()?)?)
             }
+            // The only command with a two-byte opcode is a call: a Redis command with its arguments.
             op::EXTENDED => {
                 let second_byte = self.reader.u8();
                 if second_byte != Ok(op::CALL) {
                     return Err(ProtocolError::UnknownOpcode(opcode));
                 }
-                let call = Call::parse(self.reader.u8()?, &self.args()?);
+                let db = self.reader.u8()?;
+                let call = Call::parse(db, &self.args()?);
                 Command::Call(call.map_err(|_| operation::INVALID)?)
             }
             op::CLEAR => {

@@ -93,6 +93,7 @@ impl Writer<'_> {
             Request::Ping => self.frame(&[op::PING], |_| Ok(())),
             Request::Run { batch, consistency, session } => {
                 let opcode = opcode_of_batch(batch)?;
+                // Only a write carries its session and sequence number, which make a retry take effect once.
                 let Some(stamp) = session.filter(|_| batch.is_write()) else {
                     return self.frame(&[opcode], |frame| frame.run(opcode, batch, *consistency));
                 };
@@ -234,6 +235,8 @@ impl Writer<'_> {
         Ok(())
     }
 
+    /// Appends the fields of a command. The caller has written the opcode, which is PERSIST for an
+    /// `Expire` with `Expiry::Never`. The error `Unspoken` means that this protocol can't express it.
     fn command(&mut self, command: &Command) -> Result<(), ProtocolError> {
         match command {
             Command::Get(key)
@@ -260,6 +263,7 @@ impl Writer<'_> {
             Command::Clear { db: Some(ALL_DATABASES) } => return Err(ProtocolError::Unspoken),
             Command::Clear { db } => self.output.put_u8(db.unwrap_or(ALL_DATABASES)),
             Command::Call(call) => {
+                // `op::CALL` is the second byte of the opcode, after the caller's `op::EXTENDED`.
                 self.output.put_slice(&[op::CALL, call.db()]);
                 self.args(call.args().from(0))?;
             }

@@ -123,6 +123,8 @@ fn answer_bytes(answer: &Answer) -> usize {
     HEAD_BYTES + payload
 }
 
+/// Encodes the answer to one command. The status of a WRONGTYPE error is a parameter, because the Rust
+/// client of version 0.2 can't decode `ERROR` inside a list, and gets `NOT_AN_INTEGER` there.
 fn put_answer(output: &mut BytesMut, answer: &Answer, wrong_type_status: u8) {
     match answer {
         Answer::Done => put_reply(output, status::OK, |_| ()),
@@ -420,8 +422,10 @@ fn list(forms: &[Form], reader: &mut Reader) -> Result<Vec<Answer>, Malformed> {
     forms.iter().map(next).collect()
 }
 
-/// Decodes the answer to one command. `None` if the status is that of an error.
+/// Decodes the answer to one command, which may be a failure of that command. Returns `None` for any
+/// other status, such as an error of the whole request.
 fn answer(form: Form, status: u8, payload: Bytes) -> Result<Option<Answer>, Malformed> {
+    // WRONGTYPE has no status of its own: see `put_answer`.
     if matches!(status, status::ERROR | status::NOT_AN_INTEGER) && payload.starts_with(b"WRONGTYPE")
     {
         return Ok(Some(Answer::Failed(Failure::WrongType)));

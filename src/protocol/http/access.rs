@@ -78,7 +78,8 @@ pub(super) fn log_in(head: &Head, node: &mut dyn NodeContext) -> Verdict {
         decoded = STANDARD.decode(token).unwrap_or_default();
         split_at_colon(&decoded)
     } else if scheme.eq_ignore_ascii_case("Bearer") {
-        // The password of `default` may contain a colon too.
+        // A token is `user:password`, or only the password of `default`. That may contain a colon
+        // too, so the token is split only if it begins with the name of a user.
         let named = split_at_colon(token).filter(|(user, _)| node.users().find(user).is_some());
         // The token may also name a user whose creation this node hasn't applied yet.
         if named.is_none() && token.contains(&b':') {

@@ -118,6 +118,7 @@ impl ReplyFormat {
                 )
             }
             (Self::Reached, _) => Self::Ready.response(reply, limits, node_context),
+            // Any error means "not ready", except a denied login or permission, which keeps its status.
             (Self::Ready, Reply::Error(kind, why)) if kind.denial_word().is_none() => {
                 Response::unavailable(why)
             }
@@ -148,6 +149,8 @@ impl ReplyFormat {
         }
     }
 
+    /// The response to a request with one command. `WriteIf` arrives here only with the answer to its
+    /// preceding read, after [`Self::next_write`] has decided against the write.
     fn answer_response(&self, answer: &Answer, limits: &Limits) -> Response {
         match (self, answer) {
             (_, Answer::Failed(failure)) => bad_request(&failure.to_string()),

@@ -110,7 +110,7 @@ impl Route {
             ["status"] => read(Request::Status, ReplyFormat::Status),
             ["shards"] => read(Order::Overview.into(), ReplyFormat::Shards),
             ["ui"] | ["ui", ""] => allow("GET, HEAD").and(Err(PAGE.clone())),
-            // A page may not POST, so it can't reach this command below `/v1/commands`.
+            // The page at `/ui` can't use `/v1/commands`, because a POST from a web page is refused.
             ["slowlog"] => {
                 allow("GET, HEAD")?;
                 call(&["slowlog", "get", "128"], Parameters::parse("")?)
@@ -134,6 +134,7 @@ impl Route {
             ["v1", "commands", name, ..] => {
                 check_command_exists(name)?;
                 allow("POST")?;
+                // Only conditional headers are rejected here, because the query belongs to the command.
                 reject_options(head, "")?;
                 call(&segments[2..], Parameters::parse(query)?)
             }
@@ -170,11 +171,12 @@ impl Route {
                 let set = Command::Set { key: key.clone(), value: body, expiry, condition };
                 write_if(required, key, set)
             }
-            Self::Join { id, is_id_required } => {
+            Self::Join { id: id_field, is_id_required } => {
                 let node = NodeFields { fields: pairs(&body, limits)?, limits };
                 let peer_address = node.required("addr")?;
                 // If the name is empty, the node at the address is asked for it.
-                let name = if is_id_required { node.required(id)? } else { node.get(id)? };
+                let name =
+                    if is_id_required { node.required(id_field)? } else { node.get(id_field)? };
                 (Request::Join { name, peer_address }, ReplyFormat::Done)
             }
             Self::Call(mut call) => {

@@ -76,6 +76,7 @@ impl Hello {
             _ => return Err(Malformed("unknown purpose of a connection").into()),
         };
 
+        // Both optional ids always take their 16 bytes. The options say whether they are valid.
         let options = Options::decode(&mut reader, PEER_OPTIONS | HAS_ADDRESSEE)?;
         let cluster = options.if_set(HAS_CLUSTER, ClusterId(reader.u128()?));
         let node = NodeId(reader.u128()?);

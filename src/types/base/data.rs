@@ -169,7 +169,8 @@ impl<'a> Data<'a> {
         resp3: bool,
         events: &'a mut Events,
     ) -> Self {
-        // A call that reads other keys can't move to a worker thread.
+        // A call that exceeds `short_rows` usually moves to a worker thread. One that reads keys beyond
+        // its own can't move, so it has no such threshold, and fails beyond `in_place_rows` instead.
         if others.is_some() {
             budget.rows = budget.rows.min(budget.in_place_rows);
             budget.short_rows = usize::MAX;

@@ -62,6 +62,7 @@ impl Declaration {
                     // If the number exceeds the arguments that follow it, this spec yields no keys.
                     (spec.first + 1..if end <= count { end } else { 0 }, step)
                 }
+                // If an option such as STORE is repeated, only its last key counts.
                 Extent::After(option) => {
                     let key = find_options(option, spec.first..count, &arg).last();
                     (key.map_or(0..0, |key| key..key + 1), 1)
@@ -73,6 +74,7 @@ impl Declaration {
                 }
             };
 
+            // Some commands need less access to a key unless they have one of certain options.
             let is_given = |option: &&str| {
                 let mut optional = self.arity.unsigned_abs() as usize..count;
                 optional.any(|i| arg(i).eq_ignore_ascii_case(option.as_bytes()))

@@ -39,14 +39,16 @@ impl<'a> Page<'a> {
         Self::scan_live(args, data, kind, |_| true)
     }
 
-    /// Scans as if the members whose expiry time has passed were removed.
+    /// Returns one page of HSCAN, SSCAN or ZSCAN, as if the expired members were removed. Members are
+    /// ordered by the digest of their name, which is `row.name.number`.
     pub fn scan_live(
         args: &Args,
         data: &'a Data,
         kind: Kind,
         is_live: impl Fn(Row) -> bool,
     ) -> Outcome<Self> {
-        // SCAN still takes an empty or negative cursor, as older versions of Redis did.
+        // These cursors are rejected here, because `parse_cursor` accepts them for SCAN, as older
+        // versions of Redis did.
         if args[2].is_empty() || args.integer(2).is_ok_and(i64::is_negative) {
             return Err("ERR invalid cursor".into());
         }
@@ -99,6 +101,7 @@ impl<'a> Page<'a> {
 
             seen += 1;
             last_digest = row.name.number;
+            // Matching is charged as the product of both lengths, with at most 64 bytes of the pattern.
             data.spend_row(row.name.bytes.len() * pattern_bytes.min(64))?;
             if pattern.as_mut().is_none_or(|pattern| pattern.matches(row.name.bytes)) {
                 page.rows.push(row);

@@ -1,6 +1,6 @@
 //! The keyspace notifications of calls.
 //!
-//! Each changed key gets the event of the command's row, unless the function has named its
+//! Each changed key gets the event of the command's definition, unless the function has named its
 //! events with `Data::notify`. The class, `new` and `del` follow from the key before and after.
 
 use super::data::Data;
@@ -43,6 +43,8 @@ pub fn record(data: &mut Data, command: &Definition, keys: &[(Key, Access)]) {
             classes.notify(events, 'n', "new", key);
         }
 
+        // A key that was edited gets all of its events. A key that was replaced as a whole gets one,
+        // before `overwritten` for RESTORE, and after it for a command such as SUNIONSTORE.
         let is_replaced = replaced.iter().any(|(target, _)| target == key);
         if !is_replaced {
             for &(_, event) in of_key {

@@ -101,6 +101,7 @@ fn get_and_expire(args: &Args, data: &mut Data, fields: Range<usize>, expiry: Ex
 
 /// Sets the expiry time of the fields at these positions, or deletes them if it has passed.
 /// `refusal` gets the old expiry time, and returns a reply if the field is to keep it.
+/// An `expiry_ms` of `None` removes the TTL. The reply has one status code for each field.
 fn set_expiry_times(
     args: &Args,
     data: &mut Data,
@@ -112,6 +113,7 @@ fn set_expiry_times(
     let names = fields.map(|i| &args[i]);
     let now_ms = data.now_ms;
     spend_values(data, key, names.clone())?;
+    // Each integer of the reply takes a tag byte and its value.
     data.check_reply(names.len() * (1 + size_of::<i64>()))?;
 
     let mut set = |name| {
@@ -136,12 +138,12 @@ fn set_expiry_times(
 pub fn hsetex(args: &Args, data: &mut Data) -> Outcome {
     let Options { fields, condition, expiry } = Options::parse(args, data.unix_ms())?;
     let pairs = args.pairs(fields.start).take(fields.len() / 2);
-    let live = spend_values(data, &args[1], pairs.clone().map(|(name, _)| name))?;
+    let existing_fields = spend_values(data, &args[1], pairs.clone().map(|(name, _)| name))?;
 
     // FXX requires that all the fields exist, and FNX that none does.
     if let Some(i) = condition {
         let required = if args.is(i, "fxx") { pairs.len() } else { 0 };
-        if live != required {
+        if existing_fields != required {
             return Ok(count(false));
         }
     }
@@ -156,7 +158,7 @@ pub fn hsetex(args: &Args, data: &mut Data) -> Outcome {
             let expiry_ms = if keeps_ttl { old_ms() } else { new_ms };
             put(hash, Field { name, value, expiry_ms }, now_ms);
         }
-    } else if live > 0 {
+    } else if existing_fields > 0 {
         // The new values would expire at once.
         for (name, _) in pairs {
             remove(data.edit(&args[1], Hash), name, now_ms);
@@ -222,7 +224,7 @@ impl Options {
         let is_get = args.is(0, "hgetex");
         let is_set = args.is(0, "hsetex");
         let is_expire = !is_get && !is_set;
-        let (flag, untimed) =
+        let (ttl_keyword, keyword_expiry) =
             if is_set { ("KEEPTTL", Expiry::Keep) } else { ("PERSIST", Expiry::Never) };
         let only_one =
             |of: &str| Err(format!("ERR Only one of {of} arguments can be specified").into());
@@ -236,6 +238,7 @@ impl Options {
             match &args.keyword(i)[..] {
                 b"fields" if options.fields.is_empty() => {
                     let fields = parse_count(args, i + 1, is_expire)?;
+                    // This skips the count and the fields, which in HSETEX each have a value.
                     rest.nth(if is_set { 2 * fields } else { fields })
                         .ok_or("ERR wrong number of arguments")?;
                     options.fields = i + 2..rest.start;
@@ -251,11 +254,11 @@ impl Options {
                 b"fnx" | b"fxx" if is_set => return only_one("FXX or FNX"),
                 arg => {
                     let unit = TimeUnit::of(arg);
-                    if is_expire || (unit.is_none() && !args.is(i, flag)) {
+                    if is_expire || (unit.is_none() && !args.is(i, ttl_keyword)) {
                         return Err(format!("ERR unknown argument: {}", args.shown(i)).into());
                     }
                     if options.expiry.is_some() {
-                        return only_one(&format!("EX, PX, EXAT, PXAT or {flag}"));
+                        return only_one(&format!("EX, PX, EXAT, PXAT or {ttl_keyword}"));
                     }
 
                     options.expiry = Some(match unit {
@@ -263,7 +266,7 @@ impl Options {
                             let time = rest.next().ok_or("ERR missing expire time")?;
                             parse_time(args, time, unit, unix_ms)?
                         }
-                        None => untimed,
+                        None => keyword_expiry,
                     });
                 }
             }

@@ -128,8 +128,9 @@ pub fn is_load(call: &Call) -> bool {
     call.declaration().name == "_putlibraries"
 }
 
-/// Argument 1 is LOAD, APPEND, REPLACE or FLUSH. Each `LIBRARY name digest source` that follows has
-/// a `FUNCTION name flags description` for each of its functions.
+/// Stores libraries that the leader has already run. Argument 1 is LOAD, APPEND, REPLACE or FLUSH.
+/// The rest come in groups of four: each `LIBRARY name digest source` is followed by a
+/// `FUNCTION name flags description` for each of its functions.
 fn put(args: &Args, data: &mut Data) -> Outcome {
     // The changes are made to a copy, so that an error leaves the stored libraries as they are.
     let mut rows =
@@ -152,6 +153,7 @@ fn put(args: &Args, data: &mut Data) -> Outcome {
             }
         } else {
             let (library, digest) = owner.ok_or(SYNTAX)?;
+            // The library's name is copied into both rows of the function.
             data.spend_bytes(2 * library.len())?;
             let details = [&args[i + 2], &args[i + 3]].concat();
             rows.put(Name::new(FUNCTIONS, 0, &[library, name].join(&b' ')), &details);

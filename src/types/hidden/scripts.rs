@@ -225,28 +225,28 @@ pub(super) fn flush(args: &Args, data: &mut Data, key: &[u8], usage: &'static st
 /// Any other source is evictable, and evicts the oldest such sources beyond the limits.
 fn put(args: &Args, data: &mut Data) -> Outcome {
     let digest = &args[1];
-    let is_loaded = args.is(3, "load");
+    let is_permanent = args.is(3, "load");
     let new = Row { name: Name::new(SOURCES, 0, digest), value: &args[2] };
     let old = data.get(KEY, Kind::Set)?;
     let mut evictable = old.in_section(EVICTABLE);
     data.spend(evictable.len())?;
 
     // A stored source changes only if SCRIPT LOAD makes an evictable one permanent.
-    let mark = evictable.clone().find(|row| row.name.bytes == digest);
-    if old.get(new.name).is_some() && !(is_loaded && mark.is_some()) {
+    let eviction_row = evictable.clone().find(|row| row.name.bytes == digest);
+    if old.get(new.name).is_some() && !(is_permanent && eviction_row.is_some()) {
         return Ok(ok());
     }
 
     let mut evictable_bytes: u64 = evictable.clone().map(evictable_size).sum();
     let mut rows = old.clone();
     rows.put(new.name, new.value);
-    if is_loaded {
+    if is_permanent {
         // Evictable sources don't count towards the limit of the permanent ones.
         if old.totals().memory_bytes + new.memory_bytes() > MAX_LOADED_BYTES + evictable_bytes {
             return Err(SCRIPTS_TOO_LARGE.into());
         }
-        if let Some(mark) = mark {
-            rows.remove(mark.name);
+        if let Some(eviction_row) = eviction_row {
+            rows.remove(eviction_row.name);
         }
     } else {
         let mut value = Vec::new();
@@ -254,6 +254,7 @@ fn put(args: &Args, data: &mut Data) -> Outcome {
         rows.put(Name::new(EVICTABLE, next_serial(old), digest), &value);
         evictable_bytes += new.memory_bytes();
 
+        // `evictable` has only the old sources, so `>=` leaves room for the new one, which always stays.
         while (evictable.len() >= MAX_EVICTABLE || evictable_bytes > MAX_EVICTABLE_BYTES)
             && let Some(oldest) = evictable.next()
         {

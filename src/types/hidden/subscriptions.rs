@@ -234,7 +234,7 @@ fn change(args: &Args, data: &mut Data) -> Outcome {
     // The limits are checked first, because a call can't fail after an edit.
     let rows = data.get(KEY, Kind::Set)?;
     let mut patterns = rows.section(PATTERNS).len();
-    for (kind, name, _) in topics(args).filter(|&(_, _, is_on)| is_on) {
+    for (kind, name, _) in topics(args).filter(|&(_, _, subscribes)| subscribes) {
         if kind == TopicKind::Pattern && rows.get(kind.row(name)).is_none() {
             patterns += 1;
         }
@@ -249,10 +249,10 @@ fn change(args: &Args, data: &mut Data) -> Outcome {
 
     let rows = data.edit(KEY, Kind::Set);
     let value = [&sequence.to_le_bytes()[..], &node.to_le_bytes()].concat();
-    for (kind, name, is_on) in topics(args) {
+    for (kind, name, subscribes) in topics(args) {
         let bytes = [&connection.to_le_bytes()[..], &[kind as u8], name].concat();
         let row = Name::new(SUBSCRIPTIONS, run, &bytes);
-        if is_on {
+        if subscribes {
             let is_new = rows.put(row, &value);
             if is_new {
                 add_subscribers(rows, kind.row(name), 1);

@@ -92,6 +92,7 @@ impl Sink for Builder<'_> {
             Part::Counters(counters) => counters.save(stream),
             Part::Group { name, last, read } => {
                 ensure(Group::find(stream, name).is_none())?;
+                // Before Redis 7, a payload lacks the number of entries read, so it is derived if possible.
                 let read = read.or_else(|| Progress::of(stream).added_until(last));
                 self.group = Group::create(stream, name, last, read);
             }
@@ -106,7 +107,8 @@ impl Sink for Builder<'_> {
                 self.consumer = Consumer::touch(stream, group, name, seen_ms, Some(active_ms));
             }
             Part::Owned(id) => self.assign(id)?,
-            // Each pending entry needs an owner here. XPENDING shows the empty name in Redis too.
+            // XNACK has left this entry without a consumer. Each pending entry needs one here, so it gets
+            // the consumer with the empty name, which is also what XPENDING shows in Redis.
             Part::Released(id) => {
                 self.consumer =
                     Consumer::touch(stream, group, b"", self.data.unix_ms() as i64, None);

@@ -93,7 +93,9 @@ impl Writer {
     }
 
     /// Adds a key unless it has expired. Of the hidden database, it adds only the libraries.
+    /// Fails if a field of a hash has an expiry time, and the dialect can't store that.
     pub(crate) fn add(&mut self, db: u8, name: &[u8], object: &Object) -> Result<(), TimedField> {
+        // The encoders take the `Data` of a call for its clock and budget, so they get one without keys.
         let mut events = Events::default();
         let resp3 = false;
         let data = &Data::new(&mut [], None, self.context, Budget::UNLIMITED, resp3, &mut events);

@@ -257,6 +257,8 @@ impl Converter<'_> {
         self.value(key, code, &mut source, is_valkey)
     }
 
+    /// Reads the whole file and passes its records to `self.take`. The checksum comes last, so the
+    /// records of a damaged file may have been passed on before the error.
     fn records(&mut self, file: &mut File<impl Read>) -> Outcome<()> {
         let mut input = Decoder { source: file, sink: Skip::default(), is_valkey: false };
         let version = parse_version(input.array()?)?;
@@ -313,10 +315,12 @@ impl Converter<'_> {
                 {
                     return Err(HAS_COMPACT.into());
                 }
+                // Any other code is the type of a value, and begins a key.
                 code => {
                     input.sink = Skip::default();
                     let mut name = input.string()?;
-                    // A name that was too long to read is too long to store.
+                    // The decoder drops a string that is too large. The placeholder is too long for a
+                    // key, so that `value` skips the key and reports it.
                     if input.sink.has_lost {
                         name = vec![b'?'; KEY_BYTES + 1];
                     }
@@ -345,6 +349,9 @@ impl Converter<'_> {
         Ok(())
     }
 
+    /// Reads the value of `key`, whose RDB type is `code`, and passes its records to `self.take`.
+    /// A key that isn't selected is reported as `Filtered`. A selected key that can't be imported is
+    /// reported as `LostKey` with the reason, which is no error, so the import can continue.
     fn value(
         &mut self,
         key: &Key,
@@ -356,7 +363,7 @@ impl Converter<'_> {
         let is_selected = (self.selects)(key);
 
         // A value that isn't imported is still read, to reach the next record.
-        let reason = match code {
+        let why_lost = match code {
             MODULE => format!("it has the module type {}", skip_module(&mut input)?),
             ARRAY => {
                 skip_array(&mut input)?;
@@ -376,10 +383,15 @@ impl Converter<'_> {
             },
         };
 
-        (self.take)(if is_selected { Record::LostKey(key, &reason) } else { Record::Filtered(key) })
+        (self.take)(if is_selected {
+            Record::LostKey(key, &why_lost)
+        } else {
+            Record::Filtered(key)
+        })
     }
 
-    /// Hands out the commands for a key. After [`TOO_LARGE`], the source is at the next record.
+    /// Passes on the commands for a key, or only its digest if that is the product.
+    /// After [`TOO_LARGE`], the source is at the next record.
     fn convert(
         &mut self,
         key: &Key,

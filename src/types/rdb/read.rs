@@ -245,11 +245,12 @@ impl<R: Read, S: Sink> Decoder<R, S> {
             let ms = base.ms().wrapping_add_signed(block.number()?);
             let id = Id::new(ms, base.sequence().wrapping_add_signed(block.number()?));
 
-            let is_same = flags & SAME_FIELDS != 0;
-            let (fields, each) = if is_same { (shared.len(), 1) } else { (block.number()?, 2) };
-            let own = elements(block, fields, each)?;
+            let has_shared_fields = flags & SAME_FIELDS != 0;
+            let (fields, elements_per_field) =
+                if has_shared_fields { (shared.len(), 1) } else { (block.number()?, 2) };
+            let own = elements(block, fields, elements_per_field)?;
             // The flags and the id take three elements, and a count of fields takes a fourth.
-            let prefix_elements = if is_same { 3 } else { 4 };
+            let prefix_elements = if has_shared_fields { 3 } else { 4 };
             ensure(block.number() == Ok(prefix_elements + own.len()))?;
 
             if flags & DELETED != 0 {
@@ -264,7 +265,7 @@ impl<R: Read, S: Sink> Decoder<R, S> {
             // An entry with the shared fields has only its values.
             let mut all: Vec<&[u8]> = Vec::with_capacity(2 * fields);
             for (i, element) in own.iter().enumerate() {
-                if is_same {
+                if has_shared_fields {
                     all.push(&shared[i]);
                 }
                 all.push(element);

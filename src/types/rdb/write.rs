@@ -138,14 +138,15 @@ impl Encoder<'_> {
         block.number(END_OF_HEAD);
 
         for entry in entries {
+            // `reply` only charges the entry's elements to the budget.
             let elements = entry.reply(self.data)?.elements();
             let fields = elements.len() as i64 / 2;
-            let is_same = elements.clone().step_by(2).eq(shared.clone());
+            let has_shared_fields = elements.clone().step_by(2).eq(shared.clone());
 
-            block.number(if is_same { SAME_FIELDS } else { NO_FLAGS });
+            block.number(if has_shared_fields { SAME_FIELDS } else { NO_FLAGS });
             block.number(entry.id.ms().wrapping_sub(base.ms()) as i64);
             block.number(entry.id.sequence().wrapping_sub(base.sequence()) as i64);
-            if is_same {
+            if has_shared_fields {
                 for value in elements.skip(1).step_by(2) {
                     block.string(value);
                 }
@@ -157,7 +158,7 @@ impl Encoder<'_> {
             }
             // An entry ends with the number of its elements in the block.
             // After the prefix, it has either only values, or a count and pairs.
-            let body_elements = if is_same { fields } else { 1 + 2 * fields };
+            let body_elements = if has_shared_fields { fields } else { 1 + 2 * fields };
             block.number(PREFIX_ELEMENTS + body_elements);
         }
 

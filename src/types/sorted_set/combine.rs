@@ -103,16 +103,17 @@ fn combine<'a>(
     operator: Operator,
     output: Output,
 ) -> Outcome<(Vec<Entry<'a>>, bool)> {
-    let first = if output == Output::Store { 3 } else { 2 };
-    let mut sources = open_sources(args, data, first)?;
+    let first_key = if output == Output::Store { 3 } else { 2 };
+    let mut sources = open_sources(args, data, first_key)?;
     let keys = sources.len();
 
     let joins_scores = operator != Operator::Difference && output != Output::Count;
     let mut aggregate: Aggregate = sum;
+    // As in ZINTERCARD, 0 means no limit.
     let mut limit = 0;
     let mut with_scores = false;
     let mut ignores_scores = false;
-    let mut options = first + keys..args.len();
+    let mut options = first_key + keys..args.len();
     while let Some(i) = options.next() {
         match &args.keyword(i)[..] {
             b"weights" if joins_scores && options.nth(keys - 1).is_some() => {

@@ -139,6 +139,8 @@ static POWERS: LazyLock<Vec<Power>> = LazyLock::new(|| {
 /// This is Loitsch's algorithm Grisu2, which Redis uses. Rust's own digits are sometimes fewer or
 /// closer, as for 1e23, and a user's program that compares scores as text would notice.
 fn decimal(number: f64) -> (u128, i32) {
+    // A double has 52 bits of fraction, and 1075 is its exponent's bias of 1023 plus those 52.
+    // The number equals `(mantissa << zeros) * 2^binary`.
     let biased = (number.to_bits() >> 52) as i32;
     let fraction = number.to_bits() % (1 << 52);
     let mantissa = fraction | u64::from(biased > 0) << 52;
@@ -151,6 +153,8 @@ fn decimal(number: f64) -> (u128, i32) {
     let scale =
         |quarters: u64| (u128::from(quarters << (zeros - 2)) * power.mantissa + (1 << 63)) >> 64;
 
+    // In quarters of the last bit, the midpoints to the neighbouring doubles are 2 away. Below a
+    // power of two, doubles are twice as dense, so that one is 1 away. Each `- 1` allows for rounding.
     // Every decimal from `top` down to `top - room` is parsed as the number, which is `top - target`.
     let top = scale(4 * mantissa + 2) - 1;
     let mut room = top - scale(4 * mantissa - if fraction == 0 { 1 } else { 2 }) - 1;

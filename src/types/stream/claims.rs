@@ -99,6 +99,7 @@ pub fn xclaim(args: &Args, data: &mut Data) -> Outcome {
     let mut claimed = Vec::new();
     for id in ids {
         let entry = Entry::find(stream, id);
+        // An id whose entry was deleted from the stream is removed from the pending entries.
         if entry.is_none() && !keeps_deleted {
             delivery.gone.push(id);
             continue;
@@ -113,8 +114,10 @@ pub fn xclaim(args: &Args, data: &mut Data) -> Outcome {
         };
 
         // JUSTID doesn't count as a delivery.
-        let new = delivery.give(data, old, (!only_ids).into())?;
+        let added_deliveries = i64::from(!only_ids);
+        let new = delivery.give(data, old, added_deliveries)?;
         new.delivered_ms = if time_ms < 0 { now_ms } else { time_ms.min(now_ms) };
+        // The number is negative unless RETRYCOUNT sets it.
         if deliveries >= 0 {
             new.deliveries = deliveries;
         }
@@ -140,6 +143,7 @@ pub fn xautoclaim(args: &Args, data: &mut Data) -> Outcome {
         match &args.keyword(i)[..] {
             b"justid" => only_ids = true,
             b"count" if positions.next().is_some() => {
+                // The upper bound keeps `VISITS_PER_CLAIM * limit` from overflowing.
                 let count = args.at_least(i + 1, 1).filter(|&count| count <= usize::MAX / 32);
                 limit = count.ok_or("ERR COUNT must be > 0")?;
             }
@@ -163,7 +167,8 @@ pub fn xautoclaim(args: &Args, data: &mut Data) -> Outcome {
             Some(_) if idle_ms(data, pending.delivered_ms) < min_idle_ms => {}
             Some(entry) => {
                 // JUSTID doesn't count as a delivery.
-                delivery.give(data, pending, (!only_ids).into())?;
+                let added_deliveries = i64::from(!only_ids);
+                delivery.give(data, pending, added_deliveries)?;
                 claimed.push(entry);
             }
         }

@@ -35,7 +35,7 @@ impl Read {
     }
 
     fn parse(args: &Args, unix_ms: u64, format: Format) -> Outcome<Self> {
-        let is_plain = args.is(0, "xread");
+        let is_xread = args.is(0, "xread");
         let mut limit = usize::MAX;
         let mut group = None;
         let mut needs_ack = true;
@@ -55,18 +55,19 @@ impl Read {
                     timeout_at = Some(i + 1);
                 }
                 b"claim" if format.has(Feature::ReadGroupClaims) && positions.next().is_some() => {
-                    if is_plain {
+                    if is_xread {
                         return Err(only_for_groups(args, i));
                     }
                     min_idle_ms = Some(parse_min_idle(args, i + 1)?);
                 }
                 b"count" if positions.next().is_some() => {
                     let count = args.integer(i + 1)?;
+                    // A count of 0 or less means no limit.
                     limit = if count > 0 { count as usize } else { i64::MAX as usize };
                 }
                 b"group" if positions.nth(1).is_some() => group = Some(i + 1),
                 b"noack" => needs_ack = false,
-                b"streams" if positions.len() % 2 == 1 => return Err(unbalanced(args, is_plain)),
+                b"streams" if positions.len() % 2 == 1 => return Err(unbalanced(args, is_xread)),
                 b"streams" if !positions.is_empty() => {
                     let keys = i + 1..args.len().midpoint(i + 1);
                     return Ok(Self {
@@ -82,7 +83,7 @@ impl Read {
                 _ => break,
             }
 
-            if is_plain && (group.is_some() || !needs_ack) {
+            if is_xread && (group.is_some() || !needs_ack) {
                 return Err(only_for_groups(args, i));
             }
         }
@@ -391,19 +392,22 @@ impl<'a> Delivery<'a> {
     }
 }
 
+/// Runs XREADGROUP. Building the reply can fail, and a call can't fail after an edit. So the changes
+/// to the groups are collected as a [`Delivery`] for each key, and saved at the end.
 pub fn xreadgroup(args: &Args, data: &mut Data) -> Outcome {
     let mut read = Read::parse(args, data.unix_ms(), data.format)?;
-    let at = read.group.ok_or("ERR Missing GROUP option for XREADGROUP")?;
+    let group_at = read.group.ok_or("ERR Missing GROUP option for XREADGROUP")?;
 
-    // Each stream stores the names, so they are limited like a reply that repeats them.
-    let name_bytes = read.keys.len() * (args[at].len() + args[at + 1].len());
+    // Each stream may store the names of the group and the consumer, so their total size is limited
+    // like that of a reply.
+    let name_bytes = read.keys.len() * (args[group_at].len() + args[group_at + 1].len());
     data.check_reply(name_bytes)?;
     data.spend_bytes(2 * name_bytes)?;
 
     let mut deliveries = BTreeMap::<&[u8], (Rows, Vec<Delivery>)>::new();
     let reply = by_key(args, data, read.keys.clone(), |key| {
         data.spend(8)?;
-        let (stream, mut group) = groups::find(args, data, key, at)?;
+        let (stream, mut group) = groups::find(args, data, key, group_at)?;
 
         // A key that is named again is read from a copy that has the earlier deliveries.
         let (stream, earlier) = deliveries.entry(&args[key]).or_insert((stream.clone(), vec![]));
@@ -412,7 +416,7 @@ pub fn xreadgroup(args: &Args, data: &mut Data) -> Outcome {
             group = previous.group;
         }
 
-        let delivery = earlier.push_mut(Delivery::new(data, group, &args[at + 1]));
+        let delivery = earlier.push_mut(Delivery::new(data, group, &args[group_at + 1]));
         match parse_group_id(&args[key + read.keys.len()])? {
             // `Id::MAX` stands for `>`, which asks for entries that are new to the group.
             Id::MAX => delivery.read_new(data, stream, &read),
@@ -425,7 +429,7 @@ pub fn xreadgroup(args: &Args, data: &mut Data) -> Outcome {
     })?;
 
     for (key, (copy, deliveries)) in deliveries {
-        // Without this, the edit would copy the nodes that it shares with the copy.
+        // The copy shares the nodes of its tree with the stream. While it lives, an edit would clone them.
         drop(copy);
         for delivery in &deliveries {
             delivery.save(data, key);

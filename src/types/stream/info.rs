@@ -100,7 +100,7 @@ pub fn stream(args: &Args, data: &Data) -> Outcome {
     const DEFAULT_COUNT: usize = 10;
 
     let stream = existing(data, &args[2])?;
-    let limit = match args.len() {
+    let full_limit = match args.len() {
         3 => None,
         4 if args.is(3, "full") => Some(DEFAULT_COUNT),
         6 if args.is(3, "full") && args.is(4, "count") => match args.integer(5)? {
@@ -127,7 +127,7 @@ pub fn stream(args: &Args, data: &Data) -> Outcome {
     let unused = ["pids-tracked", "iids-tracked", "iids-added", "iids-duplicates"];
     facts.extend(unused.map(|name| (name, Integer(0))));
 
-    if let Some(limit) = limit {
+    if let Some(limit) = full_limit {
         let groups = Group::all(stream).map(|group| full_group(data, stream, group, limit));
         facts.push(("entries", data.list(entries.take(limit).map(|entry| entry.reply(data)))?));
         facts.push(("groups", data.list(groups)?));

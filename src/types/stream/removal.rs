@@ -86,6 +86,8 @@ pub struct Removal {
 impl Removal {
     /// Plans to remove the entries with these ids. Also returns the ids that the policy keeps,
     /// whether or not they have an entry. `acknowledger` is a group that acknowledges all of them.
+    /// A reference is an id's place among the pending entries of a group. Those that end up in
+    /// `removal.references` are removed too.
     fn of_ids(
         data: &Data,
         stream: &Rows,

@@ -101,6 +101,7 @@ impl Sink for Parts<'_> {
     }
 
     fn take(&mut self, part: Part) -> Outcome<()> {
+        // After a string that was too large, the rest of the value is skipped, and `finish` fails.
         if self.has_lost {
             return Ok(());
         }
@@ -137,6 +138,7 @@ impl Sink for Parts<'_> {
                 let read = &digits(read.unwrap_or(-1));
                 self.send(&[b"XGROUP", b"CREATE", key, name, &text(last), b"ENTRIESREAD", read])
             }
+            // XCLAIM needs the entry's consumer, which only a later `Owned` or `Released` tells.
             Part::Pending(pending) => {
                 self.pending.insert(pending.id, pending);
                 Ok(())
@@ -146,6 +148,7 @@ impl Sink for Parts<'_> {
                 self.send(&[b"XGROUP", b"CREATECONSUMER", key, &self.group.clone(), name])
             }
             Part::Owned(id) => self.claim(id),
+            // An entry without a consumer goes to the one with the empty name.
             Part::Released(id) => {
                 self.consumer.clear();
                 self.claim(id)
