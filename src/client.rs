@@ -331,16 +331,20 @@ impl Client {
     }
 
     /// Sends all requests that are still to be sent, and receives their replies. Keeps the connection
-    /// if it can be used again.
+    /// if it can be used again. If the connection fails, or the node replies that it can't serve, the
+    /// next request goes to the next address.
     async fn exchange(&mut self, mut connection: Connection, calls: &mut [PendingCall]) {
         // If the caller cancels the exchange, the flag stays set, and the next request avoids the node.
         self.is_suspect = true;
+
+        // This only queues the requests. So an error means that a request is invalid, and not that
+        // the connection has failed.
         for call in unsettled(calls) {
-            let sent = match &call.frame {
+            let encoded = match &call.frame {
                 Frame::Request(request) => connection.send(request, &self.limits),
                 Frame::Call(call) => connection.send_call(call, &self.limits),
             };
-            if let Err(error) = sent {
+            if let Err(error) = encoded {
                 call.note_error(Error::Refused(ErrorKind::Invalid, error.to_string()));
                 call.is_settled = true;
             }

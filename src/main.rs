@@ -24,6 +24,7 @@ fn main() -> ExitCode {
         error.exit()
     });
 
+    // A subcommand, such as `restore`, runs instead of a node.
     if let Some(command) = command {
         panics::abort_process();
         print_warnings();
@@ -61,6 +62,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     };
     logging::finish(format!("cached: {reason}\n"));
+    // Without a file, the log has already written the reason to standard error.
     if log_file.is_some() { fail(&reason) } else { ExitCode::FAILURE }
 }
 

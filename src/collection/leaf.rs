@@ -155,7 +155,8 @@ impl Leaf {
         }
         bytes.resize(new_size.max(size), 0);
 
-        // These are the later offsets with the earlier rows, and then the later rows.
+        // Two blocks of bytes move, each given as its old range and its new start. `front` has the
+        // offsets of the later rows, followed by the earlier rows. `back` has the later rows.
         let front = (old.end * OFFSET_BYTES..start, (old.start + added) * OFFSET_BYTES);
         let back = (end..size, new_end);
         // In this order, neither part overwrites the other before that has moved.
@@ -163,6 +164,7 @@ impl Leaf {
             bytes.copy_within(from, to);
         }
 
+        // Each offset moves as far as its row has. A move towards the front wraps around.
         let (offsets, _) = bytes.as_chunks_mut::<OFFSET_BYTES>();
         let (before, after) = offsets[..count].split_at_mut(old.start);
         shift(before, new_start.wrapping_sub(start));
@@ -173,7 +175,8 @@ impl Leaf {
         }
 
         bytes.truncate(new_size);
-        if bytes.capacity() > new_size + new_size / 4 + STEP_BYTES {
+        let max_spare_bytes = new_size / 4 + STEP_BYTES;
+        if bytes.capacity() > new_size + max_spare_bytes {
             bytes.shrink_to_fit();
         }
         true

@@ -294,15 +294,18 @@ impl Edit<'_> {
         let at = inner.child_for(self.name);
         let children = &mut inner.children;
         let count_before = children.len();
+        // This only prefetches a leaf into the CPU cache.
         children[at].load();
         let siblings = self.descend(Arc::make_mut(&mut children[at].node));
 
+        // The descent has set `self.old`, if the row existed. An overwrite adds one and removes one.
         let moved_rows: usize = siblings.iter().map(|sibling| sibling.rows).sum();
         children[at].rows += usize::from(self.value.is_some());
         children[at].rows -= usize::from(self.old.is_some()) + moved_rows;
         if moved_rows > 0 {
             let last = at + siblings.len();
             children.splice(at + 1..at + 1, siblings);
+            // The last sibling has the remainder of the split, which may be small enough to merge.
             rebalance(children, last);
         } else if self.old.is_some() {
             rebalance(children, at);
@@ -385,20 +388,20 @@ fn cut_below(node: &mut Node, ranks: Range<usize>) {
 
     // The positions of the children that lose only some of their rows. There are at most two.
     let mut thinned = Vec::new();
-    let mut first = 0;
+    let mut next_rank = 0;
     let mut kept = 0;
     inner.children.retain_mut(|child| {
-        let own = first..first + child.rows;
-        first = own.end;
-        let lost = ranks.start.max(own.start)..ranks.end.min(own.end);
-        if lost == own {
+        let child_ranks = next_rank..next_rank + child.rows;
+        next_rank = child_ranks.end;
+        let lost = ranks.start.max(child_ranks.start)..ranks.end.min(child_ranks.end);
+        if lost == child_ranks {
             return false;
         }
 
         if !lost.is_empty() {
             child.rows -= lost.len();
             let node = Arc::make_mut(&mut child.node);
-            cut_below(node, lost.start - own.start..lost.end - own.start);
+            cut_below(node, lost.start - child_ranks.start..lost.end - child_ranks.start);
             thinned.push(kept);
         }
         kept += 1;
@@ -452,7 +455,9 @@ fn trimmed(mut leaf: Leaf) -> Leaf {
     leaf
 }
 
-/// Removes a child that is empty, and merges one that is under a quarter full with a neighbour.
+/// Removes the child at `at` if it is empty. If it is under a quarter full, it is merged with its
+/// left neighbour or else its right one, provided that an eighth of the merged node stays free.
+/// Otherwise it stays as it is: no rows are borrowed from a neighbour.
 fn rebalance(children: &mut Vec<Child>, at: usize) {
     if children[at].rows == 0 {
         children.remove(at);

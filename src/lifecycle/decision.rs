@@ -171,7 +171,8 @@ fn await_voters(own: Own, answers: &[Answer]) -> Decision {
     Decision::Wait(refusal(answers).map_or(reason, String::as_str).to_owned())
 }
 
-/// Returns the voters with which this node would bootstrap a cluster, or why it wouldn't.
+/// Returns the voters with which this node would bootstrap a cluster, or why it wouldn't. `without`
+/// and `caller` are those of [`decide`].
 fn initial_voters(
     own: Own,
     answers: &[Answer],
@@ -182,17 +183,19 @@ fn initial_voters(
         return Err(Decision::Unlisted);
     }
 
-    // The caller may be listed already, and have refused this node's password.
-    let way_in = match refusal(answers) {
+    // A recent call from a member of an existing cluster delays the bootstrap. The advice on joining
+    // that cluster depends on whether a listed node has refused this one, because that node may be
+    // the caller.
+    let how_to_join = match refusal(answers) {
         Some(reason) => format!("have that address in --join, and mend this: {reason}"),
         None => "add that address to --join".to_owned(),
     };
-    let call = called(caller, &way_in);
-    if let Some(reason) = call.or_else(|| find_problem(own, answers)) {
+    if let Some(reason) = called(caller, &how_to_join).or_else(|| find_problem(own, answers)) {
         return Err(Decision::Wait(reason));
     }
 
-    // A read replica counts for no majority of the list. A silent address may be a voter's.
+    // Read replicas don't vote, so they are left out before a majority of the list is counted. An
+    // address that doesn't answer stays in, because it may be a voter's.
     let is_read_replica = |answer: &Answer| {
         answer.nodes.iter().flatten().any(|node| node.stage == Stage::ReadReplica)
     };
@@ -202,6 +205,7 @@ fn initial_voters(
         return Err(Decision::Wait(reason));
     }
 
+    // The ordinary changes of membership build the result, so that their checks apply here too.
     let add = |voters: Membership, (answer, node): (&Answer, &JoinState)| {
         let member = Member {
             name: node.name.clone(),
@@ -306,6 +310,8 @@ fn silence(answers: &[Answer], without: &[String]) -> Option<String> {
         ));
     }
 
+    // The operator tells only one node to leave addresses out. The other nodes follow that one if
+    // it waits for exactly the nodes that answer here.
     let present: BTreeSet<_> = nodes(answers).map(|(_, node)| node.node).collect();
     let is_forced_elsewhere = nodes(answers).any(|(_, node)| {
         matches!(&node.stage, Stage::Waiting { voters, is_forced: true } if present.iter().eq(voters))
@@ -374,8 +380,9 @@ pub enum Review {
     StartOver(String),
 }
 
-/// Returns the next step of a node that belongs to `cluster`. It must have asked for the answers
-/// after it was bound, because earlier ones may be from before the bootstrapping node had a log.
+/// Decides whether a node that belongs to `cluster` stays in it. It starts over only if it has no
+/// data to lose. It must have asked for the answers after it joined, because earlier ones may be
+/// from before the bootstrapping node had a log.
 pub fn review(own: Own, cluster: u128, holdings: Holdings, answers: &[Answer]) -> Review {
     // The node that bootstrapped the cluster may have lost its disk before any other voter had the
     // first entry.
@@ -399,7 +406,9 @@ pub fn review(own: Own, cluster: u128, holdings: Holdings, answers: &[Answer]) -
     });
     if let Some((answer, theirs)) = foreign {
         let found = format!("{} belongs to another cluster, {}", answer.address, ClusterId(theirs));
-        if holdings == Holdings::UnusedCluster && (answer.is_proved || !own.is_closed) {
+        // A node with a password moves only to a cluster that has proved to know it.
+        let is_trusted = answer.is_proved || !own.is_closed;
+        if holdings == Holdings::UnusedCluster && is_trusted {
             return Review::StartOver(format!("{found}, and this one was never written to"));
         }
         return Review::Warn(warnings::join_names_other_cluster(

@@ -174,7 +174,8 @@ pub struct Lifecycle {
 }
 
 impl Lifecycle {
-    /// Begins the life of a node whose ports are open. It listens for `listens_for`.
+    /// Begins the life of a node whose ports are open. For the time `listens_for`, it waits for calls
+    /// from an existing cluster before it takes part in a bootstrap.
     pub fn new(beginning: Beginning, now: Time, listens_for: Duration) -> Self {
         let Beginning { flags, course, cluster, .. } = &beginning;
         let phase = match cluster {
@@ -195,6 +196,7 @@ impl Lifecycle {
             // The digest follows once the seed is read. Until then, other restored nodes wait.
             Phase::Restored(_) => Restored::default().stage(Restored::NONE_CHOSEN),
             _ => {
+                // No survey has been made yet, so the stage follows from `own` alone.
                 let (_, stage) = decide(own, &[], &[], None);
                 stage
             }
@@ -216,7 +218,8 @@ impl Lifecycle {
         }
     }
 
-    /// Takes the result of the last action, and returns the next one.
+    /// Takes the result of the last action, and returns the next one. That is a sleep if the event
+    /// needs no action, or belongs to a phase that has ended meanwhile.
     pub fn step(&mut self, facts: Facts, event: Event) -> Action {
         if let Event::Surveyed(answers) = &event {
             self.list.end_survey(answers);
@@ -227,6 +230,8 @@ impl Lifecycle {
             (Phase::Restored(_), Event::Surveyed(answers)) => self.restore(facts, &answers),
             (Phase::Restored(_), Event::SeedGivenUp) => {
                 self.origin.seed = None;
+                // A cluster with the seed's data exists. Until its next survey, the node tells others
+                // that it won't bootstrap one.
                 self.stage = Stage::Unwilling;
                 self.enter(Phase::Searching(None), facts.now);
                 Some(Action::Survey)
@@ -234,7 +239,7 @@ impl Lifecycle {
             (Phase::Searching(_), Event::Woke) => Some(Action::Survey),
             (Phase::Searching(_), Event::Surveyed(answers)) => self.search(facts, answers),
             (Phase::Searching(_), Event::Offered(Ok(()))) => {
-                // A call may have arrived during the offer.
+                // A member of an existing cluster may have called this node during the offer.
                 self.is_undisturbed(facts).then_some(Action::Create)
             }
             (Phase::Searching(_), Event::Offered(Err(reason))) => {
@@ -242,7 +247,8 @@ impl Lifecycle {
                 None
             }
             (&Phase::Member(surveyed_at), Event::Woke) => self.watch_list(facts, surveyed_at),
-            // Answers to an earlier survey may be from before the cluster had a log.
+            // With `Member(None)`, the survey began before this node joined. Its answers are ignored,
+            // because they may be from before the cluster had a log.
             (Phase::Member(Some(_)), Event::Surveyed(answers)) => {
                 self.review_list(facts, answers);
                 None

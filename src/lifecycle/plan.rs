@@ -139,7 +139,8 @@ pub struct Plan {
     pub course: Course,
 }
 
-/// Plans a start.
+/// Plans a start: the changes of the directory that have to be finished first, how the node gets
+/// its cluster, and the settings with which it then runs. It changes nothing on the disk.
 pub fn plan_start(flags: &StartFlags, found: &Directory) -> Plan {
     // Each cleanup changes this copy as it will change the directory.
     let mut dir = found.clone();
@@ -171,13 +172,16 @@ pub fn plan_start(flags: &StartFlags, found: &Directory) -> Plan {
             flags.join.clone()
         },
         is_rebuilding: flags.rebuild || (is_rebuilt && !has_cluster && !is_superseded),
-        // Without an identity, the node can't start to have its marker deleted.
+        // After a rebuild, `--rebuild` counts as left over in a service file, and is ignored. That
+        // doesn't apply to a node whose identity is lost or unreadable: it could never start as a
+        // member, which is what deletes the marker `rebuilt`.
         wants_rebuild: flags.rebuild && !(is_rebuilt && identity.is_some()),
         joins_as_read_replica: dir.was_read_replica.unwrap_or(flags.read_replica),
     };
 
-    // A node whose bootstrap was interrupted would write a first entry that names only itself. No
-    // other node knows its cluster.
+    // This node began to bootstrap a cluster, and stopped before it had a log. If it resumed, its
+    // first entry would name only itself, and not the other nodes of its list. No other node knows
+    // that cluster, so it can start again as an empty node.
     let is_half_bootstrapped = identity.is_some_and(|own| own.founder && !own.has_journal);
     if is_half_bootstrapped && !course.list.is_empty() && !dir.has_seed && !dir.has_unfinished_seed
     {

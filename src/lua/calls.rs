@@ -30,7 +30,8 @@ use crate::types::base::limit_errors::{self, REPLY_TOO_LARGE};
 use crate::types::hidden::scripts::NO_SCRIPT;
 use crate::types::{Args, Flags, Script};
 
-/// Runs a call that needs Lua, with the table of all commands.
+/// Runs a client's command that needs Lua, such as EVAL, FCALL or SCRIPT LOAD. The commands of the
+/// script run on a virtual connection, which begins in the client's database.
 pub fn run(engine: &mut Engine, call: &Call, run: &Rc<Run>) -> Result<Value, Stop> {
     let client_id = 0;
     let seed = run.setting.unix_ms;
@@ -53,8 +54,8 @@ pub fn run(engine: &mut Engine, call: &Call, run: &Rc<Run>) -> Result<Value, Sto
     }
 
     let value = engine.run(call, &(caller.clone() as Rc<dyn Host>))?;
-    // A client may have received the digest of a known script before the cluster stored script
-    // sources.
+    // A *known* script is one that is also implemented in Rust. A client may have received its digest
+    // before the cluster stored script sources, so it runs even though no source is stored.
     if matches!(&value, Value::Error(text) if text == NO_SCRIPT)
         && call.definition().script() == Some(Script::EvalSha)
         && let Ok(spec) = look_up(call.args())
@@ -147,9 +148,10 @@ impl Caller {
         self.run.execute(Batch::of(Command::Call(call)), calls).and_then(only_value)
     }
 
-    /// Takes all steps of a plan.
+    /// Runs the batches of a planned command one after the other, and returns its reply. The answers
+    /// to each batch either complete the reply, or determine the next batch.
     fn execute(&self, spec: &'static Spec, plan: PlanResult) -> Result<Value, Stop> {
-        let mut step = match plan {
+        let mut next_request = match plan {
             Err(error) => {
                 return stop_at_limit(value_of(Dialect::Tokens.encode(|out| out.error(&error.0))));
             }
@@ -157,20 +159,20 @@ impl Caller {
             Ok(Plan::Execute(commands, format)) => {
                 Some((batch_request(commands, Consistency::Stale), Continuation::Write(format)))
             }
-            Ok(Plan::Request(step)) => Some(step),
+            Ok(Plan::Request(next_request)) => Some(next_request),
             Ok(Plan::DelayedReply(..) | Plan::Pending) => None,
         };
 
         let mut tokens = BytesMut::new();
         let out = &mut Writer { bytes: &mut tokens, dialect: Dialect::Tokens };
-        while let Some((Request::Run { batch, .. }, continuation)) = step.take() {
+        while let Some((Request::Run { batch, .. }, continuation)) = next_request.take() {
             match (self.submit(spec, batch)?, continuation) {
                 (Err(denial), _) => return Ok(denial),
                 (Ok(Reply::Answers(answers)), Continuation::Write(format)) => {
                     format.write(spec.name, &mut answers.iter(), out);
                 }
                 (Ok(Reply::Answers(answers)), Continuation::Then(_, resume)) => {
-                    step = resume(&answers, out);
+                    next_request = resume(&answers, out);
                 }
                 // A batch without guards fails as a whole only if its answers are too large.
                 (Ok(Reply::Error(..)), _) => return error(REPLY_TOO_LARGE),
@@ -225,11 +227,16 @@ impl Host for Caller {
         }
 
         self.has_written.update(|has_written| has_written || writes);
+
+        // The reply that only scripts get may show the script's time. The next leader learns that
+        // time only from an entry, so `was_read` makes even a script without writes need one.
         if let Some(reply) = spec.in_script {
             self.run.setting.clock.was_read.set(true);
             return Ok(reply(&self.shown));
         }
 
+        // A command with a definition runs in the state machine from its arguments. Any other has a
+        // planner, which turns it into batches first.
         let Some(definition) = spec.call else {
             return self.execute(spec, self.plan(spec, spec.planner, &args));
         };

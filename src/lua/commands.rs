@@ -246,7 +246,8 @@ impl Interpreter {
         self.sandbox.call(function, name, call.args(), keys)
     }
 
-    /// Runs the source of a library, and returns its name.
+    /// Runs the source of a library, and returns its name. It adds the compiled functions to `loaded`,
+    /// with the arguments that would store them. Nothing is stored yet.
     fn compile_library(&self, source: &[u8], loaded: &mut Loaded) -> Result<String> {
         let digest = self.digest(source)?;
         let (library, code) = shebang::of_library(source).or_else(refuse)?;
@@ -255,6 +256,7 @@ impl Interpreter {
             return refuse("ERR No functions registered");
         }
 
+        // `_putlibraries` takes four arguments for the library, and four for each of its functions.
         let mut add = |args: [&[u8]; 4]| {
             loaded.args.extend(args.map(<[u8]>::to_vec));
             loaded.size_bytes += args.iter().map(|arg| arg.len()).sum::<usize>();

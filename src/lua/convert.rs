@@ -206,6 +206,8 @@ pub unsafe fn pop_reply(state: *mut lua_State, out: &mut Vec<u8>, level: usize) 
     }
 }
 
+/// Appends the encoding of the table on top of the stack, at this level of nesting. It leaves the
+/// table and further values on the stack, which [`pop_reply`] removes.
 unsafe fn encode_table(state: *mut lua_State, out: &mut Vec<u8>, level: usize) {
     // SAFETY: `pop_reply` has a table on top of the stack, and the first call makes room. No text
     // that this function owns is alive during a call that can raise an error.

@@ -70,8 +70,10 @@ pub struct Guarded {
 }
 
 impl Guarded {
+    /// Puts the guard's allocator in front of that of `mlua`.
     pub fn new(lua: Lua) -> Result<Self> {
-        // With any limit, `mlua` expects that allocations fail.
+        // This limit is never reached. But only with a limit does `mlua` expect that an allocation
+        // can fail, as it does when the guard refuses one.
         lua.set_memory_limit(usize::MAX)?;
 
         let mut main = null_mut();
@@ -223,6 +225,9 @@ unsafe extern "C-unwind" fn hook(state: *mut lua_State, _: *mut ffi::lua_Debug) 
     }
 }
 
+/// Lua's allocator: resizes a block from `old` to `new` bytes. `old` is 0 for a new block, and `new`
+/// is 0 to free one. It stops a script that exceeds a limit on memory. It can also tick, which lets
+/// the node take a turn in the middle of a Lua instruction.
 unsafe extern "C" fn allocate(
     guard: *mut c_void,
     block: *mut c_void,

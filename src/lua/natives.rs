@@ -23,6 +23,7 @@ use crate::types::Args;
 const MAX_LOGGED_LINES: usize = 100;
 const MAX_LOGGED_BYTES: usize = 1024;
 
+/// Returns these functions by name. `seed` starts the generator of random numbers.
 pub fn table(Guarded { lua, guard: shared }: &Guarded, seed: u64) -> Result<Table> {
     let table = lua.create_table()?;
     let functions: [(_, ffi::lua_CFunction); _] = [
@@ -65,7 +66,9 @@ pub fn table(Guarded { lua, guard: shared }: &Guarded, seed: u64) -> Result<Tabl
     };
     table.set("log", lua.create_function(log)?)?;
 
-    // This is `lrand48`, so a seed gives the same numbers as in Redis.
+    // This is `lrand48` with its constants, so a seed gives the same numbers as in Redis. A call with
+    // a seed sets the state as `srand48` does. The result is the upper 31 of the state's 48 bits,
+    // scaled to a fraction below 1.
     let generator = Cell::new(digest(&seed.to_le_bytes()));
     let random = move |_: &_, seed: Option<f64>| {
         let next = generator.get().wrapping_mul(0x5_deec_e66d).wrapping_add(11);

@@ -81,7 +81,8 @@ impl Sandbox {
         or_error(self.load_library.call(chunk)?, "ERR Error registering functions")
     }
 
-    /// Calls a function with the arguments of an EVAL or an FCALL. `name` appears in errors.
+    /// Calls a function with the arguments of an EVAL or an FCALL, of which `keys` are keys. `name`
+    /// appears in errors. An error that the script raises is returned as a `Value::Error`.
     pub fn call(
         &self,
         function: &RegistryKey,
@@ -89,6 +90,13 @@ impl Sandbox {
         args: &Args,
         keys: usize,
     ) -> Result<Value> {
+        /// The command, its script or function, and the number of keys come before the keys.
+        const FIRST_KEY: usize = 3;
+        // These are indexes of Lua's stack, in the order in which the values are pushed.
+        const GLOBALS: i32 = 1;
+        const ERROR_HANDLER: i32 = 2;
+        const FUNCTION: i32 = 3;
+
         libraries::reset(&self.state.lua);
         let mut reply = Vec::new();
         let mut failure = None;
@@ -96,23 +104,25 @@ impl Sandbox {
         // SAFETY: The closure runs in a protected call with an empty stack, and owns nothing.
         let run = |state| unsafe {
             let pop_into_globals = || {
-                ffi::lua_setfield(state, 1, c"ARGV".as_ptr());
-                ffi::lua_setfield(state, 1, c"KEYS".as_ptr());
+                ffi::lua_setfield(state, GLOBALS, c"ARGV".as_ptr());
+                ffi::lua_setfield(state, GLOBALS, c"KEYS".as_ptr());
             };
 
-            // The globals get index 1 of the stack, the error handler 2, and the function 3.
             ffi::lua_rawgeti_(state, LUA_REGISTRYINDEX, self.globals.id());
             ffi::lua_pushcfunction(state, natives::note_line);
             ffi::lua_rawgeti_(state, LUA_REGISTRYINDEX, function.id());
-            push_args(state, args, 3..3 + keys);
-            push_args(state, args, 3 + keys..args.len());
+            push_args(state, args, FIRST_KEY..FIRST_KEY + keys);
+            push_args(state, args, FIRST_KEY + keys..args.len());
+            // A script gets the two lists as KEYS and ARGV, and a library's function as parameters.
             if source == Source::Script {
                 pop_into_globals();
             }
 
-            let parameters = ffi::lua_gettop(state) - 3;
-            match ffi::lua_pcall(state, parameters, 1, 2) {
-                0 => pop_reply(state, &mut reply, 1),
+            let parameters = ffi::lua_gettop(state) - FUNCTION;
+            let results = 1;
+            let outermost_level = 1;
+            match ffi::lua_pcall(state, parameters, results, ERROR_HANDLER) {
+                0 => pop_reply(state, &mut reply, outermost_level),
                 _ => failure = Some(describe_error(state)),
             }
 

@@ -125,7 +125,8 @@ const WITH_SESSION: u8 = 2;
 /// Appends a request.
 pub fn encode_request(buffer: &mut Vec<u8>, request: &Request) {
     match request {
-        // Each node answers these itself, so they are never sent to another one.
+        // Each node answers these itself, so they are never sent to another one. They have no
+        // encoding of their own, and would be decoded as a ping.
         Request::Ping
         | Request::Login { .. }
         | Request::Security

@@ -140,6 +140,7 @@ impl Rule {
     /// Parses an argument of ACL SETUSER. Returns `None` for a rule of Redis that has no effect
     /// here. It doesn't check that a command exists.
     pub fn parse(arg: &[u8]) -> Result<Option<Self>, &'static str> {
+        // The additional byte is the sign before a password or a pattern, such as `>` or `~`.
         if arg.len() > 1 + MAX_PASSWORD_BYTES {
             return Err(TOO_LONG);
         }

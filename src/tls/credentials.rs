@@ -125,6 +125,8 @@ pub struct Credentials {
 }
 
 impl Credentials {
+    /// Checks the files, and builds the settings. With `--tls-ca`, it fails if other nodes would
+    /// refuse the certificate for any reason but its dates.
     pub fn new(files: Files) -> Result<Self, TlsError> {
         let (key, _) = files.certified_key()?;
         let ca_certificates = files.ca.as_ref().map(PemFile::certificates).transpose()?;
@@ -141,7 +143,8 @@ impl Credentials {
         let mut nodes = None;
         if let Some(ca) = &files.ca {
             let verifier = Arc::new(Verifier::new(ca.ca_certificates()?, Peer::Node)?);
-            // Dates don't keep a node from starting. It warns, and waits for new files.
+            // The check uses the nearest time at which the certificate is valid, so that its dates
+            // don't keep the node from starting. The node warns of them, and waits for new files.
             let at_s = now_s().min(expires_at_s).max(begins_at_s).unsigned_abs();
             let at = UnixTime::since_unix_epoch(Duration::from_secs(at_s));
             verifier.check_node(&key.cert[0], &key.cert[1..], at).map_err(|error| {

@@ -321,6 +321,7 @@ pub fn reason(error: &Error) -> String {
         // rustls doesn't export the type of these errors.
         Error::InvalidCertificate(Bad::Other(error)) => match &*format!("{:?}", error.0) {
             "CaUsedAsEndEntity" => IS_CA.into(),
+            // A certificate before X.509 version 3 has no extensions, and so no alternative names.
             "UnsupportedCertVersion" => NO_HOST.into(),
             rule => format!("the certificate breaks a rule of X.509 ({rule}): issue a new one"),
         },

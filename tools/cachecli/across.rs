@@ -83,8 +83,9 @@ pub async fn run_batch(
     }
 }
 
-/// Sends a batch for each slot, if the error of the whole batch is CROSSSLOT. The client should have
-/// no session, which would wait for each write.
+/// Sends a batch for each slot, if `error`, that of the whole batch, is CROSSSLOT. Any other error is
+/// returned. Each command has one key, and either all read or all write. The answers are in the order
+/// of the commands. The client should have no session, which would wait for each write.
 pub async fn split(
     error: Error,
     client: &mut Client,

@@ -133,9 +133,9 @@ fn load(source: impl Read + Send, name: &str) -> Result<Part, Failure> {
     backup::check_kind(&mut source, name).map_err(Failure::Damaged)?;
 
     let loaded = backup::open(source, name).and_then(|mut reader| {
-        let standing =
-            storage::restore(&mut reader)?.standing().map(|standing| (**standing).clone());
-        Part::of(&reader, standing, None)
+        let shard_state =
+            storage::restore(&mut reader)?.standing().map(|shard_state| (**shard_state).clone());
+        Part::of(&reader, shard_state, None)
     });
     loaded.map_err(|error| Failure::Damaged(backup::explain(&error)))
 }
@@ -167,8 +167,9 @@ fn check_directory(dir: &Path) -> Outcome {
     Ok(describe(&parts, "intact"))
 }
 
-/// Downloads the shard of `--addr`, and then the others. `target_after` returns the place for the part
-/// that follows the given ones, and `store` makes all of them durable.
+/// Downloads the shard of `--addr`, and then the others. Meanwhile it asks the cluster to move no
+/// slots. A *part* is the snapshot of one shard. `target_after` returns the place for the part that
+/// follows the given ones, and `store` makes all of them durable. Errors call the target `name`.
 fn gather(
     options: &Options,
     product: Product,
@@ -181,15 +182,15 @@ fn gather(
     let hold = if product == Product::OneShard { None } else { Some(Hold::begin(options)) };
     let mut options = options.clone();
     let mut parts = Vec::new();
-    let mut writer = match product {
+    let mut rdb_writer = match product {
         Product::Rdb(dialect) => Some(Writer::new(dialect).only(options.chosen_db)),
         Product::Backup | Product::OneShard => None,
     };
 
     loop {
         let target = target_after(&parts)?;
-        let (mut part, mut attempt) = download::run(&runtime, &options, writer, &target, name)?;
-        writer = part.writer.take();
+        let (mut part, mut attempt) = download::run(&runtime, &options, rdb_writer, &target, name)?;
+        rdb_writer = part.writer.take();
         parts.push(part);
         if product != Product::OneShard
             && let Some(shard) = next_shard(&parts)?
@@ -198,10 +199,11 @@ fn gather(
             continue;
         }
 
-        // An upload can take long, and slots may move meanwhile.
+        // All parts have arrived. The slots are released before `store`, whose upload can take long.
         drop(hold);
-        let Some((end, counts)) = writer.map(Writer::finish) else {
-            // The metrics must not show one shard of several as a backup of the cluster.
+        let Some((rdb_trailer, counts)) = rdb_writer.map(Writer::finish) else {
+            // This is a backup, and no export. `finish` also has the node count it in its metrics,
+            // which must not show one shard of several as a backup of the cluster.
             if product == Product::OneShard && parts[0].others().next().is_some() {
                 store(&parts)?;
             } else {
@@ -210,7 +212,7 @@ fn gather(
             return Ok(describe(&parts, "complete"));
         };
 
-        target.write(&end).map_err(not_written(name))?;
+        target.write(&rdb_trailer).map_err(not_written(name))?;
         store(&parts)?;
         return Ok(export::describe(counts, parts[0].index, parts.len()));
     }
@@ -244,12 +246,14 @@ fn to_standard_output(options: &Options, product: Product) -> Outcome {
     Ok(Shown::nothing())
 }
 
-/// Writes under other names first, so that a failure doesn't destroy earlier files.
+/// Saves a backup or an export at `path`, and uploads it if that is asked for. A backup of several
+/// shards is a directory, which is created if `path` doesn't exist. The files get temporary names
+/// first, so that a failure doesn't destroy earlier ones.
 fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Upload>) -> Outcome {
     let no_file = || Failure::Usage(format!("{} isn't a file: name one, or -", path.display()));
-    let is_dir = product == Product::Backup && path.is_dir();
+    let is_existing_dir = product == Product::Backup && path.is_dir();
     let is_export = matches!(product, Product::Rdb(_));
-    if !is_dir && path.metadata().is_ok_and(|found| !found.is_file()) {
+    if !is_existing_dir && path.metadata().is_ok_and(|found| !found.is_file()) {
         return Err(no_file());
     }
     // An RDB file lacks the users and the versions, and `cached restore` can't read it.
@@ -260,7 +264,7 @@ fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Up
 
     let path =
         &follow_links(path).map_err(|error| Failure::Usage(cannot("create", path, error)))?;
-    let stem = if is_dir { &path.join("new") } else { path };
+    let stem = if is_existing_dir { &path.join("new") } else { path };
     let temporary = |number: usize| match number {
         0 => stem.with_added_extension("tmp"),
         _ => stem.with_added_extension(format!("{number}.tmp")),
@@ -290,12 +294,12 @@ fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Up
             os::sync_backup(file)?;
         }
 
-        let names: Vec<PathBuf> = if is_dir || files.len() > 1 {
+        let names: Vec<PathBuf> = if is_existing_dir || files.len() > 1 {
             parts.iter().map(|part| path.join(file_name(part.name()))).collect()
         } else {
             vec![path.clone()]
         };
-        if !is_dir && files.len() > 1 {
+        if !is_existing_dir && files.len() > 1 {
             fs::create_dir(path)?;
             os::sync_backup_directory(&path.with_file_name("."))?;
         }
@@ -315,7 +319,7 @@ fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Up
 
     let store = |parts: &[Part]| {
         // Only a cluster with shards is saved in a directory.
-        if is_dir && parts[0].standing.is_none() {
+        if is_existing_dir && parts[0].shard_state.is_none() {
             return Err(no_file());
         }
         let names = rename(parts).map_err(not_written(path))?;

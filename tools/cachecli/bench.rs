@@ -73,12 +73,13 @@ pub fn run(options: &Options, plan: &Bench) -> Outcome {
     if logged_in.is_some() {
         check_login(&load)?;
     }
-    let prepares = plan.read_share > 0.0 && !plan.no_prepare;
-    let measured = measure(plan, &load, prepares);
+    let prefills_keys = plan.read_share > 0.0 && !plan.no_prepare;
+    let measured = measure(plan, &load, prefills_keys);
 
-    // A run that only reads has no keys of its own, and one that reached no node has written none.
+    // Keys are removed even after a failed run. But one that has only read, without filling the keys
+    // first, has none of its own, and one that reached no node has written none.
     let writes = measured.as_ref().map_or(0, |tally| tally.writes.len());
-    let written = if prepares { plan.keys } else { writes };
+    let written = if prefills_keys { plan.keys } else { writes };
     let is_unreachable = measured.as_ref().is_err_and(Failure::is_unreachable);
     let removes = written > 0 && !is_unreachable && !plan.keep_keys;
     if removes {

@@ -88,7 +88,10 @@ impl Survey {
         }
     }
 
-    /// Asks all members once. `commit` is the first commit index that a leader has named.
+    /// Asks all members once, and replaces the survey with their answers. `given` has the addresses
+    /// of `--addr` by node, which are used instead of the advertised ones. `commit` is the index that
+    /// a member must have reached in order to count. The first leader that answers sets it, and it
+    /// stays fixed, so that members can catch up with it while clients write.
     async fn renew(
         &mut self,
         options: &Options,
@@ -126,6 +129,7 @@ impl Survey {
             };
             if let Some(reason) = reason {
                 let text = format!("{}: {reason}", member.name);
+                // A problem names both ends of a link, or the same member twice.
                 self.problems.push(Problem::new([member.node; 2], Severity::Absent, &text));
             }
         }
@@ -188,6 +192,7 @@ impl Survey {
         let mut after_stop = self.problems.clone();
         // A problem names both ends of a link, or the same member twice.
         after_stop.push(Problem::new([member.node; 2], Severity::Absent, ""));
+        // `Some(0)` is enough: it means a bare majority of voters that reach each other.
         if spare_voters(&self.voters(), &after_stop).is_some() {
             return Ok(());
         }

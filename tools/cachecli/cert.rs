@@ -63,7 +63,8 @@ fn node(text: &str) -> Result<Node, String> {
     Ok(Node { name: name.to_owned(), hosts: hosts.into_iter().map(str::to_owned).collect() })
 }
 
-/// Executes `cert`.
+/// Executes `cert`. It keeps an existing CA, but replaces the certificates and keys of the named
+/// nodes and clients.
 pub fn run(plan @ Cert { nodes, clients, dir, days }: &Cert) -> Outcome {
     check_holders(plan)?;
 

@@ -45,7 +45,8 @@ pub fn arrange(program: &Command, mut args: Vec<OsString>) -> Result<Arranged, c
         return unchanged(args);
     };
 
-    // The help has the exit code 0, so a script for `redis-cli` would take its command for done.
+    // To `redis-cli`, `-h HOST` names the server. Here it would print the help and exit with 0, so a
+    // script would believe that its command has run.
     if let [flag, next, ..] = &args[name_at..]
         && flag == "-h"
         && !next.as_encoded_bytes().starts_with(b"-")

@@ -181,7 +181,7 @@ pub async fn run(session: &mut Session, plan: &Import) -> Outcome {
     let members = session.client.members().await.unwrap_or_default();
     let (_, shards) = across::shards(session).await.unwrap_or_default();
     let has_format_4 = has_format_4(session, plan).await?;
-    let is_refused_whole = plan.follow && has_format_5(session, &shards).await;
+    let refuses_steps_atomically = plan.follow && has_format_5(session, &shards).await;
 
     let options = &session.options;
     let addresses =
@@ -190,7 +190,7 @@ pub async fn run(session: &mut Session, plan: &Import) -> Outcome {
     let progress = ProgressBar::no_length().with_style(style.expect("the template is valid"));
     let mut writer = Writer::new(Target::new(options, addresses.collect()), progress.clone());
     writer.has_format_4 = has_format_4;
-    writer.is_refused_whole = is_refused_whole;
+    writer.refuses_steps_atomically = refuses_steps_atomically;
 
     let outcome = crate::backup::on_own_thread(|| Job { plan, options, shards, writer }.run());
     progress.finish_and_clear();
@@ -277,7 +277,8 @@ impl Job<'_> {
         let start = Instant::now();
         let plan = self.plan;
         let Some(path) = &plan.source else {
-            self.writer.target.restart()?;
+            // This is `--finish`. An empty position means that no import is in progress.
+            self.writer.target.reset_to_stored()?;
             if self.writer.target.position.is_empty() {
                 return Ok(done("no import was unfinished, and no import is in progress now"));
             }
@@ -288,7 +289,8 @@ impl Job<'_> {
         let selection = plan.selection(self.options, &self.shards)?;
         let mut source = Source::open(path, plan, selection, &self.writer.progress)?;
         if plan.verify {
-            // A node knows the cluster's time once it can serve a read.
+            // The reply isn't needed. This waits until the node can serve a read, because only then
+            // does it know the cluster's time.
             self.writer.target.ask(0, &[b"DBSIZE"])?;
             let clock = Clock::of_cluster(&mut self.writer.target)?;
             let node = Server::of_node(self.options, self.writer.target.address());
@@ -308,10 +310,10 @@ impl Job<'_> {
             (false, _) => ImportMode::Copy,
         };
 
-        let place = self.begin(&source)?;
+        let resume_at = self.begin(&source)?;
         let result = match &source.kind {
             Kind::Servers(servers, _) if plan.follow => {
-                Follower::new(plan, &source, &servers[0], &mut self.writer).run(place)
+                Follower::new(plan, &source, &servers[0], &mut self.writer).run(resume_at)
             }
             _ => self.copy(&mut source),
         };
@@ -321,7 +323,7 @@ impl Job<'_> {
 
     /// Stores the first position, or returns the place at which `--follow` continues.
     fn begin(&mut self, source: &Source) -> Result<Option<Place>, Failure> {
-        let failures = self.writer.target.restart()?;
+        let failures = self.writer.target.reset_to_stored()?;
         let stored_mode = ImportMode::of(self.writer.target.position.as_bytes());
         if stored_mode.is_some_and(ImportMode::follows) {
             return self.place_to_resume(failures).map(Some);
@@ -439,7 +441,7 @@ impl Job<'_> {
 
     /// Ends the import, unless another process has taken it over.
     fn finish_own_import(&mut self) -> Result<(), Failure> {
-        self.writer.target.restart()?;
+        self.writer.target.reset_to_stored()?;
         let stored = Position::parse(&self.writer.target.position);
         if stored.is_some_and(|stored| stored.run != self.writer.next.run) {
             return Ok(());
@@ -453,7 +455,7 @@ impl Job<'_> {
         const INCOMPLETE: u8 = 4;
 
         self.writer.check_libraries()?;
-        let counted = self.writer.target.state()?.failures;
+        let failures_in_cluster = self.writer.target.state()?.failures;
         self.writer.finish()?;
         if self.writer.next.mode == ImportMode::Merge
             && let Ok(reply) = self.writer.target.ask(0, &[b"INFO", b"memory"])
@@ -467,11 +469,13 @@ impl Job<'_> {
         if sent + left_out + counts.commands == 0 && !self.writer.selection.is_all() {
             examine::warn(NOTHING_CHOSEN);
         }
+        // The cluster has one counter for failed commands and for the writes of other clients.
         let (failures, foreign_writes) = match self.plan.follow {
-            // A failed command would have ended the import.
-            true => (0, counted + counts.foreign_library_changes),
-            // The failed parts of a large key must not count as one key each.
-            false => (counted.saturating_sub(counts.explained_failures), 0),
+            // A failed command would have ended the import, so all are writes of other clients.
+            true => (0, failures_in_cluster + counts.foreign_library_changes),
+            // Each failure is a key that is left out, except for the failed parts of large keys. The
+            // writer has counted those keys already.
+            false => (failures_in_cluster.saturating_sub(counts.explained_failures), 0),
         };
         let keys = sent.saturating_sub(failures);
         let left_out = left_out + failures;

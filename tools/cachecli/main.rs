@@ -52,7 +52,8 @@ fn main() -> ExitCode {
     env_logger::init();
 
     let mut args = Args::read().unwrap_or_else(|error| args::with_tip(error).exit());
-    // `cert` may be about to make the file that CACHECLI_TLS_CA names.
+    // `prepare` loads the login and the files for TLS. `cert` skips that, because it may be about to
+    // make the file that CACHECLI_TLS_CA names.
     if !matches!(args.command, Some(args::Command::Cert(_)))
         && let Err(failure) = args.options.prepare()
     {
@@ -71,8 +72,8 @@ fn main() -> ExitCode {
         eprintln!("{}", data_words::PASSWORD_WARNING);
     }
 
-    let is_list = false;
-    let read = input::read_value(&mut command, is_list);
+    let stdin_holds_commands = false;
+    let read = input::read_value(&mut command, stdin_holds_commands);
     match read.and_then(|()| runtime.block_on(session.run(command))) {
         Ok(shown) => shown.print(args.options.output).into(),
         Err(failure) => failure.print(args.options.output).into(),

@@ -17,7 +17,7 @@ use tokio::runtime::Runtime;
 use crate::args::{Command, Line};
 use crate::commands::{Failure, Session, done};
 use crate::{data_words, input};
-use state_lines::{Effect, effect_of};
+use state_lines::{LaterLines, effect_of};
 
 /// The exit code for a line that is no valid command.
 const WRONG_USAGE: u8 = 2;
@@ -33,7 +33,8 @@ pub fn run(runtime: &Runtime, session: &mut Session) -> u8 {
 }
 
 /// Executes the lines of a file or a pipe, and returns the highest exit code. With that of the last
-/// line, a script would miss every earlier failure.
+/// line, a script would miss every earlier failure. A failed line ends the list only if later lines
+/// depend on it, as they do on SELECT or MULTI.
 fn run_list(runtime: &Runtime, session: &mut Session) -> u8 {
     let limit = Limits::default().request_bytes;
     let mut worst = 0;
@@ -53,17 +54,19 @@ fn run_list(runtime: &Runtime, session: &mut Session) -> u8 {
 
         // Editors on Windows begin a file with an invisible byte order mark.
         let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line);
-        let effect = effect_of(line);
-        if line.is_empty() || effect == Effect::Quit {
+        let later_lines = effect_of(line);
+        // A blank line still has its newline.
+        let is_end_of_input = line.is_empty();
+        if is_end_of_input || later_lines == LaterLines::Skipped {
             break;
         }
 
-        let exit = execute(runtime, session, line, effect);
+        let exit = execute(runtime, session, line, later_lines);
         if exit != 0 {
             eprintln!("cachecli: line {number} has failed with exit code {exit}");
         }
         worst = worst.max(exit);
-        if exit != 0 && effect != Effect::Nothing {
+        if exit != 0 && later_lines != LaterLines::Independent {
             eprintln!("cachecli: the list ends here, because the next lines depend on that one");
             break;
         }
@@ -96,15 +99,18 @@ fn converse(runtime: &Runtime, session: &mut Session) -> u8 {
         match editor.readline(&prompt) {
             Ok(line) if line.trim().is_empty() => {}
             Ok(line) => {
-                let effect = effect_of(line.as_bytes());
-                if effect == Effect::Quit {
+                let later_lines = effect_of(line.as_bytes());
+                if later_lines == LaterLines::Skipped {
                     break;
                 }
 
-                if matches!(effect, Effect::Select(Some(_))) || !may_hold_password(&line) {
+                // A valid SELECT is safe to keep, although `may_hold_password` doesn't recognise it.
+                if matches!(later_lines, LaterLines::InDatabase(Some(_)))
+                    || !may_hold_password(&line)
+                {
                     let _ = editor.add_history_entry(&line);
                 }
-                exit = execute(runtime, session, line.as_bytes(), effect);
+                exit = execute(runtime, session, line.as_bytes(), later_lines);
             }
             // Ctrl-C discards the line, but stays in the prompt.
             Err(ReadlineError::Interrupted) => {}
@@ -158,8 +164,8 @@ fn select(session: &mut Session, db: Option<u8>) -> u8 {
 }
 
 /// Executes one line, prints its result, and returns its exit code.
-fn execute(runtime: &Runtime, session: &mut Session, line: &[u8], effect: Effect) -> u8 {
-    if let Effect::Select(db) = effect {
+fn execute(runtime: &Runtime, session: &mut Session, line: &[u8], later_lines: LaterLines) -> u8 {
+    if let LaterLines::InDatabase(db) = later_lines {
         return select(session, db);
     }
 
@@ -176,9 +182,10 @@ fn execute(runtime: &Runtime, session: &mut Session, line: &[u8], effect: Effect
         }
     };
 
+    // As a value, a `-` without quotes stands for standard input.
     if line.has_bare_dash {
-        let is_list = !std::io::stdin().is_terminal();
-        if let Err(failure) = input::read_value(&mut line.command, is_list) {
+        let stdin_holds_commands = !std::io::stdin().is_terminal();
+        if let Err(failure) = input::read_value(&mut line.command, stdin_holds_commands) {
             return failure.print(output);
         }
     }

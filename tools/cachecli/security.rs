@@ -69,7 +69,7 @@ pub async fn watch(mut client: Client, time: Duration) -> Result<Anonymous, Erro
 }
 
 /// Returns the lines below the status table, for the nodes with these names. `latest` is the report
-/// of the node that has applied most, or `None` if all are empty.
+/// of the node that has applied most, or `None` if no node has applied an entry.
 pub fn summary(
     nodes: &[(String, Security)],
     latest: Option<Security>,

@@ -69,6 +69,8 @@ async fn sweep(
                 Ok(Reply::Answers(answers)) => answers,
                 Ok(_) => continue,
                 Err(error) => {
+                    // With shards, the batch is refused with CROSSSLOT, and is sent again slot by
+                    // slot. `split` returns any other error.
                     let commands = range.clone().map(&request).collect();
                     across::split(error, &mut without_session, commands, Consistency::Linearizable)
                         .await?

@@ -129,12 +129,14 @@ pub async fn ask_members(session: &mut Session) -> Result<Vec<MemberInfo>, Error
     }
 }
 
-/// Asks one member. It uses a single connection, which the count of clients can leave out.
+/// Asks one member for its status, and for the further facts that its version can tell. The requests
+/// share one connection, so that the count of clients without a password can leave this tool out.
 pub async fn ask(options: Options, member: MemberInfo) -> Node {
     let address = [&member.client_address];
     let timeout = options.timeout().min(PATIENCE);
     let mut client = options.client(&address).with_timeout(timeout);
     let mut status = client.status().await;
+    // Version 0.1 has no passwords, and closes the connection at a login.
     if matches!(&status, Err(Error::Unreachable(reason)) if Reason::LacksPasswords.matches(reason))
     {
         client = options.anonymous_client(&address).with_timeout(timeout);
@@ -161,6 +163,8 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         security = security::ask(&mut client).await.ok().map(|report| report.security);
     }
 
+    // In an old format, each node has its own eviction policy. `ask_policy` opens another connection
+    // for it, and can't use TLS.
     let mut policy = None;
     if version.as_ref().is_some_and(|version| memory::are_per_node(version.format))
         && options.trust.is_none()
@@ -320,7 +324,7 @@ async fn ask_all_shards(session: &mut Session) -> Result<(Vec<Node>, Vec<Shard>)
     Ok((nodes, shards))
 }
 
-/// `status`
+/// Executes `status`: a row for each node of each shard, with notes and warnings below the table.
 pub async fn show(session: &mut Session) -> Outcome {
     let (mut nodes, shards) = ask_all_shards(session).await?;
     refuse_if_denied(nodes.iter().map(|node| &node.status))?;
@@ -330,8 +334,8 @@ pub async fn show(session: &mut Session) -> Outcome {
     let mut table = Table::default();
     for nodes in nodes.chunk_by(|a, b| a.shard == b.shard) {
         let shard = shards.iter().find(|shard| Some(&shard.name) == nodes[0].shard.as_ref());
-        let home = shard.map_or_else(|| home(nodes), |shard| shard.id);
-        table.add(nodes, home);
+        let expected_cluster = shard.map_or_else(|| home(nodes), |shard| shard.id);
+        table.add(nodes, expected_cluster);
     }
 
     let warnings = nodes.iter().flat_map(Node::warnings);

@@ -1,4 +1,8 @@
 //! Decides what a node does after `cached restore` or `cached recover`. These are pure functions.
+//!
+//! The *seed* is the data that such a command has prepared. It is *held* once the node has seen
+//! another cluster working, which may have newer data. A held seed bootstraps no cluster until the
+//! operator repeats the command.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -59,7 +63,8 @@ impl Restored {
         Stage::Restored { backup: self.backup, index: self.index, founder }
     }
 
-    /// Returns the next step of the node `own`, and the stage that it tells the others.
+    /// Returns the next step of the node `own`, and the stage that it tells the others. It also
+    /// records the answers in `seen`. `now` is the time since its first survey with this seed.
     pub fn decide(
         self,
         own: u128,
@@ -68,6 +73,7 @@ impl Restored {
         seen: &mut Sightings,
         now: Duration,
     ) -> (Restoring, Stage) {
+        // An address that has never answered gets the time 0, so it too is waited for at first.
         for Answer { address, nodes, .. } in answers {
             let answered_at = seen.answered_at.entry(address.clone()).or_default();
             if !matches!(nodes, Err(Failure::Silent(_))) {
@@ -80,6 +86,8 @@ impl Restored {
             return (step, self.stage(Self::NONE_CHOSEN));
         }
 
+        // All other restored nodes have the same seed, or there would have been an obstacle. The
+        // node with the smallest identity is chosen to bootstrap the cluster.
         let rivals = || {
             nodes(answers).filter(|(_, peer)| {
                 peer.node != own && matches!(peer.stage, Stage::Restored { .. })
@@ -87,8 +95,9 @@ impl Restored {
         };
         let chosen = rivals().map(|(_, peer)| peer.node).fold(own, u128::min);
 
-        // A node that hasn't chosen this one may have missed its start, and be bootstrapping
-        // already.
+        // This node waits if another one is chosen, if another one hasn't chosen it yet, or if an
+        // address has been silent for less than `HOLD_FOR`. A node that hasn't chosen this one may
+        // have missed its start, and be bootstrapping already.
         let rival = rivals().find(|(_, peer)| peer.node == chosen);
         let unready = rivals().find(|(_, peer)| peer.stage != self.stage(own));
         let silent = seen.answered_at.iter().find(|&(_, &at)| at < now && now < at + HOLD_FOR);
@@ -106,7 +115,10 @@ impl Restored {
         (step, self.stage(chosen))
     }
 
-    /// Returns the step if a member of a cluster answers, other than the original of a copy.
+    /// Returns the step if a member of a cluster answers, other than the original of a copy. The
+    /// node joins if that is the only cluster, has its seed, and has a leader. It holds its seed
+    /// once another cluster has had a leader for [`LED_FOR`], and otherwise it waits. A node that
+    /// refuses this one counts as such a leader. This also updates `seen.led_since`.
     fn meet_clusters(
         self,
         answers: &[Answer],

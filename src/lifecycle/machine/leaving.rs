@@ -85,7 +85,8 @@ impl Lifecycle {
         self.inviting -= 1;
     }
 
-    /// Accepts an invitation, or returns why this node stays.
+    /// Accepts an invitation, or returns why this node stays. Accepting makes the node restart, set
+    /// its files aside, and join the inviter's cluster.
     pub fn on_invited(&mut self, facts: Facts, invitation: Invitation) -> Result<(), &'static str> {
         let Invitation { name, address, is_proved } = invitation;
         let holdings = facts.holdings.ok_or("it hasn't applied its log yet: retry later")?;
@@ -101,12 +102,14 @@ impl Lifecycle {
         let address = address
             .ok_or("the other node has named no valid address for clients: correct --advertise")?;
 
+        // A repetition of the accepted invitation succeeds too.
         if matches!(&self.phase, Phase::Restarting(Restart::Invited(known)) if *known == address) {
             return Ok(());
         }
         if self.is_ending() {
             return Err("it is stopping: retry later");
         }
+        // Without this, two nodes could leave their clusters for each other.
         if self.inviting > 0 {
             return Err("it is adding a node itself: repeat one of the two requests");
         }

@@ -113,7 +113,8 @@ impl Lifecycle {
         warnings
     }
 
-    /// Serves `cachecli bootstrap --without`, after a survey with these answers.
+    /// Serves `cachecli bootstrap --without`, after a survey with these answers. It only records a
+    /// permission, which later steps use within `LEFT_OUT_FOR`.
     pub fn leave_out(
         &mut self,
         facts: Facts,
@@ -135,6 +136,7 @@ impl Lifecycle {
             return Err(format!("a node answers at {address}, so it can't be left out"));
         }
 
+        // This is a dry run, so that the operator learns of anything else that prevents a bootstrap.
         let caller = self.calls.caller(self.origin, facts);
         let (decision, _) = decide(self.own, answers, &addresses, caller.as_deref());
         match decision {

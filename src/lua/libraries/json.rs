@@ -282,6 +282,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
+    /// Reads the value that begins with `token`, inside `depth` arrays and objects.
     fn value(&mut self, token: Token, depth: i64) -> Result<Value> {
         let (close, expected) = match token {
             Token::Scalar(value) => return Ok(value),

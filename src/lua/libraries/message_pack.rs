@@ -201,6 +201,7 @@ impl<'a> Reader<'a> {
         self.take(bytes).iter().fold(0, |number, &byte| (number << 8) | u64::from(byte))
     }
 
+    /// Reads the next value, which lies inside `depth` tables, and pushes it onto Lua's stack.
     unsafe fn push(&mut self, depth: i64) {
         let state = self.state;
         let tag = self.take(1)[0];
@@ -208,10 +209,12 @@ impl<'a> Reader<'a> {
         let number = match tag {
             // A short map or array has its length in the low four bits.
             0x80..=0x9f => (tag & 15).into(),
+            // Within each family of tags, the next tag has twice as many bytes.
             FLOAT_32 | FLOAT_64 => self.unsigned(4 << (tag & 1)),
             UINT_8..=INT_64 => self.unsigned(1 << (tag & 3)),
             STR_8..=STR_32 => self.unsigned(1 << (tag - STR_8)),
             ARRAY_16..=MAP_32 => self.unsigned(2 << (tag & 1)),
+            // A short string has its length in the low five bits. The other tags ignore the number.
             _ => (tag & 31).into(),
         };
 
@@ -238,6 +241,7 @@ impl<'a> Reader<'a> {
                 NIL => return lua_pushnil(state),
                 FALSE | TRUE => return lua_pushboolean(state, (tag == TRUE).into()),
                 FIXSTR..=0xbf | STR_8..=STR_32 => {
+                    // Copying 32 bytes counts as one step of work.
                     self.steps += number as usize / 32;
                     return push_string(state, self.take(number));
                 }

@@ -99,9 +99,11 @@ impl<'a> Matcher<'a> {
                     (is_frontier.then_some(0), rest)
                 }
                 [b'%', b'f', ..] => return fail("missing '[' after '%f' in pattern"),
+                // This is a back-reference. The invalid `%0` wraps around to an index without a capture.
                 [b'%', digit @ b'0'..=b'9', rest @ ..] => {
                     match self.captures.get(usize::from(digit.wrapping_sub(b'1'))) {
                         Some(&Capture::Closed(start, end)) => {
+                            // Comparing 32 bytes counts as one step of work.
                             self.call.spend((end - start) / 32)?;
                             (text.starts_with(&self.text[start..end]).then_some(end - start), rest)
                         }

@@ -79,6 +79,8 @@ pub fn closure(
     unsafe { lua.exec_raw(upvalues, |state| lua_pushcclosure(state, body, lua_gettop(state))) }
 }
 
+/// The body of a function that [`raising`] has made. It calls the wrapped function and returns its
+/// results, or raises a Lua error if the first of them is [`FAILED`].
 unsafe extern "C-unwind" fn call_and_raise(state: *mut lua_State) -> c_int {
     const BOUND: c_int = lua_upvalueindex(2);
     // SAFETY: An argument's number comes with a string, which stays on the stack.

@@ -58,12 +58,13 @@ fn fields(
             if size > MAX_INTEGER_BYTES {
                 return fail(format!("integral size {size} is larger than limit of 32"));
             }
-            // Redis uses a mask even if the size is no power of 2.
+            // This pads the offset to the field's alignment. Redis uses a mask for that even if the
+            // size is no power of 2.
             let mask = size.min(alignment) - 1;
             offset = offset.saturating_add((mask + 1 - (offset & mask)) & mask);
         }
 
-        // A setting counts as padding without a length.
+        // A space, `<`, `>` or `!` has no data, so it is visited as the padding `x` with the size 0.
         let letter = if letter.is_ascii_alphabetic() { letter } else { b'x' };
         let length = visit(Field { letter, offset, size, big_endian })?;
         offset = offset.saturating_add(length);
@@ -90,6 +91,7 @@ fn size(call: &mut Call) -> Result {
     })?)
 }
 
+/// `struct.pack(format, value, …)`. Each field but the padding `x` takes the next value.
 fn pack(call: &mut Call) -> Result {
     let mut out = call.buffer();
     let mut argument = 1;
@@ -115,6 +117,7 @@ fn pack(call: &mut Call) -> Result {
             b'x' => 0,
             b'f' => (call.number(argument)? as f32).to_bits().into(),
             b'd' => call.number(argument)?.to_bits(),
+            // Through `i128`, a negative number wraps around, where a direct cast would give 0.
             _ => call.number(argument)? as i128 as u64,
         };
         bytes[..8].copy_from_slice(&bits.to_le_bytes());
@@ -126,6 +129,7 @@ fn pack(call: &mut Call) -> Result {
     call.results(out.finish()?)
 }
 
+/// `struct.unpack(format, data, position)`. The position counts from 1, and is optional.
 fn unpack(call: &mut Call) -> Result {
     let data = call.string(2)?.as_bytes();
     let Ok(start) = usize::try_from(call.integer_or(3, 1)?.saturating_sub(1)) else {
@@ -142,6 +146,7 @@ fn unpack(call: &mut Call) -> Result {
                 return fail("unfinished string in data");
             }
         } else if letter == b'c' && size == 0 {
+            // `c0` takes its length from the previous value, which is then no longer a result.
             let last_result = results.pop_back().unwrap_or_default();
             let Some(previous) = call.to_number(&last_result)? else {
                 return fail("format 'c0' needs a previous size");
@@ -159,6 +164,7 @@ fn unpack(call: &mut Call) -> Result {
             b's' => call.new_string(&bytes[..size - 1])?,
             b'f' => Value::Number(f32::from_bits(bits() as u32).into()),
             b'd' => Value::Number(f64::from_bits(bits())),
+            // A capital letter stands for an unsigned integer.
             b'A'..=b'Z' => Value::Number(bits() as f64),
             // The two shifts extend the sign of a signed integer.
             _ => Value::Number(((bits() << unused_bits) as i64 >> unused_bits) as f64),

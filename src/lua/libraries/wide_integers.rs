@@ -56,22 +56,23 @@ impl<'a> Conversion<'a> {
     fn write(&self, number: f64) -> String {
         let has = |flag: u8| self.flags.contains(&flag);
         let is_signed = matches!(self.letter, b'd' | b'i');
-        let size = if is_signed { to_signed(number).unsigned_abs() } else { to_unsigned(number) };
+        let magnitude =
+            if is_signed { to_signed(number).unsigned_abs() } else { to_unsigned(number) };
         let prefix = match self.letter {
             _ if is_signed && to_signed(number) < 0 => "-",
             _ if is_signed && has(b'+') => "+",
             _ if is_signed && has(b' ') => " ",
-            b'x' if has(b'#') && size != 0 => "0x",
-            b'X' if has(b'#') && size != 0 => "0X",
+            b'x' if has(b'#') && magnitude != 0 => "0x",
+            b'X' if has(b'#') && magnitude != 0 => "0X",
             _ => "",
         };
 
         let digits = match self.letter {
-            _ if size == 0 && self.precision == Some(0) => String::new(),
-            b'o' => format!("{size:o}"),
-            b'x' => format!("{size:x}"),
-            b'X' => format!("{size:X}"),
-            _ => size.to_string(),
+            _ if magnitude == 0 && self.precision == Some(0) => String::new(),
+            b'o' => format!("{magnitude:o}"),
+            b'x' => format!("{magnitude:x}"),
+            b'X' => format!("{magnitude:X}"),
+            _ => magnitude.to_string(),
         };
         let least_digits = match self.precision {
             Some(precision) => precision,
@@ -116,7 +117,7 @@ fn format_integers(call: &mut Call) -> Result {
 
     let mut rest = &format[..];
     let mut rewritten = Vec::new();
-    let mut position = 1;
+    let mut argument_number = 1;
     while let Some(at) = memchr::memchr(b'%', rest) {
         let mut after = &rest[at + 1..];
         // Lua raises an error at an invalid conversion, so the text after it doesn't matter.
@@ -124,13 +125,14 @@ fn format_integers(call: &mut Call) -> Result {
         let whole = &rest[..rest.len() - after.len()];
         rest = after;
         if conversion.letter != b'%' {
-            position += 1;
+            argument_number += 1;
         }
 
         if b"diouxX".contains(&conversion.letter)
-            && let Some(number) = call.to_number(call.get(position))?
+            && let Some(number) = call.to_number(call.get(argument_number))?
         {
-            call.arguments[position - 1] = call.new_string(conversion.write(number).as_bytes())?;
+            call.arguments[argument_number - 1] =
+                call.new_string(conversion.write(number).as_bytes())?;
             rewritten.extend_from_slice(&whole[..at]);
             rewritten.extend_from_slice(b"%s");
         } else {

@@ -159,13 +159,16 @@ pub fn find_strangers(all: &[Candidate]) -> Option<(&Candidate, &Candidate, Kins
 
 /// Returns the newest of the known maps, with the present ids, addresses and keys, and without a
 /// move. `current` is the first shard's map. The caller still has to raise the revision by one.
+///
+/// It fails unless `all` has a candidate for each shard, with the keys of that shard's slots. With
+/// `is_forced`, missing slots begin empty, and a shard without slots needs no candidate.
 pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map, String> {
     let mut map = newest_map(current, all);
 
     let find = |name: &str| all.iter().find(|candidate| candidate.name() == name);
     map.shards.retain(|shard| {
-        // A shard without slots in this map may have gained some by a decision that only it has
-        // received.
+        // Even a shard without slots is left out only by force. It may have gained slots in a newer
+        // map, which no other shard has received.
         let may_be_left_out = shard.stage == Stage::Gone || (is_forced && shard.slots.is_empty());
         !may_be_left_out || find(&shard.name).is_some()
     });
@@ -185,8 +188,9 @@ pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map,
             ));
         }
 
-        // A slot may return to a source that never learned which versions its lost target has
-        // assigned.
+        // A key's version must never be assigned twice. A slot may return to its old shard, which
+        // doesn't know the versions that the lost new owner has assigned. So all shards continue far
+        // above the highest known version.
         let version = candidate.report.index + candidate.standing().version_offset;
         map.least_version = map.least_version.max(version + VERSION_MARGIN);
         *shard = Shard { slots: shard.slots.clone(), stage: shard.stage, ..candidate.shard() };

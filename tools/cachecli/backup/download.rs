@@ -76,7 +76,8 @@ impl From<ExportError> for Stop {
     }
 }
 
-/// Appends a backup to the target, which errors call `name`. A writer converts it on the way.
+/// Appends a backup to the target, which errors call `name`. A writer converts it to RDB on the way.
+/// The successful attempt is returned too, because [`Attempt::finish`] needs its connection.
 pub fn run<'a>(
     runtime: &'a Runtime,
     options: &Options,
@@ -111,6 +112,8 @@ pub fn run<'a>(
                 }
                 queue.push_back(attempt.client);
             }
+            // Another node can't help: all have the same users, and bytes on standard output can't be
+            // taken back.
             Err(Stop::Node(failure)) if is_denial(&failure) || !attempt.can_be_undone() => {
                 return Err(failure);
             }
@@ -226,8 +229,8 @@ impl<'a> Attempt<'a> {
             attempt.lock().keep_alive_during(write)?;
         }
 
-        let (writer, standing) = export.finish()?;
-        Ok(Part::of(&reader, standing, writer)?)
+        let (writer, shard_state) = export.finish()?;
+        Ok(Part::of(&reader, shard_state, writer)?)
     }
 
     /// Stores a backup, and has the node's metrics count it.

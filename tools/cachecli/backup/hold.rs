@@ -52,12 +52,14 @@ impl Drop for Hold {
     }
 }
 
-/// Takes a hold, and renews it until `ended` gets a message. Dropping `begin` lets the backup start.
+/// Takes a hold, and renews it until `ended` gets a message. Dropping `begin` lets the backup start,
+/// so after an early return it runs without a hold.
 fn hold_until_ended(client: Client, timeout: Duration, begin: Sender<()>, ended: &Receiver<()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime with one thread can always be built");
 
-    // The download reports a cluster that doesn't answer.
+    // A cluster without shards has the revision 0, and needs no hold. If the cluster doesn't
+    // answer, the download will report that.
     let mut client = client.with_timeout(timeout.min(PATIENCE));
     if !runtime.block_on(map_at(&mut client)).is_ok_and(|(_, map)| map.revision > 0) {
         return;
@@ -68,11 +70,13 @@ fn hold_until_ended(client: Client, timeout: Duration, begin: Sender<()>, ended:
     let start = Instant::now();
     loop {
         match runtime.block_on(hold(&mut client, random_id)) {
+            // Slots are moving right now.
             Err(Error::Refused(ErrorKind::Busy, _)) if start.elapsed() < LONGEST_MOVE => {
                 thread::sleep(RENEW_AFTER / 20);
             }
-            // Holds need format 4.
+            // The cluster's format is below 4 and has no holds, or this user may not take one.
             Err(Error::Refused(ErrorKind::Invalid | ErrorKind::NoPermission, _)) => return,
+            // After any other error the backup starts too, and each renewal is a new attempt.
             _ => break,
         }
     }

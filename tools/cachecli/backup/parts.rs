@@ -18,7 +18,7 @@ use crate::output::{Shown, size};
 pub struct Part {
     cluster: u128,
     /// `None` in a cluster that never had shards.
-    pub standing: Option<ShardState>,
+    pub shard_state: Option<ShardState>,
     /// The unfinished RDB file of an export, with this part and those before it.
     pub writer: Option<Writer>,
     pub index: u64,
@@ -30,7 +30,7 @@ impl Part {
     /// Describes a snapshot that has been read, as text and as JSON.
     pub fn of<F: DiskFile>(
         reader: &SnapshotReader<F>,
-        standing: Option<ShardState>,
+        shard_state: Option<ShardState>,
         writer: Option<Writer>,
     ) -> Result<Self, WalError> {
         let head = backup::head_of(reader)?;
@@ -54,27 +54,27 @@ impl Part {
             "cluster": reader.cluster().to_string(),
             "members": members,
         });
-        if let Some(standing) = &standing {
-            json["shard"] = json!(standing.name);
+        if let Some(shard_state) = &shard_state {
+            json["shard"] = json!(shard_state.name);
         }
         let text = format!("{keys} keys in {}, at index {index}{written}", size(bytes));
-        Ok(Self { cluster: reader.cluster().0, standing, writer, index, text, json })
+        Ok(Self { cluster: reader.cluster().0, shard_state, writer, index, text, json })
     }
 
     /// The name of its shard.
     pub fn name(&self) -> &str {
-        self.standing.as_ref().map_or(FIRST_NAME, |standing| &standing.name)
+        self.shard_state.as_ref().map_or(FIRST_NAME, |shard_state| &shard_state.name)
     }
 
     /// The id of its cluster; with shards, that of the first one.
     pub fn family(&self) -> u128 {
         let is_further = |own: &&ShardState| !own.is_first();
-        self.standing.as_ref().filter(is_further).map_or(self.cluster, |own| own.first)
+        self.shard_state.as_ref().filter(is_further).map_or(self.cluster, |own| own.first)
     }
 
     /// The other shards that have slots.
     pub fn others(&self) -> impl Iterator<Item = &Shard> {
-        self.standing.iter().flat_map(|own| {
+        self.shard_state.iter().flat_map(|own| {
             own.map.shards.iter().filter(move |shard| shard.id != own.id && shard.slots.count() > 0)
         })
     }
@@ -87,7 +87,7 @@ pub fn file_name(shard: &str) -> String {
 
 /// Checks that the parts so far have each of their slots once. Returns the next shard, if any.
 pub fn next_shard(parts: &[Part]) -> Result<Option<Shard>, Failure> {
-    let Some(own) = &parts[0].standing else { return Ok(None) };
+    let Some(own) = &parts[0].shard_state else { return Ok(None) };
     if parts[0].others().count() == 0 {
         return Ok(None);
     }
@@ -108,7 +108,7 @@ fn check_part(part: &Part, shard: Option<&Shard>, own: &ShardState) -> Result<()
             "the snapshot for shard {name} is of a cluster that isn't linked with the others"
         ))
     };
-    let (Some(shard), Some(theirs)) = (shard, &part.standing) else { return Err(unlinked()) };
+    let (Some(shard), Some(theirs)) = (shard, &part.shard_state) else { return Err(unlinked()) };
     if part.cluster != shard.id || theirs.first != own.first {
         return Err(unlinked());
     }
@@ -117,7 +117,7 @@ fn check_part(part: &Part, shard: Option<&Shard>, own: &ShardState) -> Result<()
         return Ok(());
     }
 
-    let fenced = [theirs, own].into_iter().find(|standing| standing.marks.doubt.is_some());
+    let fenced = [theirs, own].into_iter().find(|shard_state| shard_state.marks.doubt.is_some());
     if let Some(ShardState { name, .. }) = fenced {
         return Err(Failure::Condition(format!(
             "shard {name} was rolled back to an old copy: run `cachecli shards relink`"

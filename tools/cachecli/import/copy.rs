@@ -234,7 +234,8 @@ impl Scan<'_, '_> {
             encode(&[time_command, name], &mut commands);
         }
 
-        // A TTL counts from now, because a slow cluster can delay the reading of the replies.
+        // PTTL is relative, and PEXPIRETIME is absolute. A TTL is added to the time of the request,
+        // because writing to a slow cluster can delay the reading of the replies.
         let origin_ms = if self.scope.has_expiry_times { 0 } else { self.scope.clock.now_ms() };
         let start = self.link.offset;
         self.link.write(&commands)?;
@@ -258,9 +259,10 @@ impl Scan<'_, '_> {
             }
         }
 
-        let key_bytes = (self.link.offset - start) as usize / names.len();
+        // The next window aims at `WINDOW_BYTES`, but at most doubles.
+        let bytes_per_key = (self.link.offset - start) as usize / names.len();
         self.window_keys =
-            (WINDOW_BYTES / key_bytes).clamp(1, MAX_WINDOW_KEYS.min(2 * self.window_keys));
+            (WINDOW_BYTES / bytes_per_key).clamp(1, MAX_WINDOW_KEYS.min(2 * self.window_keys));
 
         // The link is free for other commands only now.
         for (key, refusal) in &refused {

@@ -118,7 +118,8 @@ fn warn_of_modules(link: &mut Link) -> io::Result<()> {
 }
 
 /// Compares the size and the eviction policy of the servers with those of the cluster. `here` is the
-/// INFO of one of its shards.
+/// INFO of one of its shards. It fails only if the data can't fit even at the best ratio of sizes,
+/// and otherwise it at most warns.
 pub fn check_fit(
     sources: &[Examined],
     here: &Info,
@@ -140,6 +141,7 @@ pub fn check_fit(
     let Some(limit_bytes) = here.number("maxmemory").filter(|_| selection.is_all()) else {
         return Ok(());
     };
+    // With `--replace`, the import may overwrite all present keys, so their memory counts as free.
     let used_bytes = if replaces { 0 } else { here.number("used_memory").unwrap_or(0) };
     let room_bytes = limit_bytes.saturating_sub(used_bytes).saturating_mul(shards as u64);
     let data_bytes = infos.iter().filter_map(|info| info.number("used_memory_dataset"));
@@ -190,13 +192,15 @@ pub fn explain(partial: Partial) -> &'static str {
     }
 }
 
-/// Checks that nothing follows an RDB file, and that backups have each wanted slot once.
+/// Checks that nothing follows an RDB file, and that backups have each wanted slot once. With
+/// `--accept-stale`, neither is an error.
 pub fn check_endings<'a>(
     plan: &Import,
     selection: &Selection,
     endings: impl Iterator<Item = &'a Ending>,
 ) -> Result<(), Failure> {
-    // Only database 0 is spread over the slots. The first shard has all other databases.
+    // Only database 0 is spread over the slots. The first shard has all other databases, so
+    // `is_first` stands for the databases 1 to 15 here.
     let mut wanted = selection.share.clone().unwrap_or_else(Share::whole);
     match selection.source_db {
         Some(0) => wanted.is_first = false,

@@ -65,7 +65,8 @@ pub fn needs_lookup(args: &[&[u8]]) -> bool {
     WithFields::with_two_conditions(args).is_some_and(|command| command.needs_lookup())
 }
 
-/// Rewrites the commands of a transaction that begins in the database `db`.
+/// Rewrites each HPEXPIREAT with two conditions in a transaction that begins in the database `db`.
+/// It loses its XX, and with LT also the fields that have no expiry time at that point.
 pub fn translate(commands: &mut [Reply], db: u64, ask: Ask) -> Result<(), Failure> {
     // The cluster has the state before the transaction, so all lookups precede the tracing.
     let mut hashes = Hashes::default();
@@ -103,7 +104,9 @@ pub fn translate(commands: &mut [Reply], db: u64, ask: Ask) -> Result<(), Failur
 
         let comparison = if expire.has("lt") { b"LT" } else { b"GT" };
         let count = fields.len().to_string();
-        let head = [args[0], args[1], args[2], comparison, b"FIELDS", count.as_bytes()];
+        let key = args[1];
+        let time = args[2];
+        let head = [args[0], key, time, comparison, b"FIELDS", count.as_bytes()];
         let all = head.iter().chain(&fields);
         *command = Reply::List(all.map(|arg| Reply::Text(arg.to_vec())).collect());
     }
@@ -214,6 +217,7 @@ impl Hashes {
                 set(command.arguments, 2, None, Expiring)
             }
             (b"hsetex", Some(command)) => set(command.arguments, 2, None, Lasting),
+            // With XX or GT, a field without an expiry time gets none, so no state changes.
             (b"hpexpireat", Some(command)) if !command.has("xx") && !command.has("gt") => {
                 set(command.arguments, 1, Some(Lasting), Expiring);
             }

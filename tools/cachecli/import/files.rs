@@ -39,7 +39,7 @@ pub struct Opened {
 #[derive(Default)]
 pub struct Ending {
     /// The shard's place in its cluster, if this is the backup of a shard.
-    pub standing: Option<ShardState>,
+    pub shard_state: Option<ShardState>,
     /// The number of bytes behind an RDB file, such as the commands of an append-only file.
     pub further_bytes: u64,
 }
@@ -69,7 +69,7 @@ impl Opened {
         // `redis-cli --rdb -` leaves the 40 bytes that mark the end of a transfer.
         let further_bytes = io::copy(&mut self.input, &mut io::sink())?;
         Ok(Ending {
-            standing: None,
+            shard_state: None,
             further_bytes: if further_bytes == 40 { 0 } else { further_bytes },
         })
     }
@@ -85,19 +85,21 @@ fn read_backup(input: impl Read + Send, converter: &mut Converter) -> io::Result
         backup,
         export: Some(export),
         bytes: Cursor::default(),
-        standing: None,
+        shard_state: None,
         has_unfinished_import: false,
         expired_keys: 0,
         failure: None,
     };
 
     let converted = converter.file(&mut rdb);
-    // The converter would name an offset in the RDB file, which the user doesn't have.
+    // An error of the backup comes first. The converter sees only an RDB file that ends early, and
+    // would name an offset in that file, which the user doesn't have.
     if let Some(failure) = rdb.failure {
         return Err(failure);
     }
     converted.map_err(io::Error::other)?;
 
+    // The RDB file shows neither the expired keys nor an unfinished import, so they are added here.
     let mut take = |record| (converter.take)(record).map_err(|error| io::Error::other(error.0));
     for _ in 0..rdb.expired_keys {
         take(Record::Expired)?;
@@ -105,8 +107,9 @@ fn read_backup(input: impl Read + Send, converter: &mut Converter) -> io::Result
     if rdb.has_unfinished_import {
         take(Record::Partial(Partial::UnfinishedImport))?;
     }
-    let standing = rdb.standing.filter(|standing| standing.map.revision > 0);
-    Ok(Ending { standing, further_bytes: 0 })
+    // A cluster that never had a map of shards has all slots.
+    let shard_state = rdb.shard_state.filter(|shard_state| shard_state.map.revision > 0);
+    Ok(Ending { shard_state, further_bytes: 0 })
 }
 
 fn explain(error: impl Into<Failure>) -> io::Error {
@@ -119,7 +122,7 @@ struct BackupAsRdb<R> {
     /// `None` after the last block.
     export: Option<Export>,
     bytes: Cursor<Vec<u8>>,
-    standing: Option<ShardState>,
+    shard_state: Option<ShardState>,
     has_unfinished_import: bool,
     /// The keys that had expired when the backup was taken. The RDB file lacks them.
     expired_keys: u64,
@@ -132,8 +135,8 @@ impl<R: Read + Send> BackupAsRdb<R> {
         let block = self.backup.next_block();
         let Some(block) = block.map_err(|error| io::Error::other(backup::explain(&error)))? else {
             self.has_unfinished_import = export.has_unfinished_import();
-            let (writer, standing) = export.finish().map_err(explain)?;
-            self.standing = standing;
+            let (writer, shard_state) = export.finish().map_err(explain)?;
+            self.shard_state = shard_state;
             let (bytes, counts) = writer.expect("the export was begun with one").finish();
             self.expired_keys = counts.expired;
             return Ok(bytes);
@@ -201,7 +204,7 @@ impl Ending {
     pub fn share(&self) -> Share {
         let of_shard =
             |own: &ShardState| Share { slots: own.slots.clone(), is_first: own.is_first() };
-        self.standing.as_ref().map_or_else(Share::whole, of_shard)
+        self.shard_state.as_ref().map_or_else(Share::whole, of_shard)
     }
 }
 

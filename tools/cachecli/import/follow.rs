@@ -233,8 +233,8 @@ impl<'a, 'b> Follower<'a, 'b> {
                 received_at = Instant::now();
             }
 
-            let is_due = Instant::now() >= tick_at || self.writer.target.has_failed;
-            if is_due {
+            let is_check_due = Instant::now() >= tick_at || self.writer.target.has_failed;
+            if is_check_due {
                 let has_new_master = self.server.follow_failover();
                 is_linked &= !has_new_master;
             }
@@ -245,7 +245,7 @@ impl<'a, 'b> Follower<'a, 'b> {
                 received_at = Instant::now();
                 continue;
             }
-            if !is_due {
+            if !is_check_due {
                 continue;
             }
 
@@ -347,7 +347,9 @@ impl<'a, 'b> Follower<'a, 'b> {
         Ok(stream)
     }
 
-    /// Connects, and asks for the stream after a place.
+    /// Connects, and asks for the stream after a place, with retries for up to [`PATIENCE`]. If the
+    /// source offers only a full copy, [`Self::after_lost_place`] decides. `interrupts` is `None` if
+    /// the place comes from an earlier run of the tool.
     fn resume(
         &mut self,
         place: Place,
@@ -357,7 +359,9 @@ impl<'a, 'b> Follower<'a, 'b> {
         let next = place.offset.saturating_add(1).to_string();
         loop {
             self.server.follow_failover();
-            // A machine that is gone doesn't refuse a connection, and a sentinel may soon name another.
+            // The first connection only tests the address, with a short timeout. A machine that is
+            // gone would use up the long timeout of the second, while a sentinel may already name
+            // another master.
             let attempt = self.server.connect(SHORT_PATIENCE).and_then(|_| {
                 let mut link = self.server.connect_as_replica()?;
                 let reply = link.ask(&[b"PSYNC", place.id.as_bytes(), next.as_bytes()])?.ok()?;
@@ -392,8 +396,9 @@ impl<'a, 'b> Follower<'a, 'b> {
         }
     }
 
-    /// Handles a source that can't continue at a place. `was_running` says that this process has
-    /// received that place from the source.
+    /// Handles a source that can't continue at a place. After a failover by sentinels, it may delete
+    /// all keys of the cluster and copy the new master. Otherwise it fails, with the likely cause.
+    /// `was_running` says that this process has received that place from the source.
     fn after_lost_place(
         &mut self,
         place: &Place,
@@ -407,9 +412,11 @@ impl<'a, 'b> Follower<'a, 'b> {
         let former_id = info.text("master_replid2");
         // The reply to PSYNC is `FULLRESYNC <replication id> <offset>`.
         let has_same_id = reply.text().split(' ').nth(1) == Some(&place.id);
-        // A master that has only restarted may be empty, and the cluster then has the only copy.
+        // Only a promoted replica is copied again. A master that has merely restarted may be empty,
+        // and the cluster then has the only copy of the data.
         let is_successor = !has_same_id && former_id == place.id && self.server.has_sentinels();
         self.watch.check_failures(self.writer)?;
+        // Starting over would delete the writes of other clients, which are counted from format 4 on.
         let has_only_copies = self.writer.has_format_4 && self.watch.foreign_writes == 0;
 
         // A failover can lose writes that the cluster has received. Like any replica, it then
@@ -497,16 +504,18 @@ impl<'a, 'b> Follower<'a, 'b> {
     }
 
     /// Whether the user has asked for the end, and the cluster has everything that a quiet source
-    /// has.
+    /// has. The first Ctrl-C begins the wait for that, and each write at the source restarts it. It
+    /// fails at another Ctrl-C after a warning, or if the source stays unconfirmed for too long.
     fn has_ended(
         &mut self,
         stream: &mut Stream,
         answer: &Answer,
         has_ctrl_c: bool,
     ) -> Result<bool, Failure> {
-        let has_client_deleted = std::mem::take(&mut self.writer.target.has_probed_living);
-        // The reply to a probe comes later than its deletion, so the stream may have continued
-        // since.
+        // A source replicates an expiry as a deletion. To tell the two apart, a *probe* asks the
+        // cluster for the key's TTL just before it deletes. The reply comes later, when the offset
+        // of the deletion is no longer known, so the present offset stands in for it.
+        let has_client_deleted = std::mem::take(&mut self.writer.target.may_have_client_deletion);
         let deletion = || Write { command: "DEL".to_owned(), offset: stream.place.offset };
         let last_write = stream.last_write.take().or(has_client_deleted.then(deletion));
 
@@ -528,7 +537,8 @@ impl<'a, 'b> Follower<'a, 'b> {
             ending.postpone_for_write(write, self.writer);
         }
 
-        // A server that refuses INFO isn't the one that has answered it before, or is overloaded.
+        // If the source answered INFO at the start, it has to do so now. Otherwise the address may
+        // lead to another server, or the source is overloaded.
         let lacks_answer = self.observer.names_stream && answer.offset().is_none();
         if lacks_answer || answer.has_other_stream(&stream.place) {
             let waited = ending.confirmed_at.elapsed();

@@ -138,6 +138,7 @@ impl<'a> Source<'a> {
                         "cachecli: this is a Redis Cluster, whose {} masters are read",
                         servers.len()
                     );
+                    // Each master's copy is only a part, which is no error now that all are read.
                     self.is_part_accepted.set(true);
                     cluster = Some(masters);
                 }
@@ -147,6 +148,7 @@ impl<'a> Source<'a> {
         for server in &servers {
             server.check_role(self.plan)?;
         }
+        // `check_role` has let this replica pass with a warning, which needn't be repeated.
         if servers.iter().any(|server| server.info.as_ref().is_some_and(Info::is_cut_off)) {
             self.is_part_accepted.set(true);
         }
@@ -189,12 +191,12 @@ impl<'a> Source<'a> {
         let mut files = paths.into_iter().map(check).collect::<Result<Vec<_>, _>>()?;
 
         // A directory keeps the file of a shard that was removed before the last backup.
-        let mut standings = files.iter().filter_map(|file| file.ending.standing.as_ref());
-        if let Some(map) = standings.find(|own| own.is_first()).map(|first| first.map.clone()) {
+        let mut shard_states = files.iter().filter_map(|file| file.ending.shard_state.as_ref());
+        if let Some(map) = shard_states.find(|own| own.is_first()).map(|first| first.map.clone()) {
             let is_listed = |name: &str| {
                 map.shards.iter().any(|shard| shard.name == name && !shard.slots.is_empty())
             };
-            files.retain(|file| match &file.ending.standing {
+            files.retain(|file| match &file.ending.shard_state {
                 Some(own) => own.is_first() || is_listed(&own.name),
                 None => true,
             });
@@ -224,7 +226,8 @@ impl<'a> Source<'a> {
             && let Some(pipe) = pipe.take()
         {
             let ending = self.convert(product, |_| true, take, |converter| pipe.read(converter))?;
-            // Keys are written by now, and only this kind of error says so.
+            // A pipe can be checked only after its keys were written. `Unreadable` makes the error
+            // tell the user how many those are, which `Failed` wouldn't.
             return check_endings(self.plan, &self.selection, [ending].iter())
                 .map_err(|failure| Stop::Unreadable(io::Error::other(failure.to_string())));
         }
@@ -266,7 +269,8 @@ impl<'a> Source<'a> {
         self.convert(product, is_own, take, read).map(drop)
     }
 
-    /// Runs `read` with a converter that hands the selected data to `take`.
+    /// Runs `read` with a converter that hands the selected data to `take`. A key for which `is_own`
+    /// is false belongs to another shard's backup, and doesn't even count as filtered.
     pub fn convert<T>(
         &self,
         product: Product,

@@ -100,7 +100,7 @@ impl Stream {
         let mut needs_earlier_ones = false;
         for command in &commands {
             let args = command.strings();
-            if !writer.is_refused_whole {
+            if !writer.refuses_steps_atomically {
                 shares += shares_of(&args);
             }
             // Functions can't be loaded in a step, and a lookup has to see the earlier writes.
@@ -109,6 +109,7 @@ impl Stream {
 
         let may_exceed_limit = shares > 0 && self.shares > 0 && self.shares + shares > STEP_SHARES;
         if may_exceed_limit || needs_earlier_ones {
+            // This sends the step so far, without the new commands.
             self.store(writer)?;
         }
         self.shares += shares;
@@ -214,8 +215,9 @@ fn number(arg: &[u8]) -> Option<u64> {
     str::from_utf8(arg).ok()?.parse().ok()
 }
 
-/// Returns the command that has the same effect on the only chosen database, or `None` if it has none
-/// there. `db` is the selected one.
+/// Returns the command that has the same effect on `chosen`, the only imported database, or `None` if
+/// it has none there. `db` is that of the stream's last SELECT. It fails if the command carries data
+/// between `chosen` and another database.
 fn within_database<'a>(
     chosen: u64,
     db: u64,
@@ -243,6 +245,7 @@ fn within_database<'a>(
 
     match (from == Some(chosen), to == Some(chosen)) {
         (true, true) if name != b"swapdb" => Ok(Some(args)),
+        // The database is swapped with itself, or isn't involved.
         (true, true) | (false, false) => Ok(None),
         _ => Err(ended(format!(
             "the source has run {} between database {chosen} and another, which isn't followed",

@@ -84,7 +84,7 @@ pub struct Target<'a> {
     /// Whether the reply to a stored step was lost, so that a command may have failed unseen.
     pub has_lost_reply: bool,
     /// Whether a probe has found a key or a field that hadn't expired, or may have.
-    pub has_probed_living: bool,
+    pub may_have_client_deletion: bool,
 }
 
 impl<'a> Target<'a> {
@@ -101,7 +101,7 @@ impl<'a> Target<'a> {
             window: TransferWindow::new(LEAST_WINDOW_BYTES),
             has_failed: false,
             has_lost_reply: false,
-            has_probed_living: false,
+            may_have_client_deletion: false,
         }
     }
 
@@ -110,7 +110,7 @@ impl<'a> Target<'a> {
         &self.addresses[0]
     }
 
-    /// Adds PTTL or HPTTL to the next step. Its reply counts for [`Self::has_probed_living`].
+    /// Adds PTTL or HPTTL to the next step. Its reply counts for [`Self::may_have_client_deletion`].
     pub fn push_probe(&mut self, db: u64, args: &[&[u8]]) {
         self.filling.push_probe(db, args);
     }
@@ -192,6 +192,7 @@ impl<'a> Target<'a> {
                 split(oldest.step, text, &mut unsettled)?;
                 self.send_again(unsettled)
             }
+            // The link is lost, the error is temporary, or the cluster wasn't at the step's position.
             _ => {
                 self.link = None;
                 let mut unsettled = std::mem::take(&mut self.sent);
@@ -201,23 +202,25 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Sends steps again, one at a time, and splits those that are refused.
+    /// Sends steps again, one at a time, and splits those that are refused. If the cluster skips one,
+    /// this fails unless the stored position shows that all steps have taken effect.
     fn send_again(&mut self, mut unsettled: VecDeque<Sent>) -> Result<(), Failure> {
-        let mut is_unsure = false;
+        let mut has_skipped_step = false;
         while let Some(sent) = unsettled.pop_front() {
             match self.exchange(&sent.batch)? {
                 Reply::List(replies) => self.confirm(sent, &replies),
                 Reply::Error(text) => split(sent.step, text, &mut unsettled)?,
-                // An earlier attempt may have stored it, in all shards or in some.
+                // The cluster has skipped the step, because it isn't at the step's old position. An
+                // earlier attempt may have stored it, in all shards or in some.
                 _ => {
-                    is_unsure = true;
+                    has_skipped_step = true;
                     // The replies to its TTL probes are lost, so its deletions count as writes.
-                    self.has_probed_living |= !sent.batch.probes.is_empty();
+                    self.may_have_client_deletion |= !sent.batch.probes.is_empty();
                 }
             }
         }
 
-        if !is_unsure {
+        if !has_skipped_step {
             return Ok(());
         }
 
@@ -228,6 +231,7 @@ impl<'a> Target<'a> {
             return Ok(());
         }
 
+        // The cluster also skips the first step of `--follow` if it has keys.
         let was_first = Position::parse(&self.position).is_some_and(|position| position.step == 0);
         if was_first && Position::parse(&self.stored).is_none() {
             return Err(refused(
@@ -242,7 +246,7 @@ impl<'a> Target<'a> {
             self.name_failures(&batch, replies);
         }
         let is_living = |&place: &usize| replies.get(place).is_none_or(|ttl| !has_expired(ttl));
-        self.has_probed_living |= batch.probes.iter().any(is_living);
+        self.may_have_client_deletion |= batch.probes.iter().any(is_living);
         self.stored = step.to;
     }
 
@@ -285,7 +289,7 @@ impl<'a> Target<'a> {
     }
 
     /// Drops the pending commands, and goes to the stored position. Returns its number of failures.
-    pub fn restart(&mut self) -> Result<u64, Failure> {
+    pub fn reset_to_stored(&mut self) -> Result<u64, Failure> {
         let State { position, failures } = self.state()?;
         self.stored.clone_from(&position);
         self.position = position;

@@ -85,7 +85,7 @@ pub struct Writer<'a> {
     /// Whether the cluster is known to have format 4.
     pub has_format_4: bool,
     /// Whether the leaders of all shards are known to refuse a step whole if it exceeds a limit.
-    pub is_refused_whole: bool,
+    pub refuses_steps_atomically: bool,
     pub counts: Counts,
     /// The database in which the replication stream begins.
     pub stream_db: u64,
@@ -111,7 +111,7 @@ impl<'a> Writer<'a> {
             replaces: false,
             clock: None,
             has_format_4: false,
-            is_refused_whole: false,
+            refuses_steps_atomically: false,
             counts: Counts::default(),
             stream_db: 0,
             progress,
@@ -226,6 +226,7 @@ impl<'a> Writer<'a> {
     /// Adds a command that builds the current key, and sends the step once it is full. A large key is
     /// built under a temporary name, whose TTL each full step renews.
     fn add(&mut self, args: &[&[u8]], memory_bytes: usize) -> Result<(), Failure> {
+        // KEEPREF keeps a pending entry whose message was deleted. Older formats lack the option.
         let args = match args {
             [b"XCLAIM", .., b"KEEPREF"] if !self.has_format_4 => &args[..args.len() - 1],
             _ => args,
@@ -239,7 +240,8 @@ impl<'a> Writer<'a> {
 
         match &mut self.current {
             Current::Small(db) => self.target.push_with_memory(*db, args, memory_bytes),
-            // An expired field would create no key, and so no TTL.
+            // An expired field is skipped. As the first command it would create no key, so the
+            // PEXPIRE after it would do nothing, and the key would later look evicted.
             Current::Large(Large { temporary, has_begun, .. }) if !has_expired => {
                 self.target.push_with_memory(temporary.db, args, memory_bytes);
 

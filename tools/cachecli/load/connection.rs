@@ -218,16 +218,16 @@ impl Connection {
         let now = Instant::now();
 
         // Replies are parsed in the shared buffer, unless earlier input precedes them.
-        let continues = !self.input.is_empty();
-        if continues {
+        let has_earlier_input = !self.input.is_empty();
+        if has_earlier_input {
             self.input.extend_from_slice(&scratch[..count]);
         }
-        let bytes = if continues { &self.input[..] } else { &scratch[..count] };
+        let bytes = if has_earlier_input { &self.input[..] } else { &scratch[..count] };
 
         let mut taken = 0;
         while let Some(flight) = self.flights.front() {
-            let reads = matches!(flight.operation, Some(Operation::Get(_)));
-            let Some((reply, length)) = plan.wire.parse(reads, &bytes[taken..])? else { break };
+            let is_get = matches!(flight.operation, Some(Operation::Get(_)));
+            let Some((reply, length)) = plan.wire.parse(is_get, &bytes[taken..])? else { break };
             count_reply(flight, &reply, now, requests, tally);
             taken += length;
             self.flights.pop_front();
@@ -237,7 +237,7 @@ impl Connection {
             return Err("the server answered what was not asked".to_owned());
         }
 
-        if continues {
+        if has_earlier_input {
             self.input.drain(..taken);
         } else {
             self.input.extend_from_slice(&scratch[taken..count]);

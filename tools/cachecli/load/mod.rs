@@ -146,6 +146,9 @@ pub fn run(plan: &Plan, mut watch: impl FnMut(Duration, u64)) -> io::Result<Tall
             handle_events(&mut poll, &mut events, &mut connections, &mut shared)?;
         }
     }
+
+    // So far, only the commands that set a connection up are in flight. Waiting for their replies
+    // keeps the TLS handshakes out of the measured time.
     while plan.wire.is_setup_awaited() && shared.in_flight > 0 && shared.tally.errors.is_empty() {
         handle_events(&mut poll, &mut events, &mut connections, &mut shared)?;
     }

@@ -12,23 +12,23 @@ const LEADING_WORDS: usize = 4;
 
 /// What a line means for the lines after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Effect {
+pub enum LaterLines {
     /// They don't depend on it.
-    Nothing,
+    Independent,
     /// They aren't to run.
-    Quit,
+    Skipped,
     /// They use this database. It is `None` if the line names no valid one.
-    Select(Option<u8>),
+    InDatabase(Option<u8>),
     /// They would be part of a transaction or of a quoted value, or run in another state of the
     /// connection, such as another login.
-    Other,
+    Dependent,
 }
 
 /// This also reads lines that are no valid command, so it ignores quotes around words.
-pub fn effect_of(line: &[u8]) -> Effect {
+pub fn effect_of(line: &[u8]) -> LaterLines {
     // An apostrophe in a comment opens no quote.
     if !line.trim_ascii().starts_with(b"#") && ends_within_quotes(line) {
-        return Effect::Other;
+        return LaterLines::Dependent;
     }
 
     let text = String::from_utf8_lossy(line).to_ascii_lowercase().replace(';', " ");
@@ -37,14 +37,18 @@ pub fn effect_of(line: &[u8]) -> Effect {
     let words = Vec::from_iter(words.take(LEADING_WORDS));
 
     match words[..] {
-        [] => Effect::Nothing,
-        ["quit" | "exit", ..] => Effect::Quit,
-        ["select", number] => Effect::Select(number.parse().ok().filter(|&db| db < DATABASES)),
-        ["select", ..] => Effect::Select(None),
+        [] => LaterLines::Independent,
+        ["quit" | "exit", ..] => LaterLines::Skipped,
+        ["select", number] => {
+            LaterLines::InDatabase(number.parse().ok().filter(|&db| db < DATABASES))
+        }
+        ["select", ..] => LaterLines::InDatabase(None),
         // An option such as `--db 3`, or a count of `redis-cli`, may hide any command behind it.
-        [first, ..] if first.starts_with('-') || first.parse::<u64>().is_ok() => Effect::Other,
-        _ if changes_connection(&words) => Effect::Other,
-        _ => Effect::Nothing,
+        [first, ..] if first.starts_with('-') || first.parse::<u64>().is_ok() => {
+            LaterLines::Dependent
+        }
+        _ if changes_connection(&words) => LaterLines::Dependent,
+        _ => LaterLines::Independent,
     }
 }
 

@@ -15,6 +15,7 @@ use crate::output::size;
 /// Refuses a map if a shard would exceed its limit, or couldn't get rid of a slot. A shard that doesn't
 /// answer is left out, because no slot moves from it or to it.
 pub async fn check(options: &Options, map: &Map) -> Result<(), Failure> {
+    // Only the shards that will lose or gain slots are asked.
     let mut shards = BTreeMap::new();
     for (shard, _) in map.excesses().filter(|&(_, excess)| excess != 0) {
         if let Ok(contact) = Contact::new(options, client_of(options, shard)).await {

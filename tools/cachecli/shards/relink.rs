@@ -36,16 +36,18 @@ pub struct Relink {
     yes: bool,
 }
 
+/// Executes `shards relink`. Nothing changes before [`link_all`], which makes the map anew. The map
+/// here serves only the checks and the warnings.
 pub async fn run(session: &Session, plan: &Relink) -> Outcome {
     let options = &session.options;
     let mut all = Contact::all(options, &plan.addresses).await?;
-    let uncertainty = check_descent(&all)?;
+    let origin_warning = check_descent(&all)?;
     let map = renewed(&Map::default(), &candidates(&all), plan.force).map_err(refused)?;
     check_replaced(options, &all).await?;
     check_security(&mut all).await?;
 
     let losses = Vec::from_iter(all.iter().flat_map(|contact| losses(contact, &map)));
-    let warnings = Vec::from_iter(uncertainty.iter().chain(&losses).cloned());
+    let warnings = Vec::from_iter(origin_warning.iter().chain(&losses).cloned());
     if plan.dry_run {
         let text = if warnings.is_empty() {
             "No key would be deleted.".to_owned()
@@ -55,8 +57,9 @@ pub async fn run(session: &Session, plan: &Relink) -> Outcome {
         return Ok(Shown::text(text, json!({ "shards": all.len(), "warnings": warnings })));
     }
 
-    // Scripts have always relinked the shards of one cluster without --yes.
-    let asks = uncertainty.is_some() || (!losses.is_empty() && session.can_ask());
+    // An uncertain origin always needs a confirmation. Lost keys need one only at a terminal, because
+    // existing scripts relink the shards of one cluster without --yes.
+    let asks = origin_warning.is_some() || (!losses.is_empty() && session.can_ask());
     if asks && !plan.yes {
         if !session.agrees(&warnings.join("\n"), "Relink the shards?")? {
             return Err(refused("nothing was changed"));
@@ -133,7 +136,8 @@ async fn is_serving(options: &Options, shard: &Shard) -> bool {
 async fn check_security(all: &mut [Contact]) -> Result<(), Failure> {
     let mut logins = Vec::new();
     for contact in all.iter_mut() {
-        // An administrator may lack the permission to ask. The report still shows most passwords.
+        // An administrator may lack the permission to ask. Then only `loses_password` below applies,
+        // which needs no more than the shard's report.
         let login = contact.client.security().await.map(|security| security.login);
         logins.push(login.ok());
     }
@@ -201,7 +205,8 @@ pub async fn link_all(
     let first = first.ok_or_else(|| refused("name a node of the first shard too"))?;
     let mut first = Contact::new(options, options.client(&[first.client.address()])).await?;
 
-    // From here on, no late map of a lost first shard can take effect.
+    // Each shard learns which cluster is the first shard now. From here on, a delayed map from the
+    // former first shard can't take effect.
     for contact in all.iter_mut() {
         let is_new = contact.map().revision == 0;
         contact.link(first.shard(), first.report().index, is_new).await?;
@@ -214,6 +219,7 @@ pub async fn link_all(
     };
     first.edit(renew).await?;
 
+    // `renewed` has set `moved_at` to the revision of the new map.
     let revision = first.refresh().await?.moved_at;
     let start = Instant::now();
     for contact in all {

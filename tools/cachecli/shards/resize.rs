@@ -25,6 +25,8 @@ The manual's page operate/shards.md has the full list.";
 const NOTIFICATIONS: &str = "keyspace notifications are on, and a subscriber gets only those of its \
     node's shard: for those of all shards, run `CONFIG SET notify-all-shards yes`";
 
+/// Adds the clusters at these addresses as shards, and waits until the slots are balanced. Naming a
+/// shard that is leaving makes it active again. `is_forced` skips the check that the keys fit.
 pub async fn add(
     session: &Session,
     addresses: &[String],
@@ -52,7 +54,8 @@ pub async fn add(
         fit::check(options, &planned).await?;
     }
 
-    // Scripts have always added a shard again without --yes.
+    // A cluster that never had shards, whose revision is 0, always needs a confirmation. One that has
+    // shrunk to one shard needs it only at a terminal, because existing scripts don't pass --yes then.
     let asks = map.revision == 0 || (map.shards.len() == 1 && session.can_ask());
     if asks && !is_confirmed && !session.agrees(RESTRICTIONS, "Add the shard?")? {
         return Err(refused("no shard was added"));
@@ -67,12 +70,13 @@ pub async fn add(
     }
 
     let is_new = true;
+    let last_ended_session = 0;
     for contact in named.iter_mut().filter(|contact| map.get(contact.id()).is_none()) {
         inherit(contact, first.terms()).await?;
-        contact.link(first.shard(), 0, is_new).await?;
+        contact.link(first.shard(), last_ended_session, is_new).await?;
     }
     if map.revision == 0 {
-        first.link(first.shard(), 0, is_new).await?;
+        first.link(first.shard(), last_ended_session, is_new).await?;
     }
     if notifies_per_shard(&mut first).await {
         eprintln!("cachecli: {NOTIFICATIONS}");
@@ -93,6 +97,8 @@ fn obstacle(first: &Contact, new: &Contact, new_count: usize) -> Option<String> 
     if new.name() == FIRST_NAME {
         return Some("start its nodes with --shard and another name".to_owned());
     }
+    // A shard of the map may be named again. But if it owns slots and has never seen a map, its data
+    // is from before it was added.
     if let Some(listed) = map.get(new.id()) {
         if !listed.slots.is_empty() && new.map().revision == 0 {
             return Some(
@@ -162,6 +168,8 @@ async fn setting(shard: &mut Contact, name: &str) -> Option<Value> {
     pairs.pop().map(|(_, value)| value)
 }
 
+/// Moves all slots away from a shard, and waits until it has left the map. `is_forced` skips the check
+/// that the keys fit, and also moves slots that are too large for a short move.
 pub async fn remove(options: &Options, name: &str, is_forced: bool) -> Outcome {
     let mut first = Contact::first(options).await?;
     if name == FIRST_NAME {
@@ -172,8 +180,10 @@ pub async fn remove(options: &Options, name: &str, is_forced: bool) -> Outcome {
     };
 
     let is_dead = is_forced && client_of(options, &listed).reach().await.is_err();
-    let mark = |map: &mut Map| {
+    let mark_as_leaving = |map: &mut Map| {
         let is_target = map.open_move().is_some_and(|open| open.target == listed.id);
+        // A shard normally stays in the map until it knows of its removal, which a dead one never
+        // will. So it is dropped at once, provided that it neither owns nor receives slots.
         if is_dead && !is_target && map.slots_of(listed.id).is_empty() {
             map.shards.retain(|shard| shard.name != name);
         }
@@ -187,11 +197,11 @@ pub async fn remove(options: &Options, name: &str, is_forced: bool) -> Outcome {
 
     if listed.stage == Stage::Active && !is_forced {
         let mut planned = first.map();
-        mark(&mut planned)?;
+        mark_as_leaving(&mut planned)?;
         fit::check(options, &planned).await?;
     }
 
-    first.edit(mark).await?;
+    first.edit(mark_as_leaving).await?;
     let balanced = watch(&mut first).await?;
     if balanced.shards.iter().any(|shard| shard.name == name) {
         return Err(refused(format!("shard {name} was added again meanwhile")));
@@ -199,7 +209,8 @@ pub async fn remove(options: &Options, name: &str, is_forced: bool) -> Outcome {
     Ok(done(&format!("shard {name} is removed: its nodes can be stopped")))
 }
 
-/// Shows the progress until all slots are where they belong.
+/// Shows the progress until all slots are where they belong, and returns that map. It fails if no slot
+/// has moved for [`PATIENCE`], unless a move is in flight or a backup holds the slots.
 async fn watch(first: &mut Contact) -> Result<Map, Failure> {
     let style = ProgressStyle::with_template("{wide_bar} {pos} of {len} slots, {eta} left");
     let bar = ProgressBar::new(0).with_style(style.expect("the template is valid"));

@@ -146,6 +146,7 @@ impl<'a> Row<'a> {
     }
 }
 
+/// Asks each shard of the map for its row. The first shard's details say whether moves are paused.
 pub async fn run(session: &mut Session) -> Outcome {
     let (own, map) = map_at(&mut session.client).await?;
     let view = overview_at(&mut session.client).await.ok().flatten().unwrap_or_default();

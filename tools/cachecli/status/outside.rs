@@ -29,36 +29,41 @@ pub async fn complete(
     let answers = answers_at(options, given.into_iter()).await;
     refuse_if_denied(answers.iter().map(|(_, answer)| answer))?;
 
-    let mut witness = None;
+    let mut first_reached = None;
     for (address, answer) in answers {
         let Ok(status) = answer else { continue };
         let is_missed = |node: &&mut Node| node.member.node == status.node && node.status.is_err();
         let Some(node) = nodes.iter_mut().find(is_missed) else { continue };
-        let moved = MemberInfo { client_address: address.clone(), ..node.member.clone() };
+
+        // The member is asked at the given address, but its row keeps the advertised one.
+        let at_given_address =
+            MemberInfo { client_address: address.clone(), ..node.member.clone() };
         let member = node.member.clone();
         let shard = node.shard.take();
-        *node = Node { member, shard, ..ask(options.clone(), moved).await };
-        witness.get_or_insert((address, status));
+        *node = Node { member, shard, ..ask(options.clone(), at_given_address).await };
+        first_reached.get_or_insert((address, status));
     }
-    let Some((address, status)) = witness else { return Ok(String::new()) };
+    let Some((address, status)) = first_reached else { return Ok(String::new()) };
 
     let mut client = options.client(&[&address]).with_timeout(options.timeout().min(PATIENCE));
     let Ok(Reply::Problems(problems)) = client.call(Request::Problems).await else {
         return Ok(String::new());
     };
-    let mut serving = Vec::new();
+    let mut running_shards = Vec::new();
     let overview = overview_at(&mut client).await;
     if !shards.is_empty()
         && let Ok(Some(overview)) = overview
     {
         let running = overview.health.iter().filter(|health| !health.is_down);
-        serving.extend(running.map(|health| health.shard));
+        running_shards.extend(running.map(|health| health.shard));
     }
 
+    // The reached node knows the roles in its own shard. Of another shard, it knows only whether that
+    // answers. A node without a reported role is shown as unreachable.
     for node in nodes.iter_mut().filter(|node| node.answer().is_none()) {
         let shard = shards.iter().find(|shard| Some(&shard.name) == node.shard.as_ref());
         node.reported_role = match shard.filter(|shard| shard.id != status.cluster) {
-            Some(other) => serving.contains(&other.id).then_some("unknown"),
+            Some(other) => running_shards.contains(&other.id).then_some("unknown"),
             None => role_by(&status, &problems, node.member.node),
         };
     }
@@ -84,15 +89,15 @@ pub async fn is_outside(session: &Session) -> Result<bool, Error> {
     Ok(status_at(&session.options, &member.client_address).await.is_err())
 }
 
-/// The role of a member, if the leader of the `witness` node receives heartbeat responses from it.
-fn role_by(witness: &Status, problems: &[Problem], node: u128) -> Option<&'static str> {
+/// The role of a member, if the leader of the `reporter` node receives heartbeat responses from it.
+fn role_by(reporter: &Status, problems: &[Problem], node: u128) -> Option<&'static str> {
     let is_absent = |problem: &Problem| {
         problem.node == node && problem.peer == node && problem.severity == Severity::Absent
     };
-    if witness.leader.is_none() || problems.iter().any(is_absent) {
+    if reporter.leader.is_none() || problems.iter().any(is_absent) {
         return None;
     }
-    Some(match witness.members.iter().find(|member| member.node == node)? {
+    Some(match reporter.members.iter().find(|member| member.node == node)? {
         MemberInfo { leader: true, .. } => "leader",
         MemberInfo { voter: true, .. } => "follower",
         _ => "learner",
