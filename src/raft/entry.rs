@@ -64,8 +64,8 @@ impl fmt::Debug for ClusterId {
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Term(pub u64);
 
-/// Terms and indexes are counted up from zero, so they never get this large. A larger one is an
-/// error of the sender, and calculating with it could overflow.
+/// Terms and indexes are counted up from zero, so they never get this large. A larger one comes
+/// from a faulty peer or file, and calculating with it could overflow.
 const COUNTING_LIMIT: u64 = 1 << 62;
 
 impl Term {
@@ -322,10 +322,10 @@ impl HardState {
 
     /// Reads what [`HardState::encode`] wrote.
     pub fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        let term = Term(reader.u64()?);
+        let term = Term(decode_counter(reader)?);
         let voted = reader.bool()?;
         let node = NodeId(reader.u128()?);
-        let commit = Index(reader.u64()?);
+        let commit = Index(decode_counter(reader)?);
         Ok(Self { term, vote: voted.then_some(node), commit })
     }
 }
@@ -362,7 +362,18 @@ pub fn encode_id(id: EntryId, buffer: &mut Vec<u8>) {
 
 /// Reads what [`encode_id`] wrote.
 pub fn decode_id(reader: &mut Reader) -> Result<EntryId, Malformed> {
-    Ok(EntryId { term: Term(reader.u64()?), index: Index(reader.u64()?) })
+    let term = Term(decode_counter(reader)?);
+    let index = Index(decode_counter(reader)?);
+    Ok(EntryId { term, index })
+}
+
+/// Reads a term or an index, and refuses one that no cluster can reach.
+fn decode_counter(reader: &mut Reader) -> Result<u64, Malformed> {
+    let counter = reader.u64()?;
+    if counter >= COUNTING_LIMIT {
+        return Err(Malformed("a number is too large"));
+    }
+    Ok(counter)
 }
 
 /// Counts the first entries that fit in `limit_bytes`. The very first counts even if it is larger.
@@ -415,6 +426,21 @@ mod tests {
         let mut bytes = Vec::new();
         meta.encode(&mut bytes);
         assert_eq!(SnapshotMeta::decode(&mut Reader::new(bytes.into())), Ok(meta));
+    }
+
+    #[test]
+    fn a_stored_term_or_index_that_could_overflow_is_refused() {
+        let largest = COUNTING_LIMIT - 1;
+        let cases = [(largest, largest, true), (largest + 1, 1, false), (1, u64::MAX, false)];
+        for (term, index, is_valid) in cases {
+            let mut id = Vec::new();
+            encode_id(EntryId::new(term, index), &mut id);
+            assert_eq!(decode_id(&mut Reader::new(id.into())).is_ok(), is_valid);
+
+            let mut state = Vec::new();
+            HardState { term: Term(term), vote: None, commit: Index(index) }.encode(&mut state);
+            assert_eq!(HardState::decode(&mut Reader::new(state.into())).is_ok(), is_valid);
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::PeerError;
-use super::numbers::{bounded, decode_number};
+use super::numbers::decode_number;
 use crate::acl::{Calls, Claim, Login};
 use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, wire_structs};
 use crate::group::capacity::eviction::MAX_READ_KEYS;
@@ -513,14 +513,7 @@ impl Wire for Append {
         let prev = EntryId::decode(reader)?;
         let commit = Index::decode(reader)?;
         let count = reader.count(Entry::OVERHEAD)?;
-        let entries = (0..count).map(|_| decode_entry(reader)).collect::<Result<_, _>>()?;
+        let entries = (0..count).map(|_| Entry::decode(reader)).collect::<Result<_, _>>()?;
         Ok(Self { prev, entries, commit })
     }
-}
-
-fn decode_entry(reader: &mut Reader) -> Result<Entry, Malformed> {
-    let entry = Entry::decode(reader)?;
-    bounded(entry.id.term.0)?;
-    bounded(entry.id.index.0)?;
-    Ok(entry)
 }

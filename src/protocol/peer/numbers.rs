@@ -33,12 +33,9 @@ impl Wire for Index {
     }
 }
 
-pub(super) fn decode_number(reader: &mut Reader) -> Result<u64, Malformed> {
-    bounded(reader.u64()?)
-}
-
 /// Returns an error if later additions to the number could overflow.
-pub(super) fn bounded(number: u64) -> Result<u64, Malformed> {
+pub(super) fn decode_number(reader: &mut Reader) -> Result<u64, Malformed> {
+    let number = reader.u64()?;
     if number < NUMBER_LIMIT { Ok(number) } else { Err(Malformed("a number is too large")) }
 }
 
