@@ -288,6 +288,7 @@ fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Up
         files[files.len() - 1].try_clone().map(Target::File).map_err(not_written(path))
     };
 
+    let renamed_files = Mutex::new(0);
     let rename = |parts: &[Part]| -> io::Result<Vec<PathBuf>> {
         let files = files.lock();
         for file in files.iter() {
@@ -312,6 +313,7 @@ fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Up
                 set_aside_if_of_other_cluster(name, &temporary(number))?;
             }
             os::rename(&temporary(number), name)?;
+            *renamed_files.lock() += 1;
         }
         os::sync_backup_directory(&names[0].with_file_name("."))?;
         Ok(names)
@@ -331,7 +333,9 @@ fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Up
 
     let outcome = gather(options, product, path, target_after, store);
     if outcome.is_err() {
-        for number in (0..files.lock().len()).rev() {
+        // The temporary name of a renamed file may belong to the next backup by now.
+        let unfinished = renamed_files.into_inner()..files.lock().len();
+        for number in unfinished.rev() {
             let _ = fs::remove_file(temporary(number));
         }
     }

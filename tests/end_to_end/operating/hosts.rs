@@ -146,6 +146,19 @@ fn a_second_backup_replaces_no_file_that_the_first_still_uploads() {
 }
 
 #[test]
+fn a_failed_upload_keeps_the_temporary_file_of_the_next_backup() {
+    let cluster = Cluster::one(&[]);
+    // This stand-in for rclone creates the file with which a second backup would begin.
+    let rclone = "test -f f && touch f.tmp; exit 1";
+    let install =
+        format!("mkdir bin && echo '#!/bin/sh\n{rclone}' >bin/rclone && chmod +x bin/rclone");
+    shell(&cluster, &install, 0);
+
+    shell(&cluster, "PATH=$PWD/bin:$PATH cachecli backup f --upload s3:cache", 4);
+    shell(&cluster, "test -f f.tmp", 0);
+}
+
+#[test]
 fn each_shard_knows_the_time_of_a_backup_of_all() {
     let shards = Shards::start(2, 1, &[]);
     wait_for(&shards.all.nodes[1], "/metrics", "\nraftcache_shard_unlisted 1");
