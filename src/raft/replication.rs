@@ -232,6 +232,7 @@ impl Leader {
             };
 
             let mut entries = core.log.slice(progress.next, core.config.append_bytes);
+            // A member mustn't act on its own removal before that is committed.
             if let Some(removal) = progress.removal {
                 entries.retain(|entry| entry.id.index <= last_visible(core, removal));
             }
@@ -241,7 +242,7 @@ impl Leader {
             }
             Self::append_to(core, node, progress, prev, entries, now);
 
-            // A read replica that is still catching up gets entries as fast as it stores them.
+            // Once a read replica has caught up, further entries gather for it, to save messages.
             let has_whole_log = !is_probing && progress.next > core.log.last().index;
             if has_whole_log && core.membership().is_read_replica(node) {
                 progress.batch_until = Some(now + BATCH_TIME);

@@ -1,8 +1,10 @@
 //! Keeps the requests of a client in order, and repeats those that a shard has refused.
 //!
 //! Requests with a slot go to their shards side by side, or a pipeline would take a commit for
-//! each. So effects keep their order within a slot. Any other request waits for those, and they for
-//! it. After a refusal or a new map, nothing is sent until all requests in flight have ended.
+//! each. So effects keep their order within a slot. A request without a slot is never in flight
+//! together with them. Neither is one that needs several requests to shards, for which a future runs
+//! as the connection's task. After a refusal or a new map, nothing is sent until all requests in flight
+//! have ended.
 //!
 //! A node that is new or lags learns of shards late, and its router takes requests directly until then.
 //! Such a request may wait there until its slot has moved to this shard. So the later requests of its
@@ -33,7 +35,7 @@ use super::route::{Client, Finish, KnownSession, Way};
 use super::task::{Principal, Target, Task, TaskContext, poll, run_call};
 use crate::group::Ticket;
 use crate::group::requests::cutoff::Cutoff;
-use crate::group::requests::pending::{PendingRequest, is_one_entry};
+use crate::group::requests::pending::{PendingRequest, is_logged_write};
 use crate::raft::Time;
 use crate::request::shards::{ShardId, elsewhere};
 use crate::request::{ErrorKind, Reply};
@@ -152,7 +154,7 @@ impl Connection {
             ends_at: net.now + timeout,
             ending: None,
         });
-        self.client.has_pinned_ids = false;
+        self.client.has_stream_ids = false;
         self.is_routed = true;
         self.last_number = pending.ticket.number;
 
@@ -361,7 +363,8 @@ impl Connection {
                 self.count_reply(&reply);
                 if !Cutoff::is_caused_by(&reply) {
                     self.progress_at = net.now;
-                } else if is_one_entry(&pending.request) {
+                } else if is_logged_write(&pending.request) {
+                    // The write may concern any shard, and no later request may overtake it.
                     self.cut_off(Scope::All, &pending, &reply);
                 } else {
                     self.cut_off(Scope::Tasks, &pending, &reply);
@@ -376,12 +379,13 @@ impl Connection {
                 }
                 self.client.session.shards.insert(shard);
             }
-            Finish::Pinned(call) => {
-                // The ledger counts the size of the request, which changes here.
+            Finish::WithStreamIds(call) => {
+                // Each `$` of a blocking XREAD has become an id. That changes the size of the
+                // request, which the ledger counts.
                 ledger.remove(net, &pending);
                 pending.request = run_call(call);
                 ledger.add(net, &pending);
-                self.client.has_pinned_ids = true;
+                self.client.has_stream_ids = true;
             }
         }
 

@@ -17,7 +17,7 @@ use super::pulse::Pulse;
 use super::script_sources::may_publish;
 use crate::acl::{Calls, Claim};
 use crate::format::{Feature, Format};
-use crate::group::requests::pending::is_one_entry;
+use crate::group::requests::pending::is_logged_write;
 use crate::group::{Group, Input, SharedPush, Ticket, Tunnel};
 use crate::raft::Time;
 use crate::request::directory::Directory;
@@ -268,7 +268,7 @@ impl Net {
         claim: Claim,
     ) -> Ticket {
         let ticket = Ticket { connection: connection_id, number: self.next_number() };
-        if is_one_entry(&request) && claim.calls != Calls::Exempt {
+        if is_logged_write(&request) && claim.calls != Calls::Exempt {
             self.written.insert(connection_id, to);
         }
         if let Request::Run { batch, .. } = &request

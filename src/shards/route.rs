@@ -34,8 +34,8 @@ pub struct Client {
     pub knows_slots: bool,
     /// The session of its last stamped write.
     pub session: KnownSession,
-    /// Whether the ids in its blocking command are pinned.
-    pub has_pinned_ids: bool,
+    /// Whether each `$` in its blocking XREAD was replaced by the last id of its stream.
+    pub has_stream_ids: bool,
 }
 
 /// The result of a task.
@@ -46,8 +46,8 @@ pub enum Finish {
     Again,
     /// The request has to be routed again, now that `shard` knows `session`.
     Introduced { session: u64, shard: ShardId },
-    /// This call has to be routed in place of the request.
-    Pinned(Call),
+    /// This XREAD, which has an id for each `$`, has to be routed in place of the request.
+    WithStreamIds(Call),
 }
 
 /// The next step of a request.
@@ -265,14 +265,14 @@ impl Client {
 
         // A blocking XREAD first gets an id for each `$`, so that it misses no stream entry if its
         // slot moves.
-        if self.has_pinned_ids {
+        if self.has_stream_ids {
             return None;
         }
         let (call, _) = claim.blocking_call(request)?;
         let query = run_call(call.last_ids(Pinned::BeforeAttempt)?);
         let call = call.clone();
         Some(Way::task(async move |cx| {
-            preparations::pin_ids(cx, target, call, query).await.map(Finish::Pinned)
+            preparations::pin_ids(cx, target, call, query).await.map(Finish::WithStreamIds)
         }))
     }
 

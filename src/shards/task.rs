@@ -1,4 +1,5 @@
-//! Tasks: what they can send, and what they can wait for. A task is woken by its connection id.
+//! A task is a future for work that takes several requests to shards, such as an MGET of many slots.
+//! This file has what a task can send and wait for. It is woken by its connection id.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::future::poll_fn;

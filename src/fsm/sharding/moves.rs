@@ -99,8 +99,9 @@ pub(super) fn each_row(mut reader: Reader, mut see: impl FnMut(Row)) {
 #[derive(Debug, Default)]
 pub(crate) struct Departure {
     cursor: u64,
-    /// The keys that were visited, and the number of rows of the first that are encoded.
+    /// The keys that were visited, and aren't encoded completely yet.
     keys: VecDeque<(Head, Content)>,
+    /// The number of rows of the first key that are encoded.
     rank: usize,
     /// The records that follow all keys, once those are encoded.
     tail: Option<VecDeque<Record>>,

@@ -3,7 +3,7 @@
 use super::route::Position;
 use crate::fsm::Origin;
 use crate::group::group::Group;
-use crate::group::requests::pending::{NotTaken, PendingRequest, Stage, Wait, is_one_entry};
+use crate::group::requests::pending::{NotTaken, PendingRequest, Stage, Wait, is_logged_write};
 use crate::group::requests::ticket::Ticket;
 use crate::group::time::log_clock::Now;
 use crate::request::Request;
@@ -85,7 +85,7 @@ impl Group {
         // A long list of keys has to be offered in every turn, or its draft is given up.
         let has_draft =
             matches!(&pending.request, Request::Run { batch, .. } if batch.many().is_some());
-        has_to_wait && self.core.leads && is_one_entry(&pending.request) && !has_draft
+        has_to_wait && self.core.leads && is_logged_write(&pending.request) && !has_draft
     }
 
     /// Notes that the router is about to try all queued requests again, in their order.

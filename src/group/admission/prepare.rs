@@ -13,7 +13,7 @@ use crate::group::core::Core;
 use crate::group::group::Group;
 use crate::group::members::upgrade::explain_format;
 use crate::group::requests::pending::{
-    NotTaken, PendingRequest, Stage, Wait, batch_of, is_one_entry,
+    NotTaken, PendingRequest, Stage, Wait, batch_of, is_logged_write,
 };
 use crate::group::speculation::dry_run::Tried;
 use crate::group::speculation::scripts::out_of_memory;
@@ -45,7 +45,7 @@ impl Group {
         pending: &mut PendingRequest,
         position: &Position,
     ) -> Stage<Admission> {
-        if !is_one_entry(&pending.request) {
+        if !is_logged_write(&pending.request) {
             return Ok(Admission::Estimated(Cost::NOTHING));
         }
         // A long list of keys is copied into its future entry over several turns.

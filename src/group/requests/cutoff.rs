@@ -12,7 +12,7 @@
 //! that ran here would overtake it. Therefore the writes and the reads of keys behind it get MOVED
 //! as well, and the client repeats them in their order.
 
-use super::pending::{NO_LEADER, PendingRequest, is_one_entry, linearizable_reads_of};
+use super::pending::{NO_LEADER, PendingRequest, is_logged_write, linearizable_reads_of};
 use crate::acl::Calls;
 use crate::request::call::pubsub::changes_of;
 use crate::request::released::Reason;
@@ -108,7 +108,7 @@ impl Cutoff {
         if let Some(moved) = Moved::of(&self.error) {
             return self.redirection_of(pending, moved);
         }
-        (self.fails(pending) && is_one_entry(&pending.request)).then(|| self.error.clone())
+        (self.fails(pending) && is_logged_write(&pending.request)).then(|| self.error.clone())
     }
 
     /// The error for a write or a read that is about to begin, if it must not.

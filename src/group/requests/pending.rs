@@ -292,7 +292,7 @@ pub fn is_retryable(request: &Request) -> bool {
 }
 
 /// Whether a request has no effect but that of one entry in the log.
-pub fn is_one_entry(request: &Request) -> bool {
+pub fn is_logged_write(request: &Request) -> bool {
     match request {
         Request::Run { batch, .. } => batch.is_write(),
         Request::OpenSession | Request::Secure(_) | Request::Configure(_) | Request::Shards(_) => {

@@ -93,10 +93,12 @@ impl Lifecycle {
         if holdings != Holdings::UnusedCluster {
             return Err(IN_USE);
         }
-        if !self.beginning.course.is_alone() {
+        let was_started_to_join = !self.beginning.course.is_alone();
+        if was_started_to_join {
             return Err(HAS_FLAGS);
         }
-        if (self.own.is_closed || facts.has_authentication) && !is_proved {
+        let needs_password = self.own.is_closed || facts.has_authentication;
+        if needs_password && !is_proved {
             return Err(UNPROVED);
         }
         let address = address

@@ -40,7 +40,7 @@ use super::relay::{self, Path};
 use crate::acl::Claim;
 use crate::format::Feature;
 use crate::group::requests::pending::{
-    OUTCOME_UNKNOWN, PendingRequest, Reclaimed, batch_of, is_one_entry, is_retryable, no_leader,
+    OUTCOME_UNKNOWN, PendingRequest, Reclaimed, batch_of, is_logged_write, is_retryable, no_leader,
     reads_of,
 };
 use crate::group::{Author, Forward, Group, Inquiry, LeaderReply, Outcome, PeerMessage};
@@ -130,7 +130,7 @@ impl Forwarding {
         }
 
         // A traced write names this process instance in its entry, so the log shows its outcome.
-        let is_traced = has_author && is_one_entry(&request);
+        let is_traced = has_author && is_logged_write(&request);
         if is_traced {
             clients.trackers.note_forward(id, pending.ticket);
         }
@@ -241,7 +241,7 @@ impl Forwarding {
         // Other connections have to follow the write even if its own has closed.
         if matches!(reply, Reply::Error(ErrorKind::Unknown, _)) {
             note_unknown(clients, &sent);
-        } else if applied > group.applied() && is_one_entry(&sent.pending.request) {
+        } else if applied > group.applied() && is_logged_write(&sent.pending.request) {
             clients.unsettled.note_answered(id, applied);
         }
 

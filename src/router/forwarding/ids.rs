@@ -5,7 +5,7 @@ use std::hash::BuildHasher;
 
 use super::id_map::IdMap;
 use super::relay::Path;
-use crate::group::requests::pending::{EarliestDeadline, PendingRequest, is_one_entry};
+use crate::group::requests::pending::{EarliestDeadline, PendingRequest, is_logged_write};
 use crate::group::requests::ticket::Ticket;
 use crate::group::{Forward, Inquiry, Origin, Run, Source};
 use crate::raft::{NodeId, Term, Time};
@@ -117,7 +117,7 @@ impl SentForwards {
     /// Whether a write with this id or a lower one has no reply yet.
     pub fn has_write_through(&self, id: u64) -> bool {
         let mut earlier = self.iter().take_while(|sent| sent.id <= id);
-        earlier.any(|sent| is_one_entry(&sent.pending.request))
+        earlier.any(|sent| is_logged_write(&sent.pending.request))
     }
 
     /// All requests, in order, for a caller that changes them.

@@ -12,7 +12,7 @@ use super::stages::try_request;
 use super::timeouts::Start;
 use crate::acl::Claim;
 use crate::group::admission::route::Older;
-use crate::group::requests::pending::{NotTaken, PendingRequest, Wait, is_one_entry, no_leader};
+use crate::group::requests::pending::{NotTaken, PendingRequest, Wait, is_logged_write, no_leader};
 use crate::group::{Now, Source, Ticket};
 use crate::raft::Time;
 use crate::request::{Reply, Request};
@@ -270,7 +270,7 @@ impl Router {
         for pending in connection.waiting_mut() {
             pending.shortcut = None;
             // The attempt of a waiter could pop an element for a client that has hung up.
-            has_write |= is_one_entry(&pending.request) && !waiters.has(pending.ticket);
+            has_write |= is_logged_write(&pending.request) && !waiters.has(pending.ticket);
         }
 
         let path = self.path();

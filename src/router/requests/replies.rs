@@ -6,7 +6,7 @@ use super::connections::Connections;
 use super::unsettled::{Unsettled, Whereabouts};
 use crate::group::requests::cutoff::Cutoff;
 use crate::group::requests::pending::{
-    NO_LEADER, OUTCOME_UNKNOWN, PendingRequest, Wait, is_one_entry, no_leader,
+    NO_LEADER, OUTCOME_UNKNOWN, PendingRequest, Wait, is_logged_write, no_leader,
 };
 use crate::group::{Group, LeaderReply, Outcome, Output, Source, Ticket};
 use crate::raft::EntryId;
@@ -98,7 +98,7 @@ impl Clients {
             return self.reply(group, ticket, error);
         }
 
-        if is_one_entry(&pending.request) {
+        if is_logged_write(&pending.request) {
             pending.has_come_back = true;
             self.unsettled.note_resend(self.connections.now);
         }

@@ -99,15 +99,19 @@ impl Removal {
         let mut removal = Self::default();
         let mut kept = BTreeSet::new();
 
+        let mut of_other_groups = Vec::new();
         if policy != Policy::KeepReferences {
-            removal.references = find_references(data, stream, &ids)?;
-            removal.references.retain(|reference| Some(reference.group) != acknowledger);
+            of_other_groups = find_references(data, stream, &ids)?;
+            of_other_groups.retain(|reference| Some(reference.group) != acknowledger);
         }
+
         if policy == Policy::OnlyAcknowledged {
             let last_read = read_by_all(data, stream)?;
             // An entry stays while a group has yet to read it or to acknowledge it.
             kept.extend(ids.iter().filter(|&&id| id > last_read));
-            kept.extend(removal.references.drain(..).map(|reference| reference.id));
+            kept.extend(of_other_groups.iter().map(|reference| reference.id));
+        } else {
+            removal.references = of_other_groups;
         }
         if let Some(group) = acknowledger {
             removal.references.extend(ids.iter().map(|&id| Reference { group, id }));

@@ -1,4 +1,5 @@
-//! Turns the replication stream of a source into the commands of steps.
+//! Turns the replication stream of a source into the commands of steps. A step is one transaction
+//! in the cluster, which also stores the position that the import has reached.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -103,7 +104,8 @@ impl Stream {
             if !writer.refuses_steps_atomically {
                 shares += shares_of(&args);
             }
-            // Functions can't be loaded in a step, and a lookup has to see the earlier writes.
+            // Functions can't be loaded in a step. And if the translation looks up the expiry
+            // times of fields in the cluster, that has to have the earlier writes.
             needs_earlier_ones |= is(command, "function") || field_expiry::needs_lookup(&args);
         }
 
