@@ -50,6 +50,16 @@ fn libraries_answer_valid_and_damaged_input_like_redis() {
     }
 }
 
+/// Lua's `pcall` pushes its status without reserving a slot. `make memcheck` shows that it has one.
+#[test]
+fn a_protected_call_returns_results_that_fill_the_stack() {
+    for count in 1..100 {
+        let script = format!("return select('#', pcall(cmsgpack.unpack, ('a'):rep({count})))");
+        let results: usize = interpreter(u64::MAX).load(script).call(()).unwrap();
+        assert_eq!(results, 1 + count);
+    }
+}
+
 #[test]
 fn long_calls_can_be_stopped() {
     let tables = "local holes, shared, list = {HOLES}, {}, {}

@@ -20,8 +20,17 @@ thread_local! {
     static INTERPRETER: RefCell<Interpreter> = RefCell::new(Box::new(isolated_interpreter(MAX_TICKS)));
 }
 
+/// Inserts `prelude.lua` at the start of a script, or after its shebang.
+fn with_prelude(source: &[u8]) -> Vec<u8> {
+    let first_line = source.split_inclusive(|&byte| byte == b'\n').next().unwrap_or_default();
+    let shebang_bytes = if source.starts_with(b"#!") { first_line.len() } else { 0 };
+    let (shebang, body) = source.split_at(shebang_bytes);
+    [shebang, include_bytes!("prelude.lua"), body].concat()
+}
+
 fn eval(source: &[u8], args: &[&[u8]]) -> Call {
-    let mut command: Vec<&[u8]> = vec![b"EVAL", source, b"0"];
+    let source = with_prelude(source);
+    let mut command: Vec<&[u8]> = vec![b"EVAL", &source, b"0"];
     command.extend_from_slice(args);
     Call::parse(0, &command[..]).expect("EVAL takes any arguments")
 }
