@@ -10,5 +10,6 @@ local function with_few_results(body)
   end
 end
 
+-- luacheck: ignore pcall xpcall (the script uses them)
 local pcall = function(body, ...) return pcall(with_few_results(body), ...) end
 local xpcall = function(body, handler) return xpcall(with_few_results(body), with_few_results(handler)) end
