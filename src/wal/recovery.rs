@@ -448,8 +448,8 @@ fn choose_snapshot<D: Disk, S>(
     let first = contents.first();
     let mut first_damage = None;
 
-    // If the log ends before the newest snapshot or contradicts it, no snapshot is tried.
-    if kept.newest.is_none_or(|newest| contents.reaches_without_conflict(newest)) {
+    // If the log ends before a listed snapshot or contradicts it, no snapshot is tried.
+    if kept.iter().all(|snapshot| contents.reaches_without_conflict(snapshot)) {
         let is_continued_by_log = |snapshot: &EntryId| first <= snapshot.index.next();
         for id in kept.iter().filter(is_continued_by_log) {
             match read(id) {
@@ -515,7 +515,25 @@ fn repair<D: Disk>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{HardState, Term};
+    use crate::raft::{HardState, Membership, Term};
+    use crate::wal::StdDisk;
+
+    /// The node started from such a snapshot once, and listed it in a way that the next start refused.
+    #[test]
+    fn an_older_snapshot_beyond_the_log_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = StdDisk::open(dir.path()).unwrap();
+        let snapshot = EntryId::new(1, 2);
+        let kept = KeptSnapshots { previous: Some(snapshot), newest: None };
+        let choose = |end_of_log| {
+            let contents = Contents::new(HardState::default(), kept, end_of_log);
+            let read = |last| Ok((SnapshotMeta { last, membership: Membership::default() }, ()));
+            choose_snapshot(&disk, &contents, read)
+        };
+
+        assert!(choose(snapshot).is_ok());
+        assert!(matches!(choose(EntryId::ZERO), Err(WalError::Damaged { .. })));
+    }
 
     #[test]
     fn a_batch_with_a_lower_term_is_refused() {
