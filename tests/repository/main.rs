@@ -14,6 +14,7 @@ mod pgo;
 mod redis_conf;
 mod scripts;
 mod tidy;
+#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only `pgo` uses `find`"))]
 #[path = "../support/tools.rs"]
 mod tools;
 mod warnings;
