@@ -322,10 +322,10 @@ impl HardState {
 
     /// Reads what [`HardState::encode`] wrote.
     pub fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        let term = Term(decode_counter(reader)?);
+        let term = Term(decode_number(reader)?);
         let voted = reader.bool()?;
         let node = NodeId(reader.u128()?);
-        let commit = Index(decode_counter(reader)?);
+        let commit = Index(decode_number(reader)?);
         Ok(Self { term, vote: voted.then_some(node), commit })
     }
 }
@@ -362,18 +362,18 @@ pub fn encode_id(id: EntryId, buffer: &mut Vec<u8>) {
 
 /// Reads what [`encode_id`] wrote.
 pub fn decode_id(reader: &mut Reader) -> Result<EntryId, Malformed> {
-    let term = Term(decode_counter(reader)?);
-    let index = Index(decode_counter(reader)?);
+    let term = Term(decode_number(reader)?);
+    let index = Index(decode_number(reader)?);
     Ok(EntryId { term, index })
 }
 
-/// Reads a term or an index, and refuses one that no cluster can reach.
-fn decode_counter(reader: &mut Reader) -> Result<u64, Malformed> {
-    let counter = reader.u64()?;
-    if counter >= COUNTING_LIMIT {
+/// Reads a term, an index or a clock reading, and refuses one to which additions could overflow.
+pub(crate) fn decode_number(reader: &mut Reader) -> Result<u64, Malformed> {
+    let number = reader.u64()?;
+    if number >= COUNTING_LIMIT {
         return Err(Malformed("a number is too large"));
     }
-    Ok(counter)
+    Ok(number)
 }
 
 /// Counts the first entries that fit in `limit_bytes`. The very first counts even if it is larger.

@@ -3,7 +3,6 @@
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::PeerError;
-use super::numbers::decode_number;
 use crate::acl::{Calls, Claim, Login};
 use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, wire_structs};
 use crate::group::capacity::eviction::MAX_READ_KEYS;
@@ -13,6 +12,7 @@ use crate::group::{
     MemoryReport, PeerMessage, Report, Run, SentinelReport, SnapshotMessage, StateMessage,
 };
 use crate::protocol::resp::find_declaration;
+use crate::raft::entry::decode_number;
 use crate::raft::message::{
     Append, AppendResponse, Heartbeat, HeartbeatResponse, PreVote, PreVoteResponse, ReadIndex,
     ReadIndexResponse, RequestVote, VoteResponse,

@@ -5,10 +5,8 @@ use std::time::Duration;
 use bytes::BufMut;
 
 use crate::encoding::{Malformed, Reader, Wire};
+use crate::raft::entry::decode_number;
 use crate::raft::{Index, Term};
-
-/// Terms, indexes and clock readings must be below this, so that additions can't overflow.
-const NUMBER_LIMIT: u64 = 1 << 62;
 
 /// The longest duration in a message.
 const DURATION_LIMIT: Duration = Duration::from_secs(24 * 60 * 60);
@@ -31,12 +29,6 @@ impl Wire for Index {
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
         decode_number(reader).map(Self)
     }
-}
-
-/// Returns an error if later additions to the number could overflow.
-pub(super) fn decode_number(reader: &mut Reader) -> Result<u64, Malformed> {
-    let number = reader.u64()?;
-    if number < NUMBER_LIMIT { Ok(number) } else { Err(Malformed("a number is too large")) }
 }
 
 impl Wire for Duration {
