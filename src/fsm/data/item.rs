@@ -81,7 +81,7 @@ pub struct NewItem<'a> {
     pub value: &'a [u8],
     /// The log time at which the key expires, or [`NEVER`].
     pub deadline_ms: u64,
-    /// The index of the log entry that writes the item.
+    /// The version, which follows from the serial number of the entry that writes the item.
     pub version: u64,
     /// The form of the value.
     pub form: Form,
@@ -161,7 +161,7 @@ impl<'a> Item<'a> {
         LittleEndian::read_u64(self.record)
     }
 
-    /// The index of the log entry that wrote the item last.
+    /// The version that the last write has given to the item.
     #[inline(always)]
     pub fn version(self) -> u64 {
         LittleEndian::read_u64(&self.record[VERSION..])

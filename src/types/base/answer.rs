@@ -76,7 +76,7 @@ impl Answer {
 pub struct Item {
     /// The stored bytes.
     pub value: Bytes,
-    /// The index of the log entry that wrote the key last.
+    /// The key's version, which rises with each write.
     pub version: u64,
 }
 
@@ -88,7 +88,7 @@ pub struct Collection {
     pub kind: Kind,
     /// The reply to OBJECT ENCODING.
     pub encoding: Encoding,
-    /// The index of the log entry that wrote the key last.
+    /// The key's version, which rises with each write.
     pub version: u64,
     /// The memory that the key counts for.
     pub memory_bytes: u64,
