@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Counts the CPU instructions that a single node needs per request, and shows the recorded
-# numbers beside them. Unlike times, they hardly depend on how busy the machine is. This needs
-# valgrind, which slows everything down fifty times, and redis-benchmark. RECORD=1 saves the new
-# numbers.
+# numbers beside them. They vary less than times do, but compare only those of an idle machine: on a
+# busy one, they can be a quarter higher. This needs valgrind, which slows everything down fifty
+# times, and redis-benchmark. RECORD=1 saves the new numbers.
 set -euo pipefail
 
 NODES=1
