@@ -6,7 +6,9 @@
 //! neither they nor their [`Release`] may ever change.
 //!
 //! The archives since version 0.3 describe themselves. The file `reads` has commands with the replies
-//! that Redis 8.8 gave after the same writes, and `users` has the release's reply to `ACL LIST`.
+//! that Redis 8.8 gave after the same writes, and `users` has the release's reply to `ACL LIST`. Since
+//! version 0.6, `versions` has keys with their versions, and `sessions` has counters with the session
+//! whose first write has incremented them.
 //!
 //! The nodes use real files, but no sockets, because the stored members have fixed ports. Their
 //! clocks are simulated, so the keys in the data never expire.
@@ -20,7 +22,9 @@ use raftcache::group::{Config, Group, Input, Now, Run, RunEvent, Ticket, Tunnel,
 use raftcache::protocol::resp::interpreter;
 use raftcache::raft::{self, ClusterId, Member, NodeId, Raft, Time};
 use raftcache::request::shards::{Map, SLOTS};
-use raftcache::request::{Answer, Call, Command, Key, Reply, Request, Ttl, Upgrade};
+use raftcache::request::{
+    Answer, Batch, Call, Command, Consistency, Key, Reply, Request, SessionStamp, Ttl, Upgrade,
+};
 use raftcache::router::Router;
 use raftcache::server::disk::{acknowledged_file, clock_file};
 use raftcache::server::peer_auth::key_file::KeyFile;
@@ -73,8 +77,11 @@ const VERSION_0_4: &str = "f5051f0-shards";
 /// The archive of a build with format 5.
 const VERSION_0_5: &str = "e376d82-shards";
 
+/// The archive of a build with format 6.
+const VERSION_0_6: &str = "7f1fee3-shards";
+
 /// The wall clocks at the first start: after the data was written, and before its first expiry
-/// time.
+/// time. The sessions of version 0.6 were used less than an hour before it, so they are still open.
 const WALL_MS: u64 = 1_800_000_000_000;
 
 thread_local! {
@@ -512,11 +519,79 @@ fn the_data_of_version_0_5_is_whole_before_and_after_the_upgrade() {
     assert_whole_before_and_after_the_upgrade(VERSION_0_5, Format::V5, 2);
 }
 
-/// The role of `n5` comes from the snapshots, and that of `n6` from the write-ahead log.
+/// This archive has the same nodes and the same kinds of data as that of version 0.5. Its snapshots and
+/// its write-ahead log also have KEYS in a transaction, and scripts and writes of sessions that came
+/// from the other shard.
 #[test]
-fn the_read_replica_and_the_promoted_voter_of_version_0_5_keep_their_roles() {
-    let dir = unpack(VERSION_0_5);
-    let mut nodes = Nodes::start(dir.path(), Format::V5);
+fn the_data_of_version_0_6_is_whole() {
+    assert_whole_before_and_after_the_upgrade(VERSION_0_6, Format::V6, 2);
+}
+
+/// Reads a file of an archive in which each line has a key and a number.
+fn numbers_by_key(dir: &TempDir, file: &str) -> Vec<(Key, u64)> {
+    let text = std::fs::read_to_string(dir.path().join(file)).unwrap();
+    let mut numbers = Vec::new();
+    for line in text.lines() {
+        let (name, number) = line.split_once(' ').unwrap();
+        numbers.push((Key::new(name.to_owned()), number.parse().unwrap()));
+    }
+    assert!(numbers.len() >= 8, "{text}");
+    numbers
+}
+
+/// In format 6, versions count from a base that the snapshots hold. A node that lost it would give
+/// other versions to the keys in its write-ahead log, and lower ones to new writes.
+#[test]
+fn the_keys_of_version_0_6_keep_their_versions_and_new_ones_are_higher() {
+    let dir = unpack(VERSION_0_6);
+    let mut nodes = Nodes::start(dir.path(), Format::V6);
+    nodes.run_until("the nodes have caught up", |node| node.router.group().is_current());
+
+    for (key, stored) in numbers_by_key(&dir, "versions") {
+        assert!(stored > u64::from(u32::MAX), "the version of {key:?} is only an index: {stored}");
+        for node in nodes.ids() {
+            let answers = nodes.read(node, vec![Command::Get(key.clone())]);
+            let [Answer::Item(Some(item))] = &answers[..] else { panic!("{key:?}: {answers:?}") };
+            assert_eq!(item.version, stored, "{key:?} at {node}");
+        }
+
+        let node = nodes.ids()[0];
+        let answers = nodes.read(node, vec![Command::set(key.clone(), "new")]);
+        let [Answer::Stored { version }] = answers[..] else { panic!("{key:?}: {answers:?}") };
+        assert!(version > stored, "{key:?} went from version {stored} to {version}");
+    }
+}
+
+#[test]
+fn the_sessions_of_version_0_6_execute_a_repeated_write_only_once() {
+    let dir = unpack(VERSION_0_6);
+    let mut nodes = Nodes::start(dir.path(), Format::V6);
+    nodes.run_until("the nodes have caught up", |node| node.router.group().is_current());
+
+    for (key, session) in numbers_by_key(&dir, "sessions") {
+        let increment = |sequence| Request::Run {
+            batch: Batch::of(Command::Increment { key: key.clone(), by: 1 }),
+            consistency: Consistency::Linearizable,
+            session: Some(SessionStamp { session, sequence }),
+        };
+        let counted = |count| Reply::Answers(vec![Answer::Integer(count)]);
+
+        for node in nodes.ids() {
+            assert_eq!(nodes.call(node, increment(1)), counted(1), "{key:?} at {node}");
+        }
+        assert_eq!(nodes.call(nodes.ids()[0], increment(2)), counted(2), "{key:?}");
+    }
+}
+
+#[test]
+fn read_replicas_and_promoted_voters_keep_their_roles() {
+    assert_roles_are_kept(&unpack(VERSION_0_5), Format::V5);
+    assert_roles_are_kept(&unpack(VERSION_0_6), Format::V6);
+}
+
+/// The role of `n5` comes from the snapshots, and that of `n6` from the write-ahead log.
+fn assert_roles_are_kept(dir: &TempDir, format: Format) {
+    let mut nodes = Nodes::start(dir.path(), format);
     nodes.run_until("the nodes have caught up", |node| node.router.group().is_current());
     // A leader would promote an ordinary learner within this time.
     for _ in 0..5000 {
@@ -544,7 +619,7 @@ fn the_read_replica_and_the_promoted_voter_of_version_0_5_keep_their_roles() {
 /// snapshot only loads if its keys have the hash that the release has stored.
 #[test]
 fn the_backups_of_shards_have_each_slot_and_each_key_once() {
-    for name in ["f89a6c44-shards", VERSION_0_4, VERSION_0_5] {
+    for name in ["f89a6c44-shards", VERSION_0_4, VERSION_0_5, VERSION_0_6] {
         assert_backups_of_shards_are_whole(&unpack(name));
     }
 }

@@ -554,12 +554,21 @@ fn the_history_of_version_0_4_reaches_to_before_its_flushall() {
     says(&cluster, &format!("rm -r n1/history && {rewind} again"), 1, "doesn't reach");
 }
 
-/// The keys `flushed:0` to `flushed:24` were written in one pipeline, before a FLUSHALL.
 #[test]
 fn the_history_of_version_0_5_is_rewound_into_a_bundle_and_to_before_its_flushall() {
+    assert_rewinds_into_a_bundle_and_to_before_the_flushall("e376d82-shards");
+}
+
+#[test]
+fn the_history_of_version_0_6_is_rewound_into_a_bundle_and_to_before_its_flushall() {
+    assert_rewinds_into_a_bundle_and_to_before_the_flushall("7f1fee3-shards");
+}
+
+/// The keys `flushed:0` to `flushed:24` were written in one pipeline, before a FLUSHALL.
+fn assert_rewinds_into_a_bundle_and_to_before_the_flushall(archive: &str) {
     let cluster = Cluster::one(&[]);
     let root = env!("CARGO_MANIFEST_DIR");
-    shell(&cluster, &format!("tar -xf {root}/tests/replicas/released-e376d82-shards.tar.gz"), 0);
+    shell(&cluster, &format!("tar -xf {root}/tests/replicas/released-{archive}.tar.gz"), 0);
 
     let write = find(&cluster, "n1", "--key flushed:10");
     let place = field(&write, 0);
