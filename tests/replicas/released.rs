@@ -519,9 +519,9 @@ fn the_data_of_version_0_5_is_whole_before_and_after_the_upgrade() {
     assert_whole_before_and_after_the_upgrade(VERSION_0_5, Format::V5, 2);
 }
 
-/// This archive has the same nodes and the same kinds of data as that of version 0.5. Its snapshots and
-/// its write-ahead log also have KEYS in a transaction, and scripts and writes of sessions that came
-/// from the other shard.
+/// This archive has the same nodes and the same kinds of data as that of version 0.5. Before and after
+/// its snapshots, clients also sent a transaction with KEYS, and scripts and writes of sessions for
+/// the other shard.
 #[test]
 fn the_data_of_version_0_6_is_whole() {
     assert_whole_before_and_after_the_upgrade(VERSION_0_6, Format::V6, 2);
