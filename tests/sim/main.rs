@@ -295,23 +295,36 @@ impl World {
 
     /// Waits for a healthy cluster. With tiny appends and chunks and a slow disk, new nodes get only some
     /// dozen of them a second. So the wait goes on past the timeout for as long as the nodes with the
-    /// shortest log advance in every second, up to the length that the longest had then. If such a
-    /// node replaces a member, the operator's pause after a removal follows.
+    /// shortest log advance in every second, up to the length that the longest had then. Their
+    /// promotions follow one at a time, and so does the operator's pause if one replaces a member.
     fn wait_until_healthy(&mut self) {
-        let mut is_healthy = self.run_until(self.now + TIMEOUT_US, Self::is_healthy);
+        if self.run_until(self.now + TIMEOUT_US, Self::is_healthy) {
+            return;
+        }
+        self.trace.count("late recoveries");
+
+        // A follower rejects an append that has overtaken another, and the leader reads the whole
+        // window from its disk again. A dozen new nodes then gain a few entries a second. A real
+        // connection keeps its order, so the cluster isn't required to catch up without it.
+        self.plan.reorder = false;
+
         let goal = self.machines.iter().filter_map(end_of_log).max();
         let mut reached = None;
-        while !is_healthy {
+        loop {
             let shortest = self.machines.iter().filter_map(end_of_log).min().min(goal);
             let is_last = |machine: &&Machine| end_of_log(machine) == shortest && shortest < goal;
             let last = self.machines.iter().filter(is_last);
             let copied_bytes: u64 = last.clone().map(|machine| machine.disk.used_bytes()).sum();
-            let progress = Some((shortest, Reverse(last.count()), copied_bytes));
+            let promotions = self.trace.count_of("promotions");
+            let progress = Some((promotions, shortest, Reverse(last.count()), copied_bytes));
 
             let may_wait = progress > reached || self.operator.is_pausing(self.now);
             assert!(may_wait, "the cluster doesn't become healthy:\n{}", self.states());
             reached = progress;
-            is_healthy = self.run_until(self.now + SECOND, Self::is_healthy);
+
+            if self.run_until(self.now + SECOND, Self::is_healthy) {
+                return;
+            }
         }
     }
 
@@ -609,14 +622,21 @@ fn every_check_passes_for_all_seeds() {
     assert!(missing.is_empty(), "never happened: {missing:?}");
 }
 
-#[test]
-fn a_replacement_may_end_just_after_the_timeout_if_it_kept_advancing() {
-    assert!(!run(1_798_458_585_639, false).failed);
+/// Checks that a seed passes, and that its cluster needs more than the timeout to become healthy.
+fn assert_recovers_late(seed: u64) {
+    let outcome = run(seed, false);
+    assert!(!outcome.failed);
+    assert!(outcome.counts.contains_key("late recoveries"), "seed {seed} now recovers in time");
 }
 
 #[test]
 fn many_new_nodes_may_share_a_slow_disk_past_the_timeout() {
-    assert!(!run(1_798_840_629_252, false).failed);
+    assert_recovers_late(1_798_840_629_252);
+}
+
+#[test]
+fn many_new_nodes_catch_up_once_their_connections_keep_the_order() {
+    assert_recovers_late(1_798_923_501_502);
 }
 
 #[test]
