@@ -102,7 +102,7 @@ const TIMEOUT_US: u64 = 30 * SECOND;
 const MANY_SEEDS: u64 = 1000;
 
 /// The kinds of events that have to happen.
-const EVENT_KINDS: [&str; 81] = [
+const EVENT_KINDS: [&str; 82] = [
     "address changes",
     "answered retries",
     "blocked classes of links",
@@ -117,6 +117,7 @@ const EVENT_KINDS: [&str; 81] = [
     "crashes of all nodes with wrong clocks",
     "crashes of new leaders",
     "crashes while recovering",
+    "crashes with an old clock note",
     "changes of the election timeout",
     "crashes",
     "delayed answers",
@@ -637,6 +638,19 @@ fn many_new_nodes_may_share_a_slow_disk_past_the_timeout() {
 #[test]
 fn many_new_nodes_catch_up_once_their_connections_keep_the_order() {
     assert_recovers_late(1_798_923_501_502);
+}
+
+/// An upgrade restarts all nodes of a shard before any of them has received log time again.
+#[test]
+fn no_key_expires_early_if_nodes_with_wrong_clocks_restart_during_an_election() {
+    let seed = 2_001_798_923_502_521;
+    let plan = World::new(seed, false).plan;
+    assert!(plan.wall_off_ms >= 10_000, "the wall clocks are right");
+    assert!(plan.ttl_tolerance_us().is_some(), "TTLs aren't checked");
+
+    let outcome = run(seed, false);
+    assert!(!outcome.failed);
+    assert!(outcome.counts.contains_key("crashes with an old clock note"));
 }
 
 #[test]

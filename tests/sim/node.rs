@@ -174,6 +174,8 @@ pub struct Process {
     pub replays_until: raftcache::raft::Index,
     /// The time at which it next stores the acknowledged indexes.
     pub acknowledged_due_us: u64,
+    /// The first note about its clocks. A real node stores it as soon as it is up to date.
+    pub first_clock_note: Option<ClockNote>,
     /// The inputs that need no turn, as the last turn has named them.
     pub can_wait: CanWait,
     pub identity: Identity,
@@ -286,6 +288,7 @@ pub fn boot(
         epoch: machine.epoch,
         run,
         acknowledged_due_us: now_us,
+        first_clock_note: None,
         replays_until: router.group().raft().last().index,
         can_wait: CanWait::default(),
         identity,

@@ -716,8 +716,13 @@ impl World {
     pub fn crash(&mut self, number: usize, crash: Crash) -> bool {
         let machine = &mut self.machines[number];
         let Some(process) = machine.process.take() else { return false };
+
+        // A node that isn't up to date writes no note about its clocks, but keeps an earlier one.
         if let Some(note) = process.router.group().clock_note(machine.clock.read(self.now)) {
             machine.clock_note = Some((process.node(), note));
+        } else if let Some(note) = process.first_clock_note {
+            machine.clock_note = Some((process.node(), note));
+            self.trace.count("crashes with an old clock note");
         }
         if crash != Crash::Killed {
             machine.boot += 1;
@@ -852,6 +857,9 @@ impl World {
             process.acknowledged_due_us = now + STORE_ACKNOWLEDGED_US;
             machine.acknowledged =
                 Some((process.node(), process.router.group().evidence().clone()));
+        }
+        if process.first_clock_note.is_none() {
+            process.first_clock_note = process.router.group().clock_note(machine.clock.read(now));
         }
 
         let points = crash_points_in(&effects, before, process);
