@@ -423,6 +423,29 @@ fn bench_continues_if_one_address_is_dead() {
     assert_eq!(ran.code, 3, "{ran:?}");
 }
 
+/// On a busy machine, dozens of needless TLS handshakes make the first write time out.
+#[test]
+fn bench_opens_few_connections_for_few_keys() {
+    let fakes = cluster(1);
+    prints(&fakes, &["bench", "--keys=9", "--clients=2", "--duration=50ms"], 0);
+
+    // Besides the two clients, one fills the keys, one removes them, and one asks for INFO.
+    assert_eq!(fakes[0].state.lock().unwrap().connections, 5);
+}
+
+/// Filling the keys must not wait for a node until its time limit, which is an hour.
+#[test]
+fn bench_gives_up_if_no_node_accepts_its_keys() {
+    let (_socket, dead_address) = unused_address();
+    let ran = run_with(command(&dead_address, &["bench", GIVING_UP]), b"");
+    assert_eq!(ran.code, 3, "{ran:?}");
+
+    let fakes = cluster(1);
+    fakes[0].set_mode(Mode::Hang);
+    let ran = run(&fakes, &["bench", "--keys=1000000", "--keep-keys", GIVING_UP]);
+    assert_eq!(ran.code, 5, "{ran:?}");
+}
+
 /// Shells pass keys as bytes, and other clients may have stored keys that are no UTF-8.
 #[test]
 #[cfg(unix)]

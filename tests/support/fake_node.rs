@@ -50,6 +50,8 @@ pub struct State {
     pub members: Vec<MemberInfo>,
     /// The cluster format that the nodes report: 1, unless a test changes it.
     pub format: Format,
+    /// The number of connections that the nodes have accepted.
+    pub connections: usize,
 }
 
 /// A fake node.
@@ -68,7 +70,7 @@ pub struct Fake {
 /// Starts `count` fake nodes that share their state. The first one is the leader.
 pub fn cluster(count: usize) -> Vec<Fake> {
     let data = Fsm::new(fsm::Limits::default());
-    let state = State { data, now_ms: 1, members: Vec::new(), format: Format::V1 };
+    let state = State { data, now_ms: 1, members: Vec::new(), format: Format::V1, connections: 0 };
     let state = Arc::new(Mutex::new(state));
     (1..=count).map(|number| start(&state, number)).collect()
 }
@@ -107,6 +109,7 @@ fn serve(listener: std::net::TcpListener, fake: &Fake) {
         let listener = TcpListener::from_std(listener).unwrap();
         loop {
             let (stream, _) = listener.accept().await.unwrap();
+            fake.state.lock().unwrap().connections += 1;
             let fake = fake.clone();
             // The receiver outlives the socket, so that `hang_up` returns only after it is closed.
             let mut hang_up = fake.hang_up.subscribe();

@@ -245,10 +245,19 @@ impl Cipher for Session {
 /// Writes every key once, in the protocol of the server that is measured.
 fn write_each_key(load: &Plan<'_>) -> Result<(), Failure> {
     let keys = load.work.keys.clone();
-    let work = Work { prefix: PREFIX, ..load::filling(keys.clone(), load.work.value_bytes) };
+    let key_count = keys.end - keys.start;
+    let filling = load::filling(keys, load.work.value_bytes);
+
+    // Further connections would have no keys to write, and their TLS handshakes would delay the
+    // others. But each address gets one, because some nodes may be down.
+    let full_pipelines = key_count.div_ceil(filling.pipeline as u64);
+    let useful_clients = full_pipelines.max(load.addresses.len() as u64);
+    let clients = useful_clients.min(filling.clients as u64) as usize;
+    let work = Work { clients, prefix: PREFIX, ..filling };
+
     let filled = load::run(&Plan { work, ..load.clone() }, |_, _| ()).map_err(no_sockets)?;
     match filled.last_error {
-        Some(error) if filled.done() < keys.end - keys.start => Err(Failure::Load(error)),
+        Some(error) if filled.done() < key_count => Err(Failure::Load(error)),
         _ => Ok(()),
     }
 }

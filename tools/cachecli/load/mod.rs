@@ -55,7 +55,8 @@ const FILL_LIMIT: Duration = Duration::from_secs(3600);
 pub enum Order {
     /// Each request picks a key at random.
     Random,
-    /// Each key is used once, from the first to the last. Then the run ends.
+    /// Each key is used once, from the first to the last. The run ends then, or when requests have
+    /// only failed for the timeout of its plan.
     Each,
 }
 
@@ -164,8 +165,14 @@ pub fn run(plan: &Plan, mut watch: impl FnMut(Duration, u64)) -> io::Result<Tall
     while shared.requests.is_running() || shared.in_flight > 0 {
         let has_checked_timeouts =
             handle_events(&mut poll, &mut events, &mut connections, &mut shared)?;
-        if has_checked_timeouts {
-            watch(start.elapsed(), shared.tally.done());
+        if !has_checked_timeouts {
+            continue;
+        }
+        watch(start.elapsed(), shared.tally.done());
+
+        // Without a server, no key is used up, so the run would last until its time limit.
+        if plan.work.order == Order::Each && shared.tally.has_only_failed_for(plan.timeout) {
+            shared.requests.stop();
         }
     }
     shared.tally.end(Instant::now());

@@ -45,6 +45,10 @@ impl<'a> Requests<'a> {
         self.end = Some(end);
     }
 
+    pub fn stop(&mut self) {
+        self.end = None;
+    }
+
     pub fn is_running(&self) -> bool {
         self.end.is_some()
     }

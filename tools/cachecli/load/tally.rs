@@ -43,6 +43,8 @@ pub struct Tally {
     /// The time from the first request to the last reply.
     pub duration: Duration,
     begun: Instant,
+    /// When a request last succeeded, or else when the run began.
+    last_success: Instant,
     last_write: Instant,
 }
 
@@ -60,12 +62,14 @@ impl Tally {
             longest_gap: Duration::ZERO,
             duration: Duration::ZERO,
             begun: now,
+            last_success: now,
             last_write: now,
         }
     }
 
     pub fn begin(&mut self, now: Instant) {
         self.begun = now;
+        self.last_success = now;
         self.last_write = now;
     }
 
@@ -88,6 +92,7 @@ impl Tally {
         self.writes.saturating_record(nanoseconds(now - sent));
         self.longest_gap = self.longest_gap.max(now - self.last_write);
         self.last_write = now;
+        self.last_success = now;
     }
 
     /// Counts a read. `is_valid` is `None` if the key was missing.
@@ -98,12 +103,18 @@ impl Tally {
         self.misses += u64::from(is_valid.is_none());
         self.wrong += u64::from(is_valid == Some(false));
         self.reads.saturating_record(nanoseconds(now - sent));
+        self.last_success = now;
     }
 
     fn note(&mut self, number: u64) {
         if let Some(good) = &mut self.good {
             good.push(number);
         }
+    }
+
+    /// Whether there are errors, and no request has succeeded for longer than this.
+    pub fn has_only_failed_for(&self, duration: Duration) -> bool {
+        self.last_error.is_some() && self.last_success.elapsed() > duration
     }
 
     /// Number of requests that succeeded.
