@@ -31,9 +31,10 @@ fn every_command_is_found_by_its_name() {
 /// A node of a released version would fail on a call that it doesn't know, at every start.
 #[test]
 fn a_frozen_format_has_only_the_calls_that_were_released_with_it() {
-    for (format, released) in [(Format::V3, 188), (Format::V4, 195), (Format::V5, 195)] {
+    let frozen = [(Format::V3, 188), (Format::V4, 195), (Format::V5, 195), (Format::V6, 196)];
+    for (format, released) in frozen {
         let count = types::all().filter(|call| call.since <= format).count();
-        assert_eq!(count, released, "{format}: the row of a new call needs `since: Format::V6`");
+        assert_eq!(count, released, "{format}: the row of a new call needs `since: Format::V7`");
     }
 }
 
