@@ -250,8 +250,8 @@ fn write_each_key(load: &Plan<'_>) -> Result<(), Failure> {
 
     // Further connections would have no keys to write, and their TLS handshakes would delay the
     // others. But each address gets one, because some nodes may be down.
-    let full_pipelines = key_count.div_ceil(filling.pipeline as u64);
-    let useful_clients = full_pipelines.max(load.addresses.len() as u64);
+    let pipelines = key_count.div_ceil(filling.pipeline as u64);
+    let useful_clients = pipelines.max(load.addresses.len() as u64);
     let clients = useful_clients.min(filling.clients as u64) as usize;
     let work = Work { clients, prefix: PREFIX, ..filling };
 

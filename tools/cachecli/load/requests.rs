@@ -45,6 +45,7 @@ impl<'a> Requests<'a> {
         self.end = Some(end);
     }
 
+    /// Ends the run before its time is over. The requests in flight still get their replies.
     pub fn stop(&mut self) {
         self.end = None;
     }
@@ -82,7 +83,7 @@ impl<'a> Requests<'a> {
                 let number = self.next_key;
                 self.next_key += 1;
                 if self.next_key == keys.end {
-                    self.end = None;
+                    self.stop();
                 }
                 number
             }
