@@ -14,9 +14,9 @@ PEER_BASE = 4001
 DATA      = data
 SEEDS     = 1000
 CARGO     = cargo
-# dev builds fastest and release runs fast. optimized lies between them, and is the default of the
-# commands that run nodes. test reuses the binaries of `make test`. packaged is release with
-# profile-guided optimization.
+# dev builds fastest, and test is the same build. sim is that of the second tier of tests. The
+# commands that run nodes use optimized, and `cargo install` uses release. lto adds the costly
+# settings of the packages, and packaged adds profile-guided optimization to those.
 PROFILE   = dev
 run runfollower1 runfollower2 cluster: PROFILE = optimized
 node%: PROFILE = optimized
@@ -24,7 +24,8 @@ node%: PROFILE = optimized
 TIERS     = first second
 
 TARGET    = $(or $(CARGO_TARGET_DIR),target)
-BIN       = $(TARGET)/$(if $(filter dev test,$(PROFILE)),debug,$(PROFILE))
+FOLDER_OF = $(TARGET)/$(if $(filter dev test,$(1)),debug,$(1))
+BIN       = $(call FOLDER_OF,$(PROFILE))
 SETTINGS  = NODES=$(NODES) HOST=$(HOST) PORT_BASE=$(PORT_BASE) PEER_BASE=$(PEER_BASE) DATA='$(DATA)' \
             SHARDS=$(SHARDS) CACHED='$(BIN)/cached' CACHECLI='$(BIN)/cachecli' OVERRIDES='$(MAKEOVERRIDES)'
 # The benchmark is a package of its own, so that its dependencies stay out of the product.
@@ -35,18 +36,25 @@ SOAK       = --manifest-path tools/soak/Cargo.toml --target-dir '$(TARGET)'
 FUZZER     = --manifest-path tools/fuzz/Cargo.toml --target-dir '$(TARGET)'
 # The client for etcd needs protoc and its include files.
 PROTOBUF   = $(shell ls "$$(dirname "$$(command -v protoc)")/../include/google/protobuf/descriptor.proto" 2>/dev/null)
+# This is `cargo test`, but it fails if its filter matches no test.
+TEST      = CARGO='$(CARGO)' bash tools/test-some.sh
 # The tests that need speed share one build.
-OPTIMIZED = $(CARGO) test --locked --profile sim
+OPTIMIZED = $(TEST) --profile sim
 SIM       = $(OPTIMIZED) --test sim
 # The copy of the source that has the hooks of the mutants.
 HOOKED    = $(abspath $(TARGET))/mutants
 # Tests use the allocator of the system. In `cached`, mimalloc would hide faults from valgrind.
 VALGRIND  = valgrind --quiet --error-exitcode=1 --exit-on-first-error=yes --leak-check=full \
             --show-leak-kinds=definite --errors-for-leak-kinds=definite
-MEMCHECK  = $(CARGO) test --locked --config "target.'cfg(all())'.runner = '$(VALGRIND)'"
-# The commit of the release that this version has to run beside, and where its build is kept.
-RELEASE   = 59781395
-RELEASED  = $(abspath $(TARGET))/released/$(RELEASE)
+MEMCHECK  = $(OPTIMIZED) --config "target.'cfg(all())'.runner = '$(VALGRIND)'"
+# The release that this version has to run beside, by its version or its commit. The benchmark also
+# takes a commit that is no release.
+RELEASE   = $(shell awk 'END { print $$1 }' tools/releases.txt)
+RELEASE_ROW     = $(shell awk -v name='$(RELEASE)' \
+    '$$1 ".0" == name || $$1 "" == name || (length(name) >= 7 && index($$2, name) == 1)' tools/releases.txt)
+RELEASE_VERSION = $(word 1,$(RELEASE_ROW))
+RELEASE_COMMIT  = $(or $(word 2,$(RELEASE_ROW)),$(RELEASE))
+RELEASED  = $(abspath $(TARGET))/released/$(or $(RELEASE_VERSION),$(RELEASE))
 # .ci/install puts Redis, Valkey, Helm and Traefik here.
 SERVERS   = $(abspath $(TARGET))/servers
 # Any build of cachecli serves `runset` and `runget`. Unless PROFILE is given, they take the newest.
@@ -60,38 +68,28 @@ FRESH_SEED = $(shell date +%s)000
 LAST      = $(shell expr $(NODES) - 1)
 ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($(PORT_BASE) + i)); done)
 
-.PHONY: help demo test test-all build build-nodes dist install run runfollower1 runfollower2 \
-        runset runget cluster clean clean-data check lint fix docs bench bench-build bench-release \
-        instructions sim mutants soak clients upgrades memcheck fuzz verify hosts platforms
+.PHONY: help demo test test-all test-tools build build-nodes upgrades-build dist install run \
+        runfollower1 runfollower2 runset runget cluster clean clean-data check lint fix docs bench \
+        bench-build bench-release instructions instructions-run sim mutants soak clients upgrades \
+        memcheck fuzz verify hosts platforms
 
-help: ## list the commands
-	@awk -F ':.*## ' '/^[a-z0-9%-]+:.*## / { sub("%", "N", $$1); printf "make %-13s %s\n", $$1, $$2 }' Makefile
+# `make help` prints the comments that begin with two signs. Those with ##@ are its headings.
+help:
+	@awk -F ':.*## ' '/^##@ / { printf "%s%s\n", gap, substr($$0, 5); gap = "\n" } \
+		/^## / { printf "%21s%s\n", "", substr($$0, 4) } \
+		/^[a-z0-9%-]+:.*## / { sub("%", "N", $$1); printf "  make %-13s %s\n", $$1, $$2 }' Makefile
+
+##@ To try it
 
 demo: build ## start a cluster, kill its leader, and show that nothing is lost
 	@'$(BIN)/cached' demo --nodes '$(NODES)' --host '$(HOST)' $(if $(PATIENCE),--patience-s '$(PATIENCE)')
 
 test: ## run the first tier of tests, which is quick and needs no further tools
 	@CARGO='$(CARGO)' bash tools/test.sh first
-	@echo '`make test-all` also runs the second tier, with many more real processes and seeds.'
+	@echo '`make test-all` also runs the second tier, with many more real processes, cases and seeds.'
 
-test-all: ## run both tiers of tests; `make verify` has the long checks
-	@CARGO='$(CARGO)' bash tools/test.sh $(TIERS)
-
-build: ## build cached and cachecli
-	$(BUILD)
-
-# Make runs a target only once, and `make demo cluster` needs two profiles.
-build-nodes:
-	$(BUILD)
-
-# A second make keeps `make build dist` from packing the binaries of another profile.
-dist: PROFILE = packaged
-dist: ## build a tarball and a .deb in target/dist; PROFILE=release skips the profile-guided optimization
-	@$(MAKE) --no-print-directory build PROFILE=$(PROFILE)
-	@bash tools/dist/build.sh '$(BIN)' '$(TARGET)/dist'
-
-install: ## fetch the dependencies
-	$(CARGO) fetch --locked
+cluster: build-nodes ## run all nodes in this terminal until Ctrl-C; SHARDS=2 runs two shards
+	@exec env $(SETTINGS) bash tools/cluster.sh
 
 run: build-nodes ## run node1 in this terminal
 	@exec env $(SETTINGS) bash tools/node.sh 1
@@ -111,24 +109,89 @@ runset: ## write K_0 to K_9 through the leader
 runget: ## read K_0 to K_9 from a follower
 	@$(CLI) runget
 
-cluster: build-nodes ## run all nodes in this terminal until Ctrl-C; SHARDS=2 runs two shards
-	@exec env $(SETTINGS) bash tools/cluster.sh
+clean-data: ## delete the data of the nodes
+	rm -rf '$(DATA)'
+
+##@ To build it
+
+build: ## build cached and cachecli; PROFILE=release builds them for speed
+	$(BUILD)
+
+# Make runs a target only once, and `make demo cluster` needs two profiles.
+build-nodes:
+	$(BUILD)
+
+# A package has the costly settings even without profile-guided optimization. A second make keeps
+# `make build dist` from packing the binaries of another profile.
+dist: PROFILE = packaged
+dist: PACKED = $(patsubst release,lto,$(PROFILE))
+dist: ## build a tarball and a .deb in target/dist
+## PROFILE=release skips the profile-guided optimization
+	@$(MAKE) --no-print-directory build PROFILE=$(PACKED)
+	@bash tools/dist/build.sh '$(call FOLDER_OF,$(PACKED))' '$(TARGET)/dist'
+
+install: ## fetch the dependencies
+	$(CARGO) fetch --locked
 
 clean: ## remove all build results
 	$(CARGO) clean
 
-clean-data: ## delete the data of the nodes
-	rm -rf '$(DATA)'
+##@ To change it
 
-sim: ## simulate SEEDS clusters with faults, SHARD_SEEDS with shards, and LIFE_SEEDS with an operator; SEED=7 VERBOSE=1 repeats one and prints its events
+fix: ## format the code, and fix what the lints can fix
+	$(CARGO) clippy --locked --all-targets --fix --allow-dirty --allow-staged
+	$(CARGO) clippy --locked --test '*' --fix --allow-dirty --allow-staged
+	$(CARGO) clippy --locked --bins $(FUZZER) --fix --allow-dirty --allow-staged
+	$(CARGO) fmt
+	$(CARGO) fmt --manifest-path tools/bench/Cargo.toml
+	$(CARGO) fmt --manifest-path tools/soak/Cargo.toml
+	$(CARGO) fmt --manifest-path tools/fuzz/Cargo.toml
+
+lint: ## check format, lints and documentation
+	$(CARGO) fmt --check
+	$(CARGO) fmt --check --manifest-path tools/bench/Cargo.toml
+	$(CARGO) fmt --check --manifest-path tools/soak/Cargo.toml
+	$(CARGO) fmt --check --manifest-path tools/fuzz/Cargo.toml
+	$(CARGO) clippy --locked --all-targets -- -D warnings
+	@# That leaves out the second tier of tests.
+	$(CARGO) clippy --locked --test '*' -- -D warnings
+	$(CARGO) clippy --locked --lib --no-default-features -- -D warnings
+	$(CARGO) clippy --locked --all-targets $(COMPARISON) -- -D warnings
+	$(CARGO) clippy --locked --all-targets $(SOAK) -- -D warnings
+	$(CARGO) clippy --locked $(FUZZER) -- -D warnings
+	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked --no-deps
+
+test-all: ## run both tiers of tests; TIERS=second runs only that one
+	@CARGO='$(CARGO)' bash tools/test.sh $(TIERS)
+
+test-tools:
+	$(CARGO) test --locked $(COMPARISON)
+	$(CARGO) test --locked $(SOAK)
+
+check: lint test-all test-tools ## run the lints and all tests; changes no file
+
+docs: ## write the manual's tables of flags, commands, warnings, metrics and settings
+	RECORD=1 $(TEST) --test repository --test compatibility -- the_table_of_warnings the_table_of_metrics \
+		the_table_of_redis_settings generated::
+
+##@ To check a release
+
+verify: ## run the long checks that .ci/run leaves out, the cheapest first
+## ONLY='seeds fuzz' selects steps, and ONLY=list names them
+## QUICK=1 gives each step its smallest budget
+	@CARGO='$(CARGO)' MAKE='$(MAKE_COMMAND)' QUICK='$(QUICK)' bash tools/verify.sh $(ONLY)
+
+sim: ## simulate SEEDS=1000 clusters with faults, or as many as fit into MINUTES
+## SEED=7 VERBOSE=1 repeats one, and prints its events
 	SEEDS=$(SEEDS) FIRST=$(or $(FIRST),$(FRESH_SEED)) \
-		$(SIM) seeds -- --nocapture
+		$(SIM) all_seeds -- --nocapture
 ifeq ($(SEED),)
 	LIFE_SEEDS=$(or $(LIFE_SEEDS),$(SEEDS)0) LIFE_FIRST=$(or $(FIRST),$(FRESH_SEED)) \
-		$(CARGO) test --locked --lib tests::simulation
+		$(OPTIMIZED) --lib tests::simulation
 endif
 
 mutants: ## break every rule on purpose, one at a time, and check that a test notices
+## MUTANT=VoteForEverybody tries only that one
 	mkdir -p '$(HOOKED)'
 	rustc --edition 2024 -o '$(HOOKED)/patch' tests/mutants/patch.rs
 	'$(HOOKED)/patch' '$(HOOKED)'
@@ -143,17 +206,20 @@ ifeq ($(shell command -v valgrind),)
 	@test "$$CI" != true
 else
 	$(MEMCHECK) --lib -- --test-threads=1 lua::
-	$(MEMCHECK) --test replicas -- --test-threads=1 scripts::no_write_comes_between \
-		scripts::a_script_waits scripts::a_forwarded_script
+	$(MEMCHECK) --test replicas -- --test-threads=1 scripts::no_write_comes_between
+	$(MEMCHECK) --test replicas -- --test-threads=1 scripts::a_script_waits
+	$(MEMCHECK) --test replicas -- --test-threads=1 scripts::a_forwarded_script
 endif
 
-fuzz: ## fuzz each parser under AddressSanitizer for FUZZ_SECONDS=300; ONLY='resp log' selects targets, ONLY=resp INPUT=file replays a finding
+fuzz: ## fuzz each parser under AddressSanitizer for FUZZ_SECONDS=300
+## ONLY='resp log' selects targets; ONLY=resp INPUT=file replays a finding
 	@CARGO='$(CARGO)' bash tools/fuzz/run.sh '$(TARGET)/fuzz' $(ONLY)
 
 # The soak gets no SETTINGS, because their SHARDS would keep it from choosing the number of shards.
 soak: PROFILE = release
 soak: RUN_SOAK = PATH="$(SERVERS)/redis/bin:$$PATH" RESULTS='$(TARGET)/soak' '$(TARGET)/debug/raftcache-soak'
-soak: ## run a mixed application with faults on real processes; MINUTES=20, SEED=7, SHARDS=1, TLS=0, FULL=1, REPLICAS=1, MOVES=1, CONTROL=1, PROFILE=packaged, PROGRAMS=folder
+soak: ## run a mixed application with faults on real processes, for MINUTES=20
+## tools/soak/README.md has the other variables
 	$(CARGO) build --locked $(SOAK)
 ifeq ($(CONTROL),)
 	@CONTROL=1 MINUTES= $(RUN_SOAK)
@@ -163,73 +229,31 @@ ifneq ($(CONTROL),1)
 endif
 	@CACHED='$(UNDER_TEST)/cached' CACHECLI='$(UNDER_TEST)/cachecli' $(RUN_SOAK)
 
-clients: build ## run the installed Redis and HTTP clients against a cluster; ONLY='curl django' selects some
+clients: build ## run the installed Redis and HTTP clients against a cluster
+## ONLY='curl django' selects some
 	@$(SETTINGS) ENVIRONMENTS='$(TARGET)/clients' PATH="$$PATH:$(SERVERS)/traefik/bin" bash tests/compatibility/third_party/run.sh $(ONLY)
 
-upgrades: ## run this version beside the last release, or beside RELEASE=eec5430d, f89a6c44, a436f22 or d5b30b7
-	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)' '$(abspath $(TARGET))'
-	RELEASED='$(RELEASED)' $(CARGO) test --locked --test end_to_end upgrades::from_$(RELEASE) -- --ignored --nocapture --test-threads=1
-	$(if $(filter eec5430d,$(RELEASE)),RELEASED='$(RELEASED)' $(CARGO) test --locked --test compatibility import::backlogs -- --ignored)
+upgrades-build:
+	$(if $(RELEASE_VERSION),,$(error RELEASE=$(RELEASE) is no version or commit of tools/releases.txt))
+	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE_COMMIT) '$(RELEASED)' '$(abspath $(TARGET))'
 
-hosts: dist ## run the package under systemd, the image under Docker and the chart in Kubernetes, in virtual machines; ONLY=docker selects one
-	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)' '$(abspath $(TARGET))'
-	RELEASE=$(RELEASE) RELEASED='$(RELEASED)' tests/packages/hosts/run.sh $(or $(ONLY),systemd docker kubernetes)
+upgrades: upgrades-build ## run this version beside the last release, or beside RELEASE=0.5 or earlier
+	RELEASED='$(RELEASED)' $(OPTIMIZED) --test end_to_end upgrades::from_$(subst .,_,$(RELEASE_VERSION)):: \
+		-- --ignored --nocapture --test-threads=1
+ifeq ($(RELEASE_VERSION),0.4)
+	RELEASED='$(RELEASED)' $(OPTIMIZED) --test compatibility import::backlogs -- --ignored
+endif
 
-platforms: ## run clippy for macOS, and test a build for Windows under Wine; ONLY=windows selects one
+hosts: upgrades-build dist ## run the package, the image and the chart in virtual machines
+## ONLY=systemd, docker or kubernetes selects one
+	RELEASE_COMMIT=$(RELEASE_COMMIT) RELEASED='$(RELEASED)' \
+		tests/packages/hosts/run.sh $(or $(ONLY),systemd docker kubernetes)
+
+platforms: ## run clippy for macOS, and test a build for Windows under Wine
+## ONLY=macos or windows selects one
 	tools/platforms/run.sh $(or $(ONLY),macos windows)
 
-check: lint test-all ## check format, lints, documentation and tests; changes no file
-	$(CARGO) test --locked $(COMPARISON)
-	$(CARGO) test --locked $(SOAK)
-
-verify: ## run the long checks that .ci/run leaves out
-	$(MAKE) sim SEEDS=2000 SHARD_SEEDS=5000
-	$(MAKE) test-all PROPTEST_RNG_SEED=$(FRESH_SEED) FAULTS_SEED=$(FRESH_SEED) FUZZ_SEED=$(FRESH_SEED)
-	bash tools/paused.sh $(MAKE) test
-	$(MAKE) demo PROFILE=optimized
-	$(MAKE) mutants
-	$(MAKE) memcheck
-	$(MAKE) fuzz FUZZ_SECONDS=15
-	$(MAKE) platforms
-	$(MAKE) soak MINUTES=5 SHARDS=1 PROFILE=packaged
-	FUZZ_SECONDS=60 $(CARGO) test --locked --lib types::rdb
-	$(OPTIMIZED) --test end_to_end the_longest_commands_cause_no_election -- --ignored
-	$(MAKE) upgrades RELEASE=eec5430d
-	$(MAKE) upgrades RELEASE=f89a6c44
-	$(MAKE) upgrades RELEASE=a436f22
-	$(MAKE) upgrades RELEASE=d5b30b7
-	$(MAKE) clients PROFILE=test
-	CARGO_TARGET_DIR='$(abspath $(TARGET))' bash tests/repository/install.sh
-	$(MAKE) build dist
-	tests/packages/checks/run.sh package clients
-	$(MAKE) bench QUICK=1
-
-lint: ## check only format, lints and documentation
-	$(CARGO) fmt --check
-	$(CARGO) fmt --check --manifest-path tools/bench/Cargo.toml
-	$(CARGO) fmt --check --manifest-path tools/soak/Cargo.toml
-	$(CARGO) fmt --check --manifest-path tools/fuzz/Cargo.toml
-	$(CARGO) clippy --locked --all-targets -- -D warnings
-	@# That leaves out the second tier of tests.
-	$(CARGO) clippy --locked --test '*' -- -D warnings
-	$(CARGO) clippy --locked --lib --no-default-features -- -D warnings
-	$(CARGO) clippy --locked --all-targets $(COMPARISON) -- -D warnings
-	$(CARGO) clippy --locked --all-targets $(SOAK) -- -D warnings
-	$(CARGO) clippy --locked $(FUZZER) -- -D warnings
-	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked --no-deps
-
-fix: ## format the code, and fix what the lints can fix
-	$(CARGO) clippy --locked --all-targets --fix --allow-dirty --allow-staged
-	$(CARGO) clippy --locked --test '*' --fix --allow-dirty --allow-staged
-	$(CARGO) clippy --locked --bins $(FUZZER) --fix --allow-dirty --allow-staged
-	$(CARGO) fmt
-	$(CARGO) fmt --manifest-path tools/bench/Cargo.toml
-	$(CARGO) fmt --manifest-path tools/soak/Cargo.toml
-	$(CARGO) fmt --manifest-path tools/fuzz/Cargo.toml
-
-docs: ## write the manual's tables of flags, commands, warnings, metrics and Redis' settings
-	RECORD=1 $(CARGO) test --locked --test repository --test compatibility -- the_table_of_warnings the_table_of_metrics \
-		the_table_of_redis_settings generated::
+##@ To measure it
 
 bench bench-build: PROFILE = packaged
 bench-build:
@@ -237,17 +261,13 @@ bench-build:
 	$(CARGO) build --locked --release $(COMPARISON) $(if $(PROTOBUF),--features etcd)
 
 # The build of `make upgrades` is hardly optimized and checks assertions, so it can't be compared.
-bench bench-release: RELEASED = $(abspath $(TARGET))/released/$(RELEASE)-optimized
+bench bench-release: RELEASED = $(abspath $(TARGET))/released/$(or $(RELEASE_VERSION),$(RELEASE))-optimized
 
-bench-release: ## build the last release with optimizations, so that `make bench` measures it too
-	mkdir -p '$(RELEASED)/source'
-	git archive $(RELEASE) | tar -x -C '$(RELEASED)/source'
-	CARGO_BUILD_BUILD_DIR='$(abspath $(TARGET))' $(CARGO) build --locked --release --bins \
-		--manifest-path '$(RELEASED)/source/Cargo.toml' --target-dir '$(RELEASED)/build'
-	cp '$(RELEASED)/build/release/cached' '$(RELEASED)/build/release/cachecli' '$(RELEASED)'
-	rm -rf '$(RELEASED)/source' '$(RELEASED)/build'
-
-bench: bench-build ## compare with redis, valkey, memcached and etcd if installed; QUICK=1 for a short try, ONLY=commands for one table (TLS=1 adds TLS, ROUNDS=8 more rounds), ONLY=zones, links, replicas, scale, growth or stability for further ones; PROFILE=release or PROGRAMS=folder measures another build than the packaged one
+bench: bench-build ## compare with Redis, Valkey, memcached and etcd, if they are installed
+## QUICK=1 is a short try; ROUNDS=8 runs more rounds
+## ONLY=commands measures one table, to which TLS=1 adds TLS
+## ONLY=zones, links, replicas, scale, growth or stability gives further ones
+## PROFILE=release or PROGRAMS=folder measures another than the packaged build
 	@CACHED='$(UNDER_TEST)/cached' CACHECLI='$(UNDER_TEST)/cachecli' QUICK='$(QUICK)' ONLY='$(ONLY)' \
 		TLS='$(TLS)' ROUNDS='$(ROUNDS)' \
 		BUILD_NAME="$$(cat '$(UNDER_TEST)/BUILD' 2>/dev/null || echo $(if $(PROGRAMS),unknown,$(PROFILE)))" \
@@ -255,7 +275,16 @@ bench: bench-build ## compare with redis, valkey, memcached and etcd if installe
 		PATH="$(SERVERS)/redis/bin:$(SERVERS)/valkey/bin:$$PATH" \
 		bash tools/bench/run.sh '$(TARGET)/release/raftcache-bench'
 
-instructions: ## count a node's CPU instructions per request with valgrind; RECORD=1 saves the figures, PROGRAMS=folder measures another build
+bench-release: ## build the last release for speed, so that `make bench` measures it too
+	mkdir -p '$(RELEASED)/source'
+	git archive $(RELEASE_COMMIT) | tar -x -C '$(RELEASED)/source'
+	CARGO_BUILD_BUILD_DIR='$(abspath $(TARGET))' $(CARGO) build --locked --release --bins \
+		--manifest-path '$(RELEASED)/source/Cargo.toml' --target-dir '$(RELEASED)/build'
+	cp '$(RELEASED)/build/release/cached' '$(RELEASED)/build/release/cachecli' '$(RELEASED)'
+	rm -rf '$(RELEASED)/source' '$(RELEASED)/build'
+
+instructions: ## count a node's CPU instructions per request with valgrind
+## RECORD=1 saves the figures; PROGRAMS=folder measures another build
 	@$(if $(PROGRAMS),:,$(MAKE) --no-print-directory build PROFILE=release)
 	@$(MAKE) --no-print-directory instructions-run BIN='$(or $(PROGRAMS),$(TARGET)/release)'
 

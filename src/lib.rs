@@ -171,6 +171,9 @@ mod properties;
 #[expect(dead_code, reason = "other tests use the rest")]
 #[path = "../tests/support/templates.rs"]
 mod templates;
+#[cfg(test)]
+#[path = "../tests/support/tiers.rs"]
+mod tiers;
 
 // Tier 4 does the I/O.
 pub mod client;

@@ -13,8 +13,8 @@ mkdir -p "$folder/source"
 git archive "$commit" | tar -x -C "$folder/source"
 # With today's profiles, the build reuses the dependencies that the tests have left in TARGET.
 sed -n '/^\[profile/,$p' "$(dirname "$0")/../Cargo.toml" >"$folder/source/profiles.toml"
-CARGO_BUILD_BUILD_DIR=$target "${CARGO:-cargo}" build --locked --bins --profile test \
+CARGO_BUILD_BUILD_DIR=$target "${CARGO:-cargo}" build --locked --bins --profile sim \
     --config "$folder/source/profiles.toml" \
     --manifest-path "$folder/source/Cargo.toml" --target-dir "$folder/build"
-cp "$folder/build/debug/cached" "$folder/build/debug/cachecli" "$folder"
+mv "$folder/build/sim/cached" "$folder/build/sim/cachecli" "$folder"
 rm -rf "$folder/source" "$folder/build"

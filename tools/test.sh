@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
 # test.sh TIER…: runs these tiers of tests, and ends with one summary of them.
 #
-#   first    what plain `cargo test` runs
-#   second   the suites that Cargo.toml marks with `test = false`, and more seeds of the others
+#   first    what plain `cargo test` runs, in the unoptimised build of the demo
+#   second   in an optimised build, those tests with all their cases and seeds, and the suites that
+#            Cargo.toml marks with `test = false`
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # Tests with real processes mostly wait, so more of them run at once than there are cores.
-export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((${NUMBER_OF_PROCESSORS:-$(getconf _NPROCESSORS_ONLN)} + 2))}
+export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(($(bash tools/cores.sh) + 2))}
 # A shell on macOS allows only 256 open files, which is too few for the tests.
 if [[ $(uname) == Darwin ]]; then ulimit -S -n 8192; fi
 
@@ -21,15 +22,9 @@ cargo_test() {
     "${cargo[@]}" test --locked --no-fail-fast "$@" 2>&1 | tee -a "$log" || code=1
 }
 
+# Documentation has no slow tests, so only the first tier runs those.
 run_second_tier() {
-    local name suites=()
-    while read -r name; do
-        suites+=(--test "$name")
-    done < <(awk -F '"' '/^\[\[test\]\]/ { getline; print $2 }' Cargo.toml)
-
-    cargo_test "${suites[@]}"
-    SEEDS=${SEEDS:-40} cargo_test --test replicas chaos::
-    SEEDS=${SEEDS:-100} cargo_test --test sim all_seeds
+    cargo_test --profile sim --lib --bin cachecli --test '*'
 }
 
 # Rust's test harness counts a test that lacks its tool as passed. Such a test has printed a line.

@@ -61,10 +61,10 @@ jobs:
       matrix:
         include:
           - runner: macos-15
-            demo: make demo PROFILE=test
+            demo: make demo
             test: make test-all
           - runner: windows-2025
-            demo: cargo run --locked --profile test -- demo
+            demo: cargo run --locked -- demo
             test: bash tools/test.sh first second
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
@@ -85,7 +85,11 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        command: [make sim SEEDS=4000 SHARD_SEEDS=2000, make mutants, make soak MINUTES=60]
+        command:
+          - make sim MINUTES=240 LIFE_SEEDS=40000
+          - make mutants
+          - make soak MINUTES=60
+          - for release in 0.1 0.2 0.3 0.4; do make upgrades RELEASE=$release; done
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:
@@ -94,6 +98,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
+          fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-node@v6
         with:

@@ -16,6 +16,7 @@ use crate::protocol::resp::find_declaration;
 use crate::request::glob::Pattern;
 use crate::request::security::{KeyAccess, LoginMode, PasswordHash, Rule};
 use crate::request::{Category, Command, Declaration, Many, Request, SecurityChange, Verb};
+use crate::tiers::few_or_all;
 
 const WORDS: &str = "on on off reset nopass resetpass >one >two <one ~* ~a* %R~a* %W~a* %R~* %W~* \
                      %W~?b ~[ab] ~a\\* resetkeys &* &news resetchannels +@all -@all +@read -@write \
@@ -26,7 +27,8 @@ fn for_seeds(test: fn(&mut SmallRng)) {
     let number = |name| std::env::var(name).map_or(0, |text| text.parse::<u64>().unwrap());
     let first = number("FUZZ_SEED");
     let end = Instant::now() + Duration::from_secs(number("FUZZ_SECONDS"));
-    let seeds = (first..).take_while(|seed| seed - first < 3000 || Instant::now() < end);
+    let seeds =
+        (first..).take_while(|seed| seed - first < few_or_all(300, 3000) || Instant::now() < end);
     for seed in seeds {
         let result = catch_unwind(|| test(&mut SmallRng::seed_from_u64(seed)));
         assert!(result.is_ok(), "repeat with: FUZZ_SEED={seed} cargo test --lib fuzz");
@@ -93,6 +95,7 @@ impl Model {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn rules_have_the_effects_of_the_obvious_model() {
     let rng = &mut SmallRng::seed_from_u64(1);
     let mut users = Users::default();
@@ -211,6 +214,7 @@ fn a_session_needs_a_write_and_a_backup_all_keys_or_a_rule_of_its_own() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn users_have_limits() {
     let accepted = |change: &dyn Fn(u64) -> SecurityChange| {
         let mut users = Users::default();

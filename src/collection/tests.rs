@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::*;
+use crate::tiers::few_or_all;
 
 type Model = BTreeMap<(u8, u64, Vec<u8>), Vec<u8>>;
 
@@ -42,7 +43,7 @@ fn assert_same(rows: &Rows, model: &Model, seed: u64) {
 
 #[test]
 fn rows_grow_and_shrink_like_a_map_and_their_clones_stay() {
-    for seed in 0..24 {
+    for seed in 0..few_or_all(4, 24) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut rows = Rows::default();
         let mut model = Model::new();
@@ -88,7 +89,7 @@ fn rows_grow_and_shrink_like_a_map_and_their_clones_stay() {
 
 #[test]
 fn a_cut_removes_just_its_ranks_and_leaves_a_tree_that_can_be_written() {
-    for seed in 0..40 {
+    for seed in 0..few_or_all(3, 40) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut rows = Rows::default();
         let mut model = Model::new();

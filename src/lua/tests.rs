@@ -173,6 +173,7 @@ fn runaway_scripts_tick_and_cannot_catch_their_stop() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn memory_and_depth_are_limited_but_garbage_does_not_count() {
     let mut leader = Leader::default();
     let scripts = "local t repeat t = {t, 1, 2, 3, 4, 5, 6, 7} until false

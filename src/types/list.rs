@@ -403,6 +403,7 @@ mod tests {
     use crate::types::tests::Keys;
 
     #[test]
+    #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
     fn inserts_at_one_place_keep_the_order() {
         let numbers =
             |range: Range<u32>| range.map(|i| i.to_string()).collect::<Vec<_>>().join(" ");

@@ -125,6 +125,7 @@ fn sets_combine_and_refuse_a_count_that_no_reply_could_hold() {
 /// Otherwise, an option that a row forgets to name would reach a node that can't apply it, or an
 /// option that a function forgets to guard would change what an old entry does.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_call_needs_format_4_exactly_if_it_works_only_there() {
     let mut keys = Keys::default();
     let rng = &mut SmallRng::seed_from_u64(1);

@@ -20,4 +20,6 @@ mod random_messages;
 mod safety;
 mod script;
 mod stories;
+#[path = "../support/tiers.rs"]
+mod tiers;
 mod trace;

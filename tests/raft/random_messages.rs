@@ -15,6 +15,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
 use super::harness::{initial_snapshot, n};
+use crate::tiers::few_or_all;
 
 struct Generator(Xoshiro256PlusPlus);
 
@@ -160,7 +161,7 @@ fn take_turn(raft: &mut Raft, now: Time) {
 #[test]
 fn no_message_makes_a_node_panic() {
     let mut faults = 0;
-    for seed in 0..4000 {
+    for seed in 0..few_or_all(1000, 4000) {
         let mut random = Generator(Xoshiro256PlusPlus::seed_from_u64(seed));
         let mut raft = start_node(&mut random, seed % 2 == 0);
         let mut now = Time::from_millis(1000);

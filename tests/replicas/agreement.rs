@@ -88,6 +88,7 @@ fn installed_snapshots(cluster: &Cluster, node: NodeId) -> usize {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_follower_with_a_wrong_state_stops_serving_and_gets_the_leaders() {
     let (mut cluster, leader) = voters(3);
     let wrong = cluster.follower();
@@ -168,6 +169,7 @@ fn leadership_does_not_go_to_a_node_with_a_wrong_state() {
 /// The leader compares states even if there are no new entries. Its snapshot is too old to help, so
 /// it takes a new one.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_restarted_node_with_a_wrong_state_is_found_without_writes() {
     let mut cluster = with_journals_of(3, 400_000);
     cluster.expects_faults = true;
@@ -190,6 +192,7 @@ fn a_restarted_node_with_a_wrong_state_is_found_without_writes() {
 
 /// The log of a node with a wrong state is correct, so its disk and its vote still count.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_node_with_a_wrong_state_still_stores_and_votes() {
     (0..10).for_each(assert_stores_and_votes);
 }
@@ -258,6 +261,7 @@ fn a_wrong_node_that_fails_stops_no_other() {
 
 /// A wrong node that fails must not keep others from being found.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_wrong_node_that_fails_hides_no_other() {
     let (mut cluster, leader) = voters(5);
     let followers: Vec<_> = (1..=5).map(id).filter(|&node| node != leader).collect();
@@ -278,6 +282,7 @@ fn a_wrong_node_that_fails_hides_no_other() {
 /// A node whose state is wrong doesn't count in state checks until it has a new state, however long
 /// that takes.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_node_with_a_wrong_state_does_not_count_in_checks() {
     let (mut cluster, leader) = voters(3);
     let wrong = cluster.follower();
@@ -334,6 +339,7 @@ fn a_node_that_never_answers_does_not_delay_a_check_for_ever() {
 
 /// A node that has already passed the index in question is asked about a later one.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn nodes_that_have_passed_an_index_are_asked_about_a_later_one() {
     for start in 0..12 {
         let (mut cluster, leader) = voters(3);
@@ -372,6 +378,7 @@ fn a_majority_that_forms_later_decides() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn without_a_majority_all_nodes_stop_and_say_why() {
     for (count, dead, wrong) in [(2, 0, 1), (5, 2, 1), (3, 0, 2)] {
         let (mut cluster, leader) = voters(count);
@@ -402,6 +409,7 @@ fn without_a_majority_all_nodes_stop_and_say_why() {
 /// The membership is part of the state hash. Adding, promoting and removing members must not look
 /// like a fault.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_change_of_members_is_no_fault() {
     let mut cluster = with_small_journals(3);
     let leader = cluster.leader().expect("a leader");

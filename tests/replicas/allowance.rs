@@ -80,18 +80,21 @@ fn outrun_snapshots(cluster: &mut Cluster, nodes: &[NodeId], first: u64) -> u64 
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_leader_admits_writes_as_fast_as_its_snapshot_frees_memory() {
     let (mut cluster, [leader, ..]) = filled(|_| {});
     assert!(outrun_snapshots(&mut cluster, &[leader], 0) > 10_000);
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn no_write_waits_for_the_snapshot_of_a_follower() {
     let (mut cluster, [_, follower, _]) = filled(|_| {});
     assert!(outrun_snapshots(&mut cluster, &[follower], 0) < 3000);
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn no_write_waits_for_the_snapshot_of_a_read_replica() {
     let (mut cluster, _) = filled(|_| {});
     let replica = crate::read_replicas::add_read_replica(&mut cluster, 4);
@@ -99,12 +102,14 @@ fn no_write_waits_for_the_snapshot_of_a_read_replica() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn all_voters_finish_their_snapshots_at_once() {
     let (mut cluster, voters) = filled(|_| {});
     outrun_snapshots(&mut cluster, &voters, 0);
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_full_cache_finishes_its_snapshots_while_it_evicts() {
     let memory = MemoryLimit { bytes: 38_000_000, eviction: EvictionPolicy::AllKeysLru };
     let (mut cluster, voters) = filled(|cluster| cluster.memory = memory);
@@ -113,6 +118,7 @@ fn a_full_cache_finishes_its_snapshots_while_it_evicts() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn free_memory_spares_the_writes_their_wait() {
     let (mut cluster, [leader, ..]) = filled(|_| {});
     cluster.input(leader, Input::FreeMemory(100 << 20));
@@ -124,6 +130,7 @@ fn free_memory_spares_the_writes_their_wait() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_snapshot_whose_disk_hangs_is_abandoned_before_a_write_fails() {
     let (mut cluster, voters) = filled(|_| {});
     begin_snapshots(&mut cluster, &voters, 0);
@@ -141,6 +148,7 @@ fn a_snapshot_whose_disk_hangs_is_abandoned_before_a_write_fails() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_backup_fails_if_the_last_sync_of_its_snapshot_hangs() {
     let (mut cluster, [leader, ..]) = filled(|_| {});
     cluster.nodes.get_mut(&leader).unwrap().files.hangs_at_last_sync = true;
@@ -154,6 +162,7 @@ fn a_backup_fails_if_the_last_sync_of_its_snapshot_hangs() {
 
 /// A flushed database is freed only when all of it is written.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn two_refills_after_a_flush_cost_their_snapshots_and_no_write() {
     let (mut cluster, [leader, ..]) = filled(|_| {});
     begin_snapshots(&mut cluster, &[leader], SLOW_DISK);

@@ -96,6 +96,7 @@ fn ticks_and_settings_pass_a_backlog_that_holds_all_writes_back() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_pipeline_of_long_commands_starves_no_other_client() {
     let script = |text| Request::run(Command::Call(Call::parse(0, &["EVAL", text, "0"]).unwrap()));
     for long in [copy_to(0), script("return redis.call('SUNIONSTORE', 'copy', 's')")] {

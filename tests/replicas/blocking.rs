@@ -204,6 +204,7 @@ fn a_waiter_that_has_lost_its_permission_leaves_the_element_to_the_next() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_keys_of_all_waiters_are_limited() {
     let mut cluster = Cluster::upgraded(1);
     let (node, line) = (cluster.leader().unwrap(), format!("BLPOP {}0", "q ".repeat(10_000)));

@@ -95,6 +95,7 @@ fn lower_limit(cluster: &mut Cluster, bytes: u64) {
 /// Each of these pipelines once made every node use many times its memory limit, and again at each
 /// restart.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn no_pipeline_of_short_commands_passes_the_ceiling() {
     let long = "x".repeat(40_000);
     let window = |n| format!("redis.call('LPOP', 'none') redis.call('ZADD', {n}, 1, '{long}')");
@@ -175,6 +176,7 @@ fn a_write_keeps_its_guards_its_session_and_its_conditions_after_a_dry_run() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_full_cache_takes_a_small_result_of_large_sources_and_evicts_for_a_large_one() {
     let mut cluster = limited(EvictionPolicy::VolatileLru);
     let sets = [fill("SADD a both", " a#", 9000), fill("SADD b both", " b#", 9000)];
@@ -197,6 +199,7 @@ fn many_pending_writes_to_one_key_evict_nothing_and_are_not_refused() {
 
 /// A consumer that keeps acknowledging changes the stream's version although all producers wait.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_key_that_is_written_all_the_time_is_evicted() {
     for format in [Format::V3, Format::NEWEST] {
         for policy in [EvictionPolicy::AllKeysLru, EvictionPolicy::VolatileLru] {
@@ -223,6 +226,7 @@ fn a_key_that_is_written_all_the_time_is_evicted() {
 
 /// The PERSIST comes at each moment around the second choice of the key.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_busy_key_that_has_lost_its_ttl_is_not_evicted() {
     let mut kept = 0;
     for busy_ms in 0..12 {
@@ -246,6 +250,7 @@ fn a_busy_key_that_has_lost_its_ttl_is_not_evicted() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn expiry_keeps_up_with_batches_so_that_no_live_key_is_evicted_or_refused() {
     let keys = |n| {
         let key = |i| command(set_for(&format!("{n}:{i}"), "value", Expiry::AfterMs(5)));
@@ -269,6 +274,7 @@ fn expiry_keeps_up_with_batches_so_that_no_live_key_is_evicted_or_refused() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn expired_keys_do_not_pile_up_between_writes_while_there_is_memory() {
     let mut cluster = Cluster::upgraded(3);
     let [leader, ..] = cluster.roles();

@@ -1,6 +1,6 @@
 //! Random faults: nodes fail, pause, lose links, have disks that stall, and hand over leadership.
-//! Meanwhile, clients check the replies that they get. `SEED=7 cargo test --test replicas chaos`
-//! repeats one run.
+//! Meanwhile, clients check the replies that they get.
+//! `SEED=7 cargo test --profile sim --test replicas chaos` repeats one run.
 //!
 //! Whatever fails, this must hold:
 //!
@@ -455,22 +455,24 @@ fn run(seed: u64) -> [usize; 4] {
     let mut chaos = Chaos::new(seed);
     let outcome = catch_unwind(AssertUnwindSafe(|| chaos.run()));
     if outcome.is_err() {
-        panic!("to repeat this run: SEED={seed} cargo test --test replicas chaos");
+        panic!("to repeat this run: SEED={seed} cargo test --profile sim --test replicas chaos");
     }
     let Observations { plain, exact, written, .. } = &chaos.observations;
     [plain.len(), exact.len(), written.len(), chaos.in_order]
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn random_faults_lose_no_write_and_repeat_none() {
     let setting = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     if let Some(seed) = setting("SEED") {
         run(seed);
         return;
     }
-    let count = setting("SEEDS").unwrap_or(4);
+    let count = setting("SEEDS").unwrap_or(40);
+    let first = setting("FIRST").unwrap_or(1);
     let mut sums = [0; 4];
-    for seed in 1..=count {
+    for seed in first..first + count {
         sums.iter_mut().zip(run(seed)).for_each(|(sum, count)| *sum += count);
     }
     eprintln!("{sums:?}");

@@ -132,6 +132,7 @@ fn absolute_expiry_times_follow_the_clocks_of_a_majority() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_suspect_clock_is_trusted_after_ten_minutes_and_one_before_the_build_never() {
     type ClockFault = fn(&mut Cluster);
     let faults: [(ClockFault, i64); 3] = [

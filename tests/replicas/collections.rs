@@ -113,6 +113,7 @@ fn accepted(cluster: &mut Cluster, writes: impl IntoIterator<Item = Request>) ->
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn pipelined_copies_of_a_new_key_stop_at_the_memory_limit() {
     let key = |n: usize| Key::new(n.to_string());
     let members = || fill("SADD 0", " member#", 9000);
@@ -137,6 +138,7 @@ fn pipelined_writes_reserve_a_bitmap_once_unless_it_was_renamed_or_refused() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_small_result_or_a_removal_needs_no_room_for_its_source() {
     let (mut cluster, add) = (limited(EvictionPolicy::NoEviction), fill("ZADD z", " # #", 20_000));
     assert_eq!(accepted(&mut cluster, [add.clone(), call("SADD s 7")]), 2);

@@ -62,6 +62,7 @@ fn assert_all_succeed(cluster: &mut Cluster, asked: Vec<Asked>) {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_pipeline_of_large_writes_is_paused_and_not_refused() {
     for role in 0..2 {
         let mut cluster = start();
@@ -88,6 +89,7 @@ fn many_pipelines_of_tiny_writes_are_paused_and_not_refused() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_time_behind_own_long_writes_does_not_count() {
     for role in 0..2 {
         for (count, took_ms) in [(60, 200), (3, 4000)] {
@@ -258,6 +260,7 @@ fn fifty_clients_that_try_a_taken_lock_append_nothing_beside_a_writer() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_read_after_an_unknown_write_waits_for_its_outcome() {
     for format in [Format::V1, Format::V2, Format::NEWEST] {
         for role in 0..2 {

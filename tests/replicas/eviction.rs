@@ -63,6 +63,7 @@ fn fill(
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn three_times_the_limit_is_written_and_all_nodes_keep_the_same_keys() {
     for policy in
         [EvictionPolicy::AllKeysLru, EvictionPolicy::AllKeysLfu, EvictionPolicy::AllKeysRandom]
@@ -80,6 +81,7 @@ fn three_times_the_limit_is_written_and_all_nodes_keep_the_same_keys() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn all_nodes_keep_the_same_keys_after_twenty_failovers() {
     let mut cluster = cluster(EvictionPolicy::AllKeysLru);
     let leader = cluster.leader().unwrap();
@@ -107,6 +109,7 @@ fn all_nodes_keep_the_same_keys_after_twenty_failovers() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn volatile_policies_evict_only_keys_with_a_ttl() {
     for policy in [
         EvictionPolicy::VolatileLru,
@@ -149,6 +152,7 @@ fn volatile_policies_evict_only_keys_with_a_ttl() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn used_keys_are_not_evicted() {
     for policy in [EvictionPolicy::AllKeysLru, EvictionPolicy::AllKeysLfu] {
         let mut cluster = cluster(policy);
@@ -215,6 +219,7 @@ fn a_new_policy_takes_effect_at_once() {
 /// When a node starts, it holds the journal in memory besides the data set. So the memory limit
 /// also limits the journal.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_memory_limit_bounds_the_journal_after_a_snapshot() {
     let mut cluster = cluster(EvictionPolicy::AllKeysLru);
     cluster.snapshot_log_bytes = 5000;
@@ -291,6 +296,7 @@ fn copies_evict_no_key_while_there_is_memory() {
 /// A leader that is cut off chooses victims, but other entries replace those that delete them. When
 /// it leads again, it must not count their memory as free.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn victims_of_a_replaced_entry_are_counted_again() {
     let mut cluster = cluster(EvictionPolicy::AllKeysLru);
     let old = cluster.leader().unwrap();
@@ -334,6 +340,7 @@ fn no_key_is_evicted_while_expired_keys_free_memory() {
 
 /// Otherwise a client that stays with one follower would lose its hottest keys first.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn keys_that_are_read_only_on_a_follower_are_kept() {
     let policies = [EvictionPolicy::AllKeysLru, EvictionPolicy::AllKeysLfu];
     for (eviction, format) in

@@ -32,6 +32,7 @@ fn replace_leader(cluster: &mut Cluster) -> (u64, u64) {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_leader_whose_process_crashes_is_replaced_when_the_promises_have_expired() {
     for mut cluster in [Cluster::new(3), Cluster::upgraded(3), Cluster::upgraded(5)] {
         cluster.run_ms(500);
@@ -56,6 +57,7 @@ fn the_next_voter_campaigns_soon_if_the_first_lacks_entries() {
 
 /// A candidate that tried again before the votes for it were durable would never be elected.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn slow_disks_cost_a_failover_no_further_term() {
     for fsync_ms in [20, 50, 150, 300, 500, 900] {
         let mut cluster = Cluster::upgraded(3);
@@ -132,6 +134,7 @@ fn no_other_node_leads_while_the_lease_holds_although_the_connections_are_closed
 
 /// One follower also loses its connection to the leader again and again, and campaigns early.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn an_hour_of_slow_syncs_and_pauses_causes_no_election() {
     let mut cluster = Cluster::upgraded(3);
     let [leader, follower, _] = cluster.roles();

@@ -69,6 +69,7 @@ fn a_leader_is_elected_if_disks_are_slower_than_an_election_timeout() {
 
 /// After a restart, a node must not serve reads before it has applied all committed entries.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_read_after_a_restart_of_all_nodes_sees_every_write() {
     for round in 0..20 {
         let mut cluster = Cluster::new(3);
@@ -91,6 +92,7 @@ fn a_read_after_a_restart_of_all_nodes_sees_every_write() {
 /// A leader is paused for longer than an election takes. When it continues, a read has arrived, but
 /// no message about the new leader. The pauses start at different times after the last heartbeats.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_paused_leader_serves_no_outdated_reads() {
     for mode in [ReadMode::Lease, ReadMode::ReadIndex] {
         for since_election in (0..600).step_by(40) {
@@ -425,6 +427,7 @@ fn assert_works_without_links(count: u128, cut: &[(u128, u128)]) {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn any_link_of_three_nodes_can_fail_in_one_or_both_directions() {
     for (a, b) in [(1, 2), (2, 3), (3, 1)] {
         assert_works_without_links(3, &[(a, b)]);
@@ -435,6 +438,7 @@ fn any_link_of_three_nodes_can_fail_in_one_or_both_directions() {
 
 /// One node receives everything, but its messages are lost; or the other way round.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_node_that_can_only_send_or_only_receive_does_no_harm() {
     for node in 1..=3 {
         let others: Vec<u128> = (1..=3).filter(|&other| other != node).collect();
@@ -447,6 +451,7 @@ fn a_node_that_can_only_send_or_only_receive_does_no_harm() {
 
 /// Two pairs of nodes can't reach each other, but a fifth node can reach all of them.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_node_that_connects_two_halves_is_enough() {
     for bridge in 1..=5 {
         let others: Vec<u128> = (1..=5).filter(|&node| node != bridge).collect();
@@ -462,6 +467,7 @@ fn a_node_that_connects_two_halves_is_enough() {
 
 /// One node can reach all others, which can't reach each other.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_node_that_connects_all_others_is_enough() {
     for hub in 1..=5 {
         let spokes: Vec<u128> = (1..=5).filter(|&node| node != hub).collect();

@@ -36,6 +36,7 @@ impl Counter {
 
 /// One of the two followers becomes the leader, and the other one forwards to it.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn pipelines_at_followers_notice_only_a_pause_whenever_the_leader_crashes() {
     for (closes_connections, fsync_ms) in [(true, 1), (true, 7), (false, 1), (false, 7)] {
         for crashes_at_ms in 0..12 {
@@ -60,6 +61,7 @@ fn pipelines_at_followers_notice_only_a_pause_whenever_the_leader_crashes() {
 /// The second write arrives at any moment of the election, also when the follower knows the next
 /// leader but can't tell yet that the first write was lost.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_write_waits_behind_one_whose_outcome_is_not_known_yet() {
     for pause_ms in (90..170).step_by(2) {
         let mut cluster = Cluster::upgraded(3);

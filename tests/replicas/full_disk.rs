@@ -49,6 +49,7 @@ fn has_uncommitted(cluster: &Cluster, node: NodeId) -> bool {
 
 /// With one full disk, the cluster still accepts all writes.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_leader_with_a_full_disk_hands_over_and_no_write_is_refused() {
     let mut cluster = Cluster::new(3);
     cluster.run_ms(100);
@@ -298,6 +299,7 @@ fn a_full_leader_hands_over_once_most_disks_have_space() {
 /// A new leader's log may contain entries that full disks can't store. Its no-op comes after them,
 /// so it can't serve reads, and lets one of the full nodes lead.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn reads_work_if_full_disks_cannot_store_the_log_of_a_new_leader() {
     for (count, full) in [(3, 2), (5, 3)] {
         let mut cluster = Cluster::new(count);
@@ -319,6 +321,7 @@ fn reads_work_if_full_disks_cannot_store_the_log_of_a_new_leader() {
 /// Otherwise keys could not expire, because that takes an entry. Leadership must not change again
 /// and again, however much clients write.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn keys_expire_if_full_disks_cannot_store_the_log_of_the_leader() {
     let mut cluster = Cluster::new(3);
     cluster.run_ms(100);
@@ -360,6 +363,7 @@ fn a_leader_does_not_step_down_if_the_others_are_no_majority() {
 /// The full nodes can't reach each other, so neither can lead. Each attempt takes some of their
 /// reserves, so the attempts must become rare.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn full_nodes_that_cannot_lead_try_less_and_less_often() {
     let mut cluster = Cluster::new(3);
     cluster.run_ms(100);
@@ -403,6 +407,7 @@ fn a_leader_does_not_step_down_for_a_disk_that_lost_entries() {
 
 /// There are always entries that aren't committed yet, but not because of full disks.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_leader_that_commits_entries_does_not_step_down() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader().expect("a leader");
@@ -423,6 +428,7 @@ fn a_leader_that_commits_entries_does_not_step_down() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_disk_that_is_too_small_for_a_snapshot_refuses_it_for_longer_each_time() {
     let mut cluster = crate::with_small_journals(3);
     let (leader, small) = (cluster.leader().unwrap(), cluster.follower());

@@ -137,6 +137,7 @@ fn the_voter_with_less_to_apply_wins_a_failover_without_delay() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_node_that_has_just_begun_a_long_replay_lets_the_other_one_lead() {
     for format in FORMATS {
         let mut cluster = with_set(3, format, |_| {});
@@ -180,6 +181,7 @@ fn a_lagging_node_with_the_only_whole_log_is_elected_and_then_hands_over() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_leader_that_stops_hands_over_to_the_follower_that_does_not_lag() {
     for (format, place) in FORMATS.into_iter().flat_map(|format| [(format, 0), (format, 1)]) {
         let mut cluster = with_set(3, format, |_| {});
@@ -209,6 +211,7 @@ fn a_leader_hands_over_once_it_is_seconds_behind_a_follower() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_follower_whose_reads_time_out_is_not_ready_and_every_status_names_it() {
     for format in FORMATS {
         let mut cluster = with_set(3, format, |_| {});
@@ -234,6 +237,7 @@ fn a_follower_whose_reads_time_out_is_not_ready_and_every_status_names_it() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn lag_that_the_leader_shares_makes_no_node_unready_and_replaces_no_state() {
     for format in FORMATS {
         let mut cluster = with_set(3, format, |_| {});
@@ -258,6 +262,7 @@ fn lag_that_the_leader_shares_makes_no_node_unready_and_replaces_no_state() {
 
 /// The follower has all entries, and they are small. So no limit of bytes would end its backlog.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_follower_skips_minutes_of_work_by_a_snapshot() {
     for format in FORMATS {
         let mut cluster = with_set(3, format, |_| {});

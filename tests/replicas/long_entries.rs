@@ -37,6 +37,7 @@ fn begin(cluster: &mut Cluster, commands: Vec<Command>) {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn later_entries_are_committed_meanwhile_and_applied_afterwards() {
     let (mut cluster, leader) = slow_cluster(u64::MAX);
     begin(&mut cluster, count_up(2000));
@@ -51,6 +52,7 @@ fn later_entries_are_committed_meanwhile_and_applied_afterwards() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_write_gets_its_reply_even_if_applying_it_exceeds_the_request_timeout() {
     for is_forwarded in [false, true] {
         let (mut cluster, leader) = slow_cluster(u64::MAX);
@@ -82,6 +84,7 @@ fn no_read_sees_a_part_of_an_entry() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_leader_is_elected_meanwhile_and_a_restarted_node_replays_in_parts() {
     let (mut cluster, old) = slow_cluster(u64::MAX);
     begin(&mut cluster, count_up(2500));

@@ -44,6 +44,8 @@ mod scripts;
 mod sentinels;
 mod slow_links;
 mod snapshots;
+#[path = "../support/tiers.rs"]
+mod tiers;
 mod tracking;
 mod transactions;
 mod turns;
@@ -437,6 +439,7 @@ fn a_key_expires_at_the_same_time_on_every_node_and_stays_away() {
 
 /// With one tick at a time, a million keys kept their memory for three minutes.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn many_expired_keys_are_removed_quickly_without_writes() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader().unwrap();
@@ -667,6 +670,7 @@ fn all_agree(cluster: &mut Cluster) {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn nodes_seldom_take_their_snapshots_at_the_same_time() {
     let mut cluster = with_journals_of(3, 20_000);
     let leader = cluster.leader().unwrap();
@@ -715,6 +719,7 @@ fn a_node_that_was_down_too_long_catches_up_by_snapshot_under_load() {
 /// If a newer snapshot replaced the one in transfer, the transfer would start again each time. With
 /// frequent snapshots, it would never end.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_transfer_resumes_after_a_lost_message_even_if_there_is_a_newer_snapshot() {
     for lost_ms in 5..15 {
         let mut cluster = with_small_journals(3);

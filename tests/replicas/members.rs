@@ -6,6 +6,7 @@ use raftcache::raft::{NodeId, Recovered};
 use raftcache::request::{ErrorKind, Reply, Request};
 
 use crate::cluster::{CLUSTER, Cluster, id};
+use crate::tiers::few_or_all;
 use crate::{error, get, increment, is_stored, members, set, value};
 
 /// A request that was sent: the node, and the ticket on it.
@@ -79,7 +80,7 @@ fn prepare_change(change: &str) -> (Cluster, Request, NodeId) {
 #[test]
 fn a_change_of_members_survives_a_failover_at_any_moment() {
     for change in ["join", "leave", "leave of the leader"] {
-        for moment in 0..150 {
+        for moment in 0..few_or_all(3, 150) {
             let (mut cluster, request, node) = prepare_change(change);
             let leader = cluster.leader().unwrap();
             let through = *cluster.nodes.keys().find(|&&n| n != leader && n != node).unwrap();
@@ -139,6 +140,7 @@ impl Writer {
 /// Two of three voters run, which is just a majority. If the new node counted as the fourth voter
 /// too early, writes would wait for it.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_new_node_does_not_delay_writes_while_a_voter_is_down() {
     for newcomer_dies in [true, false] {
         let mut cluster = Cluster::new(3);
@@ -195,6 +197,7 @@ fn a_leader_is_removed_through_a_follower_that_gets_no_reply_from_it() {
 /// The leader is removed under load, and then the next leader. Each write through the other nodes
 /// takes effect exactly once.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn two_leaders_are_removed_one_after_the_other_under_load() {
     let mut cluster = Cluster::new(4);
     cluster.run_ms(100);
@@ -234,6 +237,7 @@ fn two_leaders_are_removed_one_after_the_other_under_load() {
 /// A node that was cut off when it was removed doesn't know of its removal. It tries to be elected
 /// for ever, but the other nodes keep their leader.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_removed_node_that_does_not_know_it_does_no_harm() {
     let mut cluster = Cluster::new(3);
     cluster.run_ms(100);

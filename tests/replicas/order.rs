@@ -277,6 +277,7 @@ fn no_stale_read_overtakes_a_linearizable_one() {
 /// When a connection is closed, its queued writes are dropped. Then no later write of that
 /// connection may be sent again.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_closed_connection_leaves_no_gap_between_its_writes() {
     for closed_after_ms in 1..20_u8 {
         let mut cluster = Cluster::new(3);

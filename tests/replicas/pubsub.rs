@@ -7,6 +7,7 @@ use raftcache::request::call::pubsub::{TopicKind, request_for};
 use raftcache::request::{Answer, Call, Command, ErrorKind, Reply, Request, Value};
 
 use crate::cluster::{Cluster, id};
+use crate::tiers::few_or_all;
 
 fn start(set: impl FnOnce(&mut Cluster)) -> Cluster {
     let mut cluster = Cluster::with(3, |it| {
@@ -148,6 +149,7 @@ fn a_removal_is_repeated_and_spares_a_later_subscription() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_large_delivery_takes_several_turns_and_keeps_its_order() {
     let mut cluster = start(|_| ());
     let [leader, ..] = cluster.roles();
@@ -218,6 +220,7 @@ fn leaving_and_joining_in_one_pipeline_loses_no_message_and_doubles_none() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_subscribe_that_fails_delivers_nothing() {
     let mut cluster = start(|_| ());
     let [leader, follower, _] = cluster.roles();
@@ -248,7 +251,7 @@ fn a_node_that_catches_up_after_its_start_collects_no_old_messages() {
 /// or later.
 #[test]
 fn a_starting_node_collects_the_messages_from_the_moment_that_it_reads_subscribe() {
-    for delay_ms in 0..120 {
+    for delay_ms in 0..few_or_all(5, 120) {
         let mut cluster = start(|_| ());
         let [leader, follower, _] = cluster.roles();
         let journal = cluster.kill(follower);

@@ -52,6 +52,7 @@ fn isolate(cluster: &mut Cluster, nodes: &[NodeId]) {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn it_serves_writes_and_linearizable_reads_and_stays_a_learner() {
     let (mut cluster, [leader, ..]) = with_two_replicas();
     for (writer, reader) in [(leader, id(4)), (id(4), id(5)), (id(5), leader)] {
@@ -103,6 +104,7 @@ fn a_leader_with_only_read_replicas_commits_nothing_and_loses_its_lease() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn with_one_voter_down_no_fault_of_a_read_replica_delays_a_write() {
     type Fault = fn(&mut Cluster);
     let faults: [Fault; 5] = [
@@ -134,6 +136,7 @@ fn wait_counts_read_replicas() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn wrong_states_of_read_replicas_outvote_no_voter() {
     let (mut cluster, [leader, follower, other]) = with_two_replicas();
     cluster.expects_faults = true;
@@ -243,6 +246,7 @@ fn fill(cluster: &mut Cluster, bytes: usize) {
 
 /// The leader's last snapshot, or its log, still has the large data set.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_small_one_joins_a_cluster_whose_data_set_has_shrunk() {
     for snapshot_log_bytes in [40_000, 1 << 30] {
         let mut cluster = Cluster::with(3, |it| {
@@ -263,6 +267,7 @@ fn a_small_one_joins_a_cluster_whose_data_set_has_shrunk() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_new_one_checks_its_memory_before_it_has_the_entry_that_adds_it() {
     let mut cluster = with_format(Format::NEWEST, 3);
     for _ in 0..3 {
@@ -279,6 +284,7 @@ fn a_new_one_checks_its_memory_before_it_has_the_entry_that_adds_it() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_small_one_requests_only_one_snapshot_and_serves_after_a_restart_with_less_data() {
     let mut cluster = with_format(Format::NEWEST, 3);
     let leader = cluster.leader().unwrap();
@@ -404,6 +410,7 @@ fn the_flag_counts_only_at_the_first_join() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_replacement_needs_the_same_role_and_a_rebuilt_node_gets_it() {
     let new = id(9);
     for (is_replica, has_flag, rebuild) in (0..8).map(|it| (it & 1 > 0, it & 2 > 0, it & 4 > 0)) {
@@ -455,6 +462,7 @@ fn one_with_the_name_of_a_voter_is_told_to_take_another() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn read_replicas_leave_room_for_voters_and_replacements() {
     let (mut cluster, [leader, follower, _]) = with_two_replicas();
     for number in 6..=27 {

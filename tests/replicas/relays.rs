@@ -7,6 +7,7 @@ use raftcache::request::{Availability, ErrorKind};
 use crate::cluster::Cluster;
 use crate::forwarded_writes::{Counter, integer};
 use crate::health::availability;
+use crate::tiers::few_or_all;
 use crate::{error, get, increment, is_stored, set, stale, value, warnings};
 
 /// Cuts the link between the leader and a follower, and waits until that one has a relay.
@@ -16,6 +17,7 @@ fn force_relay(cluster: &mut Cluster, leader: NodeId, follower: NodeId) {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_follower_serves_its_clients_without_a_link_to_the_leader_in_one_or_both_directions() {
     for (can_send, can_receive) in [(false, false), (false, true), (true, false)] {
         let mut cluster = Cluster::upgraded(3);
@@ -76,7 +78,7 @@ fn a_stale_read_needs_no_relay_unless_its_connection_has_written() {
 
 #[test]
 fn a_relayed_write_takes_effect_once_whenever_the_leader_crashes() {
-    for ends_at_ms in 0..10 {
+    for ends_at_ms in 0..few_or_all(1, 10) {
         let mut cluster = Cluster::upgraded(3);
         cluster.duplicates_messages = true;
         let [leader, follower, _] = cluster.roles();
@@ -96,6 +98,7 @@ fn a_relayed_write_takes_effect_once_whenever_the_leader_crashes() {
 /// The link fails while requests are on their way to the leader, wait for their commit, or have a
 /// reply on its way back.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_pipeline_notices_only_a_pause_whenever_and_however_its_link_fails() {
     let directions = [(false, false), (false, true), (true, false)];
     for (cut_at_ms, (can_send, can_receive)) in (0..9).flat_map(|ms| directions.map(|it| (ms, it)))
@@ -145,6 +148,7 @@ fn intercept(cluster: &mut Cluster, matches: fn(&PeerMessage) -> bool) -> PeerMe
 
 /// The old connection can still deliver the write at any time, and the client can send its next one.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_write_on_a_link_that_is_reset_takes_effect_once_and_in_order() {
     for (arrives_at_ms, next_at_ms) in (0..70).flat_map(|ms| [(ms, 0), (ms, ms), (69, ms)]) {
         let mut cluster = Cluster::upgraded(3);

@@ -1,6 +1,6 @@
 //! This version reads all the data that each earlier release has written.
 //!
-//! Each archive `released-COMMIT.tar.gz` has the data directories `n1` to `n3` of a cluster. Each
+//! Each archive `released-VERSION.tar.gz` has the data directories `n1` to `n3` of a cluster. Each
 //! has a snapshot, and a write-ahead log that continues after it with writes or changes of members.
 //! Since version 0.2 there is also a `backup`. The archives represent the disks of users, so
 //! neither they nor their [`Release`] may ever change.
@@ -38,7 +38,7 @@ use crate::together;
 
 /// The contents of an archive.
 struct Release {
-    commit: &'static str,
+    archive: &'static str,
     format: Format,
     /// Each database that has keys, with their number and their [digest](Nodes::digest).
     databases: [(u8, usize, &'static str); 3],
@@ -47,7 +47,7 @@ struct Release {
 }
 
 const VERSION_0_1: Release = Release {
-    commit: "d5b30b7",
+    archive: "0.1",
     format: Format::V1,
     databases: [
         (0, 3463, "aafcbcbff72f66bd0afd9cfad2f0adb70a53a73e"),
@@ -58,7 +58,7 @@ const VERSION_0_1: Release = Release {
 };
 
 const VERSION_0_2: Release = Release {
-    commit: "a436f22",
+    archive: "0.2",
     format: Format::V2,
     databases: [
         (0, 3470, "d76346505bd662b9ea207519269c65628bd12056"),
@@ -72,13 +72,13 @@ const VERSION_0_2: Release = Release {
 };
 
 /// The archive of a build with format 4.
-const VERSION_0_4: &str = "f5051f0-shards";
+const VERSION_0_4: &str = "0.4-shards";
 
 /// The archive of a build with format 5.
-const VERSION_0_5: &str = "e376d82-shards";
+const VERSION_0_5: &str = "0.5-shards";
 
 /// The archive of a build with format 6.
-const VERSION_0_6: &str = "7f1fee3-shards";
+const VERSION_0_6: &str = "0.6-shards";
 
 /// The wall clocks at the first start: after the data was written, and before its first expiry
 /// time. The sessions of version 0.6 were used less than an hour before it, so they are still open.
@@ -386,9 +386,10 @@ fn unpack(name: &str) -> TempDir {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_data_of_each_release_is_whole_before_and_after_the_upgrade() {
     for release in [VERSION_0_1, VERSION_0_2] {
-        let (dir, from, to) = (unpack(release.commit), release.format, Format::NEWEST);
+        let (dir, from, to) = (unpack(release.archive), release.format, Format::NEWEST);
         Nodes::start(dir.path(), from).assert_whole(&release, from);
 
         let mut nodes = Nodes::start(dir.path(), from);
@@ -405,7 +406,7 @@ fn the_data_of_each_release_is_whole_before_and_after_the_upgrade() {
 /// would not show that these files were ignored.
 #[test]
 fn the_small_files_of_version_0_2_are_read() {
-    let dir = unpack(VERSION_0_2.commit);
+    let dir = unpack(VERSION_0_2.archive);
     for dir in ["n1", "n2", "n3"].map(|name| dir.path().join(name)) {
         let keys = KeyFile::load(&dir).unwrap().unwrap();
         assert!(keys.ring.is_demanded && keys.addresses.len() == 2, "{keys:?}");
@@ -435,15 +436,17 @@ fn restore(dir: &TempDir, name: &str) -> Nodes {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_backup_of_version_0_2_is_restored_whole() {
-    let dir = unpack(VERSION_0_2.commit);
+    let dir = unpack(VERSION_0_2.archive);
     restore(&dir, "backup").assert_whole(&VERSION_0_2, Format::NEWEST);
 }
 
 /// This archive has every type, small and large, in compressed snapshots and in the journal.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_data_and_the_backup_of_the_first_build_with_format_3_are_whole() {
-    let dir = unpack("30a1028");
+    let dir = unpack("0.3-early");
     for mut nodes in [Nodes::start(dir.path(), Format::V3), restore(&dir, "backup")] {
         for node in nodes.ids() {
             assert_eq!(nodes.names(node, 0).len(), 838);
@@ -480,15 +483,16 @@ fn assert_whole_before_and_after_the_upgrade(name: &str, format: Format, shards:
 /// The second has the shards `first` and `b` with three nodes each, and `c` with one. All were killed
 /// while slots were moving to `c`, so this version has to finish the release's work.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_data_of_version_0_3_is_whole_before_and_after_the_upgrade() {
-    for (name, shards) in [("f89a6c44", 0), ("f89a6c44-shards", 3)] {
+    for (name, shards) in [("0.3", 0), ("0.3-shards", 3)] {
         assert_whole_before_and_after_the_upgrade(name, Format::V3, shards);
     }
 }
 
 #[test]
 fn a_backup_of_version_0_3_is_restored_whole() {
-    let dir = unpack("f89a6c44");
+    let dir = unpack("0.3");
     let mut nodes = restore(&dir, "backup");
     // After its first turns, the node would have replaced this limit by that of its own flags.
     let settings = nodes.nodes[&NodeId(1)].router.group().fsm().memory_settings().unwrap();
@@ -501,6 +505,7 @@ fn a_backup_of_version_0_3_is_restored_whole() {
 /// chunks, the options of Redis 8, users, functions and scripts, in snapshots and in the journal. `n1`
 /// also has a history, which `tests/end_to_end/disks/history.rs` rewinds.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_data_of_version_0_4_is_whole_before_and_after_the_upgrade() {
     assert_whole_before_and_after_the_upgrade(VERSION_0_4, Format::V4, 2);
 }
@@ -515,6 +520,7 @@ fn the_data_of_version_0_4_is_whole_before_and_after_the_upgrade() {
 /// | `n5` | A read replica of `first`, which has joined before the snapshots. |
 /// | `n6` | A voter of `first`. It has joined as a read replica after the snapshots, and was promoted. |
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_data_of_version_0_5_is_whole_before_and_after_the_upgrade() {
     assert_whole_before_and_after_the_upgrade(VERSION_0_5, Format::V5, 2);
 }
@@ -523,6 +529,7 @@ fn the_data_of_version_0_5_is_whole_before_and_after_the_upgrade() {
 /// its snapshots, clients also sent a transaction with KEYS, and scripts and writes of sessions for
 /// the other shard.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_data_of_version_0_6_is_whole() {
     assert_whole_before_and_after_the_upgrade(VERSION_0_6, Format::V6, 2);
 }
@@ -542,6 +549,7 @@ fn numbers_by_key(dir: &TempDir, file: &str) -> Vec<(Key, u64)> {
 /// In format 6, versions count from a base that the snapshots hold. A node that lost it would give
 /// other versions to the keys in its write-ahead log, and lower ones to new writes.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_keys_of_version_0_6_keep_their_versions_and_new_ones_are_higher() {
     let dir = unpack(VERSION_0_6);
     let mut nodes = Nodes::start(dir.path(), Format::V6);
@@ -563,6 +571,7 @@ fn the_keys_of_version_0_6_keep_their_versions_and_new_ones_are_higher() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_sessions_of_version_0_6_execute_a_repeated_write_only_once() {
     let dir = unpack(VERSION_0_6);
     let mut nodes = Nodes::start(dir.path(), Format::V6);
@@ -584,6 +593,7 @@ fn the_sessions_of_version_0_6_execute_a_repeated_write_only_once() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn read_replicas_and_promoted_voters_keep_their_roles() {
     assert_roles_are_kept(&unpack(VERSION_0_5), Format::V5);
     assert_roles_are_kept(&unpack(VERSION_0_6), Format::V6);
@@ -618,8 +628,9 @@ fn assert_roles_are_kept(dir: &TempDir, format: Format) {
 /// Restored shards serve no keys until `cachecli` relinks them, which `make upgrades` tries. But a
 /// snapshot only loads if its keys have the hash that the release has stored.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_backups_of_shards_have_each_slot_and_each_key_once() {
-    for name in ["f89a6c44-shards", VERSION_0_4, VERSION_0_5, VERSION_0_6] {
+    for name in ["0.3-shards", VERSION_0_4, VERSION_0_5, VERSION_0_6] {
         assert_backups_of_shards_are_whole(&unpack(name));
     }
 }

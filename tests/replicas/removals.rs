@@ -80,6 +80,7 @@ fn a_node_that_cannot_catch_up_learns_of_its_removal() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_removal_survives_snapshots_and_restarts_and_is_told_to_a_node_that_asks() {
     let mut cluster = with_stuck_learner();
     let journal = cluster.kill(id(4));

@@ -63,6 +63,7 @@ fn with_unfinished_replacement() -> (Cluster, NodeId) {
 /// A node that lost its disk must not vote as if it still had its log. So it comes back as a new
 /// member.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn an_empty_node_takes_the_place_of_one_that_has_been_silent_for_a_minute() {
     for (format, counts) in [(Format::V1, [3, 2, 2, 3]), (Format::V2, [3, 3, 2, 3])] {
         let mut cluster = with_format(format, 3);
@@ -81,6 +82,7 @@ fn an_empty_node_takes_the_place_of_one_that_has_been_silent_for_a_minute() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_old_member_stays_until_the_new_one_has_caught_up() {
     let (mut cluster, old) = with_unfinished_replacement();
     let leader = cluster.leader().unwrap();
@@ -92,6 +94,7 @@ fn the_old_member_stays_until_the_new_one_has_caught_up() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_member_that_returns_in_time_keeps_its_place() {
     let (mut cluster, old) = with_unfinished_replacement();
     cluster.paused.clear();
@@ -101,6 +104,7 @@ fn a_member_that_returns_in_time_keeps_its_place() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn leave_removes_both_members_of_a_name() {
     let (mut cluster, old) = with_unfinished_replacement();
     assert_eq!(cluster.call(cluster.leader().unwrap(), 1, leave(old)), Reply::Done);
@@ -108,6 +112,7 @@ fn leave_removes_both_members_of_a_name() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_replacement_that_is_lost_itself_is_replaced() {
     let (mut cluster, old) = with_unfinished_replacement();
     let leader = cluster.leader().unwrap();
@@ -169,6 +174,7 @@ fn in_format_1_a_rebuilt_node_waits_for_the_disks_of_the_remaining_voters() {
 
 /// In each run, the leader restarts a millisecond later. The request is never repeated.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_next_leader_finishes_a_replacement() {
     for old_one in ["lives", "is dead", "leads"] {
         for moment in 0..25 {
@@ -210,6 +216,7 @@ fn ask_as_node(cluster: &mut Cluster, via: NodeId, name: &str, address: &str) ->
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_node_without_an_id_replaces_the_silent_member_at_its_address() {
     for format in [Format::V2, Format::V3] {
         let mut cluster = with_format(format, 3);

@@ -82,6 +82,7 @@ fn no_write_comes_between_the_read_and_the_write_of_a_slow_script() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_script_beyond_a_limit_has_no_effect_but_one_with_an_error_keeps_its_writes() {
     let mut cluster = cluster();
     let term = cluster.raft(cluster.follower()).term();
@@ -121,6 +122,7 @@ fn a_script_waits_for_its_long_commands_and_lists_its_own_keys() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_forwarded_script_takes_effect_once_whenever_the_leader_dies() {
     for (source, millis) in (0..8).flat_map(|millis| [(COUNT, millis), (SLOW_COUNT, millis)]) {
         let mut cluster = cluster();
@@ -219,6 +221,7 @@ fn an_entry_that_is_prepared_stays_so_while_a_script_waits() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn scripts_do_not_outrun_eviction() {
     let limit = MemoryLimit { bytes: 2 << 20, eviction: EvictionPolicy::AllKeysRandom };
     let mut cluster = Cluster::with(3, |it| (it.format, it.memory) = (Format::NEWEST, limit));
@@ -256,6 +259,7 @@ fn assert_same_state(cluster: &mut Cluster) {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn writes_without_effect_do_not_count_towards_the_limits() {
     let source = "local keys = {} for job = 1, 110 do \
                   for i = 1, 1000 do keys[i] = job .. ':' .. i end \
@@ -268,6 +272,7 @@ fn writes_without_effect_do_not_count_towards_the_limits() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_script_deletes_more_keys_than_it_may_write_and_keeps_their_order() {
     let mut cluster = patient_cluster(Format::NEWEST);
     let names = Vec::from_iter((0..120_000).map(|number| number.to_string()));
@@ -318,6 +323,7 @@ fn scripts_make_different_random_choices_and_the_entry_repeats_them() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_script_in_use_outlives_generated_ones() {
     let mut cluster = cluster();
     // The digests are those of `return 1` and `return 2`.
@@ -375,6 +381,7 @@ fn a_follower_runs_a_read_only_script_itself_and_sees_the_last_write() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_read_only_script_goes_to_the_leader_if_it_is_long_or_reads_the_time() {
     for beginning in ["for i = 1, 3e7 do end", "redis.call('TIME')"] {
         let source = format!("{beginning} return redis.call('GET', 'n')");

@@ -288,6 +288,7 @@ fn a_leader_that_withholds_its_keys_hands_over_to_the_voter_that_serves() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn voters_that_all_withhold_their_keys_keep_their_leader() {
     let (mut cluster, roles) = start();
     for node in roles {

@@ -40,6 +40,7 @@ fn the_invalidation_of_an_own_write_comes_with_its_reply() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_follower_that_lags_invalidates_all_keys_and_passes_the_reply_on() {
     let (mut cluster, follower) = with_cached_key();
     let leader = cluster.leader().unwrap();

@@ -44,6 +44,7 @@ fn answers(reply: Reply) -> Vec<Answer> {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn each_kind_of_limit_refuses_the_whole_transaction() {
     let append = |bytes| Command::Append { key: Key::new("long"), value: vec![0; bytes].into() };
     let copy = Command::Copy { from: Key::new("long"), to: Key::new("copy"), replace: true };
@@ -169,6 +170,7 @@ fn each_pipelined_step_of_an_import_gets_its_dry_run() {
 
 /// The bounds of these transactions are several times the ceiling.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_bound_on_memory_refuses_no_transaction_that_fits() {
     let hashes = || (0..2000).map(|number| call(&format!("HSET {number} field value")));
     let absent = Test { key: Key::new("absent"), condition: Condition::IfVersion(0) };

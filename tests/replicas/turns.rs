@@ -65,6 +65,7 @@ fn large_replies_are_made_in_several_turns() {
 /// A thousand appends to a value of 16 MiB take seconds. If one turn applied them all, no node
 /// would answer heartbeats in that time.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn expensive_entries_are_applied_in_several_turns() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader().expect("a leader");
@@ -91,6 +92,7 @@ fn expensive_entries_are_applied_in_several_turns() {
 /// A follower's disk may be faster than its CPU. If the follower never applied more per turn, it
 /// would hold more and more entries in memory.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_follower_that_is_behind_applies_more_per_turn() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader().expect("a leader");
@@ -115,6 +117,7 @@ fn a_follower_that_is_behind_applies_more_per_turn() {
 /// per turn, the others would pile up until the snapshot is given up, and so would those of the
 /// next one.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_snapshot_keeps_up_with_the_writes_of_each_turn() {
     let mut cluster = Cluster::with(1, |cluster| {
         cluster.snapshot_log_bytes = 30 << 20;
@@ -144,6 +147,7 @@ fn a_snapshot_keeps_up_with_the_writes_of_each_turn() {
 /// A read has waited for log time, and then for its turn. In the meantime, its key got a new expiry
 /// time, which has to wait for log time as well.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_read_that_waits_for_its_turn_checks_expiry_times_again() {
     let mut cluster = Cluster::new(1);
     let node = cluster.leader().expect("a leader");

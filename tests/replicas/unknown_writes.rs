@@ -30,6 +30,7 @@ fn is_forwarded_soon(cluster: &mut Cluster, connection: u64) -> bool {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn writes_and_scripts_wait_for_an_unknown_write_of_their_key() {
     let looks =
         [&["EVAL", LENGTH, "1", "k"][..], &["EVAL_RO", LENGTH, "1", "k"], &["RPUSH", "k", "2"]];

@@ -266,6 +266,7 @@ fn a_follower_whose_disk_has_just_filled_up_stores_the_entry_later() {
 
 /// The node has entries of the current term before it gets the one that raised the format.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_node_that_joins_an_upgraded_cluster_does_not_ask_for_the_upgrade() {
     let (mut cluster, [leader, ..]) = three();
     (0..20).for_each(|_| _ = cluster.call(leader, 1, set("large", &"x".repeat(1 << 20))));

@@ -200,6 +200,7 @@ fn open_sessions(fsm: &mut Fsm, user: u64, count: usize, value_bytes: usize) -> 
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn from_format_3_on_a_user_pushes_out_only_its_own_sessions() {
     for format in [Format::V2, Format::V3] {
         // The first flood exceeds the number of sessions, and the second their memory.
@@ -219,6 +220,7 @@ fn from_format_3_on_a_user_pushes_out_only_its_own_sessions() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_full_sessions_of_many_users_fit_into_a_snapshot() {
     let mut fsm = Fsm::new(Limits::default());
     fsm.apply_format(1, Format::V3, None);

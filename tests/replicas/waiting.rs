@@ -82,6 +82,7 @@ fn run_without_entries_for(cluster: &mut Cluster, follower: NodeId, millis: u64)
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_committed_pop_waits_for_its_job_on_every_node() {
     for format in [Format::V3, Format::NEWEST] {
         let (mut cluster, nodes) = three(format);
@@ -196,6 +197,7 @@ fn a_snapshot_ends_the_wait_of_a_committed_write() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_follower_without_the_entry_waits_as_long_as_the_leader_says_that_it_is_committed() {
     for (format, is_leader_lost, outcome) in [
         (Format::NEWEST, false, "1"),
@@ -229,6 +231,7 @@ fn a_write_that_waits_too_long_gets_busy_on_every_node_and_has_no_effect() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_write_is_refused_or_done_whenever_the_leader_becomes_free() {
     for free_at_ms in (2200..2350).step_by(20).chain([2900, 2950, 2990]) {
         let (mut cluster, nodes) = three(Format::NEWEST);
@@ -259,6 +262,7 @@ fn the_time_without_a_leader_does_not_count_against_a_write() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_blocked_client_outwaits_a_busy_leader_and_never_guesses_nil() {
     let cases = [("BLPOP jobs 1", "jobs x"), ("BLPOP jobs 0", "jobs x"), ("BLPOP none 1", "nil")];
     for (line, outcome) in cases {

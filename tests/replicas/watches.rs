@@ -108,6 +108,7 @@ fn a_forwarded_watch_counts_the_entries_after_the_leaders_reply() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_removal_of_a_key_that_had_expired_before_watch_is_no_change() {
     let mut cluster = Cluster::upgraded(3);
     let leader = cluster.leader().unwrap();

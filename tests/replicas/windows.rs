@@ -53,6 +53,7 @@ fn take_slowly(cluster: &mut Cluster, asked: &[Asked]) -> Vec<Reply> {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn large_reads_wait_for_their_client_and_keep_a_later_write_out_of_the_log() {
     let reads = [
         get("string"),

@@ -111,6 +111,7 @@ fn a_follower_takes_a_lock_whose_release_it_has_not_applied_yet() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_deposed_leader_gives_no_old_answer() {
     for read_mode in MODES {
         for request in [lock("k"), eval(READ)] {

@@ -1,8 +1,8 @@
 //! Pins the texts that another process compares, or that count for the state hash.
 //!
-//! A cluster may run the last release, commit `59781395`, beside this version, and old tools may talk
-//! to new nodes. A reworded text still passes the tests that run one version, because both sides
-//! share its constant. So the tables here have their own copy of each text.
+//! A cluster may run the last release beside this version, and old tools may talk to new nodes. A
+//! reworded text still passes the tests that run one version, because both sides share its
+//! constant. So the tables here have their own copy of each text.
 //!
 //! Public constants and functions are checked directly. The other texts are looked up among the
 //! string literals of the file that produces them. If a text moves, change its file in the table. In

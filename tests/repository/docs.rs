@@ -44,11 +44,11 @@ fn files_below(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// The README and every page of the manual, by their paths.
+/// The READMEs and every page of the manual, by their paths.
 pub fn pages() -> Vec<PathBuf> {
     let mut pages = files_below(&root().join("src/docs"));
     pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
-    pages.push(root().join("README.md"));
+    pages.extend(["README.md", "tests/README.md", "tools/README.md"].map(|name| root().join(name)));
     pages
 }
 

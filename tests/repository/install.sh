@@ -1,25 +1,29 @@
 #!/usr/bin/env bash
 # Checks that the programs can be installed from the repository and from a package, and that they
-# work outside of the checkout. The builds share CARGO_TARGET_DIR, so only raftcache is compiled.
+# work outside of the checkout. The builds share CARGO_TARGET_DIR, so the dependencies are
+# compiled once.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 target=${CARGO_TARGET_DIR:?}
 work=$(mktemp -d "${TMPDIR:-/tmp}/raftcache-install.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 
+# Only a release names its commit. Its speed doesn't matter here.
+export CARGO_PROFILE_RELEASE_OPT_LEVEL=0
+
 # Cargo never looks for changes in its own checkouts. It would reuse the commit that the build script
 # has found in an earlier build in this folder, or in an earlier run's package.
-for output in "$target"/debug/build/raftcache-*/output; do
+for output in "$target"/release/build/raftcache-*/output; do
     grep -qs "SOURCE=$(git rev-parse --short=7 HEAD) " "$output" || rm -f "$output"
 done
-cargo install --quiet --locked --debug --git "file://$PWD" --rev "$(git rev-parse HEAD)" \
+cargo install --quiet --locked --git "file://$PWD" --rev "$(git rev-parse HEAD)" \
     --root "$work/from-git" raftcache
 cargo package --quiet --locked --no-verify
 package=$target/package/raftcache-$(cargo pkgid | sed 's/.*[@#]//').crate
 tar -xf "$package" -C "$work"
 ls "$work"/raftcache-*/tools/dist/LICENSE-{MIT,APACHE} >/dev/null
 (cd "$work/$(basename "$package" .crate)" &&
-    cargo install --quiet --locked --debug --path . --root "$work/from-package")
+    cargo install --quiet --locked --path . --root "$work/from-package")
 for way in from-git from-package; do
     (
         NODES=1 HOST=127.0.0.1 PORT_BASE=1 PEER_BASE=2 DATA=$work/$way/data

@@ -11,6 +11,7 @@ mod generated;
 mod limits;
 mod mutants;
 mod pgo;
+mod profiles;
 mod redis_conf;
 mod scripts;
 mod tidy;

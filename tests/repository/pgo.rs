@@ -31,8 +31,8 @@ impl Toolchain {
         toolchain
             .put("bin/llvm-profdata", r#"[ $1 = merge ] && touch "$3"; echo LLVM version 999.0"#);
         for name in ["cached", "cachecli"] {
-            toolchain.put(&format!("release/{name}"), "plain");
-            toolchain.put(&format!("pgo/cpu/release/{name}"), "guided");
+            toolchain.put(&format!("lto/{name}"), "plain");
+            toolchain.put(&format!("pgo/cpu/lto/{name}"), "guided");
         }
         toolchain
     }
@@ -69,7 +69,7 @@ fn the_training_runs_on_this_version() {
 }
 
 #[test]
-fn without_a_tool_the_build_is_a_plain_release_and_says_so() {
+fn without_a_tool_the_build_keeps_its_other_settings_and_says_so() {
     let other_llvm = Toolchain::new();
     other_llvm.put("bin/llvm-profdata", "echo LLVM version 14.0");
     let no_runtime = Toolchain::new();
@@ -80,7 +80,7 @@ fn without_a_tool_the_build_is_a_plain_release_and_says_so() {
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{said}");
         assert!(said.contains("not profile-guided") && said.contains(missing), "{said}");
-        assert!(toolchain.read("calls").starts_with(" build --locked --release --bins"));
+        assert!(toolchain.read("calls").starts_with(" build --locked --profile lto --bins"));
         assert!(toolchain.read("packaged/cached").ends_with("plain"));
         assert_eq!(toolchain.read("packaged/BUILD"), "release\n");
     }
@@ -90,12 +90,13 @@ fn without_a_tool_the_build_is_a_plain_release_and_says_so() {
 fn only_a_changed_binary_is_trained_again() {
     let toolchain = Toolchain::new();
     for (binary, trainings) in [("first", 1), ("first", 1), ("second", 2)] {
-        toolchain.put("pgo/cpu/release/cached", binary);
+        toolchain.put("pgo/cpu/lto/cached", binary);
         let output = toolchain.build();
         assert!(output.status.success(), "{output:?}");
         assert_eq!(toolchain.read("calls").matches("train\n").count(), trainings);
         assert!(toolchain.read("packaged/cached").ends_with(binary));
         assert_eq!(toolchain.read("packaged/BUILD"), "profile-guided\n");
+        assert!(!toolchain.read("calls").contains("--release"), "packages need the profile lto");
     }
 }
 

@@ -5,6 +5,8 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use crate::docs::{read, root};
+
 /// Runs lines of bash with the functions of `tools/nodes.sh`.
 fn bash(nodes: &str, data: &Path, lines: &str) -> Output {
     let mut command = Command::new("bash");
@@ -93,13 +95,15 @@ fn hints_repeat_the_variables_of_make() {
 
 /// Returns the commands that `make` would run with this folder for its builds.
 fn planned(target: &Path, args: &str) -> String {
+    String::from_utf8(make(target, &format!("--dry-run {args}")).stdout).unwrap()
+}
+
+fn make(target: &Path, args: &str) -> Output {
     let mut make = Command::new("make");
     make.current_dir(env!("CARGO_MANIFEST_DIR")).env("CARGO_TARGET_DIR", target);
     // Otherwise this `make` would use the variables of the `make check` that runs the test.
     make.env_remove("MAKEFLAGS").env_remove("MAKELEVEL");
-    let output =
-        make.args(["--no-print-directory", "--dry-run"]).args(args.split(' ')).output().unwrap();
-    String::from_utf8(output.stdout).unwrap()
+    make.arg("--no-print-directory").args(args.split(' ')).output().unwrap()
 }
 
 #[test]
@@ -125,6 +129,7 @@ fn the_packaged_build_is_packed_and_measured_unless_another_is_named() {
     for (args, folder) in [
         ("dist", "built/packaged"),
         ("dist PROFILE=test", "built/debug"),
+        ("dist PROFILE=release", "built/lto"),
         ("bench", "built/packaged"),
         ("bench PROFILE=release", "built/release"),
         ("bench PROGRAMS=ready", "ready"),
@@ -158,19 +163,135 @@ fn runset_and_runget_build_only_if_there_is_no_cachecli() {
 
 #[test]
 fn the_summary_counts_a_skipped_test_once_and_a_failure_stops_no_suite() {
-    let temp = tempfile::tempdir().unwrap();
-    let cargo = "echo \"$SEEDS $*\"; test $# != 3 && exit
+    let cargo = "echo \"$*\"; test $# != 3 && exit
         printf 'skipped: a::b: no mkfs.%s\\n' xfs btrfs >&2
         echo 'test result: FAILED. 5 passed; 1 failed; 0 ignored'; exit 101";
-    fs::write(temp.path().join("cargo"), cargo).unwrap();
-
-    let mut script = Command::new("bash");
-    script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tools/test.sh")).args(["first", "second"]);
-    script.env("CARGO", format!("bash {}/cargo", temp.path().display())).env_remove("SEEDS");
-    let output = script.output().unwrap();
+    let output = with_stand_in("test.sh", "first second", cargo);
 
     let said = String::from_utf8(output.stdout).unwrap();
     assert!(said.ends_with("\n4 passed, 1 failed, 1 skipped\n"), "{said}");
-    assert!(said.contains("--test end_to_end") && said.contains("\n100 test"), "{said}");
+    assert!(said.contains("--profile sim --lib --bin cachecli --test *"), "{said}");
     assert_eq!(output.status.code(), Some(1));
+}
+
+#[test]
+fn the_help_has_headings_and_fits_into_100_columns() {
+    let help = String::from_utf8(make(Path::new("built"), "help").stdout).unwrap();
+    assert!(help.starts_with("To try it\n  make demo "), "{help}");
+    assert!(help.contains("\n  make nodeN ") && help.contains("QUICK=1"), "{help}");
+    for line in help.lines() {
+        assert!(line.chars().count() <= 100, "{line}");
+    }
+}
+
+#[test]
+fn each_release_has_tests_and_is_found_by_its_version_and_its_commit() {
+    let table = read("tools/releases.txt");
+    let rows = table.lines().filter(|line| !line.starts_with('#'));
+    let releases = Vec::from_iter(rows.map(|row| row.split_once(' ').unwrap()));
+    assert!(releases.len() >= 6, "{releases:?}");
+
+    for &(version, commit) in &releases {
+        let module = format!("from_{}", version.replace('.', "_"));
+        assert!(read(&format!("tests/end_to_end/upgrades/{module}.rs")).contains("#[test]"));
+
+        for name in [version, &format!("{version}.0"), &commit[..7], &commit[..8], commit] {
+            let commands = planned(Path::new("/built"), &format!("upgrades RELEASE={name}"));
+            assert!(commands.contains(&format!("{commit} '/built/released/{version}'")), "{name}");
+            assert!(commands.contains(&format!("upgrades::{module}::")), "{name}: {commands}");
+        }
+    }
+
+    let (_, newest) = releases.last().unwrap();
+    assert!(planned(Path::new("built"), "upgrades").contains(newest));
+}
+
+#[test]
+fn only_the_benchmark_takes_a_commit_that_is_no_release() {
+    for name in ["0.60", "0", "1234abcd"] {
+        let output = make(Path::new("built"), &format!("--dry-run upgrades RELEASE={name}"));
+        assert!(!output.status.success(), "{name}");
+        assert!(String::from_utf8(output.stderr).unwrap().contains("tools/releases.txt"));
+    }
+
+    let commands = planned(Path::new("built"), "bench-release RELEASE=1234abcd");
+    assert!(commands.contains("git archive 1234abcd"), "{commands}");
+}
+
+/// Runs a script in `tools`, with these lines of bash in place of cargo.
+fn with_stand_in(script: &str, args: &str, lines: &str) -> Output {
+    let temp = tempfile::tempdir().unwrap();
+    let stand_in = temp.path().join("stand-in");
+    fs::write(&stand_in, lines).unwrap();
+
+    let mut command = Command::new("bash");
+    command.arg(root().join("tools").join(script)).args(args.split(' '));
+    command.env("CARGO", format!("bash {}", stand_in.display()));
+    command.env("CARGO_TARGET_DIR", temp.path()).output().unwrap()
+}
+
+#[test]
+fn a_filter_that_matches_no_test_is_a_failure() {
+    let (some, none) = ("echo 'test result: ok. 10 passed'", "echo 'test result: ok. 0 passed'");
+    let passes = |cargo: &str| with_stand_in("test-some.sh", "name", cargo).status.success();
+
+    assert!(passes(some));
+    for cargo in [none, "true", &format!("{some}; {none}"), &format!("{some}; exit 101")] {
+        assert!(!passes(cargo), "{cargo}");
+    }
+}
+
+#[test]
+fn a_step_of_verify_ends_at_its_first_failure_and_the_next_step_runs() {
+    let cargo = r#"echo "CI=$CI $*"; [[ $* != *protocols* ]] && echo 'test result: ok. 1 passed'"#;
+    let output = with_stand_in("verify.sh", "cases longest", cargo);
+
+    let said = String::from_utf8(output.stdout).unwrap();
+    assert!(said.contains("CI=true") && !said.contains("chaos"), "{said}");
+    assert!(said.contains(" s  FAILED\nlongest ") && said.contains(" s  passed\n"), "{said}");
+    assert!(said.contains("make verify ONLY='cases' FRESH_SEED="), "{said}");
+    assert_eq!(output.status.code(), Some(1));
+
+    let output = with_stand_in("verify.sh", "longest typo", cargo);
+    assert_eq!((output.status.code(), output.stdout.len()), (Some(2), 0));
+}
+
+/// Returns what `tools/cores.sh` says on a host with 64 cores that has these files.
+fn cores_with(files: &[(&str, &str)]) -> String {
+    let temp = tempfile::tempdir().unwrap();
+    for (name, text) in files {
+        let path = temp.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, format!("{text}\n")).unwrap();
+    }
+
+    let mut bash = Command::new("bash");
+    bash.args(["-c", r#"nproc() { echo 64; }; source tools/cores.sh "$0""#]).arg(temp.path());
+    String::from_utf8(bash.current_dir(root()).output().unwrap().stdout).unwrap()
+}
+
+#[test]
+fn the_quota_of_a_container_limits_the_number_of_cores() {
+    let in_pod = ("proc/self/cgroup", "0::/pod/tests");
+    let unlimited = ("sys/fs/cgroup/pod/tests/cpu.max", "max 100000");
+    assert_eq!(cores_with(&[]), "64\n");
+    assert_eq!(cores_with(&[in_pod, unlimited]), "64\n");
+    assert_eq!(
+        cores_with(&[in_pod, unlimited, ("sys/fs/cgroup/pod/cpu.max", "150000 100000")]),
+        "2\n"
+    );
+    assert_eq!(
+        cores_with(&[("proc/self/cgroup", "0::/"), ("sys/fs/cgroup/cpu.max", "2 1")]),
+        "2\n"
+    );
+
+    // In version 1, a container has its own group at the top, but sees the name on the host.
+    let version_1 = |quota| {
+        cores_with(&[
+            ("proc/self/cgroup", "5:memory:/docker/a\n4:cpu,cpuacct:/docker/a"),
+            ("sys/fs/cgroup/cpu,cpuacct/cpu.cfs_quota_us", quota),
+            ("sys/fs/cgroup/cpu,cpuacct/cpu.cfs_period_us", "100000"),
+        ])
+    };
+    assert_eq!([version_1("200000"), version_1("-1")], ["2\n", "64\n"]);
 }

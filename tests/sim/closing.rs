@@ -248,6 +248,7 @@ impl World {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_seed_has_clients_that_close_early() {
     let outcome = super::run(super::plan::UNLISTED_SEEDS + 2, false);
     assert!(!outcome.failed && outcome.counts["writes of closed sockets"] > 0);

@@ -190,3 +190,41 @@ impl Logs {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use raftcache::raft::{HardState, Membership, SnapshotMeta, WriteSeq};
+
+    use super::*;
+
+    /// A node has acknowledged five entries of term 3. It writes a snapshot that ends at `last`, and
+    /// restarts with nothing else.
+    fn restart_with_only_a_snapshot(last: EntryId) {
+        let node = NodeId(1);
+        let entry = |index| Entry { id: EntryId::new(3, index), payload: Payload::Noop };
+        let mut logs = Logs::default();
+        logs.append(node, &Vec::from_iter((1..=5).map(entry)), 0);
+        logs.acknowledged.insert(node, entry(5).id);
+
+        let snapshot = Some(SnapshotMeta { last, membership: Membership::default() });
+        let write = DiskWrite {
+            seq: WriteSeq(1),
+            hard_state: HardState::default(),
+            base: snapshot.clone(),
+            entries: Vec::new(),
+        };
+        logs.check_write(node, &write, 0);
+        logs.started(node, &Recovered { snapshot, ..Recovered::default() });
+    }
+
+    #[test]
+    fn a_snapshot_may_replace_the_longer_log_of_a_former_leader_just_before_a_crash() {
+        restart_with_only_a_snapshot(EntryId::new(4, 3));
+    }
+
+    #[test]
+    #[should_panic(expected = "which it may have acknowledged")]
+    fn a_snapshot_that_the_log_continues_excuses_no_loss() {
+        restart_with_only_a_snapshot(EntryId::new(3, 3));
+    }
+}

@@ -27,10 +27,11 @@
 //!  transactions  those near a limit, which have to be applied whole or not at all
 //!  read_replicas  members that never vote
 //!  order      no holes in a pipeline, and no overtaking between connections
+//!  sweep      runs many seeds of each kind    regressions runs that have failed before
 //! ```
 //!
-//! `make sim SEEDS=1000` runs new seeds. `make sim SEED=7 VERBOSE=1` repeats one, and prints all
-//! events. `make mutants` checks that the simulator notices broken rules.
+//! `make sim SEEDS=1000` or `make sim MINUTES=10` runs new seeds. `make sim SEED=7 VERBOSE=1` repeats
+//! one, and prints all events. `make mutants` checks that the simulator notices broken rules.
 
 #![expect(clippy::unwrap_used, reason = "a test fails at the first unexpected error")]
 
@@ -62,14 +63,18 @@ mod plan;
 mod queues;
 mod rates;
 mod read_replicas;
+mod regressions;
 mod scenarios;
 mod shards;
 mod splits;
 mod starts;
 mod subscribers;
+mod sweep;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/templates.rs"]
 mod templates;
+#[path = "../support/tiers.rs"]
+mod tiers;
 mod trace;
 mod trackers;
 mod transactions;
@@ -82,110 +87,22 @@ mod wrong_disks;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
 
 use checkers::{exactly_once, linearizability, stale, ttl};
 use faulty_disk::Crash;
 use node::{Machine, StateFault};
-use plan::{BULK_SEEDS, LOAD_SEEDS, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS, UNLISTED_SEEDS};
+use plan::SECOND;
 use raftcache::format::Feature;
 use raftcache::raft::Index;
 use raftcache::wal::Disk;
 use world::{Event, World};
 
+/// A run allocates all the time, and the system's allocator is slow at that.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// How long anything may take when there are no more faults.
 const TIMEOUT_US: u64 = 30 * SECOND;
-
-/// With this many seeds, each kind of event has to happen at least once.
-const MANY_SEEDS: u64 = 1000;
-
-/// The kinds of events that have to happen.
-const EVENT_KINDS: [&str; 82] = [
-    "address changes",
-    "answered retries",
-    "blocked classes of links",
-    "bridges",
-    "clones",
-    "commits before the own disk",
-    "conditional operations",
-    "conflicting changes",
-    "crashes after a stall",
-    "crashes after sending",
-    "crashes of all nodes",
-    "crashes of all nodes with wrong clocks",
-    "crashes of new leaders",
-    "crashes while recovering",
-    "crashes with an old clock note",
-    "changes of the election timeout",
-    "crashes",
-    "delayed answers",
-    "deletes behind a write in flight",
-    "writes refused behind a failed one",
-    "disks damaged",
-    "disks lost",
-    "downgrades",
-    "elections with crashes",
-    "elections",
-    "full disks",
-    "isolations",
-    "inquiries",
-    "jobs that workers waited for",
-    "late snapshots",
-    "leaders left with learners",
-    "leaders left with read replicas",
-    "leaders without a majority",
-    "lease reads",
-    "stale disks noticed",
-    "looks after UNKNOWN",
-    "lost transfers",
-    "membership changes",
-    "messages damaged",
-    "messages lost",
-    "members replaced by a namesake",
-    "members replaced without their volume",
-    "namesakes",
-    "namesakes removed again",
-    "nodes added",
-    "nodes that joined",
-    "nodes that left",
-    "nodes that stopped themselves",
-    "old versions refused",
-    "one-way cuts",
-    "pauses",
-    "promotions",
-    "read replicas added",
-    "read replicas promoted",
-    "reads by read index",
-    "rebuilds",
-    "refused requests",
-    "refused starts",
-    "removals",
-    "removals while a disk hangs",
-    "relayed requests",
-    "requested transfers",
-    "restarts of voters",
-    "returning leaders",
-    "second instances refused",
-    "series of leader crashes",
-    "slow disks",
-    "slow peers",
-    "snapshots received",
-    "snapshots taken",
-    "snapshots within a second",
-    "splits",
-    "stalled disks",
-    "stuck wall clocks",
-    "torn writes",
-    "truncations",
-    "unknown outcomes",
-    "unmounted volumes",
-    "upgrades during faults",
-    "wall clock jumps",
-    "writes of closed sockets",
-    "wrong states",
-];
 
 /// The number of operations that each seed has to complete.
 const OPERATIONS: u64 = 1000;
@@ -333,6 +250,7 @@ impl World {
         if self.run_until(TIMEOUT_US, Self::is_formed) {
             return;
         }
+        self.trace.count("late formations");
 
         // A snapshot in tiny chunks on a lossy network may be outdated each time it arrives.
         self.rest_all(true);
@@ -513,166 +431,4 @@ fn run(seed: u64, verbose: bool) -> Outcome {
 
 fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap())
-}
-
-/// The number of seeds that run in parallel.
-fn threads() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from)
-}
-
-/// The results of many seeds together.
-#[derive(Default)]
-struct Totals {
-    virtual_us: u64,
-    counts: BTreeMap<&'static str, u64>,
-    failed: Vec<u64>,
-}
-
-impl Totals {
-    fn record(&mut self, seed: u64, outcome: Outcome) {
-        for (kind, number) in outcome.counts {
-            *self.counts.entry(kind).or_insert(0) += number;
-        }
-        self.virtual_us += outcome.virtual_us;
-        if outcome.failed {
-            println!("FAILED: {seed}");
-            self.failed.push(seed);
-        }
-    }
-}
-
-/// Runs many seeds on all cores. Returns the failed ones, and the number of events of each kind.
-fn run_all(first: u64, count: u64) -> (Vec<u64>, BTreeMap<&'static str, u64>) {
-    println!("seeds {first} to {}", first + count - 1);
-    let started_at = Instant::now();
-    let next = AtomicU64::new(first);
-    let totals = Mutex::new(Totals::default());
-
-    std::thread::scope(|scope| {
-        for _ in 0..threads() {
-            scope.spawn(|| {
-                loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= first + count {
-                        return;
-                    }
-                    let outcome = run(seed, false);
-                    totals.lock().unwrap().record(seed, outcome);
-                }
-            });
-        }
-    });
-
-    let Totals { virtual_us, counts, failed } = totals.into_inner().unwrap();
-    for (kind, number) in &counts {
-        println!("{number:>10} {kind}");
-    }
-    let took = started_at.elapsed().as_secs_f64();
-    let virtual_s = virtual_us / SECOND;
-    println!(
-        "{count} seeds, {virtual_s} virtual seconds in {took:.1} s: {:.0} a second, {:.0} seeds a \
-         minute",
-        virtual_s as f64 / took,
-        count as f64 * 60.0 / took,
-    );
-    (failed, counts)
-}
-
-#[test]
-fn every_check_passes_for_all_seeds() {
-    if let Some(seed) = setting("SEED") {
-        println!("seed {seed}");
-        let outcome = run(seed, setting("VERBOSE").is_some());
-        println!("{:?}, trace {:x}", outcome.counts, outcome.hash);
-        assert!(!outcome.failed, "the seed failed; repeat it: make sim SEED={seed} VERBOSE=1");
-        return;
-    }
-
-    let count = setting("SEEDS").unwrap_or(5);
-    let first = setting("FIRST").unwrap_or(UNLISTED_SEEDS + 1);
-    let (mut failed, counts) = run_all(first, count);
-    let shard_count = setting("SHARD_SEEDS").unwrap_or(count.div_ceil(10));
-    let (shard_failed, shard_counts) = run_all(SHARD_SEEDS + first, shard_count);
-    let (slow_failed, slow_counts) = run_all(SLOW_APPLY_SEEDS + first, count.div_ceil(10));
-    let load_count = setting("LOAD_SEEDS").unwrap_or(count.div_ceil(10));
-    let (load_failed, load_counts) = run_all(LOAD_SEEDS + first, load_count);
-    let bulk_count = setting("BULK_SEEDS").unwrap_or(count.div_ceil(10));
-    let (bulk_failed, _) = run_all(BULK_SEEDS + first, bulk_count);
-
-    failed.extend([slow_failed, shard_failed, load_failed, bulk_failed].concat());
-    if let Some(seed) = failed.iter().min() {
-        panic!("seeds {failed:?} failed; repeat the first one:\nmake sim SEED={seed} VERBOSE=1");
-    }
-
-    let has_pauses = count == 0 || slow_counts.contains_key("pauses within entries");
-    assert!(has_pauses, "no entry took several turns");
-
-    let mut missing: Vec<&str> = Vec::new();
-    if count >= MANY_SEEDS {
-        missing.extend(EVENT_KINDS.into_iter().filter(|kind| !counts.contains_key(kind)));
-    }
-    if shard_count >= 10 {
-        missing.extend(
-            shards::EVENT_KINDS.into_iter().filter(|kind| !shard_counts.contains_key(kind)),
-        );
-    }
-    if load_count >= 10 {
-        missing
-            .extend(load::EVENT_KINDS.into_iter().filter(|kind| !load_counts.contains_key(kind)));
-    }
-    assert!(missing.is_empty(), "never happened: {missing:?}");
-}
-
-/// Checks that a seed passes, and that its cluster needs more than the timeout to become healthy.
-fn assert_recovers_late(seed: u64) {
-    let outcome = run(seed, false);
-    assert!(!outcome.failed);
-    assert!(outcome.counts.contains_key("late recoveries"), "seed {seed} now recovers in time");
-}
-
-#[test]
-fn many_new_nodes_may_share_a_slow_disk_past_the_timeout() {
-    assert_recovers_late(1_798_840_629_252);
-}
-
-#[test]
-fn many_new_nodes_catch_up_once_their_connections_keep_the_order() {
-    assert_recovers_late(1_798_923_501_502);
-}
-
-/// An upgrade restarts all nodes of a shard before any of them has received log time again.
-#[test]
-fn no_key_expires_early_if_nodes_with_wrong_clocks_restart_during_an_election() {
-    let seed = 2_001_798_923_502_521;
-    let plan = World::new(seed, false).plan;
-    assert!(plan.wall_off_ms >= 10_000, "the wall clocks are right");
-    assert!(plan.ttl_tolerance_us().is_some(), "TTLs aren't checked");
-
-    let outcome = run(seed, false);
-    assert!(!outcome.failed);
-    assert!(outcome.counts.contains_key("crashes with an old clock note"));
-}
-
-#[test]
-fn a_cut_off_follower_does_not_fence_its_shard_because_of_another_shards_view() {
-    assert!(!run(2_001_798_577_700_048, false).failed);
-}
-
-#[test]
-fn a_cluster_may_form_late_if_the_snapshot_for_its_last_node_keeps_arriving() {
-    assert!(!run(2_001_798_610_000_125, false).failed);
-}
-
-#[test]
-fn a_snapshot_may_replace_the_longer_log_of_a_former_leader_just_before_a_crash() {
-    assert!(!run(2_001_798_755_131_584, false).failed);
-}
-
-#[test]
-fn a_seed_always_gives_the_same_run() {
-    for seed in [4711, SHARD_SEEDS + 4, LOAD_SEEDS + 3] {
-        println!("seed {seed}");
-        let hashes = [0, 1].map(|_| run(seed, false).hash);
-        assert_eq!(hashes[0], hashes[1], "two runs of one seed differ");
-    }
 }

@@ -1,13 +1,18 @@
 //! Checks that the simulator notices broken rules. Mutants are activated one at a time, and some
 //! check has to fail within a given number of seeds. Without a mutant, the same seeds pass.
 
-use std::collections::BTreeSet;
-use std::process::Command;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use raftcache::mutants::{ALL, Mutant, choose};
+use serde_json::Value;
 
 use super::plan::{SHARD_SEEDS, UNLISTED_SEEDS};
-use super::{run, setting, threads};
+use super::sweep::threads;
+use super::{run, setting};
 
 /// The mutants that the simulator notices, with the seed at which the search starts, and the number
 /// of seeds to try. The start is a seed that noticed the mutant when this list was written.
@@ -343,24 +348,68 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::ElectionRevivesMember, "replicas", "an_election_changes_the_state"),
 ];
 
-/// Whether these tests fail with this mutant, or without any.
-fn fails_elsewhere(mutant: Option<Mutant>, target: &str, names: &str) -> bool {
+/// Builds a test target with the hooks, and returns the path of its binary.
+fn build(target: &str) -> PathBuf {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.current_dir(env!("CARGO_MANIFEST_DIR"));
+
     // Cargo sets these for a test. If they were passed on, it would build `ring` again, whose build
     // script watches them, and all crates that use it.
-    let is_of_test = |name: &str| {
-        ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"].iter().any(|it| name.starts_with(it))
-    };
-    std::env::vars().filter(|(name, _)| is_of_test(name)).for_each(|it| _ = cargo.env_remove(it.0));
-    cargo.args(["test", "--locked", "--profile", "sim", "--features", "mutants"]);
+    for (name, _) in std::env::vars() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"].iter().any(|start| name.starts_with(start))
+        {
+            cargo.env_remove(name);
+        }
+    }
+
+    cargo.args(["test", "--locked", "--profile", "sim", "--features", "mutants", "--no-run"]);
+    cargo.arg("--message-format=json-render-diagnostics");
     cargo.args(if target == "lib" { vec!["--lib"] } else { vec!["--test", target] });
-    cargo.arg(names).env("RAFTCACHE_MUTANT", mutant.map_or("", Mutant::name));
-    let output = cargo.output().unwrap();
+    let output = cargo.stderr(Stdio::inherit()).output().unwrap();
+    assert!(output.status.success(), "{target} doesn't build");
+
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    let mut messages = stdout.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let test = messages.find(|message| message["profile"]["test"] == true).unwrap();
+    test["executable"].as_str().unwrap().into()
+}
+
+/// Whether these tests of a binary fail with this mutant, or without any.
+fn fails_elsewhere(mutant: Option<Mutant>, binary: &Path, names: &str) -> bool {
+    let mut tests = Command::new(binary);
+    tests.arg(names).env("RAFTCACHE_MUTANT", mutant.map_or("", Mutant::name));
+
+    // These choose the search for the other mutants, and would change the tests' own seeds.
+    tests.env_remove("FIRST").env_remove("SEEDS");
+    let output = tests.output().unwrap();
+
     let stdout = String::from_utf8_lossy(&output.stdout);
     let is_run = stdout.contains("test result: ") && !stdout.contains(" 0 passed; 0 failed");
-    assert!(is_run, "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(is_run, "no test ran for {names}: {}", String::from_utf8_lossy(&output.stderr));
     !output.status.success()
+}
+
+/// Returns the items for which a check is true. It runs on all cores.
+fn filter_in_parallel<T: Copy + Send + Sync>(
+    items: &[T],
+    check: impl Fn(T) -> bool + Sync,
+) -> Vec<T> {
+    let next = AtomicUsize::new(0);
+    let found = Mutex::new(Vec::new());
+    let work = || {
+        while let Some(&item) = items.get(next.fetch_add(1, Ordering::Relaxed)) {
+            if check(item) {
+                found.lock().unwrap().push(item);
+            }
+        }
+    };
+
+    std::thread::scope(|scope| {
+        for _ in 0..threads() {
+            scope.spawn(work);
+        }
+    });
+    found.into_inner().unwrap()
 }
 
 /// The first of these seeds that fails with this mutant, or without any.
@@ -392,19 +441,31 @@ fn only() -> Option<Mutant> {
     std::env::var("MUTANT").ok().map(|name| name.parse().unwrap())
 }
 
-/// `MUTANT=Name SEEDS=500` tries one mutant, from the first seed of its range on. It can also be
-/// one of `NOTICED_ELSEWHERE`.
+/// The mutants to try in the simulator, each with its first seed and its number of seeds.
+///
+/// `MUTANT=Name` chooses one. `FIRST=1000001 SEEDS=500` searches other seeds than the listed ones,
+/// and then the mutant may also be one of `NOTICED_ELSEWHERE`.
+fn searches() -> Vec<(Mutant, u64, u64)> {
+    let mut searches = NOTICED.to_vec();
+    if let Some(mutant) = only() {
+        searches.retain(|&(listed, ..)| listed == mutant);
+        if searches.is_empty() && setting("SEEDS").is_some() {
+            searches.push((mutant, UNLISTED_SEEDS + 1, 0));
+        }
+    }
+
+    for (_, first, count) in &mut searches {
+        let kind = if *first >= SHARD_SEEDS { SHARD_SEEDS } else { 0 };
+        *first = setting("FIRST").map_or(*first, |chosen| kind + chosen);
+        *count = setting("SEEDS").unwrap_or(*count);
+    }
+    searches
+}
+
 #[test]
 fn every_mutant_is_noticed() {
-    let all: Vec<_> = match only() {
-        Some(mutant) => {
-            let listed = NOTICED.iter().find(|it| it.0 == mutant).map_or(0, |it| it.1);
-            let range = [SHARD_SEEDS, UNLISTED_SEEDS].into_iter().find(|&start| listed >= start);
-            let first = range.unwrap_or(0) + 1;
-            vec![(mutant, first, setting("SEEDS").unwrap_or(400))]
-        }
-        None => NOTICED.to_vec(),
-    };
+    let all = searches();
+
     // The errors of failing seeds are expected here, so they are not printed.
     std::panic::set_hook(Box::new(|_| {}));
     let (mut survivors, mut noticed_at) = (Vec::new(), BTreeSet::new());
@@ -412,34 +473,39 @@ fn every_mutant_is_noticed() {
         let seeds: Vec<_> = (first..first + count).collect();
         match first_failed(Some(mutant), &seeds) {
             Some(seed) => {
-                println!("{seed:>5} {:<28} {}", mutant.name(), mutant.rule());
+                println!("{seed:>16} {:<28} {}", mutant.name(), mutant.rule());
                 noticed_at.insert(seed);
             }
             None => {
-                println!(" none {:<28} {}", mutant.name(), mutant.rule());
+                println!("{:>16} {:<28} {}", "none", mutant.name(), mutant.rule());
                 survivors.push(mutant.name());
             }
         }
     }
-    assert!(survivors.is_empty(), "mutants that were not noticed: {survivors:?}");
     let noticed_at: Vec<_> = noticed_at.into_iter().collect();
     let failed = first_failed(None, &noticed_at);
+
     let _ = std::panic::take_hook();
+    assert!(survivors.is_empty(), "mutants that were not noticed: {survivors:?}");
     assert_eq!(failed, None, "this seed also fails without a mutant");
 }
 
 #[test]
 fn every_mutant_noticed_elsewhere_makes_other_tests_fail() {
-    let is_meant = |it: &&(Mutant, _, _)| only().is_none_or(|mutant| mutant == it.0);
-    let all: Vec<_> = NOTICED_ELSEWHERE.iter().copied().filter(|it| is_meant(&it)).collect();
-    let places: BTreeSet<_> = all.iter().map(|&(_, target, names)| (target, names)).collect();
-    for (target, names) in places {
-        assert!(!fails_elsewhere(None, target, names), "{target} {names}: fails without a mutant");
-    }
-    let is_noticed = |&(mutant, target, names): &(Mutant, &str, &str)| {
-        println!("{target:>10} {:<28} {}", mutant.name(), mutant.rule());
-        fails_elsewhere(Some(mutant), target, names)
-    };
-    let survivors: Vec<_> = all.into_iter().filter(|it| !is_noticed(it)).collect();
+    let mut all = NOTICED_ELSEWHERE.to_vec();
+    all.retain(|&(mutant, ..)| only().is_none_or(|chosen| chosen == mutant));
+    let targets = BTreeSet::from_iter(all.iter().map(|&(_, target, _)| target));
+    let binaries = BTreeMap::from_iter(targets.into_iter().map(|target| (target, build(target))));
+
+    let places = BTreeSet::from_iter(all.iter().map(|&(_, target, names)| (target, names)));
+    let broken = filter_in_parallel(&Vec::from_iter(places), |(target, names)| {
+        fails_elsewhere(None, &binaries[target], names)
+    });
+    assert!(broken.is_empty(), "these tests fail without a mutant: {broken:?}");
+
+    let survivors = filter_in_parallel(&all, |(mutant, target, names)| {
+        println!("{target:>16} {:<28} {}", mutant.name(), mutant.rule());
+        !fails_elsewhere(Some(mutant), &binaries[target], names)
+    });
     assert!(survivors.is_empty(), "mutants that were not noticed: {survivors:?}");
 }

@@ -175,8 +175,8 @@ pub const LOAD_SEEDS: u64 = SLOW_APPLY_SEEDS / 2;
 /// From this seed on, up to the next kind, clients use half of what slow links and disks can carry.
 pub const BULK_SEEDS: u64 = LOAD_SEEDS / 2;
 
-/// The list of mutants names lower seeds than this, also among those with shards, so their plans stay
-/// as they are. All other runs of the simulator use higher ones.
+/// Below this seed, also among those with shards, links and disks carry any number of bytes in no
+/// time. The list of mutants names some of those seeds, so their plans stay as they are.
 pub const UNLISTED_SEEDS: u64 = 1_000_000;
 
 /// The plan of one seed.

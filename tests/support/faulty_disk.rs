@@ -305,13 +305,18 @@ impl FaultyDisk {
         for operation in &machine.history[..at] {
             state.apply(operation);
         }
+        Self::found_after(state, crash)
+    }
+
+    fn found_after(state: State, crash: Crash) -> Self {
         let machine = Machine::new(state.crash(crash));
         Self { machine: Arc::new(Mutex::new(machine)) }
     }
 
     /// The disk as it is found after a crash at this moment.
     pub fn crash(&self, crash: Crash) -> Self {
-        self.image(self.operations(), crash)
+        let state = self.machine().state.clone();
+        Self::found_after(state, crash)
     }
 
     /// Limits the size of all files together. `None` means no limit.

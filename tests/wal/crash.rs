@@ -16,6 +16,7 @@ use raftcache::raft::*;
 use raftcache::wal::{Config, Disk, DiskFile, SnapshotWriter, Wal};
 
 use crate::faulty_disk::{Crash, FaultyDisk};
+use crate::tiers::few_or_all;
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
 
@@ -145,9 +146,10 @@ impl Workload {
         self.idle();
     }
 
-    /// Crashes after every operation in every way. Then crashes during the recovery, too.
+    /// Crashes after every operation in every way. Then crashes during the recovery, too. The first
+    /// tier takes only some operations.
     fn crash_after_every_operation(&self) {
-        for at in 0..=self.disk.operations() {
+        for at in (0..=self.disk.operations()).step_by(few_or_all(11, 1)) {
             let kinds = [Crash::Lost, Crash::Kept, Crash::Killed, Crash::Torn(1), Crash::Torn(2)];
             for crash in kinds {
                 let image = self.disk.image(at, crash);
@@ -323,6 +325,7 @@ fn no_crash_during_compaction_loses_entries() {
 /// After any crash, the newest snapshot may turn out to be damaged. The previous one and the log
 /// since, or the whole log, must be enough to start.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn after_any_crash_one_snapshot_may_be_damaged() {
     let workload = compacted();
     for at in 0..=workload.disk.operations() {

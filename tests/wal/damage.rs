@@ -356,6 +356,7 @@ fn a_missing_last_segment_is_damage_also_if_a_crash_has_interrupted_its_start() 
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn closing_a_segment_at_the_start_replaces_a_destroyed_mark_and_not_the_only_good_one() {
     let (disk, mut wal) = four_batches();
     let before = disk.operations();
@@ -471,6 +472,7 @@ fn the_directory_of_another_node_is_refused() {
 /// Flips one bit of a journal with three segments, for every byte of the headers and a sample of
 /// the rest. Either the start is refused, or nothing but the very last batch may be missing.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_flipped_bit_is_refused_or_harmless() {
     let (disk, mut wal) = new_journal();
     for index in 1..=7 {

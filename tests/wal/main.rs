@@ -11,3 +11,5 @@ mod faulty_disk;
 #[path = "../support/properties.rs"]
 mod properties;
 mod rewind;
+#[path = "../support/tiers.rs"]
+mod tiers;

@@ -15,6 +15,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use crate::faulty_disk::{FaultyDisk, FaultyFile};
+use crate::tiers::few_or_all;
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
 
@@ -219,7 +220,7 @@ impl Workload {
 
 #[test]
 fn each_state_outside_a_gap_is_reached_by_its_index_and_its_time() {
-    for seed in 0..12 {
+    for seed in 0..few_or_all(2, 12) {
         let (workload, context) = (Workload::run(seed), format!("seed {seed}"));
         assert!(workload.disk.retired.list().unwrap().len() > 4, "{context}");
         for index in 1..=workload.log.len() {
@@ -247,7 +248,7 @@ fn a_rewind_does_not_stop_short_at_the_commit_index_or_at_the_end() {
 #[test]
 fn a_missing_or_damaged_file_gives_an_error_and_never_another_state() {
     let (mut reached, mut missed) = (0, 0);
-    for seed in 0..40 {
+    for seed in 0..few_or_all(4, 40) {
         let (mut workload, context) = (Workload::run(seed), format!("seed {seed}"));
         for _ in 0..3 {
             let files = workload.disk.files();

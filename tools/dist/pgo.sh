@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # pgo.sh TARGET: builds the binaries of the packages in TARGET/packaged, with profile-guided
-# optimization. Without the tools for that, they are a plain release build. The file BUILD beside
-# them says which. TARGET is cargo's directory.
+# optimization. Without the tools for that, they are a build of the profile `lto`. The file BUILD
+# beside them says which. TARGET is cargo's directory.
 #
 # A second run neither compiles nor trains, unless the sources, the commit or the training changed.
 set -euo pipefail
@@ -14,7 +14,7 @@ host=$("$rustc" -vV | sed -n 's/^host: //p')
 llvm=$("$rustc" -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
 libraries=$("$rustc" --print target-libdir)
 work=$target/pgo
-built=$work/$host/release
+built=$work/$host/lto
 profile=$work/cached.profdata
 
 # publish FOLDER NAME: copies the binaries to TARGET/packaged, and records the name of their build.
@@ -24,11 +24,11 @@ publish() {
     echo "$2" >"$target/packaged/BUILD"
 }
 
-# fall_back REASON: makes a plain release build, and exits.
+# fall_back REASON: makes a build without the training, and exits.
 fall_back() {
     echo "This build is not profile-guided, because $1" >&2
-    "${cargo[@]}" build --locked --release --bins --target-dir "$target"
-    publish "$target/release" release
+    "${cargo[@]}" build --locked --profile lto --bins --target-dir "$target"
+    publish "$target/lto" release
     exit
 }
 
@@ -55,7 +55,7 @@ cargo_with() {
 
     # The encoded form allows spaces in a path. --target keeps the flags from the build scripts.
     CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${flags[*]}") \
-        "${cargo[@]}" "$2" --locked --release --target "$host" --target-dir "$work" "${@:3}"
+        "${cargo[@]}" "$2" --locked --profile lto --target "$host" --target-dir "$work" "${@:3}"
 }
 
 train() {

@@ -41,18 +41,16 @@ check_windows() {
     trap stop_wine EXIT
     wrap_programs "$tools/../$target/release"
 
-    # Only the library's tests need optimised code. The profile dev builds several times as fast.
     step 'the unit tests under Wine'
     export CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER=wine
-    cargo test --locked --target $target --lib
-    cargo test --locked --profile dev --target $target --bin cachecli
+    cargo test --locked --target $target --lib --bin cachecli
 
     # These tests run on Linux, and their nodes under Wine. CI=true lets none of them be skipped.
     export TESTED_PROGRAMS=$tools/programs CI=true
     step 'the demo, kills and restarts, and a cluster of mixed systems under Wine'
     cargo test --locked --test smoke --test platforms -- --include-ignored --test-threads=1
     step 'the comparison with Redis under Wine'
-    cargo test --locked --test compatibility differential:: -- --test-threads=1
+    bash tools/test-some.sh --test compatibility differential:: -- --test-threads=1
 }
 
 for part in "$@"; do

@@ -136,6 +136,7 @@ fn with_large_pipeline(megabytes: usize) -> (Server, End) {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_pipeline_that_is_large_in_both_directions_is_served_up_to_the_limit_on_replies() {
     let (mut server, client) = with_large_pipeline(15);
     server.wait(JAM_TIMEOUT);
@@ -147,6 +148,7 @@ fn a_pipeline_that_is_large_in_both_directions_is_served_up_to_the_limit_on_repl
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_slow_reader_gets_all_replies_to_a_pipeline_beyond_that_limit() {
     let (mut server, client) = with_large_pipeline(30);
     let mut replies = String::new();

@@ -174,6 +174,7 @@ fn only_the_first_step_of_a_request_needs_no_turn() {
 /// A HEAD request makes a document of which only the length is sent. Without counting that, such
 /// requests could keep the event loop busy for seconds.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn encoding_without_sending_uses_up_the_budget() {
     let mut server = leader(1, 16 << 20);
     server.host.now = None;
@@ -224,6 +225,7 @@ fn a_pipeline_continues_behind_a_full_socket_when_the_budget_is_renewed() {
 
 /// Such a client would wait for the node to read, and the node for the client, until a timeout.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_client_may_send_its_whole_pipeline_before_it_reads() {
     let limits = ClientLimits { buffers_total_bytes: 64 << 20, ..Default::default() };
     let large = format!("SET k {}\r\n", "v".repeat(100));

@@ -100,6 +100,7 @@ fn a_paused_client_goes_on_as_soon_as_another_front_end_has_made_room() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn front_ends_that_visit_each_other_at_once_do_not_deadlock() {
     let servers: [Server; 3] = Server::several(ClientLimits::default());
     thread::scope(|scope| {

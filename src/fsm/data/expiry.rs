@@ -113,6 +113,7 @@ mod tests {
 
     use super::*;
     use crate::fsm::data::hasher::Hasher;
+    use crate::tiers::few_or_all;
 
     fn due(deadline_ms: u64, name: u64) -> ExpiryEntry {
         ExpiryEntry { deadline_ms, key_hash: Hasher::default().key_hash(&name.to_le_bytes()) }
@@ -125,7 +126,7 @@ mod tests {
 
     #[test]
     fn it_behaves_like_a_sorted_list() {
-        for seed in 0..20 {
+        for seed in 0..few_or_all(1, 20) {
             let mut rng = SmallRng::seed_from_u64(seed);
             let mut expiry = ExpiryIndex::default();
             let mut naive: Vec<ExpiryEntry> = Vec::new();

@@ -500,6 +500,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
     fn items_keep_their_contents_when_they_are_moved() {
         let mut moved = 0;
         for seed in 0..8 {
@@ -538,6 +539,7 @@ mod tests {
     /// Memory shrinks when random keys are deleted, and stays small when values change their
     /// lengths.
     #[test]
+    #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
     fn memory_shrinks_with_the_data() {
         let mut table = Table::default();
         let mut rng = SmallRng::seed_from_u64(1);

@@ -52,6 +52,7 @@ pub fn any_command(rng: &mut SmallRng) -> Option<Command> {
 /// One node applies each entry at once. The other makes jobs of most calls, takes snapshots all the
 /// time, and continues from each of them.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn random_calls_never_panic_and_neither_jobs_nor_snapshots_change_a_result() {
     let mut succeeded = BTreeSet::new();
     for seed in 0..std::env::var("SEEDS").map_or(12, |count| count.parse().unwrap()) {

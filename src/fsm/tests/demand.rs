@@ -98,6 +98,7 @@ impl std::fmt::Display for Shown<'_> {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn no_transaction_uses_more_than_its_bounds_and_its_dry_run_has_its_reply() {
     let mut bounded = 0;
     for seed in 0..std::env::var("SEEDS").map_or(6, |count| count.parse().unwrap()) {
@@ -176,6 +177,7 @@ fn cost_of(forecast: &mut Forecast, node: &Node, commands: Vec<Command>) -> Cost
 
 /// Each of the collections is larger than any reply may be.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn ordinary_transactions_on_large_keys_need_no_dry_run() {
     let mut node = node();
     let job = "j".repeat(1000);

@@ -164,6 +164,7 @@ fn with_expiring_key(at_ms: u64) -> (String, Node) {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn values_have_a_maximum_length() {
     let full = "v".repeat(GROWN_VALUE_BYTES);
     let mut node = Node::new();

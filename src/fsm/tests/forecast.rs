@@ -51,6 +51,7 @@ fn sizes(fsm: &Fsm) -> Vec<u64> {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn no_write_adds_more_than_its_bound_whatever_is_pending() {
     for seed in 0..std::env::var("SEEDS").map_or(8, |count| count.parse().unwrap()) {
         let rng = &mut SmallRng::seed_from_u64(seed);

@@ -58,6 +58,7 @@ fn a_command_on_many_keys_does_what_the_single_commands_do() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_command_on_many_keys_is_limited_and_not_nested() {
     let check = |commands| Node::new().fsm.check(&Batch::all(commands));
     let of = |verb, args: &[String]| Command::Many(many(verb, args));
@@ -119,6 +120,7 @@ fn lists_in_a_transaction_do_what_they_do_one_after_the_other() {
 
 /// The values that the batch takes out would be lost with its reply.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_batch_whose_reply_is_too_large_changes_nothing() {
     let mut node = node_of_format_2();
     let value = "v".repeat(10 << 20);
@@ -164,6 +166,7 @@ fn a_scan_counts_the_same_whatever_it_finds() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn answers_are_never_larger_than_was_foreseen() {
     let sizes: Vec<usize> = (0..1 << 22).collect();
     for seed in 0..20 {

@@ -224,6 +224,7 @@ fn the_estimate_covers_copies_of_copies() {
 /// This limit also applies to what a leader of an older version has proposed. Without the limit,
 /// every node could need minutes for an entry, and again at each start.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn an_entry_may_do_a_limited_amount_of_work() {
     let mut node = Node::new();
     node.run(1, set("a", &"v".repeat(1 << 20), Expiry::Never));

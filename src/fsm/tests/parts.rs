@@ -6,6 +6,7 @@ use super::random::{Generator, small_window};
 use super::*;
 use crate::request::many::{Many, Verb};
 use crate::request::{DATABASES, Guard, Test};
+use crate::tiers::few_or_all;
 
 /// What nodes compare, and what the leader admits writes by.
 pub fn summary(fsm: &Fsm) -> [u64; 4] {
@@ -32,7 +33,7 @@ pub fn proposal(batch: Batch) -> Proposal {
 
 #[test]
 fn pauses_change_neither_replies_nor_the_state() {
-    for seed in 0..40 {
+    for seed in 0..few_or_all(6, 40) {
         let mut generator = Generator::new(seed);
         let mut whole = Fsm::new(small_window());
         let mut paused = Fsm::new(small_window());
@@ -61,6 +62,7 @@ fn guards_and_tests_are_not_checked_again_after_a_pause() {
 
 /// Otherwise a command would fail on a node that pauses rarely, and succeed on the others.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_limits_of_an_entry_count_over_all_its_parts() {
     let append = Command::Append { key: key("a"), value: "x".into() };
     for command in [append.clone(), Command::Get(key("a"))] {

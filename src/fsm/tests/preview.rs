@@ -6,6 +6,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use super::calls::{any_command, node};
 use super::*;
 use crate::fsm::speculative::preview::{Delay, SpeculativeState};
+use crate::tiers::few_or_all;
 
 /// Applies a part of the next entry.
 pub fn apply_some(fsm: &mut Fsm, log: &[Proposal], rng: &mut SmallRng) {
@@ -34,7 +35,8 @@ fn visible(command: &Command, answer: Answer) -> Answer {
 #[test]
 fn each_speculative_command_has_the_answer_and_the_effect_that_it_has_when_applied() {
     let mut ahead = 0;
-    for seed in 0..std::env::var("SEEDS").map_or(12, |count| count.parse().unwrap()) {
+    for seed in 0..std::env::var("SEEDS").map_or(few_or_all(1, 12), |count| count.parse().unwrap())
+    {
         let rng = &mut SmallRng::seed_from_u64(seed);
         let mut plain = node();
         let mut leader = node().fsm;

@@ -6,6 +6,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use super::oracle::Oracle;
 use super::*;
 use crate::request::{Guard, Only, Test};
+use crate::tiers::few_or_all;
 
 /// Makes random proposals with a few keys, so that many commands use the same key.
 pub struct Generator {
@@ -260,7 +261,7 @@ pub fn small_window() -> Limits {
 
 #[test]
 fn every_reply_equals_that_of_the_oracle() {
-    for seed in 0..60 {
+    for seed in 0..few_or_all(3, 60) {
         let mut generator = Generator::new(seed);
         let mut fsm = Fsm::new(small_window());
         let mut oracle = Oracle::new(16);
@@ -303,7 +304,7 @@ fn every_reply_equals_that_of_the_oracle() {
 /// none of this. Both must have the same state after every entry.
 #[test]
 fn snapshots_and_freeing_memory_do_not_change_the_state() {
-    for seed in 0..40 {
+    for seed in 0..few_or_all(2, 40) {
         let mut generator = Generator::new(seed);
         let limits = small_window();
         let mut plain = Fsm::new(limits.clone());

@@ -53,6 +53,7 @@ fn delete(node: &mut Node, number: usize) {
 /// Hundreds of keys come or go between two steps, so the leaves of the common slot are split and
 /// merged many times. Sometimes a snapshot is begun, which prevents leaves from being merged.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_key_that_stays_is_returned_once() {
     const STAY: usize = 50;
     const ALL: usize = 3000;
@@ -102,6 +103,7 @@ fn a_key_that_stays_is_returned_once() {
 /// The number of leaves changes in the middle of a scan. The numbers include powers of two, at
 /// which all leaves have been split equally often, and others.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_scan_continues_after_the_number_of_leaves_changed() {
     let names: Vec<String> = (0..20 * LEAF_KEYS).map(|number| format!("{{t}}{number}")).collect();
     // These keys are so few that they end up in one leaf when all others are deleted.
@@ -143,6 +145,7 @@ fn a_scan_continues_after_the_number_of_leaves_changed() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn every_cursor_is_valid() {
     let mut node = Node::new();
     for number in 0..3000 {

@@ -7,6 +7,7 @@ use super::random::{Generator, assert_same, small_window};
 use super::*;
 use crate::fsm::data::slots::LEAF_KEYS;
 use crate::fsm::data::walk::Walk;
+use crate::tiers::few_or_all;
 
 /// The memory that only the current snapshot keeps.
 fn retained_bytes(fsm: &Fsm) -> u64 {
@@ -17,7 +18,7 @@ fn retained_bytes(fsm: &Fsm) -> u64 {
 /// entries to the result.
 #[test]
 fn a_snapshot_during_writes_has_the_state_at_its_beginning() {
-    for seed in 0..60 {
+    for seed in 0..few_or_all(4, 60) {
         let mut generator = Generator::new(seed);
         let mut node = Node::with(small_window());
         let mut oracle = Oracle::new(16);
@@ -98,6 +99,7 @@ fn a_single_slot_is_split_into_pieces() {
 /// Leaves are merged when keys are deleted. If a visited leaf were merged with one that is not
 /// visited yet, the snapshot would lose keys. This is tested with different numbers of leaves.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn merging_leaves_during_a_snapshot_loses_no_keys() {
     let name = |i: usize| format!("{{tag}}{i}");
     for before in (0..300).step_by(3) {

@@ -23,6 +23,7 @@ fn check(node: &mut Node, stamp_ms: u64, batch: Batch) -> bool {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn random_calls_without_effect_get_the_reply_of_their_entry() {
     let rng = &mut SmallRng::seed_from_u64(1);
     let mut node = node();

@@ -544,12 +544,14 @@ mod tests {
     /// Measures how many of a thousand look-ups find their key, with an exact order and with each
     /// policy.
     #[test]
+    #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
     fn policies_find_as_many_keys_as_an_exact_lru_order() {
         compare_with_exact_order(|rank| format!("key{rank:05}"));
     }
 
     /// Keys with one hash tag are neighbours, so a leaf may have only busy keys, or only idle ones.
     #[test]
+    #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
     fn hash_tags_lower_no_hit_rate() {
         compare_with_exact_order(|rank| format!("{{{:02}}}{:04}", rank / 500, rank % 500));
     }
@@ -599,6 +601,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
     fn a_victim_is_found_although_followers_of_an_old_format_have_read_every_key() {
         let mut cache = Cache {
             fsm: Fsm::new(Limits::default()),

@@ -24,6 +24,7 @@ fn random_calls(lua: &Lua, kind: &str, seed: u32) -> Vec<Vec<u8>> {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn replacements_behave_like_the_originals() {
     for (kind, seed) in (1..8).map(|seed| ("string", seed)).chain([("table", 1)]) {
         let ours = random_calls(&interpreter(u64::MAX), kind, seed);

@@ -16,6 +16,7 @@ mod tests {
     use crate::raft::{ClusterId, NodeId};
     use crate::request::Request;
     use crate::request::shards::{Change, Map, Order, SLOTS, Shard, Slots};
+    use crate::tiers::few_or_all;
 
     fn ring(rng: &mut SmallRng) -> KeyRing {
         let keys = vec![NodeKey(rng.random())];
@@ -220,7 +221,9 @@ mod tests {
         let seconds = number("FUZZ_SECONDS");
         let until = Instant::now() + Duration::from_secs(seconds);
 
-        for seed in (first..).take_while(|seed| seed - first < 1000 || Instant::now() < until) {
+        for seed in (first..)
+            .take_while(|seed| seed - first < few_or_all(100, 1000) || Instant::now() < until)
+        {
             let parts = [plain_messages, proofs_and_steps, key_changes, tunnel_frames];
             let run = || parts.map(|part| part(&mut SmallRng::seed_from_u64(seed)));
             assert!(

@@ -681,6 +681,7 @@ fn a_limit_that_is_met_while_queueing_cancels_the_transaction() {
 
 /// The memory of a queued command is far more than its arguments, but only those count for the limit.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_longest_transaction_fits_and_counts_its_allocations() {
     let mut codec = codec();
     reply_of(&mut codec, &["MULTI"]);

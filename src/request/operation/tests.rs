@@ -89,6 +89,7 @@ fn the_size_of_an_answer_does_not_change() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn values_are_limited_in_depth_and_length() {
     let deep = |levels| (1..levels).fold(Value::Null, |inner, _| Value::List(vec![inner]));
     let long = |parts: usize| Value::List(vec![Value::Null; parts - 1]);

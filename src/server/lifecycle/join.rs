@@ -374,6 +374,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
     fn a_member_asks_again_when_it_loses_its_leader() {
         run(async {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -318,6 +318,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
     fn random_patterns_match_as_in_the_simple_matcher() {
         let mut rng = SmallRng::seed_from_u64(1);
         let mut generate = |from: &[u8], most: usize| -> Vec<u8> {

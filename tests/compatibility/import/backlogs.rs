@@ -128,7 +128,7 @@ fn before_format_5_no_step_can_exceed_a_limit_by_what_it_merges() {
 }
 
 #[test]
-#[ignore = "needs version 0.4: run `make upgrades RELEASE=eec5430d`"]
+#[ignore = "needs version 0.4: run `make upgrades RELEASE=0.4`"]
 fn backlogs_arrive_at_leaders_of_version_0_4() {
     let released = std::env::var_os("RELEASED").expect("`make upgrades` sets RELEASED");
     for count in [1, 2] {

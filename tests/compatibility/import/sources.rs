@@ -60,10 +60,11 @@ fn a_source_that_asks_for_a_client_certificate_gets_one() {
     if !has_many_loopback_addresses() {
         return skip("this test needs two loopback addresses");
     }
-    let (cluster, address, _) = node(&[]);
-    let file = |name: &str| cluster.dir.path().join(name).display().to_string();
+    let (mut cluster, address, _) = node(&[]);
     // A node that isn't started leaves its port free.
-    let secure = address.replace(":3001", ":3002");
+    let unstarted = cluster.add();
+    let secure = cluster.nodes[unstarted].address.clone();
+    let file = |name: &str| cluster.dir.path().join(name).display().to_string();
     let (host, port) = secure.split_once(':').unwrap();
     let mut cert = cachecli_command();
     cert.args(["cert", &format!("redis={host}"), "--dir", &file("")]);

@@ -60,6 +60,7 @@ macro_rules! reexports {
 mod added_in_0_3;
 mod added_in_0_4;
 mod added_in_0_5;
+mod added_in_0_6;
 mod binary;
 mod client;
 mod request;

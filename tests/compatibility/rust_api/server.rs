@@ -91,8 +91,6 @@ functions! {
     ServerConfig::try_from(Flags) -> Result<ServerConfig, String>;
     StartError::from(io::Error) -> StartError;
     StartError::from(WalError) -> StartError;
-    server::Settings::try_from(Flags) -> Result<server::Settings, String>;
-    server::run_with(server::Settings) -> Result<(), StartError>;
     server::run(ServerConfig) -> Result<(), StartError>;
 }
 

@@ -517,7 +517,7 @@ fn a_cluster_that_panics_in_the_middle_of_a_batch_comes_back_with_all_acknowledg
 #[test]
 fn the_directories_of_all_releases_are_rewound_and_their_backups_imported() {
     let cluster = Cluster::one(&[]);
-    for (name, has_backup) in [("d5b30b7", false), ("a436f22", true), ("f89a6c44", true)] {
+    for (name, has_backup) in [("0.1", false), ("0.2", true), ("0.3", true)] {
         let archive =
             format!("{}/tests/replicas/released-{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
         shell(&cluster, &format!("mkdir {name} && tar -C {name} -xf '{archive}'"), 0);
@@ -545,7 +545,7 @@ fn the_directories_of_all_releases_are_rewound_and_their_backups_imported() {
 fn the_history_of_version_0_4_reaches_to_before_its_flushall() {
     let cluster = Cluster::one(&[]);
     let root = env!("CARGO_MANIFEST_DIR");
-    shell(&cluster, &format!("tar -xf {root}/tests/replicas/released-f5051f0-shards.tar.gz"), 0);
+    shell(&cluster, &format!("tar -xf {root}/tests/replicas/released-0.4-shards.tar.gz"), 0);
     let flush = find(&cluster, "n1", "--command flushall");
     let index = field(&flush, 0);
     let rewind = format!("cached rewind --data-dir n1 --before {index}");
@@ -556,12 +556,12 @@ fn the_history_of_version_0_4_reaches_to_before_its_flushall() {
 
 #[test]
 fn the_history_of_version_0_5_is_rewound_into_a_bundle_and_to_before_its_flushall() {
-    assert_rewinds_into_a_bundle_and_to_before_the_flushall("e376d82-shards");
+    assert_rewinds_into_a_bundle_and_to_before_the_flushall("0.5-shards");
 }
 
 #[test]
 fn the_history_of_version_0_6_is_rewound_into_a_bundle_and_to_before_its_flushall() {
-    assert_rewinds_into_a_bundle_and_to_before_the_flushall("7f1fee3-shards");
+    assert_rewinds_into_a_bundle_and_to_before_the_flushall("0.6-shards");
 }
 
 /// The keys `flushed:0` to `flushed:24` were written in one pipeline, before a FLUSHALL.

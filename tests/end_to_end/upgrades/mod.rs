@@ -1,16 +1,18 @@
 //! Runs this version beside a release, which `make upgrades` builds from the history of the
 //! repository. Without that binary, these tests are ignored. Each release has a module that is
-//! named after its commit. The releases since 0.3 share the scenarios in `one_cluster` and
-//! `shards`.
+//! named after its version. The releases since 0.3 share the scenarios in `one_cluster`, `shards`
+//! and `verdicts`.
 
 mod application;
-mod from_59781395;
-mod from_a436f22;
-mod from_d5b30b7;
-mod from_eec5430d;
-mod from_f89a6c44;
+mod from_0_1;
+mod from_0_2;
+mod from_0_3;
+mod from_0_4;
+mod from_0_5;
+mod from_0_6;
 mod one_cluster;
 mod shards;
+mod verdicts;
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;

@@ -23,8 +23,7 @@ from s3 import start_s3
 
 DIST = ROOT / "tools/dist"
 IMAGE = dict(re.findall(r"^([A-Z]+) (.*)", (DIST / "Containerfile").read_text(), re.MULTILINE))
-RELEASE = "59781395"
-# Helm would take the commit alone for a number.
+RELEASE, RELEASE_COMMIT = (ROOT / "tools/releases.txt").read_text().splitlines()[-1].split()
 RELEASED_IMAGE = f"raftcache:{RELEASE}"
 
 
@@ -38,7 +37,7 @@ def render(*values: str, chart: Path = DIST / "chart", release: str = "cache") -
 
 def released_chart() -> Path:
     """Unpacks the chart of the last release into the current directory."""
-    run("sh", "-c", f"git -C {DIST} archive {RELEASE} chart | tar -x")
+    run("sh", "-c", f"git -C {DIST} archive {RELEASE_COMMIT} chart | tar -x")
     return Path("chart")
 
 

@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 TARGET=$(realpath "${CARGO_TARGET_DIR:-target}")
-export TARGET PATH=$TARGET/debug:$TARGET/servers/helm/bin:$PATH:$TARGET/linters/python/bin
+export TARGET PATH=$TARGET/sim:$TARGET/servers/helm/bin:$PATH:$TARGET/linters/python/bin
 
 for name in "${@:?name a check}"; do
     if [[ $name == clients ]]; then

@@ -43,7 +43,7 @@ END
 prepare_systemd() {
     cp "$target"/dist/raftcache_*.deb "$job/new.deb"
     mkdir "$work/release"
-    git archive "$RELEASE" | tar -xC "$work/release"
+    git archive "$RELEASE_COMMIT" | tar -xC "$work/release"
     SOURCE_DATE_EPOCH=0 bash "$work/release/tools/dist/build.sh" "$RELEASED" "$work/release/built" >/dev/null
     cp "$work"/release/built/*.deb "$job/old.deb"
     cp "$target/servers/rclone/bin/rclone" "$job/s3-server"

@@ -55,6 +55,7 @@ impl World {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_burst_on_slow_links_is_sent_once() {
     let (mut world, _) = three(SLOW_LINKS, |plan| plan.read_replicas = 1);
     let term = world.term();
@@ -67,6 +68,7 @@ fn a_burst_on_slow_links_is_sent_once() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_value_of_16_mib_at_16_mbit_causes_no_election_and_no_copy() {
     let (mut world, _) = three(Rates { link: 2_000_000, ..FAST }, |plan| {
         plan.disk_lag_bytes = 64 << 20;
@@ -84,6 +86,7 @@ fn a_value_of_16_mib_at_16_mbit_causes_no_election_and_no_copy() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn followers_that_drop_whole_windows_get_them_again_and_keep_their_leader() {
     for start in [Start::staying_in(Format::NEWEST), Start::upgraded_from(Format::V5)] {
         let (mut world, [leader, one, another]) = three(FAST, |plan| {
@@ -125,6 +128,7 @@ fn a_leader_whose_entries_are_lost_gives_way() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_voter_that_waits_for_a_snapshot_keeps_no_such_leader_in_office() {
     let (mut world, [leader, _, behind]) = three(FAST, |_| {});
     let node = world.machines[behind].process.as_ref().unwrap().node();
@@ -160,6 +164,7 @@ fn a_leader_whose_entries_are_lost_stays_if_no_other_could_be_elected() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_leader_that_is_elected_again_waits_longer_each_time() {
     let (mut world, [leader, one, another]) = three(FAST, |_| {});
     let term = world.term();
@@ -204,6 +209,7 @@ fn share_of_join(snapshot_log_bytes: u64, leader_sync_us: u64) -> u64 {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_snapshot_fills_a_link_with_a_long_round_trip() {
     let share = share_of_join(1 << 20, 100);
     assert!(share >= 90, "{share} %");
@@ -211,6 +217,7 @@ fn a_snapshot_fills_a_link_with_a_long_round_trip() {
 
 /// Each read of the journal waits for a sync.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_member_gets_more_than_one_append_from_the_journal_for_each_sync() {
     let share = share_of_join(1 << 30, 200 * MS);
     assert!(share >= 40, "{share} %");

@@ -26,6 +26,7 @@ fn number(value: i64) -> Vec<Answer> {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_write_that_a_read_has_missed_after_unknown_never_takes_effect() {
     let key = key_in_last_slot();
     for write in [call(&format!("RPUSH {key} 1")), script(PUSH, &[&key])] {
@@ -58,6 +59,7 @@ fn a_script_that_arrives_after_its_table_is_sealed_has_no_effect() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_write_of_a_session_that_a_read_has_missed_never_takes_effect() {
     let mut world = World::balanced(2);
     let session = world.open_session();
@@ -79,6 +81,7 @@ fn a_write_of_a_session_that_a_read_has_missed_never_takes_effect() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_write_of_a_session_does_not_follow_a_seal_that_is_not_applied_yet() {
     let mut world = World::balanced(2);
     let session = world.open_session();
@@ -152,6 +155,7 @@ fn counted(value: i64) -> Reply {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_session_survives_an_upgrade_and_follows_its_slot() {
     for start in [Start::staying_in(Format::NEWEST), Start::upgraded_from(Format::V5)] {
         let mut world = World::unlinked_from(start, 2);
@@ -175,6 +179,7 @@ fn a_session_survives_an_upgrade_and_follows_its_slot() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_relinked_shard_takes_no_earlier_session() {
     for disaster in [Disaster::Restored, Disaster::RolledBack] {
         for victim in [0, 1] {
@@ -196,6 +201,7 @@ fn a_relinked_shard_takes_no_earlier_session() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_first_shard_that_was_rolled_back_skips_the_ids_of_lost_sessions() {
     let mut world = World::balanced(2);
     let copy = world.copy_disks(0);

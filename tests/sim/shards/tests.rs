@@ -78,6 +78,7 @@ impl World {
 
 /// Otherwise a shard would refuse a command that it can execute in its older form.
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn commands_are_planned_for_the_oldest_format_among_the_shards() {
     for oldest in [Format::V3, Format::V4, Format::V5] {
         let mut world = World::unlinked_from(Start::upgraded_from(oldest), 2);
@@ -152,6 +153,7 @@ fn a_write_that_an_aborted_move_refuses_is_not_seen_by_a_script_or_repeated_out_
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_write_from_before_the_shards_is_not_overtaken_while_its_slot_leaves_and_comes_back() {
     let mut world = World::unlinked(2);
     world.enter(0);
@@ -185,6 +187,7 @@ fn a_write_from_before_the_shards_is_not_overtaken_while_its_slot_leaves_and_com
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_shard_that_was_rolled_back_serves_no_slot_that_has_come_or_gone_since() {
     for victim in [0, 1] {
         World::with_spares(2, 1).strike(Disaster::RolledBack, victim, Some(2));
@@ -193,6 +196,7 @@ fn a_shard_that_was_rolled_back_serves_no_slot_that_has_come_or_gone_since() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_shard_that_was_replaced_stops_serving_when_it_comes_back() {
     for victim in [0, 1] {
         let mut world = World::with_spares(2, 1);
@@ -203,6 +207,29 @@ fn a_shard_that_was_replaced_stops_serving_when_it_comes_back() {
         world.check_owners();
         assert!(!world.shards.serves(2) && world.shards.serves(1));
     }
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_cut_off_follower_does_not_fence_its_shard_because_of_another_shards_view() {
+    let mut world = World::with_spares(2, 1);
+
+    // The follower's requests still reach its leader, but no entry reaches the follower.
+    world.enter(1);
+    let leader = world.leader().unwrap();
+    let follower = (leader + 1) % 3;
+    world.blocked.insert((leader, follower));
+    world.shards.wanted.insert(2);
+    world.reshard();
+    world.wait_for_balance();
+    world.pass(10 * SECOND);
+
+    world.enter(1);
+    let process = world.machines[follower].process.as_ref().unwrap();
+    let stale = process.router.group().fsm().standing().unwrap();
+    let view = world.shards.committed[&0].1.testimony_on(stale.id);
+    assert!(stale.doubt_after(&view).is_some(), "the view doesn't contradict the follower");
+    assert!(!world.invariants.logs.is_fenced);
 }
 
 #[test]
@@ -219,6 +246,7 @@ fn a_shard_refuses_a_newer_map_that_has_forgotten_moves() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_hold_stops_a_move_that_was_already_chosen_and_ends_by_itself() {
     let mut world = World::balanced(2);
     world.insist(1, Order::Hold(7, true));
@@ -238,6 +266,7 @@ fn a_hold_stops_a_move_that_was_already_chosen_and_ends_by_itself() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn an_outage_of_the_target_is_not_added_to_expiry_times() {
     const TTL_MS: u64 = 60_000;
     let mut world = World::balanced(2);
@@ -276,6 +305,7 @@ fn an_outage_of_the_target_is_not_added_to_expiry_times() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn writes_whose_tunnel_breaks_take_effect_once_and_have_their_replies() {
     for by in [By::Command, By::Script] {
         increment_through_breaking_tunnels(by);

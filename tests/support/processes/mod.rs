@@ -1,8 +1,8 @@
 //! Clusters of real processes.
 //!
-//! Each cluster has its own loopback address, `127.x.y.z`, and each of its nodes has fixed ports
-//! there. So a restarted node has its old address, and clusters of different tests can't connect to
-//! each other. macOS has only `127.0.0.1`, so there each running cluster has its own ports instead.
+//! Each cluster has its own loopback address, `127.x.y.z`, and ports that were free at its start.
+//! So a restarted node has its old address, and clusters of different tests can't connect to each
+//! other. macOS has only `127.0.0.1`, so there only the ports keep the running clusters apart.
 //!
 //! Only [`CLUSTERS_AT_ONCE`] clusters run at a time. Each locks one of as many files in the system's
 //! temporary directory, which all test binaries share.
@@ -17,7 +17,7 @@
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
@@ -33,6 +33,7 @@ use raftcache::raft::{ClusterId, Member, NodeId};
 use raftcache::request::{Key, MemberInfo, RoleName, Status};
 use raftcache::storage::{self, Founding};
 use raftcache::wal::{self, Identity, StdDisk};
+use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
@@ -54,6 +55,9 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 /// Number of clusters that may run at a time. They mostly wait for timeouts, but all share one disk.
 const CLUSTERS_AT_ONCE: usize = 4;
+
+/// Maximum number of nodes in a cluster, each of which has one port of each kind.
+const PORTS_PER_CLUSTER: usize = 50;
 
 /// Number of clusters that this process has started.
 static CLUSTERS: AtomicU32 = AtomicU32::new(0);
@@ -428,11 +432,8 @@ impl Cluster {
     /// Creates a cluster without nodes. Each node will get these flags.
     pub fn empty(flags: &[&str]) -> Self {
         let (permit, lock) = wait_for_permit();
-        // These ports avoid those of `make cluster`, and keep the first digit that tests replace.
-        let (host, port_offset) = match has_many_loopback_addresses() {
-            true => (own_host(), 0),
-            false => ("127.0.0.1".to_owned(), 500 + 50 * permit),
-        };
+        let host = if has_many_loopback_addresses() { own_host() } else { "127.0.0.1".to_owned() };
+        let port_offset = free_port_offset(&host, permit);
 
         Self {
             nodes: Vec::new(),
@@ -670,6 +671,30 @@ fn wait_for_permit() -> (usize, File) {
         }
         thread::sleep(LOOK_AGAIN);
     }
+}
+
+/// Returns the number to add to the usual ports, so that those of a cluster are free. A listener on
+/// `0.0.0.0` takes its port at every loopback address.
+///
+/// Clusters with different permits get different ports. These avoid the ports of `make cluster`, and
+/// keep their first digit, which tests replace.
+fn free_port_offset(host: &str, permit: usize) -> usize {
+    let is_free = |port: usize| {
+        let address: SocketAddr = format!("{host}:{port}").parse().expect("an address");
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
+        // A node does the same. This socket doesn't listen, so a copy of it in a child that another
+        // test is starting doesn't take the port from the node.
+        socket.set_reuse_address(cfg!(unix)).expect("the socket is open");
+        socket.bind(&address.into()).is_ok()
+    };
+    let has_free_ports = |&offset: &usize| {
+        let mut numbers = offset..offset + PORTS_PER_CLUSTER;
+        numbers.all(|number| is_free(3001 + number) && is_free(4001 + number))
+    };
+
+    let first = 100 + PORTS_PER_CLUSTER * permit;
+    let mut offsets = (first..950).step_by(PORTS_PER_CLUSTER * CLUSTERS_AT_ONCE);
+    offsets.find(has_free_ports).expect("free ports between 3100 and 5000")
 }
 
 /// Whether the system accepts all addresses of `127.0.0.0/8`. `ONE_LOOPBACK=1` pretends that it doesn't.

@@ -9,6 +9,7 @@ use rand::{RngExt, SeedableRng};
 use super::{BACKUP, address, answer, own, standing};
 use crate::lifecycle::decision::*;
 use crate::protocol::peer::Stage;
+use crate::tiers::few_or_all;
 
 /// A data directory. `key` is the cluster whose node key it has.
 #[derive(Clone, Default)]
@@ -312,12 +313,15 @@ fn with_seeds<T>(count: u64, play: fn(u64) -> T) -> Vec<T> {
     let first = std::env::var("FUZZ_SEED").map_or(0, |seed| seed.parse::<u64>().unwrap());
     let play = |seed| {
         let played = std::panic::catch_unwind(|| play(seed));
-        played.unwrap_or_else(|_| panic!("FUZZ_SEED={seed} cargo test --lib bootstraps_two"))
+        played.unwrap_or_else(|_| {
+            panic!("FUZZ_SEED={seed} cargo test --profile sim --lib bootstraps_two")
+        })
     };
     (first..first + count).map(play).collect()
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn no_order_of_starts_kills_and_answers_bootstraps_two_clusters() {
     let repeated =
         with_seeds(500, play).into_iter().filter(|&bootstrapped| bootstrapped > 1).count();
@@ -326,5 +330,5 @@ fn no_order_of_starts_kills_and_answers_bootstraps_two_clusters() {
 
 #[test]
 fn no_restore_and_no_emptied_list_bootstraps_two_clusters() {
-    with_seeds(240, play_restore);
+    with_seeds(few_or_all(20, 240), play_restore);
 }

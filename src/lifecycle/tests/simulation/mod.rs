@@ -35,6 +35,8 @@ use std::panic::catch_unwind;
 
 use world::World;
 
+use crate::tiers::few_or_all;
+
 /// These have to happen in any run of at least the default number of seeds.
 const EVENTS: [&str; 11] = [
     "creates a cluster with its list",
@@ -70,7 +72,7 @@ fn play(seed: u64) -> BTreeSet<String> {
 #[test]
 fn no_operator_and_no_crash_gets_a_second_cluster_past_the_nodes() {
     let first = setting("LIFE_FIRST").unwrap_or(1);
-    let count = setting("LIFE_SEEDS").unwrap_or(DEFAULT_SEEDS);
+    let count = setting("LIFE_SEEDS").unwrap_or(few_or_all(10, DEFAULT_SEEDS));
     let mut events = BTreeSet::new();
     for seed in first..first + count {
         let Ok(happened) = catch_unwind(|| play(seed)) else {

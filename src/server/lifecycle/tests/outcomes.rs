@@ -164,6 +164,7 @@ fn outcome(dir: &Path, flags: &str) -> String {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn each_directory_and_command_line_has_its_recorded_outcome() {
     let seed = seed();
     let mut table = String::new();

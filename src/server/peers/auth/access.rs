@@ -245,6 +245,7 @@ mod tests {
     use crate::server::lifecycle::peer_hooks::PeerHooks;
     use crate::server::peers::auth::enrol;
     use crate::server::peers::{Peers, dial, incoming};
+    use crate::tiers::few_or_all;
 
     fn ring(byte: u8) -> KeyRing {
         let keys = vec![NodeKey([byte; 32])];
@@ -376,7 +377,9 @@ mod tests {
 
         let strangers = async {
             spawn_local(incoming::accept(listener, Rc::clone(&member)));
-            for seed in (first..).take_while(|seed| seed - first < 100 || Instant::now() < until) {
+            for seed in (first..)
+                .take_while(|seed| seed - first < few_or_all(10, 100) || Instant::now() < until)
+            {
                 let is_safe =
                     try_as_stranger(&mut SmallRng::seed_from_u64(seed), &member, &address).await;
                 assert!(is_safe, "FUZZ_SEED={seed} cargo test --lib fuzz");

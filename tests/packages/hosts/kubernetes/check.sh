@@ -271,7 +271,7 @@ upgrade_the_released_chart() {
     helm uninstall cache --wait --cascade foreground
     kubectl delete pvc --all
     rm acknowledged
-    git -C "$ROOT/tools/dist" archive "$RELEASE" chart | tar -x
+    git -C "$ROOT/tools/dist" archive "$RELEASE_COMMIT" chart | tar -x
     helm install cache ./chart --wait --set image=localhost/raftcache:old,tls.secret=cache-tls
     slow_down_heartbeats cache-0
     under_writes upgrade

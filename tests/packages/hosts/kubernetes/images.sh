@@ -24,7 +24,7 @@ build raftcache:new "$STAGE" <"$ROOT/tools/dist/Containerfile"
 
 install -D --strip -t old/unpacked/bin "$RELEASED"/{cached,cachecli}
 cp -r "$STAGE"/{etc,rclone} old
-git -C "$ROOT" show "$RELEASE:tools/dist/Containerfile" | build raftcache:old "$PWD/old"
+git -C "$ROOT" show "$RELEASE_COMMIT:tools/dist/Containerfile" | build raftcache:old "$PWD/old"
 
 # The process of this image holds the namespaces of a pod.
 printf '%s\n' "FROM $base" 'ENTRYPOINT ["sleep", "infinity"]' | build pause "$STAGE"

@@ -475,6 +475,7 @@ fn compare(seeds: std::ops::Range<u64>, lengths: std::ops::RangeInclusive<u64>) 
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_checker_agrees_with_a_search_through_all_orders() {
     let bad = compare(0..20_000, 1..=6);
     println!("{bad} of 20000 histories have no order");
@@ -517,6 +518,7 @@ fn long_histories_are_checked_quickly() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_stale_read_in_a_long_history_is_found_quickly() {
     for seed in 0..5 {
         let mut keys = busy(seed);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-#[ignore = "needs the first release: run `make upgrades RELEASE=d5b30b7`"]
+#[ignore = "needs the first release: run `make upgrades RELEASE=0.1`"]
 fn a_cluster_under_load_goes_forward_and_back_until_it_is_upgraded() {
     let (mut rollout, old, new) =
         (Rollout::start(assert_refuses_new_command), released("cached"), Path::new(CACHED));
@@ -25,7 +25,7 @@ fn a_cluster_under_load_goes_forward_and_back_until_it_is_upgraded() {
 }
 
 #[test]
-#[ignore = "needs the first release: run `make upgrades RELEASE=d5b30b7`"]
+#[ignore = "needs the first release: run `make upgrades RELEASE=0.1`"]
 fn each_version_rebuilds_a_node_of_the_other_and_old_members_block_the_upgrade() {
     let mut rollout = Rollout::start(assert_refuses_new_command);
     for (leader, rebuilt, binary) in [(0, 1, CACHED.into()), (1, 2, released("cached"))] {
@@ -39,7 +39,7 @@ fn each_version_rebuilds_a_node_of_the_other_and_old_members_block_the_upgrade()
 }
 
 #[test]
-#[ignore = "needs the first release: run `make upgrades RELEASE=d5b30b7`"]
+#[ignore = "needs the first release: run `make upgrades RELEASE=0.1`"]
 fn an_upgrade_waits_until_every_member_has_stored_the_node_key() {
     let mut cluster = Rollout::start(assert_refuses_new_command).cluster;
     let password = cluster.dir.path().join("password");
@@ -73,7 +73,7 @@ fn an_upgrade_waits_until_every_member_has_stored_the_node_key() {
 }
 
 #[test]
-#[ignore = "needs the first release: run `make upgrades RELEASE=d5b30b7`"]
+#[ignore = "needs the first release: run `make upgrades RELEASE=0.1`"]
 fn a_new_cluster_admits_no_old_node_and_its_disks_refuse_the_old_version() {
     let mut cluster = Cluster::one(&COMPACTING);
     let node = cluster.add_joining();
@@ -91,7 +91,7 @@ fn a_new_cluster_admits_no_old_node_and_its_disks_refuse_the_old_version() {
 }
 
 #[test]
-#[ignore = "needs the first release: run `make upgrades RELEASE=d5b30b7`"]
+#[ignore = "needs the first release: run `make upgrades RELEASE=0.1`"]
 fn nodes_whose_list_names_an_old_cluster_join_it() {
     let mut cluster = Cluster::empty(&[]);
     (0..3).for_each(|_| _ = cluster.add());
@@ -108,7 +108,7 @@ fn nodes_whose_list_names_an_old_cluster_join_it() {
 }
 
 #[test]
-#[ignore = "needs the first release: run `make upgrades RELEASE=d5b30b7`"]
+#[ignore = "needs the first release: run `make upgrades RELEASE=0.1`"]
 fn status_warns_of_different_memory_settings_until_the_upgrade_takes_over_the_leaders() {
     let mut cluster = Rollout::start(assert_refuses_new_command).cluster;
     let restart = |cluster: &mut Cluster, node: usize| {

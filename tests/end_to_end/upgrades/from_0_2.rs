@@ -5,7 +5,7 @@ use super::*;
 const OLD: &str = "0.2.0";
 
 #[test]
-#[ignore = "needs version 0.2: run `make upgrades RELEASE=a436f22`"]
+#[ignore = "needs version 0.2: run `make upgrades RELEASE=0.2`"]
 fn a_cluster_under_load_goes_forward_and_back_until_it_is_upgraded_and_grows() {
     let mut rollout = Rollout::start(assert_executes_new_command);
     let (old, new) = (released("cached"), Path::new(CACHED));
@@ -54,7 +54,7 @@ fn grow(cluster: &mut Cluster) {
 }
 
 #[test]
-#[ignore = "needs version 0.2: run `make upgrades RELEASE=a436f22`"]
+#[ignore = "needs version 0.2: run `make upgrades RELEASE=0.2`"]
 fn each_version_rebuilds_a_node_of_the_other_and_old_members_block_the_upgrade() {
     let mut rollout = Rollout::start(assert_executes_new_command);
     rollout.rebuild_from_snapshot(0, 1, CACHED.into());
@@ -67,13 +67,13 @@ fn each_version_rebuilds_a_node_of_the_other_and_old_members_block_the_upgrade()
 }
 
 #[test]
-#[ignore = "needs version 0.2: run `make upgrades RELEASE=a436f22`"]
+#[ignore = "needs version 0.2: run `make upgrades RELEASE=0.2`"]
 fn both_versions_bootstrap_a_cluster_with_a_password_together_and_change_its_node_key() {
     (0..2).for_each(bootstrap_together);
 }
 
 #[test]
-#[ignore = "needs version 0.2: run `make upgrades RELEASE=a436f22`"]
+#[ignore = "needs version 0.2: run `make upgrades RELEASE=0.2`"]
 fn a_new_cluster_admits_no_old_node() {
     assert_new_cluster_refuses(OLD);
 }

@@ -1,0 +1,68 @@
+//! Runs that have failed before. A change of the product or of the plans changes what a seed does, so
+//! each test asserts the situation that it is about.
+
+use rand::SeedableRng;
+use rand::rngs::Xoshiro256PlusPlus;
+
+use super::run;
+use super::world::World;
+
+/// Checks that a seed passes, and that its cluster needs more than the timeout to become healthy.
+fn assert_recovers_late(seed: u64) {
+    let outcome = run(seed, false);
+    assert!(!outcome.failed);
+    assert!(outcome.counts.contains_key("late recoveries"), "seed {seed} now recovers in time");
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn many_new_nodes_may_share_a_slow_disk_past_the_timeout() {
+    assert_recovers_late(1_798_840_629_252);
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn many_new_nodes_catch_up_once_their_connections_keep_the_order() {
+    assert_recovers_late(1_798_923_501_502);
+}
+
+/// An upgrade restarts all nodes of a shard before any of them has received log time again.
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn no_key_expires_early_if_nodes_with_wrong_clocks_restart_during_an_election() {
+    let seed = 2_001_798_923_502_521;
+    let plan = World::new(seed, false).plan;
+    assert!(plan.wall_off_ms >= 10_000, "the wall clocks are right");
+    assert!(plan.ttl_tolerance_us().is_some(), "TTLs aren't checked");
+
+    let outcome = run(seed, false);
+    assert!(!outcome.failed);
+    assert!(outcome.counts.contains_key("crashes with an old clock note"));
+}
+
+/// The snapshot comes in tiny chunks, and each lost one costs a second.
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_cluster_may_form_late_if_the_snapshot_for_its_last_node_keeps_arriving() {
+    let mut plan = World::new(2_001_798_610_000_125, false).plan;
+    plan.chunk_bytes = 100;
+    plan.drop_ppm = 50_000;
+
+    let forms_late = |seed| {
+        let rng = Xoshiro256PlusPlus::seed_from_u64(seed);
+        let mut world = World::with_plan(plan.clone(), rng, false);
+        world.in_each_shard(World::wait_until_formed);
+        world.trace.count_of("late formations") > 0
+    };
+    assert!((0..100).any(forms_late), "all clusters have formed in time");
+}
+
+/// These seeds have no premise, because their plans have changed since they failed. The test above,
+/// that of a lagging follower in `shards/tests.rs` and that in `logs.rs` build their situations.
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn seeds_with_shards_that_have_failed_before_pass() {
+    for seed in [2_001_798_577_700_048, 2_001_798_610_000_125, 2_001_798_755_131_584] {
+        assert!(!run(seed, false).failed, "repeat it: make sim SEED={seed} VERBOSE=1");
+    }
+}
