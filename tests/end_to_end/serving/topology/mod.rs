@@ -9,6 +9,8 @@ mod states;
 
 use std::collections::BTreeMap;
 
+use raftcache::address::port_of;
+
 use crate::support::processes::{Cluster, eventually};
 use crate::support::resp_client::{Reply, RespClient};
 
@@ -39,13 +41,14 @@ impl Nodes {
 
     /// Waits until every node serves, and lists all three at its cluster port and its sentinel port.
     fn wait_settled(&self) {
+        let port_in_reply = |node| format!(" :{}", port_of(&self.cluster_port(node)));
         for node in 0..3 {
             self.0.wait_serving(node);
             eventually("the node knows all ports", || {
                 let slots = ask(&self.cluster_port(node), "CLUSTER SLOTS").text();
                 let others = ask(&self.sentinel_port(node), "SENTINEL SENTINELS mymaster").text();
                 let master = ask(&self.usual_port(node), "SENTINEL MASTER mymaster").text();
-                let is_settled = slots.matches(" :500").count() == 3
+                let is_settled = (0..3).all(|listed| slots.contains(&port_in_reply(listed)))
                     && others.matches("$flags $sentinel").count() == 2
                     && master.contains("$flags $master");
                 if is_settled { Ok(()) } else { Err(format!("{slots} {others} {master}")) }
