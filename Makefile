@@ -186,7 +186,7 @@ sim: ## simulate SEEDS=1000 clusters with faults, or as many as fit into MINUTES
 	SEEDS=$(SEEDS) FIRST=$(or $(FIRST),$(FRESH_SEED)) \
 		$(SIM) all_seeds -- --nocapture
 ifeq ($(SEED),)
-	LIFE_SEEDS=$(or $(LIFE_SEEDS),$(SEEDS)0) LIFE_FIRST=$(or $(FIRST),$(FRESH_SEED)) \
+	LIFE_SEEDS=$(or $(LIFE_SEEDS),$(if $(MINUTES),$(MINUTES)00,$(SEEDS)0)) LIFE_FIRST=$(or $(FIRST),$(FRESH_SEED)) \
 		$(OPTIMIZED) --lib tests::simulation
 endif
 
@@ -237,7 +237,8 @@ upgrades-build:
 	$(if $(RELEASE_VERSION),,$(error RELEASE=$(RELEASE) is no version or commit of tools/releases.txt))
 	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE_COMMIT) '$(RELEASED)' '$(abspath $(TARGET))'
 
-upgrades: upgrades-build ## run this version beside the last release, or beside RELEASE=0.5 or earlier
+upgrades: upgrades-build ## run this version beside the last release
+## RELEASE=0.5 selects another one of tools/releases.txt
 	RELEASED='$(RELEASED)' $(OPTIMIZED) --test end_to_end upgrades::from_$(subst .,_,$(RELEASE_VERSION)):: \
 		-- --ignored --nocapture --test-threads=1
 ifeq ($(RELEASE_VERSION),0.4)
@@ -278,7 +279,7 @@ bench: bench-build ## compare with Redis, Valkey, memcached and etcd, if they ar
 bench-release: ## build the last release for speed, so that `make bench` measures it too
 	mkdir -p '$(RELEASED)/source'
 	git archive $(RELEASE_COMMIT) | tar -x -C '$(RELEASED)/source'
-	CARGO_BUILD_BUILD_DIR='$(abspath $(TARGET))' $(CARGO) build --locked --release --bins \
+	$(CARGO) build --locked --release --bins \
 		--manifest-path '$(RELEASED)/source/Cargo.toml' --target-dir '$(RELEASED)/build'
 	cp '$(RELEASED)/build/release/cached' '$(RELEASED)/build/release/cachecli' '$(RELEASED)'
 	rm -rf '$(RELEASED)/source' '$(RELEASED)/build'

@@ -11,10 +11,15 @@ if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
 fi
 mkdir -p "$folder/source"
 git archive "$commit" | tar -x -C "$folder/source"
-# With today's profiles, the build reuses the dependencies that the tests have left in TARGET.
-sed -n '/^\[profile/,$p' "$(dirname "$0")/../Cargo.toml" >"$folder/source/profiles.toml"
-CARGO_BUILD_BUILD_DIR=$target "${CARGO:-cargo}" build --locked --bins --profile sim \
-    --config "$folder/source/profiles.toml" \
-    --manifest-path "$folder/source/Cargo.toml" --target-dir "$folder/build"
+
+# With today's profiles in place of its own, the build reuses the dependencies that the tests have
+# left in TARGET.
+manifest=$folder/source/Cargo.toml
+git show "$commit:Cargo.toml" | sed '/^\[profile/,$d' >"$manifest"
+sed -n '/^\[profile/,$p' "$(dirname "$0")/../Cargo.toml" >>"$manifest"
+
+read -ra cargo <<<"${CARGO:-cargo}"
+CARGO_BUILD_BUILD_DIR=$target "${cargo[@]}" build --locked --bins --profile sim \
+    --manifest-path "$manifest" --target-dir "$folder/build"
 mv "$folder/build/sim/cached" "$folder/build/sim/cachecli" "$folder"
 rm -rf "$folder/source" "$folder/build"

@@ -45,7 +45,7 @@ print_summary() {
     ' "$log"
 }
 
-for tier in "$@"; do
+for tier in "${@:?name a tier: first or second}"; do
     case $tier in
         first) cargo_test ;;
         second) run_second_tier ;;

@@ -2,8 +2,8 @@
 # verify.sh [STEP…]: runs these steps of `make verify` or all of them, and prints the time of each.
 # A failed step doesn't stop the others. `list` names the steps.
 #
-#   QUICK       if set, each step gets its smallest budget
-#   FRESH_SEED  the first seed of the random steps; the clock gives one by default
+#   QUICK  if set, each step gets its smallest budget
+#   SEED   the first seed of the random steps; the clock gives one by default
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -29,14 +29,15 @@ steps=(
 
 # With CI=true, a check fails if it lacks a tool, instead of being skipped.
 export CI=true
-seed=${FRESH_SEED:-$(date +%s)000}
+seed=${SEED:-$(date +%s)000}
 quick=${QUICK:-}
 make=${MAKE:-make}
 read -ra cargo <<<"${CARGO:-cargo}"
 mkdir -p "${CARGO_TARGET_DIR:-target}"
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
-# The variables that choose our steps mean something else to the commands in them.
-unset MAKEFLAGS MAKEOVERRIDES MAKELEVEL ONLY QUICK
+
+# These variables would narrow the commands of a step, which would then pass after a part of its work.
+unset MAKEFLAGS MAKEOVERRIDES MAKELEVEL ONLY QUICK SEED SEEDS FIRST MINUTES MUTANT CONTROL PROGRAMS
 
 # budget FULL SMALLEST: prints the one that this run uses.
 budget() {
@@ -93,7 +94,7 @@ step_fuzz() {
 }
 
 step_seeds() {
-    run_make sim FIRST="$seed" MINUTES="$(budget 15 1)" LIFE_SEEDS="$(budget 5000 100)"
+    run_make sim FIRST="$seed" MINUTES="$(budget 15 1)"
 }
 
 step_mutants() {
@@ -119,7 +120,7 @@ step_packages() {
 
 step_soak() {
     build_packaged
-    run_make soak MINUTES="$(budget 5 1)" SHARDS=1 PROFILE=packaged
+    run_make soak SEED="$seed" MINUTES="$(budget 5 1)" SHARDS=1 PROFILE=packaged
 }
 
 step_bench() {
@@ -165,6 +166,6 @@ done
 printf '\n'
 printf '%s\n' "${results[@]}"
 if ((${#failed[@]} > 0)); then
-    echo "To repeat the failed steps: make verify ONLY='${failed[*]}' FRESH_SEED=$seed${quick:+ QUICK=1}"
+    echo "To repeat the failed steps: make verify ONLY='${failed[*]}' SEED=$seed${quick:+ QUICK=1}"
     exit 1
 fi

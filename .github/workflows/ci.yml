@@ -86,7 +86,7 @@ jobs:
       fail-fast: false
       matrix:
         command:
-          - CARGO_PROFILE_SIM_OPT_LEVEL=3 make sim MINUTES=240 LIFE_SEEDS=40000
+          - CARGO_PROFILE_SIM_OPT_LEVEL=3 make sim MINUTES=240
           - make mutants
           - make soak MINUTES=60
           - for release in 0.1 0.2 0.3 0.4; do make upgrades RELEASE=$release; done

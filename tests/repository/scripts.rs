@@ -227,7 +227,7 @@ fn with_stand_in(script: &str, args: &str, lines: &str) -> Output {
     let mut command = Command::new("bash");
     command.arg(root().join("tools").join(script)).args(args.split(' '));
     command.env("CARGO", format!("bash {}", stand_in.display()));
-    command.env("CARGO_TARGET_DIR", temp.path()).output().unwrap()
+    command.env("CARGO_TARGET_DIR", temp.path()).env("SEED", "7").output().unwrap()
 }
 
 #[test]
@@ -249,8 +249,13 @@ fn a_step_of_verify_ends_at_its_first_failure_and_the_next_step_runs() {
     let said = String::from_utf8(output.stdout).unwrap();
     assert!(said.contains("CI=true") && !said.contains("chaos"), "{said}");
     assert!(said.contains(" s  FAILED\nlongest ") && said.contains(" s  passed\n"), "{said}");
-    assert!(said.contains("make verify ONLY='cases' FRESH_SEED="), "{said}");
+    assert!(said.contains("make verify ONLY='cases' SEED="), "{said}");
     assert_eq!(output.status.code(), Some(1));
+
+    // The simulator would take SEED for the only one to run.
+    let seeds = r#"echo "[$SEED] from $FIRST"; echo 'test result: ok. 1 passed'"#;
+    let said = String::from_utf8(with_stand_in("verify.sh", "seeds", seeds).stdout).unwrap();
+    assert!(said.contains("\n[] from 7\n") && said.ends_with("passed\n"), "{said}");
 
     let output = with_stand_in("verify.sh", "longest typo", cargo);
     assert_eq!((output.status.code(), output.stdout.len()), (Some(2), 0));

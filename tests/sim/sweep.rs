@@ -240,17 +240,24 @@ fn every_check_passes_for_all_seeds() {
     let count = setting("SEEDS").unwrap_or(few_or_all(1, 100));
     let first = setting("FIRST").unwrap_or(FIRST_FIXED_SEED);
     let budget = setting("MINUTES").map(|minutes| Duration::from_secs(60 * minutes));
-    assert_ne!(budget, Some(Duration::ZERO), "MINUTES=0 would run no seed");
 
+    let mut seeds = 0;
     let mut failed = Vec::new();
     let mut missing: Vec<&str> = Vec::new();
     for kind in kinds(first, count) {
         let totals = run_kind(&kind, budget);
+        let is_absent = |event: &&str| !totals.counts.contains_key(event);
+        let absent = Vec::from_iter(kind.events.iter().copied().filter(is_absent));
         if totals.seeds >= kind.enough_seeds {
-            missing.extend(kind.events.iter().filter(|event| !totals.counts.contains_key(*event)));
+            missing.extend(absent);
+        } else if !absent.is_empty() {
+            println!("too few seeds to require these events, which did not happen: {absent:?}");
         }
+
+        seeds += totals.seeds;
         failed.extend(totals.failed);
     }
+    assert!(seeds > 0, "no seed has run");
 
     if let Some(seed) = failed.iter().min() {
         panic!("seeds {failed:?} failed; repeat the first one:\nmake sim SEED={seed} VERBOSE=1");
