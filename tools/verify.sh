@@ -10,9 +10,9 @@ cd "$(dirname "$0")/.."
 # The steps, the cheapest first. Each is the function below with its name, after `step_`.
 steps=(
     'rdb        fuzzes the parser of RDB'
-    'longest    checks that the longest commands cause no election'
-    'memcheck   runs the tests of Lua under valgrind'
     'cases      runs the random tests with fresh seeds, and a long comparison with Redis'
+    'memcheck   runs the tests of Lua under valgrind'
+    'longest    checks that the longest commands cause no election'
     'paused     runs the demo and the first tier, paused for 0.7 s of each second'
     'install    installs the programs from git and from a crate'
     'optimized  runs the demo in the build that nodes use by default'
