@@ -51,19 +51,19 @@ step_rdb() {
     SEED=$seed FUZZ_SECONDS=$(budget 60 1) run_tests --lib types::rdb
 }
 
-step_longest() {
-    run_tests --test end_to_end the_longest_commands_cause_no_election -- --ignored
+step_cases() {
+    PROPTEST_RNG_SEED=$seed FUZZ_SEED=$seed run_tests --lib --test wal --test protocols
+    FAULTS_SEED=$seed run_tests --test end_to_end faults::
+    FIRST=$seed SEEDS=$(budget 100 4) run_tests --test replicas chaos::
+    SEED=$seed COMMANDS=$(budget 200000 20000) run_tests --test compatibility differential
 }
 
 step_memcheck() {
     run_make memcheck
 }
 
-step_cases() {
-    PROPTEST_RNG_SEED=$seed FUZZ_SEED=$seed run_tests --lib --test wal --test protocols
-    FAULTS_SEED=$seed run_tests --test end_to_end faults::
-    FIRST=$seed SEEDS=$(budget 100 4) run_tests --test replicas chaos::
-    SEED=$seed COMMANDS=$(budget 200000 20000) run_tests --test compatibility differential
+step_longest() {
+    run_tests --test end_to_end the_longest_commands_cause_no_election -- --ignored
 }
 
 step_paused() {

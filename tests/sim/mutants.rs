@@ -5,13 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use raftcache::mutants::{ALL, Mutant, choose};
 use serde_json::Value;
 
 use super::plan::{SHARD_SEEDS, UNLISTED_SEEDS};
-use super::sweep::threads;
+use super::sweep::{on_all_cores, threads};
 use super::{run, setting};
 
 /// The mutants that the simulator notices, with the seed at which the search starts, and the number
@@ -395,19 +394,10 @@ fn filter_in_parallel<T: Copy + Send + Sync>(
     items: &[T],
     check: impl Fn(T) -> bool + Sync,
 ) -> Vec<T> {
-    let next = AtomicUsize::new(0);
     let found = Mutex::new(Vec::new());
-    let work = || {
-        while let Some(&item) = items.get(next.fetch_add(1, Ordering::Relaxed)) {
-            if check(item) {
-                found.lock().unwrap().push(item);
-            }
-        }
-    };
-
-    std::thread::scope(|scope| {
-        for _ in 0..threads() {
-            scope.spawn(work);
+    on_all_cores(items.iter().copied(), |item| {
+        if check(item) {
+            found.lock().unwrap().push(item);
         }
     });
     found.into_inner().unwrap()

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::plan::{BULK_SEEDS, LOAD_SEEDS, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS, UNLISTED_SEEDS};
@@ -103,6 +102,22 @@ pub fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
+/// Does some work for each item. A core takes the next item as soon as it is free.
+pub fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, work: impl Fn(T) + Sync) {
+    let items = Mutex::new(items.fuse());
+    let take_next = || items.lock().unwrap().next();
+
+    std::thread::scope(|scope| {
+        for _ in 0..threads() {
+            scope.spawn(|| {
+                while let Some(item) = take_next() {
+                    work(item);
+                }
+            });
+        }
+    });
+}
+
 /// A range of seeds whose plans have something in common.
 struct Kind {
     name: &'static str,
@@ -198,28 +213,16 @@ impl Totals {
 fn run_kind(kind: &Kind, budget: Option<Duration>) -> Totals {
     println!("seeds {}, from {} on", kind.name, kind.first);
     let started_at = Instant::now();
-    let is_due = |number| match budget {
+    let is_due = |&number: &u64| match budget {
         Some(budget) => started_at.elapsed() < budget * kind.percent / 100,
         None => number < kind.count,
     };
 
-    let next = AtomicU64::new(0);
     let totals = Mutex::new(Totals::default());
-    let run_seeds = || {
-        loop {
-            let number = next.fetch_add(1, Ordering::Relaxed);
-            if !is_due(number) {
-                return;
-            }
-            let seed = kind.first + number;
-            let outcome = run(seed, false);
-            totals.lock().unwrap().record(seed, outcome);
-        }
-    };
-    std::thread::scope(|scope| {
-        for _ in 0..threads() {
-            scope.spawn(run_seeds);
-        }
+    on_all_cores((0..).take_while(is_due), |number| {
+        let seed = kind.first + number;
+        let outcome = run(seed, false);
+        totals.lock().unwrap().record(seed, outcome);
     });
 
     let totals = totals.into_inner().unwrap();
