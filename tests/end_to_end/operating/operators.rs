@@ -69,6 +69,12 @@ fn client_kill_disconnects_clients() {
     // operator, after the reply.
     let mut others = [(); 3].map(|()| wire(&cluster.nodes[0]));
     others.iter_mut().for_each(|other| assert_reply(other, "PING", "+PONG"));
+    // The connection that has waited for the node's start may still be open. A child that another
+    // test is starting has a copy of its socket.
+    eventually("only the clients of this test are connected", || {
+        let list = ask(&mut operator, "CLIENT LIST");
+        if list.matches(" laddr=").count() == 4 { Ok(()) } else { Err(list) }
+    });
     assert_reply(&mut operator, "CLIENT KILL TYPE normal", ":3");
     assert!(others.iter_mut().all(RespClient::is_closed));
     assert_reply(&mut operator, "CLIENT KILL SKIPME no TYPE normal", ":1");
