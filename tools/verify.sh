@@ -18,6 +18,7 @@ steps=(
     'optimized  runs the demo in the build that nodes use by default'
     'upgrades   runs this version beside the release before the last'
     'clients    runs all third-party clients'
+    'small      runs nodes on small disks and with little memory, under four loads'
     'fuzz       fuzzes each parser under AddressSanitizer'
     'seeds      simulates clusters with fresh seeds'
     'mutants    breaks each rule, and checks that a test notices'
@@ -87,6 +88,11 @@ step_upgrades() {
 
 step_clients() {
     run_make clients PROFILE=sim ONLY="$(budget '' 'redis_cli curl')"
+}
+
+step_small() {
+    SECONDS_PER_LOAD=$(budget 120 0) run_tests --test end_to_end small_machine::under \
+        -- --ignored --test-threads=1 --nocapture
 }
 
 step_fuzz() {

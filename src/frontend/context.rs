@@ -181,6 +181,8 @@ impl NodeContext for Context<'_> {
             notified: counts.notified,
             notifies_all_shards: counts.notifies_all_shards,
             history_since_ms: counts.history_since_ms,
+            disk_used_bytes: counts.disk_used_bytes,
+            disk_free_bytes: counts.disk_free_bytes,
             is_tls_only: common.tls.as_ref().is_some_and(|tls| tls.is_only()),
             has_ignored_save: self.shared.has_ignored_save(self.now),
             was_reached: counts.was_reached,

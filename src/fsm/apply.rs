@@ -216,6 +216,11 @@ impl Fsm {
         self.store.omits_changes = omits;
     }
 
+    /// Sets whether memory is so scarce that items are compacted early, at the cost of slower writes.
+    pub(crate) fn set_tight(&mut self, is_tight: bool) {
+        self.store.is_tight = is_tight;
+    }
+
     /// Removes the events of the finished entries.
     pub fn take_events(&mut self) -> Vec<Event> {
         let finished =

@@ -272,12 +272,15 @@ impl Fsm {
         }
     }
 
-    /// About the size of a snapshot before compression, rounded down to whole MiB. There, a key has
-    /// a third of its overhead.
-    pub(crate) fn snapshot_bytes(&self) -> u64 {
+    /// About the size of a snapshot before compression. There, a key has a third of its overhead.
+    pub(crate) fn uncompressed_bytes(&self) -> u64 {
         let saved_bytes = self.keys() * (item::OVERHEAD_BYTES * 2 / 3);
-        let mebibytes = self.memory_bytes().saturating_sub(saved_bytes) >> 20;
-        mebibytes << 20
+        self.memory_bytes().saturating_sub(saved_bytes)
+    }
+
+    /// That size, rounded down to whole MiB.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        (self.uncompressed_bytes() >> 20) << 20
     }
 
     /// Whether an import has begun and not ended.

@@ -76,6 +76,8 @@ pub struct Config {
     pub default_memory_bytes: Option<u64>,
     /// The largest data set that this machine can hold, in bytes.
     pub machine_limit_bytes: u64,
+    /// The memory of this machine or container, in bytes.
+    pub system_bytes: u64,
     /// The user and the password that the node was started with.
     pub credentials: Option<(String, PasswordHash)>,
     /// Whether the node serves no keys unless its cluster requires that password. This ends once the
@@ -146,6 +148,7 @@ impl Config {
             memory_reserve_bytes: 64 << 20,
             default_memory_bytes: None,
             machine_limit_bytes: memory_limit_bytes,
+            system_bytes: u64::MAX,
         }
     }
 

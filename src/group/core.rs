@@ -93,6 +93,10 @@ pub struct Counts {
     pub snapshots_installed: u64,
     /// Size of its newest snapshot file.
     pub last_snapshot_bytes: u64,
+    /// Size of its log, its snapshots and its history on the disk.
+    pub disk_used_bytes: u64,
+    /// The space that it may still use there; `None` if that is unknown.
+    pub disk_free_bytes: Option<u64>,
     /// How long its last own snapshot took.
     pub last_snapshot_took: Duration,
     /// When a client last finished a backup from it, in milliseconds since 1970; 0 if none has.
@@ -241,7 +245,8 @@ impl Core {
     /// Whether this node takes and applies entries, as a follower must to reach a read index.
     #[inline]
     pub fn can_reach_read_index(&self) -> bool {
-        self.raft.has_room() && !self.raft.is_loading() && !self.is_paced()
+        let takes_entries = self.raft.has_room() && !self.raft.holds_commands();
+        takes_entries && !self.raft.is_loading() && !self.is_paced()
     }
 
     /// Whether this node lags because of its own snapshot.

@@ -97,6 +97,8 @@ pub enum Input {
         seq: WriteSeq,
         /// The size of the journal since the last snapshot.
         journal_bytes: u64,
+        /// The size of all batches since the snapshot that the node started from, with padding.
+        written_bytes: u64,
         /// The size of entries for which the disk has space; `u64::MAX` unless it is full.
         room_bytes: u64,
     },
@@ -107,9 +109,13 @@ pub enum Input {
     JournalChanged {
         /// The size of the journal since the last snapshot.
         journal_bytes: u64,
+        /// The size of all batches since the snapshot that the node started from, with padding.
+        written_bytes: u64,
         /// The size of entries for which the disk has space; `u64::MAX` unless it is full.
         room_bytes: u64,
     },
+    /// The journal has measured its files, and the free space of the disk.
+    DiskUsage(Box<DiskUsage>),
     /// Entries were read from the journal.
     Fetched {
         /// The request for them.
@@ -143,6 +149,30 @@ pub enum Input {
     /// The process is asked to stop. A leader first hands over leadership. It refuses writes only
     /// if no other node can take over.
     Stop,
+}
+
+/// What a node occupies on its disk, and what is free there.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskUsage {
+    /// The bytes that may still be written; `None` if the system doesn't tell.
+    pub free_bytes: Option<u64>,
+    /// The size of the history.
+    pub history_bytes: u64,
+    /// The size of all segments, and of the snapshots that the journal lists.
+    pub journal_bytes: u64,
+    /// The part of that which is prepared for further entries.
+    pub unused_bytes: u64,
+    /// The part of that which is kept only for peers.
+    pub pinned_bytes: u64,
+    /// The part of that which a start needs only if the newest snapshot is damaged.
+    pub fallback_bytes: u64,
+    /// The size of all batches so far, as in [`Input::Durable`].
+    pub written_bytes: u64,
+    /// The size that segments grow to.
+    pub segment_bytes: u64,
+    /// The last entry of the newest snapshot that the journal lists.
+    pub newest_snapshot: Option<EntryId>,
 }
 
 /// What a handshake with another node has shown.
@@ -225,6 +255,11 @@ pub struct Effects {
     /// The journal has to keep the entries after this index, even if a snapshot covers them; `None`
     /// if there is no such need.
     pub pinned: Option<Index>,
+    /// The last entry of a snapshot whose file was found intact. If it is the newest, the journal has
+    /// to delete the older one and the log before this one, because the disk is short of space.
+    pub gives_up_fallback: Option<EntryId>,
+    /// Whether the journal must take no disk space in advance, because a snapshot needs it.
+    pub spares_disk: bool,
     /// When the next turn is due, even without an input.
     pub wake_at: Option<Time>,
     /// The inputs that can wait until then.

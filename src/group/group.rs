@@ -4,7 +4,7 @@ use super::auth::key_rotation;
 use super::auth::passwords::Passwords;
 use super::capacity::backlog::Backlog;
 use super::capacity::settings::Memory;
-use super::capacity::victims;
+use super::capacity::{headroom, victims};
 use super::config::Config;
 use super::core::Core;
 use super::effects::{CanWait, Effects, Input, Output, RunEvent};
@@ -21,6 +21,7 @@ use super::requests::apply::Applier;
 use super::requests::interests::Interests;
 use super::requests::listener::Listener;
 use super::requests::queues::ConnectionQueues;
+use super::requests::start_progress::StartProgress;
 use super::snapshots::jobs::SnapshotInfo;
 use super::snapshots::transfer::Snapshots;
 use super::speculation::running::Speculation;
@@ -53,6 +54,7 @@ pub struct Group {
     pub(super) lag: Lag,
     agreement: Agreement,
     applier: Applier,
+    start_progress: StartProgress,
     stopping: Option<Stopping>,
 }
 
@@ -74,8 +76,7 @@ impl Group {
     /// Creates the group at the start of a node. `raft` has read the journal, and `fsm` is the
     /// state of the newest snapshot.
     pub fn new(config: Config, raft: Raft, fsm: Fsm, newest: Option<SnapshotInfo>) -> Self {
-        let mut snapshots = Snapshots::default();
-        snapshots.own.newest = newest;
+        let snapshots = Snapshots::new(newest, &fsm);
         let mut core = Core::new(config, raft, fsm);
         let memory = Memory::new(&core);
         core.update_memory_peak_and_limit();
@@ -84,6 +85,7 @@ impl Group {
             agreement: Agreement::of(core.raft.applied_membership()),
             instances: ProcessInstances::new(core.raft.seed()),
             disk_check: DiskCheck::new(&mut core),
+            start_progress: StartProgress::new(&core),
             core,
             queues: ConnectionQueues::default(),
             speculation: Speculation::default(),
@@ -154,15 +156,17 @@ impl Group {
             }
             Input::BytesArrived(node) => core.raft.bytes_arrived(node),
             Input::FreeMemory(bytes) => core.allowance.follow_free_memory(&core.fsm, bytes),
-            Input::Durable { seq, journal_bytes, room_bytes } => {
+            Input::Durable { seq, journal_bytes, written_bytes, room_bytes } => {
                 core.raft.durable(seq);
+                self.snapshots.own.on_batch(core, written_bytes);
                 self.update_journal(now.time, journal_bytes, room_bytes);
             }
             Input::VoteDurable(seq) => core.raft.vote_durable(seq),
-            Input::JournalChanged { journal_bytes, room_bytes } => {
-                self.snapshots.own.awaits_compaction = false;
+            Input::JournalChanged { journal_bytes, written_bytes, room_bytes } => {
+                self.snapshots.own.on_journal_changed(core, written_bytes);
                 self.update_journal(now.time, journal_bytes, room_bytes);
             }
+            Input::DiskUsage(usage) => self.snapshots.on_disk_usage(core, *usage),
             Input::Fetched { fetch, read } => core.raft.entries_read(now.time, fetch, read),
             Input::Probed { id, found } => self.tasks.on_probed(core, id, found),
             Input::JoinedCluster(cluster) => core.config.cluster = Some(cluster),
@@ -413,6 +417,7 @@ impl Group {
         core.update_memory_peak_and_limit();
         self.snapshots.outgrown.stop_replica_if_too_small(core);
         self.lag.measure_and_react(core, now);
+        self.start_progress.log_if_due(core, now);
 
         core.raft.set_delivery_reports(core.fsm.format().has(Feature::DeliveryReports));
         if let Some(timeout) = core.fsm.election_timeout() {
@@ -451,6 +456,7 @@ impl Group {
     pub(crate) fn end_turn(&mut self, now: Now, turn: Turn) -> Effects {
         let Turn { ready, mut has_more_work } = turn;
         let core = &mut self.core;
+        core.fsm.set_tight(headroom::is_tight(core.config.system_bytes, core.fsm.memory_bytes()));
         has_more_work |= core.fsm.reclaim(RECLAIM_KEYS_PER_TURN);
         // The draft of a large entry has to survive a turn that had no time for its request.
         if self.speculation.is_turn_full() {
@@ -477,6 +483,8 @@ impl Group {
             core.outputs.push_back(Output::Unavailable(error));
         }
 
+        has_more_work |= self.snapshots.own.guard_disk_space(core);
+
         // The leader chooses the keys to evict, but doesn't see the reads of its followers.
         if let Some(hashes) = core.evictions.take_read_keys(now.time)
             && let Some(leader) = core.raft.leader()
@@ -497,7 +505,7 @@ impl Group {
             fetch: ready.fetch,
             removed: core.raft.is_removed(),
             fault: core.fault.clone(),
-            pinned: self.snapshots.pinned().into_iter().chain(core.raft.pinned(now.time)).min(),
+            pinned: self.snapshots.pinned(core, now.time),
             wake_at: if has_more_work { Some(now.time) } else { self.wake_at(now) },
             can_wait: self.can_wait(),
             drained: has_stopped && self.pending_requests() == 0,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::auth::key_rotation::{self, KeyWork};
 use super::auth::passwords;
+use super::capacity::headroom;
 use super::capacity::settings::explain_too_small;
 use super::config::Config;
 use super::core::Counts;
@@ -249,8 +250,15 @@ impl Group {
             evicted: self.core.evictions.evicted,
             elections: self.core.raft.elections(),
             last_snapshot_bytes: self.snapshots.own.newest.map_or(0, |newest| newest.size_bytes),
+            disk_used_bytes: self.snapshots.own.disk.occupied_bytes(),
+            disk_free_bytes: self.snapshots.own.disk.free_bytes(),
             ..self.core.counts
         }
+    }
+
+    /// The free disk space that this node needs for its next snapshot.
+    pub(crate) fn needed_disk_bytes(&self) -> u64 {
+        self.snapshots.own.disk.needed_bytes()
     }
 
     /// The keys by which other shards know this one.
@@ -368,6 +376,7 @@ impl Group {
         if percent >= MEMORY_WARNING_PERCENT && may_refuse {
             warnings.push(warnings::memory_nearly_full(percent));
         }
+        warnings.extend(headroom::warning(self.core.config.system_bytes, limit_bytes));
         if let Some(mode) = self.core.fsm.import_mode()
             && self.core.leads
         {
@@ -382,6 +391,7 @@ impl Group {
 
         warnings.extend(flag_warning(&self.core));
         warnings.extend(self.snapshots.warning());
+        warnings.extend(self.snapshots.own.disk_warning());
         let offset_ms = self.clock_error_ms(now);
         if offset_ms.unsigned_abs() > OFFSET_WARNING_MS {
             warnings.push(warnings::clock_offset(offset_ms));

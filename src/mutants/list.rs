@@ -404,4 +404,36 @@ mutants_of_replication_and! {
     ReportAloneServes,
     /// A member that is down counts as loading during an election.
     ElectionRevivesMember,
+
+    // The disk, the start and the memory.
+    /// Only the entries of a batch count towards the next snapshot, and not its padding.
+    PaddingUncounted,
+    /// A node that is short of disk space takes no snapshot for that reason.
+    ShortNodeWaits,
+    /// A node that is short of disk space takes snapshots that free nothing.
+    SnapshotWithoutGain,
+    /// The next snapshot is estimated as if it weren't compressed.
+    CompressionIgnored,
+    /// A node gives up its older snapshot, although the newer one is damaged.
+    FallbackGoesUnverified,
+    /// A node gives up its older snapshot, although it has room.
+    FallbackGoesWithRoom,
+    /// A node that is short of disk space still keeps its log for its peers.
+    ShortNodePins,
+    /// The limit of a pin counts the whole log.
+    PinCountsWholeLog,
+    /// Writes take the disk space that a snapshot needs.
+    WritesTakeReservedSpace,
+    /// The next segment is prepared in the space that a snapshot needs.
+    SegmentTakesReservedSpace,
+    /// A start doesn't know the memberships in the part of the log that it leaves on the disk.
+    StartMissesMembers,
+    /// A start doesn't know the changes of users in that part.
+    StartMissesUsers,
+    /// A start leaves entries on the disk that may be uncommitted, and so applies them.
+    StartCommitsAll,
+    /// A learner is promoted while it loads its snapshot.
+    LoadingLearnerPromoted,
+    /// A heartbeat response from before a learner's snapshot counts for its promotion.
+    EmptyLearnerServes,
 }

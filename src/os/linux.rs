@@ -84,12 +84,17 @@ pub fn total_memory_bytes() -> Option<u64> {
 /// Makes the allocator return blocks of this size to the system as soon as they are freed.
 /// Otherwise glibc would keep all further blocks, once the first one was freed. This has to be
 /// called before the process starts other threads.
+///
+/// It also makes all threads share one arena. Otherwise the memory of a value that another thread has
+/// loaded or computed could be reused only by that thread, after a client has replaced the value.
 #[cfg(target_env = "gnu")]
 pub fn return_blocks_at_once(block_bytes: usize) {
     let block_bytes = i32::try_from(block_bytes).expect("a block has a few megabytes");
-    for (parameter, value) in
-        [(libc::M_MMAP_THRESHOLD, block_bytes), (libc::M_TRIM_THRESHOLD, 4 * block_bytes)]
-    {
+    for (parameter, value) in [
+        (libc::M_MMAP_THRESHOLD, block_bytes),
+        (libc::M_TRIM_THRESHOLD, 4 * block_bytes),
+        (libc::M_ARENA_MAX, 1),
+    ] {
         // SAFETY: the call takes two numbers and no pointer, and only changes when the
         // allocator asks the system for memory.
         unsafe { libc::mallopt(parameter, value) };

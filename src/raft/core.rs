@@ -17,6 +17,7 @@ use super::membership::Membership;
 use super::message::{Envelope, Message, ReadId, VoteResponse};
 use super::reads::Reads;
 use super::ready::{Fault, Ready};
+use super::replay::{EntriesOnDisk, Replay};
 use super::time::Time;
 
 /// The state that a node keeps whatever its role. Each role's own state is in
@@ -28,6 +29,8 @@ pub struct Core {
     pub(super) hard_state: HardState,
     /// The part of the log that is in memory.
     pub(super) log: Log,
+    /// The entries before that part which still have to be applied.
+    pub(super) replay: Replay,
     /// How much of the log is on the disk.
     pub(super) durability: Durability,
     /// The configuration in force at the last applied entry, and all later ones in the log.
@@ -72,6 +75,8 @@ pub struct Core {
     pub(super) is_loading: bool,
     /// Number of bytes of entries that still fit on the disk; `u64::MAX` unless it is full.
     pub(super) room_bytes: u64,
+    /// Number of bytes of entries after which commands have to wait, as the caller says.
+    pub(super) command_quota_bytes: u64,
     /// Number of terms in which this node led and stepped down because it could commit
     /// nothing, since the commit index last grew.
     pub(super) terms_without_progress: u32,
@@ -82,7 +87,7 @@ pub struct Core {
 impl Core {
     /// Starts a node with what its journal holds.
     pub fn new(config: Config, recovered: Recovered, now: Time) -> Self {
-        let Recovered { hard_state, snapshot, entries } = recovered;
+        let Recovered { hard_state, snapshot, on_disk, entries } = recovered;
         let base = snapshot.as_ref().map_or(EntryId::ZERO, |meta| meta.last);
         let membership = snapshot.map(|meta| meta.membership).unwrap_or_default();
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(config.seed);
@@ -94,6 +99,7 @@ impl Core {
             was_member: membership.contains(config.id),
             configurations: Configurations::new(base.index, membership),
             log: Log::new(base),
+            replay: Replay::default(),
             durability: Durability::default(),
             hard_state,
             election_deadline: now,
@@ -114,11 +120,16 @@ impl Core {
             watches_commits: false,
             is_loading: false,
             room_bytes: u64::MAX,
+            command_quota_bytes: u64::MAX,
             terms_without_progress: 0,
             has_delivery_reports: false,
             config,
         };
 
+        if let Some(on_disk) = on_disk {
+            assert!(on_disk.last.index <= hard_state.commit, "uncommitted entries are in memory");
+            core.begin_replay(on_disk);
+        }
         for entry in entries {
             core.append_entry(entry);
         }
@@ -135,6 +146,16 @@ impl Core {
             core.reset_election_timeout(now);
         }
         core
+    }
+
+    /// Lets the log in memory begin behind these entries, and notes their members and formats.
+    fn begin_replay(&mut self, EntriesOnDisk { last, outline }: EntriesOnDisk) {
+        self.log = Log::new(last);
+        for entry in &outline {
+            self.note_configuration(entry);
+            self.log.note_format(entry);
+        }
+        self.replay.outline = outline;
     }
 
     /// The current term.
@@ -254,10 +275,15 @@ impl Core {
     }
 
     fn append_entry(&mut self, entry: Entry) {
+        self.command_quota_bytes = self.command_quota_bytes.saturating_sub(entry.size() as u64);
+        self.note_configuration(&entry);
+        self.log.append(entry);
+    }
+
+    fn note_configuration(&mut self, entry: &Entry) {
         if let Payload::Membership(membership) = &entry.payload {
             self.configurations.append(entry.id.index, membership.clone());
         }
-        self.log.append(entry);
     }
 
     /// Appends an entry of the leader, which follows entries that agree with the leader's log. If
@@ -363,7 +389,10 @@ impl Core {
     /// The next entry to apply.
     #[inline]
     pub fn first_committed(&self) -> Option<&Entry> {
-        self.log.get(self.applied.index.next()).filter(|_| self.has_committed())
+        if !self.has_committed() {
+            return None;
+        }
+        self.log.get(self.applied.index.next()).or_else(|| self.replay.window.front())
     }
 
     /// Lets the next entry count as applied. It stays in memory until the log is trimmed.
@@ -375,18 +404,26 @@ impl Core {
             self.note_own_membership(&membership.clone());
             self.configurations.applied(id.index);
         }
+
+        let was_replaying = self.is_replaying();
         self.applied = id;
+        if was_replaying {
+            self.replay.advance();
+            self.end_replay_if_done();
+        }
     }
 
-    /// The committed entries that are not applied yet, in order.
+    /// The committed entries in memory that are not applied yet, in order.
     pub fn peek_committed(&self) -> impl Iterator<Item = &Entry> {
-        let entries = self.log.iter_from(self.applied.index.next());
+        let entries =
+            self.replay.window.iter().chain(self.log.iter_from(self.applied.index.next()));
         entries.take_while(|entry| entry.id.index <= self.commit())
     }
 
-    /// Whether there is an entry to apply, and the state machine can apply it.
+    /// Whether the next entry to apply is in memory, and the state machine can apply it.
     pub fn has_committed(&self) -> bool {
-        self.can_apply() && self.applied.index < self.commit()
+        let is_in_memory = !self.is_replaying() || !self.replay.window.is_empty();
+        self.can_apply() && self.applied.index < self.commit() && is_in_memory
     }
 
     /// Whether the state machine has applied everything that this node knows to be committed.
@@ -435,6 +472,8 @@ impl Core {
     fn continue_from_snapshot(&mut self, meta: SnapshotMeta) {
         self.note_own_membership(&meta.membership);
         self.applied = meta.last;
+        self.replay.clear_window();
+        self.end_replay_if_done();
         self.base = Some(meta.clone());
         self.restore = Some(meta);
     }
@@ -447,6 +486,7 @@ impl Core {
         ready.restore = self.restore.take();
         ready.truncated = self.truncated.take();
         ready.write = self.issue_write(now);
+        ready.fetch.extend(self.take_replay_fetch());
         ready.messages = std::mem::take(&mut self.outbox);
         self.trim();
     }

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use super::entry::{Entry, HardState, Index, SnapshotMeta};
+use super::replay::EntriesOnDisk;
 use super::time::Time;
 
 /// The number of a write. Writes are counted from 1 in the order in which they were issued.
@@ -37,7 +38,9 @@ pub struct Recovered {
     pub hard_state: HardState,
     /// The snapshot before the first entry. `None` if the log starts at index 1.
     pub snapshot: Option<SnapshotMeta>,
-    /// All entries after the snapshot. They are consecutive and durable.
+    /// The first entries after the snapshot, if they were too many for memory.
+    pub on_disk: Option<EntriesOnDisk>,
+    /// All further entries. They are consecutive and durable.
     pub entries: Vec<Entry>,
 }
 

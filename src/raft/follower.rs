@@ -106,7 +106,8 @@ impl Follower {
     /// and each new connection could add a window full of entries while the disk hangs, and a node
     /// that applies entries more slowly than the majority would grow without end.
     fn count_that_fit(core: &Core, entries: &[Entry], has_backlog: bool) -> usize {
-        let room_bytes = if has_backlog || core.disk_lags() { 0 } else { core.room_for_commands() };
+        let has_to_wait = has_backlog || core.disk_lags() || core.holds_commands();
+        let room_bytes = if has_to_wait { 0 } else { core.room_for_commands() };
         if room_bytes == usize::MAX {
             return entries.len();
         }

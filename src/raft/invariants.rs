@@ -58,8 +58,12 @@ fn check_state(raft: &Raft) {
     let core = &raft.core;
     let last = raft.last();
     assert!(
-        core.log.base().index <= core.applied().index,
-        "only applied entries may leave memory: {raft:?}"
+        core.log.base().index <= core.commit(),
+        "only committed entries may be missing in memory: {raft:?}"
+    );
+    assert!(
+        core.replay.window.front().is_none_or(|next| next.id.index == core.applied().index.next()),
+        "the window of a replay begins with the next entry to apply: {raft:?}"
     );
     assert!(
         core.applied().index <= core.commit(),

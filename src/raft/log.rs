@@ -2,7 +2,8 @@
 //!
 //! Entries stay here until they are applied and durable. After that, a tail of them stays for
 //! followers that lag a little. Older entries are in the journal or in a snapshot; of those, only
-//! the id of the last one is known here.
+//! the id of the last one is known here. After a start, some of them may not be applied yet; see
+//! `replay`.
 
 use std::collections::VecDeque;
 
@@ -31,6 +32,13 @@ impl Log {
     /// Creates an empty log that continues from `base`, which is committed.
     pub fn new(base: EntryId) -> Self {
         Self { base, ..Self::default() }
+    }
+
+    /// Notes the cluster format that an entry sets, if any. The entry needn't be in memory.
+    pub(super) fn note_format(&mut self, entry: &Entry) {
+        if let Some(format) = entry.payload.format() {
+            self.formats.push((entry.id.index, format));
+        }
     }
 
     /// The entry before the first one in memory.
@@ -113,9 +121,7 @@ impl Log {
         assert!(entry.id.term >= last.term, "terms never decrease");
 
         self.bytes += entry.size();
-        if let Some(format) = entry.payload.format() {
-            self.formats.push((entry.id.index, format));
-        }
+        self.note_format(&entry);
         self.entries.push_back(entry);
     }
 

@@ -8,7 +8,7 @@
 //! | The next change waits until this one is committed. | Then every majority before a change shares a node with every majority after it. |
 //! | A configuration is used as soon as it is in the log. | Only that makes the first rule sufficient. |
 //! | No change begins before an entry of the leader's own term is committed. | Two leaders could otherwise each change the members without knowing of the other's change. |
-//! | A new member counts for nothing until it has caught up. | It would otherwise hold up every write. |
+//! | A new member counts for nothing until it has caught up and loaded the data. | It would otherwise hold up every write. |
 //! | A change is refused unless a majority of the resulting voters has responded recently. | Nothing could be committed afterwards, and the change couldn't be undone. |
 //! | A leader doesn't remove itself. It hands over leadership, and the next leader removes it. | The removal needs a leader until it is committed. |
 //! | A node is sent its own removal only when that is committed. | It would otherwise go silent because of an entry that may be replaced. |
@@ -103,7 +103,14 @@ impl Leader {
         self.progress.get(&node).is_none_or(has_log) && self.heard_lately(core, node, now)
     }
 
-    /// Makes a learner a voter, if it keeps up. A read replica is left to the caller, and so is a
+    /// Whether a member keeps up, and has loaded the data. While it loads, it stores only a few
+    /// entries, so a majority that needed it would soon commit nothing.
+    pub fn is_ready_to_vote(&self, core: &Core, node: NodeId, now: Time) -> bool {
+        let has_loaded_data = self.progress.get(&node).is_none_or(Progress::has_loaded_data);
+        has_loaded_data && self.keeps_up(core, node, now)
+    }
+
+    /// Makes a learner a voter, if it is ready. A read replica is left to the caller, and so is a
     /// learner that replaces a member, because that member may have to be removed first.
     pub(super) fn promote_learner(&mut self, core: &mut Core, now: Time) {
         let membership = core.membership();
@@ -111,7 +118,7 @@ impl Leader {
         let is_ready = |&node: &NodeId| {
             let is_left_to_caller =
                 membership.is_read_replica(node) || membership.replacements().contains_key(&node);
-            !is_left_to_caller && self.keeps_up(core, node, now)
+            !is_left_to_caller && self.is_ready_to_vote(core, node, now)
         };
         let Some(node) = learners.map(|(node, _)| node).find(is_ready) else { return };
 

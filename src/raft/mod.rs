@@ -85,6 +85,7 @@
 //! | [`snapshots`] | installing a snapshot on a follower |
 //! | [`core`] | the state that a node keeps whatever its role |
 //! | [`log`](mod@log) [`durability`] | the log in memory, and how much of it is durable |
+//! | `replay` | applying the committed entries that a start has left on the disk |
 //! | `room` | whether more commands fit on the disk and into memory |
 //! | [`reads`] [`lease`] | reads without log entries |
 //! | [`quorum`] | what a majority has reached or decided |
@@ -129,6 +130,7 @@ pub mod quorum;
 pub mod raft;
 pub mod reads;
 pub mod ready;
+mod replay;
 pub mod replication;
 mod room;
 pub mod snapshots;
@@ -143,4 +145,5 @@ pub use membership_change::ChangeError;
 pub use message::{Envelope, Message, ReadId};
 pub use raft::{Raft, Role};
 pub use ready::{Fault, Fetch, ProposeError, Ready};
+pub use replay::EntriesOnDisk;
 pub use time::Time;

@@ -87,6 +87,11 @@ pub struct Progress {
     pub has_room: bool,
     /// Whether its state machine works, as it last said.
     pub is_serving: bool,
+    /// How far its log agreed with the leader's when it said that.
+    pub(super) received_when_asked: Index,
+    /// How far its log agreed when replication last began. Any snapshot that it needed ends there, or
+    /// before. `None` until replication begins.
+    replicated_from: Option<Index>,
     /// Whether it has much more to apply than another voter, as the caller says.
     pub(super) is_lagging: bool,
     /// Whether its disk has less than it had acknowledged. Such a follower doesn't count for
@@ -171,6 +176,8 @@ impl Progress {
             fetched: None,
             has_room: true,
             is_serving: true,
+            received_when_asked: Index(0),
+            replicated_from: None,
             is_lagging: false,
             rolled_back: false,
             removal: None,
@@ -185,6 +192,15 @@ impl Progress {
     /// Whether it could lead, leaving aside the room on its disk.
     pub fn can_lead(&self) -> bool {
         self.is_serving && !self.rolled_back && !self.is_link_lost
+    }
+
+    /// Whether its latest heartbeat response says that it has loaded the data. A response from before
+    /// its snapshot doesn't count, because an empty node says that it serves, too.
+    pub(super) fn has_loaded_data(&self) -> bool {
+        let Some(replicated_from) = self.replicated_from else { return false };
+        let is_after_snapshot = self.received_when_asked >= replicated_from.max(Index(1))
+            && !matches!(self.state, State::Snapshot { .. });
+        self.is_serving && is_after_snapshot
     }
 
     /// Whether it would store the next entries, if they arrived.
@@ -310,6 +326,7 @@ impl Progress {
             // window.
             State::Probe { .. } | State::Snapshot { .. } if can_replicate => {
                 self.state = State::Replicate(Window::default());
+                self.replicated_from = Some(received);
                 self.next = received.max(self.matched).next();
                 self.advanced_at = now;
             }

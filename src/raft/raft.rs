@@ -316,10 +316,19 @@ impl Raft {
         }
     }
 
+    /// Sets how many bytes of entries may be appended before commands have to wait, because a snapshot
+    /// needs the rest of the disk. A follower then drops them, and asks for them again later.
+    pub(crate) fn set_command_quota(&mut self, bytes: u64) {
+        self.core.command_quota_bytes = bytes;
+    }
+
     /// Handles the journal's response to a [`Fetch`]: the entry before the first one, and the
     /// entries. `None` means that the journal no longer has them. Every fetch needs a response.
     pub fn entries_read(&mut self, now: Time, fetch: Fetch, read: Option<(EntryId, Vec<Entry>)>) {
-        if let Role::Leader(leader) = &mut self.role {
+        if fetch.node == self.id() {
+            let entries = read.map(|(_, entries)| entries).unwrap_or_default();
+            self.core.on_replay_read(fetch, entries);
+        } else if let Role::Leader(leader) = &mut self.role {
             leader.on_entries_read(&mut self.core, now, fetch, read);
         }
         self.check_invariants();
@@ -435,12 +444,14 @@ impl Raft {
         self.core.trim();
     }
 
-    /// The entries that [`Raft::next_committed`] will return next.
+    /// The entries that [`Raft::next_committed`] will return next. During a
+    /// [replay](Raft::is_replaying), those that are only on the disk are left out.
     pub fn peek_committed(&self) -> impl Iterator<Item = &Entry> {
         self.core.peek_committed()
     }
 
-    /// The entries after an index that is not before the last applied one.
+    /// The entries after an index that is not before the last applied one. During a
+    /// [replay](Raft::is_replaying), the first ones are left out.
     pub fn entries_after(&self, index: Index) -> impl Iterator<Item = &Entry> {
         self.core.log.iter_from(index.next())
     }
@@ -460,6 +471,9 @@ impl Raft {
     pub fn wake_at(&self) -> Time {
         if self.fault.is_some() {
             return Time::MAX;
+        }
+        if self.core.is_replay_fetch_due() {
+            return Time::ZERO;
         }
         if let Role::Leader(leader) = &self.role {
             return leader.wake_at(&self.core);

@@ -4,10 +4,10 @@ use super::durability::DiskWrite;
 use super::entry::{EntryId, Index, NodeId, SnapshotMeta};
 use super::message::Envelope;
 
-/// Entries that a follower needs and that only the journal still has.
+/// Entries that only the journal has. A follower needs them, or this node has yet to apply them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fetch {
-    /// The follower. The caller returns it with the entries.
+    /// The node that needs them. The caller returns it with the entries.
     pub node: NodeId,
     /// The index of the first entry.
     pub from: Index,

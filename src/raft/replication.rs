@@ -85,6 +85,7 @@ impl Leader {
             }
             progress.has_room = has_room;
             progress.is_serving = is_serving;
+            progress.received_when_asked = received;
             progress.confirmed = round;
             progress.promised_at = self.rounds.sent_at(round).or(progress.promised_at);
         }

@@ -8,7 +8,7 @@
 //!
 //! A follower may also apply entries more slowly than they arrive. It first takes longer turns.
 //! With 80 MiB in memory it drops further commands, and asks for them again when an eighth of that
-//! is free.
+//! is free. It also drops them while its own snapshot needs the rest of its disk.
 //!
 //! If the disks of a majority are full, the writes that they can't store fail, and reads wait only
 //! for the next election. Reads need a majority whose disks hold all committed entries.
@@ -67,6 +67,12 @@ impl Core {
         self.durability.in_flight_bytes() > self.config.disk_lag_bytes
     }
 
+    /// Whether commands have to wait, because a snapshot of this node needs the rest of the disk.
+    #[inline]
+    pub fn holds_commands(&self) -> bool {
+        self.command_quota_bytes == 0
+    }
+
     /// Whether the log in memory has more than `limit_bytes`, and will shrink as entries are applied.
     ///
     /// Uncommitted entries alone don't count. They can't leave memory before the leader commits an
@@ -80,6 +86,7 @@ impl Core {
     pub(super) fn has_regained_room(&self) -> bool {
         self.room_for_commands() == usize::MAX
             && !self.disk_lags()
+            && !self.holds_commands()
             && !self.backlog_exceeds(self.config.log_limit_bytes() / 8 * 7)
     }
 

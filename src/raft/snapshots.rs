@@ -103,7 +103,8 @@ impl Raft {
         let last = meta.last;
         let is_ahead = last.index > core.applied().index;
         let is_issued = last.index <= core.durability.issued_index();
-        let is_committed = last.index <= core.commit() && core.log.holds(last);
+        let is_in_log = core.log.holds(last) || last.index < core.log.base().index;
+        let is_committed = last.index <= core.commit() && is_in_log;
         let follows = self.fault.is_none() && matches!(self.role, Role::Follower(_));
         if !(is_ahead && is_issued && is_committed && follows) {
             return false;

@@ -148,11 +148,21 @@ impl Raft {
         self.core.log.bytes()
     }
 
-    /// About how many bytes of entries wait to be applied. It is zero while they fit into the tail of
-    /// the log that stays in memory anyway, or none of them is committed.
-    pub(crate) fn backlog_bytes(&self) -> usize {
-        let has_backlog = self.core.backlog_exceeds(self.core.config.log_tail_bytes);
-        if has_backlog { self.core.log.bytes() } else { 0 }
+    /// Number of bytes of entries that were issued to the disk, and aren't durable yet.
+    pub(crate) fn unsynced_bytes(&self) -> usize {
+        self.core.durability.in_flight_bytes()
+    }
+
+    /// Whether the node still has to apply entries that its start has left on the disk.
+    #[inline]
+    pub fn is_replaying(&self) -> bool {
+        self.core.is_replaying()
+    }
+
+    /// Whether commands have to wait, because a snapshot of this node needs the rest of the disk.
+    #[inline]
+    pub(crate) fn holds_commands(&self) -> bool {
+        self.core.holds_commands()
     }
 
     /// The configuration in use: the latest one in the log, committed or not.
@@ -166,9 +176,12 @@ impl Raft {
         self.core.log.format()
     }
 
-    /// The entries that are not applied yet, committed or not.
+    /// The entries that are not applied yet, committed or not. Of those that the start has left on
+    /// the disk, it has only the [outline](super::EntriesOnDisk::new).
     pub fn unapplied(&self) -> impl Iterator<Item = &super::Entry> {
-        self.core.log.iter_from(self.core.applied().index.next())
+        let next = self.core.applied().index.next();
+        let outline = self.core.replay.outline.iter().filter(move |entry| entry.id.index >= next);
+        outline.chain(self.core.log.iter_from(next))
     }
 
     /// The name of a node for log lines and errors; see
@@ -213,6 +226,11 @@ impl Raft {
     /// Whether this node leads, and a member responds and has nearly all of the log on its disk.
     pub fn keeps_up(&self, node: NodeId, now: Time) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.keeps_up(&self.core, node, now))
+    }
+
+    /// Whether this node leads, and a member keeps up and has said that it has loaded the data.
+    pub fn is_ready_to_vote(&self, node: NodeId, now: Time) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.is_ready_to_vote(&self.core, node, now))
     }
 
     /// Whether this node leads, and the other one can continue only from a snapshot.

@@ -81,6 +81,11 @@ pub fn run(config: ServerConfig) -> Result<(), StartError> {
 /// ```
 pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     settings.read_mode = system::os::safe_read_mode(settings.read_mode);
+    system::memory::check_limit(settings.memory.bytes);
+    let max_buffers_bytes = system::memory::max_buffers_bytes(settings.machine_limit_bytes);
+    let buffers_bytes = &mut settings.clients.buffers_total_bytes;
+    *buffers_bytes = max_buffers_bytes.min(*buffers_bytes);
+
     let descriptors = system::os::raise_descriptor_limit();
     let clients = ClientPorts::bind(&settings)?;
     let nodes = system::listen::listen("--peer-listen", &settings.peer_listen)?;
@@ -96,6 +101,7 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     }
 
     settings.check_data_of_redis().map_err(StartError::DataOfRedis)?;
+    disk::volume::fit_settings(&mut settings);
     let started = lifecycle::rebuild::open(&settings)?;
 
     // A `requirepass` guards the client ports even in a cluster without authentication, so only the

@@ -118,11 +118,11 @@ pub fn plant<D: Disk, F: DiskFile>(
 /// the member doesn't know to be committed count too, because they may have been acknowledged.
 pub fn plant_journal<D: Disk>(disk: &D, config: wal::Config) -> Result<Fsm> {
     let cluster = config.cluster;
-    let (_, recovered, fsm) = Wal::open_with(disk.clone(), config, super::restore)?;
+    let (wal, snapshot) = Wal::recover(disk.clone(), config, super::restore)?;
 
-    let mut replay = Replay::new(recovered.snapshot.zip(fsm));
-    for entry in recovered.entries {
-        replay.apply(entry).map_err(|what| WalError::damaged(disk.path(""), 0, what))?;
+    let mut replay = Replay::new(snapshot);
+    for entry in wal.tail() {
+        replay.apply(entry?).map_err(|what| WalError::damaged(disk.path(""), 0, what))?;
     }
 
     replay.write(disk, cluster, UNFINISHED_SEED, SEED)?;

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use crate::group::Input;
+use crate::group::{DiskUsage, Input};
 use crate::raft::{DiskWrite, Entry, EntryId, Fetch, HardState, Index};
 use crate::wal::{Disk, Result, SECTOR_BYTES, Wal, WalError};
 
@@ -28,6 +28,9 @@ const MAX_FULL_RETRY: Duration = Duration::from_secs(5);
 /// when the current one is half full.
 const PIECE_BYTES: usize = 1 << 20;
 
+/// The disk's usage is reported after a quarter of a segment was written, or after this many bytes.
+const MAX_UNMEASURED_BYTES: u64 = 4 << 20;
+
 /// A job for the journal.
 pub enum JournalJob {
     /// Make a write durable, after all earlier ones.
@@ -41,6 +44,11 @@ pub enum JournalJob {
     SnapshotTaken(EntryId),
     /// Keep all entries behind this index, even if a snapshot covers them. `None` ends that.
     Pin(Option<Index>),
+    /// The file of the snapshot that ends with this entry is intact. If that is the newest one, delete
+    /// the older snapshot and the log before this one.
+    GiveUpFallback(EntryId),
+    /// Take no disk space in advance, because a snapshot needs it. `false` ends that.
+    SpareDisk(bool),
 }
 
 /// The journal, and the jobs that are not done yet.
@@ -53,6 +61,10 @@ pub struct JournalWorker<D: Disk> {
     is_refused: bool,
     /// The last entry of a new snapshot of this node that the journal doesn't list yet.
     unrecorded_snapshot: Option<EntryId>,
+    /// The snapshot of a [`JournalJob::GiveUpFallback`] that isn't done yet.
+    checked_snapshot: Option<EntryId>,
+    /// The journal's [written bytes](Wal::written_bytes) from which on its usage is reported again.
+    usage_due_at_bytes: u64,
     /// How long to wait before a full disk is tried again.
     full_retry: Duration,
     /// The free space that was last reported to the group.
@@ -80,6 +92,8 @@ impl<D: Disk> JournalWorker<D> {
             writes: Vec::new(),
             is_refused: false,
             unrecorded_snapshot: None,
+            checked_snapshot: None,
+            usage_due_at_bytes: 0,
             full_retry: FULL_RETRY,
             reported_room_bytes: u64::MAX,
             idle_work: IdleWork::NotDue,
@@ -90,8 +104,38 @@ impl<D: Disk> JournalWorker<D> {
     /// Reports the size of the log and the free space. The group needs both when it starts;
     /// later, the worker reports changes by itself.
     pub fn report_space(&mut self, report: &mut impl FnMut(Input)) {
+        // The usage comes first, because the other report lets the next snapshot begin.
+        self.report_usage(report);
+
         let (journal_bytes, room_bytes) = self.next_report();
-        report(Input::JournalChanged { journal_bytes, room_bytes });
+        let written_bytes = self.wal.written_bytes();
+        report(Input::JournalChanged { journal_bytes, written_bytes, room_bytes });
+    }
+
+    /// Reports what the node occupies on its disk, and what is free. The worker does that after its
+    /// own changes. The caller repeats it regularly, because other programs change the disk too.
+    pub fn report_usage(&mut self, report: &mut impl FnMut(Input)) {
+        let segment_bytes = self.wal.config().segment_bytes;
+        let interval_bytes = (segment_bytes / 4).min(MAX_UNMEASURED_BYTES);
+        self.usage_due_at_bytes = self.wal.written_bytes() + interval_bytes;
+
+        let disk = self.wal.disk();
+        report(Input::DiskUsage(Box::new(DiskUsage {
+            free_bytes: disk.free_bytes(),
+            history_bytes: disk.archived_bytes(),
+            journal_bytes: self.wal.occupied_bytes(),
+            unused_bytes: self.wal.unused_bytes(),
+            written_bytes: self.wal.written_bytes(),
+            pinned_bytes: self.wal.pinned_bytes(),
+            fallback_bytes: self.wal.fallback_bytes(),
+            segment_bytes,
+            newest_snapshot: self.wal.kept_snapshots().newest,
+        })));
+    }
+
+    /// Lets the next flush report the usage.
+    fn note_usage_changed(&mut self) {
+        self.usage_due_at_bytes = 0;
     }
 
     /// Accepts a queued job. A write is not durable before [`JournalWorker::flush`].
@@ -100,6 +144,9 @@ impl<D: Disk> JournalWorker<D> {
             JournalJob::Write(write) => {
                 let bytes: usize = write.entries.iter().map(Entry::size).sum();
                 self.written_bytes += SECTOR_BYTES + bytes;
+                if write.base.is_some() {
+                    self.note_usage_changed();
+                }
                 self.writes.push(write);
                 self.idle_work = IdleWork::NotDue;
             }
@@ -111,7 +158,16 @@ impl<D: Disk> JournalWorker<D> {
             JournalJob::Fetch(fetch) => self.fetch(fetch, report)?,
             JournalJob::SnapshotTaken(last) => self.unrecorded_snapshot = Some(last),
             JournalJob::Pin(Some(after)) => self.wal.pin(after),
-            JournalJob::Pin(None) => self.wal.unpin()?,
+            JournalJob::Pin(None) => {
+                self.wal.unpin()?;
+                self.note_usage_changed();
+            }
+            JournalJob::GiveUpFallback(checked) => self.checked_snapshot = Some(checked),
+            JournalJob::SpareDisk(is_sparing) => {
+                self.wal.spare_disk(is_sparing);
+                self.idle_work = IdleWork::NotDue;
+                self.full_retry = FULL_RETRY;
+            }
         }
         Ok(())
     }
@@ -126,13 +182,18 @@ impl<D: Disk> JournalWorker<D> {
         self.writes.iter().map(|write| write.entries.len()).sum()
     }
 
-    /// Makes the accepted writes durable, and lists a new snapshot in the journal. Reports the free
-    /// space if it has changed.
+    /// Makes the accepted writes durable, lists a new snapshot in the journal, and deletes what isn't
+    /// needed. Reports the free space if it has changed.
     pub fn flush(&mut self, report: &mut impl FnMut(Input)) -> Result<()> {
         self.write_queued(report)?;
+        self.wal.compact_if_due()?;
         self.record_snapshot(report)?;
+        self.give_up_fallback()?;
+
         if self.room_bytes() != self.reported_room_bytes {
             self.report_space(report);
+        } else if self.wal.written_bytes() >= self.usage_due_at_bytes {
+            self.report_usage(report);
         }
         Ok(())
     }
@@ -148,6 +209,7 @@ impl<D: Disk> JournalWorker<D> {
             // Each try takes the little space that is left for a moment, so it is made less and
             // less often.
             self.full_retry = (self.full_retry * 2).min(MAX_FULL_RETRY);
+            self.note_usage_changed();
         }
         Ok(())
     }
@@ -157,7 +219,9 @@ impl<D: Disk> JournalWorker<D> {
     /// full](Self::is_full), the time counts from the previous call of `do_idle_work`, even if jobs
     /// come in between.
     pub fn idle_timeout(&self) -> Option<Duration> {
-        let is_stuck = !self.writes.is_empty() || self.unrecorded_snapshot.is_some();
+        let is_stuck = !self.writes.is_empty()
+            || self.unrecorded_snapshot.is_some()
+            || self.checked_snapshot.is_some();
         if is_stuck {
             return Some(self.full_retry);
         }
@@ -191,7 +255,8 @@ impl<D: Disk> JournalWorker<D> {
                 Ok(seq) => {
                     self.writes.retain(|write| write.seq > seq);
                     let (journal_bytes, room_bytes) = self.next_report();
-                    report(Input::Durable { seq, journal_bytes, room_bytes });
+                    let written_bytes = self.wal.written_bytes();
+                    report(Input::Durable { seq, journal_bytes, written_bytes, room_bytes });
                 }
                 Err(WalError::Full { file }) => {
                     log::error!(
@@ -261,6 +326,20 @@ impl<D: Disk> JournalWorker<D> {
             Err(error) => return Err(error),
         }
         self.report_space(report);
+        Ok(())
+    }
+
+    /// Does a [`JournalJob::GiveUpFallback`], unless the disk has no room even for its record.
+    fn give_up_fallback(&mut self) -> Result<()> {
+        let Some(checked) = self.checked_snapshot else { return Ok(()) };
+        match self.wal.give_up_fallback(checked) {
+            Err(WalError::Full { .. }) => return Ok(()),
+            other => other?,
+        }
+
+        self.checked_snapshot = None;
+        self.full_retry = FULL_RETRY;
+        self.note_usage_changed();
         Ok(())
     }
 
@@ -338,6 +417,7 @@ mod tests {
         act(&mut |input| match input {
             Input::Durable { seq, room_bytes, .. } => reported.push((seq.0, room_bytes)),
             Input::JournalChanged { room_bytes, .. } => reported.push((0, room_bytes)),
+            Input::DiskUsage(_) => {}
             other => panic!("{other:?}"),
         });
         reported
@@ -494,6 +574,7 @@ mod tests {
             worker.accept_job(JournalJob::Write(write), &mut |_| ()).unwrap();
         }
         worker.flush(&mut |input| reports.push(input)).unwrap();
+        reports.retain(|input| !matches!(input, Input::DiskUsage(_)));
         reports
     }
 

@@ -18,6 +18,8 @@
 //! | file | what |
 //! |---|---|
 //! | [`mod@open`] | opening a member's data directory, or creating it |
+//! | `tail` | reading the log after the snapshot at a start, with bounded memory |
+//! | `feed` | turning the effects of a turn into jobs for the journal |
 //! | [`journal`] | making writes durable, and reading entries back |
 //! | [`gathering`] | how long to wait for further writes before a sync |
 //! | [`snapshots`] | encoding, writing, reading and checking snapshot files |
@@ -26,13 +28,16 @@
 //! | [`history`] | listing old entries, rebuilding an earlier state, and choosing the files to keep for that |
 
 pub mod backup;
+mod feed;
 pub mod gathering;
 pub mod history;
 pub mod journal;
 pub mod open;
 mod replay;
 pub mod snapshots;
+mod tail;
 
+pub use feed::JournalFeed;
 pub use gathering::Gathering;
 pub use journal::{JournalJob, JournalWorker};
 pub use open::{Founding, Opened, adopt, open, open_with_voters};

@@ -64,7 +64,9 @@ pub fn open_with_voters<D: Disk>(
     let cluster = identity.cluster.expect("a member's identity names its cluster");
     let config =
         wal::Config { create: !identity.has_journal, ..owned_by(identity, cluster, config) };
-    let (mut wal, mut recovered, state) = Wal::open_with(disk.clone(), config, restore)?;
+    let (mut wal, snapshot) = Wal::recover(disk.clone(), config, restore)?;
+    let (snapshot, state) = snapshot.unzip();
+    let mut recovered = super::tail::read(&wal, snapshot)?;
 
     if identity.founder && recovered == Recovered::default() {
         recovered = bootstrap(identity, founding(), voters, &mut wal)?;
@@ -108,6 +110,7 @@ fn owned_by(identity: &Identity, cluster: ClusterId, config: wal::Config) -> wal
 
 /// Restores the state from a snapshot file, and describes that file.
 fn restore<F: DiskFile>(reader: &mut SnapshotReader<F>) -> Result<(Fsm, SnapshotInfo)> {
+    log::info!("loading the snapshot at {}: {} bytes", reader.meta().last, reader.size_bytes());
     let fsm = super::restore(reader)?;
     Ok((fsm, SnapshotInfo { last: reader.meta().last, size_bytes: reader.size_bytes() }))
 }
@@ -141,7 +144,7 @@ fn bootstrap<D: Disk>(
     let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
     let write = DiskWrite { seq: WriteSeq(0), hard_state, base: None, entries: entries.clone() };
     wal.write_and_sync(&[write])?;
-    Ok(Recovered { hard_state, snapshot: None, entries })
+    Ok(Recovered { hard_state, entries, ..Recovered::default() })
 }
 
 #[cfg(test)]

@@ -10,12 +10,15 @@ use bytes::Bytes;
 
 use crate::fsm::snapshot::Check;
 use crate::fsm::{Fsm, Limits, Restore};
-use crate::group::{SnapshotInfo, SnapshotJob, SnapshotReport};
+use crate::group::{SnapshotInfo, SnapshotJob, SnapshotReport, Verdict};
 use crate::raft::{ClusterId, EntryId, Index, NodeId};
-use crate::wal::snapshot_file::BLOCK_LIMIT_BYTES;
+use crate::wal::snapshot_file::{self, BLOCK_LIMIT_BYTES};
 use crate::wal::{
     Disk, DiskFile, Identity, Result, SnapshotReader, SnapshotReceiver, SnapshotWriter, WalError,
 };
+
+/// One job verifies as many bytes as this number of chunks has.
+const VERIFIED_CHUNKS: u64 = 8;
 
 /// The settings for snapshot files.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,6 +113,8 @@ pub struct SnapshotWorker<D: Disk> {
     /// The check of the snapshot that is being written; `None` once it has failed.
     check: Option<Check>,
     loading: Option<SnapshotReader<D::File>>,
+    /// The snapshot whose checksums are being verified.
+    verifying: Option<SnapshotReader<D::File>>,
     receiving: Option<Incoming<D>>,
     /// The memory in which the snapshot that is being received has to fit; `None` is no limit.
     machine_bytes: Option<u64>,
@@ -135,6 +140,7 @@ impl<D: Disk> SnapshotWorker<D> {
             writing: None,
             check: None,
             loading: None,
+            verifying: None,
             receiving: None,
             machine_bytes: None,
             sending: BTreeMap::new(),
@@ -177,8 +183,11 @@ impl<D: Disk> SnapshotWorker<D> {
                 self.machine_bytes = machine_bytes;
                 report(self.receive(last, size_bytes)?);
             }
+            // If this fails, a later compaction or the next start deletes the file.
+            SnapshotJob::Remove(last) => drop(self.disk.remove(&snapshot_file::name(last))),
             SnapshotJob::Drop(fsm) => drop(fsm),
             SnapshotJob::Load(last) => report(self.load(last)?),
+            SnapshotJob::Verify(last) => report(self.verify(last)),
             SnapshotJob::StoreChunk { last, offset, bytes } => {
                 if let Some(outcome) = self.store_chunk(last, offset, &bytes)? {
                     report(outcome);
@@ -209,8 +218,9 @@ impl<D: Disk> SnapshotWorker<D> {
                 log::error!(
                     "{file}: no snapshot was written, because the disk is full; free disk space"
                 );
+                let written_bytes = self.writing.as_ref().map_or(0, SnapshotWriter::size_bytes);
                 self.abandon_writing();
-                report(SnapshotReport::NotWritten);
+                report(SnapshotReport::NotWritten { written_bytes });
                 Ok(None)
             }
             Err(error) => Err(error),
@@ -272,6 +282,40 @@ impl<D: Disk> SnapshotWorker<D> {
             }
         }
         Ok(SnapshotReport::Loaded { pieces, is_last: self.loading.is_none() })
+    }
+
+    /// Verifies the checksums of the next part of a snapshot. Other jobs are done between two parts.
+    fn verify(&mut self, last: EntryId) -> SnapshotReport {
+        let verdict = match self.verify_part(last) {
+            Ok(true) => return SnapshotReport::Verifying(last),
+            Ok(false) => Verdict::Intact,
+            Err(error) => {
+                log::error!("the node keeps its older snapshot and log: {error}");
+                if matches!(error, WalError::Io { .. }) {
+                    Verdict::Unknown
+                } else {
+                    Verdict::Damaged
+                }
+            }
+        };
+        SnapshotReport::Verified { last, verdict }
+    }
+
+    /// Returns whether a further part follows.
+    fn verify_part(&mut self, last: EntryId) -> Result<bool> {
+        let mut reader = match self.verifying.take() {
+            Some(reader) => reader,
+            None => SnapshotReader::open(&self.disk, self.cluster, last)?,
+        };
+
+        let end = reader.read_bytes() + VERIFIED_CHUNKS * self.config.chunk_bytes as u64;
+        while reader.check_next_block()? {
+            if reader.read_bytes() >= end {
+                self.verifying = Some(reader);
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn read(&mut self, to: NodeId, last: EntryId, offset: u64) -> Result<SnapshotReport> {
@@ -409,7 +453,6 @@ mod tests {
     use crate::faulty_disk::{Crash, FaultyDisk};
     use crate::format::Format;
     use crate::raft::{Membership, SnapshotMeta, Term};
-    use crate::wal::snapshot_file;
 
     const CLUSTER: ClusterId = ClusterId(1);
     const LAST: EntryId = EntryId { term: Term(1), index: Index(2) };
@@ -513,12 +556,12 @@ mod tests {
 
         disk.set_capacity(Some(20));
         let reported = reports(&mut worker, SnapshotJob::Finish(LAST.index));
-        assert!(matches!(reported[..], [SnapshotReport::NotWritten]), "{reported:?}");
+        assert!(matches!(reported[..], [SnapshotReport::NotWritten { .. }]), "{reported:?}");
         assert_eq!(reports(&mut worker, SnapshotJob::Finish(LAST.index)).len(), 0);
         assert_eq!(disk.list().unwrap(), [""; 0]);
 
         let reported = reports(&mut worker, begin());
-        assert!(matches!(reported[..], [SnapshotReport::NotWritten]), "{reported:?}");
+        assert!(matches!(reported[..], [SnapshotReport::NotWritten { .. }]), "{reported:?}");
         assert_eq!(disk.list().unwrap(), [""; 0], "the unfinished file is deleted");
     }
 

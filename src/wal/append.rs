@@ -150,6 +150,8 @@ impl<D: Disk> Wal<D> {
         let written = self.current_file().write_uncached_at(self.end, &bytes);
         self.stop_on_error(written.at("write", || self.current_path()))?;
 
+        self.contents.add_batch(end - self.end);
+        self.written_bytes += end - self.end;
         self.contents.hard_state = hard_state;
         self.position = position;
         self.end = end;
@@ -278,9 +280,7 @@ impl<D: Disk> Wal<D> {
             self.sync_current()?;
         }
 
-        if self.compaction_due {
-            self.compact()?;
-        }
+        self.compact_if_due()?;
         match self.prepare_next() {
             // A full disk is not a failure: `has_room` reports it, and a later call tries again.
             Err(WalError::Full { .. }) => Ok(false),
@@ -293,6 +293,10 @@ impl<D: Disk> Wal<D> {
     /// file.
     pub fn prepare_next(&mut self) -> Result<bool> {
         self.check_running()?;
+        if self.is_sparing {
+            return Ok(false);
+        }
+
         let result = self.prepare_piece(segment_file_bytes(self.next_segment_bytes()));
         self.stop_on_error(result)
     }
@@ -378,7 +382,7 @@ impl<D: Disk> Wal<D> {
             return self.prepare(self.next_segment_bytes());
         }
 
-        if left_bytes < self.config.reserve_bytes && !self.disk_full {
+        if left_bytes < self.config.reserve_bytes && !self.disk_full && !self.is_sparing {
             match self.prepare(self.next_segment_bytes()) {
                 // This batch still fits, and `has_room` reports the full disk from now on.
                 Err(WalError::Full { .. }) => {}

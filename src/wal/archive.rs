@@ -17,24 +17,44 @@ pub(crate) trait Archive: Send + Sync {
     /// replaced them.
     fn note_gap(&self, last: Index);
 
+    /// The size of its files.
+    fn bytes(&self) -> u64;
+
     /// Deletes some of its files at once, because the disk is full. Returns false if it has none.
     fn free_space(&self) -> bool;
 }
 
-/// Runs an operation that takes disk space, and again as long as the archive frees some.
+/// Runs an operation that takes disk space, and again as long as removed files or the archive free some.
 pub(super) fn with_space<T>(
+    await_discarded: fn() -> bool,
     archive: Option<&dyn Archive>,
     mut operation: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
-    let Some(archive) = archive else { return operation() };
     loop {
         match operation() {
             Err(error) if is_full(&error) => {}
             result => return result,
         }
-        if !archive.free_space() {
+
+        let has_freed = await_discarded() || archive.is_some_and(Archive::free_space);
+        if !has_freed {
             // Another thread may have freed the last of it since the attempt.
             return operation();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_full_only_once_its_removed_files_are_freed() {
+        let third_attempt = || {
+            let mut failures = 0..2;
+            move || failures.next().map_or(Ok(()), |_| Err(io::ErrorKind::StorageFull.into()))
+        };
+        assert!(with_space(|| true, None, third_attempt()).is_ok());
+        assert!(with_space(|| false, None, third_attempt()).is_err());
     }
 }

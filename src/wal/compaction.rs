@@ -17,8 +17,13 @@
 //! A segment can be deleted if the log ended at or before the older snapshot when the next segment
 //! was started: then no entry in it is needed. Its other records aren't needed either, because the
 //! next segment's header repeats what they say.
+//!
+//! A node that is short of disk space gives up its *fallback*: the older snapshot, and the log up to
+//! the newest one. It takes the same steps, with a record that lists only the newest snapshot. The
+//! directory then looks like that of a node which has received its snapshot from the leader.
 
-use super::disk::Disk;
+use super::contents::KeptSnapshots;
+use super::disk::{Disk, DiskFile};
 use super::error::{Context, Result, WalError};
 use super::segment;
 use super::{Wal, snapshot_file};
@@ -42,8 +47,8 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Keeps all entries behind `after`, for a peer that receives a snapshot and will need them
-    /// next. This holds until [`Wal::unpin`], but not while the journal is larger than
-    /// `pin_limit_bytes`.
+    /// next. This holds until [`Wal::unpin`], but not while it would keep more than
+    /// `pin_limit_bytes` from being deleted.
     pub fn pin(&mut self, after: Index) {
         self.pinned = Some(after);
     }
@@ -59,26 +64,81 @@ impl<D: Disk> Wal<D> {
         self.segments.iter().map(|segment| segment.header.size).sum()
     }
 
+    /// The size of the segments, of the next one as far as it is prepared, and of the kept snapshots.
+    pub fn occupied_bytes(&self) -> u64 {
+        let spare_bytes = self.spare.as_ref().map_or(0, |spare| spare.size);
+        let snapshot_bytes: u64 = self.contents.kept.iter().map(|id| self.snapshot_bytes(id)).sum();
+        self.disk_bytes() + spare_bytes + snapshot_bytes
+    }
+
+    /// The size of the segments that only [`Wal::pin`] keeps.
+    pub fn pinned_bytes(&self) -> u64 {
+        let Some(after) = self.pinned else { return 0 };
+        let covered = self.contents.deletable_index();
+        self.segment_bytes_up_to(covered).saturating_sub(self.segment_bytes_up_to(after))
+    }
+
+    /// The bytes that [`Wal::give_up_fallback`] would free.
+    pub fn fallback_bytes(&self) -> u64 {
+        let KeptSnapshots { previous, newest: Some(newest) } = self.contents.kept else { return 0 };
+        let previous_bytes = previous.map_or(0, |previous| self.snapshot_bytes(previous));
+        previous_bytes + self.segment_bytes_up_to(newest.index)
+    }
+
+    /// The size of a snapshot file; 0 if it can't be opened.
+    fn snapshot_bytes(&self, last: EntryId) -> u64 {
+        self.disk.open(&snapshot_file::name(last)).and_then(|file| file.size()).unwrap_or(0)
+    }
+
+    /// The size of the segments that can be deleted if no entry up to this index is needed.
+    fn segment_bytes_up_to(&self, index: Index) -> u64 {
+        let with_next = self.segments.iter().zip(self.segments.iter().skip(1));
+        let deletable = with_next.take_while(|(_, next)| next.header.last.index <= index);
+        deletable.map(|(segment, _)| segment.header.size).sum()
+    }
+
+    /// Deletes the older snapshot, and the log that the newest one covers. `checked` is the last entry
+    /// of the snapshot whose file the caller has found intact. Nothing happens unless it is the newest.
+    pub fn give_up_fallback(&mut self, checked: EntryId) -> Result<()> {
+        self.check_running()?;
+        if self.contents.kept.newest != Some(checked) {
+            return Ok(());
+        }
+
+        if self.contents.kept.previous.is_some() {
+            self.save_kept_snapshots(KeptSnapshots::only(checked))?;
+        }
+        self.remove_files_up_to(checked.index)
+    }
+
+    /// Deletes what an installed snapshot has replaced, unless that was done.
+    pub fn compact_if_due(&mut self) -> Result<()> {
+        if self.compaction_due { self.compact() } else { Ok(()) }
+    }
+
     /// Deletes segments and snapshots that are no longer needed: steps 3 and 4 of the module.
     pub fn compact(&mut self) -> Result<()> {
         self.check_running()?;
+        self.remove_files_up_to(self.last_unneeded())
+    }
+
+    /// Deletes the snapshots that aren't kept, and the segments without an entry after this index.
+    fn remove_files_up_to(&mut self, index: Index) -> Result<()> {
         self.compaction_due = false;
         if let Some(last) = self.contents.replaced_until {
             self.disk.note_gap(last);
         }
 
         // A history takes a snapshot here as proof that the journal has all entries after it.
-        let result = self.remove_snapshots().and_then(|()| self.remove_segments());
+        let result = self.remove_snapshots().and_then(|()| self.remove_segments_up_to(index));
         self.stop_on_error(result)
     }
 
-    fn remove_segments(&mut self) -> Result<()> {
-        while let Some(next) = self.segments.get(1) {
+    fn remove_segments_up_to(&mut self, index: Index) -> Result<()> {
+        while let Some(next) = self.segments.get(1)
+            && next.header.last.index <= index
+        {
             let first = next.header.last.index.next();
-            if first > self.first_needed() {
-                return Ok(());
-            }
-
             let name = segment::name(self.segments[0].header.number);
             self.disk.retire(&name).at("remove", || self.disk.path(&name))?;
             self.disk.sync_dir().synced(|| self.disk.path(""))?;
@@ -88,13 +148,11 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// The index of the first entry that must not be deleted.
-    fn first_needed(&self) -> Index {
-        let covered = self.contents.deletable_index().next();
+    /// The index of the last entry that may be deleted.
+    fn last_unneeded(&self) -> Index {
+        let covered = self.contents.deletable_index();
         match self.pinned {
-            Some(after) if self.disk_bytes() <= self.config.pin_limit_bytes => {
-                covered.min(after.next())
-            }
+            Some(after) if self.pinned_bytes() <= self.config.pin_limit_bytes => covered.min(after),
             _ => covered,
         }
     }

@@ -88,6 +88,8 @@ pub struct Run {
     pub end: u64,
     /// The size of all entries that were added before this run, since the journal was opened.
     before: u64,
+    /// The size of all batches that were complete by then, with their padding.
+    padded_before: u64,
 }
 
 /// What the journal holds, without the entries themselves. See the module.
@@ -104,6 +106,7 @@ pub struct Contents {
     terms: VecDeque<EntryId>,
     runs: VecDeque<Run>,
     bytes: u64,
+    padded_bytes: u64,
 }
 
 impl Contents {
@@ -182,10 +185,16 @@ impl Contents {
                 start: span.start,
                 end: span.end,
                 before: self.bytes,
+                padded_before: self.padded_bytes,
             }),
         }
         self.bytes += span.end - span.start;
         Ok(())
+    }
+
+    /// Adds the size of a batch, with its padding, after its entries were added.
+    pub fn add_batch(&mut self, bytes: u64) {
+        self.padded_bytes += bytes;
     }
 
     fn truncate(&mut self, from: Index) {
@@ -201,7 +210,8 @@ impl Contents {
     /// Replaces the whole log with a snapshot that ends with `last`.
     pub fn restart_after(&mut self, last: EntryId) {
         let empty = Self::new(self.hard_state, KeptSnapshots::only(last), last);
-        *self = Self { bytes: self.bytes, replaced_until: Some(last.index), ..empty };
+        let Self { bytes, padded_bytes, .. } = *self;
+        *self = Self { bytes, padded_bytes, replaced_until: Some(last.index), ..empty };
     }
 
     /// The last index that may be deleted. Without an older snapshot the node may have to fall back
@@ -232,6 +242,12 @@ impl Contents {
     /// The approximate size of all entries behind an index.
     pub fn bytes_after(&self, index: Index) -> u64 {
         self.find_run(index.next().max(self.first)).map_or(0, |(run, _)| self.bytes - run.before)
+    }
+
+    /// The approximate size of the batches with these entries, with their padding.
+    pub fn padded_bytes_after(&self, index: Index) -> u64 {
+        let run = self.find_run(index.next().max(self.first));
+        run.map_or(0, |(run, _)| self.padded_bytes - run.padded_before)
     }
 }
 

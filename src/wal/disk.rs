@@ -19,6 +19,8 @@
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -50,6 +52,15 @@ pub trait Disk: Clone + Send + 'static {
     /// Tells the archive, if there is one, that the log lacks entries up to this index, because a
     /// snapshot has replaced them.
     fn note_gap(&self, _last: Index) {}
+    /// The size of the files in the archive. It deletes them when their space is needed.
+    fn archived_bytes(&self) -> u64 {
+        0
+    }
+    /// The bytes that may still be written, with those of removed files that are about to be freed.
+    /// `None` if that is unknown.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
     /// Makes all created, renamed and removed names durable.
     fn sync_dir(&self) -> io::Result<()>;
     /// The path of a file, for messages.
@@ -114,6 +125,10 @@ pub struct SystemCalls {
     pub zeros_from: fn(&File) -> Option<u64>,
     /// Closes a removed file in the background, because freeing its space can take long.
     pub discard: fn(File),
+    /// Waits until that has freed some more space. Returns false if there is none to wait for.
+    pub await_discarded: fn() -> bool,
+    /// See [`Disk::free_bytes`].
+    pub free_bytes: fn(&Path) -> Option<u64>,
     /// Runs each function once; see [`Disk::in_parallel`].
     pub in_parallel: fn(aside: &mut (dyn FnMut() + Send), here: &mut dyn FnMut()),
 }
@@ -130,6 +145,8 @@ impl Default for SystemCalls {
             reserve: |_, _, _| Ok(false),
             zeros_from: |_| None,
             discard: drop,
+            await_discarded: || false,
+            free_bytes: |_| None,
             in_parallel,
         }
     }
@@ -146,6 +163,7 @@ struct Shared {
     directory: File,
     calls: SystemCalls,
     archive: OnceLock<Arc<dyn Archive>>,
+    read_bytes: Arc<AtomicU64>,
     /// The operating system releases the lock when the last clone is dropped, or when the process
     /// exits or crashes.
     lock: File,
@@ -189,7 +207,9 @@ impl StdDisk {
         os::check_durability(&directory)?;
         let archive = OnceLock::new();
         let is_locked = Mutex::new(true);
-        Ok(Self { shared: Arc::new(Shared { root, directory, calls, archive, lock, is_locked }) })
+        let read_bytes = Arc::default();
+        let shared = Shared { root, directory, calls, archive, read_bytes, lock, is_locked };
+        Ok(Self { shared: Arc::new(shared) })
     }
 
     /// Gives the retired files to an archive from now on. Later calls have no effect.
@@ -219,11 +239,17 @@ impl StdDisk {
         &self.shared.root
     }
 
+    /// The bytes that were read from all files so far.
+    pub(crate) fn read_bytes(&self) -> u64 {
+        self.shared.read_bytes.load(Relaxed)
+    }
+
     fn file(&self, file: File) -> StdFile {
         let direct = Default::default();
         let content = Mutex::new(Content::Unsynced);
         let archive = self.shared.archive.get().cloned();
-        StdFile { file, direct, content, calls: self.shared.calls, archive }
+        let read_bytes = Arc::clone(&self.shared.read_bytes);
+        StdFile { file, direct, content, calls: self.shared.calls, archive, read_bytes }
     }
 }
 
@@ -292,9 +318,15 @@ pub struct StdFile {
     content: Mutex<Content>,
     calls: SystemCalls,
     archive: Option<Arc<dyn Archive>>,
+    /// The counter of its directory.
+    read_bytes: Arc<AtomicU64>,
 }
 
 impl StdFile {
+    fn with_space<T>(&self, operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        with_space(self.calls.await_discarded, self.archive.as_deref(), operation)
+    }
+
     /// Locks the state for an operation, and marks the file as unsynced. Returns the guard and the
     /// previous state. An operation that makes the file durable sets the state through the guard.
     fn change(&self) -> (MutexGuard<'_, Content>, Content) {
@@ -365,7 +397,7 @@ impl Disk for StdDisk {
     fn create(&self, name: &str) -> io::Result<StdFile> {
         let truncate = true;
         let create = || create_private(&self.shared.root, name, truncate);
-        let file = with_space(self.archive(), create)?;
+        let file = with_space(self.shared.calls.await_discarded, self.archive(), create)?;
         (self.shared.calls.overwrite_in_place)(&file);
         Ok(self.file(file))
     }
@@ -397,6 +429,14 @@ impl Disk for StdDisk {
         if let Some(archive) = self.archive() {
             archive.note_gap(last);
         }
+    }
+
+    fn archived_bytes(&self) -> u64 {
+        self.archive().map_or(0, Archive::bytes)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        (self.shared.calls.free_bytes)(&self.shared.root)
     }
 
     fn sync_dir(&self) -> io::Result<()> {
@@ -436,12 +476,13 @@ impl DiskFile for StdFile {
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        self.read_bytes.fetch_add(into.len() as u64, Relaxed);
         os::read_exact_at(&self.file, into, offset)
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let _changing = self.change();
-        with_space(self.archive.as_deref(), || os::write_all_at(&self.file, bytes, offset))
+        self.with_space(|| os::write_all_at(&self.file, bytes, offset))
     }
 
     fn write_uncached_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
@@ -457,7 +498,7 @@ impl DiskFile for StdFile {
 
     fn reserve(&self, end: u64, bytes: u64) -> io::Result<bool> {
         let _changing = self.change();
-        with_space(self.archive.as_deref(), || (self.calls.reserve)(&self.file, end, bytes))
+        self.with_space(|| (self.calls.reserve)(&self.file, end, bytes))
     }
 
     fn sync_data(&self) -> io::Result<()> {

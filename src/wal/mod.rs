@@ -15,7 +15,8 @@
 //!  history/               with `--history`, older segments and snapshots; a start never reads it
 //! ```
 //!
-//! The log is kept from the older snapshot on, so that a node can start from either.
+//! The log is kept from the older snapshot on, so that a node can start from either. These two are
+//! the *fallback*, which a node gives up if it is short of disk space.
 //!
 //! # How a batch is written
 //!
@@ -27,7 +28,7 @@
 //!
 //! # What recovery decides
 //!
-//! At startup, [`Wal::open_with`] reads all segments up to the first batch that isn't complete.
+//! At startup, [`Wal::recover`] reads all segments up to the first batch that isn't complete.
 //! There are three explanations for that place:
 //!
 //! - *The log ends there.* Only zeros follow, and no mark says that there was more.
@@ -43,9 +44,10 @@
 //! | `mark` | how recovery tells the zeros behind the log from lost data |
 //! | `append` | writing: batches, syncs, marks, and the next segment |
 //! | `recovery` | what happens at startup, and why no crash loses an acknowledged write |
+//! | `window` | reading a segment for that, a part at a time |
 //! | `contents` | which entries the journal holds, and where |
 //! | `read` | reading entries back |
-//! | `compaction` | deleting what snapshots cover |
+//! | `compaction` | deleting what snapshots cover, and the sizes of what is kept |
 //! | `archive` | keeping those files instead |
 //! | `past` | reading the segments of any node without changing them |
 //! | [`snapshot_file`] | the format of snapshots, and how they are written, read and received |
@@ -57,7 +59,7 @@
 //!
 //! One thread drives a [`Wal`]:
 //!
-//! - [`Wal::open_with`] recovers the journal. Everything that it returns is durable.
+//! - [`Wal::recover`] opens the journal. Everything that it holds then is durable.
 //! - [`Wal::write_and_sync`] makes queued writes durable, with one write and one sync.
 //! - [`Wal::do_idle_work`] is called when nothing is queued, until it returns false. It syncs the
 //!   mark and prepares the next segment.
@@ -102,6 +104,7 @@ pub(crate) mod segment;
 pub mod snapshot_file;
 pub mod stream;
 mod temporary_file;
+mod window;
 
 use std::collections::VecDeque;
 
@@ -152,8 +155,10 @@ pub struct Config {
     /// 470 µs per write instead of 730, and fifty clients reach 25,000 writes a second instead of
     /// 20,000. With 64 KiB or 1 MiB the gain is smaller.
     pub zeros_bytes: usize,
-    /// The size of the journal above which [`Wal::pin`] has no effect.
+    /// The most that [`Wal::pin`] may add to the size of the journal.
     pub pin_limit_bytes: u64,
+    /// About how many bytes of the log a start reads at once, and keeps in memory.
+    pub window_bytes: usize,
 }
 
 impl Config {
@@ -168,6 +173,7 @@ impl Config {
             mark_every_batches: 8,
             zeros_bytes: 256 << 10,
             pin_limit_bytes: 4 << 30,
+            window_bytes: 1 << 20,
         }
     }
 }
@@ -188,6 +194,8 @@ pub struct Wal<D: Disk> {
     /// The offset in the last segment up to which bytes were written. Behind it, space is only
     /// reserved.
     written: u64,
+    /// See [`Wal::written_bytes`].
+    written_bytes: u64,
     /// Which of the two mark sectors is written next, and whether the previous mark isn't synced
     /// yet.
     mark_slot: usize,
@@ -197,6 +205,8 @@ pub struct Wal<D: Disk> {
     spare: Option<Spare<D::File>>,
     /// Whether there was no space when the next segment was last prepared.
     disk_full: bool,
+    /// Whether the next segment is prepared only when a batch needs it.
+    is_sparing: bool,
     /// The last write of the batch that is written but not synced yet.
     unsynced_seq: Option<WriteSeq>,
     synced_seq: WriteSeq,
@@ -214,17 +224,31 @@ impl<D: Disk> Wal<D> {
         Ok((wal, recovered))
     }
 
-    /// Recovers the journal, or creates it if `config.create` allows that. Everything that is
-    /// returned is durable. If this fails because of damage, nothing on the disk was changed.
-    ///
-    /// `restore` builds the state from a snapshot. The state of the snapshot that is used is
-    /// returned. If `restore` fails with [`WalError::Damaged`], the snapshot counts as damaged,
-    /// even if its checksums are right.
+    /// Opens the journal like [`Wal::recover`], and reads all entries after the snapshot into memory.
     pub fn open_with<S>(
         disk: D,
         config: Config,
         restore: impl FnMut(&mut SnapshotReader<D::File>) -> Result<S>,
     ) -> Result<(Self, Recovered, Option<S>)> {
+        let (wal, snapshot) = Self::recover(disk, config, restore)?;
+        let (snapshot, state) = snapshot.unzip();
+        let entries = wal.tail().collect::<Result<_>>()?;
+        let recovered =
+            Recovered { hard_state: wal.hard_state(), snapshot, on_disk: None, entries };
+        Ok((wal, recovered, state))
+    }
+
+    /// Recovers the journal, or creates it if `config.create` allows that. Everything that it holds
+    /// afterwards is durable. If this fails because of damage, nothing on the disk was changed.
+    ///
+    /// `restore` builds the state from a snapshot. The snapshot that is used is returned with its
+    /// state, and [`Wal::tail`] has the entries after it. If `restore` fails with
+    /// [`WalError::Damaged`], the snapshot counts as damaged, even if its checksums are right.
+    pub fn recover<S>(
+        disk: D,
+        config: Config,
+        restore: impl FnMut(&mut SnapshotReader<D::File>) -> Result<S>,
+    ) -> Result<(Self, Option<(SnapshotMeta, S)>)> {
         let found = recovery::recover(&disk, &config, restore)?;
         let mut wal = Self {
             disk,
@@ -234,11 +258,13 @@ impl<D: Disk> Wal<D> {
             position: Position { batch: 1, chain: 0 },
             end: 0,
             written: 0,
+            written_bytes: 0,
             mark_slot: 0,
             mark_unsynced: false,
             unmarked_batches: 0,
             spare: None,
             disk_full: false,
+            is_sparing: false,
             unsynced_seq: None,
             synced_seq: WriteSeq::default(),
             pinned: None,
@@ -251,7 +277,7 @@ impl<D: Disk> Wal<D> {
             // The directory has no journal yet, so this creates the first segment.
             let batch_bytes = 0;
             wal.rotate(batch_bytes)?;
-            return Ok((wal, Recovered::default(), None));
+            return Ok((wal, None));
         };
         wal.segments = found.segments;
         wal.contents = found.contents;
@@ -277,20 +303,19 @@ impl<D: Disk> Wal<D> {
         })?;
         wal.compact()?;
 
-        let (snapshot, state) = found.snapshot.unzip();
-        let recovered = wal.recovered(snapshot)?;
-        Ok((wal, recovered, state))
+        wal.written_bytes = wal.contents.padded_bytes_after(wal.covered());
+        Ok((wal, found.snapshot))
     }
 
-    /// What consensus starts with: the hard state, the snapshot, and the entries after it.
-    fn recovered(&self, snapshot: Option<SnapshotMeta>) -> Result<Recovered> {
-        let last = self.last().index;
-        let mut hard_state = self.contents.hard_state;
-        hard_state.commit = hard_state.commit.min(last);
+    /// The stored term, vote and commit index.
+    pub fn hard_state(&self) -> HardState {
+        let stored = self.contents.hard_state;
+        HardState { commit: stored.commit.min(self.last().index), ..stored }
+    }
 
-        let covered = snapshot.as_ref().map_or(Index(0), |meta| meta.last.index);
-        let entries = self.read_entries(covered.next(), last, usize::MAX)?;
-        Ok(Recovered { hard_state, snapshot, entries })
+    /// The last index that the newest snapshot covers.
+    fn covered(&self) -> Index {
+        self.contents.kept.newest.map_or(Index(0), |newest| newest.index)
     }
 
     /// Deletes files that are incomplete or no longer needed.
@@ -329,8 +354,18 @@ impl<D: Disk> Wal<D> {
 
     /// The approximate size of all entries behind the newest snapshot.
     pub fn log_bytes(&self) -> u64 {
-        let newest = self.contents.kept.newest.unwrap_or(EntryId::ZERO);
-        self.contents.bytes_after(newest.index)
+        self.contents.bytes_after(self.covered())
+    }
+
+    /// The size of all batches since the snapshot with which the journal was opened, with their
+    /// padding. It never decreases.
+    pub fn written_bytes(&self) -> u64 {
+        self.written_bytes
+    }
+
+    /// The settings.
+    pub fn config(&self) -> &Config {
+        &self.config
     }
 
     /// Whether client writes may be accepted. False after a failure, and while the disk is full,
@@ -350,6 +385,19 @@ impl<D: Disk> Wal<D> {
             return u64::MAX;
         }
         self.free_bytes().saturating_sub(self.vote_reserve_bytes())
+    }
+
+    /// About how many bytes of commands can be written before the journal takes further disk space.
+    pub fn unused_bytes(&self) -> u64 {
+        let spare = self.spare.as_ref().filter(|spare| spare.size >= self.next_segment_bytes());
+        let spare_bytes = spare.map_or(0, |spare| spare.size - segment::DATA_START);
+        (self.free_bytes() + spare_bytes).saturating_sub(self.vote_reserve_bytes())
+    }
+
+    /// Sets whether the free disk space is needed for a snapshot. Meanwhile the next segment isn't
+    /// prepared in advance.
+    pub fn spare_disk(&mut self, is_sparing: bool) {
+        self.is_sparing = is_sparing;
     }
 
     /// The free part of the current segment.

@@ -1,4 +1,5 @@
-//! Reading entries back from the disk, for peers that need entries which memory no longer holds.
+//! Reading entries back from the disk: at a start, and for peers that need entries which memory no
+//! longer holds.
 
 use bytes::Bytes;
 
@@ -50,6 +51,28 @@ impl<D: Disk> Wal<D> {
             }
         }
         Ok(entries)
+    }
+
+    /// Reads the entries after the newest snapshot, a window at a time. It ends after an error.
+    pub fn tail(&self) -> impl Iterator<Item = Result<Entry>> {
+        let last = self.last().index;
+        let mut next = self.covered().next();
+        let mut window = Vec::new().into_iter();
+        std::iter::from_fn(move || {
+            if window.as_slice().is_empty() && next <= last {
+                match self.read_entries(next, last, self.config.window_bytes) {
+                    Ok(entries) => window = entries.into_iter(),
+                    Err(error) => {
+                        next = last.next();
+                        return Some(Err(error));
+                    }
+                }
+            }
+
+            let entry = window.next()?;
+            next = entry.id.index.next();
+            Some(Ok(entry))
+        })
     }
 
     /// Reads all entries `from .. to` of one run.

@@ -137,6 +137,25 @@ impl Record {
         })
     }
 
+    /// Whether `bytes` begin with records of this segment, and end before their seal. Only further
+    /// bytes can then tell whether the batch is complete. No CRC is checked.
+    pub fn is_batch_cut_off(bytes: &[u8], tag: SegmentTag) -> bool {
+        let mut rest = bytes;
+        while let Some(header) = rest.get(..HEADER_BYTES) {
+            if LittleEndian::read_u64(&header[16..24]) != tag.segment {
+                return false;
+            }
+
+            let length = LittleEndian::read_u32(&header[0..4]) as usize;
+            let Some(after) = rest[HEADER_BYTES..].get(length..) else { return true };
+            if header[12] == Kind::Seal as u8 {
+                return false;
+            }
+            rest = after;
+        }
+        true
+    }
+
     /// Where the next record starts: right behind this one, or at the next sector boundary if this
     /// one is a seal.
     pub fn next_at(&self) -> usize {

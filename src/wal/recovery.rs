@@ -4,9 +4,9 @@
 //!
 //! # 1. Scan
 //!
-//! All segments are read in order. An entry replaces all earlier entries at its index and behind.
-//! The last seal holds the current hard state. The entries that no snapshot covers are read again
-//! at the end, when the journal is repaired.
+//! All segments are read in order, through a [`Window`]. An entry replaces all earlier entries at its
+//! index and behind. The last seal holds the current hard state. Only the places of the entries are
+//! kept, so the caller reads those that no snapshot covers again.
 //!
 //! # 2. Check
 //!
@@ -60,16 +60,15 @@
 
 use std::collections::VecDeque;
 
-use bytes::{Bytes, BytesMut};
-
 use super::Config;
 use super::contents::{Contents, KeptSnapshots};
 use super::disk::{Disk, DiskFile};
 use super::error::{Context, Result, WalError};
 use super::mark::Mark;
-use super::record::{Kind, Position, Record, SECTOR_BYTES, SealedBatch, round_up};
+use super::record::{Kind, Position, Record, SealedBatch};
 use super::segment::{self, DATA_START, Header, Segment};
 use super::snapshot_file::{self, SnapshotReader};
+use super::window::Window;
 use crate::encoding::{Malformed, Reader};
 use crate::raft::entry::decode_id;
 use crate::raft::{Entry, EntryId, Index, SnapshotMeta};
@@ -110,7 +109,7 @@ pub fn recover<D: Disk, S>(
     let scan_segments = move || scan(&scanned_disk, config, numbers);
     let read_newest = || newest.map(|id| (id, read(id)));
     let (scanned, mut preread) = disk.in_parallel(scan_segments, read_newest);
-    let ScannedJournal { segments, replay, bytes, end, closing } = scanned?;
+    let ScannedJournal { segments, replay, mut last, closing } = scanned?;
 
     let (kept, snapshot) = choose_snapshot(disk, &replay.contents, |id| {
         // If another snapshot was read, its state is dropped first, so that only one is in memory.
@@ -121,14 +120,13 @@ pub fn recover<D: Disk, S>(
     })?;
 
     // All checks have passed, so the disk may be changed from here on.
-    let segment = segments.back().expect("there is a segment");
-    let mark_slot = repair(disk, segment, &bytes, end, replay.position)?;
+    let mark_slot = repair(disk, open_file(&segments), &mut last, replay.position)?;
     if let Some(closing) = closing {
         closing.write(disk)?;
     }
 
     let Replay { contents, position } = replay;
-    let end = end as u64;
+    let end = last.end as u64;
     Ok(Some(Recovery { segments, contents, position, end, mark_slot, kept, snapshot }))
 }
 
@@ -136,9 +134,8 @@ pub fn recover<D: Disk, S>(
 struct ScannedJournal<F> {
     segments: VecDeque<Segment<F>>,
     replay: Replay,
-    /// The bytes of the last segment, and the offset after its last batch.
-    bytes: Bytes,
-    end: usize,
+    /// The scan of the last segment.
+    last: Scan,
     /// The mark that closes the segment before it, unless that is known to be durable.
     closing: Option<ClosingMark>,
 }
@@ -166,43 +163,49 @@ impl ClosingMark {
 fn scan<D: Disk>(disk: &D, config: &Config, numbers: Vec<u64>) -> Result<ScannedJournal<D::File>> {
     let mut replay: Option<Replay> = None;
     let mut segments: VecDeque<Segment<D::File>> = VecDeque::new();
-    let mut bytes = Bytes::new();
-    let mut end = 0;
+    let mut last: Option<Scan> = None;
     let mut closing: Option<ClosingMark> = None;
     for number in numbers {
         let segment = open_segment(disk, config, number)?;
         let replay = replay.get_or_insert_with(|| Replay::new(&segment.header));
 
-        // `bytes` and `end` still belong to the previous segment.
+        if let Some(before) = last.take() {
+            before.check_next_header(replay, &segment.header)?;
+            closing = Some(before.closing_mark(replay.position));
+        }
         if let Some(before) = segments.back_mut() {
             before.file = None;
-            let scan = Scan { disk, header: &before.header, bytes: &bytes };
-            scan.check_next_header(end, replay, &segment.header)?;
-            closing = Some(scan.closing_mark(end, replay.position));
         }
 
-        // Reusing the memory of the previous segment saves the system from providing new pages.
-        let memory = std::mem::take(&mut bytes).try_into_mut().unwrap_or_default();
-        bytes = read_segment(disk, &segment, memory)?;
-        end = Scan { disk, header: &segment.header, bytes: &bytes }.replay_batches(replay)?;
+        let path = disk.path(&segment::name(number));
+        let header = segment.header.clone();
         segments.push_back(segment);
+        let file = open_file(&segments);
+        let scan = last.insert(Scan::begin(file, header, path, config.window_bytes)?);
+        scan.replay_batches(file, replay)?;
     }
 
     let replay = replay.expect("there is a segment");
-    let segment = segments.back().expect("there is a segment");
-    let number = segment.header.number;
+    let mut last = last.expect("there is a segment");
+    let number = last.header.number;
     // A segment is marked as closed only once its successor is durable.
-    if Mark::find(&bytes, number).is_some_and(|(_, mark)| mark.closed) {
+    if last.mark.is_some_and(|(_, mark)| mark.closed) {
         let missing = disk.path(&segment::name(number + 1));
         return Err(WalError::damaged(missing, 0, "this segment is missing"));
     }
-    Scan { disk, header: &segment.header, bytes: &bytes }.check_end(end, &replay)?;
+    last.check_end(open_file(&segments), &replay)?;
 
     // The closing mark of the segment before the last has to be written again if it is missing, or if it
     // may only be in the page cache. A batch in the last segment proves that the mark was synced.
-    let has_batch = end as u64 != DATA_START;
+    let has_batch = last.end as u64 != DATA_START;
     let closing = closing.filter(|closing| !closing.was_found || !has_batch);
-    Ok(ScannedJournal { segments, replay, bytes, end, closing })
+    Ok(ScannedJournal { segments, replay, last, closing })
+}
+
+/// The file of the last segment.
+fn open_file<F>(segments: &VecDeque<Segment<F>>) -> &F {
+    let segment = segments.back().expect("there is a segment");
+    segment.file.as_ref().expect("the last segment is open")
 }
 
 /// Returns the numbers of all segments in ascending order. There must be no gap, because segments
@@ -249,45 +252,6 @@ fn open_segment<D: Disk>(disk: &D, config: &Config, number: u64) -> Result<Segme
     Ok(Segment { file: Some(file), header })
 }
 
-/// Reads a segment that was just opened, without the space at its end that was never written. Its
-/// bytes are stored in `memory`.
-fn read_segment<D: Disk>(
-    disk: &D,
-    segment: &Segment<D::File>,
-    mut memory: BytesMut,
-) -> Result<Bytes> {
-    let file = segment.file.as_ref().expect("the segment was just opened");
-    memory.resize(written_bytes(file).unwrap_or(segment.header.size as usize), 0);
-    if file.read_at(0, &mut memory).is_ok() {
-        return Ok(memory.freeze());
-    }
-
-    // A power cut can leave one sector unreadable, which counts as garbage. A second one is damage.
-    let path = || disk.path(&segment::name(segment.header.number));
-    let mut has_unreadable = false;
-    for (sector, at) in memory.chunks_mut(SECTOR_BYTES).zip((0..).step_by(SECTOR_BYTES)) {
-        match file.read_at(at, sector) {
-            Err(error) if !has_unreadable => {
-                has_unreadable = true;
-                log::warn!("{}: the sector at byte {at} is unreadable: {error}", path());
-                sector.fill(0xff);
-            }
-            read => read.read_back(at, path)?,
-        }
-    }
-    Ok(memory.freeze())
-}
-
-/// The size of a segment up to and including the first sector of the zeros at its end, if it is
-/// known. That sector may hold the end of the last seal, because a file system can turn written
-/// zeros into a hole. It is checked, because file systems have reported holes that held data.
-fn written_bytes(file: &impl DiskFile) -> Option<usize> {
-    let at = round_up(file.zeros_from()?.max(DATA_START) as usize);
-    let mut sector = [1; SECTOR_BYTES];
-    file.read_at(at as u64, &mut sector).ok()?;
-    (sector == [0; SECTOR_BYTES]).then_some(at + SECTOR_BYTES)
-}
-
 /// The state that results from the records read so far.
 struct Replay {
     contents: Contents,
@@ -330,79 +294,93 @@ impl Replay {
 }
 
 /// A segment that is being scanned.
-struct Scan<'a, D> {
-    disk: &'a D,
-    header: &'a Header,
-    bytes: &'a Bytes,
+struct Scan {
+    header: Header,
+    path: String,
+    window: Window,
+    /// The sectors before the first batch.
+    head: Vec<u8>,
+    /// The latest mark, after the number of its sector.
+    mark: Option<(usize, Mark)>,
+    /// The offset after the last batch that was replayed.
+    end: usize,
 }
 
-impl<D: Disk> Scan<'_, D> {
+impl Scan {
+    fn begin(
+        file: &impl DiskFile,
+        header: Header,
+        path: String,
+        window_bytes: usize,
+    ) -> Result<Self> {
+        let mut window = Window::new(file, &header, path.clone(), window_bytes);
+        let head = window.head(file)?;
+        let mark = Mark::find(&head, header.number);
+        Ok(Self { header, path, window, head, mark, end: DATA_START as usize })
+    }
+
     fn damaged(&self, offset: usize, replay: &Replay, what: impl ToString) -> WalError {
-        let file = self.disk.path(&segment::name(self.header.number));
+        let file = self.path.clone();
         let index = Some(replay.contents.last().index.next());
         WalError::Damaged { file, offset: offset as u64, index, what: what.to_string() }
     }
 
-    /// Replays all complete batches. Returns the offset after the last one.
-    fn replay_batches(&self, replay: &mut Replay) -> Result<usize> {
-        if Mark::are_destroyed(self.bytes, self.header.number) {
+    /// Replays all complete batches.
+    fn replay_batches(&mut self, file: &impl DiskFile, replay: &mut Replay) -> Result<()> {
+        if Mark::are_destroyed(&self.head, self.header.number) {
             let at = Mark::SLOTS[0] as usize;
             return Err(self.damaged(at, replay, "both marks of the segment are unreadable"));
         }
 
-        let tag = self.header.tag();
-        let mut at = DATA_START as usize;
-        self.check_mark(at, replay)?;
-        while let Some(batch) = SealedBatch::parse(self.bytes, at, tag, replay.position) {
+        self.check_mark(replay)?;
+        while let Some(batch) = self.window.batch(file, self.end, replay.position)? {
             let result = replay.apply_batch(&batch, self.header.number);
-            result.map_err(|error| self.damaged(at, replay, error))?;
-            at = batch.end;
-            self.check_mark(at, replay)?;
+            result.map_err(|error| self.damaged(self.end, replay, error))?;
+            replay.contents.add_batch((batch.end - self.end) as u64);
+            self.end = batch.end;
+            self.check_mark(replay)?;
         }
-        Ok(at)
+        Ok(())
     }
 
     /// Checks the batches against the mark. A mark is written after the sync that it reports, so a
     /// batch has to end exactly where the mark says.
-    fn check_mark(&self, at: usize, replay: &Replay) -> Result<()> {
-        let Some((_, mark)) = Mark::find(self.bytes, self.header.number) else { return Ok(()) };
+    fn check_mark(&self, replay: &Replay) -> Result<()> {
+        let Some((_, mark)) = self.mark else { return Ok(()) };
         let is_before_segment = mark.position.batch < self.header.position.batch;
         let is_for_this_batch = mark.position.batch == replay.position.batch;
-        let ends_here = mark.end == at as u64 && mark.position == replay.position;
+        let ends_here = mark.end == self.end as u64 && mark.position == replay.position;
         if is_before_segment || (is_for_this_batch && !ends_here) {
-            return Err(self.damaged(at, replay, "the mark contradicts the batches"));
+            return Err(self.damaged(self.end, replay, "the mark contradicts the batches"));
         }
         Ok(())
     }
 
     /// Tells an interrupted write from damage: rules 1 to 3 of the module.
-    fn check_end(&self, end: usize, replay: &Replay) -> Result<()> {
-        let found = Mark::find(self.bytes, self.header.number);
-        if let Some((_, mark)) = found
+    fn check_end(&mut self, file: &impl DiskFile, replay: &Replay) -> Result<()> {
+        if let Some((_, mark)) = self.mark
             && mark.position.batch > replay.position.batch
         {
             let what = format!("unreadable, although the file was synced up to byte {}", mark.end);
-            return Err(self.damaged(end, replay, what));
+            return Err(self.damaged(self.end, replay, what));
         }
 
         // A batch is only written when the previous one is synced.
-        let later = (end..self.bytes.len()).step_by(SECTOR_BYTES).find(|&at| {
-            Record::parse(self.bytes, at, self.header.tag())
-                .is_some_and(|record| record.batch > replay.position.batch)
-        });
-        match later {
-            Some(at) => {
+        for at in self.window.sectors_from(self.end) {
+            let record = self.window.record(file, at)?;
+            if record.is_some_and(|record| record.batch > replay.position.batch) {
                 let what = format!("unreadable, although there is a later batch at byte {at}");
-                Err(self.damaged(end, replay, what))
+                return Err(self.damaged(self.end, replay, what));
             }
-            None => Ok(()),
         }
+        Ok(())
     }
 
     /// Checks that this segment ends where the next header says, and with the same state.
-    fn check_next_header(&self, end: usize, replay: &Replay, next: &Header) -> Result<()> {
+    fn check_next_header(&self, replay: &Replay, next: &Header) -> Result<()> {
         if next.position != replay.position {
-            return Err(self.damaged(end, replay, "unreadable, although there is a later segment"));
+            let what = "unreadable, although there is a later segment";
+            return Err(self.damaged(self.end, replay, what));
         }
 
         let contents = &replay.contents;
@@ -412,27 +390,59 @@ impl<D: Disk> Scan<'_, D> {
         if agrees {
             return Ok(());
         }
-        Err(self.damaged(end, replay, "the next segment's header contradicts this one"))
+        Err(self.damaged(self.end, replay, "the next segment's header contradicts this one"))
     }
 
-    /// The mark that closes this segment, whose batches end at `end`.
-    fn closing_mark(&self, end: usize, position: Position) -> ClosingMark {
+    /// The mark that closes this segment.
+    fn closing_mark(&self, position: Position) -> ClosingMark {
         let segment = self.header.number;
-        let found = Mark::find(self.bytes, segment);
-        let was_found = found.is_some_and(|(_, mark)| mark.closed);
+        let was_found = self.mark.is_some_and(|(_, mark)| mark.closed);
 
-        let mut slot = match found {
+        let mut slot = match self.mark {
             Some((latest, _)) if was_found => latest,
             Some((latest, _)) => 1 - latest,
             None => 0,
         };
         // Without this, a crash during the write could leave both sectors destroyed.
-        if Mark::is_destroyed(self.bytes, segment, 1 - slot) {
+        if Mark::is_destroyed(&self.head, segment, 1 - slot) {
             slot = 1 - slot;
         }
 
-        let mark = Mark { segment, end: end as u64, position, closed: true };
+        let mark = Mark { segment, end: self.end as u64, position, closed: true };
         ClosingMark { mark, slot, was_found }
+    }
+
+    /// Writes the batches behind the mark again. Each is checked once more, because the page cache may
+    /// have dropped it since the scan.
+    fn rewrite_unmarked(&mut self, file: &impl DiskFile) -> Result<()> {
+        let (mut at, mut position) = match self.mark {
+            Some((_, mark)) => (mark.end as usize, mark.position),
+            None => (DATA_START as usize, self.header.position),
+        };
+
+        while at < self.end {
+            let Some(batch) = self.window.batch(file, at, position)? else {
+                let what = "a batch has changed since it was read";
+                return Err(WalError::damaged(self.path.clone(), at as u64, what));
+            };
+            let bytes = self.window.bytes_of_batch(at, batch.end);
+            file.write_at(at as u64, bytes).at("write", || self.path.clone())?;
+            at = batch.end;
+            position = batch.position;
+        }
+        Ok(())
+    }
+
+    /// Overwrites all that follows the last batch with zeros.
+    fn erase_rest(&mut self, file: &impl DiskFile) -> Result<()> {
+        for at in self.window.sectors_from(self.end) {
+            let sector = self.window.sector(file, at)?;
+            if sector.iter().any(|&byte| byte != 0) {
+                let zeros = vec![0; sector.len()];
+                file.write_at(at as u64, &zeros).at("write", || self.path.clone())?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -477,37 +487,22 @@ fn choose_snapshot<D: Disk, S>(
 
 /// Writes what the scan has found back to the disk: step 4 of the module. Returns which mark sector
 /// is written next.
-fn repair<D: Disk>(
-    disk: &D,
-    segment: &Segment<D::File>,
-    bytes: &Bytes,
-    end: usize,
-    position: Position,
-) -> Result<usize> {
-    let number = segment.header.number;
+fn repair<D: Disk>(disk: &D, file: &D::File, last: &mut Scan, position: Position) -> Result<usize> {
+    let number = last.header.number;
     let path = || disk.path(&segment::name(number));
-    let found = Mark::find(bytes, number);
-    let synced = found.map_or(DATA_START as usize, |(_, mark)| mark.end as usize);
-    let file = segment.file.as_ref().expect("the last segment is open");
-    let write = |at: usize, bytes: &[u8]| file.write_at(at as u64, bytes);
 
     // The batches behind the mark may only be in the page cache.
-    write(synced, &bytes[synced..end]).at("write", path)?;
+    last.rewrite_unmarked(file)?;
     // The rest of an interrupted batch could seem to follow the batch that is written next.
-    for at in (end..bytes.len()).step_by(SECTOR_BYTES) {
-        let sector = &bytes[at..bytes.len().min(at + SECTOR_BYTES)];
-        if sector.iter().any(|&byte| byte != 0) {
-            write(at, &vec![0; sector.len()]).at("write", path)?;
-        }
-    }
+    last.erase_rest(file)?;
     file.sync_data().synced(path)?;
     disk.sync_dir().synced(|| disk.path(""))?;
 
     // A mark may only be written after the sync that it reports. The two mark sectors take turns, so
     // that an interrupted write leaves the previous mark intact.
-    let slot = found.map_or(0, |(slot, _)| 1 - slot);
-    let mark = Mark { segment: number, end: end as u64, position, closed: false };
-    write(Mark::SLOTS[slot] as usize, &mark.encode()).at("write", path)?;
+    let slot = last.mark.map_or(0, |(slot, _)| 1 - slot);
+    let mark = Mark { segment: number, end: last.end as u64, position, closed: false };
+    file.write_at(Mark::SLOTS[slot], &mark.encode()).at("write", path)?;
     file.sync_data().synced(path)?;
     Ok(1 - slot)
 }

@@ -223,6 +223,12 @@ impl<D: Disk> SnapshotWriter<D> {
     }
 }
 
+/// A block as it is in the file.
+struct StoredBlock {
+    bytes: Vec<u8>,
+    is_compressed: bool,
+}
+
 /// Reads a snapshot file. Every block is checked before it is returned.
 pub struct SnapshotReader<F> {
     file: F,
@@ -347,6 +353,21 @@ impl<F: DiskFile> SnapshotReader<F> {
 
     /// Reads the next block. `None` after the last one, if the footer is right.
     pub fn next_block(&mut self) -> Result<Option<Bytes>> {
+        let Some(block) = self.next_stored_block()? else { return Ok(None) };
+        if !block.is_compressed {
+            return Ok(Some(block.bytes.into()));
+        }
+
+        let bytes = decompress(&block.bytes);
+        Ok(Some(bytes.ok_or_else(|| self.damaged("a block can't be decompressed"))?.into()))
+    }
+
+    /// Checks the checksum of the next block. Returns false after the last one, if the footer is right.
+    pub fn check_next_block(&mut self) -> Result<bool> {
+        Ok(self.next_stored_block()?.is_some())
+    }
+
+    fn next_stored_block(&mut self) -> Result<Option<StoredBlock>> {
         if self.complete {
             return Ok(None);
         }
@@ -374,12 +395,7 @@ impl<F: DiskFile> SnapshotReader<F> {
         }
 
         self.count += 1;
-        if length_and_flag & COMPRESSED_FLAG == 0 {
-            return Ok(Some(bytes.into()));
-        }
-        let block =
-            decompress(&bytes).ok_or_else(|| self.damaged("a block can't be decompressed"))?;
-        Ok(Some(block.into()))
+        Ok(Some(StoredBlock { bytes, is_compressed: length_and_flag & COMPRESSED_FLAG != 0 }))
     }
 
     fn is_at_end(&self) -> bool {

@@ -27,7 +27,7 @@ fn start(id: NodeId, entries: Vec<Entry>) -> Raft {
     };
     let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
     let snapshot = Some(initial_snapshot(&VOTERS, &[]));
-    Raft::new(config, Recovered { hard_state, snapshot, entries }, Time::ZERO)
+    Raft::new(config, Recovered { hard_state, snapshot, on_disk: None, entries }, Time::ZERO)
 }
 
 /// The first entries of term 1, each with a command of 100 bytes.

@@ -121,6 +121,7 @@ impl Disk {
         Recovered {
             hard_state: self.hard_state,
             snapshot: Some(self.snapshot.clone()),
+            on_disk: None,
             entries: self.entries.clone(),
         }
     }

@@ -18,7 +18,12 @@ fn follower_with(config: Config, count: u64) -> Raft {
     let ids: Vec<NodeId> = (1..=3).map(n).collect();
     let entries = (1..=count).map(|index| entry(1, index)).collect();
     let hard_state = HardState { term: Term(2), vote: None, commit: Index(0) };
-    let recovered = Recovered { hard_state, snapshot: Some(initial_snapshot(&ids, &[])), entries };
+    let recovered = Recovered {
+        hard_state,
+        snapshot: Some(initial_snapshot(&ids, &[])),
+        on_disk: None,
+        entries,
+    };
     Raft::new(config, recovered, Time::ZERO)
 }
 

@@ -6,6 +6,8 @@
 //!   only that script.
 //! - [`backlog`] tests followers that apply entries more slowly than they arrive.
 //! - [`forged`] tests messages that hardly ever occur, such as those of an incorrect leader.
+//! - [`promotion`] tests when a learner becomes a voter.
+//! - [`replay`] tests a node that starts with a part of its log in memory.
 //! - [`random_messages`] sends random messages to a node, which must not panic.
 //!
 //! The scripts run on the virtual cluster in [`harness`], where [`safety`] checks every turn. The
@@ -16,7 +18,9 @@ mod backlog;
 mod disk;
 mod forged;
 mod harness;
+mod promotion;
 mod random_messages;
+mod replay;
 mod safety;
 mod script;
 mod stories;

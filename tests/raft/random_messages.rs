@@ -125,7 +125,12 @@ fn start_node(random: &mut Generator, leads: bool) -> Raft {
     let entries = (1..=count).map(entry).collect();
     let hard_state =
         HardState { term: Term(1), vote: None, commit: Index(random.below(count + 1)) };
-    let recovered = Recovered { hard_state, snapshot: Some(initial_snapshot(&ids, &[])), entries };
+    let recovered = Recovered {
+        hard_state,
+        snapshot: Some(initial_snapshot(&ids, &[])),
+        on_disk: None,
+        entries,
+    };
     let mut raft = Raft::new(Config::new(n(1), 7), recovered, Time::ZERO);
     let now = Time::from_millis(1000);
     if leads {

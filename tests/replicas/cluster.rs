@@ -40,8 +40,12 @@ pub struct Node {
     wake_at: Option<Time>,
     pub drained: bool,
     pub removed: bool,
+    /// The journal has to keep the entries after this index, as the last turn has said.
+    pub pinned: Option<Index>,
     /// The size of entries for which the disk has space; `u64::MAX` unless it is full.
     pub room_bytes: u64,
+    /// The size of all entries since the snapshot that the node started from. This disk has no padding.
+    written_bytes: u64,
 }
 
 /// A cluster with its network, and the faults that a test has chosen.
@@ -171,7 +175,8 @@ impl Cluster {
         (1..=count).for_each(|n| membership.insert(id(n), member(n)));
         let first = Entry { id: EntryId::new(1, 1), payload: Payload::Membership(membership) };
         let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
-        let mut journal = Recovered { hard_state, snapshot: None, entries: vec![first] };
+        let mut journal =
+            Recovered { hard_state, snapshot: None, on_disk: None, entries: vec![first] };
         let mut cluster = Self {
             nodes: BTreeMap::new(),
             replies: BTreeMap::new(),
@@ -285,12 +290,14 @@ impl Cluster {
             work: Vec::new(),
             worked_ms: 0,
             disk: Vec::new(),
+            written_bytes: journal.entries.iter().map(|entry| entry.size() as u64).sum(),
             journal,
             run,
             files,
             wake_at: Some(Time::ZERO),
             drained: false,
             removed: false,
+            pinned: None,
             room_bytes: u64::MAX,
         };
         self.nodes.insert(id(number), node);
@@ -521,6 +528,7 @@ impl Cluster {
         node.wake_at = effects.wake_at;
         node.drained |= effects.drained;
         node.removed |= effects.removed;
+        node.pinned = effects.pinned;
         if let Some(last) = effects.truncated {
             node.disk.iter_mut().for_each(|it| it.entries.retain(|entry| entry.id.index <= last));
         }
@@ -606,7 +614,11 @@ impl Node {
 
     fn tell_journal(&mut self) {
         let (journal_bytes, room_bytes) = (self.journal_bytes(), self.room_bytes);
-        self.inbox.push(Input::JournalChanged { journal_bytes, room_bytes });
+        self.inbox.push(Input::JournalChanged {
+            journal_bytes,
+            written_bytes: self.written_bytes,
+            room_bytes,
+        });
     }
 }
 
@@ -617,6 +629,8 @@ fn complete_writes(node: &mut Node) {
         }
         let commands = |entry: &&Entry| matches!(entry.payload, Payload::Command(_));
         let write_bytes: usize = write.entries.iter().filter(commands).map(Entry::size).sum();
+        node.written_bytes += write.entries.iter().map(|entry| entry.size() as u64).sum::<u64>();
+        let written_bytes = node.written_bytes;
         node.journal.entries.extend(write.entries);
         node.journal.hard_state = write.hard_state;
         let last = node.journal.entries.last().map_or(Index(0), |entry| entry.id.index);
@@ -630,6 +644,11 @@ fn complete_writes(node: &mut Node) {
             node.room_bytes = left.expect("a full disk gets no more than it has space for");
         }
         let (journal_bytes, room_bytes) = (node.journal_bytes(), node.room_bytes);
-        node.inbox.push(Input::Durable { seq: write.seq, journal_bytes, room_bytes });
+        node.inbox.push(Input::Durable {
+            seq: write.seq,
+            journal_bytes,
+            written_bytes,
+            room_bytes,
+        });
     }
 }

@@ -27,6 +27,10 @@ pub struct Files {
     pub begun: usize,
     /// How many own snapshots were started.
     pub taken: usize,
+    /// The number of snapshots whose checksums were verified.
+    pub verified: usize,
+    /// The received snapshots that the node has had deleted.
+    pub removed: Vec<EntryId>,
     /// How many files from a leader were completed.
     pub received: usize,
     /// Whether the disk has no space for the last chunk of a file from a leader.
@@ -143,6 +147,14 @@ impl Files {
             }
             SnapshotJob::StoreChunk { last, offset, bytes } => {
                 self.store_chunk(last, offset, &bytes)
+            }
+            SnapshotJob::Remove(last) => {
+                self.removed.push(last);
+                None
+            }
+            SnapshotJob::Verify(last) => {
+                self.verified += 1;
+                Some(SnapshotReport::Verified { last, verdict: raftcache::group::Verdict::Intact })
             }
         }
     }

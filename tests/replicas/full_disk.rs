@@ -3,8 +3,9 @@
 use crate::agreement::restart_corrupted;
 use crate::cluster::{Cluster, id, remaining_node};
 use crate::{error, get, is_stored, set, set_for, value};
-use raftcache::group::Input;
-use raftcache::raft::{NodeId, Payload};
+use raftcache::fsm::{Fsm, Limits, Restore};
+use raftcache::group::{DiskUsage, Input, SnapshotReport};
+use raftcache::raft::{EntryId, NodeId, Payload, SnapshotMeta, WriteSeq};
 use raftcache::request::{ErrorKind, Expiry, Reply, Request};
 
 fn fill(cluster: &mut Cluster, node: u128, room_bytes: u64) {
@@ -493,16 +494,74 @@ fn a_full_node_takes_no_snapshot_of_entries_that_it_has_not_stored() {
     cluster.stuck_disks.insert(full);
     assert!(is_stored(&cluster.call(leader, 1, set("k", "not stored by the full node"))));
     cluster.run_ms(100);
-    let node = cluster.nodes.get_mut(&full).expect("the node runs");
-    node.inbox.push(Input::JournalChanged { journal_bytes: 10_000, room_bytes: 0 });
+    let grown = |room_bytes| Input::Durable {
+        seq: WriteSeq(0),
+        journal_bytes: 10_000,
+        written_bytes: 10_000,
+        room_bytes,
+    };
+    cluster.input(full, grown(0));
     cluster.run_ms(100);
     assert_eq!(cluster.nodes[&full].files.taken, 0);
-    cluster
-        .nodes
-        .get_mut(&full)
-        .expect("the node runs")
-        .inbox
-        .push(Input::JournalChanged { journal_bytes: 10_000, room_bytes: u64::MAX });
+    cluster.input(full, grown(u64::MAX));
     cluster.run_ms(100);
     assert_eq!(cluster.nodes[&full].files.taken, 1);
+}
+
+#[test]
+fn a_short_leader_gives_up_the_log_for_its_peers_before_its_older_snapshot() {
+    let mut cluster = crate::with_small_journals(3).upgrade();
+    let [leader, late, _] = cluster.roles();
+    cluster.cut(leader, late);
+    for _ in 0..300 {
+        cluster.call(leader, 1, set("k", "v"));
+    }
+    cluster.loses_snapshot_messages = true;
+    cluster.cut_links.clear();
+    cluster.run_until("a pin", |cluster| cluster.nodes[&leader].pinned.is_some());
+
+    // Returns whether the leader still pins its log, and whether it has verified its snapshot.
+    let mut measure = |free_bytes, history_bytes, pinned_bytes| {
+        let mut usage = DiskUsage::default();
+        usage.free_bytes = Some(free_bytes);
+        usage.history_bytes = history_bytes;
+        usage.pinned_bytes = pinned_bytes;
+        usage.fallback_bytes = 1 << 20;
+        usage.segment_bytes = 1 << 20;
+        usage.newest_snapshot = cluster.nodes[&leader].journal.snapshot.as_ref().map(|it| it.last);
+        cluster.input(leader, Input::DiskUsage(Box::new(usage)));
+        cluster.run_ms(10);
+
+        let node = &cluster.nodes[&leader];
+        (node.pinned.is_some(), node.files.verified > 0)
+    };
+    assert_eq!(measure(3 << 20, 0, 1000), (true, false));
+    assert_eq!(measure(1 << 20, 2 << 20, 1000), (true, false), "the history goes first");
+    assert_eq!(measure(1 << 20, 0, 1000), (false, false));
+    assert_eq!(measure(1 << 20, 0, 0), (false, true));
+}
+
+/// The leader may offer a newer snapshot while the last chunk of an older one is being stored.
+#[test]
+fn a_received_snapshot_that_is_no_longer_wanted_is_deleted_unless_it_may_be_in_use() {
+    let mut cluster = crate::with_small_journals(3).upgrade();
+    let [leader, follower, _] = cluster.roles();
+    for _ in 0..300 {
+        cluster.call(leader, 1, set("k", "v"));
+    }
+    cluster.run_ms(100);
+
+    let own = cluster.nodes[&follower].journal.snapshot.clone().expect("a snapshot");
+    let later = EntryId::new(own.last.term.0, own.last.index.0 + 10_000);
+    for last in [own.last, later] {
+        let mut head = Vec::new();
+        Fsm::new(Limits::default()).begin_snapshot().encode(&mut head);
+        let restore = Box::new(Restore::new(head.into(), Limits::default()).unwrap());
+        let meta = SnapshotMeta { last, ..own.clone() };
+        let complete = SnapshotReport::Complete { meta, size_bytes: 100, restore };
+        cluster.input(follower, Input::Snapshot(complete));
+    }
+
+    cluster.run_ms(10);
+    assert_eq!(cluster.nodes[&follower].files.removed, [later]);
 }

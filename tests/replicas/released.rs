@@ -29,7 +29,7 @@ use raftcache::router::Router;
 use raftcache::server::disk::{acknowledged_file, clock_file};
 use raftcache::server::peer_auth::key_file::KeyFile;
 use raftcache::storage::backup::{self, InitialMember, SEED};
-use raftcache::storage::{self, JournalJob, JournalWorker};
+use raftcache::storage::{self, JournalFeed, JournalWorker};
 use raftcache::wal::{self, Disk, Identity, SnapshotReader, StdDisk};
 use tempfile::TempDir;
 
@@ -96,6 +96,7 @@ const INSTANCE: Run = Run(1);
 struct Node {
     cluster: ClusterId,
     router: Router,
+    feed: JournalFeed,
     journal: JournalWorker<StdDisk>,
     inbox: Vec<Input>,
 }
@@ -124,6 +125,7 @@ impl Node {
             Self {
                 cluster: cluster.unwrap(),
                 router,
+                feed: JournalFeed::default(),
                 journal: JournalWorker::new(opened.wal),
                 inbox: Vec::new(),
             },
@@ -200,14 +202,11 @@ impl Nodes {
         let now = Now { time: Time::from_millis(self.now_ms), wall_ms: WALL_MS + ELAPSED_MS.get() };
         let mut replies = Vec::new();
         for from in self.ids() {
-            let Node { router, journal, inbox, .. } = self.nodes.get_mut(&from).unwrap();
-            let effects = router.turn(inbox.drain(..), || now);
+            let Node { router, feed, journal, inbox, .. } = self.nodes.get_mut(&from).unwrap();
+            let mut effects = router.turn(inbox.drain(..), || now);
             assert_eq!(effects.fault, None);
             let mut report = |input| inbox.push(input);
-            let fetches = effects.fetch.into_iter().map(JournalJob::Fetch);
-            for job in effects.write.into_iter().map(JournalJob::Write).chain(fetches) {
-                journal.accept_job(job, &mut report).unwrap();
-            }
+            feed.take_jobs(&mut effects, |job| journal.accept_job(job, &mut report).unwrap());
             journal.flush(&mut report).unwrap();
             for (to, message) in effects.messages {
                 // The log also names a fourth member, which was removed.

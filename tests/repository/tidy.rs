@@ -101,9 +101,10 @@ const FOLDERS: [(&str, &str); 8] = [
         "group",
         "auth/key_ring auth/key_holders integrity/acknowledged time/log_clock time/clock_note config \
          requests/ticket requests/key_hashes requests/pending requests/cutoff requests/applying requests/long_calls snapshots/jobs messages pushes tunnels effects capacity/key_usage capacity/eviction \
-         capacity/allowance capacity/backlog capacity/ceiling snapshots/wanted snapshots/window snapshots/download \
+         capacity/allowance capacity/backlog capacity/ceiling capacity/headroom snapshots/disk_budget snapshots/log_growth \
+         snapshots/wanted snapshots/window snapshots/download \
          requests/reads requests/writes requests/large_entry auth/early_users snapshots/replay \
-         requests/interests core requests/key_reads requests/listener \
+         requests/interests core requests/key_reads requests/listener requests/start_progress \
          auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \
          capacity/settings auth/passwords members/stopping requests/await_durable \
          members/disk_probe members/places members/removal \

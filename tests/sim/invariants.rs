@@ -17,9 +17,6 @@ const QUEUE_LIMIT: usize = 5_000;
 /// The largest memory of a key-value state.
 const MEMORY_LIMIT_BYTES: u64 = 1 << 20;
 
-/// The largest size of all files on a disk.
-const DISK_LIMIT_BYTES: u64 = 64 << 20;
-
 /// What a node looked like after its last turn.
 #[derive(Debug, Clone, Copy, Default)]
 struct Seen {
@@ -59,6 +56,8 @@ pub struct Invariants {
     members: u64,
     /// The highest commit index of any node.
     pub commit: u64,
+    /// The largest size that the data set has had on any node.
+    peak_data_bytes: u64,
     /// The time until which each machine was suspended.
     paused_until: BTreeMap<usize, u64>,
     /// The time at which each machine last took a snapshot.
@@ -222,11 +221,19 @@ impl Invariants {
         if now_seen.applied != before.applied && machine.state_fault == StateFault::None {
             self.compare_states(process, name, trace);
         }
-        Self::check_resources(machine, process, plan, trace);
+        self.peak_data_bytes =
+            self.peak_data_bytes.max(process.router.group().fsm().memory_bytes());
+        self.check_resources(machine, process, plan, trace);
     }
 
     /// Checks that a node's queues, data set, log and files stay within their limits.
-    fn check_resources(machine: &Machine, process: &Process, plan: &Plan, trace: &mut Trace) {
+    fn check_resources(
+        &self,
+        machine: &Machine,
+        process: &Process,
+        plan: &Plan,
+        trace: &mut Trace,
+    ) {
         let name = &machine.name;
         let raft = process.raft();
         let fsm = process.router.group().fsm();
@@ -255,9 +262,13 @@ impl Invariants {
         // as one does that waits for the worker of long calls.
         // A node on an old copy applies nothing, so it keeps what it has read from its journal.
         let is_slow = plan.applies_slowly || plan.has_collections() || plan.load.is_some();
-        // After a start, a node holds its whole journal, and may need several turns to apply it.
-        let may_wait =
-            |entry: &&Entry| is_slow || machine.is_copy || entry.id.index <= process.replays_until;
+        // After a start, a node may need several turns to apply its journal, and takes entries meanwhile.
+        let may_wait = |entry: &&Entry| {
+            is_slow
+                || machine.is_copy
+                || raft.is_replaying()
+                || entry.id.index <= process.replays_until
+        };
         let unapplied = raft.peek_committed().take_while(may_wait);
         let most = plan.log_limit_bytes() + unapplied.map(Entry::size).sum::<usize>();
         assert!(
@@ -266,8 +277,12 @@ impl Invariants {
         );
 
         let used = machine.disk.used_bytes();
-        let limit = if plan.has_bulk_load { 200 * plan.segment_bytes } else { DISK_LIMIT_BYTES };
-        assert!(used < limit, "{name}: the disk holds too much: {:?}", files(machine));
+        let limit = plan.disk_limit_bytes(self.peak_data_bytes);
+        assert!(
+            used < limit,
+            "{name}: the disk holds more than {limit} bytes: {:?}",
+            files(machine)
+        );
     }
 
     fn compare_states(&mut self, process: &Process, name: &str, trace: &mut Trace) {

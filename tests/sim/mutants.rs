@@ -346,6 +346,21 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::RebuildOutlivesRestore, "lib", "tests::simulation"),
     (Mutant::ReportAloneServes, "replicas", "reports_an_old_index"),
     (Mutant::ElectionRevivesMember, "replicas", "an_election_changes_the_state"),
+    (Mutant::PaddingUncounted, "sim", "lone_writes_keep"),
+    (Mutant::ShortNodeWaits, "wal", "a_small_disk_refuses"),
+    (Mutant::SnapshotWithoutGain, "wal", "a_foreign_file"),
+    (Mutant::CompressionIgnored, "wal", "compressed_data_fits"),
+    (Mutant::FallbackGoesUnverified, "wal", "keeps_the_older_one"),
+    (Mutant::FallbackGoesWithRoom, "wal", "gives_up_nothing"),
+    (Mutant::ShortNodePins, "replicas", "a_short_leader"),
+    (Mutant::PinCountsWholeLog, "wal", "a_pin_is_limited"),
+    (Mutant::WritesTakeReservedSpace, "wal", "writes_wait_for_a_slow"),
+    (Mutant::SegmentTakesReservedSpace, "wal", "just_fits"),
+    (Mutant::StartMissesMembers, "wal", "start::"),
+    (Mutant::StartMissesUsers, "wal", "start::"),
+    (Mutant::StartCommitsAll, "wal", "start::"),
+    (Mutant::LoadingLearnerPromoted, "raft", "promotion::"),
+    (Mutant::EmptyLearnerServes, "raft", "promotion::"),
 ];
 
 /// Builds a test target with the hooks, and returns the path of its binary.

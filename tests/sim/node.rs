@@ -9,10 +9,10 @@ use raftcache::group::{
     self, AcknowledgedIndexes, CanWait, ClockNote, Group, Input, Now, Peer, Run, SnapshotJob,
 };
 use raftcache::protocol::peer::LinkClass;
-use raftcache::raft::{self, ClusterId, Index, Member, NodeId, Raft, Recovered};
+use raftcache::raft::{self, ClusterId, Member, NodeId, Raft, Recovered};
 use raftcache::router::Router;
 use raftcache::storage::{
-    self, Founding, JournalJob, JournalWorker, Opened, SnapshotConfig, SnapshotWorker,
+    self, Founding, JournalFeed, JournalJob, JournalWorker, Opened, SnapshotConfig, SnapshotWorker,
 };
 use raftcache::wal::{self, Identity, Wal, WalError};
 
@@ -179,7 +179,7 @@ pub struct Process {
     /// The inputs that need no turn, as the last turn has named them.
     pub can_wait: CanWait,
     pub identity: Identity,
-    /// What was on the disk when the process started.
+    /// What was on the disk when the process started, with all entries after the snapshot.
     pub recovered: Recovered,
     pub router: Router,
     pub inbox: Vec<Input>,
@@ -198,7 +198,7 @@ pub struct Process {
     pub probed_addresses: BTreeMap<NodeId, String>,
     /// The last process of each node that has connected to this one, and the format that it reads.
     pub connected: BTreeMap<NodeId, (u64, Format)>,
-    pub pinned: Option<Index>,
+    pub feed: JournalFeed,
     /// The process crashes at the next event of this kind.
     pub crash_point: Option<CrashPoint>,
     /// The number of disk operations whose results the process may have reported. A crash can't
@@ -211,7 +211,9 @@ pub fn wal_config(plan: &Plan, identity: &Identity, cluster: ClusterId) -> wal::
         segment_bytes: plan.segment_bytes,
         zeros_bytes: 8 << 10,
         reserve_bytes: plan.segment_bytes / 4,
-        pin_limit_bytes: 64 * plan.segment_bytes,
+        pin_limit_bytes: plan.pin_limit_bytes(),
+        // Most starts have to read their log in several parts.
+        window_bytes: plan.append_bytes,
         ..wal::Config::new(identity.node, cluster)
     }
 }
@@ -280,6 +282,8 @@ pub fn boot(
 
     let raft_config = raft_config(plan, &machine.program, identity.node, seed);
     let raft = Raft::new(raft_config, recovered.clone(), machine.clock.read(now_us).time);
+    let entries = wal.iter().flat_map(Wal::tail).collect::<Result<_, _>>()?;
+    let recovered = Recovered { on_disk: None, entries, ..recovered };
     let config = group_config(machine, plan, shard, &identity, seed);
     let run = config.run;
     let router = Router::new(Group::new(config, raft, fsm, newest_snapshot));
@@ -305,7 +309,7 @@ pub fn boot(
         announced_addresses: BTreeMap::new(),
         probed_addresses: BTreeMap::new(),
         connected: BTreeMap::new(),
-        pinned: None,
+        feed: JournalFeed::default(),
         crash_point: None,
         reported_operations: disk.operations(),
     };

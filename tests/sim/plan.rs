@@ -337,6 +337,19 @@ impl Plan {
         self.log_tail_bytes + 2 * self.disk_lag_bytes + self.inflight_bytes() + entry_bytes
     }
 
+    /// The most that a leader's journal keeps for its followers. As in a real node, it is 64 segments.
+    pub fn pin_limit_bytes(&self) -> u64 {
+        64 * self.segment_bytes
+    }
+
+    /// The disk space that the manual asks for: five times the data, and 5 GB with the default flags.
+    /// These are the pinned log, and sixteen times the larger of the two flags.
+    pub fn disk_limit_bytes(&self, data_bytes: u64) -> u64 {
+        5 * data_bytes
+            + self.pin_limit_bytes()
+            + 16 * self.segment_bytes.max(self.snapshot_log_bytes)
+    }
+
     /// Generates the choices that all kinds of seeds have.
     fn generate_common(rng: &mut Xoshiro256PlusPlus, seed: u64) -> Self {
         let read_mode = if rng.random_bool(0.35) { ReadMode::ReadIndex } else { ReadMode::Lease };
@@ -374,9 +387,10 @@ impl Plan {
             wall_off_ms: if has_no_restarts || rng.random_bool(0.5) { 20_000 } else { 50 },
             heartbeat_ms: rng.random_range(50..=120),
             snapshot_log_bytes: if has_small_logs {
-                rng.random_range(2_000..20_000)
+                // Each batch counts with its padding, so this is 8 to 80 batches.
+                16 * rng.random_range(2_000..20_000)
             } else {
-                200_000
+                1_500_000
             },
             applies_slowly: seed >= SLOW_APPLY_SEEDS,
             snapshot_piece_keys: rng.random_range(1..4),
@@ -499,7 +513,7 @@ impl Plan {
         let plan = Self {
             load: Some(load),
             clients: if load.memory.is_some() { 0 } else { self.clients },
-            snapshot_log_bytes: 10 * self.snapshot_log_bytes,
+            snapshot_log_bytes: 2 * self.snapshot_log_bytes,
             snapshot_piece_keys: 50 * self.snapshot_piece_keys,
             chunk_bytes: 20 * self.chunk_bytes,
             append_bytes: self.append_bytes.max(4_000),

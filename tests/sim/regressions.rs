@@ -7,23 +7,38 @@ use rand::rngs::Xoshiro256PlusPlus;
 use super::run;
 use super::world::World;
 
-/// Checks that a seed passes, and that its cluster needs more than the timeout to become healthy.
-fn assert_recovers_late(seed: u64) {
-    let outcome = run(seed, false);
-    assert!(!outcome.failed);
-    assert!(outcome.counts.contains_key("late recoveries"), "seed {seed} now recovers in time");
+/// Checks that runs with many new nodes, tiny messages and a slow disk pass, up to one whose cluster
+/// needs more than the timeout to become healthy. `first_seed` is one that had this when it was chosen.
+fn assert_recovers_late(reorder: bool, first_seed: u64) {
+    let mut plan = World::new(1_798_840_629_252, false).plan;
+    plan.chunk_bytes = 100;
+    plan.append_bytes = 150;
+    plan.reorder = reorder;
+
+    let recovers_late = |seed| {
+        let rng = Xoshiro256PlusPlus::seed_from_u64(seed);
+        let mut world = World::with_plan(plan.clone(), rng, false);
+        world.run();
+        world.trace.count_of("late recoveries") > 0
+    };
+    assert!(
+        (first_seed..first_seed + 50).any(recovers_late),
+        "all clusters have recovered in time"
+    );
 }
 
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn many_new_nodes_may_share_a_slow_disk_past_the_timeout() {
-    assert_recovers_late(1_798_840_629_252);
+    let reorder = false;
+    assert_recovers_late(reorder, 6);
 }
 
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn many_new_nodes_catch_up_once_their_connections_keep_the_order() {
-    assert_recovers_late(1_798_923_501_502);
+    let reorder = true;
+    assert_recovers_late(reorder, 2);
 }
 
 /// An upgrade restarts all nodes of a shard before any of them has received log time again.

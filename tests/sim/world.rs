@@ -16,7 +16,6 @@ use raftcache::mutants::{self, Mutant};
 use raftcache::protocol::peer::{Endpoints, LinkClass, decode_frame, encode_frame};
 use raftcache::raft::{ClusterId, Index, NodeId};
 use raftcache::request::{ErrorKind, Reply, Request};
-use raftcache::storage::JournalJob;
 use raftcache::wal::{Disk, WalError};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
@@ -350,23 +349,8 @@ fn run_router(process: &mut Process, clock: &Clock, now_us: u64) -> Effects {
 /// Moves the disk work of a turn into the queues of the node's disk threads.
 fn queue_disk_jobs(process: &mut Process, effects: &mut Effects) {
     if let Some(journal) = &mut process.journal {
-        let queue = &mut journal.queue;
-        if let Some(index) = effects.truncated {
-            queue.push_back(JournalJob::Withdraw(index));
-        }
-        if let Some(write) = effects.write.take() {
-            queue.push_back(JournalJob::Write(write));
-        }
-        queue.extend(take(&mut effects.fetch).into_iter().map(JournalJob::Fetch));
-        if let Some(last) = effects.snapshot_taken {
-            queue.push_back(JournalJob::SnapshotTaken(last));
-        }
-        if process.pinned != effects.pinned {
-            queue.push_back(JournalJob::Pin(effects.pinned));
-        }
+        process.feed.take_jobs(effects, |job| journal.queue.push_back(job));
     }
-    process.pinned = effects.pinned;
-
     if let Some(snapshots) = &mut process.snapshots {
         snapshots.queue.extend(take(&mut effects.snapshots));
     }

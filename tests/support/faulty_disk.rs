@@ -404,6 +404,11 @@ impl Disk for FaultyDisk {
         Ok(self.machine().state.visible.keys().cloned().collect())
     }
 
+    fn free_bytes(&self) -> Option<u64> {
+        let machine = self.machine();
+        Some(machine.capacity_bytes?.saturating_sub(machine.used_bytes()))
+    }
+
     fn create(&self, name: &str) -> io::Result<FaultyFile> {
         self.machine().run(Operation::Create { name: name.to_owned() });
         self.open(name)

@@ -27,6 +27,7 @@ fn config() -> Config {
         reserve_bytes: 4 << 10,
         mark_every_batches: 2,
         zeros_bytes: 8 << 10,
+        window_bytes: 1,
         ..Config::new(NodeId(1), CLUSTER)
     }
 }

@@ -25,6 +25,7 @@ fn config() -> Config {
         reserve_bytes: 8 << 10,
         mark_every_batches: 1,
         zeros_bytes: 2 * SECTOR as usize,
+        window_bytes: 1,
         ..Config::new(NodeId(1), CLUSTER)
     }
 }
@@ -177,7 +178,8 @@ fn zeros_are_written_behind_a_small_batch() {
 fn recovered_entries_do_not_keep_the_padding_in_memory() {
     let (disk, wal) = four_batches();
     drop(wal);
-    let entries = open(&disk).unwrap().1.entries;
+    let config = Config { window_bytes: 1 << 20, ..config() };
+    let entries = Wal::open(disk, config).unwrap().1.entries;
     let address = |entry: &Entry| match &entry.payload {
         Payload::Command(bytes) => bytes.as_ptr() as usize,
         other => panic!("{other:?}"),

@@ -1,4 +1,5 @@
-//! Tests of the journal on a simulated disk that loses, tears and damages writes.
+//! Tests of the journal on a simulated disk that loses, tears and damages writes. Those in
+//! `small_disk` and `start` run a whole [`node`] on it.
 
 #![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
@@ -8,8 +9,11 @@ mod damage;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/faulty_disk.rs"]
 mod faulty_disk;
+mod node;
 #[path = "../support/properties.rs"]
 mod properties;
 mod rewind;
+mod small_disk;
+mod start;
 #[path = "../support/tiers.rs"]
 mod tiers;

@@ -29,7 +29,7 @@ use tokio::task::JoinSet;
 
 use crate::args::Options;
 use crate::commands::{Outcome, Session};
-use crate::output::{Shown, raw_rows};
+use crate::output::{Shown, raw_rows, size};
 use crate::shards::overview_at;
 use crate::upgrade::version_at;
 use crate::{across, memory, security};
@@ -62,6 +62,9 @@ pub struct Node {
     pub policy: Option<EvictionPolicy>,
     /// The time since which its history has every state, if it has one and has told it.
     history_since: Option<Timestamp>,
+    /// The bytes that it occupies on its disk, and those that are free there, if it has told them.
+    disk_used_bytes: Option<u64>,
+    disk_free_bytes: Option<u64>,
     /// Whether it has a certificate, and has told that it also serves clients without TLS.
     is_tls_optional: bool,
     /// Its state in its own directory of members, if its version tells that.
@@ -200,6 +203,8 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         security,
         policy,
         history_since,
+        disk_used_bytes: bytes_in(&info, "raft_disk_used"),
+        disk_free_bytes: bytes_in(&info, "raft_disk_free"),
         is_tls_optional,
         state: field_in(&info, "raft_member_state").map(str::to_owned),
         has_ignored_save: number_in(&info, "raft_ignored_save") == Some(1),
@@ -219,6 +224,24 @@ fn field_in<'a>(info: &'a str, field: &str) -> Option<&'a str> {
 
 fn number_in(info: &str, field: &str) -> Option<i64> {
     field_in(info, field)?.parse().ok()
+}
+
+fn bytes_in(info: &str, field: &str) -> Option<u64> {
+    field_in(info, field)?.parse().ok()
+}
+
+/// A line with the disk space of the nodes that tell it.
+fn disks(nodes: &[Node]) -> String {
+    let describe = |node: &Node| {
+        let used = size(node.disk_used_bytes?);
+        let free = node.disk_free_bytes.map_or("unknown".to_owned(), size);
+        Some(format!("{} {used} used, {free} free", node.name()))
+    };
+    let parts = Vec::from_iter(nodes.iter().filter_map(describe));
+    if parts.is_empty() {
+        return String::new();
+    }
+    format!("disk: {}\n", parts.join("; "))
 }
 
 /// A line that names the nodes which answer, but aren't offered to clients.
@@ -256,7 +279,11 @@ fn notices(nodes: &[Node]) -> String {
 /// A line for each node that has a history.
 fn histories(nodes: &[Node]) -> String {
     let line = |node: &Node| {
-        Some(format!("history: {} reaches back to {}\n", node.name(), node.history_since?))
+        let since = node.history_since?;
+        let now_ms = node.status.as_ref().ok()?.log_time_ms;
+        let covered_ms = now_ms.saturating_sub(since.as_millisecond().cast_unsigned());
+        let hours = covered_ms as f64 / 3_600_000.0;
+        Some(format!("history: {} reaches back to {since}, {hours:.1} hours\n", node.name()))
     };
     nodes.iter().filter_map(line).collect()
 }
@@ -344,6 +371,7 @@ pub async fn show(session: &mut Session) -> Outcome {
     let note = security::summary(&table.security, table.latest_security, are_keys_withheld)
         + &optional_tls(&nodes)
         + &loading(&nodes)
+        + &disks(&nodes)
         + &histories(&nodes)
         + &outside_note
         + &notices(&nodes)

@@ -48,6 +48,10 @@ pub struct NodeInfo {
     pub notifies_all_shards: bool,
     /// The time since which the history has every state, in milliseconds since 1970, or 0.
     pub history_since_ms: u64,
+    /// The size of the node's log, snapshots and history on its disk.
+    pub disk_used_bytes: u64,
+    /// The space that it may still use there; `None` if that is unknown.
+    pub disk_free_bytes: Option<u64>,
     /// Whether the node refuses clients without TLS.
     pub is_tls_only: bool,
     /// Whether a client has sent SAVE or BGSAVE within the last two days.

@@ -374,8 +374,12 @@ fn raftcache(Facts { status, node, directory, .. }: &Facts<'_>, text: &mut Strin
         ("raft_history_since", &(node.history_since_ms / 1000)),
         ("raft_tls_only", &u8::from(node.is_tls_only)),
         ("raft_ignored_save", &u8::from(node.has_ignored_save)),
+        ("raft_disk_used", &node.disk_used_bytes),
     ];
     put(text, fields);
+    if let Some(free_bytes) = node.disk_free_bytes {
+        put(text, &[("raft_disk_free", &free_bytes)]);
+    }
 }
 
 fn keyspace(facts: &Facts<'_>, text: &mut String) {

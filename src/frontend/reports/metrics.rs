@@ -315,6 +315,11 @@ fn register_node(registry: &mut Registry, status: &Status, node: &NodeState) {
         ("raft_applied_index", "Index of the last applied entry", status.applied),
         ("members", "Members of the cluster", status.members.len() as u64),
         ("log_bytes", "Size of the write-ahead log since the last snapshot", status.log_bytes),
+        (
+            "disk_used_bytes",
+            "Size of the log, the snapshots and the history on the disk",
+            node_info.disk_used_bytes,
+        ),
         ("keys", "Keys stored", status.keys),
         ("memory_bytes", "Memory of the data set, as the limit counts it", status.memory_bytes),
         ("memory_limit_bytes", "Limit on the memory of the data set", status.memory_limit_bytes),

@@ -4,13 +4,13 @@
 //! block grows. If a value is replaced by one of the same length, it is overwritten. In all other
 //! cases, the old item leaves a hole, which a later item of the same length may take.
 //!
-//! When holes take more than a quarter of the memory, the block with the most holes is compacted:
-//! each write that replaces or deletes an item also moves a few items of that block to the newest
-//! one. When all have been moved, the whole block is returned to the system. So memory shrinks with
-//! the data set, whatever the sizes of the items. An allocator that can't move items doesn't
-//! achieve this: if nine of ten small items are deleted at random, nearly every page is still in
-//! use. The method is that of log-structured memory (Rumble, Kejriwal and Ousterhout, FAST 2014),
-//! without the log.
+//! When holes take more than a quarter of the memory, or less if memory is scarce, the block with the
+//! most holes is compacted: each write that replaces or deletes an item also moves a few items of that
+//! block to the newest one. When all have been moved, the whole block is returned to the system. So
+//! memory shrinks with the data set, whatever the sizes of the items. An allocator that can't move
+//! items doesn't achieve this: if nine of ten small items are deleted at random, nearly every page is
+//! still in use. The method is that of log-structured memory (Rumble, Kejriwal and Ousterhout, FAST
+//! 2014), without the log.
 //!
 //! A large item has an allocation of its own, with a reference count. Replies and snapshots can
 //! share it without a copy, and it is not changed while they do. The record of a tree counts as
@@ -39,6 +39,9 @@ const PAGE_BYTES: usize = 4096;
 /// values that change their lengths: 5 gives 190 bytes per key and 2.5 us per write, 4 gives 201
 /// bytes and 2.1 us, 3 gives 225 bytes and 1.8 us.
 const HOLES_DIVISOR: usize = 4;
+
+/// The same while memory is scarce. A write may then move seven items for each that it removes.
+const TIGHT_HOLES_DIVISOR: usize = 16;
 
 /// How many records a write examines for compaction, if it replaces or deletes an item. With twice
 /// `HOLES_DIVISOR`, holes are removed faster than they are made, unless the new holes are larger.
@@ -127,6 +130,8 @@ pub struct Heap {
     trees: Vec<Option<Rows>>,
     /// Large trees that were deleted.
     pub(super) garbage: Garbage,
+    /// Whether memory is scarce, so that compaction begins early.
+    pub(super) is_tight: bool,
     /// The unused indexes of `large`.
     free_numbers: Vec<usize>,
     /// The size of all blocks, and of their holes.
@@ -350,7 +355,8 @@ impl Heap {
 
     /// Selects the block with the most holes, if there are too many holes in total.
     fn choose_block_to_compact(&self) -> Option<(usize, usize)> {
-        if self.holes_bytes * HOLES_DIVISOR <= self.used_bytes {
+        let divisor = if self.is_tight { TIGHT_HOLES_DIVISOR } else { HOLES_DIVISOR };
+        if self.holes_bytes * divisor <= self.used_bytes {
             return None;
         }
 
@@ -603,5 +609,44 @@ mod tests {
         let at = heap.replace(at, &new_item(&new));
         assert_eq!((held, again), (old.clone().into(), old.into()));
         assert_eq!(heap.get(at).value(), new);
+    }
+
+    /// A cache evicts some hundred keys at once, and as many new ones follow.
+    #[test]
+    fn the_holes_of_many_evictions_are_all_filled_again() {
+        let mut table = Table::default();
+        for name in 0..5000 {
+            table.put(name, vec![7; 100]);
+        }
+        let used_bytes = table.heap.used_bytes;
+
+        for name in (0..5000).step_by(10) {
+            table.remove(name);
+        }
+        for name in 5000..5500 {
+            table.put(name, vec![7; 100]);
+        }
+        assert_eq!((table.heap.used_bytes, table.heap.holes_bytes), (used_bytes, 0));
+    }
+
+    #[test]
+    fn scarce_memory_is_compacted_early() {
+        let percent_of_holes = |is_tight| {
+            let mut table = Table::default();
+            table.heap.is_tight = is_tight;
+            for name in 0..5000 {
+                table.put(name, vec![7; 100]);
+            }
+            for name in (0..5000).step_by(5) {
+                table.remove(name);
+            }
+
+            for _ in 0..1000 {
+                table.compact();
+            }
+            100 * table.heap.holes_bytes / table.heap.used_bytes
+        };
+        assert_eq!(percent_of_holes(false), 20);
+        assert!(percent_of_holes(true) <= 12, "{}", percent_of_holes(true));
     }
 }

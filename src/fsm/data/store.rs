@@ -76,6 +76,8 @@ pub struct Store {
     /// Whether a long list of keys is being deleted. All clients wait for it, and compaction would
     /// move items that it is about to delete.
     pub(in crate::fsm) defers_compaction: bool,
+    /// Whether memory is scarce. [`Store::reclaim`] passes that on to the heaps.
+    pub(in crate::fsm) is_tight: bool,
     /// The steps of compaction that [`Store::reclaim`] has to make up for.
     deferred_steps: usize,
     /// Whether no listener needs [`Event::Changed`] and [`Event::Removed`].
@@ -301,6 +303,7 @@ impl Store {
 
         let mut needs_compaction = false;
         for database in self.databases.iter_mut().flatten() {
+            database.slots.heap.is_tight = self.is_tight;
             needs_compaction |= database.slots.compact(steps);
             needs_compaction |= database.slots.heap.garbage.free_some(budget_keys);
         }

@@ -39,7 +39,7 @@ type Refusal = (ErrorKind, &'static str);
 pub enum Verdict {
     /// It may be proposed.
     Admit,
-    /// It waits until the backlog is smaller, or until a snapshot has freed memory.
+    /// It waits until the backlog is smaller, or until a snapshot has freed memory or disk space.
     WaitForWork,
     /// It waits until memory is freed, or until the pending writes have shown their true size.
     WaitForMemory,
@@ -54,6 +54,7 @@ pub fn check_write(core: &Core, now: Now, cost: Cost) -> Verdict {
     let is_busy = cost.work_bytes > 0
         && (core.backlog.is_full_for(cost.work_bytes)
             || core.allowance.holds_write(&core.fsm, core.writes.len())
+            || core.raft.holds_commands()
             || core.backlog.is_overdue(&core.config, core.raft.commit(), now.time));
     if is_busy {
         return Verdict::WaitForWork;

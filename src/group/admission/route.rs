@@ -88,6 +88,10 @@ impl Group {
         if is_new && core.latest_format().has(Feature::WritesAwaitNewTerm) {
             return Err(Wait::NewTerm.into());
         }
+        // Admission looks at the unapplied entries, and these are still on the disk.
+        if core.raft.is_replaying() {
+            return Err(Wait::NewTerm.into());
+        }
         // Requiring TLS would cut off a member without a certificate. Only a user who may do it
         // learns which members those are.
         if let Request::Secure(SecurityChange::RequireTls(true)) = pending.request

@@ -1,7 +1,8 @@
 //! The *allowance*: the memory for the old items that a snapshot keeps until they are on the disk.
 //!
-//! It is half of the free memory, and at least 256 MiB. Each piece that is written frees some of it.
-//! So a node that stays at its allowance changes items as fast as its disk takes them.
+//! It is half of the free memory, and at least 256 MiB or a share of the [headroom](super::headroom).
+//! Each piece that is written frees some of it. So a node that stays at its allowance changes items as
+//! fast as its disk takes them.
 //!
 //! | the snapshot has | a leader | any other member |
 //! |---|---|---|

@@ -55,7 +55,7 @@ pub fn promote(
     if let Some(reason) = explain_unfit(core, now, node) {
         return refused(reason);
     }
-    if !core.raft.keeps_up(node, now) {
+    if !core.raft.is_ready_to_vote(node, now) {
         return Step::Blocked(format!("{name} lags behind: wait until it has caught up"));
     }
     if let Some(step) = memory.check_promotion(core, node) {

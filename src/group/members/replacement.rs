@@ -90,7 +90,7 @@ fn take_step(
         return step;
     }
 
-    if !core.raft.keeps_up(new, now) {
+    if !core.raft.is_ready_to_vote(new, now) {
         return Step::Wait;
     }
 

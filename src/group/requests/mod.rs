@@ -21,5 +21,6 @@ pub(super) mod pacing;
 pub(crate) mod pending;
 pub(super) mod queues;
 pub(super) mod reads;
+pub(super) mod start_progress;
 pub(crate) mod ticket;
 pub(super) mod writes;

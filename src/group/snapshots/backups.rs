@@ -3,6 +3,7 @@
 //! A backup is one of the node's snapshot files. It begins like a linearizable read, so the node
 //! has applied every acknowledged write by then. If its newest snapshot is older, it takes another.
 //! The client then reads the file at its own pace, so a slow client costs disk space but no memory.
+//! If the node needs that space for its next snapshot, the backup fails.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -144,6 +145,10 @@ impl Backups {
         let failure = own.failure.take();
         // The loop finds the index again that the next snapshot has to cover. 0 asks for none.
         own.backup_since = Index(0);
+        if own.disk.missing_bytes().is_some() {
+            self.fail_copies_of_older_files(core, own.newest);
+        }
+
         for backup in self.0.values_mut() {
             if let Stage::CatchingUp(read) = backup.stage
                 && Some(read) <= confirmed
@@ -174,6 +179,21 @@ impl Backups {
                 backup.stage = Stage::Failed(kind, reason);
             } else {
                 own.backup_since = own.backup_since.max(since);
+            }
+        }
+    }
+
+    /// Closes the files that are older than the `newest` snapshot, so that their space is freed.
+    fn fail_copies_of_older_files(&mut self, core: &mut Core, newest: Option<SnapshotInfo>) {
+        for (&connection, backup) in &mut self.0 {
+            if !matches!(backup.stage, Stage::Copying(file) if Some(file) != newest) {
+                continue;
+            }
+
+            backup.stage = Stage::Failed(ErrorKind::DiskFull, DISK_FULL);
+            core.out.snapshots.push(SnapshotJob::CloseBackup(connection));
+            for step in backup.pending.drain(..) {
+                core.refuse(step.ticket, ErrorKind::DiskFull, DISK_FULL);
             }
         }
     }

@@ -96,10 +96,15 @@ pub enum SnapshotJob {
         /// The content of the chunk.
         bytes: Bytes,
     },
+    /// Delete the file of a received snapshot with this last entry, because the node doesn't use it.
+    Remove(EntryId),
     /// Free the memory of a replaced state, which takes a while.
     Drop(Box<Fsm>),
     /// Read the next pieces of the installed snapshot with this last entry.
     Load(EntryId),
+    /// Verify the checksums of the next part of the snapshot with this last entry. Once begun, this
+    /// has to be continued until [`SnapshotReport::Verified`].
+    Verify(EntryId),
 }
 
 /// The result of a job.
@@ -115,7 +120,19 @@ pub enum SnapshotReport {
         size_bytes: u64,
     },
     /// This node's own snapshot could not be written, because the disk is full.
-    NotWritten,
+    NotWritten {
+        /// The size that its file had reached.
+        written_bytes: u64,
+    },
+    /// The file of the snapshot with this last entry is intact so far, and has further parts.
+    Verifying(EntryId),
+    /// A file was verified up to its end, or up to the first damage.
+    Verified {
+        /// The last entry of the snapshot.
+        last: EntryId,
+        /// The result.
+        verdict: Verdict,
+    },
     /// This node's own snapshot with this last entry was deleted, because its items differ from the
     /// state hash.
     Damaged(EntryId),
@@ -173,6 +190,17 @@ pub enum SnapshotReport {
         /// The size of its data set.
         memory_bytes: u64,
     },
+}
+
+/// The result of verifying a snapshot file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// All of it was read, and its checksums are right.
+    Intact,
+    /// It is missing or unreadable, or a checksum is wrong.
+    Damaged,
+    /// It couldn't be opened, for a reason that may pass.
+    Unknown,
 }
 
 impl SnapshotReport {

@@ -4,8 +4,10 @@
 //! the state machine when a received snapshot is installed.
 
 pub(super) mod backups;
+mod disk_budget;
 mod download;
 pub(super) mod jobs;
+mod log_growth;
 pub(super) mod replay;
 mod skip;
 pub(super) mod take;

@@ -1,9 +1,10 @@
 //! Taking snapshots of this node's own state.
 //!
-//! When the journal has grown enough, or its entries have taken long enough, the state machine starts
-//! to hand out its keys in pieces, some per turn, while the node keeps applying entries. Only a few
-//! pieces wait for the disk at a time, so a slow disk delays the snapshot and nothing else. The
-//! file gets its final name once the journal is durable up to the snapshot's last entry.
+//! A snapshot is due when the journal has grown enough, when its entries have taken long enough, or
+//! when the disk is [short](super::disk_budget). The state machine then starts to hand out its keys in
+//! pieces, some per turn, while the node keeps applying entries. Only a few pieces wait for the disk at
+//! a time, so a slow disk delays the snapshot and nothing else. The file gets its final name once the
+//! journal is durable up to the snapshot's last entry.
 //!
 //! A snapshot that exceeds its [allowance](crate::group::capacity::allowance) slows writes down. It is
 //! abandoned if it stops them for half of the request timeout, or if its disk takes nothing for a
@@ -15,13 +16,17 @@ use std::time::Duration;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-use super::jobs::{SnapshotInfo, SnapshotJob};
+use super::disk_budget::{DiskBudget, Situation, Step};
+use super::jobs::{SnapshotInfo, SnapshotJob, Verdict};
+use super::log_growth::LogGrowth;
 use super::replay::loading_time;
-use crate::fsm::SnapshotProgress;
+use crate::fsm::{Fsm, SnapshotProgress};
 use crate::group::capacity::allowance::Usage;
 use crate::group::core::Core;
+use crate::group::effects::DiskUsage;
 use crate::raft::{EntryId, Index, SnapshotMeta, Time};
 use crate::request::ErrorKind;
+use crate::request::warnings::{self, Warning};
 
 /// How long to wait after a failed snapshot before the next one starts.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -46,6 +51,11 @@ struct OwnSnapshot {
     begun: Time,
     /// The node's replay time when the snapshot began.
     replay_time: Duration,
+    /// The size of its data before compression.
+    data_bytes: u64,
+    /// The journal's written bytes up to its last entry, and in all when it began.
+    covered_bytes: u64,
+    written_bytes: u64,
     /// The time since which it has stopped all writes.
     stops_writes_since: Option<Time>,
     /// Whether the state machine has handed out all pieces.
@@ -59,15 +69,19 @@ struct OwnSnapshot {
 pub struct OwnSnapshots {
     /// The newest snapshot file on this node.
     pub newest: Option<SnapshotInfo>,
-    /// The size of the journal since the last snapshot.
+    /// The size of the entries since the last snapshot, without padding.
     pub journal_bytes: u64,
+    log: LogGrowth,
+    pub disk: DiskBudget,
+    /// The commit index at the start, once the disk has been measured.
+    start_commit: Option<Index>,
     /// The index of the newest snapshot, and about its size before compression. The work of a
     /// snapshot goes by this size.
     uncompressed: Option<(Index, u64)>,
     /// By how many percent of its limit on the journal the next snapshot comes early.
     percent_early: u64,
     /// The part of the node's replay time that the newest snapshot covers.
-    pub covered_replay_time: Duration,
+    covered_replay_time: Duration,
     current: Option<OwnSnapshot>,
     /// The pieces that wait for the disk, also of an abandoned snapshot.
     pieces_in_flight: usize,
@@ -76,9 +90,9 @@ pub struct OwnSnapshots {
     /// The number of snapshots that were too costly since the last one has finished.
     abandoned: u32,
     rest_until: Time,
-    /// Whether the journal has yet to report its size without the entries that the last own
-    /// snapshot covers. Until then, the size is too large and would start another snapshot.
-    pub awaits_compaction: bool,
+    /// Whether the journal has yet to list the last own snapshot, and to delete what that replaces.
+    /// Until then, the disk may have no room for another one.
+    awaits_compaction: bool,
     /// A follower with a wrong state or a long backlog needs a snapshot that is not older than this.
     pub needed_since: Index,
     /// A backup needs a snapshot that is not older than this.
@@ -88,23 +102,128 @@ pub struct OwnSnapshots {
 }
 
 impl OwnSnapshots {
-    /// Whether the journal since the last snapshot is about as large as the setting and as that
-    /// snapshot. So the work stays in proportion to the writes.
-    ///
-    /// The size of the last snapshot counts only up to half of the data set's limit. When a node
-    /// starts, it holds the journal in memory besides the data set. If both were as large as
-    /// possible, it could run out of memory at each start.
+    /// Begins with the snapshot from which `fsm` was restored, if any.
+    pub fn new(newest: Option<SnapshotInfo>, fsm: &Fsm) -> Self {
+        let mut disk = DiskBudget::default();
+        if let Some(newest) = newest {
+            disk.on_file(newest.size_bytes, fsm.uncompressed_bytes());
+        }
+        Self { newest, disk, ..Self::default() }
+    }
+
+    /// Whether the journal since the last snapshot takes about as much of the disk as the setting and
+    /// as that snapshot. So the work stays in proportion to the writes. The size of the last snapshot
+    /// counts only up to half of the data set's limit, which keeps a start short.
     fn is_journal_large(&self, core: &Core) -> bool {
         let uncompressed_bytes = self.uncompressed.map_or(0, |(_, bytes)| bytes);
         let last_bytes = self.newest.map_or(0, |newest| newest.size_bytes.max(uncompressed_bytes));
         let max_bytes = core.config.memory.bytes.max(core.fsm.memory_bytes()) / 2;
         let limit_bytes = core.config.snapshot_log_bytes.max(last_bytes.min(max_bytes));
         let limit_bytes = limit_bytes - limit_bytes / 100 * self.percent_early;
+        if self.log.uncovered_bytes() <= limit_bytes {
+            return false;
+        }
 
-        // A snapshot covers only applied entries. Without the second condition, a node with a large
-        // backlog would take one after the other.
-        let applied_bytes = || self.journal_bytes.saturating_sub(core.raft.backlog_bytes() as u64);
-        self.journal_bytes > limit_bytes && applied_bytes() > limit_bytes / 2
+        // A snapshot that doesn't fit fills the disk for a moment, and writes may fail meanwhile. But
+        // the estimate may be too high. So the node tries anyway once the entries alone are that large.
+        self.disk.fits(core.fsm.uncompressed_bytes()) || self.journal_bytes > limit_bytes
+    }
+
+    /// Whether the disk is full, so that an attempt costs no write, and a snapshot may free space.
+    fn is_last_resort(&self, core: &Core) -> bool {
+        let has_no_estimate = self.newest.is_none() && self.disk.is_short();
+        has_no_estimate && !core.raft.has_room() && self.log.uncovered_bytes() > 0
+    }
+
+    /// Notes that a batch has become durable, with which the journal has written so many bytes.
+    pub fn on_batch(&mut self, core: &Core, written_bytes: u64) {
+        let last = core.raft.durable_index();
+        let entries = last.0.saturating_sub(self.log.last().0);
+        let batch_bytes = self.log.on_written(last, written_bytes);
+        self.disk.on_batch(batch_bytes, entries);
+    }
+
+    /// Notes that the journal was opened or compacted, or that its free space has changed.
+    pub fn on_journal_changed(&mut self, core: &Core, written_bytes: u64) {
+        self.awaits_compaction = false;
+
+        // The few uncommitted entries at a start must not keep the rest of the log from counting. On a
+        // full disk, they may never be applied.
+        if self.log.written_bytes() == 0 {
+            self.log.on_written(core.raft.commit(), written_bytes);
+        }
+    }
+
+    /// Notes a measurement of the disk, and frees space if the node is short. `refused_bytes` is the
+    /// size of a snapshot of the leader that didn't fit.
+    pub fn on_disk_usage(&mut self, core: &mut Core, usage: DiskUsage, refused_bytes: u64) {
+        let is_current = self.disk.on_usage(usage);
+
+        // An unfinished snapshot takes the very space that was kept for it. And a finished one frees
+        // nothing until the journal lists it.
+        let is_writing = self.current.is_some() || self.pieces_in_flight > 0;
+        let is_listed = usage.newest_snapshot == self.newest.map(|newest| newest.last);
+        if is_current && is_listed && !is_writing {
+            self.free_disk(core, refused_bytes);
+        }
+    }
+
+    fn situation(&self, core: &Core) -> Situation {
+        let is_covered = self.newest.is_some_and(|newest| newest.last.index >= core.applied.index);
+        Situation {
+            data_bytes: core.fsm.uncompressed_bytes(),
+            file_bytes: self.newest.map(|newest| newest.size_bytes),
+            log_bytes: if is_covered { 0 } else { self.log.uncovered_bytes() },
+            unsynced_bytes: core.raft.unsynced_bytes() as u64,
+            ..Situation::default()
+        }
+    }
+
+    fn free_disk(&mut self, core: &mut Core, refused_bytes: u64) {
+        self.log.on_applied(core.applied.index);
+        let was_lacking = self.disk.missing_bytes().is_some();
+        let is_starting = core.applied.index < *self.start_commit.get_or_insert(core.raft.commit());
+        let situation = Situation { refused_bytes, is_starting, ..self.situation(core) };
+        let step = self.disk.decide(situation);
+
+        match step {
+            Some(Step::Verify(last)) => core.out.snapshots.push(SnapshotJob::Verify(last)),
+            Some(Step::GiveUpFallback(last)) => core.out.gives_up_fallback = Some(last),
+            None => {}
+        }
+        if !was_lacking && let Some(warning) = self.disk_warning() {
+            let name = &core.config.name;
+            log::warn!(
+                "{name}: {warning}; the figure grows with the log, so see `cachecli status`"
+            );
+        }
+    }
+
+    /// Gives up the fallback if the newest snapshot is intact, and the node is still short.
+    pub fn on_verified(&mut self, core: &mut Core, last: EntryId, verdict: Verdict) {
+        let gives_up_fallback = self.disk.on_verified(last, verdict);
+        if gives_up_fallback {
+            let name = &core.config.name;
+            log::info!("{name} is short of disk space, so it keeps only the snapshot at {last}");
+            core.out.gives_up_fallback = Some(last);
+        } else if self.current.is_none() {
+            self.disk.release();
+        }
+    }
+
+    /// Says that the disk is too small for the next snapshot, if so.
+    pub fn disk_warning(&self) -> Option<Warning> {
+        self.disk.missing_bytes().map(warnings::disk_too_small)
+    }
+
+    /// Notes that the leader's snapshot has replaced the state, which is `core.fsm` by now.
+    pub fn on_installed(&mut self, core: &Core) {
+        self.covered_replay_time = core.replay_time.total();
+        self.log.on_applied(core.applied.index);
+        self.log.on_covered(self.log.applied_bytes());
+        if let Some(newest) = self.newest {
+            self.disk.on_file(newest.size_bytes, core.fsm.uncompressed_bytes());
+        }
     }
 
     /// Whether a start would take longer to apply the entries since the last snapshot than the
@@ -116,8 +235,10 @@ impl OwnSnapshots {
         excess.is_some_and(|excess| excess >= loading_time(&core.fsm))
     }
 
-    /// Starts a snapshot if one is due, or if a backup or a follower needs one.
-    pub fn start(&mut self, core: &mut Core, now: Time) {
+    /// Starts a snapshot if one is due, or if a backup or a follower needs one. `is_receiving` says
+    /// whether the leader's snapshot is arriving, which frees the disk as well.
+    pub fn start(&mut self, core: &mut Core, now: Time, is_receiving: bool) {
+        self.log.on_applied(core.applied.index);
         let newest = self.newest.map_or(Index(0), |newest| newest.last.index);
         // Once after each new snapshot, this sets the values by which the next one becomes due.
         if self.uncompressed.is_none_or(|(index, _)| index != newest) {
@@ -130,11 +251,14 @@ impl OwnSnapshots {
 
         let is_needed = newest < self.backup_since
             || (newest < self.needed_since && self.needed_since <= core.applied.index);
-        let is_due = is_needed || self.is_journal_large(core) || self.is_replay_long(core);
+        let is_short = !is_receiving && (self.disk.wants_snapshot() || self.is_last_resort(core));
+        let is_due =
+            is_needed || is_short || self.is_journal_large(core) || self.is_replay_long(core);
         let is_incomplete = core.fsm.is_applying() || core.raft.is_loading();
         let is_busy = self.current.is_some()
             || self.pieces_in_flight > 0
             || self.awaits_compaction
+            || self.disk.is_freeing()
             || is_incomplete;
         let last = core.raft.applied();
         if !is_due || is_busy || newest >= last.index || now < self.rest_until {
@@ -151,10 +275,16 @@ impl OwnSnapshots {
         let head = Box::new(core.fsm.begin_snapshot());
         log::info!("{} takes a snapshot at {last}", core.config.name);
         core.out.snapshots.push(SnapshotJob::Begin { meta, head });
+
+        let situation = self.situation(core);
+        self.disk.on_begun(situation);
         self.current = Some(OwnSnapshot {
             last,
             begun: now,
             replay_time: core.replay_time.total(),
+            data_bytes: situation.data_bytes,
+            covered_bytes: self.log.applied_bytes(),
+            written_bytes: self.log.written_bytes(),
             stops_writes_since: None,
             is_complete: false,
             is_finishing: false,
@@ -188,6 +318,23 @@ impl OwnSnapshots {
 
         // Writes may wait for the memory that was just freed.
         has_more || core.allowance.usage(&core.fsm) < usage_before
+    }
+
+    /// Keeps the log from taking the disk space of the snapshot. Returns whether writes that have
+    /// waited for that may proceed.
+    pub fn guard_disk_space(&mut self, core: &mut Core) -> bool {
+        // A node with a fault doesn't continue its snapshot, but still has to store entries.
+        let is_working = core.fault.is_none();
+        core.out.spares_disk = is_working && self.disk.is_nearly_exhausted();
+
+        // A full disk refuses writes, which tells their clients more than a timeout would.
+        let written_bytes = self.log.written_bytes() + core.raft.unsynced_bytes() as u64;
+        let quota_bytes = self.disk.command_quota(written_bytes);
+        let quota_bytes = quota_bytes.filter(|_| is_working && core.raft.has_room());
+
+        let held_commands = core.raft.holds_commands();
+        core.raft.set_command_quota(quota_bytes.unwrap_or(u64::MAX));
+        held_commands && !core.raft.holds_commands()
     }
 
     /// Hands out the next pieces, or finishes the file. Returns whether there is more for the next turn.
@@ -261,6 +408,7 @@ impl OwnSnapshots {
         if self.current.take().is_some() {
             core.fsm.abandon_snapshot();
             core.out.snapshots.push(SnapshotJob::Abandon);
+            self.disk.on_abandoned();
         }
     }
 
@@ -278,19 +426,26 @@ impl OwnSnapshots {
         self.disk_worked_at = now;
         core.counts.snapshots_written += 1;
         core.counts.last_snapshot_took = now.since(own.begun);
+        let arrived_bytes = self.log.written_bytes() - own.written_bytes;
+        self.disk.on_written(size_bytes, own.data_bytes, arrived_bytes);
 
         // A snapshot that was received in the meantime may be newer.
         if self.newest.is_none_or(|newest| newest.last.index < last.index) {
             self.newest = Some(SnapshotInfo { last, size_bytes });
             self.covered_replay_time = own.replay_time;
+            self.log.on_covered(own.covered_bytes);
             core.out.snapshot_taken = Some(last);
             self.awaits_compaction = true;
+        } else {
+            self.disk.release();
         }
     }
 
-    pub fn on_not_written(&mut self, core: &mut Core, now: Time) {
+    pub fn on_not_written(&mut self, core: &mut Core, now: Time, written_bytes: u64) {
         core.fsm.abandon_snapshot();
-        self.current = None;
+        if let Some(own) = self.current.take() {
+            self.disk.on_not_written(written_bytes, own.data_bytes);
+        }
         self.failure = Some(ErrorKind::DiskFull);
         self.rest_until = now + RETRY_DELAY;
     }

@@ -10,8 +10,7 @@
 //! - *Receiving:* once the file is checked and durable, Raft decides whether it is newer than what
 //!   this node has.
 //! - *Loading:* if so, the node drops its keys and loads the new ones, a few pieces per turn. So it
-//!   never holds both. Another thread would take them from its own pool of the allocator, whose
-//!   memory later writes couldn't reuse.
+//!   never holds both.
 //! - *Requesting:* a follower may want a snapshot that its log doesn't need; see `wanted`.
 //! - *Refusing:* after a snapshot didn't fit on the disk, the node ignores offers for a while, and
 //!   twice as long each time. Otherwise the leader would fill that disk again and again.
@@ -31,9 +30,10 @@ use super::download::Download;
 use super::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
 use super::skip;
 use super::take::OwnSnapshots;
-use crate::fsm::Restore;
+use crate::fsm::{Fsm, Restore};
 use crate::group::capacity::outgrown::{Outgrown, replica_machine_bytes};
 use crate::group::core::Core;
+use crate::group::effects::DiskUsage;
 use crate::group::integrity::state_check::Agreement;
 use crate::group::members::lag::Lag;
 use crate::group::messages::PeerMessage;
@@ -116,6 +116,11 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
+    /// Begins with the snapshot from which `fsm` was restored, if any.
+    pub fn new(newest: Option<SnapshotInfo>, fsm: &Fsm) -> Self {
+        Self { own: OwnSnapshots::new(newest, fsm), ..Self::default() }
+    }
+
     /// When a message has to be sent again, or a step of a backup is late.
     pub fn wake_at(&self) -> Option<Time> {
         let sending = self.sending.values().map(|sending| sending.offered_at + RESEND_DELAY);
@@ -123,9 +128,20 @@ impl Snapshots {
         sending.chain(receiving).chain(self.backups.deadlines()).min()
     }
 
-    /// The journal has to keep the entries after this index, for followers that get a snapshot.
-    pub fn pinned(&self) -> Option<Index> {
-        self.sending.values().map(|sending| sending.snapshot.last.index).min()
+    /// The journal has to keep the entries after this index, for followers that get a snapshot or
+    /// have dropped entries. A node that is short of disk space keeps none for them.
+    pub fn pinned(&self, core: &Core, now: Time) -> Option<Index> {
+        if self.own.disk.is_short() {
+            return None;
+        }
+        let after_snapshots = self.sending.values().map(|sending| sending.snapshot.last.index);
+        after_snapshots.chain(core.raft.pinned(now)).min()
+    }
+
+    /// Notes a measurement of the disk.
+    pub fn on_disk_usage(&mut self, core: &mut Core, usage: DiskUsage) {
+        let refused_bytes = self.refusal.map_or(0, |refusal| refusal.snapshot.size_bytes);
+        self.own.on_disk_usage(core, usage, refused_bytes);
     }
 
     /// Says that this node needs a snapshot which doesn't fit on its disk, if so.
@@ -140,14 +156,29 @@ impl Snapshots {
         // Another leader may still have had the entries.
         self.refusal.take_if(|refusal| refusal.snapshot.last.index < core.applied.index);
 
-        self.own.start(core, now.time);
+        self.own.start(core, now.time, self.receiving.is_some());
         let is_sending =
             self.sending.values().any(|sending| !sending.has_arrived) || self.backups.are_reading();
         let has_more = self.own.continue_or_abandon(core, now.time, is_sending);
 
+        if core.out.gives_up_fallback.is_some() {
+            self.offer_newest_instead(core, now.time);
+        }
         self.repeat_offers_or_end_transfers(core, now.time);
         self.request_snapshot_and_chunks(core, now.time);
         has_more
+    }
+
+    /// Ends the transfers of older snapshots, because the log after them is being deleted. A file that
+    /// is open would keep its disk space.
+    fn offer_newest_instead(&mut self, core: &mut Core, now: Time) {
+        let Some(newest) = self.own.newest else { return };
+        for (&node, sending) in &mut self.sending {
+            if sending.snapshot != newest && !sending.has_arrived {
+                *sending = Sending::new(newest, sending.is_repair, now);
+                core.out.snapshots.push(SnapshotJob::Close(node));
+            }
+        }
     }
 
     /// Decides whether a snapshot is quicker than applying this follower's backlog.
@@ -397,7 +428,13 @@ impl Snapshots {
             SnapshotReport::Written { last, size_bytes } => {
                 self.own.on_written(core, now.time, last, size_bytes);
             }
-            SnapshotReport::NotWritten => self.own.on_not_written(core, now.time),
+            SnapshotReport::NotWritten { written_bytes } => {
+                self.own.on_not_written(core, now.time, written_bytes);
+            }
+            SnapshotReport::Verifying(last) => core.out.snapshots.push(SnapshotJob::Verify(last)),
+            SnapshotReport::Verified { last, verdict } => {
+                self.own.on_verified(core, last, verdict);
+            }
             // If the snapshot was given up, its state may have been replaced already.
             SnapshotReport::Damaged(last) if self.own.is_taking(last) => agreement.on_damage(core),
             SnapshotReport::Damaged(_) => {}
@@ -481,18 +518,10 @@ impl Snapshots {
         }
 
         let receiving = self.receiving.take_if(|receiving| receiving.last == last);
-        let Some(Receiving { term, .. }) = receiving else { return };
-        if core.raft.is_loading() {
-            return;
-        }
-
-        // A snapshot that the log doesn't need may still spare this node its backlog.
-        let mut is_taken_over = core.raft.snapshot_received(now, term, meta.clone());
-        if !is_taken_over && core.wanted_snapshot.skips_backlog() {
-            is_taken_over = core.raft.skip_to_snapshot(meta);
-        }
+        let is_taken_over =
+            receiving.is_some_and(|receiving| take_over(core, now, receiving.term, meta));
         if !is_taken_over {
-            return;
+            return self.remove_unused(core, last);
         }
 
         if core.wanted_snapshot.skips_backlog() {
@@ -501,6 +530,15 @@ impl Snapshots {
         self.own.newest = Some(SnapshotInfo { last, size_bytes });
         self.loading = Some(restore);
         core.raft.set_loading(now, true);
+    }
+
+    /// Deletes a received file, unless one of this node's own snapshots may have its name. It would
+    /// otherwise take the space of the next snapshot, and only that would let the journal delete it.
+    fn remove_unused(&self, core: &mut Core, last: EntryId) {
+        let is_newer = self.own.newest.is_none_or(|newest| newest.last.index < last.index);
+        if is_newer && !self.own.is_taking(last) {
+            core.out.snapshots.push(SnapshotJob::Remove(last));
+        }
     }
 
     fn refuse_offers(&mut self, core: &Core, now: Time, snapshot: SnapshotInfo) {
@@ -516,6 +554,19 @@ impl Snapshots {
             log::error!("{}: {warning}", core.config.name);
         }
     }
+}
+
+/// Tells Raft about a snapshot from the leader of `term`. Returns whether it replaces the state.
+fn take_over(core: &mut Core, now: Time, term: Term, meta: SnapshotMeta) -> bool {
+    if core.raft.is_loading() {
+        return false;
+    }
+    if core.raft.snapshot_received(now, term, meta.clone()) {
+        return true;
+    }
+
+    // A snapshot that the log doesn't need may still spare this node its backlog.
+    core.wanted_snapshot.skips_backlog() && core.raft.skip_to_snapshot(meta)
 }
 
 /// Tells Raft about an offered snapshot. Returns whether this node needs it. A node that has requested

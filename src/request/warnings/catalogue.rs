@@ -52,6 +52,12 @@ catalogue! {
     DiskFull = disk_full(), Critical:
         "the disk is full" ", so this node stores only what it must: free space"
         => "Free space on the file system of the data directory, or enlarge it.";
+    DiskTooSmall = disk_too_small(missing_bytes), Warning:
+        "the disk is too small"
+        " for the next snapshot, without which the log fills it: free {missing_bytes} bytes, or \
+         enlarge the volume"
+        => "Free at least these bytes, or enlarge the volume. Deleting keys helps too, until the disk \
+            is full. The node has already given up all that it can do without.";
     NotVoting = not_voting(), Critical:
         "this node doesn't vote"
         " until a majority has confirmed that its disk has lost nothing: start the members that \
@@ -111,6 +117,13 @@ catalogue! {
         ", and writes are refused at the limit: delete keys, raise --max-memory-bytes, or let \
          any key be evicted"
         => "Raise the limit, delete keys, or set a maxmemory-policy such as allkeys-lru.";
+    MemoryLimitTooHigh =
+        memory_limit_too_high(limit_bytes, needed_bytes, system_bytes, fitting_bytes), Warning:
+        "the memory limit is too high"
+        ": with {limit_bytes} bytes of data this node needs {needed_bytes}, and its machine has \
+         {system_bytes}; give it more memory, or lower maxmemory to {fitting_bytes} bytes"
+        => "Give the machine or the container more memory, or lower the limit. Otherwise the system \
+            may kill the node when its data set is nearly full.";
     MemoryFlagsDiffer = memory_flags_differ(name, flags, adopted), Warning:
         "the memory flags of"
         " {name} ({flags}) have no effect until all members have them: the flags that the \

@@ -113,7 +113,7 @@ pub struct Flags {
     /// The size of the log that causes a snapshot.
     ///
     /// The snapshot allows the log to be deleted. The log also has to exceed the size of the last
-    /// snapshot, or half of --max-memory-bytes if that is less.
+    /// snapshot, or half of --max-memory-bytes if that is less. Each sync counts as at least 4kb.
     #[arg(long, env = "CACHED_SNAPSHOT_LOG_BYTES", default_value = "64mb",
           value_name = "BYTES", value_parser = size(1..=u64::MAX))]
     #[arg(help_heading = "Memory and disk")]
@@ -121,7 +121,8 @@ pub struct Flags {
 
     /// The size of one file of the write-ahead log.
     ///
-    /// The log needs the disk space of at least two such segments. From 64kb to 1gb.
+    /// The log needs the disk space of at least two such segments. From 64kb to 1gb. On a volume
+    /// below 4gb, the default of 64mb shrinks to about a 64th of the volume.
     #[arg(long, env = "CACHED_SEGMENT_BYTES", default_value = "64mb", value_name = "BYTES",
           value_parser = size(64 << 10..=1 << 30))]
     #[arg(help_heading = "Memory and disk")]

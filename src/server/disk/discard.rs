@@ -5,7 +5,10 @@
 //! MiB, they wait a millisecond at a time.
 
 use std::fs::File;
+use std::path::Path;
 use std::sync::LazyLock;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
@@ -22,13 +25,57 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// descriptors and disk space that may be needed.
 const MAX_QUEUED: usize = 16;
 
+/// A full disk waits for the next step at most this many pauses.
+const MAX_AWAITED_PAUSES: u32 = 1000;
+
+/// The bytes of deleted files that aren't freed yet.
+static PENDING_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// A deleted file, whose size counts as pending until it is dropped.
+struct Deleted {
+    file: File,
+    bytes: u64,
+}
+
+impl Deleted {
+    fn new(file: File) -> Self {
+        let bytes = file.metadata().map_or(0, |file| file.len());
+        PENDING_BYTES.fetch_add(bytes, SeqCst);
+        Self { file, bytes }
+    }
+
+    /// Frees the file step by step, and returns whether that was possible. It isn't if another reader
+    /// has the file open, or if the system can't tell. The whole file is then freed at once, when it is
+    /// closed everywhere.
+    fn free(&mut self) -> bool {
+        let is_ours = os::is_open_here_only(&self.file);
+        while is_ours && self.bytes > 0 {
+            // This cuts at multiples of the step, so that no part of a block has to be rewritten.
+            let rest_bytes = (self.bytes - 1) / STEP_BYTES * STEP_BYTES;
+            if self.file.set_len(rest_bytes).is_err() {
+                break;
+            }
+            PENDING_BYTES.fetch_sub(self.bytes - rest_bytes, SeqCst);
+            self.bytes = rest_bytes;
+            thread::sleep(PAUSE);
+        }
+        is_ours
+    }
+}
+
+impl Drop for Deleted {
+    fn drop(&mut self) {
+        PENDING_BYTES.fetch_sub(self.bytes, SeqCst);
+    }
+}
+
 /// Frees the space of a file that was deleted, in the background if possible.
 pub fn discard(file: File) {
-    static QUEUE: LazyLock<SyncSender<File>> = LazyLock::new(|| {
-        let (queue, files) = sync_channel::<File>(MAX_QUEUED);
+    static QUEUE: LazyLock<SyncSender<Deleted>> = LazyLock::new(|| {
+        let (queue, files) = sync_channel::<Deleted>(MAX_QUEUED);
         let free_all = move || {
-            for file in files {
-                free(&file);
+            for mut file in files {
+                file.free();
             }
         };
         if let Err(error) = thread::Builder::new().name("discard".to_owned()).spawn(free_all) {
@@ -40,24 +87,35 @@ pub fn discard(file: File) {
     });
 
     // A file that doesn't fit into the queue is closed here, which frees it at once.
-    let _ = QUEUE.try_send(file);
+    let _ = QUEUE.try_send(Deleted::new(file));
 }
 
-/// Frees a file step by step; closing it frees the last step. If another reader has the file open,
-/// or if the system can't tell, this does nothing and returns false. The whole file is then freed
-/// at once, when it is closed everywhere.
-pub(super) fn free(file: &File) -> bool {
-    let is_ours = os::is_open_here_only(file);
-    let mut bytes = file.metadata().map_or(0, |file| file.len());
-    while is_ours && bytes > STEP_BYTES {
-        // This cuts at multiples of the step, so that no part of a block has to be rewritten.
-        bytes = (bytes - 1) / STEP_BYTES * STEP_BYTES;
-        if file.set_len(bytes).is_err() {
-            break;
-        }
-        thread::sleep(PAUSE);
+/// Frees the space of a file that was deleted, on this thread. Returns whether it could do so in steps.
+pub(super) fn free(file: File) -> bool {
+    Deleted::new(file).free()
+}
+
+/// Waits until the next step has freed some space. Returns false if none is pending, or if it hangs.
+pub(in crate::server) fn await_discarded() -> bool {
+    let pending_bytes = PENDING_BYTES.load(SeqCst);
+    if pending_bytes == 0 {
+        return false;
     }
-    is_ours
+
+    for _ in 0..MAX_AWAITED_PAUSES {
+        thread::sleep(PAUSE);
+        if PENDING_BYTES.load(SeqCst) != pending_bytes {
+            return true;
+        }
+    }
+    false
+}
+
+/// The bytes that are free on the file system of a directory, or are about to be freed. Without the
+/// latter, a node would seem to be short of space after each compaction.
+pub(in crate::server) fn free_bytes(dir: &Path) -> Option<u64> {
+    let pending_bytes = PENDING_BYTES.load(SeqCst);
+    Some(os::free_disk_bytes(dir)?.saturating_add(pending_bytes))
 }
 
 #[cfg(test)]
@@ -72,14 +130,17 @@ mod tests {
         let path = temp.path().join("a");
         fs::write(&path, vec![7; 3 * STEP_BYTES as usize + 1]).unwrap();
         let [file, reader] = [0; 2].map(|_| File::options().write(true).open(&path).unwrap());
-        assert!(!free(&file));
+        let mut deleted = Deleted::new(file);
+        assert!(!deleted.free());
         assert_eq!(reader.metadata().unwrap().len(), 3 * STEP_BYTES + 1);
+        assert!(PENDING_BYTES.load(SeqCst) > 3 * STEP_BYTES);
 
         drop(reader);
         // Only some systems can tell whether another process or thread has a file open.
-        let tells = os::is_open_here_only(&file);
-        assert_eq!(free(&file), tells);
-        assert_eq!(file.metadata().unwrap().len() == STEP_BYTES, tells);
+        let tells = os::is_open_here_only(&deleted.file);
+        assert_eq!(deleted.free(), tells);
+        assert_eq!(deleted.file.metadata().unwrap().len() == 0, tells);
+        assert_eq!(deleted.bytes == 0, tells);
     }
 
     /// It may be closed by the code that deletes it, or later by a reader that still had it open.

@@ -50,7 +50,10 @@ pub struct Keeper {
     data_dir: PathBuf,
     folder: PathBuf,
     limits: Limits,
-    segment_bytes: u64,
+    /// The free disk space that the node needs for its next snapshot.
+    needed_bytes: AtomicU64,
+    /// The size of the retired files.
+    retired_bytes: AtomicU64,
     /// The gaps that the journal has reported, until each has its file.
     new_gaps: Mutex<BTreeSet<Index>>,
     /// The index before each segment, by its number, so that a header is read only once.
@@ -72,7 +75,7 @@ pub struct Keeper {
 impl Keeper {
     /// Begins to keep the files of a data directory whose journal isn't open yet, and starts the
     /// thread that prunes them. Returns `None` without `--history`, or if the thread can't start.
-    pub fn start(disk: &StdDisk, limits: Option<Limits>, segment_bytes: u64) -> Option<Arc<Self>> {
+    pub fn start(disk: &StdDisk, limits: Option<Limits>) -> Option<Arc<Self>> {
         let folder = disk.root().join(FOLDER);
         let Some(limits) = limits else {
             if folder.exists() {
@@ -84,7 +87,8 @@ impl Keeper {
             data_dir: disk.root().to_owned(),
             folder,
             limits,
-            segment_bytes,
+            needed_bytes: AtomicU64::default(),
+            retired_bytes: AtomicU64::default(),
             new_gaps: Mutex::default(),
             headers: Mutex::default(),
             written_ms: Mutex::default(),
@@ -93,6 +97,10 @@ impl Keeper {
             shortfall: Mutex::default(),
             deleting: Mutex::default(),
         });
+
+        if let Ok(inventory) = keeper.inventory() {
+            keeper.retired_bytes.store(inventory.retired_bytes(), Relaxed);
+        }
 
         // The thread holds no strong reference while it sleeps, so it exits once the keeper is
         // dropped.
@@ -121,41 +129,54 @@ impl Keeper {
             let agrees = router.borrow().group().has_agreeing_clock(now);
             self.agreed_now_ms.store(if agrees { now.wall_ms } else { 0 }, Relaxed);
 
+            self.needed_bytes.store(router.borrow().group().needed_disk_bytes(), Relaxed);
             router.borrow_mut().set_history_since(self.since_ms.load(Relaxed));
             shared.set_warnings("history", Vec::from_iter(self.shortfall.lock().clone()));
             tokio::time::sleep(INTERVAL / 2).await;
         }
     }
 
-    /// Deletes what is too old or too much. It leaves the journal room for what it writes next.
+    /// Deletes what is too old or too much. It leaves the node room for its next snapshot.
     fn prune(&self) {
         self.store_gaps();
         let _deleting = self.deleting.lock();
+        let counted_bytes = self.retired_bytes.load(Relaxed);
         let Ok(inventory) = self.inventory() else { return };
+        // An operator may have deleted files. If the journal has just added one, the next look counts.
+        let found_bytes = inventory.retired_bytes();
+        let _ = self.retired_bytes.compare_exchange(counted_bytes, found_bytes, Relaxed, Relaxed);
 
-        let snapshots = inventory.snapshots.iter().filter(|snapshot| !snapshot.file.is_retired);
-        let snapshot_bytes = snapshots.map(|snapshot| snapshot.file.bytes).max().unwrap_or(0);
-        let reserve_bytes = 2 * (self.segment_bytes + snapshot_bytes);
-        let free_bytes = os::free_disk_bytes(&self.data_dir).unwrap_or(u64::MAX);
-        let room_bytes =
-            inventory.retired_bytes().saturating_add(free_bytes).saturating_sub(reserve_bytes);
+        let free_bytes = discard::free_bytes(&self.data_dir).unwrap_or(u64::MAX);
+        let available_bytes = found_bytes.saturating_add(free_bytes);
+        let room_bytes = available_bytes.saturating_sub(self.needed_bytes.load(Relaxed));
 
         let plan = self.plan(&inventory, room_bytes);
         for name in &plan.deleted {
             let path = self.folder.join(name);
             let file = File::options().write(true).open(&path);
-            let is_removed = fs::remove_file(&path).is_ok();
+            let is_removed = self.remove(&path);
             // Freeing cuts the file short, and an operator may have given it another name.
             if is_removed
                 && let Ok(file) = file
                 && os::is_unlinked(&file)
             {
-                discard::free(&file);
+                discard::free(file);
             }
         }
         for gap in inventory.gaps.iter().filter(|&&gap| gap <= plan.oldest) {
             let _ = fs::remove_file(self.folder.join(format!("{GAP}{gap}")));
         }
+    }
+
+    /// Removes a retired file, and returns whether it could.
+    fn remove(&self, path: &Path) -> bool {
+        let bytes = fs::metadata(path).map_or(0, |file| file.len());
+        let is_removed = fs::remove_file(path).is_ok();
+        if is_removed {
+            let reduce = |total: u64| Some(total.saturating_sub(bytes));
+            let _ = self.retired_bytes.fetch_update(Relaxed, Relaxed, reduce);
+        }
+        is_removed
     }
 
     fn plan(&self, inventory: &Inventory, room_bytes: u64) -> Plan {
@@ -280,13 +301,21 @@ fn describe(entry: &DirEntry, is_retired: bool) -> Option<retention::File> {
 
 impl Archive for Keeper {
     fn take(&self, name: &str) -> bool {
-        let rename = |()| os::rename(&self.data_dir.join(name), &self.folder.join(name));
-        let result = self.create_folder().and_then(rename);
-        if let Err(error) = &result {
+        let path = self.data_dir.join(name);
+        let bytes = fs::metadata(&path).map_or(0, |file| file.len());
+        let rename = |()| os::rename(&path, &self.folder.join(name));
+        if let Err(error) = self.create_folder().and_then(rename) {
             let folder = self.folder.display();
             log::warn!("cannot move a file to {folder} ({error}), so the history gets a gap");
+            return false;
         }
-        result.is_ok()
+
+        self.retired_bytes.fetch_add(bytes, Relaxed);
+        true
+    }
+
+    fn bytes(&self) -> u64 {
+        self.retired_bytes.load(Relaxed)
     }
 
     fn note_gap(&self, last: Index) {
@@ -300,7 +329,7 @@ impl Archive for Keeper {
 
         let mut has_freed = false;
         for name in &plan.deleted {
-            has_freed |= fs::remove_file(self.folder.join(name)).is_ok();
+            has_freed |= self.remove(&self.folder.join(name));
         }
         if has_freed {
             log::warn!("the disk is full, so the oldest history is deleted: free disk space");

@@ -12,9 +12,11 @@ pub(super) mod history;
 pub mod journal;
 pub mod key_file;
 pub mod permissions;
+pub(super) mod read_progress;
 pub(super) mod rebuilt;
 pub mod set_aside;
 pub(super) mod small_file;
+pub(super) mod volume;
 mod workers;
 
 #[doc(hidden)]

@@ -12,6 +12,9 @@ use crate::server::system::os;
 use crate::storage::{Gathering, JournalJob, JournalWorker, SnapshotWorker};
 use crate::wal::{StdDisk, WalError};
 
+/// The time after which the disk is measured again, because other programs may have changed it.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The disk thread. It takes all jobs that are queued, makes their writes durable with one fsync,
 /// and reports them. The next batch gathers while an fsync runs. On a slow disk, the thread may
 /// also [wait a little](Gathering) for further entries.
@@ -45,13 +48,19 @@ impl DiskThread {
         journal.report_space(report);
 
         let mut last_idle_work_at = Instant::now();
+        let mut measured_at = Instant::now();
         let mut gathering = Gathering::default();
         loop {
+            if measured_at.elapsed() >= MEASURE_INTERVAL {
+                journal.report_usage(report);
+                measured_at = Instant::now();
+            }
+
             // On a full disk, arriving jobs must not postpone the idle work, which tries to get
             // room.
             let waited =
                 if journal.is_full() { last_idle_work_at.elapsed() } else { Duration::ZERO };
-            let idle_timeout = journal.idle_timeout().unwrap_or(Duration::MAX);
+            let idle_timeout = journal.idle_timeout().unwrap_or(MEASURE_INTERVAL);
             match self.queue.recv_timeout(idle_timeout.saturating_sub(waited)) {
                 Ok(job) => {
                     journal.accept_job(job, report)?;

@@ -71,9 +71,8 @@ use super::system::os;
 use crate::acl::Users;
 use crate::frontend::{Output, Shared};
 use crate::group::{Effects, Group, Input};
-use crate::raft::Index;
 use crate::router::Router;
-use crate::storage::JournalJob;
+use crate::storage::JournalFeed;
 use tasks::Tasks;
 use turn_timer::TurnTimer;
 
@@ -111,8 +110,7 @@ pub(super) struct EventLoop {
     /// The hash of the users that the front ends have.
     users_hash: u64,
     own_requests: Rc<OwnRequests>,
-    /// The journal keeps the entries after this index, as it was last told.
-    pinned: Option<Index>,
+    feed: JournalFeed,
     turn_timer: TurnTimer,
     /// The time at which a stopping node exits, even if requests are unanswered. `None` until it is
     /// asked to stop.
@@ -318,28 +316,12 @@ impl EventLoop {
     }
 
     fn submit_disk_jobs(&mut self, effects: &mut Effects) {
-        if let Some(index) = effects.truncated {
-            self.journal.submit(JournalJob::Withdraw(index));
-        }
-        if let Some(write) = effects.write.take() {
-            self.journal.submit(JournalJob::Write(write));
-        }
-        for fetch in effects.fetch.drain(..) {
-            self.journal.submit(JournalJob::Fetch(fetch));
-        }
+        self.feed.take_jobs(effects, |job| self.journal.submit(job));
         for work in effects.work.drain(..) {
             self.journal.submit_work(work);
         }
-
         for job in effects.snapshots.drain(..) {
             self.journal.submit_snapshot(job);
-        }
-        if let Some(last) = effects.snapshot_taken.take() {
-            self.journal.submit(JournalJob::SnapshotTaken(last));
-        }
-        if self.pinned != effects.pinned {
-            self.pinned = effects.pinned;
-            self.journal.submit(JournalJob::Pin(effects.pinned));
         }
     }
 

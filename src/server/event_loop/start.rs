@@ -37,6 +37,7 @@ use crate::server::peers::{Peers, checks, client_lists, incoming};
 use crate::server::queues::disk_reports::Reports;
 use crate::server::queues::inbox::Inbox;
 use crate::server::system::unused_memory;
+use crate::storage::JournalFeed;
 use crate::wal::StdDisk;
 
 impl EventLoop {
@@ -110,7 +111,7 @@ impl EventLoop {
             outputs: Vec::new(),
             // This is the hash of the initial users, with which the front ends start.
             users_hash: 0,
-            pinned: None,
+            feed: JournalFeed::default(),
             turn_timer: TurnTimer::start(),
             stop_by: None,
             is_close_due: false,

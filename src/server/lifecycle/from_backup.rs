@@ -19,8 +19,8 @@ use crate::request::security::LoginMode;
 use crate::server::config::{ServerConfig, Settings};
 use crate::server::disk::journal::wal_config;
 use crate::server::disk::key_file::KeyFile;
-use crate::server::disk::rebuilt;
 use crate::server::disk::set_aside::{self, HELD, REBUILT, may_remain, own_names, unexpected_file};
+use crate::server::disk::{read_progress, rebuilt};
 use crate::server::error::StartError;
 use crate::server::system::os;
 use crate::storage::backup::{self, InitialMember, SEED};
@@ -147,7 +147,8 @@ pub fn found_cluster(
 
     let journal = wal_config(&identity, cluster, settings.segment_bytes);
     let first_entries = || unreachable!("the write-ahead log begins with a snapshot");
-    let opened = storage::open(disk, &mut identity, journal, first_entries).map_err(explain)?;
+    let open = || storage::open(disk, &mut identity, journal, first_entries);
+    let opened = read_progress::log_during(&settings.name, disk, open).map_err(explain)?;
     Ok((opened, ring))
 }
 

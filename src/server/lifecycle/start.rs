@@ -21,14 +21,14 @@ use crate::raft::{self, ClusterId, Member, Membership, NodeId, Raft, Recovered};
 use crate::request::security::{LoginMode, PasswordHash};
 use crate::server::config::credentials::Credentials;
 use crate::server::config::{ServerConfig, Settings};
-use crate::server::disk::discard::discard;
+use crate::server::disk::discard::{await_discarded, discard, free_bytes};
 use crate::server::disk::history::Keeper;
 use crate::server::disk::journal::{Unjoined, wal_config};
 use crate::server::disk::key_file::KeyFile;
 use crate::server::disk::set_aside::keys_set_aside;
-use crate::server::disk::{acknowledged_file, clock_file, permissions};
+use crate::server::disk::{acknowledged_file, clock_file, permissions, read_progress};
 use crate::server::error::StartError;
-use crate::server::system::os;
+use crate::server::system::{memory, os};
 use crate::storage;
 use crate::storage::backup::{SEED, UNFINISHED_SEED};
 use crate::wal::{Identity, StdDisk, SystemCalls, Wal, WalError};
@@ -95,7 +95,7 @@ pub(super) fn carry_out(
     }
     let way = way.map_err(|refusal| explain_refusal(settings, refusal))?;
 
-    let calls = SystemCalls { discard, ..os::file_calls() };
+    let calls = SystemCalls { discard, await_discarded, free_bytes, ..os::file_calls() };
     let disk = StdDisk::open_with(&settings.data_dir, calls).map_err(unusable)?;
     let identity = take_identity(settings, &disk, way, &found.contents)?;
     let is_bootstrapping = identity.founder && !identity.has_journal;
@@ -186,7 +186,7 @@ fn load(
         run: settings.run,
         machine_limit_bytes: Some(settings.machine_limit_bytes),
     };
-    let history = Keeper::start(&disk, settings.extras.history, settings.segment_bytes);
+    let history = Keeper::start(&disk, settings.extras.history);
 
     let mut journal = None;
     let mut unjoined = None;
@@ -264,7 +264,8 @@ pub(super) fn first_group(
 pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> group::Config {
     let hashed = |login: &Credentials| (login.user.clone(), PasswordHash::of(&login.password.0));
     let extras = &settings.extras;
-    let defaults = group::Config::new(settings.name.clone(), settings.memory.bytes);
+    let mut defaults = group::Config::new(settings.name.clone(), settings.memory.bytes);
+    memory::headroom(settings.machine_limit_bytes).fit_group(&mut defaults);
 
     group::Config {
         cluster,
@@ -280,6 +281,7 @@ pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> g
         memory: settings.memory,
         default_memory_bytes: settings.is_memory_default.then_some(settings.memory.bytes),
         machine_limit_bytes: settings.machine_limit_bytes,
+        system_bytes: memory::system_bytes(),
         credentials: settings.credentials.as_ref().map(hashed),
         demands_password: settings.demands_password(),
         own_classes: extras.tunables.notified.unwrap_or_default(),
@@ -307,7 +309,9 @@ pub(super) fn first_member(config: &ServerConfig) -> Member {
 
 fn build_raft(settings: &Settings, node: NodeId, recovered: Recovered) -> Raft {
     let seed = os::random_u128() as u64;
-    let config = raft::Config { read_mode: settings.read_mode, ..raft::Config::new(node, seed) };
+    let mut config =
+        raft::Config { read_mode: settings.read_mode, ..raft::Config::new(node, seed) };
+    memory::headroom(settings.machine_limit_bytes).fit_raft(&mut config);
     Raft::new(config, recovered, os::now().time)
 }
 
@@ -381,7 +385,9 @@ fn recover(
         secret: Secret(os::random_u128()),
         users: group_config(settings, Some(cluster)).founding_changes(),
     };
-    storage::open_with_voters(disk, &mut identity, journal, first_entries, voters.clone())
+    read_progress::log_during(&settings.name, disk, || {
+        storage::open_with_voters(disk, &mut identity, journal, first_entries, voters.clone())
+    })
 }
 
 /// Generates the identity of a node that has no cluster yet.

@@ -237,15 +237,17 @@ fn inspect(dir: &Path) -> Result<StoppedMember<'_>, String> {
     };
 
     let journal = wal::Config::new(node, cluster);
-    let (wal, recovered) = Wal::open(disk.clone(), journal.clone()).map_err(explain)?;
-    let in_log = recovered.entries.into_iter().rev().find_map(|entry| match entry.payload {
-        Payload::Membership(members) => Some(members),
-        _ => None,
-    });
-    let members =
-        in_log.or(recovered.snapshot.map(|meta| meta.membership)).ok_or_else(no_member)?;
+    let (wal, snapshot) =
+        Wal::recover(disk.clone(), journal.clone(), |_| Ok(())).map_err(explain)?;
+    let mut members = snapshot.map(|(meta, ())| meta.membership);
+    for entry in wal.tail() {
+        if let Payload::Membership(later) = entry.map_err(explain)?.payload {
+            members = Some(later);
+        }
+    }
+    let members = members.ok_or_else(no_member)?;
 
-    let term = recovered.hard_state.term;
+    let term = wal.hard_state().term;
     let (_, indexes) = acknowledged_file::load(dir);
     Ok(StoppedMember { dir, disk, name, journal, term, last: wal.last(), indexes, members })
 }

@@ -72,7 +72,7 @@ mod tests {
     use crate::raft::WriteSeq;
 
     fn durable(room_bytes: u64) -> Report {
-        Ok(Input::Durable { seq: WriteSeq(1), journal_bytes: 0, room_bytes })
+        Ok(Input::Durable { seq: WriteSeq(1), journal_bytes: 0, written_bytes: 0, room_bytes })
     }
 
     #[test]

@@ -3,6 +3,10 @@
 use std::sync::LazyLock;
 
 use super::os;
+use crate::group::capacity::headroom::{self, Headroom};
+
+/// The buffers of all clients together may always take this much, so that the largest request passes.
+const SMALLEST_BUFFERS_BYTES: u64 = 64 << 20;
 
 /// The memory of the machine or, if that is less, of the container, as it was at startup.
 pub fn system_bytes() -> u64 {
@@ -15,6 +19,24 @@ pub fn system_bytes() -> u64 {
 /// grants more. A flag that exceeds all its memory was meant for another machine.
 pub fn machine_limit(system_bytes: u64, flag_bytes: Option<u64>) -> u64 {
     flag_bytes.filter(|&bytes| bytes <= system_bytes).unwrap_or(0).max(system_bytes / 2)
+}
+
+/// The memory that the largest data set of this node, of `machine_limit_bytes`, leaves free.
+pub(crate) fn headroom(machine_limit_bytes: u64) -> Headroom {
+    Headroom::new(system_bytes(), machine_limit_bytes)
+}
+
+/// The most that the buffers of all clients may take together beside such a data set.
+pub(crate) fn max_buffers_bytes(machine_limit_bytes: u64) -> usize {
+    let room_bytes = headroom(machine_limit_bytes).bytes().max(SMALLEST_BUFFERS_BYTES);
+    usize::try_from(room_bytes).unwrap_or(usize::MAX)
+}
+
+/// Warns if this memory limit leaves too little for the node itself.
+pub(crate) fn check_limit(limit_bytes: u64) {
+    if let Some(warning) = headroom::warning(system_bytes(), limit_bytes) {
+        log::warn!("{warning}");
+    }
 }
 
 #[cfg(test)]

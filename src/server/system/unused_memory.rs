@@ -12,7 +12,7 @@
 //! moves all trees and large items together, in slices too, and returns the pages that they leave.
 //!
 //! A node does this only if it is likely to help, or after MEMORY PURGE. A busy node waits for a quiet
-//! second, unless it holds much more than it needs.
+//! second, unless it holds much more than it needs, or nearly all memory of its machine.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::os;
+use super::{memory, os};
 use crate::frontend::Shared;
 use crate::fsm::data::store::DefragCursor;
 use crate::router::Router;
@@ -84,7 +84,7 @@ pub async fn return_it(router: Rc<RefCell<Router>>, shared: Arc<Shared>) {
 
         let is_purge = shared.is_purge_due.swap(false, Relaxed);
         if !is_purge {
-            if !has_surplus(before.resident_bytes, before.used_bytes, is_busy) {
+            if !before.has_surplus(is_busy) {
                 looks_to_skip = 0;
                 continue;
             }
@@ -111,12 +111,25 @@ pub async fn return_it(router: Rc<RefCell<Router>>, shared: Arc<Shared>) {
 struct Footprint {
     resident_bytes: u64,
     used_bytes: u64,
+    /// The memory of the machine.
+    system_bytes: u64,
 }
 
 impl Footprint {
     fn of(router: &RefCell<Router>) -> Self {
         let used_bytes = router.borrow().group().fsm().memory_bytes();
-        Self { resident_bytes: resident_bytes(), used_bytes }
+        Self { resident_bytes: resident_bytes(), used_bytes, system_bytes: memory::system_bytes() }
+    }
+
+    /// Whether the process should try to return memory.
+    fn has_surplus(self, is_busy: bool) -> bool {
+        let busy_bytes = if is_busy { BUSY_SURPLUS_BYTES } else { 0 };
+        let usual_bytes = self.used_bytes / 4 + SPARE_BYTES + busy_bytes;
+
+        // On a small machine, the system would kill the node before it had the usual surplus.
+        let free_bytes = self.system_bytes.saturating_sub(self.used_bytes);
+        let bearable_bytes = (free_bytes / 8 * 7).max(self.used_bytes / 8 + SPARE_BYTES);
+        self.overhead_bytes() >= usual_bytes.min(bearable_bytes)
     }
 
     fn overhead_bytes(self) -> u64 {
@@ -153,13 +166,12 @@ impl Defragmenter {
     }
 
     fn is_due(&self, footprint: Footprint, is_busy: bool) -> bool {
-        // Such a large node can't return what other threads have allocated, as for a loaded snapshot.
-        // Each further pass would make it grow again.
+        // Such a large node can't return small gaps, so each further pass would make it grow again.
         if self.was_stopped && footprint.resident_bytes > MAX_TRIMMED_BYTES {
             return false;
         }
 
-        has_surplus(footprint.resident_bytes, footprint.used_bytes, is_busy)
+        footprint.has_surplus(is_busy)
             && footprint.overhead_bytes() > self.lasting_overhead_bytes + footprint.notable_bytes()
     }
 
@@ -217,13 +229,7 @@ fn resident_bytes() -> u64 {
     os::resident_bytes().unwrap_or(0)
 }
 
-/// Whether a process of this size, with a data set of `used_bytes`, should try to return memory.
-fn has_surplus(resident_bytes: u64, used_bytes: u64, is_busy: bool) -> bool {
-    let spare_bytes = SPARE_BYTES + if is_busy { BUSY_SURPLUS_BYTES } else { 0 };
-    resident_bytes >= used_bytes + used_bytes / 4 + spare_bytes
-}
-
-/// Returns the free memory of this thread's allocator, and lets other tasks run meanwhile.
+/// Returns the free memory of the allocator, and lets other tasks run meanwhile.
 async fn return_in_slices() {
     // The pieces stay allocated, or the allocator would hand out the same one again and again.
     let mut pieces: Vec<Vec<u8>> = Vec::new();
@@ -271,7 +277,7 @@ mod tests {
     use super::*;
 
     fn occupying(mib: u64) -> Footprint {
-        Footprint { resident_bytes: mib << 20, used_bytes: 100 << 20 }
+        Footprint { resident_bytes: mib << 20, used_bytes: 100 << 20, system_bytes: 8 << 30 }
     }
 
     #[test]
@@ -294,7 +300,15 @@ mod tests {
 
     #[test]
     fn a_busy_node_holds_up_its_clients_only_to_return_much() {
-        let at = |mib: u64| [false, true].map(|is_busy| has_surplus(mib << 20, 8 << 20, is_busy));
+        let small = |mib| Footprint { used_bytes: 8 << 20, ..occupying(mib) };
+        let at = |mib: u64| [false, true].map(|is_busy| small(mib).has_surplus(is_busy));
         assert_eq!([20, 60, 200, 2000].map(at), [[false; 2], [true, false], [true; 2], [true; 2]]);
+    }
+
+    #[test]
+    fn a_busy_node_returns_memory_before_it_fills_its_machine() {
+        let in_container = |mib| Footprint { system_bytes: 160 << 20, ..occupying(mib) };
+        let is_busy = true;
+        assert_eq!([140, 155].map(|mib| in_container(mib).has_surplus(is_busy)), [false, true]);
     }
 }

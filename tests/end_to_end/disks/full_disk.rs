@@ -14,11 +14,13 @@ const DISK: &str = "8m";
 
 const SOME: Data = Data { name: "some", keys: 2000, value_bytes: 200 };
 
-/// Writes increasing numbers until the disk is full. Returns the last acknowledged number.
+/// Writes increasing numbers until the disk is full, while another file takes what the node frees.
+/// Returns the last acknowledged number.
 fn write_until_full(cluster: &Cluster, mut count: u64) -> u64 {
     let mut user = cluster.user();
     eventually("a write is refused", || {
         for _ in 0..200 {
+            cluster.nodes[0].disk().fill();
             match user.set("count", Bytes::from(format!("{:0>2000}", count + 1))) {
                 Ok(_) => count += 1,
                 Err(Error::Refused(ErrorKind::DiskFull, _)) => return Ok(()),

@@ -5,6 +5,7 @@ pub mod disasters;
 mod full_disk;
 mod history;
 mod restored_users;
+mod small_machine;
 mod snapshots;
 mod uploads;
 mod wrong_disks;

@@ -7,6 +7,7 @@ use raftcache::request::ErrorKind;
 
 use super::clients::{Clients, PATIENT, seed};
 use super::partitions::{finish_and_check, term, wait_successor};
+use crate::support::processes::churn::{Data, noise};
 use crate::support::processes::disk::is_permitted;
 use crate::support::processes::{Cluster, Node, eventually};
 
@@ -17,10 +18,16 @@ const DISK: &str = "128m";
 /// The segments are so small that a node soon notices that its disk is full. But they are large
 /// enough for the entries that arrive until the leader knows it. Otherwise no new leader could
 /// write its first entry. No snapshot is taken, because it could free space.
-const SMALL: [&str; 2] = ["--segment-bytes", "2000000"];
+const SMALL: [&str; 4] = ["--segment-bytes", "2000000", "--snapshot-log-bytes", "1gb"];
+
+/// More than a segment, so that a node can't free itself with a snapshot in the space of its next one.
+const BALLAST: Data = Data { name: "ballast", keys: 60, value_bytes: 50_000 };
 
 fn on_disks() -> Cluster {
-    Cluster::on_disks(&[Some(DISK); 3], &[&PATIENT[..], &SMALL].concat())
+    let cluster = Cluster::on_disks(&[Some(DISK); 3], &[&PATIENT[..], &SMALL].concat());
+    BALLAST.write(&mut cluster.user(), 1);
+    cluster.wait_caught_up();
+    cluster
 }
 
 /// Waits until a write succeeds.
@@ -107,8 +114,10 @@ fn a_majority_with_full_disks_still_serves_reads() {
 /// Writes values of this size until one isn't acknowledged. Returns the keys of the others.
 fn write_until_refused(node: &Node, writer: usize, bytes: usize) -> Vec<String> {
     let mut user = node.user();
-    let keys = (0..).map(|number| format!("{writer}-{number}"));
-    keys.take_while(|key| user.set(key, vec![b'x'; bytes]).is_ok()).collect()
+    let key = |number: u64| format!("{writer}-{number}");
+    // A node would free itself with small snapshots of values that can be compressed.
+    let value = |number: u64| noise(bytes, number * 100 + writer as u64);
+    (0..).take_while(|&number| user.set(&key(number), value(number)).is_ok()).map(key).collect()
 }
 
 /// Far more is in flight than a segment holds when the disks turn out to be full. Those writes used

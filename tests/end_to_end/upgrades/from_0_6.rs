@@ -1,6 +1,8 @@
 //! This version beside version 0.6, which has format 6.
 
 use super::*;
+use crate::support::processes::churn::noise;
+use crate::support::processes::disk::is_permitted;
 
 const RELEASE: Release = Release {
     version: "0.6.0",
@@ -66,4 +68,68 @@ fn this_version_restores_and_relinks_each_shard_from_a_backup_of_the_release() {
 #[ignore = "needs version 0.6: run `make upgrades RELEASE=0.6`"]
 fn cachecli_of_both_versions_gives_the_same_verdicts_on_a_cluster_of_either() {
     verdicts::compare_both_tools();
+}
+
+/// Lets the release take this many snapshots of 2 MB, and then fill a disk of 16 MB with its log.
+fn filled_by_the_release(snapshots: usize) -> Cluster {
+    let mut cluster = Cluster::empty(&["--segment-bytes=256kb"]);
+    cluster.add();
+    let node = &mut cluster.nodes[0];
+    node.use_disk_of("16m");
+    node.program = released("cached");
+    node.start_afresh();
+    cluster.wait_serving(0);
+
+    let node = &cluster.nodes[0];
+    let mut user = node.user();
+    let mut set = |number: u64| user.set(&(number % 20).to_string(), noise(100_000, number % 20));
+    for number in 0..snapshots {
+        for key in 0..20 {
+            set(key).unwrap();
+        }
+        let file = cluster.dir.path().join(number.to_string());
+        cli(released("cachecli"), node, &format!("backup {}", file.display()), 0);
+    }
+
+    let refusal = (0..).find_map(|number| set(number).err()).unwrap();
+    assert!(refusal.to_string().contains("disk full"), "{refusal}");
+    let files = node.disk().names();
+    assert_eq!(files.iter().filter(|name| name.starts_with("snapshot-")).count(), snapshots);
+    cluster
+}
+
+#[test]
+#[ignore = "needs version 0.6: run `make upgrades RELEASE=0.6`"]
+fn a_directory_that_the_release_has_filled_is_freed_and_still_opens_there() {
+    if !is_permitted() {
+        return;
+    }
+    for snapshots in 0..=2 {
+        let mut cluster = filled_by_the_release(snapshots);
+        let node = &mut cluster.nodes[0];
+        node.program = CACHED.into();
+        node.restart();
+
+        // Without a snapshot there is nothing to give up, so the operator has to help.
+        if snapshots == 0 {
+            let status = node.wait_warning("the disk is too small");
+            let warning = status.warnings.iter().find(|text| text.contains("too small")).unwrap();
+            let missing_bytes = warning.split(' ').find_map(|word| word.parse::<u64>().ok());
+            node.disk().enlarge((16 << 20) + missing_bytes.unwrap());
+        }
+        eventually("writes resume", || node.user().set("new", "").map_err(|why| why.to_string()));
+        for number in 0..200 {
+            node.user().set_patiently("new", noise(100_000, number));
+        }
+        node.wait_log("keeps only the snapshot");
+
+        node.program = released("cached");
+        node.restart();
+        cluster.wait_serving(0);
+        let mut user = cluster.user();
+        for number in 0..20 {
+            assert_eq!(user.get(&number.to_string()).unwrap().unwrap(), noise(100_000, number));
+        }
+        assert_eq!(user.get("new").unwrap().unwrap(), noise(100_000, 199));
+    }
 }

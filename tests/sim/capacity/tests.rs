@@ -105,15 +105,31 @@ fn followers_that_drop_whole_windows_get_them_again_and_keep_their_leader() {
         world.pass(10 * SECOND);
         let last = |machine: usize| world.machines[machine].process.as_ref().unwrap().raft().last();
         assert!(last(one).index.0 + 30 < last(leader).index.0, "it drops entries");
-        assert!(
-            world.machines[leader].process.as_ref().unwrap().pinned.is_some() != start.is_upgraded
-        );
+        let now = world.machines[leader].clock.read(world.now).time;
+        let pinned = world.machines[leader].process.as_ref().unwrap().raft().pinned(now);
+        assert!(pinned.is_some() != start.is_upgraded);
         let problems = world.problems();
         assert!(problems.contains("check its disk") && !problems.contains("network"), "{problems}");
 
         world.wait_for("the dropped entries", 6 * SECOND, World::has_whole_log);
         assert_eq!(world.term(), term);
     }
+}
+
+/// Each turn compares the disk with the manual's formula.
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn lone_writes_keep_each_disk_within_the_formula_of_the_manual() {
+    let (mut world, [leader, ..]) = three(FAST, |plan| {
+        plan.segment_bytes = 32 << 10;
+        plan.snapshot_log_bytes = 64 << 10;
+    });
+    for _ in 0..2000 {
+        assert!(world.succeeds_at(leader, Command::set(key(0), "small")));
+    }
+
+    let written_bytes = world.machines[leader].disk.written_bytes() as u64;
+    assert!(written_bytes > 2 * world.plan.disk_limit_bytes(0), "the load is too small");
 }
 
 #[test]

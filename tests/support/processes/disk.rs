@@ -8,7 +8,7 @@
 //! exits with the test, however the test ends.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, Seek, SeekFrom, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -112,9 +112,17 @@ impl Disk {
         PathBuf::from(format!("/proc/{}/root", self.keeper.id())).join(dir).join(name)
     }
 
-    /// Fills the disk completely.
+    /// The names of the files on the disk.
+    pub fn names(&self) -> Vec<String> {
+        let entries = std::fs::read_dir(self.path_of("")).expect("a directory");
+        entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+    }
+
+    /// Fills the disk completely. A further call takes what has been freed since.
     pub fn fill(&self) {
-        let mut file = File::create(self.path_of("filler")).expect("a file");
+        let mut options = File::options();
+        let mut file =
+            options.create(true).append(true).open(self.path_of("filler")).expect("a file");
         // Reserving most of the space is faster than writing it, and leaves an image sparse.
         for step_bytes in [16 << 20, 1 << 20] {
             let reserve = || {
@@ -129,9 +137,17 @@ impl Disk {
             while reserve() {}
         }
 
-        file.seek(SeekFrom::End(0)).expect("the file has an end");
         let block = [0; 4096];
         while file.write_all(&block).is_ok() {}
+    }
+
+    /// Gives a disk in memory a new size.
+    pub fn enlarge(&self, bytes: u64) {
+        let mut mount = Command::new("mount");
+        // Without this, `mount` would repeat an option that names a user outside of the namespace.
+        mount.arg("--options-source=disable");
+        mount.args(["-o", &format!("remount,size={bytes}"), "tmpfs"]).arg(&self.dir);
+        assert!(self.inside(&mount).status().expect("`mount` runs").success());
     }
 
     /// Frees the space that `fill` has taken.
@@ -149,16 +165,25 @@ impl Drop for Disk {
 }
 
 impl Node {
-    /// From its next start on, the node believes that its container has this much memory. A disk
-    /// hides the real control groups from it, so nothing enforces the limit.
+    /// Gives the node a disk of its own. `size` is in the format of `mount`.
+    pub fn use_disk_of(&mut self, size: &str) {
+        std::fs::create_dir_all(&self.data_dir).expect("a directory");
+        let disk = Disk::at(&self.data_dir, size).expect("the system permits mount namespaces");
+        self.disk = Some(disk);
+    }
+
+    /// From its next start on, the node believes that its container has this much memory. A file
+    /// system in its namespace hides the real control groups from it, so nothing enforces the limit.
     pub fn show_memory(&mut self, bytes: u64) {
         assert!(!self.is_running(), "a node reads the limit at its start");
-        let disk = Disk::at(Path::new("/sys/fs/cgroup"), "1m").expect("a mount namespace");
-        std::fs::create_dir(disk.path_of("memory")).expect("a directory");
-        for name in ["memory.max", "memory/memory.limit_in_bytes"] {
-            std::fs::write(disk.path_of(name), bytes.to_string()).expect("a file");
-        }
-        self.disk = Some(disk);
+        let groups = Path::new("/sys/fs/cgroup");
+        let disk = self.disk.get_or_insert_with(|| Disk::at(groups, "1m").expect("a namespace"));
+
+        let script = r#"mount -t tmpfs tmpfs "$1" && cd "$1" && mkdir memory &&
+                        echo "$2" >memory.max && echo "$2" >memory/memory.limit_in_bytes"#;
+        let mut command = Command::new("sh");
+        command.args(["-c", script, "sh"]).arg(groups).arg(bytes.to_string());
+        assert!(disk.inside(&command).status().expect("a shell").success());
     }
 
     /// Gives the node a disk with a file system such as `btrfs`. Returns false if the system doesn't
@@ -183,9 +208,9 @@ impl Cluster {
             let node = if number == 0 { cluster.add() } else { cluster.add_joining() };
             let node = &mut cluster.nodes[node];
             std::fs::create_dir_all(&node.data_dir).expect("a directory");
-            node.disk = size.map(|size| {
-                Disk::at(&node.data_dir, size).expect("the system permits mount namespaces")
-            });
+            if let Some(size) = size {
+                node.use_disk_of(size);
+            }
 
             node.start();
             cluster.wait_serving(number);

@@ -346,6 +346,11 @@ impl Node {
         self.size_in_status("VmHWM:")
     }
 
+    /// That maximum without the files that the process has mapped, which the system can drop.
+    pub fn peak_own_bytes(&self) -> u64 {
+        self.peak_resident_bytes().saturating_sub(self.size_in_status("RssFile:"))
+    }
+
     /// The resident memory of the process without that of its files, in bytes.
     #[cfg(target_os = "linux")]
     pub fn own_resident_bytes(&self) -> u64 {

@@ -155,6 +155,8 @@ fn node_json(node: &Node, lag: Option<u64>) -> Value {
             json["lag"] = json!(lag);
 
             json["log_bytes"] = status.log_bytes.into();
+            json["disk_used_bytes"] = json!(node.disk_used_bytes);
+            json["disk_free_bytes"] = json!(node.disk_free_bytes);
             json["keys"] = status.keys.into();
             json["memory_bytes"] = status.memory_bytes.into();
             json["memory_limit_bytes"] = status.memory_limit_bytes.into();

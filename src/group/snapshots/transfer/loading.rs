@@ -20,7 +20,6 @@ impl Snapshots {
         assert_eq!(fsm.applied(), last.index.0, "Raft asks for the snapshot that was received");
 
         self.own.abandon(core);
-        self.own.covered_replay_time = core.replay_time.total();
         core.counts.snapshots_installed += 1;
         log::info!("{} has installed the snapshot at {last}, and loads it", core.config.name);
 
@@ -28,6 +27,7 @@ impl Snapshots {
         core.out.snapshots.extend([SnapshotJob::Drop(Box::new(old)), SnapshotJob::Load(last)]);
         core.applied = last;
         core.evictions.on_skipped(last);
+        self.own.on_installed(core);
     }
 
     /// Adds pieces of the snapshot to the new state, and asks the disk thread for the next ones.

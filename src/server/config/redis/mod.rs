@@ -96,6 +96,10 @@ fn read_directives(arguments: &Arguments) -> Result<Directives, String> {
     Ok(reader.directives)
 }
 
+/// The warning for an operator who has turned the snapshots of Redis off.
+const NEEDS_DISK: &str = "save \"\" has no effect: this node stores every write, so it still needs a \
+                          disk with room for three times its data";
+
 /// Checks the directives against the table, and returns its warnings. An error names all refused
 /// settings, so that the operator needn't find them one by one.
 fn check_all(directives: &Directives) -> Result<Vec<String>, String> {
@@ -126,6 +130,10 @@ impl LikeRedis {
         self.tunables = tunables::read(directives)?;
         self.data = data::Places::of(directives)?;
         ports::set_addresses(flags, directives, translation)?;
+
+        if directives.get("save").is_some_and(|save| save.values.iter().all(Vec::is_empty)) {
+            self.warnings.push(NEEDS_DISK.to_owned());
+        }
 
         let has_variable = std::env::var_os(PASSWORD_VARIABLE).is_some();
         self.password = required_password(directives, translation, has_variable)?;

@@ -1,0 +1,72 @@
+//! Fits the settings of a node to the size of its volume, and says if that is too small for them.
+
+use std::path::{Path, absolute};
+
+use crate::server::config::ServerConfig;
+use crate::server::system::os;
+
+/// The default of `--segment-bytes`.
+const USUAL_SEGMENT_BYTES: u64 = 64 << 20;
+
+/// With that default, a volume has room for at least this many segments.
+const SEGMENTS_PER_VOLUME: u64 = 64;
+
+/// That default never shrinks below this.
+const SMALLEST_SEGMENT_BYTES: u64 = 256 << 10;
+
+/// Adapts the size of segments to the volume of the data directory, and warns if a full data set
+/// wouldn't fit there.
+pub fn fit_settings(config: &mut ServerConfig) {
+    let Some(volume_bytes) = size_bytes(&config.data_dir) else { return };
+    config.segment_bytes = segment_bytes(config.segment_bytes, volume_bytes);
+
+    let limit_bytes = config.memory.bytes;
+    let needed_bytes = least_bytes(limit_bytes, config.segment_bytes);
+    if !config.is_memory_default && volume_bytes < needed_bytes {
+        log::warn!(
+            "the disk of {} has {volume_bytes} bytes, but a data set at the memory limit of \
+             {limit_bytes} bytes may need {needed_bytes}: enlarge the volume, or lower maxmemory",
+            config.data_dir.display()
+        );
+    }
+}
+
+/// The size of the file system on which a directory is, or will be created.
+fn size_bytes(dir: &Path) -> Option<u64> {
+    let space = absolute(dir).ok()?.ancestors().find_map(os::disk_space)?;
+    Some(space.size_bytes).filter(|&bytes| bytes > 0)
+}
+
+fn segment_bytes(flag_bytes: u64, volume_bytes: u64) -> u64 {
+    if flag_bytes != USUAL_SEGMENT_BYTES {
+        return flag_bytes;
+    }
+    let share_bytes = volume_bytes / SEGMENTS_PER_VOLUME;
+    1 << share_bytes.clamp(SMALLEST_SEGMENT_BYTES, USUAL_SEGMENT_BYTES).ilog2()
+}
+
+/// The least that a node needs: two snapshots, and as much as one for the log between them. That log
+/// takes at least two segments, besides two to spare, the current one and the prepared one.
+fn least_bytes(data_bytes: u64, segment_bytes: u64) -> u64 {
+    let log_bytes = data_bytes.max(6 * segment_bytes);
+    data_bytes.saturating_mul(2).saturating_add(log_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_default_size_of_segments_shrinks_with_the_volume() {
+        let default_for = |mib: u64| segment_bytes(USUAL_SEGMENT_BYTES, mib << 20) >> 10;
+        assert_eq!([1, 64, 1000, 4096, 1 << 20].map(default_for), [256, 1024, 8192, 65536, 65536]);
+        assert_eq!(segment_bytes(32 << 20, 64 << 20), 32 << 20);
+    }
+
+    #[test]
+    fn a_directory_that_does_not_exist_yet_has_the_volume_of_its_parent() {
+        let temp = tempfile::tempdir().unwrap();
+        assert!(size_bytes(temp.path()).is_some());
+        assert_eq!(size_bytes(&temp.path().join("new/data")), size_bytes(temp.path()));
+    }
+}

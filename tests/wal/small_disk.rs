@@ -1,0 +1,358 @@
+//! A node lives within its disk, and frees itself when it is short of space.
+
+use raftcache::raft::{DiskWrite, Entry, EntryId, HardState, Index, Payload, Term, WriteSeq};
+use raftcache::request::{BackupStep, Command, ErrorKind, Reply, Request};
+use raftcache::wal::{self, Disk, SnapshotWriter, Wal};
+
+use crate::faulty_disk::{Crash, FaultyDisk};
+use crate::node::{CLUSTER, NEVER, Node, SEGMENT_BYTES, VALUE_BYTES, key, value, wal_config};
+use crate::tiers::few_or_all;
+
+const KEYS: u64 = 150;
+const DATA_BYTES: u64 = KEYS * VALUE_BYTES;
+const LARGE_DISK: u64 = 1 << 30;
+
+/// The space that a lone write takes in the log.
+const BATCH_BYTES: u64 = 4096;
+
+/// Overwrites the keys in turn, with the seeds in this range.
+#[track_caller]
+fn write(node: &mut Node, seeds: std::ops::Range<u64>) {
+    for seed in seeds {
+        node.set(seed % KEYS, seed);
+    }
+}
+
+/// Writes until the node has written this many snapshots, and the journal has listed the last.
+fn write_until_snapshots(node: &mut Node, count: u64) -> u64 {
+    let mut next = 0;
+    while node.snapshots_written() < count {
+        write(node, next..next + 1);
+        next += 1;
+    }
+    node.run_ms(10);
+    next
+}
+
+/// Writes until the disk is full. Returns the seed of the refused write.
+fn write_until_full(node: &mut Node, first: u64) -> u64 {
+    let refusal = (first..).find_map(|seed| Some((seed, node.try_set(seed % KEYS, seed).err()?)));
+    let (seed, refusal) = refusal.unwrap();
+    assert!(matches!(refusal, Reply::Error(ErrorKind::DiskFull, _)), "{refusal:?}");
+    seed
+}
+
+/// The bytes that the node's warning asks for.
+fn missing_bytes(node: &mut Node) -> Option<u64> {
+    let warnings = node.status().warnings;
+    let warning = warnings.iter().find(|warning| warning.starts_with("the disk is too small"))?;
+    warning.split(' ').find_map(|word| word.parse().ok())
+}
+
+#[test]
+fn the_padding_of_lone_writes_counts_towards_a_snapshot_also_across_restarts() {
+    let disk = FaultyDisk::default();
+    let mut most_bytes = 0;
+    for _ in 0..20 {
+        let mut node = Node::open(&disk, 4 * SEGMENT_BYTES);
+        for _ in 0..25 {
+            let reply = node.call(Request::run(Command::set(key(0), "small")));
+            assert!(matches!(reply, Reply::Answers(_)), "{reply:?}");
+            most_bytes = most_bytes.max(disk.used_bytes());
+        }
+
+        node.run_ms(200);
+        assert!(node.status().log_bytes < SEGMENT_BYTES, "the entries alone would cause none");
+        let counted_bytes = node.router.counts().disk_used_bytes;
+        assert!(disk.used_bytes().abs_diff(counted_bytes) < 1000, "{counted_bytes}");
+    }
+    assert!(most_bytes <= 14 * SEGMENT_BYTES, "{most_bytes}");
+}
+
+#[test]
+fn a_small_disk_refuses_no_write_and_each_snapshot_frees_a_good_part_of_it() {
+    let writes = few_or_all(6, 30) * KEYS;
+    let mut node = Node::on_disk_of(3 * DATA_BYTES + 5 * SEGMENT_BYTES, NEVER);
+    write(&mut node, 0..writes);
+
+    let log_bytes = writes * BATCH_BYTES;
+    let snapshots = node.snapshots_written();
+    assert!((2..=2 * log_bytes / DATA_BYTES).contains(&snapshots), "{snapshots}");
+    assert_eq!(node.status().warnings, [""; 0]);
+}
+
+/// The writes would otherwise take the space of the snapshot, and no later one would fit.
+#[test]
+fn writes_wait_for_a_slow_snapshot_that_needs_the_rest_of_the_disk() {
+    let mut node = Node::on_disk_of(3 * DATA_BYTES + 5 * SEGMENT_BYTES, NEVER);
+    node.snapshot_job_ms = 100;
+    write(&mut node, 0..4 * KEYS);
+    assert!(node.snapshots_written() >= 2);
+}
+
+/// One batch would otherwise take that space before the node has noticed that it is short.
+#[test]
+fn a_sudden_pipeline_does_not_take_the_space_of_the_next_snapshot() {
+    let mut node = Node::on_disk_of(3 * DATA_BYTES + 5 * SEGMENT_BYTES, NEVER);
+    let set = |seed| Request::run(Command::set(key(seed % KEYS), value(seed)));
+    for length in [KEYS, 2 * KEYS, 4 * KEYS] {
+        write(&mut node, 0..KEYS);
+        for reply in node.pipeline((0..length).map(set).collect()) {
+            assert!(matches!(reply, Reply::Answers(_)), "{length}: {reply:?}");
+        }
+        node.run_ms(500);
+        assert_eq!(node.status().warnings, [""; 0], "{length}");
+    }
+}
+
+/// The ordinary rule would otherwise begin a snapshot that fits only once the older one is deleted.
+#[test]
+fn a_snapshot_that_is_due_waits_until_the_node_has_freed_itself() {
+    let mut node = Node::on_disk_of(3 * DATA_BYTES + 5 * SEGMENT_BYTES, SEGMENT_BYTES);
+    node.snapshot_job_ms = 50;
+    let large = |seed| (0..10).flat_map(|part| value(10 * seed + part)).collect::<Vec<_>>();
+    for seed in 0..100 {
+        let reply = node.call(Request::run(Command::set(key(seed % (KEYS / 10)), large(seed))));
+        assert!(matches!(reply, Reply::Answers(_)), "{seed}: {reply:?}");
+    }
+    assert!(node.snapshots_written() >= 4);
+}
+
+/// The journal would otherwise prepare its next segment in the space of the snapshot.
+#[test]
+fn a_slow_snapshot_that_just_fits_on_a_full_disk_is_finished() {
+    let (disk, writes) = full_directory(0);
+    let mut node = Node::open(&disk, NEVER);
+    node.snapshot_job_ms = 100;
+    node.knows_free_space = false;
+    node.run_ms(1000);
+    node.knows_free_space = true;
+    node.leave_free(DATA_BYTES + SEGMENT_BYTES / 2);
+    node.measure_disk();
+
+    node.run_ms(4000);
+    assert_eq!(node.snapshots_written(), 1);
+    write(&mut node, writes..writes + 10);
+}
+
+#[test]
+fn writes_that_fit_into_the_prepared_segments_do_not_wait_for_a_snapshot() {
+    let mut node = Node::on_disk_of(LARGE_DISK, NEVER);
+    write(&mut node, 0..KEYS);
+    node.run_ms(400);
+    node.snapshot_job_ms = 1000;
+    node.leave_free(DATA_BYTES + SEGMENT_BYTES / 2);
+
+    node.run_ms(200);
+    assert!(node.is_taking_snapshot());
+    write(&mut node, 0..5);
+    assert!(node.is_taking_snapshot());
+}
+
+#[test]
+fn a_snapshot_is_estimated_from_the_last_file_so_that_compressed_data_fits() {
+    let mut node = Node::on_disk_of(12 * SEGMENT_BYTES, NEVER);
+    let zeros = vec![0; 20_000];
+    for number in 0..200 {
+        let reply = node.call(Request::run(Command::set(key(number), zeros.clone())));
+        assert!(matches!(reply, Reply::Answers(_)), "{number}: {reply:?}");
+    }
+    assert!(node.status().memory_bytes > 5 * 12 * SEGMENT_BYTES);
+}
+
+#[test]
+fn a_node_with_room_gives_up_nothing() {
+    let mut node = Node::on_disk_of(LARGE_DISK, DATA_BYTES);
+    write_until_snapshots(&mut node, 3);
+    let used_bytes = node.disk.used_bytes();
+
+    node.leave_free(DATA_BYTES + 5 * SEGMENT_BYTES);
+    node.run_ms(1000);
+    assert_eq!(node.snapshot_files().len(), 2);
+    assert!(node.disk.used_bytes() >= used_bytes);
+}
+
+#[test]
+fn a_foreign_file_causes_no_loop_of_snapshots_and_the_missing_bytes_are_enough() {
+    let mut node = Node::on_disk_of(LARGE_DISK, DATA_BYTES);
+    let next = write_until_snapshots(&mut node, 3);
+
+    // The other program takes whatever the node frees. A snapshot would still fit, but the few writes
+    // give it nothing to free.
+    let next = next + 5;
+    for seed in next - 5..next {
+        node.leave_free(DATA_BYTES + SEGMENT_BYTES);
+        node.run_ms(500);
+        write(&mut node, seed..seed + 1);
+    }
+    assert_eq!((node.snapshots_written(), node.snapshot_files().len()), (3, 1));
+
+    // No snapshot fits any more, but the log still does.
+    node.leave_free(3 * SEGMENT_BYTES);
+    let refused = write_until_full(&mut node, next);
+    let writes_per_segment = SEGMENT_BYTES / BATCH_BYTES - 3;
+    assert!(refused - next >= 3 * writes_per_segment, "{}", refused - next);
+    assert_eq!(node.snapshots_written(), 3);
+
+    node.run_ms(500);
+    let missing_bytes = missing_bytes(&mut node).expect("a warning");
+    node.leave_free(node.disk.free_bytes().unwrap() + missing_bytes);
+    node.run_ms(6000);
+    write(&mut node, refused..refused + 2 * KEYS);
+}
+
+#[test]
+fn a_backup_gives_up_its_deleted_file_if_the_next_snapshot_needs_the_space() {
+    let mut node = Node::on_disk_of(LARGE_DISK, DATA_BYTES);
+    write(&mut node, 0..KEYS);
+    assert_eq!(node.call(Request::Backup(BackupStep::Begin)), Reply::Done);
+    node.run_ms(100);
+    let read = |node: &mut Node| node.call(Request::Backup(BackupStep::Read(0)));
+    assert!(matches!(read(&mut node), Reply::Backup(chunk) if !chunk.bytes.is_empty()));
+    let open_files = node.disk.open_files();
+    let snapshots = node.snapshots_written();
+    write_until_snapshots(&mut node, snapshots + 2);
+    assert!(matches!(read(&mut node), Reply::Backup(chunk) if !chunk.bytes.is_empty()));
+
+    for _ in 0..2 {
+        node.leave_free(0);
+        node.run_ms(500);
+    }
+    assert!(matches!(read(&mut node), Reply::Error(ErrorKind::DiskFull, _)));
+    assert!(node.disk.open_files() < open_files);
+}
+
+#[test]
+fn a_node_whose_newest_snapshot_is_damaged_keeps_the_older_one() {
+    let mut node = Node::on_disk_of(LARGE_DISK, DATA_BYTES);
+    let next = write_until_snapshots(&mut node, 3);
+    let files = node.snapshot_files();
+    let end = node.disk.content(&files[1]).unwrap().len() as u64;
+    node.disk.flip_bit(&files[1], end - 1000, 0).unwrap();
+
+    node.leave_free(0);
+    node.run_ms(2000);
+    assert!(missing_bytes(&mut node).is_some());
+    assert_eq!(node.snapshot_files(), files);
+
+    let mut restarted = Node::open(&node.disk.crash(Crash::Lost), NEVER);
+    assert_eq!(restarted.get((next - 1) % KEYS), Some(value(next - 1)));
+}
+
+/// Fills a disk with a log behind this many snapshots, as a node does that never frees itself. Returns
+/// the disk, and the number of writes.
+fn full_directory(snapshots: u64) -> (FaultyDisk, u64) {
+    let mut node = Node::on_disk_of(LARGE_DISK, 2 * DATA_BYTES);
+    let next = write_until_snapshots(&mut node, snapshots);
+
+    let mut node = Node::open(&node.disk, NEVER);
+    node.knows_free_space = false;
+    node.leave_free(3 * DATA_BYTES);
+    let writes = write_until_full(&mut node, next);
+    assert_eq!(node.snapshot_files().len() as u64, snapshots);
+    (node.disk, writes)
+}
+
+#[test]
+fn a_full_directory_frees_itself_or_resumes_once_the_missing_bytes_are_free() {
+    for snapshots in 0..=2 {
+        let (disk, writes) = full_directory(snapshots);
+        let mut node = Node::open(&disk, NEVER);
+        node.run_ms(1000);
+
+        // Without a snapshot, the node has nothing to give up.
+        let missing_bytes = missing_bytes(&mut node);
+        assert_eq!(missing_bytes.is_some(), snapshots == 0, "{snapshots}: {missing_bytes:?}");
+        if let Some(bytes) = missing_bytes {
+            node.leave_free(disk.free_bytes().unwrap() + bytes);
+            node.run_ms(6000);
+        }
+
+        assert_eq!(node.get((writes - 1) % KEYS), Some(value(writes - 1)), "{snapshots}");
+        write(&mut node, writes..writes + 2 * KEYS);
+    }
+}
+
+#[test]
+fn no_crash_of_a_node_that_frees_itself_loses_a_write() {
+    for snapshots in 1..=2 {
+        let (disk, writes) = full_directory(snapshots);
+        let used_bytes = disk.used_bytes();
+        let disk = disk.crash(Crash::Kept);
+        disk.set_capacity(Some(used_bytes));
+
+        let mut node = Node::open(&disk, NEVER);
+        node.run_ms(1000);
+        assert!(disk.used_bytes() < used_bytes - DATA_BYTES, "the node has freed itself");
+        let state_hash = node.status().state_hash;
+
+        for at in (0..=disk.operations()).step_by(few_or_all(7, 1)) {
+            for crash in [Crash::Lost, Crash::Kept, Crash::Killed, Crash::Torn(at as u64)] {
+                let context = format!("{snapshots}, {crash:?} after {at}: {}", disk.operation(at));
+                let mut node = Node::open(&disk.image(at, crash), NEVER);
+                assert_eq!(node.get((writes - 1) % KEYS), Some(value(writes - 1)), "{context}");
+                assert_eq!(node.status().state_hash, state_hash, "{context}");
+            }
+        }
+    }
+}
+
+/// Appends an entry that fills most of a segment, and takes a snapshot of it if that is asked for.
+fn append(wal: &mut Wal<FaultyDisk>, takes_snapshot: bool) {
+    let last = EntryId::new(1, wal.last().index.0 + 1);
+    let entries = vec![Entry { id: last, payload: Payload::Command(vec![7; 35_000].into()) }];
+    let hard_state = HardState { term: Term(1), vote: None, commit: last.index };
+    let seq = WriteSeq(last.index.0);
+    wal.write_and_sync(&[DiskWrite { seq, hard_state, base: None, entries }]).unwrap();
+
+    if takes_snapshot {
+        let meta = raftcache::raft::SnapshotMeta { last, membership: Default::default() };
+        let mut writer = SnapshotWriter::create(wal.disk(), CLUSTER, &meta, b"").unwrap();
+        writer.finish(last.index).unwrap();
+        wal.snapshot_taken(last).unwrap();
+    }
+}
+
+#[test]
+fn a_pin_is_limited_by_what_it_adds_and_not_by_the_whole_log() {
+    let config = wal::Config { create: true, pin_limit_bytes: 4 * SEGMENT_BYTES, ..wal_config() };
+    let (mut wal, _) = Wal::open(FaultyDisk::default(), config).unwrap();
+    wal.pin(Index(1));
+    for index in 1..=20 {
+        append(&mut wal, index == 4 || index == 20);
+    }
+    assert!(wal.disk_bytes() > 16 * SEGMENT_BYTES);
+    assert_eq!((wal.first(), wal.pinned_bytes()), (Index(2), 3 * SEGMENT_BYTES));
+
+    append(&mut wal, true);
+    assert_eq!((wal.first(), wal.pinned_bytes()), (Index(21), 0));
+}
+
+/// A short node would otherwise wait for ever until the journal has deleted that segment.
+#[test]
+fn a_segment_without_entries_does_not_count_as_pinned() {
+    let config = wal::Config { create: true, segment_bytes: 32 << 10, ..wal_config() };
+    let (mut wal, _) = Wal::open(FaultyDisk::default(), config).unwrap();
+    append(&mut wal, false);
+    assert!(wal.disk().open("journal-0000000000000002").is_ok(), "the entry didn't fit");
+    assert_eq!(wal.pinned_bytes(), 0);
+}
+
+#[test]
+fn the_fallback_is_given_up_only_for_the_newest_snapshot_and_not_the_log_after_it() {
+    let config = wal::Config { create: true, ..wal_config() };
+    let (mut wal, _) = Wal::open(FaultyDisk::default(), config).unwrap();
+    for index in 1..=9 {
+        append(&mut wal, index == 3 || index == 6);
+    }
+    wal.do_idle_work().unwrap();
+    let occupied_bytes = wal.occupied_bytes();
+    let fallback_bytes = wal.fallback_bytes();
+
+    wal.give_up_fallback(EntryId::new(1, 3)).unwrap();
+    assert_eq!(wal.occupied_bytes(), occupied_bytes);
+
+    wal.give_up_fallback(EntryId::new(1, 6)).unwrap();
+    assert_eq!((wal.occupied_bytes(), wal.fallback_bytes()), (occupied_bytes - fallback_bytes, 0));
+    assert_eq!(wal.first(), Index(7));
+}
