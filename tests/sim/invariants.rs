@@ -17,6 +17,9 @@ const QUEUE_LIMIT: usize = 5_000;
 /// The largest memory of a key-value state.
 const MEMORY_LIMIT_BYTES: u64 = 1 << 20;
 
+/// The largest size of all files on a disk, where faults may keep a node from finishing a snapshot.
+const FAULTY_DISK_LIMIT_BYTES: u64 = 64 << 20;
+
 /// What a node looked like after its last turn.
 #[derive(Debug, Clone, Copy, Default)]
 struct Seen {
@@ -277,7 +280,11 @@ impl Invariants {
         );
 
         let used = machine.disk.used_bytes();
-        let limit = plan.disk_limit_bytes(self.peak_data_bytes);
+        let mut limit = plan.disk_limit_bytes(self.peak_data_bytes);
+        // The formula shrinks with the flags, but the time for which a fault delays a snapshot doesn't.
+        if !plan.faults.is_empty() && !plan.has_bulk_load {
+            limit = limit.max(FAULTY_DISK_LIMIT_BYTES);
+        }
         assert!(
             used < limit,
             "{name}: the disk holds more than {limit} bytes: {:?}",
