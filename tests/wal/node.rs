@@ -80,13 +80,13 @@ impl Node {
             name: "a".to_owned(),
             format: Format::V1,
         });
-        let founding = || Founding {
+        let bootstrap = || Founding {
             member: member("a"),
             format: Format::NEWEST,
             secret: Secret(5),
             users: Vec::new(),
         };
-        let opened = storage::open(disk, &mut identity, wal_config(), founding).unwrap();
+        let opened = storage::open(disk, &mut identity, wal_config(), bootstrap).unwrap();
 
         let config = raft::Config { append_bytes: 10_000, ..raft::Config::new(NODE, 1) };
         let raft = Raft::new(config, opened.recovered, Time::ZERO);
