@@ -6,6 +6,7 @@ use raftcache::group::{Input, PeerMessage, SnapshotReport};
 use raftcache::raft::{DiskWrite, Entry, Message, NodeId};
 use raftcache::wal::Disk;
 
+use super::late_log::LateLog;
 use super::logs::Logs;
 use super::node::{CrashPoint, Machine, Process, StateFault};
 use super::plan::{Plan, SECOND};
@@ -16,9 +17,6 @@ const QUEUE_LIMIT: usize = 5_000;
 
 /// The largest memory of a key-value state.
 const MEMORY_LIMIT_BYTES: u64 = 1 << 20;
-
-/// The largest size of all files on a disk, where faults may keep a node from finishing a snapshot.
-const FAULTY_DISK_LIMIT_BYTES: u64 = 64 << 20;
 
 /// What a node looked like after its last turn.
 #[derive(Debug, Clone, Copy, Default)]
@@ -65,6 +63,7 @@ pub struct Invariants {
     paused_until: BTreeMap<usize, u64>,
     /// The time at which each machine last took a snapshot.
     last_snapshots: BTreeMap<usize, u64>,
+    late_logs: BTreeMap<usize, LateLog>,
     /// The machines on which a sync may fail.
     failing: BTreeSet<usize>,
 }
@@ -158,10 +157,14 @@ impl Invariants {
         match input {
             Input::Snapshot(SnapshotReport::Written { .. }) => {
                 trace.count("snapshots taken");
+                self.late_logs.entry(number).or_default().on_snapshot_written();
                 let before = self.last_snapshots.insert(number, now);
                 if before.is_some_and(|before| now - before < SECOND) {
                     trace.count("snapshots within a second");
                 }
+            }
+            Input::Snapshot(SnapshotReport::NotWritten { .. }) => {
+                self.late_logs.entry(number).or_default().on_snapshot_failed(now);
             }
             Input::Snapshot(SnapshotReport::Complete { .. }) => trace.count("snapshots received"),
             Input::Snapshot(SnapshotReport::NotReceived(_) | SnapshotReport::NoSpace(_)) => {
@@ -227,9 +230,10 @@ impl Invariants {
         self.peak_data_bytes =
             self.peak_data_bytes.max(process.router.group().fsm().memory_bytes());
         self.check_resources(machine, process, plan, trace);
+        self.check_disk(number, machine, process, plan, now);
     }
 
-    /// Checks that a node's queues, data set, log and files stay within their limits.
+    /// Checks that a node's queues, data set and log stay within their limits.
     fn check_resources(
         &self,
         machine: &Machine,
@@ -278,16 +282,30 @@ impl Invariants {
             log_bytes < most,
             "{name}: the log takes {log_bytes} bytes in memory, more than {most}"
         );
+    }
 
-        let used = machine.disk.used_bytes();
-        let mut limit = plan.disk_limit_bytes(self.peak_data_bytes);
-        // The formula shrinks with the flags, but the time for which a fault delays a snapshot doesn't.
+    /// Checks that a node's files stay within the manual's formula.
+    fn check_disk(
+        &mut self,
+        number: usize,
+        machine: &Machine,
+        process: &Process,
+        plan: &Plan,
+        now: u64,
+    ) {
+        let used_bytes = machine.disk.used_bytes();
+        let is_busy = process.snapshots.as_ref().is_some_and(|thread| thread.reports.is_some());
+        let late_log = self.late_logs.entry(number).or_default();
+        late_log.on_turn(now, used_bytes, is_busy);
+
+        let mut limit_bytes = plan.disk_limit_bytes(self.peak_data_bytes);
         if !plan.faults.is_empty() && !plan.has_bulk_load {
-            limit = limit.max(FAULTY_DISK_LIMIT_BYTES);
+            limit_bytes += late_log.bytes();
         }
         assert!(
-            used < limit,
-            "{name}: the disk holds more than {limit} bytes: {:?}",
+            used_bytes < limit_bytes,
+            "{}: the disk holds more than {limit_bytes} bytes: {:?}",
+            machine.name,
             files(machine)
         );
     }

@@ -25,7 +25,7 @@
 //!  closing    clients that close early        unknown     clients that look after UNKNOWN
 //!  rates      finite links and disks          capacity    catching up under load, without copies
 //!  transactions  those near a limit, which have to be applied whole or not at all
-//!  read_replicas  members that never vote
+//!  read_replicas  members that never vote     late_log    the log beside an unfinished snapshot
 //!  order      no holes in a pipeline, and no overtaking between connections
 //!  sweep      runs many seeds of each kind    regressions runs that have failed before
 //! ```
@@ -49,6 +49,7 @@ mod faults;
 mod faulty_disk;
 mod handshakes;
 mod invariants;
+mod late_log;
 mod load;
 mod logs;
 mod mistakes;
