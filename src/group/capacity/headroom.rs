@@ -6,6 +6,7 @@
 
 use crate::group::config::Config;
 use crate::raft;
+use crate::request::SMALLEST_MEMORY_BYTES;
 use crate::request::warnings::{self, Warning};
 
 /// The memory of a node without data: its code, its threads, and its smallest buffers.
@@ -67,7 +68,12 @@ pub(crate) fn warning(system_bytes: u64, limit_bytes: u64) -> Option<Warning> {
     }
 
     let fitting_bytes = system_bytes.saturating_sub(BASE_BYTES) / (GAPS_DIVISOR + 1) * GAPS_DIVISOR;
-    Some(warnings::memory_limit_too_high(limit_bytes, needed_bytes, system_bytes, fitting_bytes))
+    let advice = if fitting_bytes >= SMALLEST_MEMORY_BYTES {
+        format!(", or lower maxmemory to {fitting_bytes} bytes")
+    } else {
+        String::new()
+    };
+    Some(warnings::memory_limit_too_high(limit_bytes, needed_bytes, system_bytes, advice))
 }
 
 #[cfg(test)]
@@ -113,5 +119,11 @@ mod tests {
         let text = String::from(warning(128 * MIB, 100 * MIB).unwrap());
         let advised = text.split(' ').filter_map(|word| word.parse().ok()).next_back().unwrap();
         assert!(advised > 90 * MIB && warning(128 * MIB, advised).is_none(), "{text}");
+    }
+
+    #[test]
+    fn a_machine_on_which_no_limit_fits_is_only_told_to_get_more_memory() {
+        let text = String::from(warning(20 * MIB, 10 * MIB).unwrap());
+        assert!(text.ends_with("give it more memory"), "{text}");
     }
 }

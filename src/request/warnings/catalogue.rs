@@ -118,10 +118,10 @@ catalogue! {
          any key be evicted"
         => "Raise the limit, delete keys, or set a maxmemory-policy such as allkeys-lru.";
     MemoryLimitTooHigh =
-        memory_limit_too_high(limit_bytes, needed_bytes, system_bytes, fitting_bytes), Warning:
+        memory_limit_too_high(limit_bytes, needed_bytes, system_bytes, advice), Warning:
         "the memory limit is too high"
         ": with {limit_bytes} bytes of data this node needs {needed_bytes}, and its machine has \
-         {system_bytes}; give it more memory, or lower maxmemory to {fitting_bytes} bytes"
+         {system_bytes}; give it more memory{advice}"
         => "Give the machine or the container more memory, or lower the limit. Otherwise the system \
             may kill the node when its data set is nearly full.";
     MemoryFlagsDiffer = memory_flags_differ(name, flags, adopted), Warning:

@@ -194,8 +194,11 @@ impl Keeper {
             let lacks_disk = room_bytes < self.limits.bytes;
             let advice = if lacks_disk { "free disk space" } else { "raise --history-bytes" };
             let warning = warnings::history_short(advice);
-            log::warn!("{warning}");
-            *self.shortfall.lock() = Some(warning);
+            let mut shortfall = self.shortfall.lock();
+            if shortfall.as_ref() != Some(&warning) {
+                log::warn!("{warning}");
+            }
+            *shortfall = Some(warning);
             return;
         }
 
@@ -330,9 +333,6 @@ impl Archive for Keeper {
         let mut has_freed = false;
         for name in &plan.deleted {
             has_freed |= self.remove(&self.folder.join(name));
-        }
-        if has_freed {
-            log::warn!("the disk is full, so the oldest history is deleted: free disk space");
         }
         has_freed
     }
