@@ -154,6 +154,7 @@ fn node(plan: &Plan, number: usize, client_ports: &[u16], interface: &Interface)
         flag("--join", members.join(",").into());
     }
     flag("--request-timeout-ms", REQUEST_TIMEOUT.as_millis().to_string().into());
+    flag("--io-threads", plan.io_threads.to_string().into());
     flag("--max-memory-bytes", plan.memory_limit().to_string().into());
     // A node that repaired itself would hide that a kill has damaged its data.
     flag("--repair", "never".into());

@@ -15,6 +15,8 @@ pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// The largest value that one command of a workload stores: the result of a long ZUNIONSTORE.
 const LARGEST_VALUE: u64 = 8 * MIB;
+/// The numbers of I/O threads from which a seed chooses. Half of all runs have the default.
+const IO_THREADS: [u8; 4] = [1, 1, 2, 4];
 
 pub struct Plan {
     pub seed: u64,
@@ -30,6 +32,8 @@ pub struct Plan {
     pub is_full: bool,
     /// Whether each shard has a read replica, which is the last of its nodes.
     pub has_read_replicas: bool,
+    /// The value of `--io-threads` on all nodes.
+    pub io_threads: u8,
     /// The names of the selected workloads. An empty list selects all of them.
     pub only: Vec<String>,
     pub cached: PathBuf,
@@ -63,6 +67,11 @@ impl Plan {
         let is_secure = choice("TLS", "0", "1", rng.bool())?;
         let is_full = choice("FULL", "0", "1", rng.bool())?;
         let has_read_replicas = choice("REPLICAS", "0", "1", rng.bool())?;
+        let io_threads =
+            number("THREADS", text("THREADS"), IO_THREADS[rng.usize(..IO_THREADS.len())])?;
+        if !(1..=64).contains(&io_threads) {
+            return Err(format!("THREADS={io_threads}: use 1 to 64"));
+        }
         let has_visitor = choice("MOVES", "0", "1", false)? && !is_control;
         let only = text("ONLY").unwrap_or_default().replace(',', " ");
         Ok(Self {
@@ -75,6 +84,7 @@ impl Plan {
             is_secure: is_secure && !is_control,
             is_full: is_full && !is_control,
             has_read_replicas: has_read_replicas && !is_control,
+            io_threads: if is_control { 1 } else { io_threads },
             only: only.split_whitespace().map(str::to_owned).collect(),
             cached: path("CACHED", "target/release/cached"),
             cachecli: path("CACHECLI", "target/release/cachecli"),
@@ -92,6 +102,7 @@ impl Plan {
         } else {
             let replicas = u8::from(self.has_read_replicas);
             command += &format!(" SHARDS={shards} TLS={tls} FULL={full} REPLICAS={replicas}");
+            command += &format!(" THREADS={}", self.io_threads);
         }
         if self.has_visitor {
             command += " MOVES=1";
@@ -154,11 +165,13 @@ mod tests {
 
     #[test]
     fn seeds_generate_every_kind_of_cluster() {
-        let plans = (0..200).map(|seed| plan(&format!("SEED={seed}")).unwrap());
+        let plans = (0..1000).map(|seed| plan(&format!("SEED={seed}")).unwrap());
         let kinds: BTreeSet<_> = plans
-            .map(|plan| (plan.shards, plan.is_secure, plan.is_full, plan.has_read_replicas))
+            .map(|plan| {
+                (plan.shards, plan.is_secure, plan.is_full, plan.has_read_replicas, plan.io_threads)
+            })
             .collect();
-        assert_eq!(kinds.len(), 16);
+        assert_eq!(kinds.len(), 48);
     }
 
     #[test]
@@ -177,7 +190,7 @@ mod tests {
 
     #[test]
     fn wrong_values_are_refused() {
-        for input in ["SHARDS=3", "TLS=yes", "MINUTES=-1", "MINUTES=NaN", "SEED=x"] {
+        for input in ["SHARDS=3", "TLS=yes", "MINUTES=-1", "MINUTES=NaN", "SEED=x", "THREADS=0"] {
             assert!(plan(input).is_err_and(|error| error.starts_with(input)), "{input}");
         }
     }
