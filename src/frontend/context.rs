@@ -24,6 +24,7 @@ use crate::protocol::denial_log::LoggedDenial;
 use crate::protocol::node_context::{
     Check, ClientCounts, ClientDescription, ClientInfo, ClientSettings, CommandEvent,
     CommandStatistics, Judgement, LoginScope, NodeContext, NodeInfo, Pause, ProcessUsage, Verdict,
+    edit_settings_of,
 };
 use crate::protocol::slow_log::{LatencySettings, SlowLog};
 use crate::request::client_list::ClientList;
@@ -57,6 +58,9 @@ pub struct Context<'a> {
 impl Context<'_> {
     /// Calls `visit` for each front end, this one included, and wakes those that have work
     /// afterwards. Meanwhile, other front ends may visit this one.
+    ///
+    /// An input that the visit adds, such as the end of a blocking command, doesn't wait for the thread
+    /// of its front end. Otherwise a request that follows this client's reply could overtake it.
     pub fn visit_all(&mut self, mut visit: impl FnMut(&mut Common)) {
         if self.shared.members.len() < 2 {
             return visit(&mut self.common);
@@ -64,9 +68,14 @@ impl Context<'_> {
 
         MutexGuard::unlocked(&mut self.common, || {
             let _only_visitor = self.shared.visit.lock();
-            for member in &self.shared.members {
+            for (position, member) in self.shared.members.iter().enumerate() {
                 let mut common = member.common.lock();
+                let inputs_before = common.inputs.len();
                 visit(&mut common);
+
+                if common.inputs.len() > inputs_before {
+                    self.host.hand_over_at_once(position, &mut common.inputs);
+                }
                 if !common.woken.is_empty() || common.is_unpaused {
                     (member.wake)();
                 }
@@ -392,7 +401,13 @@ impl NodeContext for Context<'_> {
     }
 
     fn track(&mut self, note: Note) {
+        let precedes_reply = !matches!(note, Note::Read(..));
         self.common.inputs.push(crate::group::Input::Track(self.id, note));
+
+        // A write that follows the reply must find the note, or its invalidation would be late or missing.
+        if precedes_reply {
+            self.host.hand_over_at_once(self.position, &mut self.common.inputs);
+        }
     }
 
     fn fail_over(&mut self, master: u128) {
@@ -466,6 +481,13 @@ impl NodeContext for Context<'_> {
 
     fn set_ignored_setting(&mut self, name: &'static str, value: String) {
         self.shared.set_ignored_setting(name, value);
+    }
+
+    fn edit_settings(&mut self, edit: &dyn Fn(&mut LatencySettings, &mut ClientSettings)) {
+        // The front end that has the lock may be waiting to visit this one.
+        let shared = self.shared;
+        let _only_editor = MutexGuard::unlocked(&mut self.common, || shared.editing.lock());
+        edit_settings_of(self, edit);
     }
 
     fn set_client_settings(&mut self, settings: ClientSettings) {

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use crate::acl::Claim;
 use crate::format::Format;
-use crate::group::{Counts, ReadPermit};
+use crate::group::{Counts, Input, ReadPermit};
 use crate::protocol::node_context::ProcessUsage;
 use crate::request::directory::Directory;
 use crate::request::{Availability, Expected, Health, MemoryLimit, Reply, Request};
@@ -78,6 +78,16 @@ pub trait Host {
     fn is_caught_up(&self) -> bool {
         false
     }
+
+    /// Whether pushes or news about the node have come since this round began. A request that is read
+    /// now may have been sent after them, so it waits for the next round.
+    fn has_notices(&self) -> bool {
+        false
+    }
+
+    /// Takes the inputs of the front end at a position, and puts them ahead of all that any front end
+    /// hands over later. The only front end of a node has one queue, and so needs none of this.
+    fn hand_over_at_once(&self, _front_end: usize, _inputs: &mut Vec<Input>) {}
 
     /// Loads keys into the CPU caches, because the next requests will use them.
     fn prefetch<'a>(&self, _find_keys: &dyn Fn() -> Expected<'a>) {}

@@ -56,7 +56,7 @@ mod node_state;
 mod pipeline;
 mod reports;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod thread_state;
 mod worker;
 
@@ -76,6 +76,7 @@ pub use net::sockets::{
 };
 pub(crate) use net::sockets::{is_still_readable, receive, unless_blocked};
 pub use node_state::Shared;
+pub(crate) use pipeline::replies::MIN_VALUE_BYTES;
 pub use reports::metrics::Durations;
 pub use worker::{Job, Worker};
 
@@ -160,6 +161,10 @@ impl<S: Sockets> Frontend<S> {
     /// The state of all front ends of the node.
     pub fn shared(&self) -> &Arc<Shared> {
         &self.shared
+    }
+
+    pub(crate) fn limits(&self) -> ClientLimits {
+        self.common().limits.clone()
     }
 
     /// The sockets of this front end.
@@ -252,6 +257,11 @@ impl<S: Sockets> Frontend<S> {
             true => std::mem::swap(queue, &mut self.common().inputs),
             false => queue.append(&mut self.common().inputs),
         }
+    }
+
+    /// Lets a function take the new inputs. No other front end adds one, or hands them over, meanwhile.
+    pub(crate) fn with_inputs<T>(&mut self, take: impl FnOnce(&mut Vec<Input>) -> T) -> T {
+        take(&mut self.common().inputs)
     }
 
     /// Lets the clients cause more work, because the ordering thread has taken their inputs.

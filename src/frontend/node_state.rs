@@ -51,6 +51,8 @@ pub struct Shared {
     pub(super) members: Vec<Member>,
     /// Held during a visit, so that all front ends see two changes in the same order.
     pub(super) visit: Mutex<()>,
+    /// Held while a CONFIG SET reads and changes the settings.
+    pub(super) editing: Mutex<()>,
     /// While the buffers exceed their total: the time at which a pause is no longer enough.
     pub(super) overflow_ends_at: Mutex<Option<Instant>>,
     pub(super) started_at: Instant,
@@ -84,6 +86,7 @@ impl Shared {
         Self {
             members: members.map(member).collect(),
             visit: Mutex::default(),
+            editing: Mutex::default(),
             overflow_ends_at: Mutex::default(),
             started_at: Instant::now(),
             monitors: Monitors::default(),

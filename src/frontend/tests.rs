@@ -3,7 +3,7 @@
 
 mod closing;
 mod encrypted;
-mod fake;
+pub mod fake;
 mod logins;
 mod outcomes;
 mod outputs;

@@ -145,8 +145,9 @@ impl Common {
         true
     }
 
-    /// Makes the next round close the connection of a client.
+    /// Makes the next round close the connection of a client. It takes no element meanwhile.
     pub fn kill(&mut self, id: u64) {
+        self.unblock(id, Unblock::Close);
         if let Some(client) = self.clients.get_mut(&id) {
             client.is_killed = true;
             self.woken.push(id);

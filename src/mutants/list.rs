@@ -294,6 +294,22 @@ mutants_of_replication_and! {
     RedirectOutlivesTracker,
     /// The front end passes on the blocking command of a client that has hung up.
     BlockingAfterHangUp,
+    /// An I/O thread decodes a request although pushes from before it wait in its mailbox.
+    RequestPassesPush,
+    /// The end of a blocking command waits for the I/O thread of its client.
+    UnblockWaitsForThread,
+    /// A killed client keeps its blocking command until its connection is closed.
+    KilledWorkerWaitsOn,
+    /// An I/O thread hands over a note about tracking after the reply that depends on it.
+    TrackingNoteFollowsReply,
+    /// The I/O threads learn of reads without a turn only with the next turn.
+    ServedReadsUncounted,
+    /// The reads of I/O threads skip the turn however large their replies are.
+    ThreadReadsSkipBackpressure,
+    /// An I/O thread takes a pause of its process for a hang of the event loop.
+    PauseCountsAsHang,
+    /// CONFIG SET also stores the settings that it has only read.
+    ConfigSetStoresOldSettings,
     /// The router makes an attempt for a waiter whose connection ends.
     AttemptAfterHangUp,
     /// A cluster that is set up afresh gives out the session ids and versions of the last one.

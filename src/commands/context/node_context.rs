@@ -413,6 +413,11 @@ pub trait NodeContext {
     /// Stores a setting that has no effect, so that CONFIG GET returns what was set.
     fn set_ignored_setting(&mut self, _name: &'static str, _value: String) {}
 
+    /// Edits the present settings. No other client changes one meanwhile.
+    fn edit_settings(&mut self, edit: &dyn Fn(&mut LatencySettings, &mut ClientSettings)) {
+        edit_settings_of(self, edit);
+    }
+
     /// Changes the idle timeout and the output limit of the node's connections.
     fn set_client_settings(&mut self, _settings: ClientSettings) {}
 
@@ -429,6 +434,25 @@ pub trait NodeContext {
 
     /// Tells the operator that a client may expect a `dump.rdb`.
     fn note_ignored_save(&mut self) {}
+}
+
+/// Reads the settings of a node, edits them, and stores those that have changed.
+pub(crate) fn edit_settings_of(
+    node: &mut (impl NodeContext + ?Sized),
+    edit: &dyn Fn(&mut LatencySettings, &mut ClientSettings),
+) {
+    let old_latency = node.latency_settings();
+    let old_clients = node.node_settings().client_settings;
+    let mut latency = old_latency;
+    let mut clients = old_clients;
+    edit(&mut latency, &mut clients);
+
+    if clients != old_clients {
+        node.set_client_settings(clients);
+    }
+    if latency != old_latency {
+        node.set_latency_settings(latency);
+    }
 }
 
 /// The context of a codec that no node serves, as in tests.

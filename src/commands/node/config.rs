@@ -189,10 +189,9 @@ fn check_changes(
     }
 
     let settings = settings(call, |_| true);
-    let latency = call.node.latency_settings();
-    let clients = call.node.node_settings().client_settings;
     let mut ignored = Vec::new();
-    let mut changed = Changeable { latency, clients, ..Changeable::default() };
+    let mut effective = Vec::new();
+    let mut changed = Changeable::default();
 
     // First all settings are checked, so that either all of them change or none does.
     for i in (2..call.len()).step_by(2) {
@@ -232,6 +231,7 @@ fn check_changes(
             let advice = settings::advice_for(name).unwrap_or("it is fixed");
             return Err(set_failed(&arg, &format!("can't set immutable config: {advice}")));
         }
+        effective.push((*name, value.into_owned()));
     }
 
     let apply = move |node: &mut dyn NodeContext| {
@@ -244,12 +244,16 @@ fn check_changes(
         if let Some(level) = changed.log_level {
             node.set_log_level(level);
         }
-        if changed.clients != clients {
-            node.set_client_settings(changed.clients);
-        }
-        if changed.latency != latency {
-            node.set_latency_settings(changed.latency);
-        }
+
+        // Another client may have changed other settings since the check, and these have to stay.
+        node.edit_settings(&|latency, clients| {
+            let mut present = Changeable { latency: *latency, clients: *clients, ..changed };
+            for (name, value) in &effective {
+                change(name, value, &mut present).expect("the value was checked");
+            }
+            *latency = present.latency;
+            *clients = present.clients;
+        });
     };
     Ok((changed, apply))
 }

@@ -95,6 +95,9 @@ pub struct Connection {
     pub is_deferred: bool,
     /// Whether a pushed message has put the connection into the next round already.
     pub is_woken_by_push: bool,
+    /// Whether its input may be younger than outputs that only the next round gets. Without the wait
+    /// for these, a PING after an acknowledged write could pass that write's message.
+    awaits_notices: bool,
     /// The time of the connection's entry in the list of timers.
     pub timer: Option<Instant>,
     /// This connection's share of the bytes that are counted for all connections.
@@ -145,6 +148,7 @@ impl Connection {
             has_ended: false,
             is_deferred: false,
             is_woken_by_push: false,
+            awaits_notices: false,
             timer: None,
             buffered_bytes: 0,
             is_input_over: false,
@@ -220,6 +224,7 @@ impl Connection {
         }
 
         self.count_buffers(cx);
+        self.awaits_notices = false;
         match self.deadline(cx) {
             Some(deadline) if deadline <= cx.now => {
                 let timeout = cx.common.limits.slow_reader_timeout;
@@ -448,6 +453,7 @@ impl Connection {
         client.last_active_at = now;
         // An earlier catch-up doesn't cover the requests that have just arrived.
         client.gate.is_caught_up = None;
+        self.awaits_notices = self.pipeline.codec.is_some() && cx.host.has_notices();
 
         if count == 0 {
             self.is_input_over = true;
@@ -496,7 +502,7 @@ impl Connection {
     }
 
     fn decode(&mut self, cx: &mut Context) {
-        if !self.pipeline.has_work() || cx.is_paused() {
+        if !self.pipeline.has_work() || cx.is_paused() || self.awaits_notices {
             return;
         }
         let had_request = self.pipeline.decode(cx);

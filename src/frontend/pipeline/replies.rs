@@ -26,7 +26,7 @@ use crate::types::hidden::subscriptions;
 const FIRST_VALUE_BYTES: usize = 256 << 10;
 
 /// The smallest size that is expected of a value.
-const MIN_VALUE_BYTES: usize = 4 << 10;
+pub const MIN_VALUE_BYTES: usize = 4 << 10;
 
 /// An idle connection keeps memory for this many slots.
 const KEPT_SLOTS: usize = 64;

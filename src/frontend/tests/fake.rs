@@ -144,6 +144,16 @@ pub struct FakeSockets {
     accepted: BTreeMap<u64, End>,
 }
 
+impl FakeSockets {
+    /// Connects a client, whose socket adds its calls to `calls`. The next poll reports it.
+    pub fn dial(&mut self, calls: Arc<Mutex<String>>) -> End {
+        let client = End(Arc::new(Mutex::new(Wire { calls, ..Wire::default() })));
+        self.backlog.push_back(Ok(End(Arc::clone(&client.0))));
+        self.has_new_clients = true;
+        client
+    }
+}
+
 impl Sockets for FakeSockets {
     fn poll(&mut self, _: Duration, mut report: impl FnMut(u64, Readiness)) -> io::Result<()> {
         if std::mem::take(&mut self.has_new_clients) {
@@ -286,11 +296,8 @@ impl Server {
 
     /// Connects a client that has sent these bytes. The node hasn't noticed it yet.
     pub fn dial(&mut self, bytes: impl AsRef<[u8]>) -> End {
-        let wire = Wire { calls: Arc::clone(&self.calls), ..Wire::default() };
-        let client = End(Arc::new(Mutex::new(wire)));
+        let client = self.frontend.sockets.dial(Arc::clone(&self.calls));
         client.write(bytes);
-        self.frontend.sockets.backlog.push_back(Ok(End(Arc::clone(&client.0))));
-        self.frontend.sockets.has_new_clients = true;
         client
     }
 

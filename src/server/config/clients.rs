@@ -13,10 +13,6 @@ use crate::frontend::ClientLimits;
 use crate::protocol::plain_lines::PlainLines;
 use crate::request::directory::{DEFAULT_NAME, host_and_port};
 
-/// The largest number of I/O threads that a node chooses by itself. With more, the ordering thread
-/// is the limit.
-const MAX_CHOSEN_THREADS: usize = 8;
-
 /// The flags for the connections of clients.
 #[derive(Debug, Clone, Args)]
 pub struct ClientFlags {
@@ -51,8 +47,11 @@ pub struct ClientFlags {
 
     /// Number of threads that serve connections.
     ///
-    /// They read requests and write replies. With 1, the thread that orders requests does that too.
-    /// Default: two less than the cores, from 1 to 8.
+    /// They read requests and write replies. With 1, the default, the thread that orders requests does
+    /// that too. Given free cores, more threads serve about twice as many pipelined requests, and
+    /// three to eight times as many from a thousand clients. But they give up the order between
+    /// connections: a read may pass an unconfirmed SUBSCRIBE, so that Celery hangs, and a worker that
+    /// has just closed its connection may still pop a job.
     #[arg(long, env = "CACHED_IO_THREADS", value_name = "COUNT",
           value_parser = value_parser!(u8).range(1..=64))]
     io_threads: Option<u8>,
@@ -113,11 +112,6 @@ fn one_word(text: &str) -> Result<String, &'static str> {
     is_word.then(|| text.to_owned()).ok_or("write one word in ASCII, such as mymaster")
 }
 
-/// The default of `--io-threads`. It leaves a core each to the ordering thread and to the disk.
-fn io_threads_for(cores: usize) -> usize {
-    cores.saturating_sub(2).clamp(1, MAX_CHOSEN_THREADS)
-}
-
 impl ClientFlags {
     /// Checks the addresses that are announced beside `advertised`. A member has only one host.
     pub(super) fn check_advertised(&self, advertised: &str) -> Result<(), String> {
@@ -146,9 +140,8 @@ impl ClientFlags {
 
     /// The limits that these flags ask for.
     pub fn limits(&self) -> ClientLimits {
-        let cores = || std::thread::available_parallelism().map_or(1, usize::from);
         let mut limits = ClientLimits {
-            io_threads: self.io_threads.map_or_else(|| io_threads_for(cores()), usize::from),
+            io_threads: self.io_threads.map_or(1, usize::from),
             connections: self.max_connections as usize,
             idle_timeout: Duration::from_secs(self.idle_timeout_s.into()),
             keepalive: Duration::from_secs(self.tcp_keepalive_s.into()),
@@ -164,13 +157,5 @@ impl ClientFlags {
             limits.set_output_limit(like_redis.tunables.clients.output_limit_bytes);
         }
         limits
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_number_of_io_threads_follows_the_cores() {
-        assert_eq!([1, 2, 3, 4, 8, 64].map(super::io_threads_for), [1, 1, 1, 2, 6, 8]);
     }
 }

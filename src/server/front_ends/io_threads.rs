@@ -1,25 +1,22 @@
-//! Front ends on threads of their own, and the ordering thread's side of their queues.
+//! The ordering thread's side of the I/O threads: it serves their reads, and divides the outputs.
 //!
-//! Each I/O thread has a *mailbox*, which is locked only to swap lists. The ordering thread never
-//! waits for a round. A front end that is ahead of it runs out of budget, and sleeps until its
-//! inputs are taken.
+//! The ordering thread never waits for a round. A front end that is ahead of it runs out of budget, and
+//! sleeps until its inputs are taken.
 //!
 //! Only the ordering thread reads the data, because items move in place. It reads the clock after
-//! it has taken a mailbox, so that no read is checked against a time before its arrival. It serves
-//! the reads of a mailbox at once if its lease allows that, and keeps all other inputs for the next
-//! turn.
+//! it has taken the mailboxes, so that no read is checked against a time before its arrival. It serves
+//! their reads at once if its lease allows that, and keeps all other inputs for the next turn.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Instant;
 use std::{io, mem, thread};
 
 use foldhash::fast::FixedState;
-use hashbrown::HashSet;
-use parking_lot::Mutex;
+use hashbrown::{HashMap, HashSet};
 
-use super::node_view::View;
-use crate::frontend::{Frontend, Output, Shared, Sockets, Wake};
+use super::exchange::{Exchange, Inputs, Mail};
+use super::io_thread::IoThread;
+use crate::frontend::{Frontend, MIN_VALUE_BYTES, Output, Shared, Sockets};
 use crate::group::requests::pending::reads_of;
 use crate::group::{Input, READ_REPLY_BYTES_PER_TURN, ReadPermit, Ticket};
 use crate::request::{Expected, Reply, expected};
@@ -27,146 +24,94 @@ use crate::router::Router;
 use crate::server::queues::bell::Bell;
 use crate::server::system::os;
 
-/// An I/O thread runs a round at least this often, so that its rate of requests is current.
-const LONGEST_SLEEP: Duration = Duration::from_secs(1);
-
-/// What the ordering thread and one I/O thread leave for each other.
-#[derive(Default)]
-struct Mailbox {
-    inputs: Vec<Input>,
-    outputs: Vec<Output>,
-    /// Reads that were served. The thread that has allocated them frees them, which is cheaper.
-    served: Vec<Input>,
-    /// Whether the thread has to be woken to notice outputs.
-    sleeps: bool,
-    /// Whether it has to be woken when its inputs are taken.
-    lacks_budget: bool,
-    /// Whether the event loop has ended.
-    is_abandoned: bool,
-}
-
-/// What the ordering thread and all I/O threads have access to.
-#[derive(Default)]
-struct Exchange {
-    view: Mutex<View>,
-    /// Set after the first turn. Before that, a front end doesn't know the users, and would serve
-    /// clients without their password.
-    has_begun: OnceLock<()>,
-    /// Whether an I/O thread has left inputs or a failure since the ordering thread last looked.
-    has_news: AtomicBool,
-    bell: Bell,
-    failure: Mutex<Option<io::Error>>,
-}
-
-impl Exchange {
-    fn announce(&self) {
-        let had_news = self.has_news.swap(true, Ordering::SeqCst);
-        if !had_news {
-            self.bell.ring();
-        }
-    }
-}
-
-/// One I/O thread, as the ordering thread sees it.
-struct Handle {
-    mailbox: Arc<Mutex<Mailbox>>,
-    wake: Wake,
-}
-
-impl Handle {
-    /// Changes the mailbox, and wakes the thread.
-    fn leave(&self, change: impl FnOnce(&mut Mailbox)) {
-        let mut mailbox = self.mailbox.lock();
-        change(&mut mailbox);
-        if mailbox.sleeps {
-            mailbox.sleeps = false;
-            drop(mailbox);
-            (self.wake)();
-        }
-    }
-}
-
-impl Drop for Handle {
-    fn drop(&mut self) {
-        self.leave(|mailbox| mailbox.is_abandoned = true);
-    }
-}
-
 /// The I/O threads of a node.
 pub struct IoThreads {
     shared: Arc<Shared>,
-    handles: Vec<Handle>,
     exchange: Arc<Exchange>,
+    /// The size of unread replies at which the requests of a connection have to wait.
+    output_pause_bytes: usize,
     /// The inputs for the next turn.
     waiting: Vec<Input>,
-    /// The connections that have one of these inputs. Their reads must not overtake it.
+    /// The connections whose further requests wait for that turn.
     waiting_connections: HashSet<u64, FixedState>,
     /// The next time at which the view of the I/O threads has to be renewed.
     pub view_due_at: Instant,
 }
 
+impl Drop for IoThreads {
+    fn drop(&mut self) {
+        self.exchange.abandon();
+    }
+}
+
 impl IoThreads {
     /// Starts a thread for each front end. They ring the bell when they have inputs.
     pub fn start(frontends: Vec<Frontend>, bell: Bell) -> io::Result<Self> {
-        let shared = Arc::clone(frontends[0].shared());
-        let exchange = Arc::new(Exchange { bell, ..Exchange::default() });
-
-        let mut handles = Vec::new();
-        for (number, frontend) in (1..).zip(frontends) {
-            let handle = Handle { mailbox: Arc::default(), wake: frontend.sockets().wake() };
-            let thread = IoThread {
-                frontend,
-                inputs: Vec::new(),
-                mailbox: Arc::clone(&handle.mailbox),
-                exchange: Arc::clone(&exchange),
-            };
+        let (io_threads, threads) = Self::new(frontends, bell);
+        for (number, thread) in (1..).zip(threads) {
             thread::Builder::new().name(format!("io-{number}")).spawn(|| thread.run())?;
-            handles.push(handle);
         }
+        Ok(io_threads)
+    }
 
-        Ok(Self {
-            shared,
-            handles,
-            exchange,
+    /// Connects the front ends to the ordering thread, without starting their threads.
+    pub(super) fn new<S: Sockets>(
+        frontends: Vec<Frontend<S>>,
+        bell: Bell,
+    ) -> (Self, Vec<IoThread<S>>) {
+        let wakes = frontends.iter().map(|frontend| frontend.sockets().wake()).collect();
+        let exchange = Arc::new(Exchange::new(wakes, bell));
+        let io_threads = Self {
+            shared: Arc::clone(frontends[0].shared()),
+            exchange: Arc::clone(&exchange),
+            output_pause_bytes: frontends[0].limits().output_pause_bytes,
             waiting: Vec::new(),
             waiting_connections: HashSet::default(),
             view_due_at: Instant::now(),
-        })
+        };
+
+        let connect =
+            |(position, frontend)| IoThread::new(frontend, position, Arc::clone(&exchange));
+        (io_threads, frontends.into_iter().enumerate().map(connect).collect())
     }
 
     /// Whether an I/O thread has left inputs that aren't taken yet.
     pub fn has_news(&self) -> bool {
-        self.exchange.has_news.load(Ordering::SeqCst)
+        self.exchange.has_news()
     }
 
     /// Takes the inputs of all threads, and serves the reads that need no turn. This does nothing
     /// while earlier inputs wait, so that a turn gets at most two budgets of work.
     pub fn poll(&mut self, router: &mut Router) -> io::Result<()> {
-        if self.needs_turn() {
-            return Ok(());
-        }
-        let has_news = self.exchange.has_news.swap(false, Ordering::SeqCst);
-        if !has_news {
+        if self.needs_turn() || !self.has_news() {
             return Ok(());
         }
 
+        let Inputs { urgent, by_thread } = self.exchange.take_inputs()?;
+        for input in urgent {
+            if let Input::Request { ticket, .. } = &input {
+                self.waiting_connections.insert(ticket.connection);
+            }
+            self.waiting.push(input);
+        }
+
+        // All these requests have arrived by now, so they can share a permit.
+        let mut permit = ReadPermit::NotChecked;
         let mut room_bytes = READ_REPLY_BYTES_PER_TURN;
-        for at in 0..self.handles.len() {
-            let mut mailbox = self.handles[at].mailbox.lock();
-            let mut inputs = mem::take(&mut mailbox.inputs);
-            let lacks_budget = mem::take(&mut mailbox.lacks_budget);
-            drop(mailbox);
-
-            let replies = self.serve_reads(&mut inputs, &mut room_bytes, router);
-            if !replies.is_empty() || lacks_budget {
-                self.handles[at].leave(|mailbox| {
-                    mailbox.outputs.push(Output::Replies(replies));
-                    mem::swap(&mut mailbox.served, &mut inputs);
-                });
+        let mut all_mail = self.empty_mail();
+        for (mail, mut inputs) in all_mail.iter_mut().zip(by_thread) {
+            let replies = self.serve_reads(&mut inputs, &mut permit, &mut room_bytes, router);
+            if !replies.is_empty() {
+                *mail = Mail { outputs: vec![Output::Replies(replies)], served: inputs };
             }
         }
 
-        self.exchange.failure.lock().take().map_or(Ok(()), Err)
+        // A client that has its reply finds its read among the hits and misses.
+        if room_bytes < READ_REPLY_BYTES_PER_TURN {
+            self.exchange.view.renew_counts(router);
+        }
+        self.exchange.leave_mail(all_mail);
+        Ok(())
     }
 
     /// Serves reads until their replies have used up `room_bytes`, and returns the replies. The
@@ -175,12 +120,12 @@ impl IoThreads {
     fn serve_reads(
         &mut self,
         inputs: &mut Vec<Input>,
+        permit: &mut ReadPermit,
         room_bytes: &mut usize,
         router: &mut Router,
     ) -> Vec<(Ticket, Reply)> {
-        // All these requests have arrived by now, so they can share a permit.
-        let mut permit = ReadPermit::NotChecked;
         let mut replies = Vec::new();
+        let mut large_replies = HashMap::default();
         for chunk in inputs.chunks(expected::MOST) {
             if !matches!(permit, ReadPermit::Denied) {
                 router.group().fsm().prefetch(&Expected::new(chunk.iter().filter_map(key_of_read)));
@@ -190,10 +135,11 @@ impl IoThreads {
                 let id = ticket.connection;
                 if *room_bytes > 0
                     && !self.waiting_connections.contains(&id)
-                    && let Some(reply) =
-                        router.try_serve_read(&mut permit, id, request, claim, os::now)
+                    && let Some(reply) = router.try_serve_read(permit, id, request, claim, os::now)
                 {
-                    *room_bytes = room_bytes.saturating_sub(reply.size_bytes());
+                    let reply_bytes = reply.size_bytes().max(1);
+                    *room_bytes = room_bytes.saturating_sub(reply_bytes);
+                    self.count_reply(id, reply_bytes, &mut large_replies);
                     replies.push((*ticket, reply));
                 } else {
                     // Later reads of the connection must not overtake this request.
@@ -212,6 +158,27 @@ impl IoThreads {
         replies
     }
 
+    /// Lets reads skip the turn only up to the limit on unread replies, as a single front end does. The
+    /// turn then applies its backpressure. `large_replies` has the bytes for each connection.
+    #[inline]
+    fn count_reply(
+        &mut self,
+        connection: u64,
+        reply_bytes: usize,
+        large_replies: &mut HashMap<u64, usize, FixedState>,
+    ) {
+        // The front end has reserved this much for each read that it has decoded.
+        if reply_bytes <= MIN_VALUE_BYTES {
+            return;
+        }
+
+        let unread_bytes = large_replies.entry(connection).or_default();
+        *unread_bytes += reply_bytes;
+        if *unread_bytes >= self.output_pause_bytes {
+            self.waiting_connections.insert(connection);
+        }
+    }
+
     /// Whether inputs wait for a turn.
     pub fn needs_turn(&self) -> bool {
         !self.waiting.is_empty()
@@ -226,70 +193,63 @@ impl IoThreads {
     /// Gives the outputs of a turn to the threads that they concern, and renews the threads' view
     /// of the node. The first call also lets them begin to serve.
     pub fn deliver(&mut self, outputs: impl Iterator<Item = Output>, router: &Router) {
-        let mut users = None;
-        let mut closes = false;
         let mut has_status = false;
-        let mut lists: Vec<Vec<Output>> = self.handles.iter().map(|_| Vec::new()).collect();
+        let mut all_mail = self.empty_mail();
         for output in outputs {
-            match output {
-                Output::Replies(replies) => {
-                    has_status |=
-                        replies.iter().any(|(_, reply)| matches!(reply, Reply::Status(_)));
-                    for (list, share) in lists.iter_mut().zip(self.divide(replies)) {
-                        if !share.is_empty() {
-                            list.push(Output::Replies(share));
-                        }
-                    }
-                }
-                Output::Push(push) => {
-                    for (position, list) in lists.iter_mut().enumerate() {
-                        if push.to.iter().any(|&id| self.shared.front_end_of(id) == position) {
-                            list.push(Output::Push(push.clone()));
-                        }
-                    }
-                }
-                Output::Kill(id) => lists[self.shared.front_end_of(id)].push(output),
-                Output::Paused(ticket) => {
-                    lists[self.shared.front_end_of(ticket.connection)].push(output);
-                }
-                Output::Users(new) => users = Some(new),
-                Output::Promoted => {
-                    for list in &mut lists {
-                        list.push(Output::Promoted);
-                    }
-                }
-                Output::Close => closes = true,
+            if let Output::Replies(replies) = &output {
+                has_status |= replies.iter().any(|(_, reply)| matches!(reply, Reply::Status(_)));
             }
+            self.address(output, &mut all_mail);
         }
 
-        // The view and the users come before any reply, so that every round that begins after a
-        // reply has them.
-        self.view_due_at = self.exchange.view.lock().renew(router, has_status);
-        if users.is_some() || closes {
-            for handle in &self.handles {
-                handle.leave(|mailbox| {
-                    if let Some(users) = &users {
-                        mailbox.outputs.push(Output::Users(Arc::clone(users)));
-                    }
-                    if closes {
-                        mailbox.outputs.push(Output::Close);
-                    }
-                });
-            }
-        }
+        // The view comes first, so that a client that has its reply can't see an older state.
+        self.view_due_at = self.exchange.view.renew(router, has_status);
+        self.exchange.leave_mail(all_mail);
 
-        for (handle, list) in self.handles.iter().zip(lists) {
-            if !list.is_empty() {
-                handle.leave(|mailbox| mailbox.outputs.extend(list));
-            }
-        }
         // The threads wait for the first turn, because they can't check logins without its users.
         self.exchange.has_begun.get_or_init(|| ());
     }
 
+    fn empty_mail(&self) -> Vec<Mail> {
+        (0..self.exchange.thread_count()).map(|_| Mail::default()).collect()
+    }
+
+    /// Adds an output to the mail of each thread that it concerns.
+    fn address(&self, output: Output, all_mail: &mut [Mail]) {
+        let mut add_to_all = |make: &dyn Fn() -> Output| {
+            for mail in &mut *all_mail {
+                mail.outputs.push(make());
+            }
+        };
+
+        match output {
+            Output::Users(users) => add_to_all(&|| Output::Users(Arc::clone(&users))),
+            Output::Promoted => add_to_all(&|| Output::Promoted),
+            Output::Close => add_to_all(&|| Output::Close),
+            Output::Kill(connection) | Output::Paused(Ticket { connection, .. }) => {
+                all_mail[self.shared.front_end_of(connection)].outputs.push(output);
+            }
+            Output::Push(push) => {
+                for (position, mail) in all_mail.iter_mut().enumerate() {
+                    if push.to.iter().any(|&id| self.shared.front_end_of(id) == position) {
+                        mail.outputs.push(Output::Push(push.clone()));
+                    }
+                }
+            }
+            Output::Replies(replies) => {
+                for (mail, share) in all_mail.iter_mut().zip(self.divide(replies)) {
+                    if !share.is_empty() {
+                        mail.outputs.push(Output::Replies(share));
+                    }
+                }
+            }
+        }
+    }
+
     /// Sorts replies by the threads of their connections.
     fn divide(&self, replies: Vec<(Ticket, Reply)>) -> Vec<Vec<(Ticket, Reply)>> {
-        let mut shares: Vec<Vec<_>> = self.handles.iter().map(|_| Vec::new()).collect();
+        let mut shares: Vec<Vec<_>> =
+            (0..self.exchange.thread_count()).map(|_| Vec::new()).collect();
         for (ticket, reply) in replies {
             let is_catch_up = ticket.connection == Ticket::CATCH_UP;
             let connection = if is_catch_up { ticket.number } else { ticket.connection };
@@ -305,85 +265,11 @@ fn key_of_read(input: &Input) -> Option<(u8, &[u8])> {
     reads_of(request)?.commands.first()?.expected_key()
 }
 
-struct IoThread {
-    frontend: Frontend,
-    /// Inputs on their way from the front end to the mailbox.
-    inputs: Vec<Input>,
-    mailbox: Arc<Mutex<Mailbox>>,
-    exchange: Arc<Exchange>,
-}
-
-/// Reports that the thread has exited. Without this, its clients would wait for ever after a panic.
-impl Drop for IoThread {
-    fn drop(&mut self) {
-        self.exchange.failure.lock().get_or_insert(io::Error::other("an I/O thread has exited"));
-        self.exchange.announce();
-    }
-}
-
-impl IoThread {
-    fn run(mut self) {
-        let failure = self.run_rounds().err();
-        *self.exchange.failure.lock() = failure;
-    }
-
-    fn run_rounds(&mut self) -> io::Result<()> {
-        self.exchange.has_begun.wait();
-        let mut view = View::default();
-        let mut outputs = Vec::new();
-        loop {
-            let timeout = self.hand_over();
-            self.frontend.wait(timeout, &view)?;
-
-            let mut mailbox = self.mailbox.lock();
-            if mailbox.is_abandoned {
-                return Ok(());
-            }
-            mailbox.sleeps = false;
-            mem::swap(&mut outputs, &mut mailbox.outputs);
-            let served = mem::take(&mut mailbox.served);
-            // The served reads are freed outside of the lock.
-            drop(mailbox);
-            drop(served);
-
-            view.clone_from(&self.exchange.view.lock());
-            self.frontend.deliver(outputs.drain(..), &mut view);
-        }
-    }
-
-    /// Leaves the inputs for the ordering thread. Returns how long this thread can sleep.
-    fn hand_over(&mut self) -> Duration {
-        // The mailbox is never locked during a call of the front end, which may wait for a visitor.
-        let were_taken = self.mailbox.lock().inputs.is_empty();
-        if were_taken {
-            self.frontend.renew_budget();
-        }
-        self.frontend.take_inputs(&mut self.inputs);
-        let has_budget = self.frontend.has_budget();
-        let needs_round = self.frontend.needs_round();
-        let has_inputs = !self.inputs.is_empty();
-
-        let mut mailbox = self.mailbox.lock();
-        mailbox.inputs.append(&mut self.inputs);
-        mailbox.lacks_budget = !has_budget;
-        let can_renew = !has_budget && mailbox.inputs.is_empty();
-        let sleeps =
-            !needs_round && !can_renew && mailbox.outputs.is_empty() && !mailbox.is_abandoned;
-        mailbox.sleeps = sleeps;
-        drop(mailbox);
-
-        if has_inputs {
-            self.exchange.announce();
-        }
-        let until = |at: Instant| at.saturating_duration_since(Instant::now()).min(LONGEST_SLEEP);
-        if sleeps { self.frontend.wake_at().map_or(LONGEST_SLEEP, until) } else { Duration::ZERO }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::{Read, Write};
     use std::net::TcpStream;
+    use std::time::Duration;
 
     use super::*;
     use crate::frontend::{ClientLimits, TcpSockets};

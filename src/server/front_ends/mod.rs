@@ -3,9 +3,13 @@
 //! This folder owns the ports for clients and the I/O threads. Only `node_view` lets a front end
 //! read from the router, and only on the thread of the event loop.
 
+mod exchange;
+mod io_thread;
 mod io_threads;
 mod node_view;
 pub mod ports;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::time::{Duration, Instant};

@@ -1,7 +1,11 @@
 //! Gives a front end its view of the router and of the system.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU8;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::acl::Claim;
 use crate::format::Format;
@@ -16,9 +20,6 @@ use crate::types::hidden::sources::ScriptSources;
 
 /// The greatest age of a [`View`], unless the event loop is held up.
 const VIEW_AGE: Duration = Duration::from_millis(50);
-
-/// If a view is this old, the event loop hangs, and clients should use another node.
-const OUTDATED_AFTER: Duration = Duration::from_secs(2);
 
 /// A front end on the thread of the router can read the data between two turns.
 impl Host for Router {
@@ -77,81 +78,81 @@ impl Host for Router {
     }
 }
 
-/// The state of the router after its last turn, for front ends on other threads.
-#[derive(Clone, Default)]
+/// The state of the router, for front ends on other threads.
 pub struct View {
-    counts: Counts,
-    memory: MemoryLimit,
-    availability: Availability,
-    directory: Arc<Directory>,
-    script_sources: Arc<ScriptSources>,
-    health: Arc<Health>,
+    state: Mutex<State>,
+    /// A part of the counts that every request needs, and so has to be read without a lock.
+    usable_format: AtomicU8,
+}
+
+/// The contents of a [`View`].
+#[derive(Default)]
+pub struct State {
+    pub counts: Counts,
+    pub memory: MemoryLimit,
+    pub availability: Availability,
+    pub directory: Arc<Directory>,
+    pub script_sources: Arc<ScriptSources>,
+    pub health: Health,
     /// The time at which `health` was found out. `None` before the first turn.
     checked_at: Option<Instant>,
 }
 
+impl Default for View {
+    fn default() -> Self {
+        let state = State { availability: Availability::Loading, ..State::default() };
+        let usable_format = AtomicU8::new(state.counts.usable_format.0);
+        Self { state: Mutex::new(state), usable_format }
+    }
+}
+
 impl View {
+    pub fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    pub fn usable_format(&self) -> Format {
+        Format(self.usable_format.load(SeqCst))
+    }
+
+    /// About the time of the last turn. `None` before the first.
+    pub fn checked_at(&self) -> Option<Instant> {
+        self.state().checked_at
+    }
+
     /// Takes over the state after a turn, and returns the time by which this has to be repeated.
     /// Finding out the health takes longer, so most turns skip it, unless they report a status.
-    pub fn renew(&mut self, router: &Router, has_status: bool) -> Instant {
+    pub fn renew(&self, router: &Router, has_status: bool) -> Instant {
         let now = Instant::now();
         let availability = Host::availability(router);
-        let is_recent = self.checked_at.is_some_and(|at| now < at + VIEW_AGE / 2);
-        if has_status || !is_recent || availability != self.availability {
-            self.health = Arc::new(Host::health(router));
-            self.checked_at = Some(now);
+        let mut state = self.state();
+        let is_recent = state.checked_at.is_some_and(|at| now < at + VIEW_AGE / 2);
+        if has_status || !is_recent || availability != state.availability {
+            state.health = Host::health(router);
+            state.checked_at = Some(now);
         }
 
-        self.counts = router.counts();
-        self.memory = router.memory_limit();
-        self.availability = availability;
-        self.directory = router.directory();
-        self.script_sources = Host::script_sources(router);
-        self.checked_at.unwrap_or(now) + VIEW_AGE
+        state.counts = router.counts();
+        state.memory = router.memory_limit();
+        state.availability = availability;
+        state.directory = router.directory();
+        state.script_sources = Host::script_sources(router);
+
+        // A store would evict the value from the caches of all I/O threads.
+        if self.usable_format() != state.counts.usable_format {
+            self.usable_format.store(state.counts.usable_format.0, SeqCst);
+        }
+        state.checked_at.unwrap_or(now) + VIEW_AGE
+    }
+
+    /// Takes over the counts, which reads change without a turn.
+    pub fn renew_counts(&self, router: &Router) {
+        let counts = router.counts();
+        self.state().counts = counts;
     }
 }
 
-impl Host for View {
-    fn seed(&self) -> u64 {
-        os::random_u128() as u64
-    }
-
-    fn usage(&self) -> ProcessUsage {
-        usage()
-    }
-
-    fn counts(&self) -> Counts {
-        self.counts
-    }
-
-    fn memory_limit(&self) -> MemoryLimit {
-        self.memory
-    }
-
-    fn availability(&self) -> Availability {
-        match self.checked_at {
-            None => Availability::Loading,
-            Some(at) if at.elapsed() >= OUTDATED_AFTER && self.availability.error().is_none() => {
-                Availability::NoLeader
-            }
-            Some(_) => self.availability,
-        }
-    }
-
-    fn health(&self) -> Health {
-        Health::clone(&self.health)
-    }
-
-    fn directory(&self) -> Arc<Directory> {
-        Arc::clone(&self.directory)
-    }
-
-    fn script_sources(&self) -> Arc<ScriptSources> {
-        Arc::clone(&self.script_sources)
-    }
-}
-
-fn usage() -> ProcessUsage {
+pub fn usage() -> ProcessUsage {
     let (user_time, system_time) = os::processor_times();
     ProcessUsage {
         resident_bytes: os::resident_bytes().unwrap_or(0),
@@ -159,18 +160,5 @@ fn usage() -> ProcessUsage {
         user_time,
         system_time,
         dropped_log_lines: logging::dropped_lines(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn io_threads_send_clients_away_before_the_first_turn_and_if_the_event_loop_hangs() {
-        let of_age = |age| View { checked_at: Some(Instant::now() - age), ..View::default() };
-        assert_eq!(View::default().availability(), Availability::Loading);
-        assert_eq!(of_age(Duration::ZERO).availability(), Availability::Serving);
-        assert_eq!(of_age(OUTDATED_AFTER).availability(), Availability::NoLeader);
     }
 }
