@@ -145,13 +145,17 @@ impl Common {
         true
     }
 
-    /// Makes the next round close the connection of a client. It takes no element meanwhile.
+    /// Makes the next round close the connection of a client.
     pub fn kill(&mut self, id: u64) {
-        self.unblock(id, Unblock::Close);
-        if let Some(client) = self.clients.get_mut(&id) {
-            client.is_killed = true;
-            self.woken.push(id);
-        }
+        let Some(client) = self.clients.get_mut(&id).filter(|client| !client.is_killed) else {
+            return;
+        };
+        client.is_killed = true;
+        self.woken.push(id);
+
+        // A blocking command takes no element meanwhile. Even without one, this input makes a visitor
+        // hand over the client's last requests, so that no later one of another client passes them.
+        self.inputs.push(Input::Unblock(id, Unblock::Close));
     }
 
     /// The counts for INFO.

@@ -453,7 +453,7 @@ impl Connection {
         client.last_active_at = now;
         // An earlier catch-up doesn't cover the requests that have just arrived.
         client.gate.is_caught_up = None;
-        self.awaits_notices = self.pipeline.codec.is_some() && cx.host.has_notices();
+        self.awaits_notices = cx.host.has_notices();
 
         if count == 0 {
             self.is_input_over = true;

@@ -44,6 +44,8 @@ pub struct Inputs {
 #[derive(Default)]
 struct Mailbox {
     inputs: Vec<Input>,
+    /// Whether the thread has left inputs that aren't taken yet, here or among the urgent ones.
+    has_inputs: bool,
     mail: Mail,
     /// Whether the thread has to be woken to notice its mail.
     sleeps: bool,
@@ -59,12 +61,6 @@ struct Mailboxes {
     urgent: Vec<Input>,
     /// Whether the event loop has ended.
     is_abandoned: bool,
-}
-
-impl Mailboxes {
-    fn are_inputs_taken(&self, position: usize) -> bool {
-        self.by_thread[position].inputs.is_empty() && self.urgent.is_empty()
-    }
 }
 
 /// The part of a mailbox that needs no lock.
@@ -128,6 +124,7 @@ impl Exchange {
         let mut mailboxes = self.mailboxes.lock();
         for mailbox in &mut mailboxes.by_thread {
             by_thread.push(std::mem::take(&mut mailbox.inputs));
+            mailbox.has_inputs = false;
             mailbox.has_new_budget |= std::mem::take(&mut mailbox.lacks_budget);
         }
         Ok(Inputs { urgent: std::mem::take(&mut mailboxes.urgent), by_thread })
@@ -175,7 +172,7 @@ impl Exchange {
 impl Exchange {
     /// Whether the ordering thread has taken all that the thread has handed over.
     pub fn are_inputs_taken(&self, position: usize) -> bool {
-        self.mailboxes.lock().are_inputs_taken(position)
+        !self.mailboxes.lock().by_thread[position].has_inputs
     }
 
     /// Leaves the inputs of a thread. Returns whether it may sleep, if it `is_idle` otherwise.
@@ -189,9 +186,11 @@ impl Exchange {
         let has_inputs = !inputs.is_empty();
 
         let mut mailboxes = self.mailboxes.lock();
-        mailboxes.by_thread[position].inputs.append(inputs);
-        let can_renew_budget = !has_budget && mailboxes.are_inputs_taken(position);
         let mailbox = &mut mailboxes.by_thread[position];
+        mailbox.inputs.append(inputs);
+        mailbox.has_inputs |= has_inputs;
+
+        let can_renew_budget = !has_budget && !mailbox.has_inputs;
         let sleeps = is_idle && !can_renew_budget && mailbox.mail.outputs.is_empty();
         mailbox.lacks_budget = !has_budget;
         mailbox.sleeps = sleeps;
@@ -209,6 +208,7 @@ impl Exchange {
         let Mailboxes { by_thread, urgent, .. } = &mut *mailboxes;
         urgent.append(&mut by_thread[position].inputs);
         urgent.append(inputs);
+        by_thread[position].has_inputs = true;
         drop(mailboxes);
 
         self.announce();

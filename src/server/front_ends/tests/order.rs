@@ -100,6 +100,22 @@ fn no_job_is_popped_for_a_worker_after_client_kill_has_replied() {
 }
 
 #[test]
+fn a_plain_pop_takes_no_job_that_is_pushed_after_client_kill_has_replied() {
+    for_all_seeds(|node| {
+        let [mut worker, mut admin, mut producer] = [(); _].map(|()| node.connect());
+        let id = node.ask(&mut worker, "CLIENT ID");
+        admin.send(&format!("CLIENT KILL ID {}", id.trim_start_matches(':')));
+        node.run_briefly();
+        worker.send("LPOP jobs");
+
+        assert_eq!(node.read_until(&mut admin, "\r\n"), ":1\r\n");
+        assert_eq!(node.ask(&mut producer, "RPUSH jobs job"), ":1");
+        node.settle();
+        assert_eq!(node.ask(&mut producer, "LLEN jobs"), ":1");
+    });
+}
+
+#[test]
 fn no_job_is_popped_for_a_worker_after_client_unblock_has_replied() {
     for_all_seeds(|node| {
         let mut worker = assert_job_stays_after(node, "CLIENT UNBLOCK");
