@@ -33,9 +33,7 @@ pub(super) fn install(
 
     stack::install(lua, &tick)?;
     strings::install(lua, &context)?;
-    if wide_integers::ARE_NEEDED {
-        wide_integers::install(lua, &context)?;
-    }
+    wide_integers::install(lua, &context)?;
 
     let settings = Rc::new(Cell::new(json::DEFAULTS));
     let globals = lua.globals();

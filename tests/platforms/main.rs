@@ -82,6 +82,9 @@ fn scripts_have_the_same_numbers_and_errors_everywhere() {
     let mut client = RespClient::to(&cluster.nodes[0].address);
     for (expression, expected) in [
         ("string.format('%d %x', 2^40, 2^40)", "1099511627776 10000000000"),
+        // C leaves it to the processor how a number out of range becomes an integer.
+        ("string.format('%x %u', bit.bnot(0), -2)", "ffffffffffffffff 18446744073709551614"),
+        ("string.format('%d %d', 2^63, 0/0)", "-9223372036854775808 -9223372036854775808"),
         ("tonumber('10000000000', 16) .. ' ' .. 0x10000000000", "1099511627776 1099511627776"),
         ("1e100 .. ' ' .. 1e-5 .. ' ' .. 1/0 .. ' ' .. 0.1", "1e+100 1e-05 inf 0.1"),
         ("cjson.encode(cjson.decode('[1e20,1700000000000]'))", "[1e+20,1700000000000]"),

@@ -1,18 +1,22 @@
-//! Gives `string.format` and `tonumber` integers of 64 bits where C's `long` has only 32.
+//! Gives `string.format` and `tonumber` the integers that they have on Linux on x86-64.
 //!
-//! Lua converts through `long`, so on Windows `string.format('%d', 2^40)` would be wrong. A flag for
+//! Lua converts through C's `long`, so on Windows `string.format('%d', 2^40)` would be wrong. C leaves
+//! a number out of range to the CPU, so on arm64 `string.format('%x', -1)` would be 0. A flag for
 //! the C compiler can't be set for every way to install this crate. So the integers are converted
 //! here, as Linux on x86-64 does it, and Lua's own functions do the rest and raise the errors.
 
 use std::rc::Rc;
 
-use mlua::{Lua, Table, Value};
+use mlua::{Function, Lua, Table, Value};
 
 use super::call::{Call, Context, Result};
 use super::stack::with_rewritten_arguments;
 
-/// Whether this system needs the functions of this file.
-pub const ARE_NEEDED: bool = size_of::<std::ffi::c_long>() < size_of::<i64>();
+/// Whether C's `long` has only 32 bits.
+const HAS_NARROW_LONG: bool = size_of::<std::ffi::c_long>() < size_of::<i64>();
+
+/// Whether Lua's own `string.format` converts some numbers differently on this platform.
+const FORMATS_DIFFERENTLY: bool = HAS_NARROW_LONG || !cfg!(target_arch = "x86_64");
 
 /// The flags of a conversion. Lua allows as many in a row as there are different ones.
 const FLAGS: &[u8] = b"-+ #0";
@@ -20,14 +24,31 @@ const FLAGS: &[u8] = b"-+ #0";
 /// The lowest number that doesn't fit into an `i64`.
 const SIGNED_END: f64 = (1_u64 << 63) as f64;
 
+/// Wraps only the functions that differ on this platform, because a wrapper makes each call slower.
 pub fn install(lua: &Lua, context: &Rc<Context>) -> mlua::Result<()> {
-    let wrap = |library: &Table, name: &str, rewrite: fn(&mut Call) -> Result| {
-        let inner = library.raw_get(name)?;
-        let rewrite = context.function(lua, rewrite)?;
-        library.raw_set(name, with_rewritten_arguments(lua, &inner, &rewrite)?)
-    };
-    wrap(&lua.globals().raw_get("string")?, "format", format_integers)?;
-    wrap(&lua.globals(), "tonumber", parse_integer)
+    if FORMATS_DIFFERENTLY {
+        wrap_format(lua, context)?;
+    }
+    if HAS_NARROW_LONG {
+        wrap_tonumber(lua, context)?;
+    }
+    Ok(())
+}
+
+fn wrap_format(lua: &Lua, context: &Rc<Context>) -> mlua::Result<()> {
+    let rewrite = context.function(lua, format_integers)?;
+    wrap(lua, &lua.globals().raw_get("string")?, "format", &rewrite)
+}
+
+fn wrap_tonumber(lua: &Lua, context: &Rc<Context>) -> mlua::Result<()> {
+    let rewrite = context.function(lua, parse_integer)?;
+    wrap(lua, &lua.globals(), "tonumber", &rewrite)
+}
+
+/// Makes a function of a library pass its arguments through `rewrite` first.
+fn wrap(lua: &Lua, library: &Table, name: &str, rewrite: &Function) -> mlua::Result<()> {
+    let inner = library.raw_get(name)?;
+    library.raw_set(name, with_rewritten_arguments(lua, &inner, rewrite)?)
 }
 
 /// One conversion in a format, such as `%-8.3x`.
@@ -189,7 +210,9 @@ mod tests {
     fn widened() -> Lua {
         let lua = Lua::new();
         let halt = Box::new(|reason: &str| mlua::Error::runtime(reason));
-        install(&lua, &Context::new(&lua, Rc::new(|| Ok(())), halt).unwrap()).unwrap();
+        let context = Context::new(&lua, Rc::new(|| Ok(())), halt).unwrap();
+        wrap_format(&lua, &context).unwrap();
+        wrap_tonumber(&lua, &context).unwrap();
         lua
     }
 
@@ -223,10 +246,10 @@ mod tests {
         let mut texts = vec!["'11'", "11", "' +11 '", "'1 1'", "''", "'0x'", "'0x1f'", "'z'", "{}"];
         let mut all_flags = vec!["", "-", "0", "-0", "------"];
         // MinGW's own `printf` differs in these flags, for example by a sign before `%+u`.
-        if !ARE_NEEDED {
+        if !HAS_NARROW_LONG {
             all_flags.extend(["+", " ", "#", "+ #0"]);
         }
-        if !ARE_NEEDED && std::env::consts::ARCH == "x86_64" {
+        if !FORMATS_DIFFERENTLY {
             numbers.extend(["-1", "2^40", "-2^53", "2^63", "2^64", "-2^70", "1/0", "0/0"]);
             texts.extend(["'-11'", "('1'):rep(15)", "('1'):rep(70)", "'-' .. ('1'):rep(70)"]);
         }
