@@ -250,9 +250,9 @@ hosts: upgrades-build dist ## run the package, the image and the chart in virtua
 	RELEASE_COMMIT=$(RELEASE_COMMIT) RELEASED='$(RELEASED)' \
 		tests/packages/hosts/run.sh $(or $(ONLY),systemd docker kubernetes)
 
-platforms: ## run clippy for macOS, and test a build for Windows under Wine
-## ONLY=macos or windows selects one
-	tools/platforms/run.sh $(or $(ONLY),macos windows)
+platforms: ## run clippy for macOS, and test emulated builds for Windows and arm64
+## ONLY=macos, windows or arm64 selects one
+	tools/platforms/run.sh $(or $(ONLY),macos windows arm64)
 
 ##@ To measure it
 

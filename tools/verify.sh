@@ -22,7 +22,7 @@ steps=(
     'fuzz       fuzzes each parser under AddressSanitizer'
     'seeds      simulates clusters with fresh seeds'
     'mutants    breaks each rule, and checks that a test notices'
-    'platforms  runs clippy for macOS, and tests a build for Windows'
+    'platforms  runs clippy for macOS, and tests builds for Windows and arm64'
     'packages   builds the packages, and installs them'
     'soak       runs the soak on the packaged build'
     'bench      runs a short benchmark of the packaged build'

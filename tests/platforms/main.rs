@@ -1,16 +1,21 @@
-//! Tests with real processes of all that depends on the operating system. They need no shell, so
-//! they also run on Windows.
+//! Tests with real processes of all that depends on the operating system or on the processor. They
+//! need no shell, so they also run on Windows.
 //!
 //! `make platforms` runs them on Linux, with `TESTED_PROGRAMS` set to binaries for Windows under
-//! Wine.
+//! Wine, or for arm64 under qemu.
 
 #![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
+mod same_state;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/mod.rs"]
 mod support;
+#[expect(dead_code, reason = "other suites use the rest")]
+#[path = "../support/templates.rs"]
+mod templates;
 
 use std::fs;
+use std::path::Path;
 
 use raftcache::client::Client;
 use raftcache::request::Consistency::Linearizable;
@@ -38,7 +43,7 @@ fn two_processes_share_neither_a_directory_nor_a_port() {
 
 /// Sends what Ctrl-C in the node's terminal would.
 fn interrupt(node: &Node) {
-    if std::env::var_os("TESTED_PROGRAMS").is_none() {
+    if std::env::var_os("UNDER_WINE").is_none() {
         return node.signal_to_end();
     }
     // Wine turns SIGINT into Ctrl-C. A console sends that to the node and to its parent, which are
@@ -145,31 +150,47 @@ fn a_backup_replaces_the_last_one_and_is_restored() {
     assert_eq!(cluster.user().get("key").unwrap().unwrap(), "new");
 }
 
-#[test]
-#[ignore = "it needs the binaries of a second system; `make platforms` runs it"]
-fn two_systems_form_one_cluster_and_open_each_others_directories() {
+/// Starts three nodes. The second runs the binary of this machine, and the others the tested one.
+fn mixed_cluster(flags: &[&str]) -> Cluster {
     let binaries = [tested("cached"), CACHED.into()];
     assert_ne!(binaries[0], binaries[1], "set TESTED_PROGRAMS");
-    let mut cluster = Cluster::one(&SMALL_FILES);
+    let mut cluster = Cluster::one(flags);
     for number in 1..3 {
         cluster.add_joining();
         cluster.nodes[number].program = binaries[number % 2].clone();
         cluster.nodes[number].start();
         cluster.wait_voter(number);
     }
+    cluster
+}
+
+/// Transfers the leadership to a node, and waits until all nodes follow it.
+fn make_leader(cluster: &Cluster, number: usize) {
+    let name = &cluster.nodes[number].name;
+    eventually("the node leads", || {
+        let transfer = async |client: &mut _| Client::transfer(client, Some(name.clone())).await;
+        let result = cluster.user().ask(transfer);
+        if cluster.wait_leader() == number { Ok(()) } else { Err(format!("{result:?}")) }
+    });
+}
+
+/// Kills a node of a mixed cluster, and starts the other platform's binary on its data directory.
+fn swap_platform(node: &mut Node) {
+    let is_native = node.program == Path::new(CACHED);
+    node.program = if is_native { tested("cached") } else { CACHED.into() };
+    node.restart();
+}
+
+#[test]
+#[ignore = "it needs the binaries of a second platform; `make platforms` runs it"]
+fn two_systems_form_one_cluster_and_open_each_others_directories() {
+    let mut cluster = mixed_cluster(&SMALL_FILES);
     let load = Load::start(&cluster, "key", 2);
     // Each node leads once, and then goes on under the other system.
     for number in 0..3 {
-        let name = cluster.nodes[number].name.clone();
-        eventually("the node leads", || {
-            let transfer =
-                async |client: &mut _| Client::transfer(client, Some(name.clone())).await;
-            let result = cluster.user().ask(transfer);
-            if cluster.wait_leader() == number { Ok(()) } else { Err(format!("{result:?}")) }
-        });
+        make_leader(&cluster, number);
         cluster.outrun_absent_nodes();
-        cluster.nodes[number].program = binaries[(number + 1) % 2].clone();
-        cluster.nodes[number].restart();
+        swap_platform(&mut cluster.nodes[number]);
         cluster.wait_caught_up();
         assert_eq!(cluster.nodes[number].count_set_aside(), 0, "the node has kept its data");
     }

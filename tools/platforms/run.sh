@@ -3,6 +3,7 @@
 #
 #   macos     runs clippy for macOS. Nothing is linked or run.
 #   windows   runs clippy for Windows, builds for it, and tests the result under Wine.
+#   arm64     builds for Linux on arm64, and tests the result under qemu-user.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -17,6 +18,16 @@ step() { printf '\n==== %s\n' "$*"; }
 lint() {
     cargo clippy --locked --all-targets --target "$1" -- -D warnings "${@:2}"
     cargo clippy --locked --test '*' --target "$1" -- -D warnings "${@:2}"
+}
+
+# test_programs FOLDER EMULATOR: runs tests on this machine, whose nodes are the scripts in a folder.
+test_programs() {
+    # CI=true lets no test be skipped.
+    export TESTED_PROGRAMS=$1 CI=true
+    step "the demo, kills and restarts, and clusters of mixed platforms under $2"
+    cargo test --locked --test smoke --test platforms -- --include-ignored --test-threads=1
+    step "the comparison with Redis under $2"
+    bash tools/test-some.sh --test compatibility differential:: -- --test-threads=1
 }
 
 check_macos() {
@@ -39,24 +50,36 @@ check_windows() {
     cargo build --locked --release --bins --target $target
     start_wine
     trap stop_wine EXIT
-    wrap_programs "$tools/../$target/release"
+    wrap_for_wine "$tools/../$target/release"
 
     step 'the unit tests under Wine'
     export CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER=wine
     cargo test --locked --target $target --lib --bin cachecli
 
-    # These tests run on Linux, and their nodes under Wine. CI=true lets none of them be skipped.
-    export TESTED_PROGRAMS=$tools/programs CI=true
-    step 'the demo, kills and restarts, and a cluster of mixed systems under Wine'
-    cargo test --locked --test smoke --test platforms -- --include-ignored --test-threads=1
-    step 'the comparison with Redis under Wine'
-    bash tools/test-some.sh --test compatibility differential:: -- --test-threads=1
+    UNDER_WINE=1 test_programs "$tools/programs" Wine
+}
+
+check_arm64() {
+    local target=aarch64-unknown-linux-gnu
+    step 'a build for arm64'
+    .ci/install arm64
+    export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
+    add_target $target build
+    # This profile is optimised and checks all assertions. Lua gets the level of the packages,
+    # because GCC fuses a multiplication and an addition only from level 2 on.
+    cargo build --locked --profile sim --config profile.sim.package.mlua-sys.opt-level=3 \
+        --bins --target $target
+    wrap_for_qemu "$tools/../$target/sim"
+
+    test_programs "$tools/programs-arm64" qemu
 }
 
 for part in "$@"; do
+    # Each part has a subshell, so that its variables and its trap don't affect the next one.
     case $part in
-        macos) check_macos ;;
-        windows) check_windows ;;
-        *) echo "$part: the parts are macos and windows." >&2; exit 2 ;;
+        macos) (check_macos) ;;
+        windows) (check_windows) ;;
+        arm64) (check_arm64) ;;
+        *) echo "$part: the parts are macos, windows and arm64." >&2; exit 2 ;;
     esac
 done

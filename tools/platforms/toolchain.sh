@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# Functions that prepare this Linux machine to build for macOS and Windows. run.sh sources this
-# file, and sets `tools` to the folder for all that is installed or built here.
+# Functions that prepare this Linux machine to build for macOS, Windows and arm64. run.sh sources
+# this file, and sets `tools` to the folder for all that is installed or built here.
 
 : "${tools:?}"
 
@@ -64,13 +64,30 @@ stop_wine() {
     wineserver --wait
 }
 
-# wrap_programs FOLDER: makes scripts that run the two programs in this folder under Wine.
-wrap_programs() {
+# wrap_for_wine FOLDER: makes scripts that run the two programs in this folder under Wine.
+wrap_for_wine() {
     local program
     mkdir -p "$tools/programs"
     for program in cached cachecli; do
         printf '#!/bin/bash\nexport WINEPREFIX=%q WINEDEBUG=-all\nexec %q %q "$@"\n' \
             "$WINEPREFIX" "$(command -v wine)" "$1/$program.exe" >"$tools/programs/$program"
         chmod +x "$tools/programs/$program"
+    done
+}
+
+# wrap_for_qemu FOLDER: makes scripts that run the two programs in this folder under qemu-user.
+wrap_for_qemu() {
+    local program script library=$tools/own_path.so
+    aarch64-linux-gnu-gcc -shared -fPIC -o "$library" tools/platforms/own_path.c
+    mkdir -p "$tools/programs-arm64"
+    for program in cached cachecli; do
+        script=$tools/programs-arm64/$program
+        # Neoverse N1 is the core of Graviton2.
+        local command=(
+            "$(command -v qemu-aarch64)" -cpu neoverse-n1 -L /usr/aarch64-linux-gnu
+            -E "LD_PRELOAD=$library" -E "WRAPPER_SCRIPT=$script" "$1/$program"
+        )
+        printf '#!/bin/bash\nexec %s"$@"\n' "$(printf '%q ' "${command[@]}")" >"$script"
+        chmod +x "$script"
     done
 }

@@ -203,7 +203,7 @@ impl Node {
     }
 
     /// Whether the running process has installed a snapshot of another node.
-    fn has_installed_snapshot(&self) -> bool {
+    pub fn has_installed_snapshot(&self) -> bool {
         let metrics = self.http_get("/metrics");
         let count = |line| str::strip_prefix(line, "raftcache_snapshots_installed_total ");
         metrics.lines().find_map(count).unwrap_or_else(|| panic!("{metrics}")) != "0"
