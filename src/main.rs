@@ -36,6 +36,11 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
 
+    if let Some(paths) = flags.paths_for_entrypoint() {
+        print!("{paths}");
+        return ExitCode::SUCCESS;
+    }
+
     // On Windows, the node runs in a child of this process, so that it can start over.
     if let Some(result) = os::supervise() {
         return result.unwrap_or_else(|error| fail(&format!("cannot start the node: {error}")));

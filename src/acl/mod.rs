@@ -18,6 +18,8 @@
 //! | `user` | one user: passwords, commands, patterns |
 //! | `users` | all users, their changes, and logins |
 //! | `claim` | the permissions that a request needs |
+//! | `disabled` | the commands that one node refuses |
+//! | `requirepass` | what the password of a node means for its cluster |
 //!
 //! The rest of this page is the manual for users.
 //!
@@ -25,13 +27,16 @@
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/reference/permissions.md"))]
 
 mod claim;
+mod disabled;
+#[cfg(feature = "server")]
+pub(crate) mod requirepass;
 #[cfg(test)]
 mod tests;
 mod user;
 mod users;
 
-#[cfg(feature = "server")]
 pub(crate) use claim::command_like;
 pub use claim::{Calls, Claim, NATIVE_COMMANDS};
+pub use disabled::DisabledCommands;
 pub use user::{Denial, User};
 pub use users::{Login, Users};

@@ -91,6 +91,8 @@ pub struct Users {
     is_provisional: bool,
     /// The password of a node that withholds its keys. It isn't replicated.
     awaited_password: Option<PasswordHash>,
+    /// Whether the cluster is about to get that password, because the operator has edited it.
+    is_edit_pending: bool,
     hash: u64,
     size_bytes: usize,
 }
@@ -111,6 +113,7 @@ impl Default for Users {
             key_epoch: 0,
             is_provisional: false,
             awaited_password: None,
+            is_edit_pending: false,
             hash: 0,
             size_bytes: 0,
         }
@@ -142,9 +145,14 @@ impl Users {
     /// Returns these users as the front ends see them on a node that serves no keys until its cluster
     /// requires this password. There, a user that accepts any password accepts only this one and its
     /// own. The hash differs from that of the replicated users.
-    pub(crate) fn withholding_keys(&self, password: PasswordHash) -> Self {
-        let hash = digest(&self.hash.to_le_bytes());
-        Self { awaited_password: Some(password), hash, ..self.clone() }
+    pub(crate) fn withholding_keys(&self, password: PasswordHash, is_edit_pending: bool) -> Self {
+        let hash = digest(&(self.hash, is_edit_pending).encoded());
+        Self { awaited_password: Some(password), is_edit_pending, hash, ..self.clone() }
+    }
+
+    /// Whether the cluster is about to get this password.
+    pub(crate) fn are_about_to_get(&self, password: PasswordHash) -> bool {
+        self.is_edit_pending && self.awaited_password == Some(password)
     }
 
     /// Whether these are the users of a node that withholds its keys.

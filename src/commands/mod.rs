@@ -73,6 +73,13 @@ pub use unknown::advice_for_command;
 use crate::request::Declaration;
 use crate::types::Facts;
 
+/// Whether this is the name of a command, in lower case, here or in Redis.
+#[cfg(feature = "server")]
+pub(crate) fn is_name_in_redis(name: &str) -> bool {
+    table::resolve(name.as_bytes(), None).is_ok()
+        || (!name.contains('|') && unknown::is_missing(name))
+}
+
 /// Returns the other facts of a declared command. Permissions such as `backup`, which aren't Redis
 /// commands, have none.
 pub fn facts_of(command: &Declaration) -> Option<&'static Facts> {

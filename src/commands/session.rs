@@ -18,7 +18,7 @@ use super::plan::{Continuation, Invocation, Plan, PlanResult, Spec, Step, batch_
 use super::reply::shape::ReplyShape;
 use super::reply::writer::{Dialect, Writer};
 use super::state::{Port, State, Transaction};
-use super::{continuation, exec, permissions, table, transaction};
+use super::{continuation, exec, permissions, table, transaction, unknown};
 use crate::acl::{Calls, User};
 use crate::request::shards::Slots;
 use crate::request::syntax::CommandError;
@@ -139,7 +139,7 @@ impl Session {
     /// Checks and plans a command. Returns `None` if it has to wait, and be tried again later.
     fn try_command(&mut self, input: &Input, node: &mut dyn NodeContext) -> Option<Action> {
         let args = &input.args;
-        let found = self.look_up(args);
+        let found = self.look_up(args, node);
         if self.has_to_follow_subscriptions(found.as_ref().ok().copied()) {
             self.awaits_reply = true;
             return None;
@@ -208,12 +208,19 @@ impl Session {
 
     /// Returns the command that these arguments name, if it exists and takes this number of
     /// arguments.
-    fn look_up(&mut self, args: &Args) -> Result<&'static Spec, CommandError> {
+    fn look_up(
+        &mut self,
+        args: &Args,
+        node: &dyn NodeContext,
+    ) -> Result<&'static Spec, CommandError> {
         let count = args.len();
         let spec = match self.last_spec {
             Some(spec) if args.is(0, spec.name) && spec.fits(count) => spec,
             _ => {
                 let spec = table::look_up(args)?;
+                if node.is_disabled(&spec.facts.declaration) {
+                    return Err(unknown::disabled_command(args));
+                }
                 if self.state.port == Port::Sentinel {
                     sentinel::check_offered(spec)?;
                 }

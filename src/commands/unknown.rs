@@ -71,6 +71,17 @@ pub fn is_only_in_redis(name: &str) -> bool {
     advice_for(name).is_some() || advice_for(parent).is_some()
 }
 
+/// Whether Redis 8.8, Valkey 9.1 or one of their modules has a command with this name, and this node
+/// doesn't.
+#[cfg(feature = "server")]
+pub fn is_missing(name: &str) -> bool {
+    const WITHOUT_ADVICE: &str = "arcount ardel ardelrange arget argetrange argrep arinfo arinsert \
+        arlastitems arlen armget armset arnext arop arring arscan arseek arset clusterscan commandlog \
+        hotkeys increx trimslots vrange xcfgset xidmprecord";
+    advice_for_command(name.as_bytes()).is_some()
+        || WITHOUT_ADVICE.split(' ').any(|known| known == name)
+}
+
 /// Returns the error of Redis for an unknown subcommand of this command.
 pub fn unknown_subcommand(command: &str, args: &Args) -> CommandError {
     let arg = args.shown(1);
@@ -84,6 +95,14 @@ fn with_advice(error: String, advice: Option<&str>) -> CommandError {
         Some(advice) => format!("{} ({advice})", error.trim_end()).into(),
         None => error.into(),
     }
+}
+
+/// Returns the error of Redis for a command that `rename-command` has disabled.
+pub fn disabled_command(args: &Args) -> CommandError {
+    with_advice(
+        unknown_command(args).0.into_owned(),
+        Some("rename-command disables it on this node"),
+    )
 }
 
 /// Returns the error of Redis for an unknown command, which shows the first arguments.

@@ -30,7 +30,8 @@ use crate::protocol::slow_log::{LatencySettings, SlowLog};
 use crate::request::client_list::ClientList;
 use crate::request::directory::Directory;
 use crate::request::tracking::Note;
-use crate::request::{Availability, Health, Security, Status};
+use crate::request::warnings::Warning;
+use crate::request::{Availability, Declaration, Health, Security, Status};
 use crate::types::Unblock;
 
 /// Reading or writing this many bytes takes about as long as executing one command.
@@ -475,6 +476,18 @@ impl NodeContext for Context<'_> {
         self.spend(1, 4 * shown_bytes);
     }
 
+    fn is_disabled(&self, command: &Declaration) -> bool {
+        self.common.disabled_commands.has(command)
+    }
+
+    fn is_protected(&self) -> bool {
+        self.common.is_protected
+    }
+
+    fn notices(&self) -> Vec<Warning> {
+        self.shared.notices()
+    }
+
     fn ignored_setting(&self, name: &str) -> Option<String> {
         self.shared.ignored_setting(name)
     }
@@ -510,6 +523,7 @@ impl NodeContext for Context<'_> {
             counts: self.host.counts(),
             security: self.security(),
             health: self.health(),
+            notices: self.notices(),
             disk: self.shared.disk_space.get().and_then(|disk_space| disk_space()),
         };
         metrics.text(status, &node, is_open_metrics)

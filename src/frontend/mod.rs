@@ -82,7 +82,7 @@ pub use worker::{Job, Worker};
 
 pub use crate::os::DiskSpace;
 
-use crate::acl::Users;
+use crate::acl::{DisabledCommands, Users};
 use crate::group::{Input, SharedPush, Ticket};
 use crate::protocol::http::HttpSettings;
 use crate::protocol::slow_log::LatencySettings;
@@ -205,6 +205,12 @@ impl<S: Sockets> Frontend<S> {
     pub(crate) fn set_latency_settings(&mut self, settings: LatencySettings) {
         self.common().latency = settings;
         self.shared.slow_log.lock().set_settings(settings);
+    }
+
+    /// Sets the commands that the node refuses, and whether protected mode keeps it on loopback.
+    pub(crate) fn set_restrictions(&mut self, disabled: DisabledCommands, is_protected: bool) {
+        self.common().disabled_commands = disabled;
+        self.common().is_protected = is_protected;
     }
 
     /// Makes Redis clients at these addresses of the node speak Redis Cluster.

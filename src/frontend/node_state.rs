@@ -26,7 +26,7 @@ use crate::protocol::denial_log::DenialLog;
 use crate::protocol::slow_log::SlowLog;
 use crate::request::client_list::NamedClient;
 use crate::request::notification::SETTING as EVENTS_SETTING;
-use crate::request::warnings::{self, Warning};
+use crate::request::warnings::{self, Level, Warning};
 
 /// The minimum time between two warnings about options in a text SET.
 const OPTIONS_INTERVAL: Duration = Duration::from_secs(60);
@@ -210,7 +210,7 @@ impl Shared {
         self.saved_at.lock().is_some_and(|at| now < at + SAVE_SHOWN_FOR)
     }
 
-    /// Replaces the warnings about a subject, which the status shows until the next call.
+    /// Replaces the warnings and notices about a subject, which the status shows until the next call.
     pub(crate) fn set_warnings(&self, subject: &'static str, warnings: Vec<Warning>) {
         self.lasting_warnings.lock().insert(subject, warnings);
     }
@@ -229,8 +229,18 @@ impl Shared {
             warnings.push(warning);
         }
 
-        warnings.extend(self.lasting_warnings.lock().values().flatten().cloned());
+        warnings.extend(self.lasting(|level| level != Level::Notice));
         warnings.into_iter()
+    }
+
+    /// The notices that the server has set. They aren't in the status, so they fire no alert.
+    pub(super) fn notices(&self) -> Vec<Warning> {
+        self.lasting(|level| level == Level::Notice)
+    }
+
+    fn lasting(&self, is_wanted: fn(Level) -> bool) -> Vec<Warning> {
+        let all = self.lasting_warnings.lock();
+        all.values().flatten().filter(|warning| is_wanted(warning.row().level)).cloned().collect()
     }
 }
 

@@ -14,6 +14,7 @@ use super::logins::gate::Logins;
 use super::pipeline::client_pause::ClientPause;
 use super::reports::metrics::Metrics;
 use super::reports::statistics::Statistics;
+use crate::acl::DisabledCommands;
 use crate::group::{Counts, Input, SharedPush};
 use crate::protocol::http::HttpSettings;
 use crate::protocol::node_context::ClientCounts;
@@ -79,6 +80,10 @@ pub struct Common {
     pub sentinel_addresses: Vec<SocketAddr>,
     /// The users, and the counts of logins.
     pub logins: Logins,
+    /// The commands that the node refuses.
+    pub disabled_commands: DisabledCommands,
+    /// Whether protected mode keeps the node on loopback.
+    pub is_protected: bool,
     /// The settings for HTTP.
     pub http: Arc<HttpSettings>,
     /// The certificate of the node, if it has one.

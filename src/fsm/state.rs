@@ -293,6 +293,12 @@ impl Fsm {
         self.store.import_mode
     }
 
+    /// The number of imports whose end this node has applied, since its start or the last snapshot that it
+    /// has installed.
+    pub(crate) fn ended_imports(&self) -> u64 {
+        self.store.ended_imports
+    }
+
     /// The cluster's time at the last command, in milliseconds since 1970; 0 if there was none.
     pub(crate) fn written_ms(&self) -> u64 {
         to_wall_ms(self.log_time_ms, self.wall_offset_ms)

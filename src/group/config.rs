@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::integrity::acknowledged::{AcknowledgedIndexes, Run};
 use super::time::clock_note::ClockNote;
+use crate::acl::DisabledCommands;
 use crate::format::Program;
 use crate::lua::stack::Interpreter;
 use crate::raft::ClusterId;
@@ -83,6 +84,8 @@ pub struct Config {
     /// Whether the node serves no keys unless its cluster requires that password. This ends once the
     /// node has caught up and found that it does.
     pub demands_password: bool,
+    /// The commands that this node refuses in the scripts that it runs.
+    pub disabled_commands: DisabledCommands,
     /// The keyspace notifications that this node's subscribers get in addition to the cluster's.
     pub own_classes: Classes,
     /// Whether the node has a certificate for its links to other nodes.
@@ -122,6 +125,7 @@ impl Config {
             cluster: None,
             credentials: None,
             demands_password: false,
+            disabled_commands: DisabledCommands::default(),
             own_classes: Classes::default(),
             has_certificate: false,
             clock_note: None,

@@ -18,6 +18,7 @@ use super::requests::pending::{PendingRequest, batch_of};
 use super::time::clock_note::ClockNote;
 use super::time::log_clock::{AGREEMENT_MS, Now};
 use crate::acl::Users;
+use crate::acl::requirepass::{Recorded, Verdict};
 use crate::format::Feature;
 use crate::fsm::data::store::DefragCursor;
 use crate::fsm::{Fsm, to_wall_ms};
@@ -99,6 +100,21 @@ impl Group {
     /// The password that the cluster has to require before this node serves keys, unless it does.
     pub(crate) fn awaited_password(&self) -> Option<PasswordHash> {
         passwords::awaited(&self.core)
+    }
+
+    /// Sets the last `requirepass` that this node has seen in force. This has to precede the first turn.
+    pub(crate) fn set_recorded_password(&mut self, recorded: Recorded) {
+        self.core.recorded_password = recorded;
+    }
+
+    /// What this node does about its `requirepass`. `None` without one, and once it serves.
+    pub(crate) fn password_verdict(&self) -> Option<Verdict> {
+        passwords::verdict(&self.core)
+    }
+
+    /// Whether this cluster may change its users, which a further shard gets from the first.
+    pub(crate) fn decides_users(&self) -> bool {
+        passwords::decides_users(&self.core)
     }
 
     /// Whether this node has a `requirepass`, and hasn't yet seen its cluster require it.

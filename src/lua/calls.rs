@@ -15,7 +15,7 @@ use crate::acl::{Calls, Denial};
 use crate::commands::context::limits::Limits;
 use crate::commands::context::node_context::{NoNode, NodeContext};
 use crate::commands::context::slow_log::SlowLog;
-use crate::commands::known_scripts::eval::{READ_ONLY, known_by_digest};
+use crate::commands::known_scripts::eval::{READ_ONLY, UNKNOWN_COMMAND, known_by_digest};
 use crate::commands::plan::{
     Continuation, Invocation, Plan, PlanResult, Planner, ShownToScript, Spec, batch_request,
 };
@@ -24,6 +24,7 @@ use crate::commands::reply::writer::{Dialect, Writer, value_of};
 use crate::commands::state::State;
 use crate::commands::{permissions, table};
 use crate::format::Format;
+use crate::request::Declaration;
 use crate::request::syntax::{CommandError, OUT_OF_MEMORY};
 use crate::request::{Answer, Batch, Call, Category, Command, Consistency, Reply, Request, Value};
 use crate::types::base::limit_errors::{self, REPLY_TOO_LARGE};
@@ -74,14 +75,18 @@ struct Caller {
 }
 
 /// The node, as far as the commands of a script ask for it.
-struct Leader {
-    format: Format,
+struct Leader<'a> {
+    setting: &'a Setting,
     rest: NoNode,
 }
 
-impl NodeContext for Leader {
+impl NodeContext for Leader<'_> {
     fn format(&self) -> Format {
-        self.format
+        self.setting.format
+    }
+
+    fn is_disabled(&self, command: &Declaration) -> bool {
+        self.setting.disabled_commands.has(command)
     }
 
     fn slow_log(&self) -> MutexGuard<'_, SlowLog> {
@@ -112,7 +117,7 @@ fn look_up(args: &Args) -> Result<&'static Spec, &'static str> {
     match table::resolve(&args[0], args.get(1)) {
         Ok(spec) if spec.fits(args.len()) => Ok(spec),
         Ok(_) => Err("ERR Wrong number of args calling Redis command from script"),
-        Err(_) => Err("ERR Unknown Redis command called from script"),
+        Err(_) => Err(UNKNOWN_COMMAND),
     }
 }
 
@@ -128,7 +133,7 @@ impl Caller {
 
     fn plan(&self, spec: &'static Spec, planner: Planner, args: &Args) -> PlanResult {
         let state = &mut *self.state.borrow_mut();
-        let node = &mut Leader { format: self.run.setting.format, rest: NoNode::default() };
+        let node = &mut Leader { setting: &self.run.setting, rest: NoNode::default() };
         let limits = &Limits::default();
         planner(&mut Invocation { spec, args, packed: None, state, node, limits })
     }
@@ -212,6 +217,9 @@ impl Host for Caller {
             "a test has planted a panic in this command"
         );
 
+        if self.run.setting.disabled_commands.has(&spec.facts.declaration) {
+            return error(UNKNOWN_COMMAND);
+        }
         if spec.has(Flags::NO_SCRIPT) {
             return error("ERR This Redis command is not allowed from script");
         }

@@ -18,7 +18,7 @@ use corosensei::{Coroutine, Yielder};
 use super::clock::ScriptClock;
 use super::host::Stop;
 use super::{Engine, calls};
-use crate::acl::{Calls, Claim, Denial, Users};
+use crate::acl::{Calls, Claim, Denial, DisabledCommands, Users};
 use crate::format::Format;
 use crate::request::{Answer, Batch, Command, Declaration, Reply};
 
@@ -43,6 +43,7 @@ impl Interpreter {
 /// The facts that stay the same while a batch runs.
 pub struct Setting {
     pub users: Arc<Users>,
+    pub disabled_commands: DisabledCommands,
     /// The client, and the commands of which its batch was made.
     pub claim: Claim,
     /// The stamp of the batch, by the wall clock.

@@ -72,6 +72,7 @@ pub use family::{
     HOME_VARIABLE, Interrupts, ask_to_stop, interrupts, make_stoppable, stop_signal,
     string_from_bytes, supervise, survive_signals,
 };
+pub(crate) use family::{NULL_DEVICE, matches_wildcards, notify_service_manager};
 pub(crate) use family::{hangup_signal, replace_process, start_over};
 pub(crate) use system::prefer_to_be_killed;
 pub use system::{lower_priority, raise_descriptor_limit};

@@ -1,6 +1,6 @@
 //! The files, sockets and signals that Linux, macOS and other Unix systems have in common.
 
-use std::ffi::OsString;
+use std::ffi::{CString, OsStr, OsString};
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions, TryLockError};
 use std::io;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, kill_process, setrlimit};
-use socket2::{SockRef, Socket, TcpKeepalive};
+use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::{FileId, HANGUP, Lock, Readers};
@@ -274,6 +274,31 @@ pub const HOME_VARIABLE: &str = "HOME";
 /// Makes an argument of bytes. Returns `None` if the system's arguments can't hold them.
 pub fn string_from_bytes(bytes: Vec<u8>) -> Option<OsString> {
     Some(OsString::from_vec(bytes))
+}
+
+/// The file that is always empty.
+pub const NULL_DEVICE: &str = "/dev/null";
+
+/// Whether the name of a file matches a pattern, as in glob(3). `None` if the system can't tell.
+pub fn matches_wildcards(pattern: &OsStr, name: &OsStr) -> Option<bool> {
+    let pattern = CString::new(pattern.as_encoded_bytes()).ok()?;
+    let name = CString::new(name.as_encoded_bytes()).ok()?;
+    // SAFETY: both strings end with a zero, and the call only reads them.
+    let result = unsafe { libc::fnmatch(pattern.as_ptr(), name.as_ptr(), libc::FNM_PERIOD) };
+    Some(result == 0)
+}
+
+/// Sends a message to the socket that systemd has named. A leading `@` marks an abstract name.
+pub fn notify_service_manager(socket_name: &OsStr, message: &str) -> io::Result<()> {
+    let mut path = socket_name.as_encoded_bytes().to_vec();
+    if let Some(first @ b'@') = path.first_mut() {
+        *first = 0;
+    }
+
+    let address = SockAddr::unix(OsString::from_vec(path))?;
+    let socket = Socket::new(Domain::UNIX, Type::DGRAM, None)?;
+    socket.set_write_timeout(Some(Duration::from_secs(5)))?;
+    socket.send_to(message.as_bytes(), &address).map(drop)
 }
 
 /// The presses of Ctrl-C.

@@ -131,7 +131,7 @@ impl Rule {
     pub const UNKNOWN_NAME: &str = "Unknown command or category name in ACL";
 
     const ALL_KEYS: Self = Self::Keys(KeyAccess::ALL, Bytes::from_static(b"*"));
-    const ALL_CHANNELS: Self = Self::Channels(Bytes::from_static(b"*"));
+    pub(crate) const ALL_CHANNELS: Self = Self::Channels(Bytes::from_static(b"*"));
 
     /// The rules `on ~* &* +@all`.
     pub const FULL_ACCESS: [Self; 4] =

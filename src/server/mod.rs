@@ -88,7 +88,7 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
 
     let descriptors = system::os::raise_descriptor_limit();
     let clients = ClientPorts::bind(&settings)?;
-    let nodes = system::listen::listen("--peer-listen", &settings.peer_listen)?;
+    let nodes = listen_for_nodes(&mut settings)?;
 
     settings.advertise = system::listen::fill_in_port(&settings.advertise, &clients.usual)?;
     settings.peer_advertise = system::listen::fill_in_port(&settings.peer_advertise, &nodes)?;
@@ -101,6 +101,7 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     }
 
     settings.check_data_of_redis().map_err(StartError::DataOfRedis)?;
+    event_loop::like_redis::check_instance(&settings)?;
     disk::volume::fit_settings(&mut settings);
     let started = lifecycle::rebuild::open(&settings)?;
 
@@ -132,4 +133,26 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     // 100 ms per million. They are freed at once when the process exits.
     std::mem::forget(local);
     result
+}
+
+/// Opens the ports for other nodes. A single node that is started like Redis takes any free one if its
+/// default is in use, because Redis doesn't need that port.
+fn listen_for_nodes(settings: &mut Settings) -> Result<Vec<TcpListener>, StartError> {
+    const FLAG: &str = "--peer-listen";
+    let binding = settings.extras.binding();
+    let is_only_v6 = binding.is_only_v6 && binding.has_derived_peer_port;
+    let listen = |addresses: &[String]| {
+        let sockets = system::listen::bind_with(FLAG, addresses, is_only_v6)?;
+        system::listen::open(FLAG, &sockets).map(|()| sockets)
+    };
+
+    match listen(&settings.peer_listen) {
+        Err(error) if binding.may_move_peer_port => {
+            log::info!("{error}; this node has no peers, so it takes another port");
+            settings.peer_advertise = "127.0.0.1:0".to_owned();
+            settings.peer_listen = vec![settings.peer_advertise.clone()];
+            listen(&settings.peer_listen)
+        }
+        result => result,
+    }
 }

@@ -1,6 +1,10 @@
 //! Nodes that are started as Redis is. `tests/packages/checks/redis_conf.py` has the checks that need
 //! several machines, or Redis' default ports.
 
+mod edits;
+mod setups;
+mod slips;
+
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -80,13 +84,41 @@ impl Site {
         }
     }
 
+    /// Stops the node, and leaves its directory as version 0.6 would.
+    fn forget_record(&mut self) {
+        self.stop();
+        match fs::remove_file(self.path("raftcache/redis-start")) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => panic!("{error}"),
+            _ => {}
+        }
+    }
+
+    /// Waits until `cachecli status` shows a warning or a notice, or until it doesn't.
+    #[track_caller]
+    fn wait_status(&self, password: &str, text: &str, is_shown: bool) {
+        eventually(text, || {
+            let output = self.cachecli(password, &["status"]);
+            let status = String::from_utf8_lossy(&output.stdout).into_owned();
+            let is_done = status.contains("leader") && status.contains(text) == is_shown;
+            if is_done { Ok(()) } else { Err(format!("{output:?}")) }
+        });
+    }
+
+    #[track_caller]
+    fn wait_log(&self, text: &str) {
+        eventually(text, || if self.stderr().contains(text) { Ok(()) } else { Err(self.stderr()) });
+    }
+
     fn stderr(&self) -> String {
         fs::read_to_string(self.path("stderr")).unwrap()
     }
 
     fn cachecli(&self, password: &str, args: &[&str]) -> std::process::Output {
         let mut command = cachecli_command();
-        command.current_dir(self.path("")).env("CACHED_PASSWORD", password);
+        command.current_dir(self.path(""));
+        if !password.is_empty() {
+            command.env("CACHED_PASSWORD", password);
+        }
         command.args(["--addr", &self.address()]).args(args).output().unwrap()
     }
 }
@@ -146,7 +178,9 @@ fn the_stock_file_of_redis_starts_a_node() {
     let dir = site.path("");
     let mut client = site.start(&[file.to_str().unwrap(), "--dir", dir.to_str().unwrap()]);
     wait_reply(&mut client, "SET key value", "+OK");
-    assert!(!site.stderr().contains("has no effect"), "{}", site.stderr());
+    let log = site.stderr();
+    let mut without_effect = log.lines().filter(|line| line.contains("has no effect"));
+    assert!(without_effect.all(|line| line.contains("pidfile")), "{log}");
 }
 
 #[test]
@@ -261,10 +295,11 @@ fn assert_keys_withheld(site: &Site, password: &str) {
 }
 
 #[test]
-fn a_node_serves_no_keys_until_its_cluster_requires_its_requirepass() {
+fn a_node_without_a_record_serves_no_keys_until_its_cluster_requires_its_requirepass() {
     let mut site = Site::new();
     wait_reply(&mut site.start(&[]), "SET key value", "+OK");
 
+    site.forget_record();
     let mut client = site.start(&["--requirepass", "old"]);
     assert_keys_withheld(&site, "old");
     assert_success(site.cachecli("old", &["passwd", "--require", "--watch", "1ms"]));
@@ -272,6 +307,7 @@ fn a_node_serves_no_keys_until_its_cluster_requires_its_requirepass() {
     wait_reply(&mut client, "GET key", "$value");
 
     // After an edit of `requirepass`, the old password must not go on reaching the keys.
+    site.forget_record();
     let mut client = site.start(&["--requirepass", "new"]);
     assert_keys_withheld(&site, "old");
     wait_reply(&mut client, "AUTH new", "the cluster\\'s old password");

@@ -71,6 +71,8 @@ pub struct Node {
     state: Option<String>,
     /// Whether it has told that a client has sent SAVE or BGSAVE lately.
     has_ignored_save: bool,
+    /// The other notices that it has told.
+    notices: Vec<Warning>,
     /// The name of its shard, in the status of a cluster with shards.
     shard: Option<String>,
 }
@@ -97,7 +99,9 @@ impl Node {
     /// The warnings and notices of the node at the member's address.
     fn warnings(&self) -> Vec<Warning> {
         let Some(status) = self.answer() else { return Vec::new() };
-        warnings::of_node(status, self.has_ignored_save)
+        let mut all = warnings::of_node(status, self.has_ignored_save);
+        all.extend_from_slice(&self.notices);
+        all
     }
 
     /// Returns the status if the node belongs to this cluster. A node that hasn't joined one yet
@@ -208,6 +212,7 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         is_tls_optional,
         state: field_in(&info, "raft_member_state").map(str::to_owned),
         has_ignored_save: number_in(&info, "raft_ignored_save") == Some(1),
+        notices: notices_in(&info),
         shard: None,
     }
 }
@@ -220,6 +225,11 @@ async fn ask_info(client: &mut Client) -> Option<String> {
 /// The value of a field of INFO, if the node's version has it.
 fn field_in<'a>(info: &'a str, field: &str) -> Option<&'a str> {
     info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))
+}
+
+fn notices_in(info: &str) -> Vec<Warning> {
+    let texts = (0..).map_while(|number| field_in(info, &format!("raft_notice{number}")));
+    texts.map(Warning::read).collect()
 }
 
 fn number_in(info: &str, field: &str) -> Option<i64> {

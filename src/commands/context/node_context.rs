@@ -17,12 +17,14 @@ use super::slow_log::{LatencySettings, SlowLog};
 pub use super::statistics::{CommandEvent, CommandStatistics, PERCENTILES};
 use crate::acl::{Denial, User, Users};
 use crate::format::Format;
+use crate::request::Declaration;
 use crate::request::client_list::ClientList;
 use crate::request::directory::Directory;
 use crate::request::event::SubscriberCounts;
 use crate::request::notification::Classes;
 use crate::request::security::{PasswordHash, Security};
 use crate::request::tracking::{Note, Tracked};
+use crate::request::warnings::Warning;
 use crate::request::{Availability, DATABASES, Health, MemoryLimit, Status};
 use crate::types::Unblock;
 
@@ -404,6 +406,21 @@ pub trait NodeContext {
 
     /// Shows a command of this client to the monitors.
     fn show_to_monitors(&mut self, _db: u8, _words: &mut dyn Iterator<Item = &[u8]>) {}
+
+    /// Whether the node refuses a command, because of a `rename-command`.
+    fn is_disabled(&self, _command: &Declaration) -> bool {
+        false
+    }
+
+    /// Whether protected mode keeps the node on loopback.
+    fn is_protected(&self) -> bool {
+        false
+    }
+
+    /// The notices of the node besides that about SAVE.
+    fn notices(&self) -> Vec<Warning> {
+        Vec::new()
+    }
 
     /// The value of a Redis setting that has no effect here, if a client has set it.
     fn ignored_setting(&self, _name: &str) -> Option<String> {

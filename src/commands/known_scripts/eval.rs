@@ -1,6 +1,7 @@
 //! The commands about scripts in a cluster below format 3, which has no Lua and no functions.
 
 use super::sources::LoadedSources;
+use crate::acl::command_like;
 use crate::commands::plan::{Invocation, Plan, PlanResult};
 use crate::commands::reply::shape;
 use crate::format::Feature;
@@ -82,6 +83,7 @@ fn stored_or_known(call: &Invocation<'_>) -> PlanResult {
 }
 
 pub const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
+pub const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
 
 /// Executes the known script whose digest is argument 1.
 pub fn known_by_digest(call: &mut Invocation<'_>) -> PlanResult {
@@ -102,6 +104,10 @@ fn eval(call: &Invocation<'_>, digest: &[u8]) -> PlanResult {
     // EVAL_RO and EVALSHA_RO don't execute scripts that write.
     if call.spec.name.ends_with("_ro") && commands.iter().any(Command::is_write) {
         return Err(READ_ONLY.into());
+    }
+    let mut steps = commands.iter().flat_map(Command::steps);
+    if steps.any(|step| call.node.is_disabled(command_like(step))) {
+        return Err(UNKNOWN_COMMAND.into());
     }
     Ok(Plan::Execute(commands, shape))
 }

@@ -84,6 +84,7 @@ fn settings(
         ("maxmemory-policy", &|| node_info.memory.eviction.name().to_owned()),
         (ALL_SHARDS, &|| if node_info.notifies_all_shards { "yes" } else { "no" }.to_owned()),
         ("port", &|| node_info.port.to_string()),
+        ("protected-mode", &|| if call.node.is_protected() { "yes" } else { "no" }.to_owned()),
         ("proto-max-bulk-len", &|| call.limits.value_bytes.to_string()),
         ("requirepass", &|| if needs_no_password { "" } else { "(hidden)" }.to_owned()),
         ("slowlog-log-slower-than", &|| slowlog_threshold_us.to_string()),

@@ -12,6 +12,7 @@ use crate::commands::reply::writer::Writer;
 use crate::commands::state::{Port, REDIS_VERSION};
 use crate::request::directory::{Directory, Listed, host_and_port, long_id};
 use crate::request::syntax::SYNTAX;
+use crate::request::warnings::Warning;
 use crate::request::{Answer, Availability, Command, DATABASES, Request, Status, Value};
 use crate::types::commands;
 
@@ -38,6 +39,7 @@ struct Facts<'a> {
     /// The figures about each command, if a section needs them.
     commands: &'a [CommandStatistics],
     errors: &'a [(String, u64)],
+    notices: &'a [Warning],
     status: &'a Status,
     /// The answers to [`count_keys`].
     key_counts: &'a [Answer],
@@ -97,10 +99,12 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
     let commands = if lists_commands { call.node.command_statistics() } else { Vec::new() };
     let counts = call.node.client_counts();
     let errors = call.node.error_counts();
+    let notices = call.node.notices();
 
     let write = move |status: &Status, key_counts: &[Answer], out: &mut Writer<'_>| {
         let facts = Facts {
             node: &node,
+            notices: &notices,
             port,
             counts,
             availability,
@@ -361,7 +365,7 @@ fn cluster(facts: &Facts<'_>, text: &mut String) {
     put(text, &[("cluster_enabled", &u8::from(facts.port == Port::Cluster))]);
 }
 
-fn raftcache(Facts { status, node, directory, .. }: &Facts<'_>, text: &mut String) {
+fn raftcache(Facts { status, node, directory, notices, .. }: &Facts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
         ("raft_node", &status.name),
         ("raft_role", &status.role.name()),
@@ -379,6 +383,10 @@ fn raftcache(Facts { status, node, directory, .. }: &Facts<'_>, text: &mut Strin
     put(text, fields);
     if let Some(free_bytes) = node.disk_free_bytes {
         put(text, &[("raft_disk_free", &free_bytes)]);
+    }
+    for (number, notice) in notices.iter().enumerate() {
+        let _ =
+            write!(text, "raft_notice{number}:{}\r\n", notice.text().replace(['\r', '\n'], " "));
     }
 }
 

@@ -39,7 +39,7 @@ const FIXED: &str = "\
     daemonize=no dbfilename= enable-debug-command=yes enable-module-command=no \
     enable-protected-configs=no io-threads-do-reads=no masterauth= masteruser= \
     min-replicas-max-lag=10 min-replicas-to-write=0 min-slaves-max-lag=10 min-slaves-to-write=0 \
-    pidfile= protected-mode=no rdbchecksum=yes replica-read-only=no replica-serve-stale-data=no \
+    pidfile= rdbchecksum=yes replica-read-only=no replica-serve-stale-data=no \
     replicaof= save= slave-read-only=no slave-serve-stale-data=no slaveof= supervised=no \
     syslog-enabled=no unixsocket= unixsocketperm=0";
 

@@ -23,6 +23,12 @@ use crate::request::security::{LoginMode, MAX_PASSWORD_BYTES, PasswordHash};
 /// The time after which a failed login gets its reply.
 pub const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(100);
 
+/// The longest time for which a login waits until the cluster has the node's edited `requirepass`.
+pub const EDIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time between two attempts of such a login.
+const EDIT_INTERVAL: Duration = Duration::from_millis(20);
+
 /// The users of a node, and what all its connections share about logins.
 #[derive(Default)]
 pub struct Logins {
@@ -87,6 +93,8 @@ pub struct Gate {
     hashed: Option<(u128, PasswordHash)>,
     /// Whether the delay for a failed login has already been applied to the current attempt.
     was_delayed: bool,
+    /// The time until which a login waits for the cluster to get its password.
+    edit_awaited_until: Option<Instant>,
     /// The hash of the users by which the login was last found to have all permissions.
     unrestricted_by: Option<u64>,
 }
@@ -221,6 +229,13 @@ impl Authorizer<'_> {
         let password = &password[..password.len().min(MAX_PASSWORD_BYTES + 1)];
         let (tag, hash) = ready!(self.hash(password));
         let users = Arc::clone(&self.logins.users);
+        if users.are_about_to_get(hash)
+            && self.now < *self.gate.edit_awaited_until.get_or_insert(self.now + EDIT_TIMEOUT)
+        {
+            self.gate.wait = Some(Wait::Delay(self.now + EDIT_INTERVAL));
+            return Poll::Pending;
+        }
+
         let user = users.find(name);
         let result = users.log_in(name, hash);
 
@@ -240,8 +255,9 @@ impl Authorizer<'_> {
                 // The next login with this password needs no worker to hash it.
                 self.logins.proved.insert(tag, hash);
                 match user {
-                    // As in Redis, such a login stays valid when its password is removed.
-                    Some(user) if is_caught_up => Login::lasting(user),
+                    // As in Redis, such a login stays valid when its password is removed. But the
+                    // password may be one that the node's edit is about to replace.
+                    Some(user) if is_caught_up && !users.withhold_keys() => Login::lasting(user),
                     _ => login,
                 }
             }

@@ -103,7 +103,15 @@ pub fn authorize_request(
         _ => cx.authorize(Judgement::Final, check),
     };
 
-    Poll::Ready(match (ready!(verdict), request) {
+    let verdict = ready!(verdict);
+    if verdict.is_ok()
+        && let Some(name) = cx.common.disabled_commands.find_in(calls, request)
+    {
+        let reason = format!("rename-command disables '{name}' on this node, not applied");
+        return Poll::Ready(Some(Reply::Error(ErrorKind::NoPermission, reason)));
+    }
+
+    Poll::Ready(match (verdict, request) {
         (Err(denial), _) => Some(denial.into()),
         (Ok(()), Request::Login { .. }) => Some(Reply::Done),
         (Ok(()), Request::Security) => {

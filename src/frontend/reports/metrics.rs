@@ -44,6 +44,7 @@ pub struct NodeState {
     pub security: Security,
     pub health: Health,
     pub disk: Option<DiskSpace>,
+    pub notices: Vec<warnings::Warning>,
 }
 
 /// The counts and durations of the requests of a front end, since the start of the process.
@@ -192,7 +193,9 @@ impl Metrics {
         self.register_requests(&mut registry, &node.durations);
         self.register_results(&mut registry, &node.counts);
         register_node(&mut registry, status, node);
-        register_warnings(&mut registry, &warnings::of_node(status, node.info.has_ignored_save));
+        let mut warnings = warnings::of_node(status, node.info.has_ignored_save);
+        warnings.extend_from_slice(&node.notices);
+        register_warnings(&mut registry, &warnings);
         register_counts(&mut registry, &node.counts);
         register_security(&mut registry, &node.security);
         register_peers(&mut registry, status, &node.health);

@@ -5,12 +5,14 @@
 //! clients once all members have it. In all other cases, a difference causes only a warning.
 //!
 //! A node that is started like Redis promises more, because Redis would admit only that password.
-//! It votes, but [withholds its keys](awaited) until its cluster requires the password. Meanwhile
+//! It votes, but [withholds its keys](awaited) until its cluster requires the password, which the node
+//! proposes itself after an [edit](crate::acl::requirepass). Meanwhile
 //! it admits no node without a password, asks for a new node key, and lets a voter lead that serves.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::acl::requirepass::{Start, Verdict, decide};
 use crate::format::Feature;
 use crate::fsm::Action;
 use crate::group::core::Core;
@@ -49,8 +51,7 @@ impl Passwords {
             core.send(node, PeerMessage::PasswordTag(tag));
         }
 
-        // The first shard decides the users of all.
-        let decides = core.leads && core.fsm.standing().is_none_or(|own| own.is_first());
+        let decides = core.leads && decides_users(core);
         if decides && self.offered <= core.applied && self.differing(core, tag).is_empty() {
             let change = SecurityChange::OfferPassword(password);
             if let Some(entry) = core.propose(now, Action::Secure { change, by: None }) {
@@ -65,6 +66,11 @@ impl Passwords {
         if self.logged_mode != Some(mode) {
             self.logged_mode = Some(mode);
             log_login_mode(name, mode);
+        }
+
+        // The node's own edit ends this state in a moment.
+        if matches!(verdict(core), Some(Verdict::Edit(_))) && decides_users(core) {
+            return;
         }
 
         let withheld = awaited(core).map(|_| warnings::keys_withheld(name));
@@ -133,12 +139,35 @@ fn log_login_mode(name: &str, mode: LoginMode) {
 /// Returns the password that the cluster has to require before this node serves keys, unless it
 /// does.
 pub fn awaited(core: &Core) -> Option<PasswordHash> {
+    let (_, password) = core.config.credentials.as_ref()?;
+    match verdict(core)? {
+        Verdict::InForce | Verdict::Retired => None,
+        Verdict::Edit(_) | Verdict::Withheld => Some(*password),
+    }
+}
+
+/// Decides on the node's `requirepass`. `None` without one, and once it has caught up and serves.
+pub fn verdict(core: &Core) -> Option<Verdict> {
     if !core.config.demands_password {
         return None;
     }
 
-    let (name, password) = core.config.credentials.as_ref()?;
-    if core.users().require_password(name, *password) { None } else { Some(*password) }
+    let (user, password) = core.config.credentials.as_ref()?;
+    let mut members = core.raft.membership().iter().map(|(node, _)| node);
+    let is_only_member = members.all(|node| node == core.raft.id());
+    let has_shards = core.fsm.is_sharded() || core.config.shard.is_some();
+    let is_alone = is_only_member && !has_shards;
+
+    let start = Start { user, password: *password, recorded: core.recorded_password, is_alone };
+    match decide(core.users(), start) {
+        Verdict::Edit(_) if !core.latest_format().has(Feature::Users) => Some(Verdict::Withheld),
+        verdict => Some(verdict),
+    }
+}
+
+/// Whether this cluster may change its users. The first shard decides those of all.
+pub fn decides_users(core: &Core) -> bool {
+    core.fsm.standing().is_none_or(|own| own.is_first())
 }
 
 /// Whether the cluster could take its first password.

@@ -280,6 +280,7 @@ pub(super) fn setting_of(
 ) -> Setting {
     Setting {
         users: core.users().clone(),
+        disabled_commands: core.config.disabled_commands.clone(),
         claim: pending.claim.clone(),
         unix_ms: to_wall_ms(stamp_ms, core.fsm.wall_offset_ms()),
         clock: Rc::clone(clock),

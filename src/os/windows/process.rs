@@ -38,6 +38,19 @@ pub fn string_from_bytes(bytes: Vec<u8>) -> Option<OsString> {
     String::from_utf8(bytes).ok().map(OsString::from)
 }
 
+/// The file that is always empty.
+pub const NULL_DEVICE: &str = "NUL";
+
+/// Returns `None`, because Windows has no fnmatch(3).
+pub fn matches_wildcards(_pattern: &std::ffi::OsStr, _name: &std::ffi::OsStr) -> Option<bool> {
+    None
+}
+
+/// Fails, because Windows has no systemd.
+pub fn notify_service_manager(_socket_name: &std::ffi::OsStr, _message: &str) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 /// The presses of Ctrl-C.
 pub type Interrupts = CtrlC;
 

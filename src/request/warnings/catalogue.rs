@@ -129,6 +129,11 @@ catalogue! {
         " {name} ({flags}) have no effect until all members have them: the flags that the \
          cluster last adopted are {adopted}"
         => "Start all members with the same memory flags.";
+    SettingOverridden = setting_overridden(setting, given, in_force), Notice:
+        "this node's {setting} has no effect"
+        ", because an earlier CONFIG SET prevails: it is {in_force}; run `CONFIG SET {setting} {given}`, \
+         or correct the node's settings"
+        => "The cluster stores a CONFIG SET, and a restart doesn't undo it. Set the value that you want.";
     MachineTooSmall = machine_too_small(name, limit_bytes, held_bytes), Warning:
         "the machine of {name} is too small"
         ": its limit is {limit_bytes} bytes, and the cluster holds {held_bytes}; give it more \
@@ -191,7 +196,7 @@ catalogue! {
     PasswordUnknown = password_unknown(user), Warning:
         "this node was started with a password"
         " that the cluster's user {user} doesn't have, and only the cluster's passwords are \
-         valid: correct CACHED_PASSWORD or --password-file"
+         valid: correct requirepass, CACHED_PASSWORD or --password-file"
         => "Give this node a current password of that user.";
     KeysWithheld = keys_withheld(member), Critical:
         "keys are withheld"
@@ -200,6 +205,11 @@ catalogue! {
         => "Run `cachecli passwd`, and then `cachecli passwd --require`. If the cluster has another \
             password, add this one with `--new-password-file`, or correct `requirepass`. If the node \
             leads, Sentinel may name it, so run `cachecli transfer` meanwhile.";
+    OldPasswordValid = old_password_valid(user), Warning:
+        "the earlier requirepass of this node"
+        " is still a password of the user {user}: once all clients and nodes have the new one, log in \
+         with it, and run `cachecli passwd --retire`"
+        => "Give the new password to all clients and nodes, and then retire the others.";
     OldNodeKeyValid = old_node_key_valid(condition), Warning:
         "the old node key stays valid" " until {condition}"
         => "Start each member or shard that lacks the new key, free its disk, or remove it.";
@@ -218,6 +228,12 @@ catalogue! {
         ", so {effect}: if `cachecli import` doesn't run, start it again, or accept the data as \
          it is with `cachecli import --finish`"
         => "Let the import complete, or end it with `cachecli import --finish`.";
+    RedisDataChanged = redis_data_changed(files), Warning:
+        "the data of Redis has changed"
+        " since this node's first start or its last import, and a node doesn't load it by itself: \
+         import it with `cachecli import`, or move {files} away"
+        => "If Redis has the newer data, flush the cluster, and import its snapshot again. Otherwise \
+            move its files out of `dir`.";
     EventsNeverSent = events_never_sent(letters), Warning:
         "notify-keyspace-events has the letters"
         " {letters}, whose events are never sent: subscribe to the events of whole keys instead"

@@ -105,6 +105,8 @@ pub struct ClientFlags {
     pub(super) site: SiteFlags,
     #[arg(skip)]
     pub(super) like_redis: Option<Box<LikeRedis>>,
+    #[arg(skip)]
+    pub(in crate::server) has_default_data_dir: bool,
 }
 
 fn one_word(text: &str) -> Result<String, &'static str> {

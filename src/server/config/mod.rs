@@ -12,6 +12,7 @@ pub(super) mod extras;
 mod flags;
 mod history;
 mod mistakes;
+pub(super) mod other_servers;
 mod peer_limits;
 pub mod redis;
 mod settings;

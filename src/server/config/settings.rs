@@ -8,8 +8,9 @@ use std::net::Ipv4Addr;
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
-use super::redis::data::{self, Places};
+use super::redis::{Binding, LikeRedis, data};
 use super::{Flags, ServerConfig, mistakes};
+use crate::acl::DisabledCommands;
 use crate::address;
 use crate::commands::Changeable;
 use crate::request::warnings::Warning;
@@ -27,14 +28,23 @@ pub struct Settings {
 impl Settings {
     /// Whether the node admits no client without a password, whatever its cluster does.
     pub(in crate::server) fn demands_password(&self) -> bool {
-        self.extras.redis_data.is_some() && self.credentials.is_some()
+        self.extras.like_redis.is_some() && self.credentials.is_some()
     }
 
-    /// Refuses a first start that would ignore the data of a Redis.
+    /// Refuses a first start that would ignore a password, or the data of a Redis or of another node.
     pub(in crate::server) fn check_data_of_redis(&self) -> Result<(), String> {
         let address = address::with_host(&self.advertise, Ipv4Addr::LOCALHOST.into());
-        if let Some(places) = &self.extras.redis_data {
-            places.check(&self.data_dir, &address)?;
+        if let Some(like_redis) = &self.extras.like_redis {
+            match &like_redis.unused_password {
+                Some(reason) if like_redis.data.has_used_folder(&self.data_dir) => {
+                    log::warn!("{reason}")
+                }
+                Some(reason) => return Err(reason.clone()),
+                None => {}
+            }
+            like_redis.data.check(&self.data_dir, &address)?;
+        } else if self.extras.has_default_data_dir {
+            data::check_own_default(&self.data_dir)?;
         }
 
         // A rebuild sets all files of the data directory aside, as its operator has asked.
@@ -83,8 +93,10 @@ pub(crate) struct Extras {
     pub requires_peer_tls: bool,
     /// The value of `--read-replica`.
     pub read_replica: bool,
-    /// The places at which a Redis would have its data, if the node is started like one.
-    pub redis_data: Option<Places>,
+    /// Whether the command line and the variables leave `--data-dir` at its default.
+    pub has_default_data_dir: bool,
+    /// What a start like Redis' adds to the flags, if this is one.
+    pub like_redis: Option<LikeRedis>,
     /// The settings of a `redis.conf` that have no flag.
     pub tunables: Changeable,
 }
@@ -120,9 +132,19 @@ impl Extras {
             history: clients.history.limits(),
             requires_peer_tls: clients.site.requires_peer_tls(),
             read_replica: clients.site.read_replica,
-            redis_data: like_redis.map(|start| start.data.clone()),
+            has_default_data_dir: clients.has_default_data_dir,
+            like_redis: like_redis.cloned(),
             tunables: like_redis.map(|start| start.tunables).unwrap_or_default(),
         }
+    }
+
+    pub fn binding(&self) -> Binding {
+        self.like_redis.as_ref().map(|like_redis| like_redis.binding).unwrap_or_default()
+    }
+
+    /// The commands that this node refuses.
+    pub fn disabled_commands(&self) -> DisabledCommands {
+        self.like_redis.as_ref().map(|like_redis| like_redis.disabled.clone()).unwrap_or_default()
     }
 
     /// Refuses to bootstrap a cluster that would lack authentication because a secret is missing.

@@ -16,6 +16,7 @@ pub(super) mod read_progress;
 pub(super) mod rebuilt;
 pub mod set_aside;
 pub(super) mod small_file;
+pub(super) mod start_record;
 pub(super) mod volume;
 mod workers;
 

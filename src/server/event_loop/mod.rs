@@ -42,6 +42,7 @@
 mod backup_notes;
 mod cluster_changes;
 mod free_memory;
+pub(super) mod like_redis;
 mod start;
 pub(super) mod tasks;
 pub mod turn_timer;
@@ -69,6 +70,7 @@ use super::queues::inbox::Inbox;
 use super::queues::own_requests::OwnRequests;
 use super::system::os;
 use crate::acl::Users;
+use crate::acl::requirepass::Verdict;
 use crate::frontend::{Output, Shared};
 use crate::group::{Effects, Group, Input};
 use crate::router::Router;
@@ -361,7 +363,10 @@ impl EventLoop {
 /// The users against which the front ends authorise clients.
 fn users_for_clients(group: &Group) -> Arc<Users> {
     match group.awaited_password() {
-        Some(password) => Arc::new(group.users().withholding_keys(password)),
+        Some(password) => {
+            let is_edit_pending = matches!(group.password_verdict(), Some(Verdict::Edit(_)));
+            Arc::new(group.users().withholding_keys(password, is_edit_pending))
+        }
         None => Arc::clone(group.users()),
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::task::spawn_local;
 
+use super::like_redis::Watch;
 use super::turn_timer::TurnTimer;
 use super::{EventLoop, backup_notes, free_memory};
 use crate::group::{Group, Input, Peer, Ticket};
@@ -36,7 +37,7 @@ use crate::server::peers::sockets::Sockets;
 use crate::server::peers::{Peers, checks, client_lists, incoming};
 use crate::server::queues::disk_reports::Reports;
 use crate::server::queues::inbox::Inbox;
-use crate::server::system::unused_memory;
+use crate::server::system::{os, unused_memory};
 use crate::storage::JournalFeed;
 use crate::wal::StdDisk;
 
@@ -51,6 +52,7 @@ impl EventLoop {
         let disk = started.disk.clone();
         let history = started.history.take();
         let wal = started.journal.take();
+        let watch = Watch::begin(settings, &mut started);
 
         let event_loop = Self::assemble(settings, started, clients)?;
         if let Some(wal) = wal {
@@ -59,6 +61,10 @@ impl EventLoop {
         event_loop.serve_other_nodes(nodes)?;
         event_loop.keep_files(disk, history);
         event_loop.watch_memory();
+        if let Some(watch) = watch {
+            let Self { router, own_requests, shared, .. } = &event_loop;
+            spawn_local(watch.run(Rc::clone(router), Rc::clone(own_requests), Arc::clone(shared)));
+        }
         if let Some(keys) = settings.extras.tunables.tracked_keys {
             event_loop.inbox.submit(Input::Track(Ticket::OWN, Note::Limit(keys)));
         }
@@ -66,6 +72,7 @@ impl EventLoop {
         let clients = settings.listen.join(", ");
         let nodes = settings.peer_listen.join(", ");
         log::info!("{}: serving on {clients}, other nodes on {nodes}", settings.name);
+        notify_service_manager(settings);
         Ok(event_loop)
     }
 
@@ -77,7 +84,10 @@ impl EventLoop {
     ) -> Result<Self, StartError> {
         let Started { group, unjoined, own, disk, keys, beginning, .. } = started;
         let mut frontends = clients.open(settings)?;
+        let is_protected =
+            settings.extras.like_redis.as_ref().is_some_and(|start| start.is_protected);
         for frontend in &mut frontends {
+            frontend.set_restrictions(settings.extras.disabled_commands(), is_protected);
             frontend.set_latency_settings(settings.extras.tunables.latency);
         }
         let shared = Arc::clone(frontends[0].shared());
@@ -151,6 +161,16 @@ impl EventLoop {
     fn watch_memory(&self) {
         spawn_local(free_memory::report(Rc::clone(&self.router), Rc::clone(&self.inbox)));
         spawn_local(unused_memory::return_it(Rc::clone(&self.router), Arc::clone(&self.shared)));
+    }
+}
+
+/// Tells systemd that the node listens, if `supervised` asks for that. This doesn't wait for a leader,
+/// because the other members may be started only afterwards.
+fn notify_service_manager(settings: &Settings) {
+    let Some(like_redis) = &settings.extras.like_redis else { return };
+    let Some(socket) = &like_redis.notify_socket else { return };
+    if let Err(error) = os::notify_service_manager(socket, "READY=1\n") {
+        log::warn!("cannot notify systemd at {socket:?}, as `supervised` asks: {error}");
     }
 }
 

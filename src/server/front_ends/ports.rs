@@ -25,7 +25,8 @@ pub struct ClientPorts {
 impl ClientPorts {
     /// Binds the addresses for clients, but doesn't accept connections yet.
     pub fn bind(settings: &Settings) -> Result<Self, StartError> {
-        let usual = listen::bind("--listen", &settings.listen)?;
+        let is_only_v6 = settings.extras.binding().is_only_v6;
+        let usual = listen::bind_with("--listen", &settings.listen, is_only_v6)?;
         let cluster = listen::bind("--listen-cluster", settings.extras.listen_cluster.as_slice())?;
         let sentinel =
             listen::bind("--listen-sentinel", settings.extras.listen_sentinel.as_slice())?;

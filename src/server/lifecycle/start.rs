@@ -284,6 +284,7 @@ pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> g
         system_bytes: memory::system_bytes(),
         credentials: settings.credentials.as_ref().map(hashed),
         demands_password: settings.demands_password(),
+        disabled_commands: extras.disabled_commands(),
         own_classes: extras.tunables.notified.unwrap_or_default(),
         has_certificate: settings.tls.as_ref().is_some_and(|tls| tls.serves_nodes()),
         clock_note: cluster.and_then(|_| clock_file::load(&settings.data_dir)),

@@ -17,7 +17,7 @@ use std::ffi::OsString;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 
-use super::config::{Flags, redis};
+use super::config::{Flags, other_servers, redis};
 use super::demo::Demo;
 use crate::command_line;
 
@@ -42,9 +42,12 @@ impl CommandLine {
         let command = Command::augment_subcommands(Flags::command())
             .args_conflicts_with_subcommands(true)
             .disable_help_subcommand(true);
+        let translated = other_servers::translate(args)?;
+        let args = translated.as_deref().unwrap_or(args);
+
         let parsed = match redis::parse(&command, args) {
             Ok(Some(flags)) => Ok(Self { command: None, flags }),
-            Ok(None) => command_line::parse(command, args),
+            Ok(None) => Self::parse_own(command, args),
             Err(error) => Err(error),
         };
 
@@ -60,6 +63,14 @@ impl CommandLine {
             }
             error
         })
+    }
+
+    fn parse_own(command: clap::Command, args: &[OsString]) -> Result<Self, clap::Error> {
+        let mut parsed: Self = command_line::parse(command, args)?;
+        let has_flag = args.iter().any(|arg| arg.as_encoded_bytes().starts_with(b"--data-dir"));
+        let has_variable = command_line::variable("CACHED_DATA_DIR").is_some();
+        parsed.flags.clients.has_default_data_dir = !has_flag && !has_variable;
+        Ok(parsed)
     }
 }
 

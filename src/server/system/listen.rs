@@ -50,12 +50,23 @@ pub fn listen(flag: &'static str, addresses: &[String]) -> Result<Vec<StdListene
 /// A name, or an address without a host, stands for several addresses. One of them has to work. The
 /// others are taken if they can be: the machine may lack IPv6, or the flag may name them too.
 pub fn bind(flag: &'static str, addresses: &[String]) -> Result<Vec<StdListener>, StartError> {
+    let is_only_v6 = false;
+    bind_with(flag, addresses, is_only_v6)
+}
+
+/// Like [`bind`]. With `is_only_v6`, `[::]` takes no clients of IPv4.
+pub(crate) fn bind_with(
+    flag: &'static str,
+    addresses: &[String],
+    is_only_v6: bool,
+) -> Result<Vec<StdListener>, StartError> {
     let mut sockets = Vec::new();
     let mut further = Vec::new();
     for address in addresses {
         let failed = |reason| StartError::Listen { flag, address: address.clone(), reason };
         let mut candidates = resolve(address).map_err(|error| failed(explain_lookup(&error)))?;
-        let socket = bind_first(&mut candidates).map_err(|error| failed(explain_bind(&error)))?;
+        let socket = bind_first(&mut candidates, is_only_v6)
+            .map_err(|error| failed(explain_bind(&error)))?;
         let port = socket.local_addr()?.port();
         further.extend(candidates.map(|candidate| SocketAddr::new(candidate.ip(), port)));
         sockets.push(socket);
@@ -80,8 +91,10 @@ pub fn bind(flag: &'static str, addresses: &[String]) -> Result<Vec<StdListener>
 }
 
 /// Binds the first candidate that works, and leaves the later ones in the iterator.
-fn bind_first(candidates: &mut impl Iterator<Item = SocketAddr>) -> io::Result<StdListener> {
-    let is_only_v6 = false;
+fn bind_first(
+    candidates: &mut impl Iterator<Item = SocketAddr>,
+    is_only_v6: bool,
+) -> io::Result<StdListener> {
     let mut last_error = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for candidate in candidates {
         match bind_one(candidate, is_only_v6) {

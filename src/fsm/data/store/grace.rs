@@ -21,7 +21,9 @@ impl Store {
     #[cold]
     pub(super) fn update_grace(&mut self, name: &[u8]) {
         if name == KEY.as_bytes() {
-            self.import_mode = Mode::of(self.import().position);
+            let mode = Mode::of(self.import().position);
+            self.ended_imports += u64::from(self.import_mode.is_some() && mode.is_none());
+            self.import_mode = mode;
             self.grace_ms = if follows(self.import().position) { GRACE_MS } else { 0 };
         }
     }

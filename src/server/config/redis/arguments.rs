@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use clap::{Arg, Command};
 
-use super::directive::{Directive, Origin};
+use super::directive::{Directive, Origin, SECRETS, shown};
 use super::table;
 
-/// The settings whose values are passwords.
-const SECRETS: [&str; 4] = ["requirepass", "masterauth", "primaryauth", "tls-client-key-file-pass"];
+/// The names under which the program starts like Redis.
+const PROGRAMS: [&str; 2] = ["redis-server", "valkey-server"];
 
 /// The arguments of a node that is started like Redis.
 #[derive(Default)]
@@ -29,13 +29,15 @@ pub struct Arguments {
 
 impl Arguments {
     /// Returns `None` unless the arguments have a file or a flag that only Redis has, or the program
-    /// is called `redis-server`.
+    /// is called `redis-server` or `valkey-server`.
     pub fn sort(command: &Command, args: &[OsString]) -> Result<Option<Self>, String> {
         let Some((program, mut rest)) = args.split_first() else { return Ok(None) };
         if rest.first().is_some_and(|first| command.find_subcommand(first).is_some()) {
             return Ok(None);
         }
-        let has_name = Path::new(program).file_stem() == Some(OsStr::new("redis-server"));
+        let has_name = Path::new(program)
+            .file_stem()
+            .is_some_and(|name| PROGRAMS.map(OsStr::new).contains(&name));
         let mut sorted = Self { own: vec![program.clone()], ..Self::default() };
 
         while let Some(file) = rest.first().filter(|first| is_file(first, has_name)) {
@@ -47,6 +49,8 @@ impl Arguments {
         // The few names that both programs know don't make a start one like Redis'.
         let is_only_of_redis = |name: &str| own_flag(command, name).is_none();
         let mut is_like_redis = has_name || !sorted.files.is_empty();
+        // The number of the first argument that is neither a known flag nor the value of one.
+        let mut first_unknown = None;
         while !rest.is_empty() {
             let count = match redis_flag(rest)? {
                 Some((directive, count)) => {
@@ -54,9 +58,29 @@ impl Arguments {
                     sorted.add_directive(directive, &rest[..count]);
                     count
                 }
-                None => sorted.add_own(command, rest),
+                None => {
+                    let flag = split_flag(&rest[0]).and_then(|(name, _)| own_flag(command, &name));
+                    if flag.is_none() {
+                        first_unknown.get_or_insert(args.len() - rest.len());
+                    }
+                    sorted.add_own(command, rest)
+                }
             };
             rest = &rest[count..];
+        }
+
+        // The errors of clap would show these arguments, which may have a password.
+        if let Some(joined) = sorted.own[1..].iter().find(|arg| has_password_behind_name(arg)) {
+            return Err(format!(
+                "{:?}: make each flag and each value an argument",
+                shown(joined.display())
+            ));
+        }
+        let is_no_flag = |number: &usize| !args[*number].as_encoded_bytes().starts_with(b"-");
+        if is_like_redis && let Some(number) = first_unknown.filter(is_no_flag) {
+            return Err(format!(
+                "argument {number} belongs to no flag; a redis.conf has to be the first"
+            ));
         }
         Ok(is_like_redis.then_some(sorted))
     }
@@ -94,6 +118,12 @@ impl Arguments {
     }
 }
 
+/// Whether an argument has the name of a secret setting, a space, and then presumably its value.
+fn has_password_behind_name(arg: &OsStr) -> bool {
+    let text = arg.to_string_lossy().to_ascii_lowercase();
+    SECRETS.iter().any(|name| text.contains(&format!("{name} ")))
+}
+
 /// Whether a leading argument names a file. For `cached`, a plain word such as `start` is more likely
 /// a wrong subcommand.
 fn is_file(arg: &OsStr, has_name_of_redis: bool) -> bool {
@@ -108,6 +138,10 @@ fn redis_flag(args: &[OsString]) -> Result<Option<(Directive, usize)>, String> {
     let Some((name, rest)) = split_flag(&args[0]) else { return Ok(None) };
     let name = name.to_ascii_lowercase();
     if table::find(&name).is_none() {
+        // The error of clap would show the password.
+        if let Some(secret) = SECRETS.iter().find(|secret| name.starts_with(*secret)) {
+            return Err(format!("--{secret}: put a space between the flag and its value"));
+        }
         return Ok(None);
     }
 
@@ -131,6 +165,10 @@ fn redis_flag(args: &[OsString]) -> Result<Option<(Directive, usize)>, String> {
         }
         directive.values.push(arg.to_vec());
         count += 1;
+    }
+
+    if count == args.len() && args[count - 1] == "-" {
+        return Err("a node reads no settings from standard input: name a file first".to_owned());
     }
 
     // Both programs have `--user`. Redis' flag has ACL rules behind the name, so a name alone is

@@ -7,6 +7,29 @@ use std::path::PathBuf;
 use crate::os;
 use crate::protocol::resp::split_args;
 
+/// The maximum length of a path, as on Linux.
+const MAX_PATH_BYTES: usize = 4096;
+
+/// The settings whose values are passwords.
+pub const SECRETS: [&str; 4] =
+    ["requirepass", "masterauth", "primaryauth", "tls-client-key-file-pass"];
+
+/// Returns a text of the operator as an error may show it. It is short, and ends before a password that
+/// a missing quote or line end has put into it.
+pub fn shown(text: impl Display) -> String {
+    const MAX_CHARS: usize = 300;
+
+    let whole = text.to_string();
+    let mut shown: String = whole.chars().take(MAX_CHARS).collect();
+    for name in SECRETS {
+        if let Some(start) = shown.to_ascii_lowercase().find(name) {
+            shown.truncate(start + name.len());
+        }
+    }
+
+    if shown.len() < whole.len() { shown + "…" } else { shown }
+}
+
 /// The place of a directive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
@@ -26,15 +49,22 @@ pub struct Directive {
     pub origin: Origin,
 }
 
+impl Origin {
+    /// Makes a message about this place, without the name of a setting.
+    pub fn explain(&self, reason: impl Display) -> String {
+        match self {
+            Self::Line { file, number } => format!("{}, line {number}: {reason}", file.display()),
+            Self::Flag => reason.to_string(),
+        }
+    }
+}
+
 /// Names the place and the setting.
 impl Display for Directive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const SHOWN_CHARS: usize = 64;
-        let name: String = self.setting.escape_debug().take(SHOWN_CHARS).collect();
-        match &self.origin {
-            Origin::Line { file, number } => write!(f, "{}, line {number}: {name}", file.display()),
-            Origin::Flag => write!(f, "--{name}"),
-        }
+        let dashes = if self.is_flag() { "--" } else { "" };
+        let name = shown(self.setting.escape_debug());
+        f.write_str(&self.origin.explain(format!("{dashes}{name}")))
     }
 }
 
@@ -74,13 +104,22 @@ impl Directive {
     }
 
     pub fn path(&self) -> Result<PathBuf, String> {
+        if self.value()?.len() > MAX_PATH_BYTES {
+            return Err(self.explain(format!("a path can have {MAX_PATH_BYTES} bytes")));
+        }
         let path = os::string_from_bytes(self.value()?.to_vec());
         path.map(PathBuf::from).ok_or_else(|| self.explain("its value isn't in UTF-8"))
     }
 
     /// Returns the elements of a list. As in Redis, it may also be one value with spaces.
     pub fn words(&self) -> Vec<String> {
-        let joined = self.values.join(&b' ');
+        let mut joined = self.values.join(&b' ');
+        // Redis reads the quotes in such a value too, so `--save '""'` is an empty list.
+        if let [only] = &self.values[..]
+            && let Ok(args) = split_args(only)
+        {
+            joined = Vec::from_iter(args.from(0)).join(&b' ');
+        }
         String::from_utf8_lossy(&joined).split_whitespace().map(str::to_owned).collect()
     }
 
@@ -88,6 +127,7 @@ impl Directive {
         let text = self.text()?;
         let number = text.parse().ok().filter(|number| range.contains(number));
         number.ok_or_else(|| {
+            let text = shown(text);
             self.explain(format!("{text:?} is no number from {} to {}", range.start(), range.end()))
         })
     }
@@ -102,7 +142,7 @@ impl Directive {
         }
 
         let names: Vec<_> = choices.iter().map(|&(name, _)| name).collect();
-        Err(self.explain(format!("{text:?} is none of these: {}", names.join(", "))))
+        Err(self.explain(format!("{:?} is none of these: {}", shown(text), names.join(", "))))
     }
 
     pub fn is_yes(&self) -> Result<bool, String> {
@@ -123,7 +163,10 @@ impl Directives {
     /// there.
     pub fn push(&mut self, directive: Directive) -> Result<(), String> {
         if directive.setting == "dir" {
-            self.dir = self.dir.join(directive.path()?);
+            self.dir.push(directive.path()?);
+        }
+        if self.dir.as_os_str().len() > MAX_PATH_BYTES {
+            return Err(directive.explain(format!("a path can have {MAX_PATH_BYTES} bytes")));
         }
         self.all.push(directive);
         Ok(())
@@ -132,6 +175,11 @@ impl Directives {
     /// Returns the directive that is in force for a setting.
     pub fn get(&self, name: &str) -> Option<&Directive> {
         self.all.iter().rfind(|directive| directive.setting == name)
+    }
+
+    /// Returns all directives of a setting, for one whose lines add up.
+    pub fn each(&self, name: &str) -> impl Iterator<Item = &Directive> {
+        self.all.iter().filter(move |directive| directive.setting == name)
     }
 
     /// Returns the directives that no later one overrides.

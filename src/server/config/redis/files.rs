@@ -2,13 +2,20 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::directive::{Directive, Directives, Origin};
-use crate::request::glob::Pattern;
+use super::directive::{Directive, Directives, Origin, shown};
+use super::wildcards::{Search, is_pattern};
+use crate::os;
 
 /// The maximum size of all files together. A stock file has about 120 KiB, nearly all in comments.
 const MAX_BYTES: usize = 4 << 20;
+
+/// The maximum length of a line that is no comment.
+const MAX_LINE_BYTES: usize = 64 << 10;
+
+/// The maximum number of such lines in all files. Redis has about 500 settings.
+const MAX_DIRECTIVES: usize = 20_000;
 
 /// The maximum number of files that include one another. This also ends a circle.
 const MAX_DEPTH: usize = 16;
@@ -28,6 +35,8 @@ pub fn parse_without_includes(content: &[u8]) -> Result<Directives, String> {
 #[derive(Default)]
 pub struct Reader {
     pub directives: Directives,
+    search: Search,
+    read_directives: usize,
     read_bytes: usize,
     read_files: usize,
     depth: usize,
@@ -42,6 +51,11 @@ impl Reader {
 
     /// Adds a directive. For an `include`, it adds those of the files.
     pub fn add(&mut self, directive: Directive) -> Result<(), String> {
+        self.read_directives += 1;
+        if self.read_directives > MAX_DIRECTIVES {
+            let reason = format!("a configuration can have {MAX_DIRECTIVES} settings");
+            return Err(directive.origin.explain(reason));
+        }
         if directive.setting != "include" {
             return self.directives.push(directive);
         }
@@ -50,10 +64,17 @@ impl Reader {
             return Err(directive.explain(reason));
         }
 
-        let pattern = self.directives.dir.join(directive.path()?);
+        let path = directive.path()?;
+        let dir = &self.directives.dir;
         let unreadable = |path: &Path, error| directive.explain(cannot_read(path, &error));
+        let files = if is_pattern(&path) {
+            self.search.expand(dir, &path).map_err(|error| unreadable(&path, error))?
+        } else {
+            vec![dir.join(path)]
+        };
+
         self.depth += 1;
-        for file in expand(&pattern).map_err(|error| unreadable(&pattern, error))? {
+        for file in files {
             let content = self.load(&file).map_err(|error| unreadable(&file, error))?;
             self.add_lines(&file, &content)?;
         }
@@ -61,7 +82,11 @@ impl Reader {
         Ok(())
     }
 
-    fn load(&mut self, file: &Path) -> io::Result<Vec<u8>> {
+    /// Returns the content of a file, which counts towards the limits.
+    pub fn load(&mut self, file: &Path) -> io::Result<Vec<u8>> {
+        if file == Path::new(os::NULL_DEVICE) {
+            return Ok(Vec::new());
+        }
         // A node reads its files again when it starts over, and a pipe would then be empty.
         if !fs::metadata(file)?.is_file() {
             return Err(io::Error::other("it is no regular file"));
@@ -92,11 +117,11 @@ impl Reader {
             }
 
             let origin = Origin::Line { file: file.to_owned(), number };
-            let Some(directive) = Directive::parse(line, origin) else {
-                return Err(format!(
-                    "{}, line {number}: the quotes are unbalanced",
-                    file.display()
-                ));
+            if line.len() > MAX_LINE_BYTES {
+                return Err(origin.explain(format!("a line can have {MAX_LINE_BYTES} bytes")));
+            }
+            let Some(directive) = Directive::parse(line, origin.clone()) else {
+                return Err(origin.explain("the quotes are unbalanced"));
             };
             self.add(directive)?;
         }
@@ -104,38 +129,6 @@ impl Reader {
     }
 }
 
-fn cannot_read(file: &Path, error: &io::Error) -> String {
-    format!("cannot read {}: {error}", file.display())
-}
-
-/// Returns the paths that match a pattern, in alphabetical order. A path without a wildcard is
-/// returned even if it doesn't exist, so that reading it fails.
-fn expand(pattern: &Path) -> io::Result<Vec<PathBuf>> {
-    let has_wildcard = |path: &Path| path.to_string_lossy().contains(['*', '?', '[']);
-    let (Some(parent), Some(name)) = (pattern.parent(), pattern.file_name()) else {
-        return Ok(vec![pattern.to_owned()]);
-    };
-    if !has_wildcard(pattern) {
-        return Ok(vec![pattern.to_owned()]);
-    }
-
-    let mut wanted = Pattern::new(name.as_encoded_bytes());
-    let wants_hidden = name.as_encoded_bytes().starts_with(b".");
-    let mut paths = Vec::new();
-    for folder in expand(parent)? {
-        // The dot makes the empty path name the working directory.
-        let listed = folder.join(".");
-        if !listed.is_dir() {
-            continue;
-        }
-        for entry in fs::read_dir(listed)? {
-            let name = entry?.file_name();
-            let is_hidden = name.as_encoded_bytes().starts_with(b".");
-            if wanted.matches(name.as_encoded_bytes()) && is_hidden == wants_hidden {
-                paths.push(folder.join(name));
-            }
-        }
-    }
-    paths.sort();
-    Ok(paths)
+pub fn cannot_read(file: &Path, error: &io::Error) -> String {
+    format!("cannot read {}: {error}", shown(file.display()))
 }

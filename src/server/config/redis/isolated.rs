@@ -4,7 +4,7 @@ use clap::CommandFactory;
 
 use super::arguments::Arguments;
 use super::own_flags::Translation;
-use super::{check_all, files, ports, required_password, tunables};
+use super::{access, check_all, files, ports, required_password, tunables};
 use crate::command_line;
 use crate::server::config::Flags;
 
@@ -14,14 +14,16 @@ pub fn check_isolated(content: &[u8]) -> Result<Vec<String>, String> {
     let warnings = check_all(&directives)?;
     tunables::read(&directives)?;
 
-    // These settings would resolve host names, bind sockets and look for a directory.
-    directives.all.retain(|directive| !matches!(&*directive.setting, "bind" | "dir"));
+    // These settings would resolve host names, bind sockets and look for files.
+    directives.all.retain(|directive| !matches!(&*directive.setting, "bind" | "dir" | "aclfile"));
+    access::disabled_commands(&directives)?;
 
     let arguments = Arguments { own: vec!["cached".into()], ..Arguments::default() };
     let mut translation = Translation::new(Flags::command(), &arguments);
     translation.add_all(&directives)?;
     let has_variable = false;
-    required_password(&directives, &translation, has_variable)?;
+    let password = required_password(&directives, &translation, has_variable)?;
+    access::check_users(&directives, password.as_ref())?;
 
     let parsed = command_line::parse::<Flags>(translation.command.clone(), &translation.args);
     let mut flags = parsed.map_err(|error| error.to_string())?;

@@ -1,33 +1,40 @@
 //! Starts a node with the command line and the `redis.conf` of a Redis.
 //!
 //! This is a thin layer in front of [`Flags`]. It takes part only if the arguments have a file or a
-//! flag that only Redis has, or if the program is called `redis-server`.
+//! flag that only Redis has, or if the program is called `redis-server` or `valkey-server`.
 //!
 //! | file | what it does |
 //! |---|---|
 //! | `directive` | holds one setting, and reads its values |
 //! | `table` | says for each setting whether it is translated, needless or refused |
+//! | `shapes` | checks that no setting has swallowed another |
 //! | `arguments` | sorts the arguments into files, the flags of Redis, and our own |
-//! | `files` | reads the files |
+//! | `files`, `wildcards` | read the files, and find those that `include` names |
 //! | `own_flags` | turns settings into our flags, and decides which source prevails |
 //! | `ports` | finds the addresses to listen on, and applies protected mode |
 //! | `tunables` | reads the settings that CONFIG SET changes |
-//! | `data` | refuses to hide the data of a Redis |
+//! | `access` | reads the disabled commands, and refuses users |
+//! | `data` | refuses to hide the data of a Redis or of a node |
+//! | `image` | serves the scripts of the image that starts like Redis |
 //! | `isolated` | checks a text without files or sockets, for the fuzzer |
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../../../docs/use/redis-conf.md"))]
 
+mod access;
 mod arguments;
 pub(in crate::server) mod data;
 mod directive;
 mod files;
+mod image;
 mod isolated;
 mod own_flags;
 mod ports;
+mod shapes;
 mod table;
 #[cfg(test)]
 mod tests;
 mod tunables;
+mod wildcards;
 
 use std::ffi::OsString;
 
@@ -36,6 +43,7 @@ use clap::error::ErrorKind;
 
 use super::Flags;
 use super::credentials::PASSWORD_VARIABLE;
+use crate::acl::DisabledCommands;
 use crate::command_line;
 use crate::commands::Changeable;
 use crate::request::security::{MAX_PASSWORD_BYTES, Password};
@@ -46,6 +54,7 @@ use files::Reader;
 #[doc(hidden)]
 pub use isolated::check_isolated;
 use own_flags::Translation;
+pub(crate) use ports::Binding;
 pub use table::rows_for_manual;
 
 /// What a start like Redis' adds to the flags.
@@ -56,6 +65,17 @@ pub(crate) struct LikeRedis {
     /// The settings that CONFIG SET could change later.
     pub tunables: Changeable,
     pub data: data::Places,
+    pub binding: Binding,
+    pub disabled: DisabledCommands,
+    /// Whether the operator has given these two, even if only their defaults.
+    pub has_memory_limit: bool,
+    pub has_eviction_policy: bool,
+    /// Whether protected mode keeps the node on loopback.
+    pub is_protected: bool,
+    /// The socket of systemd, if the node has to say when it listens.
+    pub notify_socket: Option<OsString>,
+    /// The error for a first start, if the operator has given a password in a way that has no effect.
+    pub unused_password: Option<String>,
     /// What the operator has to know about settings that have no effect, or another one.
     warnings: Vec<String>,
     /// The arguments without their passwords, if they have any.
@@ -115,8 +135,12 @@ fn check_all(directives: &Directives) -> Result<Vec<String>, String> {
             break;
         }
     }
+    if !errors.is_empty() {
+        return Err(errors.join("\nerror: "));
+    }
 
-    if errors.is_empty() { Ok(warnings) } else { Err(errors.join("\nerror: ")) }
+    directives.all.iter().try_for_each(shapes::check)?;
+    Ok(warnings)
 }
 
 impl LikeRedis {
@@ -128,21 +152,79 @@ impl LikeRedis {
         translation: &Translation,
     ) -> Result<(), String> {
         self.tunables = tunables::read(directives)?;
-        self.data = data::Places::of(directives)?;
-        ports::set_addresses(flags, directives, translation)?;
+        let has_dir_flag = directives.get("dir").is_some_and(|dir| dir.is_flag());
+        let has_named_data_dir = translation.is_given("data-dir") && !has_dir_flag;
+        self.data = data::Places::of(directives, has_named_data_dir)?;
+        self.binding = ports::set_addresses(flags, directives, translation)?;
+        self.disabled = access::disabled_commands(directives)?;
+        self.read_supervisor(directives)?;
+        self.warn_of_unkept_promises(flags, directives);
 
-        if directives.get("save").is_some_and(|save| save.values.iter().all(Vec::is_empty)) {
+        let is_given = |name, flag| directives.get(name).is_some() || translation.is_given(flag);
+        self.has_memory_limit = is_given("maxmemory", "max-memory-bytes");
+        self.has_eviction_policy = is_given("maxmemory-policy", "max-memory-policy");
+
+        self.read_password(flags, directives, translation)
+    }
+
+    fn read_supervisor(&mut self, directives: &Directives) -> Result<(), String> {
+        let Some(directive) = directives.get("supervised") else { return Ok(()) };
+        let choices = ["no", "auto", "systemd", "upstart"].map(|name| (name, name));
+        let socket = command_line::variable("NOTIFY_SOCKET");
+
+        match directive.choose(&choices)? {
+            "auto" | "systemd" if socket.is_some() => self.notify_socket = socket,
+            "no" | "auto" => {}
+            _ => self.warnings.push(format!(
+                "{directive} has no effect: the node notifies only systemd, in a unit with \
+                 `Type=notify`"
+            )),
+        }
+        Ok(())
+    }
+
+    /// Warns of the settings whose effect depends on their values, or on our own flags.
+    fn warn_of_unkept_promises(&mut self, flags: &Flags, directives: &Directives) {
+        if directives.get("save").is_some_and(|save| save.words().is_empty()) {
             self.warnings.push(NEEDS_DISK.to_owned());
         }
 
-        let has_variable = std::env::var_os(PASSWORD_VARIABLE).is_some();
-        self.password = required_password(directives, translation, has_variable)?;
-        let has_password =
-            self.password.is_some() || has_variable || flags.credentials.password_file.is_some();
+        let admits_any_client =
+            flags.tls.tls_cert.is_some() && flags.clients.site.tls_client_ca.is_none();
+        if let Some(directive) = directives.get("tls-auth-clients")
+            && directive.is_yes() == Ok(true)
+            && admits_any_client
+        {
+            self.warnings.push(format!(
+                "{directive} has no effect without a `tls-port`, so clients need no certificate: \
+                 give --tls-client-ca"
+            ));
+        }
+    }
+
+    /// Finds the password, and applies protected mode if there is none.
+    fn read_password(
+        &mut self,
+        flags: &mut Flags,
+        directives: &Directives,
+        translation: &Translation,
+    ) -> Result<(), String> {
+        let variable = std::env::var_os(PASSWORD_VARIABLE);
+        self.password = required_password(directives, translation, variable.is_some())?;
+        let of_variable = variable.map(|value| Password::of_file(value.as_encoded_bytes()));
+        let known_password = self.password.as_ref().or(of_variable.as_ref());
+        access::check_users(directives, known_password)?;
 
         let protected_mode = directives.get("protected-mode");
-        let is_protected = protected_mode.map_or(Ok(true), |mode| mode.is_yes())?;
-        if is_protected && !has_password {
+        let has_protected_mode = protected_mode.map_or(Ok(true), |mode| mode.is_yes())?;
+        if known_password.is_some() || flags.credentials.password_file.is_some() {
+            return Ok(());
+        }
+
+        self.unused_password = image::unused_password(directives);
+        if has_protected_mode {
+            self.is_protected = true;
+            ports::check_names(directives)?;
             self.warnings.extend(ports::protect(flags)?);
         }
         Ok(())

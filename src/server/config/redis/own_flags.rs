@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::{Arg, Command};
 
 use super::arguments::{Arguments, own_flag};
-use super::directive::{Directive, Directives};
+use super::directive::{Directive, Directives, shown};
 use super::{data, ports};
 use crate::command_line;
 use crate::commands::LOG_LEVELS;
@@ -92,7 +92,7 @@ impl<'a> Translation<'a> {
 
         // A volume that isn't mounted must not make a new, empty node.
         if self.prevails(dir, "data-dir")? && !directives.dir.is_dir() {
-            return Err(dir.explain(format!("{} is no directory", directives.dir.display())));
+            return Err(dir.explain(format!("{} is no directory", shown(directives.dir.display()))));
         }
         self.set(dir, "data-dir", Some(data_dir))
     }
@@ -168,8 +168,12 @@ fn number(directive: &Directive, least: u32, most: u32) -> Result<Option<String>
 
 fn memory_limit(directive: &Directive) -> Result<Option<String>, String> {
     let text = directive.text()?;
-    let bytes =
-        units::bytes(text).map_err(|error| directive.explain(format!("{text:?}: {error}")))?;
+    if text.is_empty() {
+        return Ok(None);
+    }
+
+    let invalid = |error| directive.explain(format!("{:?}: {error}", shown(text)));
+    let bytes = units::bytes(text).map_err(invalid)?;
     match bytes {
         0 => Ok(None),
         1..SMALLEST_MEMORY_BYTES => Err(directive.explain("the minimum is 1mb")),

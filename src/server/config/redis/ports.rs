@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs};
 
-use super::directive::{Directive, Directives};
+use super::directive::{Directive, Directives, SECRETS, shown};
 use super::own_flags::Translation;
 use crate::address::{Url, has_password, port_of, with_brackets};
 use crate::server::config::Flags;
@@ -15,6 +15,17 @@ const DEFAULT_PORT: u16 = 6379;
 const PEER_OFFSET: u16 = 10_000;
 
 const LOOPBACK: &str = "127.0.0.1";
+
+/// How the addresses of a node that is started like Redis differ from the same ones in our flags.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Binding {
+    /// Whether `bind` has given the hosts, so that `[::]` takes no clients of IPv4.
+    pub is_only_v6: bool,
+    /// Whether the addresses for other nodes follow from those for clients.
+    pub has_derived_peer_port: bool,
+    /// Whether no other node has to know that port, so that any free one will do.
+    pub may_move_peer_port: bool,
+}
 
 /// Returns the directive that gives a port for TLS, if there is one.
 pub fn tls_port(directives: &Directives) -> Result<Option<&Directive>, String> {
@@ -43,7 +54,8 @@ pub fn set_addresses(
     flags: &mut Flags,
     directives: &Directives,
     translation: &Translation,
-) -> Result<(), String> {
+) -> Result<Binding, String> {
+    let mut binding = Binding::default();
     let mut addresses = match translation.is_given("listen") {
         true => parse_addresses("--listen", &flags.listen)?,
         false => vec![format!(":{DEFAULT_PORT}")],
@@ -63,11 +75,14 @@ pub fn set_addresses(
         && translation.prevails(bind, "listen")?
     {
         addresses = with_port(hosts_in(bind)?.iter().map(String::as_str), port);
+        binding.is_only_v6 = true;
     }
 
     if !translation.is_given("peer-listen") {
         let has_peers = !flags.join.is_empty();
         flags.peer_listen = peer_addresses(&addresses, port, has_peers)?;
+        binding.has_derived_peer_port = true;
+        binding.may_move_peer_port = !has_peers && !translation.is_given("peer-advertise");
     }
     flags.listen = addresses;
 
@@ -78,7 +93,7 @@ pub fn set_addresses(
         // The other nodes most likely have the same port.
         flags.join = elements(&flags.join).map(|address| or_port(address, port)).collect();
     }
-    Ok(())
+    Ok(binding)
 }
 
 /// Adds a port to an address of `--join` that is only a host.
@@ -96,11 +111,18 @@ fn hosts_in(bind: &Directive) -> Result<Vec<String>, String> {
         let host = match word.trim_start_matches('-') {
             "*" => "0.0.0.0".to_owned(),
             "::*" => "[::]".to_owned(),
-            other => with_brackets(other),
+            other => with_brackets(&in_usual_form(other)),
         };
         // This only checks the syntax of the host, so any port will do.
-        parse_addresses("bind", &[format!("{host}:0")])
-            .map_err(|_| bind.explain(format!("{word:?} is no address or name of a host")))?;
+        let no_host =
+            || bind.explain(format!("{:?} is no address or name of a host", shown(&word)));
+        parse_addresses("bind", &[format!("{host}:0")]).map_err(|_| no_host())?;
+
+        // The next word would be a password, which must go neither to DNS nor into an error.
+        let has_secret = SECRETS.iter().any(|name| word.to_ascii_lowercase().contains(name));
+        if host.is_empty() || has_secret {
+            return Err(no_host());
+        }
 
         // A dash marks an address that the machine may lack.
         if !word.starts_with('-') || is_available(&host) {
@@ -108,14 +130,7 @@ fn hosts_in(bind: &Directive) -> Result<Vec<String>, String> {
         }
     }
 
-    if hosts.iter().any(|host| host == "[::]") {
-        // Redis accepts only IPv6 at `::`, but our socket there may also accept IPv4. So `bind` has
-        // to ask for both, or the node could be more exposed than Redis was.
-        if !hosts.iter().any(|host| host == "0.0.0.0") {
-            return Err(bind.explain(
-                "all addresses of IPv6 include those of IPv4 here: add `*`, or name the addresses",
-            ));
-        }
+    if ["0.0.0.0", "[::]"].iter().all(|wildcard| hosts.iter().any(|host| host == wildcard)) {
         return Ok(vec![String::new()]);
     }
     if hosts.is_empty() {
@@ -125,6 +140,26 @@ fn hosts_in(bind: &Directive) -> Result<Vec<String>, String> {
     // Loopback goes last, because the first address is the one that other machines are told.
     hosts.sort_by_key(|host| is_loopback(host));
     Ok(hosts)
+}
+
+/// Writes an IP address in its shortest form, so that equal addresses have equal texts.
+fn in_usual_form(host: &str) -> String {
+    match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(ip) => ip.to_canonical().to_string(),
+        Err(_) => host.to_owned(),
+    }
+}
+
+/// Refuses a name in `bind` that has no address, as Redis does. Protected mode would otherwise replace
+/// it by loopback, although it may be a misplaced file or setting.
+pub fn check_names(directives: &Directives) -> Result<(), String> {
+    let Some(bind) = directives.get("bind") else { return Ok(()) };
+    for host in hosts_in(bind)? {
+        if !host.is_empty() && format!("{host}:0").to_socket_addrs().is_err() {
+            return Err(bind.explain(format!("the name {:?} has no address", shown(&host))));
+        }
+    }
+    Ok(())
 }
 
 fn peer_addresses(clients: &[String], port: u16, has_peers: bool) -> Result<Vec<String>, String> {
@@ -208,7 +243,7 @@ fn host_of(address: &str) -> &str {
 
 fn is_loopback(host: &str) -> bool {
     let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
+    host == "localhost" || ip.is_ok_and(|ip| ip.to_canonical().is_loopback())
 }
 
 fn is_available(host: &str) -> bool {

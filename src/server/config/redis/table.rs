@@ -32,9 +32,6 @@ const fn row(names: &'static str, treatment: Treatment, text: &'static str) -> R
     Row { names, treatment, text }
 }
 
-const USERS: &str = "users are replicated; remove it, start with a `requirepass`, and create each \
-                     user once with `ACL SETUSER`";
-
 /// The first row that has a name counts.
 pub const TABLE: &[Row] = &[
     row("include", Translated, "reads further files; the path may have wildcards"),
@@ -45,7 +42,7 @@ pub const TABLE: &[Row] = &[
     row(
         "dbfilename appendfilename appenddirname",
         Translated,
-        "such data in `dir` stops the first start",
+        "such data in `dir` stops the first start, and causes a warning if it changes later",
     ),
     row("databases", Translated, "there are always 16, so a larger number is refused"),
     row("maxmemory", Translated, "`--max-memory-bytes`; 0 means its default"),
@@ -80,13 +77,17 @@ pub const TABLE: &[Row] = &[
         Translated,
         "as with `CONFIG SET`; the slow log keeps at most 1,024 entries",
     ),
+    row("supervised", Translated, "`systemd` and `auto` notify systemd once the node listens"),
     row(
         "rename-command",
-        Refused(&[]),
-        "commands keep their names; remove it, and forbid the command with `ACL SETUSER default -COMMAND`",
+        Translated,
+        "the new name `\"\"` disables a command; any other is **refused**",
     ),
-    row("user", Refused(&[]), USERS),
-    row("aclfile", Refused(&[""]), USERS),
+    row(
+        "user aclfile",
+        Translated,
+        "they are **refused**, unless they only give `default` all permissions and the node's password",
+    ),
     row(
         "acl-pubsub-default",
         Refused(&["resetchannels"]),
@@ -136,11 +137,7 @@ pub const TABLE: &[Row] = &[
     ),
     row("tls-auth-clients-user", Refused(&["off"]), "remove it; users log in by password"),
     row("daemonize", Noted(&["no"]), "the node stays in the foreground"),
-    row(
-        "supervised",
-        Noted(&["no", "auto"]),
-        "the node notifies no service manager, so a unit of systemd needs `Type=simple`",
-    ),
+    row("pidfile", Noted(&[""]), "a node writes no pid file, and stays in the foreground"),
     row("syslog-enabled", Noted(&["no"]), "the log goes to standard error, or to `logfile`"),
     row("proto-max-bulk-len", Noted(&[]), "a value can have 16 MiB"),
     row(
@@ -149,15 +146,47 @@ pub const TABLE: &[Row] = &[
         "`--advertise` sets the address that clients are told",
     ),
     row(
+        "min-replicas-to-write min-slaves-to-write",
+        Noted(&["0"]),
+        "a write needs a majority of the voters, so a single node takes it without a replica",
+    ),
+    row(
+        "replica-priority slave-priority",
+        Noted(&["100"]),
+        "any voter may become the leader; a node with `--read-replica` never does",
+    ),
+    row("replica-announced", Noted(&["yes"]), "sentinels name all members"),
+    row(
+        "lua-time-limit busy-reply-threshold",
+        Noted(&["5000"]),
+        "`--request-timeout-ms` limits scripts",
+    ),
+    row(
+        "maxmemory-clients client-query-buffer-limit",
+        Noted(&["0", "1gb", "1073741824"]),
+        "the buffers of all clients can have 512 MiB, and less on a small machine",
+    ),
+    row(
+        "tls-ciphers tls-ciphersuites",
+        Noted(&[""]),
+        "a node accepts all its ciphers, which have forward secrecy and AEAD",
+    ),
+    row(
+        "server-cpulist server_cpulist bio-cpulist bio_cpulist oom-score-adj bind-source-addr \
+         socket-mark-id",
+        Noted(&["", "no", "0"]),
+        "a node leaves that to the system, so set it in the service manager or the firewall",
+    ),
+    row(
         "appendonly appendfsync save no-appendfsync-on-rewrite stop-writes-on-bgsave-error aof-* \
          auto-aof-* rdb* sanitize-dump-payload shutdown-*",
         Needless,
         "every write is on the disks of a majority before its reply, whatever the value",
     ),
     row(
-        "repl-* replica-announced replica-full-sync-buffer-limit replica-ignore-* replica-lazy-flush \
-         replica-priority replica-read-only replica-serve-stale-data slave-ignore-maxmemory \
-         slave-lazy-flush slave-priority slave-read-only slave-serve-stale-data min-replicas-* \
+        "repl-* replica-full-sync-buffer-limit replica-ignore-* replica-lazy-flush \
+         replica-read-only replica-serve-stale-data slave-ignore-maxmemory \
+         slave-lazy-flush slave-read-only slave-serve-stale-data min-replicas-* \
          min-slaves-* masterauth masteruser primaryauth primaryuser \
          dual-channel-replication-enabled propagation-error-behavior import-mode \
          cluster-* slot-migration-* availability-zone",
@@ -166,23 +195,23 @@ pub const TABLE: &[Row] = &[
     ),
     row(
         "hash-* list-* set-max-* zset-* stream-* hll-* array-* vset-* activerehashing activedefrag \
-         active-* lazyfree-* lfu-* maxmemory-clients maxmemory-eviction-tenacity maxmemory-samples \
+         active-* lazyfree-* lfu-* maxmemory-eviction-tenacity maxmemory-samples \
          jemalloc-bg-thread disable-thp key-memory-histograms hz dynamic-hz lookahead \
-         prefetch-batch-max-size io-threads-* events-per-io-thread server-cpulist server_cpulist \
-         bio-cpulist bio_cpulist aof_rewrite_cpulist bgsave-cpulist bgsave_cpulist oom-score-adj* \
+         prefetch-batch-max-size io-threads-* events-per-io-thread \
+         aof_rewrite_cpulist bgsave-cpulist bgsave_cpulist oom-score-adj-values \
          locale-collate watchdog-period key-load-delay loading-process-events-interval-bytes \
          use-exit-on-panic",
         Needless,
         "it tunes the inner workings of Redis",
     ),
     row(
-        "lua-* busy-reply-threshold client-query-buffer-limit acllog-max-len slowlog-entry-* \
+        "lua-* acllog-max-len slowlog-entry-* \
          commandlog-* latency-tracking* tcp-backlog max-new-*",
         Needless,
         "this limit is fixed",
     ),
     row(
-        "tls-ciphers tls-ciphersuites tls-prefer-server-ciphers tls-dh-params-file tls-session-* \
+        "tls-prefer-server-ciphers tls-dh-params-file tls-session-* \
          tls-client-cert-file tls-client-key-file* tls-auto-reload-interval",
         Needless,
         "only ciphers with forward secrecy and AEAD are used, and changed files are always reloaded",
@@ -193,26 +222,26 @@ pub const TABLE: &[Row] = &[
         "`DEBUG` can't harm a node, there are no modules, and `CONFIG SET` changes no path",
     ),
     row(
-        "pidfile always-show-logo set-proc-title proc-title-template syslog-* log-timestamp-format \
+        "always-show-logo set-proc-title proc-title-template syslog-* log-timestamp-format \
          hide-user-data-from-log ignore-warnings crash-* extended-redis-compatibility unixsocketperm \
-         unixsocketgroup rdma-* mptcp bind-source-addr socket-mark-id",
+         unixsocketgroup rdma-* mptcp",
         Needless,
-        "a node writes no pid file, and has none of these features",
+        "a node has none of these features",
     ),
 ];
 
-impl Row {
-    fn has(&self, name: &str) -> bool {
-        self.names.split(' ').any(|pattern| match pattern.strip_suffix('*') {
-            Some(prefix) => name.starts_with(prefix),
-            None => name == pattern,
-        })
-    }
+/// Whether a list of names has this one. A name that ends with `*` stands for all that begin like it.
+pub fn has_name(names: &str, name: &str) -> bool {
+    names.split(' ').any(|pattern| match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => name == pattern,
+    })
 }
 
 /// Finds the row of a setting, whose name is in lower case.
 pub fn find(name: &str) -> Option<&'static Row> {
-    TABLE.iter().find(|row| row.has(name))
+    let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    TABLE.iter().find(|row| is_name && has_name(row.names, name))
 }
 
 /// Refuses a directive that can't be honoured. Returns what the node has to say about it, if anything.
@@ -230,14 +259,27 @@ pub fn check(directive: &Directive) -> Result<Option<String>, String> {
     }
 }
 
-fn unknown(directive: &Directive) -> String {
+/// Refuses an unknown setting. It doesn't show the name, because a password may have slipped into its
+/// place.
+pub fn unknown(directive: &Directive) -> String {
     const MAX_TYPOS: usize = 2;
-    let names = TABLE.iter().flat_map(|row| row.names.split(' '));
-    let is_near = |name: &&str| strsim::osa_distance(name, &directive.setting) <= MAX_TYPOS;
-    let near = names.filter(|name| !name.ends_with('*')).find(is_near);
-    match near {
-        Some(name) => directive.explain(format!("this setting is unknown; did you mean {name}?")),
-        None => directive.explain(
+    let Directive { setting, origin, .. } = directive;
+    let names =
+        || TABLE.iter().flat_map(|row| row.names.split(' ')).filter(|name| !name.ends_with('*'));
+
+    let is_joined =
+        |name: &&str| setting.strip_prefix(name).is_some_and(|rest| rest.starts_with(['=', ':']));
+    if let Some(name) = names().find(is_joined) {
+        return origin.explain(format!("{name}: put a space between the setting and its value"));
+    }
+
+    let is_near = |name: &&str| {
+        name.len().abs_diff(setting.len()) <= MAX_TYPOS
+            && strsim::osa_distance(name, setting) <= MAX_TYPOS
+    };
+    match names().find(is_near) {
+        Some(name) => origin.explain(format!("this setting is unknown; did you mean {name}?")),
+        None => origin.explain(
             "this setting is unknown; the flags of cached belong on the command line, or in their \
              variables",
         ),

@@ -10,6 +10,7 @@ use super::table::{self, TABLE, Treatment};
 use super::*;
 use crate::protocol::plain_lines::PlainLines;
 use crate::server::config::Settings;
+use crate::storage::backup::SEED;
 
 /// A directory with a `redis.conf`. `DIR` stands for its path in that file and in the arguments.
 struct Site(TempDir);
@@ -80,8 +81,9 @@ fn a_command_line_without_a_setting_of_redis_is_left_alone() {
 fn a_file_a_flag_and_the_name_bring_the_defaults_of_redis() {
     assert!(read(["redis-server", "-v"]).unwrap_err().contains(env!("CARGO_PKG_VERSION")));
 
-    let of_name = read(["/usr/bin/redis-server"]).unwrap().unwrap();
-    for flags in [of_name, flags("--appendonly no"), Site::new("").flags("").unwrap()] {
+    let [redis, valkey] =
+        ["/usr/bin/redis-server", "valkey-server"].map(|name| read([name]).unwrap().unwrap());
+    for flags in [redis, valkey, flags("--appendonly no"), Site::new("").flags("").unwrap()] {
         assert_eq!(flags.listen[0], "127.0.0.1:6379");
         assert_eq!(flags.peer_listen, ["127.0.0.1:16379"]);
         assert_eq!(flags.data_dir, Path::new("raftcache"));
@@ -117,6 +119,8 @@ fn each_translated_setting_changes_the_node() {
         "latency-monitor-threshold 5",
         "client-output-buffer-limit normal 1mb 0 0",
         "tracking-table-max-keys 5",
+        "supervised upstart",
+        "rename-command FLUSHALL \"\"",
     ];
     let describe = |file| format!("{:?}", Site::new(file).flags("").unwrap());
     for example in EXAMPLES {
@@ -124,7 +128,7 @@ fn each_translated_setting_changes_the_node() {
     }
 
     // These have tests of their own.
-    let others = ["include", "databases", "tls-"];
+    let others = ["include", "databases", "tls-", "user", "aclfile"];
     let translated = TABLE.iter().filter(|row| row.treatment == Treatment::Translated);
     for name in translated.flat_map(|row| row.names.split(' ')) {
         let has_example = EXAMPLES
@@ -203,15 +207,26 @@ fn an_error_names_the_file_and_the_line_and_no_password() {
         ("protected-mode maybe", "yes, no"),
         ("databases 17", "there are 16"),
         ("dir DIR/absent", "no directory"),
-        ("bind ::*", "add `*`"),
+        ("requirepass=sesame", "put a space"),
+        ("sesame", "is unknown"),
+        ("appendonly yes requirepass sesame", "takes one value"),
+        ("appendonly \"yes requirepass sesame\"", "one word or number"),
+        ("port \"1 requirepass sesame\"", "one word or number"),
+        ("dir \"absent --requirepass sesame\"", "no directory"),
+        ("save 60 1 requirepass sesame", "pairs of numbers"),
+        ("bind 127.0.0.1 requirepass sesame", "no address"),
+        ("bind 127.0.0.1 -::1requirepass sesame", "no address"),
+        ("bind 0.0.0.0 --requirepass sesame", "no address"),
+        ("dbfilename /etc/redis.conf", "no path"),
         ("bind -192.0.2.1", "an address of this machine"),
         ("include DIR/absent", "cannot read"),
         ("include DIR/redis.conf", "circle"),
         ("notify-keyspace-events Q", "no class"),
         ("client-output-buffer-limit normal 1", "Wrong number"),
-        ("rename-command FLUSHALL \"\"", "ACL SETUSER"),
+        ("rename-command FLUSHALL sesame", "ACL SETUSER"),
+        ("rename-command FLUSHAL \"\"", "no such command"),
         ("user alice on >sesame", "ACL SETUSER"),
-        ("aclfile users.acl", "ACL SETUSER"),
+        ("aclfile DIR/redis.conf", "ACL SETUSER"),
         ("replicaof a 6379", "--join"),
         ("SLAVEOF a 6379", "--join"),
         ("unixsocket /run/redis.sock", "only on TCP"),
@@ -230,6 +245,9 @@ fn an_error_names_the_file_and_the_line_and_no_password() {
     assert!(error("absent.conf").contains("cannot read absent.conf"));
     assert!(error("./").contains("no regular file"));
     assert!(error("--port 1 --user alice on >sesame").contains("--user: users are replicated"));
+    assert!(error("--port 1 --requirepass:sesame").contains("--requirepass: put a space"));
+    assert!(error("--port 1 --id a sesame").contains("argument 5 belongs to no flag"));
+    assert!(error("--port 1 --listn :2").contains("'--listen'"));
     assert!(error("--port 1 --listen :2").contains("give only one"));
     assert!(error("--requirepass a --password-file b").contains("give only one"));
 }
@@ -250,6 +268,8 @@ fn the_peer_port_is_reachable_only_with_join() {
     };
     assert_eq!(ports("--port 7000"), ":7000 | 127.0.0.1:17000");
     assert_eq!(ports("--bind * ::* --join a"), ":6379 | :16379");
+    assert_eq!(ports("--bind 0.0.0.0 0:0::0"), ":6379 | 127.0.0.1:16379");
+    assert_eq!(ports("--bind ::0"), "[::]:6379 | 127.0.0.1:16379");
     assert_eq!(ports("--bind * --join a"), "0.0.0.0:6379 | 0.0.0.0:16379");
     assert_eq!(
         ports("--bind 127.0.0.1 -192.0.2.1 fd00::1 --join a"),
@@ -337,4 +357,125 @@ fn data_in_the_directory_stops_only_the_first_start() {
         fs::create_dir(site.dir().join("raftcache")).unwrap();
         check().unwrap();
     }
+}
+
+#[test]
+fn a_setting_that_is_ignored_or_overridden_swallows_nothing() {
+    for line in [
+        "--appendonly yes redis.conf",
+        "--appendonly redis.conf",
+        "--appendonly yes -",
+        "--appendonly -requirepass",
+        "--save 60 1 -requirepass sesame",
+        "--maxmemory 1gb redis.conf --maxmemory 2gb",
+        "--shutdown-on-sigterm save redis.conf",
+        "--bind 127.0.0.1 -",
+    ] {
+        assert!(!error(line).contains("sesame"), "{line}");
+    }
+
+    let file = "save 60 1 300 10\nsave \"\"\nsyslog-ident \"my cache\"\nlist-max-listpack-size -2\n\
+                shutdown-on-sigterm nosave now\noom-score-adj-values 0 200 800\nmaxmemory \"\"";
+    assert_eq!(Site::new(file).flags("").unwrap().max_memory_bytes, None);
+    for no_snapshots in ["\"\"", "''"] {
+        assert!(read(["cached", "--save", no_snapshots]).is_ok());
+    }
+    assert!(read(["cached", os::NULL_DEVICE, "--port", "1"]).is_ok() || cfg!(windows));
+}
+
+#[test]
+#[cfg(unix)]
+fn an_include_matches_as_glob_does_and_only_its_own_path_is_a_pattern() {
+    for file in [
+        "include DIR/conf.d/[!_]*.conf",
+        "include DIR/conf.d/[[:digit:]]*.conf",
+        "include DIR/*/1\\\\0-*",
+        "dir DIR/data[1]\ninclude 10-login.conf",
+        "dir DIR/data[1]\ninclude *.conf",
+    ] {
+        let site = Site::new(&file.replace("\\\\", "\\"));
+        for folder in ["conf.d", "data[1]"] {
+            site.write(&format!("{folder}/10-login.conf"), "requirepass secret");
+        }
+        site.write("conf.d/_wrong.conf", "wrong");
+        site.write("conf.d/1-folder.conf/file", "wrong");
+        assert_eq!(password(&site.flags("").unwrap()), Some(&b"secret"[..]), "{file}");
+    }
+}
+
+#[test]
+#[cfg(unix)]
+fn lines_paths_and_matches_have_limits_and_short_errors() {
+    for (file, expected) in [
+        ("x".repeat(100_000), "a line can have"),
+        ("dir a\n".repeat(3000), "a path can have"),
+        ("port 1\n".repeat(30_000), "20000 settings"),
+        (format!("include {}*", "a/".repeat(3000)), "a path can have"),
+        (format!("include DIR/loop/{}x.conf", "*/".repeat(9)), "wildcards can look at"),
+        (format!("maxmemory {}", "9".repeat(50_000)), "999…"),
+    ] {
+        let site = Site::new(&file);
+        site.write("loop/file", "");
+        for number in 0..8 {
+            std::os::unix::fs::symlink(".", site.dir().join(format!("loop/{number}"))).unwrap();
+        }
+
+        let error = site.flags("").unwrap_err();
+        assert!(error.contains(expected) && error.len() < 1000, "{expected}: {error}");
+    }
+}
+
+#[test]
+fn users_are_accepted_only_if_they_change_nothing() {
+    let hash = crate::request::security::PasswordHash::of(b"secret").to_hex();
+    for (line, is_accepted) in [
+        ("user default on nopass sanitize-payload ~* &* +@all", true),
+        (&format!("user default on #{hash} ~* resetchannels &* +@all"), true),
+        ("user default on >secret allkeys allchannels allcommands", true),
+        ("user default on >other ~* &* +@all", false),
+        ("user default on nopass ~* &* resetchannels +@all", false),
+        ("user default on nopass ~* &* +@all -flushall", false),
+        ("user default on nopass ~* +@all", false),
+        ("user default off nopass ~* &* +@all", false),
+        ("user alice on nopass ~* &* +@all\nuser default on nopass ~* &* +@all", false),
+    ] {
+        let in_file = Site::new(&format!("requirepass secret\n{line}"));
+        assert_eq!(in_file.flags("").is_ok(), is_accepted, "{line}");
+
+        let in_aclfile = Site::new("requirepass secret\naclfile DIR/users.acl");
+        in_aclfile.write("users.acl", &format!("\n{line}\n"));
+        assert_eq!(in_aclfile.flags("").is_ok(), is_accepted, "{line}");
+    }
+}
+
+#[test]
+fn a_setting_whose_promise_does_not_hold_causes_a_warning() {
+    let warnings = |line: &str| {
+        let flags = Site::new(&format!("requirepass a\n{line}")).flags("").unwrap();
+        flags.warnings_about_redis().len()
+    };
+    for line in
+        ["min-replicas-to-write 1", "replica-priority 0", "pidfile /run/a", "tls-ciphers HIGH"]
+    {
+        assert_eq!(warnings(line), 1, "{line}");
+    }
+    for line in
+        ["min-replicas-to-write 0", "replica-priority 100", "supervised no", "appendonly no"]
+    {
+        assert_eq!(warnings(line), 0, "{line}");
+    }
+
+    let with_own_tls = flags("--requirepass a --tls-auth-clients yes --tls-cert a --tls-key b");
+    assert!(with_own_tls.warnings_about_redis()[0].contains("--tls-client-ca"));
+}
+
+#[test]
+fn an_emptied_folder_does_not_hide_a_restored_backup() {
+    let site = Site::new("dir DIR");
+    site.write(&format!("data/{SEED}"), "");
+    fs::create_dir(site.dir().join("raftcache")).unwrap();
+
+    let check = |args| Settings::try_from(site.flags(args).unwrap()).unwrap().check_data_of_redis();
+    assert!(check("").unwrap_err().contains("the data of a node"));
+    check("--data-dir DIR/raftcache").unwrap();
 }

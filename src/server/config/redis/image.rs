@@ -1,0 +1,67 @@
+//! What a node does for the image that starts like Redis. Its scripts set the variables of this file.
+
+use std::fmt::Write;
+use std::path::Path;
+
+use super::directive::Directives;
+use crate::command_line::variable;
+use crate::server::config::Flags;
+
+/// Set for every node of the image.
+const IN_IMAGE: &str = "RAFTCACHE_IN_IMAGE";
+
+/// Makes the program print its paths instead of starting a node.
+const PRINT_PATHS: &str = "RAFTCACHE_PRINT_PATHS";
+
+/// The variables from which other images take a password, or its file.
+const PASSWORDS: [&str; 4] =
+    ["REDIS_PASSWORD", "REDIS_PASSWORD_FILE", "VALKEY_PASSWORD", "VALKEY_PASSWORD_FILE"];
+
+/// The variables from which they take further flags.
+const FLAGS: [&str; 3] = ["REDIS_ARGS", "REDIS_EXTRA_FLAGS", "VALKEY_EXTRA_FLAGS"];
+
+/// Says which variable of another image holds a password that this node doesn't use, if any. Call this
+/// only for a node without a password.
+pub fn unused_password(directives: &Directives) -> Option<String> {
+    let is_overridden = directives.get("requirepass").is_some_and(|empty| empty.is_flag());
+    if is_overridden || variable(IN_IMAGE).is_none() {
+        return None;
+    }
+
+    let has_flag = |name: &&str| {
+        variable(name).is_some_and(|flags| flags.to_string_lossy().contains("requirepass"))
+    };
+    let with_password = PASSWORDS.into_iter().find(|name| variable(name).is_some());
+    let name = with_password.or_else(|| FLAGS.into_iter().find(has_flag))?;
+    Some(format!(
+        "{name} has no effect in this image, so this node has no password: give it in --requirepass, \
+         or give --requirepass \"\" to run without one"
+    ))
+}
+
+impl Flags {
+    /// The paths that the entrypoint has to give to the node's user, if it has asked for them. Each
+    /// line has a word for the kind, a space, and the path.
+    #[doc(hidden)]
+    pub fn paths_for_entrypoint(&self) -> Option<String> {
+        variable(PRINT_PATHS)?;
+        let dir =
+            self.clients.like_redis.as_ref().map(|like_redis| like_redis.data.dir().join("."));
+        let paths: [(&str, Option<&Path>); 3] = [
+            ("dir", dir.as_deref()),
+            ("data", Some(&self.data_dir)),
+            ("log", self.log_file.as_deref()),
+        ];
+
+        let mut lines = String::new();
+        for (kind, path) in paths {
+            let path = path.and_then(|path| std::path::absolute(path).ok());
+            if let Some(path) = path.as_deref().and_then(Path::to_str)
+                && !path.contains('\n')
+            {
+                let _ = writeln!(lines, "{kind} {path}");
+            }
+        }
+        Some(lines)
+    }
+}
