@@ -4,10 +4,11 @@ import os
 import shlex
 import shutil
 import subprocess
+import tempfile
 import unittest
 from pathlib import Path
 
-from machines import Machine, Network, wait_for
+from machines import ROOT, Machine, Network, wait_for
 
 DEBIAN_FILE = "/etc/redis/redis.conf"
 JOIN = "--join 10.0.0.1:6379,10.0.0.2:6379,10.0.0.3:6379"
@@ -106,6 +107,37 @@ class LikeRedis(Network):
         node.kill()
         self.wait_reply("10.0.0.3", "-a secret get key", "value")
         self.wait_reply("10.0.0.2", "-a secret incr count", "1")
+
+    def test_the_entrypoint_changes_the_owner_only_of_the_paths_of_the_node(self) -> None:
+        # The user redis has to reach the programs and the volume.
+        image = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        image.chmod(0o755)
+        shutil.copy(str(shutil.which("cached")), image)
+        for script in (ROOT / "tools/dist/like-redis").iterdir():
+            copy = Path(shutil.copy(script, image))
+            copy.write_text(copy.read_text().replace("/usr/local/share/raftcache", str(image)))
+        shutil.copy(image / "redis-server", image / "valkey-server")
+
+        volume = image / "volume"
+        volume.mkdir()
+        for name in ("photo", "log", "dump.rdb"):
+            (volume / name).write_text(name)
+
+        def owners() -> dict[str, str]:
+            return {path.name: path.owner() for path in [volume, *volume.iterdir()]}
+
+        server = f"docker-entrypoint.sh valkey-server --dir {volume} --logfile log --requirepass secret"
+        line = f"env PATH={image}:{os.environ['PATH']} {server}"
+        self.assertEqual(self.start(self.machines[0], line).wait(), 1, "the snapshot stops the start")
+        self.assertEqual(owners(), {"volume": "redis", "log": "redis", "photo": "root", "dump.rdb": "root"})
+
+        (volume / "raftcache").mkdir()
+        self.start(self.machines[0], line)
+        self.wait_reply("10.0.0.1", "-a secret set key value", "OK")
+        self.assertEqual(owners()["raftcache"], "redis")
+
+        check = f"env VALKEYCLI_AUTH=secret {image}/valkey-cli -u valkey://10.0.0.1:6379 get key"
+        self.assertEqual(self.machines[1].sh(check).strip(), "value")
 
 
 unittest.main(buffer=True)
