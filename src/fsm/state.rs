@@ -293,10 +293,10 @@ impl Fsm {
         self.store.import_mode
     }
 
-    /// The number of imports whose end this node has applied, since its start or the last snapshot that it
-    /// has installed.
-    pub(crate) fn ended_imports(&self) -> u64 {
-        self.store.ended_imports
+    /// The number of imports that have ended and left no key out, since this node's start or the last
+    /// snapshot that it has installed.
+    pub(crate) fn whole_imports(&self) -> u64 {
+        self.store.whole_imports
     }
 
     /// The cluster's time at the last command, in milliseconds since 1970; 0 if there was none.

@@ -112,6 +112,16 @@ impl Group {
         passwords::verdict(&self.core)
     }
 
+    /// Whether this node is current, and waits only for its cluster to get its edited `requirepass`.
+    pub(crate) fn awaits_edit(&self) -> bool {
+        self.is_current() && matches!(self.password_verdict(), Some(Verdict::Edit(_)))
+    }
+
+    /// The warning of a node that withholds its keys.
+    pub(crate) fn withholding_warning(&self) -> Option<Warning> {
+        passwords::withholding_warning(&self.core)
+    }
+
     /// Whether this cluster may change its users, which a further shard gets from the first.
     pub(crate) fn decides_users(&self) -> bool {
         passwords::decides_users(&self.core)

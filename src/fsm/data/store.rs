@@ -99,8 +99,11 @@ pub struct Store {
     pub(in crate::fsm) grace_ms: u64,
     /// The mode of the import that has begun and not ended, if there is one.
     pub(in crate::fsm) import_mode: Option<Mode>,
-    /// The number of imports that have ended since this store was made. It isn't a part of the state.
-    pub(in crate::fsm) ended_imports: u64,
+    /// Whether a command of that import has failed, or stored nothing.
+    pub(in crate::fsm) has_import_failures: bool,
+    /// The number of imports that have ended without such a command since this store was made. It isn't
+    /// a part of the state.
+    pub(in crate::fsm) whole_imports: u64,
     /// A copy of the hidden standing of a shard.
     pub(in crate::fsm) standing: Option<Arc<ShardState>>,
     /// The client of the current entry.

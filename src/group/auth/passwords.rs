@@ -73,8 +73,7 @@ impl Passwords {
             return;
         }
 
-        let withheld = awaited(core).map(|_| warnings::keys_withheld(name));
-        let warning = withheld.or_else(|| self.warning(core));
+        let warning = withholding_warning(core).or_else(|| self.warning(core));
         if warning != self.logged_warning {
             if let Some(warning) = &warning {
                 log::warn!("{name}: {warning}");
@@ -144,6 +143,20 @@ pub fn awaited(core: &Core) -> Option<PasswordHash> {
         Verdict::InForce | Verdict::Retired => None,
         Verdict::Edit(_) | Verdict::Withheld => Some(*password),
     }
+}
+
+/// Says that this node withholds its keys, if it does, and names the way out.
+pub fn withholding_warning(core: &Core) -> Option<Warning> {
+    awaited(core)?;
+
+    let way_out = if !decides_users(core) {
+        "give it to the first shard, by editing a member there or with `cachecli passwd`"
+    } else if core.users().login_mode() == LoginMode::Required {
+        "correct requirepass, or add this password with `cachecli passwd --new-password-file`"
+    } else {
+        "run `cachecli passwd`, and then the same with `--require`"
+    };
+    Some(warnings::keys_withheld(&core.config.name, way_out))
 }
 
 /// Decides on the node's `requirepass`. `None` without one, and once it has caught up and serves.

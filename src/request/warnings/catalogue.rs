@@ -198,10 +198,9 @@ catalogue! {
         " that the cluster's user {user} doesn't have, and only the cluster's passwords are \
          valid: correct requirepass, CACHED_PASSWORD or --password-file"
         => "Give this node a current password of that user.";
-    KeysWithheld = keys_withheld(member), Critical:
+    KeysWithheld = keys_withheld(member, way_out), Critical:
         "keys are withheld"
-        " by {member}, because its cluster doesn't require the password of its requirepass: run \
-         `cachecli passwd`, and then the same with `--require`"
+        " by {member}, because its cluster doesn't require the password of its requirepass: {way_out}"
         => "Run `cachecli passwd`, and then `cachecli passwd --require`. If the cluster has another \
             password, add this one with `--new-password-file`, or correct `requirepass`. If the node \
             leads, Sentinel may name it, so run `cachecli transfer` meanwhile.";
@@ -231,7 +230,7 @@ catalogue! {
     RedisDataChanged = redis_data_changed(files), Warning:
         "the data of Redis has changed"
         " since this node's first start or its last import, and a node doesn't load it by itself: \
-         import it with `cachecli import`, or move {files} away"
+         import it with `cachecli import --replace`, or move {files} away"
         => "If Redis has the newer data, flush the cluster, and import its snapshot again. Otherwise \
             move its files out of `dir`.";
     EventsNeverSent = events_never_sent(letters), Warning:

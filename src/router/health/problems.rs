@@ -188,10 +188,7 @@ impl Problems {
         if !self.is_ready {
             return Some(absent(raft, node, "hasn't caught up yet"));
         }
-        if group.awaited_password().is_some() {
-            return Some(broken(node, &warnings::keys_withheld(name())));
-        }
-        None
+        group.withholding_warning().map(|warning| broken(node, &warning))
     }
 
     /// All known problems of the present members. Several nodes may have reported the same one.

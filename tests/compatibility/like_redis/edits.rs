@@ -174,6 +174,12 @@ fn changed_files_of_redis_cause_a_warning_until_they_are_imported_or_moved_away(
     assert!(!site.stderr().contains(WARNING));
     save_in_redis("second");
     site.wait_status("", WARNING, true);
+
+    // This import leaves the key out, because it exists.
+    site.cachecli("", &["import", "dump.rdb"]);
+    let mut client = site.start(&flags);
+    wait_reply(&mut client, "GET key", "$first");
+    site.wait_status("", WARNING, true);
     fs::rename(site.path("dump.rdb"), site.path("moved")).unwrap();
     site.wait_status("", WARNING, false);
 }

@@ -8,7 +8,7 @@ use super::{Shards, ask, check};
 use crate::disks::disasters::shell;
 use crate::security::node_key::{PASSWORD, start, wait_voter};
 use crate::serving::text_and_http::get;
-use crate::support::processes::{Node, contents, eventually};
+use crate::support::processes::{Cluster, Node, contents, eventually};
 
 /// Starts shards of one node each, with the 1,000 keys of `seed`.
 pub fn seeded(count: usize) -> Shards {
@@ -283,4 +283,36 @@ fn a_cluster_without_other_shards_has_no_restrictions_and_its_backup_needs_no_re
     check(&mut shards.client(0), "RENAME a b => +OK");
     shards.says("cachecli backup again && cachecli shards add $2", 0, "2 shards");
     check(&mut shards.client(1), "RENAME b a => -CROSSSLOT\nDBSIZE => :1001");
+}
+
+#[test]
+fn an_edited_password_reaches_a_shard_whose_members_all_have_it_already() {
+    let mut shards = Shards { all: Cluster::empty(&["--requirepass=old"]), size: 1 };
+    for flags in [vec![], vec!["--shard=b".to_owned()]] {
+        let number = shards.all.add();
+        let node = &mut shards.all.nodes[number];
+        node.join.clear();
+        node.flags.extend(flags);
+        node.start_afresh();
+        node.wait_log("has recorded");
+    }
+    let mut add = shards.command(&format!("shards add --yes {}", shards.address(1)));
+    let added = add.env("CACHED_PASSWORD", "old").output().unwrap();
+    assert!(added.status.success(), "{added:?}");
+    check(&mut shards.client(0), "AUTH old => +OK\nSET a 1 => +OK");
+
+    for node in &mut shards.all.nodes {
+        node.kill9();
+        node.flags.retain(|flag| flag != "--requirepass=old");
+        node.flags.push("--requirepass=new".to_owned());
+    }
+    shards.all.nodes[1].start();
+    shards.all.nodes[1].wait_log("give it to the first shard");
+    shards.all.nodes[0].start();
+
+    eventually("the second shard serves its key", || {
+        let mut client = shards.client(1);
+        let replies = [ask(&mut client, "AUTH new"), ask(&mut client, "GET a")];
+        if replies == ["+OK", "$1"] { Ok(()) } else { Err(format!("{replies:?}")) }
+    });
 }

@@ -87,7 +87,7 @@ pub async fn add(
         Ok(())
     };
     first.edit(edit).await?;
-    let count = watch(&mut first).await?.shards.len();
+    let count = watch(options, &mut first).await?.shards.len();
     Ok(done(&format!("the slots are spread over {count} shards")))
 }
 
@@ -202,7 +202,7 @@ pub async fn remove(options: &Options, name: &str, is_forced: bool) -> Outcome {
     }
 
     first.edit(mark_as_leaving).await?;
-    let balanced = watch(&mut first).await?;
+    let balanced = watch(options, &mut first).await?;
     if balanced.shards.iter().any(|shard| shard.name == name) {
         return Err(refused(format!("shard {name} was added again meanwhile")));
     }
@@ -211,7 +211,7 @@ pub async fn remove(options: &Options, name: &str, is_forced: bool) -> Outcome {
 
 /// Shows the progress until all slots are where they belong, and returns that map. It fails if no slot
 /// has moved for [`PATIENCE`], unless a move is in flight or a backup holds the slots.
-async fn watch(first: &mut Contact) -> Result<Map, Failure> {
+async fn watch(options: &Options, first: &mut Contact) -> Result<Map, Failure> {
     let style = ProgressStyle::with_template("{wide_bar} {pos} of {len} slots, {eta} left");
     let bar = ProgressBar::new(0).with_style(style.expect("the template is valid"));
     let mut last = Map::default();
@@ -224,6 +224,9 @@ async fn watch(first: &mut Contact) -> Result<Map, Failure> {
         bar.set_position(total - left);
         if map.problem != last.problem && !map.problem.is_empty() {
             bar.suspend(|| eprintln!("cachecli: waiting: {}", map.problem));
+            for warning in warnings_of_shards(options, &map).await {
+                bar.suspend(|| eprintln!("cachecli: {warning}"));
+            }
         }
 
         if map.is_balanced() {
@@ -249,6 +252,19 @@ async fn watch(first: &mut Contact) -> Result<Map, Failure> {
         last = map;
         sleep(PAUSE).await;
     }
+}
+
+/// The warnings of one node of each shard that answers. They name a cause, such as a full disk, that the
+/// coordinator sees only as a timeout.
+async fn warnings_of_shards(options: &Options, map: &Map) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for shard in &map.shards {
+        let Ok(status) = client_of(options, shard).status().await else { continue };
+        for warning in status.warnings {
+            warnings.push(format!("shard {}, node {}: {warning}", shard.name, status.name));
+        }
+    }
+    warnings
 }
 
 /// Pauses or resumes the moves, and returns the first shard.

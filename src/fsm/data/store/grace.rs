@@ -20,11 +20,18 @@ impl Store {
     /// Sets the grace period after a key of the hidden database has changed.
     #[cold]
     pub(super) fn update_grace(&mut self, name: &[u8]) {
-        if name == KEY.as_bytes() {
-            let mode = Mode::of(self.import().position);
-            self.ended_imports += u64::from(self.import_mode.is_some() && mode.is_none());
-            self.import_mode = mode;
-            self.grace_ms = if follows(self.import().position) { GRACE_MS } else { 0 };
+        if name != KEY.as_bytes() {
+            return;
         }
+
+        let State { position, failures } = self.import();
+        let mode = Mode::of(position);
+        self.grace_ms = if follows(position) { GRACE_MS } else { 0 };
+
+        // The end of an import removes its count of failures.
+        let has_ended = self.import_mode.is_some() && mode.is_none();
+        self.whole_imports += u64::from(has_ended && !self.has_import_failures);
+        self.has_import_failures = failures > 0;
+        self.import_mode = mode;
     }
 }

@@ -1,7 +1,7 @@
 //! The table of the settings of Redis and Valkey, with what becomes of each at a start. `make docs`
 //! copies it into the manual.
 
-use super::directive::Directive;
+use super::directive::{Directive, SECRETS};
 use Treatment::{Needless, Noted, Refused, Translated};
 
 /// What a node does with a setting.
@@ -241,7 +241,13 @@ pub fn has_name(names: &str, name: &str) -> bool {
 /// Finds the row of a setting, whose name is in lower case.
 pub fn find(name: &str) -> Option<&'static Row> {
     let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    TABLE.iter().find(|row| is_name && has_name(row.names, name))
+
+    // A pattern such as `hash-*` must not hide a password whose line was joined to the one before.
+    let hides_secret = SECRETS.iter().any(|secret| name != *secret && name.contains(secret));
+    if !is_name || hides_secret {
+        return None;
+    }
+    TABLE.iter().find(|row| has_name(row.names, name))
 }
 
 /// Refuses a directive that can't be honoured. Returns what the node has to say about it, if anything.

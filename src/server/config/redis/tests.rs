@@ -209,6 +209,7 @@ fn an_error_names_the_file_and_the_line_and_no_password() {
         ("dir DIR/absent", "no directory"),
         ("requirepass=sesame", "put a space"),
         ("sesame", "is unknown"),
+        ("hash-max-requirepass sesame", "is unknown"),
         ("appendonly yes requirepass sesame", "takes one value"),
         ("appendonly \"yes requirepass sesame\"", "one word or number"),
         ("port \"1 requirepass sesame\"", "one word or number"),

@@ -3,6 +3,8 @@
 //! One task compares them with the cluster and with the node's [`StartRecord`]: the password, the memory
 //! settings, and the files of Redis. It is the only writer of that record.
 
+mod overridden_memory;
+
 use std::cell::RefCell;
 use std::io;
 use std::path::PathBuf;
@@ -18,9 +20,9 @@ use crate::acl::requirepass::{Recorded, SaltedPassword, Verdict};
 use crate::frontend::Shared;
 use crate::group::Group;
 use crate::lifecycle::plan::Way;
-use crate::request::security::{LoginMode, PasswordHash};
+use crate::request::security::{LoginMode, PasswordHash, SecurityChange};
 use crate::request::warnings::{self, Warning};
-use crate::request::{MemoryChange, Reply, Request};
+use crate::request::{Reply, Request};
 use crate::router::Router;
 use crate::server::config::Settings;
 use crate::server::config::redis::data::Places;
@@ -29,8 +31,9 @@ use crate::server::error::StartError;
 use crate::server::lifecycle::start::Started;
 use crate::server::queues::own_requests::OwnRequests;
 use crate::server::system::os;
+use overridden_memory::OverriddenMemory;
 
-/// The time between two looks while the node doesn't serve yet.
+/// The time between two looks while the node catches up, or waits for its password.
 const SHORT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The time between two later looks.
@@ -55,13 +58,9 @@ pub struct Watch {
     saved: Option<StartRecord>,
     /// Whether the last attempt to write it has failed.
     has_failed_to_save: bool,
-    /// The memory settings of the operator. Once the node has caught up, only those stay that an
-    /// earlier CONFIG SET overrides.
-    given_memory: MemoryChange,
-    /// Whether the node has no limit in its flags. One that is given all the same is `maxmemory 0`.
-    is_memory_default: bool,
-    /// The number of imports that had ended when the node last looked.
-    ended_imports: u64,
+    memory: OverriddenMemory,
+    /// The number of imports that had ended, and left no key out, when the node last looked.
+    whole_imports: u64,
     /// The warnings and notices that were logged, and still hold.
     logged: Vec<Warning>,
 }
@@ -88,12 +87,8 @@ impl Watch {
             record,
             saved,
             has_failed_to_save: false,
-            given_memory: MemoryChange {
-                bytes: like_redis.has_memory_limit.then_some(settings.memory.bytes),
-                eviction: like_redis.has_eviction_policy.then_some(settings.memory.eviction),
-            },
-            is_memory_default: settings.is_memory_default,
-            ended_imports: 0,
+            memory: OverriddenMemory::new(settings, like_redis),
+            whole_imports: 0,
             logged: Vec::new(),
         };
 
@@ -117,7 +112,7 @@ impl Watch {
         shared: Arc<Shared>,
     ) {
         // This warning needs no leader.
-        let changed_files = self.look_at_files(self.ended_imports).await;
+        let changed_files = self.look_at_files(self.whole_imports).await;
         self.report(Vec::from_iter(changed_files), &shared);
 
         // A node that replays its log sees a state which the cluster has long replaced.
@@ -127,17 +122,18 @@ impl Watch {
         self.on_caught_up(router.borrow().group());
 
         loop {
-            let is_editing = self.propose_edit(&router, &requests).await;
-            let is_starting = router.borrow().group().demands_password();
-            let ended_imports = router.borrow().group().fsm().ended_imports();
+            // The record has to follow soon after a password is in force, or the next edit would fail.
+            let demands_password = router.borrow().group().demands_password();
+            self.propose_edit(&router, &requests).await;
+            let whole_imports = router.borrow().group().fsm().whole_imports();
             let mut warnings = self.compare_with(router.borrow().group());
             self.save_changes().await;
 
             // These files may be on a slow disk, for which the password must not wait.
-            warnings.extend(self.look_at_files(ended_imports).await);
+            warnings.extend(self.look_at_files(whole_imports).await);
             self.save_changes().await;
             self.report(warnings, &shared);
-            sleep(if is_editing || is_starting { SHORT_INTERVAL } else { INTERVAL }).await;
+            sleep(if demands_password { SHORT_INTERVAL } else { INTERVAL }).await;
         }
     }
 
@@ -153,14 +149,8 @@ impl Watch {
     /// Notes what only the state at the start can tell.
     fn on_caught_up(&mut self, group: &Group) {
         bind_to(&mut self.record, group);
-        self.ended_imports = group.fsm().ended_imports();
-
-        // A value that differs from the cluster's flags is about to be adopted, or has its own warning.
-        let flags = group.fsm().memory_settings().map(|settings| settings.flags);
-        let MemoryChange { bytes, eviction } = &mut self.given_memory;
-        let own_flag = bytes.filter(|_| !self.is_memory_default);
-        bytes.take_if(|_| flags.is_none_or(|flags| flags.bytes != own_flag));
-        eviction.take_if(|eviction| flags.is_none_or(|flags| flags.eviction != *eviction));
+        self.whole_imports = group.fsm().whole_imports();
+        self.memory.on_caught_up(group.fsm().memory_settings());
 
         if self.credentials.is_some() {
             return;
@@ -175,19 +165,16 @@ impl Watch {
         }
     }
 
-    /// Proposes the next change of an edited password, if one is due. Returns whether it has.
-    async fn propose_edit(&self, router: &RefCell<Router>, requests: &OwnRequests) -> bool {
-        let due_change = || match router.borrow().group() {
-            group if !group.decides_users() => None,
-            group => match group.password_verdict()? {
-                Verdict::Edit(change) => Some(change),
-                _ => None,
-            },
-        };
-        if due_change().is_none() || !requests.catch_up().await {
-            return false;
+    /// Proposes the next change of an edited password, if one is due.
+    async fn propose_edit(&self, router: &RefCell<Router>, requests: &OwnRequests) {
+        if due_edit(router.borrow().group()).is_none() {
+            return;
         }
-        let Some(change) = due_change() else { return false };
+
+        // Only current users may decide this.
+        let has_caught_up = requests.catch_up().await;
+        let change = due_edit(router.borrow().group());
+        let Some(change) = change.filter(|_| has_caught_up) else { return };
 
         match requests.call(Request::Secure(change)).await {
             Reply::Error(_, reason) => {
@@ -196,12 +183,11 @@ impl Watch {
             }
             _ => log::info!("the requirepass was edited, so the cluster has that password now"),
         }
-        true
     }
 
     /// Updates the record by the state of the cluster, and returns the warnings about that.
     fn compare_with(&mut self, group: &Group) -> Vec<Warning> {
-        let mut warnings = self.overridden_settings(group);
+        let mut warnings = self.memory.notices(group.fsm().memory_settings());
         warnings.extend(self.record_password(group.users()));
         warnings
     }
@@ -213,52 +199,30 @@ impl Watch {
             users.find(name.as_bytes()).is_some_and(|user| user.passwords.contains(password));
         let is_in_force = has_it && users.login_mode() == LoginMode::Required;
 
-        match self.record.password {
-            Recorded::Password(recorded) if recorded.is(*password) => {}
-            _ if !is_in_force => {}
-            earlier => {
-                self.record.password = self.own_password();
-                if let Recorded::Password(replaced) = earlier {
-                    self.record.replaced_password = Some(replaced);
-                }
+        let earlier = self.record.password;
+        let is_recorded = matches!(earlier, Recorded::Password(recorded) if recorded.is(*password));
+        if is_in_force && !is_recorded {
+            self.record.password = self.own_password();
+            if let Recorded::Password(replaced) = earlier
+                && replaced.of_user(users, name).is_some()
+            {
+                self.record.replaced_password = Some(replaced);
             }
         }
 
-        let replaced = &mut self.record.replaced_password;
-        replaced.take_if(|replaced| replaced.of_user(users, name).is_none());
-        (replaced.is_some() && is_in_force)
-            .then(|| warnings::old_password_valid(format!("{name:?}")))
-    }
-
-    /// Returns the notices about memory settings that an earlier CONFIG SET still overrides.
-    fn overridden_settings(&mut self, group: &Group) -> Vec<Warning> {
-        let Some(settings) = group.fsm().memory_settings() else { return Vec::new() };
-        let in_force = settings.values;
-        let MemoryChange { bytes, eviction } = &mut self.given_memory;
-        bytes.take_if(|bytes| in_force.bytes.is_none_or(|limit| limit == *bytes));
-        eviction.take_if(|eviction| in_force.eviction == *eviction);
-
-        let mut notices = Vec::new();
-        if let Some(given) = bytes {
-            notices.push(warnings::setting_overridden(
-                "maxmemory",
-                given,
-                in_force.bytes.unwrap_or(0),
-            ));
+        self.record.replaced_password.take_if(|replaced| replaced.of_user(users, name).is_none());
+        if !is_in_force || self.record.replaced_password.is_none() {
+            return None;
         }
-        if let Some(given) = eviction {
-            let in_force = in_force.eviction.name();
-            notices.push(warnings::setting_overridden("maxmemory-policy", given.name(), in_force));
-        }
-        notices
+        Some(warnings::old_password_valid(format!("{name:?}")))
     }
 
     /// Warns of the files of Redis that the record doesn't have. After a new import, it records them.
-    async fn look_at_files(&mut self, ended_imports: u64) -> Option<Warning> {
+    async fn look_at_files(&mut self, whole_imports: u64) -> Option<Warning> {
         let places = self.places.clone();
         let mut files = spawn_blocking(move || places.checksums()).await.ok()?;
-        let has_imported = ended_imports > self.ended_imports;
-        self.ended_imports = ended_imports;
+        let has_imported = whole_imports > self.whole_imports;
+        self.whole_imports = whole_imports;
         if has_imported {
             self.record.file_checksums = files.iter().map(|&(_, checksum)| checksum).collect();
         }
@@ -293,10 +257,8 @@ impl Watch {
         }
 
         let earlier = self.saved.replace(self.record.clone()).unwrap_or_default();
-        if earlier.password != self.record.password
-            && self.credentials.is_some()
-            && self.record.password != Recorded::Unknown
-        {
+        let has_password = matches!(self.record.password, Recorded::Password(_));
+        if has_password && earlier.password != self.record.password {
             log::info!("this node has recorded its requirepass, so that a later edit takes effect");
         }
     }
@@ -308,6 +270,14 @@ impl Watch {
         }
         shared.set_warnings("settings of Redis", warnings.clone());
         self.logged = warnings;
+    }
+}
+
+/// The change that this node has to propose for its edited password, if any.
+fn due_edit(group: &Group) -> Option<SecurityChange> {
+    match group.password_verdict()? {
+        Verdict::Edit(change) if group.decides_users() => Some(change),
+        _ => None,
     }
 }
 
