@@ -18,6 +18,9 @@ use crate::types::hidden::sources::ScriptSources;
 /// An I/O thread runs a round at least this often, so that its rate of requests is current.
 const LONGEST_SLEEP: Duration = Duration::from_secs(1);
 
+/// A longer time between two rounds means that the whole process was paused.
+const LONGEST_GAP: Duration = LONGEST_SLEEP.saturating_add(Duration::from_millis(100));
+
 /// If the event loop has been silent for this long, it hangs, and clients should use another node.
 const HANGS_AFTER: Duration = Duration::from_secs(2);
 
@@ -110,9 +113,9 @@ impl Silence {
             *self = Self { renewed_at: Some(renewed_at), ..Self::default() };
         }
 
-        // A longer gap means that the whole process was paused, which says nothing about the event loop.
-        let since = self.last_round_at.unwrap_or(renewed_at);
-        self.length += now.saturating_duration_since(since).min(LONGEST_SLEEP);
+        // After a pause, the event loop needs its full time again to show that it runs.
+        let gap = now.saturating_duration_since(self.last_round_at.unwrap_or(renewed_at));
+        self.length = if gap > LONGEST_GAP { Duration::ZERO } else { self.length + gap };
         self.last_round_at = Some(now);
     }
 }
@@ -197,6 +200,7 @@ mod tests {
         assert_eq!(availability_after(&[500, 1500, 2000]), Availability::NoLeader);
 
         assert_eq!(availability_after(&[20, 60_000, 60_001]), Availability::Serving);
-        assert_eq!(availability_after(&[20, 60_000, 61_000]), Availability::NoLeader);
+        assert_eq!(availability_after(&[1000, 3200, 5400]), Availability::Serving);
+        assert_eq!(availability_after(&[20, 60_000, 61_000, 62_000]), Availability::NoLeader);
     }
 }
