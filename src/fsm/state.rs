@@ -293,7 +293,7 @@ impl Fsm {
         self.store.import_mode
     }
 
-    /// The number of imports that have ended and left no key out, since this node's start or the last
+    /// The number of imports that have ended without a failed command, since this node's start or the last
     /// snapshot that it has installed.
     pub(crate) fn whole_imports(&self) -> u64 {
         self.store.whole_imports

@@ -114,7 +114,8 @@ impl Group {
 
     /// Whether this node is current, and waits only for its cluster to get its edited `requirepass`.
     pub(crate) fn awaits_edit(&self) -> bool {
-        self.is_current() && matches!(self.password_verdict(), Some(Verdict::Edit(_)))
+        let has_edit = matches!(self.password_verdict(), Some(Verdict::Edit(_)));
+        has_edit && self.is_current() && !self.is_behind_leader()
     }
 
     /// The warning of a node that withholds its keys.

@@ -149,8 +149,10 @@ pub fn awaited(core: &Core) -> Option<PasswordHash> {
 pub fn withholding_warning(core: &Core) -> Option<Warning> {
     awaited(core)?;
 
-    let way_out = if !decides_users(core) {
+    let way_out = if matches!(verdict(core), Some(Verdict::Edit(_))) && !decides_users(core) {
         "give it to the first shard, by editing a member there or with `cachecli passwd`"
+    } else if !decides_users(core) {
+        "run `cachecli passwd` at the first shard, while a member of this one has its earlier settings"
     } else if core.users().login_mode() == LoginMode::Required {
         "correct requirepass, or add this password with `cachecli passwd --new-password-file`"
     } else {

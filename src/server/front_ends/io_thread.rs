@@ -113,9 +113,11 @@ impl Silence {
             *self = Self { renewed_at: Some(renewed_at), ..Self::default() };
         }
 
-        // After a pause, the event loop needs its full time again to show that it runs.
+        // A pause says nothing about the event loop.
         let gap = now.saturating_duration_since(self.last_round_at.unwrap_or(renewed_at));
-        self.length = if gap > LONGEST_GAP { Duration::ZERO } else { self.length + gap };
+        if gap <= LONGEST_GAP {
+            self.length += gap;
+        }
         self.last_round_at = Some(now);
     }
 }
@@ -201,6 +203,7 @@ mod tests {
 
         assert_eq!(availability_after(&[20, 60_000, 60_001]), Availability::Serving);
         assert_eq!(availability_after(&[1000, 3200, 5400]), Availability::Serving);
+        assert_eq!(availability_after(&[1000, 2200, 3200]), Availability::NoLeader);
         assert_eq!(availability_after(&[20, 60_000, 61_000, 62_000]), Availability::NoLeader);
     }
 }

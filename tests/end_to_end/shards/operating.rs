@@ -286,6 +286,35 @@ fn a_cluster_without_other_shards_has_no_restrictions_and_its_backup_needs_no_re
 }
 
 #[test]
+fn a_shard_whose_members_all_get_a_first_password_names_a_way_out_that_works() {
+    let mut shards = Shards::start(2, 1, &[]);
+    shards.add(1);
+    let restart = |shards: &mut Shards, has_password: bool| {
+        let node = &mut shards.all.nodes[1];
+        node.kill9();
+        node.flags.retain(|flag| flag != "--requirepass=new");
+        node.flags.extend(has_password.then(|| "--requirepass=new".to_owned()));
+        node.start();
+    };
+
+    restart(&mut shards, true);
+    shards.all.nodes[1].wait_log("while a member of this one has its earlier settings");
+    restart(&mut shards, false);
+    shards.leader(1);
+    for line in ["passwd", "passwd --require"] {
+        eventually(line, || {
+            let output = shards.command(line).env("CACHED_PASSWORD", "new").output().unwrap();
+            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+        });
+    }
+    shards.all.nodes[1].wait_log("clients have to log in");
+
+    restart(&mut shards, true);
+    shards.all.nodes[1].wait_log("has recorded");
+    check(&mut shards.client(1), "AUTH new => +OK\nSET a 1 => +OK");
+}
+
+#[test]
 fn an_edited_password_reaches_a_shard_whose_members_all_have_it_already() {
     let mut shards = Shards { all: Cluster::empty(&["--requirepass=old"]), size: 1 };
     for flags in [vec![], vec!["--shard=b".to_owned()]] {

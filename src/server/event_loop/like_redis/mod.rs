@@ -59,7 +59,7 @@ pub struct Watch {
     /// Whether the last attempt to write it has failed.
     has_failed_to_save: bool,
     memory: OverriddenMemory,
-    /// The number of imports that had ended, and left no key out, when the node last looked.
+    /// The number of imports that had ended without a failed command when the node last looked.
     whole_imports: u64,
     /// The warnings and notices that were logged, and still hold.
     logged: Vec<Warning>,
