@@ -91,8 +91,11 @@ fn filled_by_the_release(snapshots: usize) -> Cluster {
         cli(released("cachecli"), node, &format!("backup {}", file.display()), 0);
     }
 
-    let refusal = (0..).find_map(|number| set(number).err()).unwrap();
-    assert!(refusal.to_string().contains("disk full"), "{refusal}");
+    // While the release waits for room, it may refuse a write as busy first.
+    eventually("the disk is full", || {
+        let refusal = (0..).find_map(|number| set(number).err()).unwrap().to_string();
+        if refusal.contains("disk full") { Ok(()) } else { Err(refusal) }
+    });
     let files = node.disk().names();
     assert_eq!(files.iter().filter(|name| name.starts_with("snapshot-")).count(), snapshots);
     cluster
