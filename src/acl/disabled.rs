@@ -1,4 +1,4 @@
-//! The commands that one node refuses, whoever sends them. They aren't replicated.
+//! The commands that one node refuses for all its clients. This list isn't replicated.
 
 use std::sync::Arc;
 

@@ -104,10 +104,7 @@ fn replace(users: &Users, start: Start<'_>, recorded: SaltedPassword) -> Verdict
     // node's own user ends the edit.
     for name in [DEFAULT_USER, start.user] {
         let Some(old) = recorded.of_user(users, name) else { continue };
-        let has_new = users
-            .find(name.as_bytes())
-            .is_some_and(|user| user.passwords.contains(&start.password));
-        if has_new && !start.is_alone {
+        if users.has_password(name, start.password) && !start.is_alone {
             continue;
         }
 

@@ -150,6 +150,11 @@ impl Users {
         Self { awaited_password: Some(password), is_edit_pending, hash, ..self.clone() }
     }
 
+    /// Whether the user with this name exists, and has this password.
+    pub(crate) fn has_password(&self, name: &str, password: PasswordHash) -> bool {
+        self.find(name.as_bytes()).is_some_and(|user| user.passwords.contains(&password))
+    }
+
     /// Whether the cluster is about to get this password.
     pub(crate) fn are_about_to_get(&self, password: PasswordHash) -> bool {
         self.is_edit_pending && self.awaited_password == Some(password)

@@ -110,8 +110,7 @@ impl Passwords {
         }
 
         let (name, password) = core.config.credentials.as_ref()?;
-        let user = core.users().find(name.as_bytes());
-        if user.is_some_and(|user| user.passwords.contains(password)) {
+        if core.users().has_password(name, *password) {
             return None;
         }
         if !core.latest_format().has(Feature::Users) {

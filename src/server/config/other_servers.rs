@@ -23,9 +23,9 @@ impl<'a> GoLine<'a> {
     /// Returns `None` if the arguments aren't in UTF-8, or a flag lacks its value.
     fn parse(args: &'a [OsString]) -> Option<Self> {
         let mut line = Self::default();
-        let mut words = args.iter().map(|arg| arg.to_str());
+        let words: Vec<&str> = args.iter().map(|arg| arg.to_str()).collect::<Option<_>>()?;
+        let mut words = words.into_iter();
         while let Some(word) = words.next() {
-            let word = word?;
             let Some(flag) = word.strip_prefix('-').filter(|_| line.operands.is_empty()) else {
                 line.operands.push(word);
                 continue;
@@ -35,7 +35,7 @@ impl<'a> GoLine<'a> {
             line.flags.push(match flag.split_once('=') {
                 Some(name_and_value) => name_and_value,
                 None if flag == "inmem" => (flag, "true"),
-                None => (flag, words.next()??),
+                None => (flag, words.next()?),
             });
         }
         Some(line)

@@ -89,8 +89,13 @@ impl Places {
         paths.sort();
         paths.dedup();
 
-        let with_checksum = |path: PathBuf| Some((path.clone(), checksum_of(&path).ok()??));
-        paths.into_iter().filter_map(with_checksum).collect()
+        let mut checksums = Vec::new();
+        for path in paths {
+            if let Ok(Some(checksum)) = checksum_of(&path) {
+                checksums.push((path, checksum));
+            }
+        }
+        checksums
     }
 
     /// Refuses the first start of a node beside the data of a Redis, or of an earlier node. `address`

@@ -195,8 +195,7 @@ impl Watch {
     /// Records the node's password once the cluster requires it. Warns while the one before is valid.
     fn record_password(&mut self, users: &Users) -> Option<Warning> {
         let (name, password) = self.credentials.as_ref()?;
-        let has_it =
-            users.find(name.as_bytes()).is_some_and(|user| user.passwords.contains(password));
+        let has_it = users.has_password(name, *password);
         let is_in_force = has_it && users.login_mode() == LoginMode::Required;
 
         let earlier = self.record.password;

@@ -203,12 +203,11 @@ impl Node {
         self.io_threads.take_inputs(&mut inputs);
         let effects = self.router.turn(self.reports.drain(..).chain(inputs), os::now);
         if let Some(write) = effects.write {
-            let (seq, room_bytes) = (write.seq, u64::MAX);
             self.reports.push(Input::Durable {
-                seq,
+                seq: write.seq,
                 journal_bytes: 0,
                 written_bytes: 0,
-                room_bytes,
+                room_bytes: u64::MAX,
             });
         }
 
