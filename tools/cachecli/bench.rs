@@ -77,11 +77,12 @@ pub fn run(options: &Options, plan: &Bench) -> Outcome {
     let measured = measure(plan, &load, prefills_keys);
 
     // Keys are removed even after a failed run. But one that has only read, without filling the keys
-    // first, has none of its own, and one that reached no node has written none.
+    // first, has none of its own, and one that no node has let in has written none.
     let writes = measured.as_ref().map_or(0, |tally| tally.writes.len());
     let written = if prefills_keys { plan.keys } else { writes };
     let is_unreachable = measured.as_ref().is_err_and(Failure::is_unreachable);
-    let removes = written > 0 && !is_unreachable && !plan.keep_keys;
+    let is_refused = matches!(&measured, Err(Failure::Load(error)) if refuses_client(&error.kind));
+    let removes = written > 0 && !is_unreachable && !is_refused && !plan.keep_keys;
     if removes {
         remove_keys(plan, &load, db, written);
     }
@@ -89,6 +90,13 @@ pub fn run(options: &Options, plan: &Bench) -> Outcome {
     let tally = measured?;
     warn_of_debug_builds(options);
     Ok(report(plan, &tally))
+}
+
+/// Whether an error of this kind says that the client lacks TLS, a certificate or a login.
+fn refuses_client(kind: &str) -> bool {
+    let no_login = ErrorKind::NoAuth;
+    [ErrorKind::NotServing.name(), "ERR", no_login.name()].contains(&kind)
+        || no_login.denial_word() == Some(kind)
 }
 
 /// Deletes the keys of a run that has written about `written` of them. A failure is only a warning.

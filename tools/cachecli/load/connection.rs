@@ -1,6 +1,6 @@
 //! One connection of the load generator: its buffers, and its requests in flight.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{ErrorKind, Read, Result as IoResult, Write};
 use std::time::Instant;
 
@@ -24,6 +24,8 @@ pub(super) struct Shared<'a> {
     pub scratch: Vec<u8>,
     /// Number of requests in flight on all connections.
     pub in_flight: usize,
+    /// The indexes of the addresses at which a server has closed a connection after one error.
+    pub refusing_addresses: BTreeSet<usize>,
 }
 
 /// A request in flight.
@@ -59,6 +61,10 @@ pub(super) struct Connection {
     /// Number of output bytes that were written to the socket.
     written: usize,
     flights: VecDeque<Flight>,
+    has_reply: bool,
+    /// The only reply so far, if it is an error. It is a refusal if the server then closes the
+    /// connection.
+    only_error: Option<Error>,
 }
 
 impl Connection {
@@ -75,6 +81,8 @@ impl Connection {
             output: Vec::new(),
             written: 0,
             flights: VecDeque::new(),
+            has_reply: false,
+            only_error: None,
         }
     }
 
@@ -108,7 +116,13 @@ impl Connection {
         let Some(mut stream) = self.stream.take() else { return };
         match self.exchange(&mut stream, shared, event) {
             Ok(()) => self.stream = Some(stream),
-            Err(why) => self.close(&why, shared),
+            Err(why) => match self.only_error.take() {
+                Some(refusal) => {
+                    shared.refusing_addresses.insert(self.address_index(shared.plan));
+                    self.close_with(refusal, shared);
+                }
+                None => self.close(&why, shared),
+            },
         }
     }
 
@@ -229,6 +243,9 @@ impl Connection {
             let is_get = matches!(flight.operation, Some(Operation::Get(_)));
             let Some((reply, length)) = plan.wire.parse(is_get, &bytes[taken..])? else { break };
             count_reply(flight, &reply, now, requests, tally);
+            let is_first_error = !self.has_reply && matches!(reply, Reply::Failed { .. });
+            self.only_error = if is_first_error { tally.last_error.clone() } else { None };
+            self.has_reply = true;
             taken += length;
             self.flights.pop_front();
             *in_flight -= 1;
@@ -290,8 +307,14 @@ impl Connection {
     fn close(&mut self, why: &str, shared: &mut Shared) {
         let address = shared.plan.addresses[self.address_index(shared.plan)];
         let kind = if self.is_open { Error::UNKNOWN } else { Error::UNREACHABLE };
+        let error = Error { kind: kind.to_owned(), message: format!("{address}: {why}") };
+        self.close_with(error, shared);
+    }
+
+    /// Closes the connection, and counts this error for its requests in flight.
+    fn close_with(&mut self, error: Error, shared: &mut Shared) {
         let count = self.flights.len().max(1);
-        shared.tally.fail(kind, &format!("{address}: {why}"), count as u64);
+        shared.tally.fail(&error.kind, &error.message, count as u64);
         shared.in_flight -= self.flights.len();
 
         self.flights.clear();
@@ -300,6 +323,8 @@ impl Connection {
         self.written = 0;
         self.stream = None;
         self.is_open = false;
+        self.has_reply = false;
+        self.only_error = None;
         self.since = Instant::now();
         self.losses += 1;
     }

@@ -133,6 +133,7 @@ pub fn run(plan: &Plan, mut watch: impl FnMut(Duration, u64)) -> io::Result<Tall
         tally: Tally::new(plan.work.order),
         scratch: vec![0; READ_BYTES],
         in_flight: 0,
+        refusing_addresses: Default::default(),
     };
 
     let mut connections: Vec<_> = (0..plan.work.clients + plan.work.idle)
@@ -172,6 +173,9 @@ pub fn run(plan: &Plan, mut watch: impl FnMut(Duration, u64)) -> io::Result<Tall
 
         // Without a server, no key is used up, so the run would last until its time limit.
         if plan.work.order == Order::Each && shared.tally.has_only_failed_for(plan.timeout) {
+            shared.requests.stop();
+        }
+        if shared.tally.done() == 0 && shared.refusing_addresses.len() == plan.addresses.len() {
             shared.requests.stop();
         }
     }
