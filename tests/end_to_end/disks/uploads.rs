@@ -134,3 +134,22 @@ fn the_progress_of_rclone_does_not_fail_an_upload() {
         assert!(!said.contains("warning"), "{said}");
     }
 }
+
+#[test]
+fn an_upload_warns_while_the_earlier_backups_are_those_of_another_cluster() {
+    let Some(cluster) = start_with(&["rclone"]) else { return };
+    let other = cluster.dir.path().join("place").join("5".repeat(32));
+    fs::create_dir(&other).unwrap();
+    add_set(&other, 2);
+    add_set(&other, -1);
+    for _ in 0..2 {
+        let said = shell(&cluster, UPLOAD, 0);
+        assert!(said.contains("5555 are of another cluster"), "{said}");
+    }
+
+    // The two clusters have uploaded in turns, so they only share the place.
+    let mut folders = children(other.parent().unwrap());
+    folders.remove(&other);
+    add_set(folders.first().unwrap(), 3);
+    assert!(!shell(&cluster, UPLOAD, 0).contains("warning"));
+}

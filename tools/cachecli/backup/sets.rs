@@ -46,7 +46,7 @@ pub fn new_name(now: Duration) -> String {
 }
 
 /// The time in the name of a set, since 1970.
-fn time_of(name: &str) -> Option<Duration> {
+pub fn time_of(name: &str) -> Option<Duration> {
     let (time, _) = name.rsplit_once('-')?;
     let time = DateTime::strptime(TIME_FORMAT, time).ok()?.to_zoned(TimeZone::UTC).ok()?;
     Some(Duration::from_secs(time.timestamp().as_second().try_into().ok()?))

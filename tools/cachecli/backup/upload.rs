@@ -78,6 +78,16 @@ impl Upload {
             let warning = format!("cannot delete the old backups in {sets_path}: {error}");
             eprintln!("cachecli: warning: {}", shown(warning));
         }
+
+        // The backup is safe by now, and a key may lack the permission to list the whole place.
+        for earlier in replaced_clusters(place, &cluster, now).unwrap_or_default() {
+            let warning = format!(
+                "the earlier backups in {} are of another cluster. If this one has begun empty after \
+                 a loss, they have your data. Otherwise delete or move that folder",
+                within(place, &earlier)
+            );
+            eprintln!("cachecli: warning: {}", shown(warning));
+        }
         Ok(())
     }
 }
@@ -132,12 +142,43 @@ fn have_same_bytes(ours: impl Read, theirs: impl Read) -> io::Result<bool> {
     }
 }
 
-/// Deletes the complete sets in a folder that have expired. `now` is the time since 1970.
-fn prune(folder: &str, retention: &Retention, now: Duration) -> io::Result<()> {
+/// The names of the complete sets in a folder.
+fn complete_sets(folder: &str) -> io::Result<Vec<String>> {
     let list = ["lsf", "--recursive", "--files-only", "--max-depth", "2"];
     let listed = rclone::run(rclone::command(&list).arg(folder))?;
     let complete = listed.lines().filter_map(|path| path.strip_suffix(COMPLETE)?.strip_suffix('/'));
-    for name in retention.expired(&Vec::from_iter(complete), now) {
+    Ok(complete.map(str::to_owned).collect())
+}
+
+/// The other clusters in a place whose backups have ended before those of this one began. Clusters that
+/// share the place upload in turns, so they don't count.
+fn replaced_clusters(place: &str, own: &str, now: Duration) -> io::Result<Vec<String>> {
+    let listed = rclone::run(rclone::command(&["lsf", "--dirs-only"]).arg(place))?;
+    let is_other_cluster = |name: &&str| {
+        *name != own && name.len() == own.len() && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+    };
+    let times_of = |cluster: &str| -> io::Result<Vec<Duration>> {
+        let names = complete_sets(&within(place, cluster))?;
+        let times = names.iter().filter_map(|name| sets::time_of(name));
+        // A wrong clock has dated a set from the future.
+        Ok(times.filter(|&time| time <= now).collect())
+    };
+
+    let mut replaced = Vec::new();
+    for other in listed.lines().map(|name| name.trim_end_matches('/')).filter(is_other_cluster) {
+        let Some(their_last) = times_of(other)?.into_iter().max() else { continue };
+        if times_of(own)?.iter().all(|&time| their_last <= time) {
+            replaced.push(other.to_owned());
+        }
+    }
+    Ok(replaced)
+}
+
+/// Deletes the complete sets in a folder that have expired. `now` is the time since 1970.
+fn prune(folder: &str, retention: &Retention, now: Duration) -> io::Result<()> {
+    let complete = complete_sets(folder)?;
+    let complete = Vec::from_iter(complete.iter().map(String::as_str));
+    for name in retention.expired(&complete, now) {
         delete_set(&within(folder, name))
             .map_err(|error| io::Error::other(format!("{name}: {error}")))?;
     }
