@@ -15,22 +15,32 @@ use crate::request::{Declaration, Request};
 pub struct DisabledCommands {
     /// A user who may do all else. `None` if no command is disabled.
     rest: Option<Arc<User>>,
+    names: Arc<[String]>,
 }
 
 impl DisabledCommands {
     /// Disables the commands with these names, which are in lower case.
-    pub fn new(names: Vec<String>) -> Self {
+    pub fn new(mut names: Vec<String>) -> Self {
         if names.is_empty() {
             return Self::default();
         }
 
+        names.sort_unstable();
+        names.dedup();
+
         let mut rest = User::default();
-        let forbidden = names.into_iter().map(|name| Rule::Commands(false, Target::Command(name)));
+        let forbidden =
+            names.iter().cloned().map(|name| Rule::Commands(false, Target::Command(name)));
         for rule in Rule::FULL_ACCESS.into_iter().chain(forbidden) {
             // Only a name that no command has can be invalid.
             let _ = rest.apply(&rule);
         }
-        Self { rest: Some(Arc::new(rest)) }
+        Self { rest: Some(Arc::new(rest)), names: names.into() }
+    }
+
+    /// Their names, in alphabetical order.
+    pub(crate) fn names(&self) -> &[String] {
+        &self.names
     }
 
     /// Whether a command is disabled.

@@ -29,6 +29,7 @@ use crate::protocol::node_context::{
 use crate::protocol::slow_log::{LatencySettings, SlowLog};
 use crate::request::client_list::ClientList;
 use crate::request::directory::Directory;
+use crate::request::guards::Guards;
 use crate::request::tracking::Note;
 use crate::request::warnings::Warning;
 use crate::request::{Availability, Declaration, Health, Security, Status};
@@ -143,6 +144,23 @@ impl Context<'_> {
         let gate = &mut clients.get_mut(&self.id).expect("the connection is open").gate;
         let has_lease = &|| self.host.is_caught_up();
         decide(&mut Authorizer { id: self.id, now: self.now, gate, logins, inputs, has_lease })
+    }
+
+    /// Logs the client's address, unless another failed login was logged a moment ago.
+    #[cold]
+    fn log_failed_login(&self, name: &[u8]) {
+        let Some(unlogged) = self.shared.failed_logins.lock().note(self.now) else { return };
+
+        // An unknown name may be a password that was typed in the wrong place.
+        let user = match self.common.logins.users().find(name) {
+            Some(user) => format!("the user {:?}", user.name),
+            None => "an unknown user".to_owned(),
+        };
+        let others = match unlogged {
+            0 => String::new(),
+            _ => format!("; {unlogged} failed logins before this one weren't logged"),
+        };
+        log::warn!("{self} has failed to log in as {user}{others}");
     }
 
     /// Counts a denial, and adds it to ACL LOG. `name` is the user of a login.
@@ -334,6 +352,9 @@ impl NodeContext for Context<'_> {
         {
             *denial = Denial::Loading;
         }
+        if verdict == Poll::Ready(Err(Denial::WrongPassword)) {
+            self.log_failed_login(user);
+        }
         self.note_verdict(verdict, Some(user))
     }
 
@@ -482,6 +503,10 @@ impl NodeContext for Context<'_> {
 
     fn is_protected(&self) -> bool {
         self.common.is_protected
+    }
+
+    fn guards(&self) -> Guards {
+        self.shared.guards.get().cloned().unwrap_or_default()
     }
 
     fn notices(&self) -> Vec<Warning> {

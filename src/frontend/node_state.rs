@@ -15,6 +15,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 
+use super::logins::failures::FailedLogins;
 use super::net::sockets::Wake;
 use super::reports::metrics::Durations;
 use super::reports::monitors::Monitors;
@@ -25,6 +26,7 @@ use crate::os::DiskSpace;
 use crate::protocol::denial_log::DenialLog;
 use crate::protocol::slow_log::SlowLog;
 use crate::request::client_list::NamedClient;
+use crate::request::guards::Guards;
 use crate::request::notification::SETTING as EVENTS_SETTING;
 use crate::request::warnings::{self, Level, Warning};
 
@@ -62,10 +64,13 @@ pub struct Shared {
     pub durations: Durations,
     /// Asks the system for the free disk space.
     pub(crate) disk_space: OnceLock<Box<dyn Fn() -> Option<DiskSpace> + Send + Sync>>,
+    /// The settings by which the node keeps callers out, for INFO.
+    pub(crate) guards: OnceLock<Guards>,
     /// Whether a client has sent MEMORY PURGE, and the node hasn't begun to return memory since.
     pub(crate) is_purge_due: AtomicBool,
     pub(super) slow_log: Mutex<SlowLog>,
     pub(super) denials: Mutex<DenialLog>,
+    pub(super) failed_logins: Mutex<FailedLogins>,
     ignored_settings: Mutex<BTreeMap<&'static str, String>>,
     /// The last warning about options in a text SET, and its time.
     options_warning: Mutex<Option<(Instant, Warning)>>,
@@ -93,9 +98,11 @@ impl Shared {
             named: NamedClients::default(),
             durations: Durations::default(),
             disk_space: OnceLock::new(),
+            guards: OnceLock::new(),
             is_purge_due: false.into(),
             slow_log: Mutex::default(),
             denials: Mutex::default(),
+            failed_logins: Mutex::default(),
             ignored_settings: Mutex::default(),
             options_warning: Mutex::default(),
             lasting_warnings: Mutex::default(),

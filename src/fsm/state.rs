@@ -299,6 +299,11 @@ impl Fsm {
         self.store.whole_imports
     }
 
+    /// A number that changes with each step of an import.
+    pub(crate) fn import_steps(&self) -> u64 {
+        self.store.import_steps
+    }
+
     /// The cluster's time at the last command, in milliseconds since 1970; 0 if there was none.
     pub(crate) fn written_ms(&self) -> u64 {
         to_wall_ms(self.log_time_ms, self.wall_offset_ms)

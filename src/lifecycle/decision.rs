@@ -219,10 +219,9 @@ fn initial_voters(
 
     nodes(answers).try_fold(Membership::default(), add).map_err(|error| {
         Decision::Wait(match error {
-            InvalidChange::NameTaken(name) => format!(
-                "two nodes of --join are called {name:?}: start one with another --id and an \
-                 empty data directory"
-            ),
+            InvalidChange::NameTaken(name) => {
+                format!("two nodes of --join are called {name:?}: restart one with another --id")
+            }
             other => format!("{other}: correct --join"),
         })
     })

@@ -80,7 +80,7 @@ pub enum Way {
     Resume,
     /// It is new, and creates a cluster alone.
     Create,
-    /// It is new, and looks for a cluster.
+    /// It is new, or has another name before it has joined, and looks for a cluster.
     Join,
     /// It has a seed, and stores nothing until it creates or joins a cluster.
     Restore,
@@ -208,12 +208,22 @@ fn choose_way(flags: &StartFlags, dir: Directory, course: &Course) -> Result<Way
         // The files may belong to a member that has lost its identity. The cluster would remove that
         // member when this node joins under its name.
         Contents::Stray(name) => Err(Refusal::Occupied(name)),
+        // A node without a cluster has no log, so it has stored neither an entry nor a vote. Its
+        // identity may be in another node's log under the old name, so it gets a new one.
+        Contents::Node(own) if own.name != flags.name && may_be_renamed(&own, course) => {
+            Ok(Way::Join)
+        }
         Contents::Node(own) if own.name != flags.name => Err(Refusal::OtherName(own.name)),
         // Another cluster may have this node in its log already.
         Contents::Node(own) if own.cluster.is_none() && course.is_alone() => Err(Refusal::Unjoined),
         // Opening an unreadable identity shows what is wrong with it.
         Contents::Node(_) | Contents::Unreadable => Ok(Way::Resume),
     }
+}
+
+/// A node that is rebuilding has to keep its name, by which it takes the place of a member.
+fn may_be_renamed(own: &Identity, course: &Course) -> bool {
+    own.cluster.is_none() && !course.list.is_empty() && !course.is_rebuilding
 }
 
 /// Returns the reason with which a node that can't start asks a leader whether it may set its data

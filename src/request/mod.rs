@@ -50,6 +50,7 @@ pub(crate) mod directory;
 mod error;
 pub mod eviction;
 pub mod expected;
+pub mod guards;
 mod health;
 pub mod many;
 pub mod operation;

@@ -9,10 +9,11 @@ use std::time::{Duration, SystemTime};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::KeyUsagePurpose::{CrlSign, DigitalSignature, KeyCertSign};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
+use rustls::pki_types::CertificateDer;
 
 use super::credentials::Files;
 use super::pem::{PemFile, parse};
-use super::verify::has_node_mark;
+use super::verify::{has_node_mark, hosts, is_issuer};
 use super::{DAY_S, NODE_MARK, TlsError, now_s};
 
 const CA_DAYS: u16 = 7300;
@@ -39,8 +40,8 @@ impl Holder {
     /// Looks at the first certificate in a file. Returns `None` if that is of neither kind, or if
     /// the file can't be read.
     pub fn of_file(path: &Path) -> Option<Self> {
-        let chain = PemFile::read(path).ok()?.certificates().ok()?;
-        let certificate = parse(&chain[0])?;
+        let saved = SavedCertificate::read(path)?;
+        let certificate = parse(&saved.0)?;
         if has_node_mark(&certificate) {
             return Some(Self::Node);
         }
@@ -48,6 +49,27 @@ impl Holder {
         let extension = certificate.extended_key_usage().ok().flatten()?;
         let usage = extension.value;
         (usage.client_auth && !usage.server_auth).then_some(Self::Client)
+    }
+}
+
+/// The first certificate in a file.
+pub struct SavedCertificate(CertificateDer<'static>);
+
+impl SavedCertificate {
+    /// Returns `None` if the file can't be read, or has no certificate.
+    pub fn read(path: &Path) -> Option<Self> {
+        let chain = PemFile::read(path).ok()?.certificates().ok()?;
+        chain.into_iter().next().map(Self)
+    }
+
+    /// The host names and IP addresses for which it is valid.
+    pub fn hosts(&self) -> Vec<String> {
+        parse(&self.0).map(|certificate| hosts(&certificate)).unwrap_or_default()
+    }
+
+    /// Whether this CA has signed it.
+    pub fn is_issued_by(&self, ca: &Self) -> bool {
+        parse(&ca.0).zip(parse(&self.0)).is_some_and(|(ca, own)| is_issuer(&ca, &own))
     }
 }
 

@@ -1,5 +1,7 @@
 //! Checks the certificate, the key and the CAs of a node, and turns them into settings for rustls.
 
+use std::io;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,40 +9,47 @@ use std::time::Duration;
 use rustls::client::Resumption;
 use rustls::crypto::ring::Ticketer;
 use rustls::crypto::ring::sign::any_supported_type;
-use rustls::pki_types::{PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoClientAuth, NoServerSessionStorage};
+use rustls::server::{NoClientAuth, NoServerSessionStorage, ParsedCertificate};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 use x509_parser::certificate::X509Certificate;
+use x509_parser::x509::X509Version;
 
+use super::key_check::KeyCheck;
 use super::pem::{PemFile, complete, parse};
-use super::verify::{Peer, Verifier, names, reason};
-use super::{TlsError, TlsFlags, now_s, provider};
+use super::verify::{Peer, Verifier, flaw_of_server, is_issuer, names, reason};
+use super::{Session, TlsError, TlsFlags, now_s, provider};
 
 const UNUSABLE_KEY: &str = "is unusable, or belongs to another certificate: use RSA with 2048, 3072 \
                             or 4096 bits, P-256, P-384 or Ed25519, for example from `openssl \
                             genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out NEW`, and \
                             issue a certificate for that key";
 
-/// The contents of the files that the flags name.
+/// The most intermediate certificates that are added to a chain.
+const MAX_INTERMEDIATES: usize = 6;
+
+/// The contents of the files from which the node's own certificate is made.
 #[derive(PartialEq)]
 pub struct Files {
     pub certificate: PemFile,
     pub key: PemFile,
     pub ca: Option<PemFile>,
-    pub client_ca: Option<PemFile>,
+    /// The `tls-ca-cert-file` of Redis, which may have the intermediate certificates of the chain.
+    pub intermediates: Option<PemFile>,
 }
 
 impl Files {
-    pub fn read(flags: &TlsFlags, client_ca: Option<&Path>) -> Result<Self, TlsError> {
+    pub fn read(flags: &TlsFlags, intermediates: Option<&Path>) -> Result<Self, TlsError> {
         let (Some(certificate), Some(key)) = (&flags.tls_cert, &flags.tls_key) else {
             return Err(TlsError("TLS needs both --tls-cert and --tls-key".to_owned()));
         };
 
         let mut files = Self::read_pair(certificate, key)?;
         files.ca = flags.tls_ca.as_deref().map(PemFile::read).transpose()?;
-        files.client_ca = client_ca.map(PemFile::read).transpose()?;
+        // Most chains need no such file, so it may be missing.
+        files.intermediates = intermediates.and_then(|path| PemFile::read(path).ok());
         Ok(files)
     }
 
@@ -48,7 +57,7 @@ impl Files {
     pub fn read_pair(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
         let certificate = PemFile::read(certificate)?;
         let key = PemFile::read(key)?;
-        Ok(Self { certificate, key, ca: None, client_ca: None })
+        Ok(Self { certificate, key, ca: None, intermediates: None })
     }
 
     /// Returns the key with its chain, and as PKCS#8. The key's own certificate is first, wherever
@@ -71,7 +80,31 @@ impl Files {
         };
 
         chain[..=own].rotate_right(1);
+
+        // OpenSSL, and so Redis, completes only a chain that has no intermediate certificate.
+        if let Some(file) = &self.intermediates
+            && chain.len() == 1
+        {
+            add_intermediates(&mut chain, &file.certificates().unwrap_or_default());
+        }
         Ok((CertifiedKey::new(chain, key), pkcs8))
+    }
+}
+
+/// Appends the issuers of a chain, as far as they are among the candidates. A root is left out.
+fn add_intermediates(
+    chain: &mut Vec<CertificateDer<'static>>,
+    candidates: &[CertificateDer<'static>],
+) {
+    for _ in 0..MAX_INTERMEDIATES {
+        let Some(last) = chain.last().and_then(parse) else { return };
+        let issuers = candidates.iter().filter_map(|der| {
+            let issuer = parse(der)?;
+            let is_root = issuer.subject() == issuer.issuer();
+            (!is_root && is_issuer(&issuer, &last)).then(|| (end_s(&issuer), der))
+        });
+        let Some((_, issuer)) = issuers.max_by_key(|&(end_s, _)| end_s) else { return };
+        chain.push(issuer.clone());
     }
 }
 
@@ -98,13 +131,18 @@ impl NodeConfigs {
 
 /// A certificate on the path from that of the node to its root CA.
 struct PathEntry {
+    begins_at_s: i64,
     expires_at_s: i64,
     issuer: String,
 }
 
 impl PathEntry {
     fn of(certificate: &X509Certificate<'_>) -> Self {
-        Self { expires_at_s: end_s(certificate), issuer: certificate.issuer().to_string() }
+        Self {
+            begins_at_s: certificate.validity().not_before.timestamp(),
+            expires_at_s: end_s(certificate),
+            issuer: certificate.issuer().to_string(),
+        }
     }
 }
 
@@ -112,11 +150,14 @@ impl PathEntry {
 pub struct Credentials {
     pub files: Files,
     pub accept_clients: Arc<ServerConfig>,
-    /// Checks the certificates of clients, if the node demands them.
-    pub client_verifier: Option<Verifier>,
     pub nodes: Option<NodeConfigs>,
+    /// Whether the extended key usages of the certificate allow a server.
+    is_for_servers: bool,
+    /// Why our own clients would refuse the certificate, although some others accept it.
+    flaw: Option<&'static str>,
+    /// The certificates that it shows, its own first.
+    chain: Vec<CertificateDer<'static>>,
     read_at_s: i64,
-    begins_at_s: i64,
     pub expires_at_s: i64,
     /// The names of the certificate or CA that expires first.
     pub first_to_expire: String,
@@ -127,7 +168,7 @@ pub struct Credentials {
 impl Credentials {
     /// Checks the files, and builds the settings. With `--tls-ca`, it fails if other nodes would
     /// refuse the certificate for any reason but its dates.
-    pub fn new(files: Files) -> Result<Self, TlsError> {
+    pub fn new(files: Files, demands_client_certificates: bool) -> Result<Self, TlsError> {
         let (key, _) = files.certified_key()?;
         let ca_certificates = files.ca.as_ref().map(PemFile::certificates).transpose()?;
 
@@ -138,6 +179,9 @@ impl Credentials {
         let begins_at_s = all[0].validity().not_before.timestamp();
         let expires_at_s = end_s(earliest);
         let first_to_expire = names(earliest);
+        let usages = all[0].extended_key_usage().ok().flatten();
+        let is_for_servers = usages.is_none_or(|usages| usages.value.server_auth);
+        let flaw = flaw_of_server(&all[0]);
 
         let own = Arc::new(SingleCertAndKey::from(key.clone()));
         let mut nodes = None;
@@ -157,21 +201,65 @@ impl Credentials {
             nodes = Some(NodeConfigs::new(verifier, &own));
         }
 
-        let client_cas = files.client_ca.as_ref().map(PemFile::ca_certificates).transpose()?;
-        let client_verifier = client_cas.map(|cas| Verifier::new(cas, Peer::Client)).transpose()?;
-        let accept_clients = Arc::new(config_for_clients(client_verifier.as_ref(), &own)?);
-
+        let accept_clients = Arc::new(config_for_clients(demands_client_certificates, &own)?);
         Ok(Self {
             files,
             accept_clients,
-            client_verifier,
             nodes,
+            is_for_servers,
+            flaw,
+            chain: key.cert.clone(),
             read_at_s: now_s(),
-            begins_at_s,
             expires_at_s,
             first_to_expire,
             path,
         })
+    }
+
+    /// Fails if a client couldn't complete a handshake, even one that trusts the CA and has dialled
+    /// one of the certificate's hosts.
+    pub fn check_usable(&self) -> Result<(), TlsError> {
+        let file = &self.files.certificate;
+        if !self.is_for_servers {
+            return Err(file.error("isn't valid for servers: add serverAuth to its usages"));
+        }
+
+        // The trial can't check such a certificate. OpenSSL takes one of version 1, as older nodes did.
+        if let Err(error) = ParsedCertificate::try_from(&self.chain[0])
+            && parse(&self.chain[0]).is_some_and(|own| own.version() == X509Version::V3)
+        {
+            return Err(file.error(format!("would be refused by clients: {}", reason(&error))));
+        }
+
+        try_handshake(Arc::clone(&self.accept_clients)).map_err(|error| {
+            file.error(format!(
+                "fails in a handshake ({error}): it should have only this node's certificate and \
+                 its intermediate ones, in less than 64 kB"
+            ))
+        })
+    }
+
+    /// Fails if strict clients would refuse this certificate, but not the old one. If the old one has a
+    /// flaw too, the node's clients evidently accept that.
+    pub fn check_no_new_flaw(&self, old: &Self) -> Result<(), TlsError> {
+        let Some(flaw) = self.flaw.filter(|_| old.flaw.is_none()) else { return Ok(()) };
+        Err(self.files.certificate.error(format!("would be refused by clients: {flaw}")))
+    }
+
+    /// Fails if the old chain was completed from the CA file of Redis, which has lost a part of it since.
+    /// Clients that trust only the root would be locked out.
+    pub fn check_chain_is_kept(&self, old: &Self) -> Result<(), TlsError> {
+        let has_only_leaf =
+            |own: &Self| own.files.certificate.certificates().is_ok_and(|all| all.len() == 1);
+        let has_same_issuer = self.path[0].issuer == old.path[0].issuer;
+        let is_shorter = self.chain.len() < old.chain.len();
+        if has_only_leaf(old) && has_only_leaf(self) && has_same_issuer && is_shorter {
+            return Err(self.files.certificate.error(
+                "needs an intermediate certificate that tls-ca-cert-file no longer has: append it to \
+                 the first of these files",
+            ));
+        }
+        Ok(())
     }
 
     /// Whether the dates allow a renewal. A chain for clients may end with an expired
@@ -179,15 +267,26 @@ impl Credentials {
     pub fn can_replace(&self, old: &Self, now_s: i64) -> bool {
         let is_as_good = self.nodes.is_none() && self.last_issuer(now_s) == old.last_issuer(now_s);
         let end_s = if is_as_good { self.path[0].expires_at_s } else { self.expires_at_s };
-        (self.begins_at_s..=end_s).contains(&now_s)
+        (self.path[0].begins_at_s..=end_s).contains(&now_s)
     }
 
     /// When the certificate stops working. In a chain for clients, a CA that had expired
     /// before the files were read counts as a cross-signature that clients ignore.
     pub fn usable_until_s(&self) -> i64 {
-        let counts = |end_s: &i64| self.nodes.is_some() || *end_s >= self.read_at_s;
-        let of_cas = self.path[1..].iter().map(|ca| ca.expires_at_s);
-        of_cas.take_while(counts).fold(self.path[0].expires_at_s, i64::min)
+        self.limiting_entry().expires_at_s
+    }
+
+    /// The whole lifetime of the certificate or CA that decides [`Self::usable_until_s`], in seconds.
+    pub fn lifetime_s(&self) -> i64 {
+        let entry = self.limiting_entry();
+        entry.expires_at_s - entry.begins_at_s
+    }
+
+    fn limiting_entry(&self) -> &PathEntry {
+        let counts = |ca: &&PathEntry| self.nodes.is_some() || ca.expires_at_s >= self.read_at_s;
+        let (own, cas) = self.path.split_first().expect("a chain isn't empty");
+        let first_ca = cas.iter().take_while(counts).min_by_key(|ca| ca.expires_at_s);
+        first_ca.filter(|ca| ca.expires_at_s < own.expires_at_s).unwrap_or(own)
     }
 
     /// The issuer at which the path ends, or reaches an expired CA.
@@ -212,14 +311,35 @@ fn server_config(
     config
 }
 
-/// Returns the settings for accepting clients. With a verifier, they are asked for a certificate.
+/// Runs a handshake in memory, with a client that trusts any certificate.
+fn try_handshake(server: Arc<ServerConfig>) -> io::Result<()> {
+    let client = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports them")
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(KeyCheck::new()))
+        .with_no_client_auth();
+    let client = ClientConnection::new(client.into(), Ipv4Addr::LOCALHOST.into());
+    let mut client = Session::new(client.map_err(io::Error::other)?);
+    let mut server = Session::new(ServerConnection::new(server).map_err(io::Error::other)?);
+
+    // In TLS 1.3, a client has checked the server after one round trip.
+    let mut hello = Vec::new();
+    client.encrypt(&[], &mut hello)?;
+    server.decrypt(&hello, &mut Vec::new())?;
+    let mut answer = Vec::new();
+    server.encrypt(&[], &mut answer)?;
+    client.decrypt(&answer, &mut Vec::new())
+}
+
+/// Returns the settings for accepting clients.
 fn config_for_clients(
-    verifier: Option<&Verifier>,
+    demands_certificates: bool,
     own: &Arc<SingleCertAndKey>,
 ) -> Result<ServerConfig, TlsError> {
-    if let Some(verifier) = verifier {
+    if demands_certificates {
         // These clients get no ticket. It would carry their old certificate past a renewal.
-        return Ok(server_config(Arc::new(verifier.key_check()), own));
+        return Ok(server_config(Arc::new(KeyCheck::new()), own));
     }
 
     // Tickets take no memory here. Their key is new, so they end with the old certificate.

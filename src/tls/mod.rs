@@ -3,27 +3,32 @@
 //! | file | what it does |
 //! |---|---|
 //! | `pem` | reads certificates and keys from files |
-//! | `verify` | checks the certificate of a server, a node or a client, and explains refusals |
+//! | `verify` | checks the certificate of a server or a node, and explains refusals |
+//! | `clients`, `key_check` | check that of a client: its chain, and in the handshake its key |
 //! | `session` | encrypts and decrypts the bytes of one connection |
 //! | `trust` | holds the CAs that a client trusts |
 //! | `credentials` | turns the files of a node into settings for rustls |
 //! | `ca` | issues certificates, for `cachecli cert` |
-//! | this one | has the flags, and reads the files again when they change |
+//! | `watch` | reads the files again when they change |
+//! | this one | has the flags, and the certificate that is in use |
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operate/tls.md"))]
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/reference/certificates.md"))]
 
 mod ca;
+mod clients;
 mod credentials;
+mod key_check;
 mod pem;
 mod session;
 #[cfg(test)]
 mod tests;
 mod trust;
 mod verify;
+mod watch;
 
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io, thread};
 
@@ -31,17 +36,20 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{ClientConfig, ServerConfig};
 
-pub use ca::{Authority, Holder, Issued};
+pub use ca::{Authority, Holder, Issued, SavedCertificate};
+use clients::ClientCa;
+pub(crate) use clients::ClientRefusal;
 use credentials::{Credentials, Files};
+use pem::PemFile;
 pub use session::Session;
 pub use trust::Trust;
-pub(crate) use verify::ClientRefusal;
 pub use verify::{NODE_MARK, explain};
+use watch::{Loaded, Watch};
 
 /// The first byte of every TLS connection.
 pub const FIRST_BYTE: u8 = 0x16;
 
-/// The log warns daily once a certificate has at most this many days left.
+/// The log warns daily, and the status has a notice, once a certificate has at most this many days left.
 pub const WARNING_DAYS: i64 = 30;
 
 /// Time between two checks of the files.
@@ -89,61 +97,89 @@ pub enum TlsMode {
     Only,
 }
 
+/// The files of a node for which [`TlsFlags`] has no field.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct OtherFiles {
+    /// The value of `--tls-client-ca`. With it, clients need TLS and a certificate of that CA.
+    pub client_ca: Option<PathBuf>,
+    /// The `tls-ca-cert-file` of Redis, from which the node completes its chain.
+    pub intermediates: Option<PathBuf>,
+}
+
+/// The time that the certificate of a node has left, or a CA that it needs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Remaining {
+    /// Seconds until it expires. Negative afterwards.
+    pub left_s: i64,
+    /// Seconds from the beginning of its validity to the end.
+    pub lifetime_s: i64,
+}
+
 /// The current certificate of a node. Ask it for settings again for each connection.
 pub struct Tls {
     flags: TlsFlags,
-    /// The value of `--tls-client-ca`.
-    client_ca: Option<PathBuf>,
-    current: RwLock<Arc<Credentials>>,
-    /// The reason why the files on the disk aren't loaded, if they differ from the current ones.
-    files_problem: RwLock<Option<String>>,
+    other_files: OtherFiles,
+    own: Loaded<Credentials>,
+    client_ca: Option<Loaded<ClientCa>>,
 }
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Tls").field(&self.flags).field(&self.client_ca).finish()
+        f.debug_tuple("Tls").field(&self.flags).field(&self.other_files).finish()
     }
 }
 
 impl Tls {
     /// Reads and checks the files. Returns `None` if the flags name no certificate.
     pub fn load(flags: TlsFlags) -> Result<Option<Arc<Self>>, TlsError> {
-        Self::load_with_client_ca(flags, None)
+        Self::load_with(flags, OtherFiles::default())
     }
 
-    /// Like [`Self::load`]. With a `client_ca`, clients need TLS and a certificate of that CA.
-    pub(crate) fn load_with_client_ca(
+    /// Like [`Self::load`], with further files.
+    pub(crate) fn load_with(
         mut flags: TlsFlags,
-        client_ca: Option<PathBuf>,
+        other_files: OtherFiles,
     ) -> Result<Option<Arc<Self>>, TlsError> {
-        if client_ca.is_some() {
+        if other_files.client_ca.is_some() {
             flags.tls = TlsMode::Only;
         }
         if flags.tls_cert.is_none() && flags.tls == TlsMode::Optional {
             return Ok(None);
         }
 
-        let files = Files::read(&flags, client_ca.as_deref())?;
-        let current = RwLock::new(Arc::new(Credentials::new(files)?));
-        Ok(Some(Arc::new(Self { flags, client_ca, current, files_problem: RwLock::default() })))
+        let files = Files::read(&flags, other_files.intermediates.as_deref())?;
+        let own = Credentials::new(files, other_files.client_ca.is_some())?;
+        let client_ca = other_files.client_ca.as_deref().map(PemFile::read).transpose()?;
+        let client_ca = client_ca.map(ClientCa::new).transpose()?;
+
+        // A node that no client can reach still votes, so these problems don't stop its start.
+        let of_clients = client_ca.as_ref().and_then(|ca| ca.check_usable(UnixTime::now()).err());
+        for problem in own.check_usable().err().into_iter().chain(of_clients) {
+            log::warn!("clients may be unable to connect: {problem}");
+        }
+
+        let own = Loaded::new(own);
+        let client_ca = client_ca.map(Loaded::new);
+        Ok(Some(Arc::new(Self { flags, other_files, own, client_ca })))
     }
 
     fn read_files(&self) -> Result<Files, TlsError> {
-        Files::read(&self.flags, self.client_ca.as_deref())
+        Files::read(&self.flags, self.other_files.intermediates.as_deref())
     }
 
     fn current(&self) -> Arc<Credentials> {
-        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+        self.own.current()
     }
 
-    /// Says what is wrong with the files, if the node keeps an older certificate in their place. Its
-    /// next start would then fail, or serve a certificate that clients refuse.
+    /// Says what is wrong with the files, if the node keeps older ones in their place. Its next start
+    /// would then fail, or lock clients out.
     pub(crate) fn files_problem(&self) -> Option<String> {
-        self.files_problem.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.own.problem().or_else(|| self.client_ca.as_ref()?.problem())
     }
 
-    fn set_files_problem(&self, problem: Option<String>) {
-        *self.files_problem.write().unwrap_or_else(PoisonError::into_inner) = problem;
+    /// The names of a CA in the file of `--tls-client-ca` that has expired, if there is one.
+    pub(crate) fn expired_client_ca(&self) -> Option<String> {
+        self.client_ca.as_ref()?.current().expired_ca(now_s()).map(str::to_owned)
     }
 
     /// Whether clients without TLS are refused.
@@ -159,8 +195,8 @@ impl Tls {
     /// Checks the certificate of a client whose handshake is complete, if the node demands one. The
     /// handshake has only proved that the client owns the key.
     pub(crate) fn check_client(&self, session: &Session) -> Result<(), ClientRefusal> {
-        match &self.current().client_verifier {
-            Some(verifier) => verifier.check_client(session.peer_certificates(), UnixTime::now()),
+        match &self.client_ca {
+            Some(ca) => ca.current().check(session.peer_certificates(), UnixTime::now()),
             None => Ok(()),
         }
     }
@@ -172,7 +208,12 @@ impl Tls {
 
     /// Whole days until the certificate or a needed CA expires. Negative afterwards.
     pub fn days_left(&self) -> i64 {
-        (self.current().usable_until_s() - now_s()).div_euclid(DAY_S)
+        self.remaining().left_s.div_euclid(DAY_S)
+    }
+
+    pub(crate) fn remaining(&self) -> Remaining {
+        let own = self.current();
+        Remaining { left_s: own.usable_until_s() - now_s(), lifetime_s: own.lifetime_s() }
     }
 
     /// The settings for accepting a client. They complete a handshake with any certificate of the
@@ -196,12 +237,12 @@ impl Tls {
     /// Starts a thread that loads changed files and warns of expiry, until this value is dropped.
     pub fn watch(self: &Arc<Self>) -> io::Result<()> {
         let weak = Arc::downgrade(self);
-        let mut watch = Watch::default();
+        let mut watch = Watch::new();
         let run = move || {
             while let Some(tls) = weak.upgrade() {
                 let of_files = watch.reload(&tls);
-                let of_expiry = watch.expiry(&tls);
-                for warning in [of_files, of_expiry].into_iter().flatten() {
+                let of_expiry = watch.expiry(&tls, now_s());
+                for warning in of_files.into_iter().chain(of_expiry) {
                     log::warn!("{warning}");
                 }
                 thread::sleep(WATCH_INTERVAL);
@@ -209,69 +250,6 @@ impl Tls {
         };
 
         thread::Builder::new().name("certificates".to_owned()).spawn(run).map(drop)
-    }
-}
-
-/// The state of the thread that watches the files. Its methods return a warning if one is due.
-#[derive(Default)]
-struct Watch {
-    /// The result of the last check. Comparing contents also notices a link that was replaced.
-    seen: Option<Result<Files, TlsError>>,
-    has_warned_of_files: bool,
-    days_left: Option<i64>,
-}
-
-impl Watch {
-    /// Adopts changed files if they are valid. Otherwise returns a warning, once for each change.
-    fn reload(&mut self, tls: &Tls) -> Option<String> {
-        let files = tls.read_files();
-        // Files count only if two checks find them the same, because they may be half written.
-        if self.seen.as_ref() != Some(&files) {
-            self.seen = Some(files);
-            self.has_warned_of_files = false;
-            return None;
-        }
-        if files.as_ref() == Ok(&tls.current().files) {
-            tls.set_files_problem(None);
-            return None;
-        }
-
-        let problem = match files.and_then(Credentials::new) {
-            Ok(new) if new.can_replace(&tls.current(), now_s()) => {
-                *tls.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
-                tls.set_files_problem(None);
-                log::info!("loaded the new TLS certificate; days left: {}", tls.days_left());
-                return None;
-            }
-            Ok(new) => {
-                format!("the new one has expired or isn't valid yet ({})", new.first_to_expire)
-            }
-            Err(error) => error.0,
-        };
-        tls.set_files_problem(Some(problem.clone()));
-
-        if self.has_warned_of_files {
-            return None;
-        }
-        self.has_warned_of_files = true;
-        Some(format!("keeping the old TLS certificate: {problem}"))
-    }
-
-    fn expiry(&mut self, tls: &Tls) -> Option<String> {
-        let days = (tls.current().expires_at_s - now_s()).div_euclid(DAY_S);
-        let is_new_day = self.days_left != Some(days);
-        self.days_left = Some(days);
-        if !is_new_day || days > WARNING_DAYS {
-            return None;
-        }
-
-        let state = match days {
-            ..0 => "has expired".to_owned(),
-            0 | 1 => "expires within 48 hours".to_owned(),
-            _ => format!("expires in {days} days"),
-        };
-        let names = &tls.current().first_to_expire;
-        Some(format!("the TLS certificate ({names}) {state}: replace its file with a new one"))
     }
 }
 

@@ -61,7 +61,8 @@ impl Site {
     /// Loads a node that demands client certificates of the CAs in this file.
     fn load_demanding(&self, client_ca: PathBuf) -> Arc<Tls> {
         let flags = TlsFlags { tls: TlsMode::Optional, ..self.load(true).unwrap().flags.clone() };
-        Tls::load_with_client_ca(flags, Some(client_ca)).unwrap().unwrap()
+        let other_files = OtherFiles { client_ca: Some(client_ca), ..OtherFiles::default() };
+        Tls::load_with(flags, other_files).unwrap().unwrap()
     }
 
     /// Returns a client that trusts this CA, and shows a certificate.
@@ -174,22 +175,33 @@ fn untidy_files_are_read_and_wrong_ones_explained() {
 fn bad_files_keep_the_old_certificate_and_each_warning_comes_once() {
     let site = Site::new();
     let tls = site.load(false).unwrap();
-    let mut watch = Watch::default();
+    let mut watch = Watch::new();
     let half = Issued { key: String::new(), ..site.issue(20) };
+    let mut with_bundle = site.issue(20);
+    with_bundle.certificate += &fs::read_to_string(site.path("ca.crt")).unwrap().repeat(300);
+
+    let key = KeyPair::generate().unwrap();
+    let certificate = CertificateParams::default().signed_by(&key, &site.ca.0).unwrap().pem();
+    let without_hosts = Issued { certificate, key: key.serialize_pem() };
 
     for (files, warning, days) in [
         (half, "keeping the old", 100),
         (site.ordinary(2000), "the new one has expired", 100),
+        (site.ca.issue_client("app", 20).unwrap(), "isn't valid for servers", 100),
+        (Authority::create().unwrap(), "would be refused by clients", 100),
+        (without_hosts, "has no alternative names", 100),
+        (with_bundle, "fails in a handshake", 100),
         (site.issue(20), "expires in 19 days", 20),
     ] {
         site.install(&files);
-        let warnings: Vec<_> = (0..4).filter_map(|_| watch.reload(&tls)).collect();
+        let warnings: Vec<_> = (0..4).flat_map(|_| watch.reload(&tls)).collect();
         assert!((days - 1..=days).contains(&tls.days_left()));
         assert_eq!(tls.files_problem().is_some(), days == 100, "{warning}");
 
-        // This moves the expiry to the middle of a day, so that no day ends during the test.
-        Arc::get_mut(&mut tls.current.write().unwrap()).unwrap().expires_at_s -= 3600;
-        let warnings = [warnings, (0..4).filter_map(|_| watch.expiry(&tls)).collect()].concat();
+        // This time is in the middle of the certificate's day.
+        let time_s = now_s() + 3600;
+        let of_expiry = (0..4).filter_map(|_| watch.expiry(&tls, time_s));
+        let warnings = [warnings, of_expiry.collect()].concat();
         assert!(matches!(&warnings[..], [one] if one.contains(warning)), "{warnings:?}");
     }
 }
@@ -308,7 +320,7 @@ fn an_expired_ca_stops_a_renewal_only_if_clients_may_need_it() {
     for (old_chain, is_renewed) in [("", true), (&expired, true), (&valid, false)] {
         install(old_chain);
         let tls = site.load(false).unwrap();
-        let mut watch = Watch::default();
+        let mut watch = Watch::new();
         install(&expired);
         for _ in 0..2 {
             watch.reload(&tls);
@@ -446,7 +458,7 @@ fn the_client_ca_is_loaded_again_unless_its_file_is_unusable() {
     let tls = site.load_demanding(file.clone());
     assert!(!tls.accept_clients().ticketer.enabled());
 
-    let mut watch = Watch::default();
+    let mut watch = Watch::new();
     for (content, are_served) in [
         (String::new(), [true, false]),
         (format!("{old_ca}{new_ca}"), [true, true]),
@@ -459,4 +471,42 @@ fn the_client_ca_is_loaded_again_unless_its_file_is_unusable() {
         assert_eq!(tls.files_problem().is_some(), content.is_empty());
         assert_eq!(clients.each_ref().map(|client| verdict(&tls, client) == "served"), are_served);
     }
+}
+
+#[test]
+fn a_withdrawn_ca_is_gone_although_the_own_files_have_become_unusable() {
+    let site = Site::new();
+    let tls = site.load_demanding(site.path("ca.crt"));
+    let withdrawn = site.client(&site.ca.issue_client("lost", 1).unwrap());
+    assert_eq!(verdict(&tls, &withdrawn), "served");
+
+    // The file is also that of --tls-ca, so the node's own certificate no longer fits it.
+    fs::copy(Site::new().path("ca.crt"), site.path("ca.crt")).unwrap();
+    let mut watch = Watch::new();
+    for _ in 0..2 {
+        watch.reload(&tls);
+    }
+    assert!(tls.files_problem().unwrap().contains("would be refused by other nodes"));
+    assert!(verdict(&tls, &withdrawn).contains("isn't from a CA"));
+}
+
+#[test]
+fn a_client_that_webpki_cannot_parse_is_refused_even_if_it_is_pinned_and_lacks_the_key() {
+    let site = Site::new();
+    let mut params = ca_params("own", 3000);
+    let mut extension = rcgen::CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]);
+    extension.set_criticality(true);
+    params.custom_extensions.push(extension);
+    let pinned = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+    fs::write(site.path("clients.crt"), pinned.pem()).unwrap();
+    let tls = site.load_demanding(site.path("clients.crt"));
+
+    let copied = CertifiedKey::new(vec![pinned.der().clone()], site.key().key);
+    let config = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(key_check::KeyCheck::new()))
+        .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(copied)));
+    assert!(verdict(&tls, &Trust::from(Arc::new(config))).contains("critical extension"));
 }

@@ -1,11 +1,7 @@
-//! Checks the certificate of a server, a node or a client, and explains why it was refused.
+//! Checks the certificate of a server or a node, and explains why any certificate was refused.
 //!
 //! A node's certificate comes from a trusted CA and carries [`NODE_MARK`]. Its addresses
 //! aren't checked, because nodes move, and because proxies and NAT change what a peer sees.
-//!
-//! A client's certificate is checked right after its handshake, not during it. A probe of `/health`
-//! has none. And in TLS 1.3, a client sends its first request before it learns of a failed
-//! handshake, so it couldn't tell whether that request has taken effect.
 
 use std::io;
 use std::net::IpAddr;
@@ -36,9 +32,6 @@ const IS_CA: &str = "the certificate is a CA certificate: if it is self-signed a
                             meant for servers, name it in --tls-ca; if that doesn't help, issue it \
                             again with `openssl req -sha256 -addext basicConstraints=CA:FALSE`";
 
-const CLIENT_IS_CA: &str = "it is a CA certificate, which counts only if it is self-signed, in date, \
-                            valid for clients, and itself in the node's --tls-client-ca";
-
 const NO_HOST: &str = "the certificate has no alternative names: issue it again with `openssl req \
                        -addext subjectAltName=DNS:HOST` and `openssl x509 -req -copy_extensions \
                        copy`, or with `keytool -ext san=dns:HOST`";
@@ -48,6 +41,12 @@ const UNSUPPORTED_SIGNATURE: &str = "a certificate has an unsupported kind of si
                                      with `openssl x509 -x509toreq -copy_extensions copy -in OLD \
                                      -key KEY | openssl x509 -req -copy_extensions copy -CA CA.crt \
                                      -CAkey CA.key -sha256 -days 365 -out NEW`";
+
+const CRITICAL_EXTENSION: &str = "the certificate has a critical extension that isn't supported, such \
+                                  as certificatePolicies: issue it again without `critical` there";
+
+const NAME_CONSTRAINT: &str = "the certificate violates a name constraint of its CA, or that \
+                               constraint isn't supported: only those on DNS names and IP addresses are";
 
 /// The role that a certificate has to prove.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -60,19 +59,38 @@ pub enum Peer {
     Client,
 }
 
-/// The reason why a node with `--tls-client-ca` doesn't serve a client.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ClientRefusal {
-    #[error(
-        "this node demands a client certificate: connect with one of the CA in its \
-         --tls-client-ca, such as from `cachecli cert --client`"
-    )]
-    NoCertificate,
-    #[error("this node refuses the client certificate: {0}")]
-    BadCertificate(String),
+impl Peer {
+    /// Whether an extension allows this role. One that doesn't restrict the purpose does.
+    pub fn is_allowed_by(self, extension: &ParsedExtension<'_>) -> bool {
+        let fits = |is_for_servers: bool, is_for_clients: bool| match self {
+            Self::Server => is_for_servers,
+            Self::Node => is_for_servers && is_for_clients,
+            Self::Client => is_for_clients,
+        };
+        match extension {
+            ParsedExtension::KeyUsage(usage) => usage.digital_signature(),
+            ParsedExtension::ExtendedKeyUsage(usage) => fits(usage.server_auth, usage.client_auth),
+            ParsedExtension::NSCertType(kind) => fits(kind.ssl_server(), kind.ssl_client()),
+            _ => true,
+        }
+    }
+
+    /// Whether a certificate is self-signed, in date and meant for this role. `openssl req -x509`
+    /// marks such a certificate as a CA, which rustls never accepts from a peer.
+    pub fn accepts_alone(self, certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
+        let mut extensions = certificate.extensions().iter().map(|one| one.parsed_extension());
+        let has_purpose = extensions
+            .all(|extension| extension.error().is_none() && self.is_allowed_by(extension));
+
+        let validity = certificate.validity();
+        let dates = validity.not_before.timestamp()..validity.not_after.timestamp();
+        has_purpose
+            && dates.contains(&now.as_secs().cast_signed())
+            && is_issuer(certificate, certificate)
+    }
 }
 
-/// Checks the other side of a connection.
+/// Checks a server, or another node.
 #[derive(Debug)]
 pub struct Verifier {
     peer: Peer,
@@ -103,46 +121,17 @@ impl Verifier {
         // This refuses unknown critical extensions.
         let parsed = ParsedCertificate::try_from(leaf)?;
         if self.trusted.contains(leaf)
-            && parse(leaf).is_some_and(|certificate| self.is_valid_alone(&certificate, now))
+            && parse(leaf).is_some_and(|certificate| self.peer.accepts_alone(&certificate, now))
         {
             return Ok(());
         }
 
-        if self.peer != Peer::Server {
+        if self.peer == Peer::Node {
             self.standard.verify_client_cert(leaf, chain, now)?;
-        }
-        if self.peer == Peer::Client {
-            return Ok(());
         }
 
         let algorithms = provider().signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, chain, now, algorithms)
-    }
-
-    /// Whether a certificate is self-signed, in date and meant for this role. `openssl req -x509`
-    /// marks such a certificate as a CA, which rustls never accepts from a peer.
-    fn is_valid_alone(&self, certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
-        let fits = |is_for_servers: bool, is_for_clients: bool| match self.peer {
-            Peer::Server => is_for_servers,
-            Peer::Node => is_for_servers && is_for_clients,
-            Peer::Client => is_for_clients,
-        };
-        let has_purpose =
-            certificate.extensions().iter().all(|extension| match extension.parsed_extension() {
-                ParsedExtension::KeyUsage(usage) => usage.digital_signature(),
-                ParsedExtension::ExtendedKeyUsage(usage) => {
-                    fits(usage.server_auth, usage.client_auth)
-                }
-                ParsedExtension::NSCertType(kind) => fits(kind.ssl_server(), kind.ssl_client()),
-                other => other.error().is_none(),
-            });
-
-        let validity = certificate.validity();
-        let dates = validity.not_before.timestamp()..validity.not_after.timestamp();
-        has_purpose
-            && dates.contains(&now.as_secs().cast_signed())
-            && certificate.subject() == certificate.issuer()
-            && certificate.verify_signature(None).is_ok()
     }
 
     pub fn check_node(
@@ -161,39 +150,6 @@ impl Verifier {
         let error = TlsError(format!("{problem} (found: {})", names(&certificate)));
         Err(CertificateError::Other(OtherError(Arc::new(error))).into())
     }
-
-    /// Checks the certificates that a client has shown in its handshake, its own first.
-    pub fn check_client(
-        &self,
-        shown: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<(), ClientRefusal> {
-        let (leaf, chain) = shown.split_first().ok_or(ClientRefusal::NoCertificate)?;
-        let Err(error) = self.check_chain(leaf, chain, now) else { return Ok(()) };
-        let Some(certificate) = parse(leaf) else {
-            return Err(ClientRefusal::BadCertificate(reason(&error)));
-        };
-
-        let problem = match error {
-            _ if certificate.is_ca() => CLIENT_IS_CA.to_owned(),
-            Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-                "it isn't from a CA in the node's --tls-client-ca".to_owned()
-            }
-            other => reason(&other),
-        };
-        Err(ClientRefusal::BadCertificate(format!("{problem} (found: {})", names(&certificate))))
-    }
-
-    /// Returns the check for the handshake that precedes [`Self::check_client`].
-    pub fn key_check(&self) -> KeyCheck {
-        KeyCheck { standard: Arc::clone(&self.standard) }
-    }
-}
-
-/// Asks a client for a certificate. If it shows one, this checks only that it owns the key.
-#[derive(Debug)]
-pub struct KeyCheck {
-    standard: Arc<dyn ClientCertVerifier>,
 }
 
 /// The methods that both traits have. They check that the peer owns the key of its certificate.
@@ -253,25 +209,20 @@ impl ClientCertVerifier for Verifier {
     standard_signature_checks!(verify_tls12_signature, verify_tls13_signature);
 }
 
-impl ClientCertVerifier for KeyCheck {
-    fn client_auth_mandatory(&self) -> bool {
-        false
-    }
+/// Whether the first certificate has signed the second one.
+pub fn is_issuer(issuer: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bool {
+    issuer.subject() == certificate.issuer()
+        && certificate.verify_signature(Some(issuer.public_key())).is_ok()
+}
 
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
+/// Says why our clients would refuse a server's certificate, whatever they trust and have dialled.
+pub fn flaw_of_server(certificate: &X509Certificate<'_>) -> Option<&'static str> {
+    let mut extensions = certificate.extensions().iter().map(|one| one.parsed_extension());
+    let is_for_servers = extensions.all(|extension| Peer::Server.is_allowed_by(extension));
+    if certificate.is_ca() && !(is_for_servers && is_issuer(certificate, certificate)) {
+        return Some("it is the certificate of a CA, not that of a node");
     }
-
-    fn verify_client_cert(
-        &self,
-        _leaf: &CertificateDer<'_>,
-        _chain: &[CertificateDer<'_>],
-        _now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    standard_signature_checks!(verify_tls12_signature, verify_tls13_signature);
+    hosts(certificate).is_empty().then_some(NO_HOST)
 }
 
 pub fn has_node_mark(certificate: &X509Certificate<'_>) -> bool {
@@ -290,17 +241,28 @@ pub fn names(certificate: &X509Certificate<'_>) -> String {
     text.escape_debug().take(MAX_NAMES_CHARS).collect()
 }
 
+/// The host names and IP addresses for which a certificate is valid.
+pub fn hosts(certificate: &X509Certificate<'_>) -> Vec<String> {
+    let host = |name: &GeneralName<'_>| match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => Some(ip_address(bytes)?.to_string()),
+        _ => None,
+    };
+    alternative_names(certificate).iter().filter_map(host).collect()
+}
+
+fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    let v6 = <[u8; 16]>::try_from(bytes).map(IpAddr::from);
+    v4.or(v6).ok()
+}
+
 /// Formats a host name, a URI or an IP address for [`names`]. Returns `None` for any other name.
 fn list_item(name: &GeneralName<'_>) -> Option<String> {
     match *name {
         GeneralName::DNSName(name) => Some(format!(", DNS:{name}")),
         GeneralName::URI(uri) => Some(format!(", URI:{uri}")),
-        GeneralName::IPAddress(bytes) => {
-            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-            let v6 = <[u8; 16]>::try_from(bytes).map(IpAddr::from);
-            let address = v4.or(v6).ok()?;
-            Some(format!(", IP:{address}"))
-        }
+        GeneralName::IPAddress(bytes) => Some(format!(", IP:{}", ip_address(bytes)?)),
         _ => None,
     }
 }
@@ -323,6 +285,8 @@ pub fn reason(error: &Error) -> String {
             "CaUsedAsEndEntity" => IS_CA.into(),
             // A certificate before X.509 version 3 has no extensions, and so no alternative names.
             "UnsupportedCertVersion" => NO_HOST.into(),
+            "UnsupportedCriticalExtension" => CRITICAL_EXTENSION.into(),
+            "NameConstraintViolation" => NAME_CONSTRAINT.into(),
             rule => format!("the certificate breaks a rule of X.509 ({rule}): issue a new one"),
         },
         Error::InvalidCertificate(Bad::NotValidForNameContext { presented, .. })

@@ -1,6 +1,7 @@
 //! Nodes that are started as Redis is. `tests/packages/checks/redis_conf.py` has the checks that need
 //! several machines, or Redis' default ports.
 
+mod certificates;
 mod edits;
 mod setups;
 mod slips;

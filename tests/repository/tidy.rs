@@ -131,7 +131,7 @@ const FOLDERS: [(&str, &str); 8] = [
     (
         "frontend",
         "limits reports/statistics reports/metrics pipeline/client_pause worker net/listener net/sockets \
-         net/output net/refusal pipeline/replies logins/gate host client thread_state \
+         net/output net/refusal pipeline/replies logins/failures logins/gate host client thread_state \
          reports/monitors reports/named_clients node_state context reports/counting logins/revocation \
          pipeline net/encryption net/excess net/connection net/rounds",
     ),

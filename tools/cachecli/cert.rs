@@ -2,11 +2,12 @@
 
 use std::fs;
 use std::io::{self, Write};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use raftcache::command_line::split_list;
 use raftcache::os::{self, Readers};
-use raftcache::tls::{Authority, Holder, Issued};
+use raftcache::tls::{Authority, Holder, Issued, SavedCertificate};
 use rustls::pki_types::ServerName;
 use serde_json::json;
 
@@ -19,7 +20,8 @@ const ONLY: &str = "--tls only --peer-tls only";
 #[derive(Debug, Clone, clap::Args)]
 pub struct Cert {
     /// Each node, with the host names and IP addresses at which clients reach it, such as
-    /// node1=cache1.example.com,10.0.0.1. Its name and loopback are always included
+    /// node1=cache1.example.com,10.0.0.1. Its name and loopback are always included. A name
+    /// alone keeps the hosts of the certificate that it renews
     #[arg(required_unless_present = "clients", value_name = "NAME[=HOST,…]", value_parser = node)]
     nodes: Vec<Node>,
     /// Each client that gets a certificate, for nodes with --tls-client-ca
@@ -37,6 +39,8 @@ pub struct Cert {
 struct Node {
     name: String,
     hosts: Vec<String>,
+    /// Whether the user has listed hosts.
+    has_list: bool,
 }
 
 fn file_name(name: &str) -> Result<String, String> {
@@ -57,10 +61,38 @@ fn node(text: &str) -> Result<Node, String> {
         return Err(format!("{wrong:?} is not a host name or IP address; write it without a port"));
     }
 
+    let has_list = !hosts.is_empty();
     hosts.extend([name, "localhost", "127.0.0.1", "::1"].into_iter().filter(is_host));
     hosts.sort_unstable();
     hosts.dedup();
-    Ok(Node { name: name.to_owned(), hosts: hosts.into_iter().map(str::to_owned).collect() })
+    let hosts = hosts.into_iter().map(str::to_owned).collect();
+    Ok(Node { name: name.to_owned(), hosts, has_list })
+}
+
+impl Node {
+    /// Returns the hosts for the certificate that replaces this file, and warns of those that it drops.
+    fn hosts_after(&self, file: &Path) -> Vec<String> {
+        let mut missing = SavedCertificate::read(file).map(|old| old.hosts()).unwrap_or_default();
+        missing.retain(|old| !self.hosts.iter().any(|new| is_same_host(old, new)));
+        if !self.has_list {
+            return [missing, self.hosts.clone()].concat();
+        }
+
+        if !missing.is_empty() {
+            eprintln!(
+                "cachecli: warning: the new certificate of {} drops the hosts {}, so clients that \
+                 connect there will refuse it: to keep them, repeat this with all hosts in the list",
+                self.name,
+                missing.join(", ")
+            );
+        }
+        self.hosts.clone()
+    }
+}
+
+fn is_same_host(one: &str, other: &str) -> bool {
+    let is_same_address = one.parse::<IpAddr>().is_ok_and(|address| other.parse() == Ok(address));
+    is_same_address || one.eq_ignore_ascii_case(other)
 }
 
 /// Executes `cert`. It keeps an existing CA, but replaces the certificates and keys of the named
@@ -79,13 +111,15 @@ pub fn run(plan @ Cert { nodes, clients, dir, days }: &Cert) -> Outcome {
         create(&ca_paths, &Authority::create()?).map_err(failed)?;
     }
     let authority = Authority::load(&ca_paths[0], &ca_paths[1])?;
+    warn_of_other_ca(dir, &ca_paths[0], is_new);
     let [ca, ca_key] = shown("ca");
     let verb = if is_new { "Made" } else { "Used" };
     let mut text = format!("{verb} the CA {ca}. Keep {ca_key} secret; no node needs it.\n");
 
     let mut listed_nodes = Vec::new();
-    for Node { name, hosts } in nodes {
-        replace(&paths(name), &authority.issue(name, hosts, *days)?).map_err(failed)?;
+    for node @ Node { name, .. } in nodes {
+        let hosts = node.hosts_after(&paths(name)[0]);
+        replace(&paths(name), &authority.issue(name, &hosts, *days)?).map_err(failed)?;
         let [cert, key] = shown(name);
         text += &format!("\n{name}, valid for {}:\n", hosts.join(", "));
         text += &format!("  cached --tls-cert {cert} --tls-key {key} --tls-ca {ca} {ONLY}\n");
@@ -112,9 +146,34 @@ pub fn run(plan @ Cert { nodes, clients, dir, days }: &Cert) -> Outcome {
     if clients.is_empty() {
         text += &format!("\nClients:\n  cachecli --tls-ca {ca} status");
     } else {
-        text += &format!("\nNodes demand such a certificate with --tls-client-ca {ca}");
+        text += &format!(
+            "\nNodes demand such a certificate with --tls-client-ca FILE. Make that file a copy of\n\
+             {ca}, and use it for nothing else, so that you can withdraw these certificates."
+        );
     }
     Ok(Shown::text(text, json!({ "ca": ca, "nodes": listed_nodes, "clients": listed_clients })))
+}
+
+/// Warns if the directory has certificates of another CA. Their holders don't trust this one.
+fn warn_of_other_ca(dir: &Path, ca_file: &Path, is_new: bool) {
+    let Some(ca) = SavedCertificate::read(ca_file) else { return };
+    let is_foreign = |file: &PathBuf| {
+        let is_certificate = file != ca_file && file.extension().is_some_and(|it| it == "crt");
+        is_certificate && SavedCertificate::read(file).is_some_and(|old| !old.is_issued_by(&ca))
+    };
+    let files = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let Some(example) = files.filter(is_foreign).min() else { return };
+
+    let state = if is_new { "is a new CA" } else { "isn't their CA" };
+    eprintln!(
+        "cachecli: warning: {} has earlier certificates, such as {}, and {} {state}. Nodes and \
+         clients that trust only that other CA will refuse the new certificates. If yours do, put its \
+         ca.crt and ca.key there, and repeat this. To change the CA, see \"Replacing a CA\" \
+         in the manual",
+        dir.display(),
+        example.display(),
+        ca_file.display()
+    );
 }
 
 /// Refuses a name that is both a node's and a client's. Without this, a renewal that forgets

@@ -11,6 +11,7 @@
 //! | `selection`, `examine` | the keys to take; the reasons not to trust a source |
 //! | `source` | opening and reading any of them |
 //! | `position`, `step`, `target` | the steps, and their repetition or splitting after a failure |
+//! | `heartbeat` | the steps which show that the tool is alive |
 //! | `writer`, `clock` | the commands for each record, and the counts; the time by which keys expire |
 //! | `stream`, `limits` | the commands of a replication stream; how many may share a step |
 //! | `translate`, `field_expiry` | the commands that nodes accept only in another form |
@@ -24,6 +25,7 @@ mod examine;
 mod field_expiry;
 mod files;
 mod follow;
+mod heartbeat;
 mod limits;
 mod link;
 mod nodes;
@@ -47,7 +49,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use raftcache::client::Client;
+use raftcache::client::{Client, Error};
 use raftcache::format::Feature;
 use raftcache::request::call::ImportMode;
 use raftcache::request::shards::{Map, Shard};
@@ -61,6 +63,8 @@ use crate::shards::client_of;
 use clock::Clock;
 pub use files::is_backup;
 use follow::Follower;
+use heartbeat::Heartbeat;
+use link::Reply;
 use position::{Place, Position};
 use selection::{Selection, Share};
 pub use server::{Info, Server};
@@ -289,9 +293,14 @@ impl Job<'_> {
         let selection = plan.selection(self.options, &self.shards)?;
         let mut source = Source::open(path, plan, selection, &self.writer.progress)?;
         if plan.verify {
-            // The reply isn't needed. This waits until the node can serve a read, because only then
+            // The count isn't needed. This waits until the node can serve a read, because only then
             // does it know the cluster's time.
-            self.writer.target.ask(0, &[b"DBSIZE"])?;
+            if let Reply::Error(refusal) = self.writer.target.ask(0, &[b"DBSIZE"])?
+                && !refusal.starts_with("NOPERM")
+            {
+                let address = self.writer.target.address();
+                return Err(Error::Unreachable(format!("{address}: {refusal}")).into());
+            }
             let clock = Clock::of_cluster(&mut self.writer.target)?;
             let node = Server::of_node(self.options, self.writer.target.address());
             return verify::run(source, &node, clock, &self.writer.progress);
@@ -311,6 +320,8 @@ impl Job<'_> {
         };
 
         let resume_at = self.begin(&source)?;
+        let addresses = self.writer.target.addresses.clone();
+        let _heartbeat = Heartbeat::start(self.options.clone(), addresses, self.writer.next.run);
         let result = match &source.kind {
             Kind::Servers(servers, _) if plan.follow => {
                 Follower::new(plan, &source, &servers[0], &mut self.writer).run(resume_at)

@@ -4,6 +4,7 @@
 //! that doesn't answer says "unreachable", even if a node with another identity answers in its
 //! place. A node that belongs to another cluster than most gets a warning, and no lag.
 
+mod guards;
 mod members;
 mod outside;
 mod read_replicas;
@@ -20,6 +21,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use raftcache::client::{Client, Error};
 use raftcache::format::{Feature, Program};
+use raftcache::request::guards::Guards;
 use raftcache::request::released::Reason;
 use raftcache::request::shards::Shard;
 use raftcache::request::warnings::{self, Kind, Level, Warning};
@@ -67,6 +69,8 @@ pub struct Node {
     disk_free_bytes: Option<u64>,
     /// Whether it has a certificate, and has told that it also serves clients without TLS.
     is_tls_optional: bool,
+    /// Its guards and its disabled commands, if its version tells them.
+    guards: Option<Guards>,
     /// Its state in its own directory of members, if its version tells that.
     state: Option<String>,
     /// Whether it has told that a client has sent SAVE or BGSAVE lately.
@@ -210,6 +214,7 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         disk_used_bytes: bytes_in(&info, "raft_disk_used"),
         disk_free_bytes: bytes_in(&info, "raft_disk_free"),
         is_tls_optional,
+        guards: Guards::of_info(&info),
         state: field_in(&info, "raft_member_state").map(str::to_owned),
         has_ignored_save: number_in(&info, "raft_ignored_save") == Some(1),
         notices: notices_in(&info),
@@ -272,6 +277,14 @@ fn optional_tls(nodes: &[Node]) -> String {
         return String::new();
     }
     format!("clients may omit TLS at {}; --tls only refuses them\n", names.join(", "))
+}
+
+/// The lines about the guards of the members that have answered, in all shards.
+fn compare_guards(nodes: &[Node]) -> String {
+    let answered = nodes.iter().filter(|node| node.status.is_ok());
+    let members =
+        answered.map(|node| guards::Member { name: node.name(), guards: node.guards.as_ref() });
+    guards::describe(&Vec::from_iter(members))
 }
 
 /// A line for each notice of each node.
@@ -384,6 +397,7 @@ pub async fn show(session: &mut Session) -> Outcome {
         + &disks(&nodes)
         + &histories(&nodes)
         + &outside_note
+        + &compare_guards(&nodes)
         + &notices(&nodes)
         + &table.warnings;
 

@@ -70,6 +70,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has warnings."
           description: Its /ui shows them with their remedies.
+      - alert: RaftcacheImportAbandoned
+        # A new leader warns only after 30 seconds of its own, which mustn't resolve the alert.
+        expr: max by (job) (max_over_time(raftcache_active_warnings{code="import_abandoned"}[2m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "An import into {{ $labels.job }} has lost its tool, so keys may neither expire nor be evicted."
+          description: Run cachecli import again, or end it with cachecli import --finish.
       - alert: RaftcacheMemberBehind
         expr: min_over_time(raftcache_raft_peer_lag[1m]) > 10000
         for: 5m

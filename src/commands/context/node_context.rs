@@ -21,6 +21,7 @@ use crate::request::Declaration;
 use crate::request::client_list::ClientList;
 use crate::request::directory::Directory;
 use crate::request::event::SubscriberCounts;
+use crate::request::guards::Guards;
 use crate::request::notification::Classes;
 use crate::request::security::{PasswordHash, Security};
 use crate::request::tracking::{Note, Tracked};
@@ -415,6 +416,11 @@ pub trait NodeContext {
     /// Whether protected mode keeps the node on loopback.
     fn is_protected(&self) -> bool {
         false
+    }
+
+    /// The settings by which the node keeps callers out.
+    fn guards(&self) -> Guards {
+        Guards::default()
     }
 
     /// The notices of the node besides that about SAVE.

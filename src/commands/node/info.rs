@@ -11,6 +11,7 @@ use crate::commands::reply::shape::integer;
 use crate::commands::reply::writer::Writer;
 use crate::commands::state::{Port, REDIS_VERSION};
 use crate::request::directory::{Directory, Listed, host_and_port, long_id};
+use crate::request::guards::Guards;
 use crate::request::syntax::SYNTAX;
 use crate::request::warnings::Warning;
 use crate::request::{Answer, Availability, Command, DATABASES, Request, Status, Value};
@@ -40,6 +41,7 @@ struct Facts<'a> {
     commands: &'a [CommandStatistics],
     errors: &'a [(String, u64)],
     notices: &'a [Warning],
+    guards: &'a Guards,
     status: &'a Status,
     /// The answers to [`count_keys`].
     key_counts: &'a [Answer],
@@ -100,11 +102,13 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
     let counts = call.node.client_counts();
     let errors = call.node.error_counts();
     let notices = call.node.notices();
+    let guards = call.node.guards();
 
     let write = move |status: &Status, key_counts: &[Answer], out: &mut Writer<'_>| {
         let facts = Facts {
             node: &node,
             notices: &notices,
+            guards: &guards,
             port,
             counts,
             availability,
@@ -365,7 +369,10 @@ fn cluster(facts: &Facts<'_>, text: &mut String) {
     put(text, &[("cluster_enabled", &u8::from(facts.port == Port::Cluster))]);
 }
 
-fn raftcache(Facts { status, node, directory, notices, .. }: &Facts<'_>, text: &mut String) {
+fn raftcache(
+    Facts { status, node, directory, notices, guards, .. }: &Facts<'_>,
+    text: &mut String,
+) {
     let fields: &[(_, &dyn Display)] = &[
         ("raft_node", &status.name),
         ("raft_role", &status.role.name()),
@@ -376,7 +383,6 @@ fn raftcache(Facts { status, node, directory, notices, .. }: &Facts<'_>, text: &
         ("raft_members", &status.members.len()),
         ("raft_member_state", &directory.state_of(status.node).name()),
         ("raft_history_since", &(node.history_since_ms / 1000)),
-        ("raft_tls_only", &u8::from(node.is_tls_only)),
         ("raft_ignored_save", &u8::from(node.has_ignored_save)),
         ("raft_disk_used", &node.disk_used_bytes),
     ];
@@ -384,6 +390,7 @@ fn raftcache(Facts { status, node, directory, notices, .. }: &Facts<'_>, text: &
     if let Some(free_bytes) = node.disk_free_bytes {
         put(text, &[("raft_disk_free", &free_bytes)]);
     }
+    guards.write_info(text);
     for (number, notice) in notices.iter().enumerate() {
         let _ =
             write!(text, "raft_notice{number}:{}\r\n", notice.text().replace(['\r', '\n'], " "));

@@ -104,6 +104,8 @@ pub struct Store {
     /// The number of imports that have ended without such a command since this store was made. It isn't
     /// a part of the state.
     pub(in crate::fsm) whole_imports: u64,
+    /// The number of steps of imports since this store was made. It isn't a part of the state either.
+    pub(in crate::fsm) import_steps: u64,
     /// A copy of the hidden standing of a shard.
     pub(in crate::fsm) standing: Option<Arc<ShardState>>,
     /// The client of the current entry.

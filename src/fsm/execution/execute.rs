@@ -193,6 +193,7 @@ impl<'a> Execution<'a> {
         }
         let answers = self.execute_all(&batch.commands, List::Batch)?;
         if self.store.import_mode.is_some() {
+            self.count_step(batch);
             self.count_failures(batch, &answers);
         }
 

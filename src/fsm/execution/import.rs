@@ -30,6 +30,13 @@ impl Execution<'_> {
         (0..HIDDEN).map(|db| self.store.totals_of(db).hash).fold(0, u64::wrapping_add)
     }
 
+    /// Counts a batch that has run, if it is a step. That shows that the import's tool is alive.
+    pub(super) fn count_step(&mut self, batch: &Batch) {
+        if batch.commands.first().and_then(step_of).is_some() {
+            self.store.import_steps += 1;
+        }
+    }
+
     /// Adds to the import's stored count of failures, after a batch has run.
     ///
     /// In a batch of the import itself, which begins with IMPORT STEP, each failed command counts,

@@ -78,6 +78,16 @@ catalogue! {
         "the history is shorter" " than --history asks for: {advice}"
         => "Raise --history-bytes, or free space if the disk is nearly full.";
 
+    RepairsNearlyUsedUp = repairs_nearly_used_up(dir), Notice:
+        "this node can repair itself only once more"
+        ", because it keeps an old copy of its data: delete old-* in {dir} once you don't need it"
+        => "If the node has repaired itself, check its disk. Then delete the old copy.";
+    RepairsUsedUp = repairs_used_up(count, dir), Warning:
+        "this node can't repair itself any more"
+        ", because it keeps {count} old copies of its data: check the disk, and delete old-* in {dir}"
+        => "Check the disk, and delete the old copies. Until then, damage keeps the node from \
+            starting.";
+
     // The leader
     NoLeader = no_leader(detail), Warning:
         "no leader" ": a majority of the voters must be up and reach each other{detail}"
@@ -198,6 +208,22 @@ catalogue! {
         " that the cluster's user {user} doesn't have, and only the cluster's passwords are \
          valid: correct requirepass, CACHED_PASSWORD or --password-file"
         => "Give this node a current password of that user.";
+    PasswordNotRequired = password_not_required(), Notice:
+        "this node has a password that its cluster doesn't require"
+        ", so clients without it are served: run `cachecli passwd`, and then the same with `--require`"
+        => "Require the password, or take it out of the node's settings. A restored cluster has the \
+            users of its backup.";
+    PortOpen = port_open(addresses), Notice:
+        "other machines reach the keys without a login"
+        ", at {addresses}: enable authentication with `cachecli passwd`, or listen only on loopback"
+        => "Enable authentication, unless only trusted machines can connect. At the peer port, a \
+            caller gets all data by joining.";
+    PeerLinksPlain = peer_links_plain(), Notice:
+        "this node replicates in plain text"
+        ", although it has a TLS certificate for clients: give all nodes --tls-ca and certificates \
+         from `cachecli cert`"
+        => "Encrypt the links between the nodes, unless you trust their network. The TLS settings of \
+            a redis.conf concern only clients.";
     KeysWithheld = keys_withheld(member, way_out), Critical:
         "keys are withheld"
         " by {member}, because its cluster doesn't require the password of its requirepass: {way_out}"
@@ -215,6 +241,19 @@ catalogue! {
     CertificateExpired = certificate_expired(name), Warning:
         "the TLS certificate of {name} has expired" ": renew it"
         => "Replace that member's certificate files. It loads them without a restart.";
+    CertificateExpiring = certificate_expiring(time), Notice:
+        "this node's TLS certificate expires" ", or its CA does, in {time}: renew it"
+        => "Replace the certificate files. The notice begins 30 days ahead.";
+    CertificateNearlyExpired = certificate_nearly_expired(time), Warning:
+        "this node's TLS certificate has nearly expired"
+        ", or its CA has: renew it within {time}, or clients can't connect"
+        => "Replace the certificate files now. The warning begins in the last tenth of the lifetime, \
+            and at most 7 days ahead.";
+    ClientCaExpired = client_ca_expired(names), Warning:
+        "a CA for clients has expired"
+        ", but this node still serves its clients ({names}): renew it, or remove it from the file of \
+         --tls-client-ca"
+        => "Give these clients certificates of a valid CA, and remove the expired one from the file.";
     CertificateFilesUnusable = certificate_files_unusable(name, reason), Warning:
         "{name} can't use its TLS certificate files"
         ", so repair them before its next start: {reason}"
@@ -227,6 +266,12 @@ catalogue! {
         ", so {effect}: if `cachecli import` doesn't run, start it again, or accept the data as \
          it is with `cachecli import --finish`"
         => "Let the import complete, or end it with `cachecli import --finish`.";
+    ImportAbandoned = import_abandoned(), Warning:
+        "an import has lost its tool"
+        ", and never finishes by itself: run `cachecli import` again, or accept the data as it is \
+         with `cachecli import --finish`"
+        => "No step has arrived for 30 seconds. Act soon, because locks and other keys may not expire \
+            until the import ends.";
     RedisDataChanged = redis_data_changed(files), Warning:
         "the data of Redis has changed"
         " since this node's first start or its last import, and a node doesn't load it by itself: \

@@ -29,7 +29,7 @@ use crate::group::Run;
 use crate::protocol::http::HttpSettings;
 use crate::raft::{Membership, ReadMode};
 use crate::request::MemoryLimit;
-use crate::tls::Tls;
+use crate::tls::{OtherFiles, Tls};
 use addresses::{
     elements, listen_and_advertise, parse_addresses, parse_join_address, refuse_password,
 };
@@ -147,6 +147,11 @@ impl TryFrom<Flags> for Settings {
             None => Credentials::load(&flags.credentials)?,
         };
 
+        let other_tls_files = OtherFiles {
+            client_ca: flags.clients.site.tls_client_ca.clone(),
+            intermediates: extras.like_redis.as_ref().and_then(|start| start.ca_file.clone()),
+        };
+
         let config = ServerConfig {
             is_named: flags.id.is_some(),
             // The id 0 stands for an unknown process instance.
@@ -161,7 +166,7 @@ impl TryFrom<Flags> for Settings {
             rebuild: flags.rebuild,
             repair: flags.repair == "auto",
             bootstrap,
-            tls: Tls::load_with_client_ca(flags.tls, flags.clients.site.tls_client_ca.clone())
+            tls: Tls::load_with(flags.tls, other_tls_files)
                 .map_err(|error| format!("cannot use TLS: {error}"))?,
             credentials,
             http: HttpSettings {
@@ -188,7 +193,10 @@ impl TryFrom<Flags> for Settings {
             snapshot_log_bytes: flags.snapshot_log_bytes,
         };
 
-        flags.clients.site.check_client_ca(config.credentials.is_some())?;
+        let is_single = config.join.is_empty() && extras.shard.is_none();
+        if config.credentials.is_none() && !is_single {
+            flags.clients.site.check_client_ca_without_password()?;
+        }
         Ok(Self { config, extras })
     }
 }

@@ -13,8 +13,10 @@ use super::{Flags, ServerConfig, mistakes};
 use crate::acl::DisabledCommands;
 use crate::address;
 use crate::commands::Changeable;
+use crate::request::guards::Guards;
 use crate::request::warnings::Warning;
 use crate::storage::history::retention::Limits;
+use crate::tls::Tls;
 
 /// All settings of a node, for [`run_with`](crate::server::run_with). They are made from [`Flags`], and
 /// later releases may add to them. This dereferences to a [`ServerConfig`], whose fields a program can
@@ -29,6 +31,19 @@ impl Settings {
     /// Whether the node admits no client without a password, whatever its cluster does.
     pub(in crate::server) fn demands_password(&self) -> bool {
         self.extras.like_redis.is_some() && self.credentials.is_some()
+    }
+
+    /// The settings that keep callers out.
+    pub(in crate::server) fn guards(&self) -> Guards {
+        let tls = self.tls.as_deref();
+        Guards {
+            is_tls_only: tls.is_some_and(Tls::is_only),
+            is_peer_tls_only: self.extras.requires_peer_tls,
+            has_tls_ca: tls.is_some_and(Tls::serves_nodes),
+            has_client_ca: tls.is_some_and(Tls::demands_client_certificates),
+            is_monitoring_open: self.http.is_monitoring_open,
+            disabled_commands: self.extras.disabled_commands().names().to_vec(),
+        }
     }
 
     /// Refuses a first start that would ignore a password, or the data of a Redis or of another node.
@@ -105,6 +120,8 @@ impl Extras {
     /// Takes the settings from the flags of a node.
     pub(super) fn of_flags(flags: &Flags) -> Self {
         let Flags { tls, credentials, log_file, clients, .. } = flags;
+        let like_redis = clients.like_redis.as_deref();
+        let ca_of_redis = like_redis.and_then(|start| start.ca_file.clone());
         let files = [
             log_file,
             &credentials.password_file,
@@ -112,11 +129,11 @@ impl Extras {
             &tls.tls_key,
             &tls.tls_ca,
             &clients.site.tls_client_ca,
+            &ca_of_redis,
         ];
         let announced = |advertised: &Option<String>, bound: &Option<String>| {
             advertised.as_deref().or(bound.as_deref()).map_or(0, address::port_of)
         };
-        let like_redis = clients.like_redis.as_deref();
         let has_requirepass = like_redis.is_some_and(|start| start.password.is_some());
 
         Self {

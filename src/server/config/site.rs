@@ -35,8 +35,8 @@ pub struct SiteFlags {
     /// Demand a client certificate of this CA, as PEM.
     ///
     /// The file may hold several CAs, and is read again when it changes. This implies `--tls only`,
-    /// and needs a password or `--peer-tls only`. Users still log in by password. Only /health and
-    /// the routes of `--monitoring open` need no certificate.
+    /// and in a cluster needs a password or `--peer-tls only`. Users still log in by password. Only
+    /// /health and the routes of `--monitoring open` need no certificate.
     #[arg(long, env = "CACHED_TLS_CLIENT_CA", value_name = "FILE", requires = "tls_cert")]
     #[arg(help_heading = "Security")]
     pub(super) tls_client_ca: Option<PathBuf>,
@@ -62,13 +62,14 @@ impl SiteFlags {
         self.peer_tls == TlsMode::Only
     }
 
-    /// Refuses to demand certificates of clients while the port for nodes is open to any caller.
-    pub(super) fn check_client_ca(&self, has_password: bool) -> Result<(), String> {
-        if self.tls_client_ca.is_none() || has_password || self.requires_peer_tls() {
+    /// Refuses to demand certificates of clients at a node that has to let other nodes in, and has
+    /// nothing by which it could tell them from any other caller.
+    pub(super) fn check_client_ca_without_password(&self) -> Result<(), String> {
+        if self.tls_client_ca.is_none() || self.requires_peer_tls() {
             return Ok(());
         }
-        Err("--tls-client-ca also needs a password or --peer-tls only: otherwise a caller without \
-             a certificate could join as a node, and would get all data"
+        Err("with --join or --shard, --tls-client-ca also needs a password or --peer-tls only: \
+             otherwise a caller without a certificate could join as a node, and would get all data"
             .to_owned())
     }
 }

@@ -43,6 +43,7 @@ mod backup_notes;
 mod cluster_changes;
 mod free_memory;
 pub(super) mod like_redis;
+mod risks;
 mod start;
 pub(super) mod tasks;
 pub mod turn_timer;

@@ -10,6 +10,7 @@ use tokio::net::TcpListener;
 use tokio::task::spawn_local;
 
 use super::like_redis::Watch;
+use super::risks::{self, Exposure};
 use super::turn_timer::TurnTimer;
 use super::{EventLoop, backup_notes, free_memory};
 use crate::group::{Group, Input, Peer, Ticket};
@@ -53,6 +54,8 @@ impl EventLoop {
         let history = started.history.take();
         let wal = started.journal.take();
         let watch = Watch::begin(settings, &mut started);
+        let peer_addresses = nodes.iter().flat_map(StdListener::local_addr).collect();
+        let exposure = Exposure::new(clients.addresses_with_keys(), peer_addresses);
 
         let event_loop = Self::assemble(settings, started, clients)?;
         if let Some(wal) = wal {
@@ -61,6 +64,7 @@ impl EventLoop {
         event_loop.serve_other_nodes(nodes)?;
         event_loop.keep_files(disk, history);
         event_loop.watch_memory();
+        event_loop.watch_risks(exposure);
         if let Some(watch) = watch {
             let Self { router, own_requests, shared, .. } = &event_loop;
             spawn_local(watch.run(Rc::clone(router), Rc::clone(own_requests), Arc::clone(shared)));
@@ -91,6 +95,7 @@ impl EventLoop {
             frontend.set_latency_settings(settings.extras.tunables.latency);
         }
         let shared = Arc::clone(frontends[0].shared());
+        shared.guards.get_or_init(|| settings.guards());
         shared.set_warnings("flags", settings.extras.mistakes.clone());
         let (mut front_ends, bell) = FrontEnds::start(frontends)?;
 
@@ -161,6 +166,15 @@ impl EventLoop {
     fn watch_memory(&self) {
         spawn_local(free_memory::report(Rc::clone(&self.router), Rc::clone(&self.inbox)));
         spawn_local(unused_memory::return_it(Rc::clone(&self.router), Arc::clone(&self.shared)));
+    }
+
+    fn watch_risks(&self, exposure: Exposure) {
+        let router = || Rc::clone(&self.router);
+        let shared = || Arc::clone(&self.shared);
+        spawn_local(risks::watch(self.settings.clone(), exposure, router(), shared()));
+        if self.settings.repair {
+            spawn_local(risks::watch_repairs(self.settings.clone(), router(), shared()));
+        }
     }
 }
 

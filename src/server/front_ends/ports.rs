@@ -34,6 +34,11 @@ impl ClientPorts {
         Ok(Self { usual, cashe, cluster, sentinel })
     }
 
+    /// The addresses of all ports that serve keys.
+    pub(in crate::server) fn addresses_with_keys(&self) -> Vec<SocketAddr> {
+        [&self.usual, &self.cashe, &self.cluster].map(|ports| addresses_of(ports)).concat()
+    }
+
     /// Opens the ports and creates the front ends. It starts the threads that accept clients, hash
     /// passwords, run TLS handshakes and reload the certificate.
     pub fn open(self, config: &ServerConfig) -> Result<Vec<Frontend>, StartError> {

@@ -223,7 +223,12 @@ fn consider(
     let address = parse_join_address(&address::with_host(&hello.sender.client_address, source));
     let address = address.ok().filter(|address| !address.contains(char::is_control));
     let invitation = Invitation { name: hello.sender.name.clone(), address, is_proved };
-    let Err(reason) = lifecycle.machine().on_invited(lifecycle.facts(), invitation) else {
+    let outcome = if peers.access.has_only_client_ca() && !is_proved {
+        Err("it has --tls-client-ca, and neither a password nor --peer-tls only")
+    } else {
+        lifecycle.machine().on_invited(lifecycle.facts(), invitation)
+    };
+    let Err(reason) = outcome else {
         peers.inbox.request_turn();
         return Ok(());
     };

@@ -36,7 +36,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(300);
 const REPAIR_PATIENCE: Duration = Duration::from_secs(10);
 
 /// A node doesn't repair itself while it keeps this many old copies of its data.
-const MAX_OLD_COPIES: usize = 2;
+pub(in crate::server) const MAX_OLD_COPIES: usize = 2;
 
 /// Opens the data directory. If its contents are unusable, this sets them aside where that is allowed.
 pub fn open(settings: &Settings) -> Result<Started, StartError> {

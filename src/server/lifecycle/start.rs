@@ -150,8 +150,15 @@ fn take_identity(
             stored.filter(|stored| found.identity() == Some(stored)).ok_or_else(changed)
         }
         Way::Create | Way::Join => {
-            if directory::contents(settings, Some(disk))? != Contents::Empty {
-                return Err(changed());
+            match directory::contents(settings, Some(disk))? {
+                Contents::Empty => {}
+                Contents::Node(old) if found.identity() == Some(&old) => log::info!(
+                    "{}: this node was called {:?}, but has never joined a cluster, so it starts \
+                     with a new identity",
+                    settings.name,
+                    old.name
+                ),
+                _ => return Err(changed()),
             }
 
             let mut identity = new_identity(settings);

@@ -7,6 +7,7 @@ mod clocks;
 mod counts;
 mod doubles;
 mod following;
+mod lost_tools;
 mod repetitions;
 mod sources;
 mod versions;

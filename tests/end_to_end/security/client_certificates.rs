@@ -21,12 +21,13 @@ const DEMANDED: &str = "this node demands a client certificate";
 const REFUSED: &str = "this node refuses the client certificate";
 
 /// The options with which `cachecli` is served.
-const APP: &str = "--tls-ca nodes/ca.crt --tls-cert clients/app.crt --tls-key clients/app.key";
+pub(super) const APP: &str =
+    "--tls-ca nodes/ca.crt --tls-cert clients/app.crt --tls-key clients/app.key";
 
 /// Runs `cachecli` in the directory of the cluster, checks its exit code, and returns its output. As
 /// in a shell, `CACHE…=value` sets a variable.
 #[track_caller]
-fn cachecli(cluster: &Cluster, line: &str, exit: i32) -> String {
+pub(super) fn cachecli(cluster: &Cluster, line: &str, exit: i32) -> String {
     let mut command = cachecli_command();
     command.current_dir(&cluster.dir).env("CACHECLI_ADDR", &cluster.nodes[0].address);
     for word in line.split(' ') {
@@ -43,7 +44,7 @@ fn cachecli(cluster: &Cluster, line: &str, exit: i32) -> String {
 }
 
 /// Returns nodes that demand certificates, and aren't started yet.
-fn prepare(count: usize, flags: &[&str]) -> Cluster {
+pub(super) fn prepare(count: usize, flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::empty(&[flags, &["--segment-bytes=1mb"]].concat());
     (0..count).for_each(|_| _ = cluster.add());
     let host = cluster.nodes[0].address.split(':').next().unwrap();
@@ -89,7 +90,7 @@ fn app(cluster: &Cluster, node: usize) -> User {
 }
 
 /// Waits until a node has a leader, and is one of this many members, all of them voters.
-fn wait_voters(cluster: &Cluster, node: usize, count: usize) {
+pub(super) fn wait_voters(cluster: &Cluster, node: usize, count: usize) {
     eventually("the node is a voter", || {
         let status = app(cluster, node).status().map_err(|error| error.to_string())?;
         let is_complete = status.leader.is_some()
@@ -231,10 +232,11 @@ fn the_flag_needs_a_certificate_and_a_closed_port_for_nodes() {
     let cluster = prepare(1, &[]);
     let node = &cluster.nodes[0];
     let own = "--tls-cert nodes/node.crt --tls-key nodes/node.key --tls-ca nodes/ca.crt";
+    let joining = format!("{own} --join {}", node.address);
     let of_client = own.replace("node.", "stranger.");
     for (flags, client_ca, exit, error) in [
         ("--tls optional", "clients/ca.crt", 2, "--tls-cert"),
-        (own, "clients/ca.crt", 1, "also needs a password or --peer-tls only"),
+        (&joining, "clients/ca.crt", 1, "also needs a password or --peer-tls only"),
         (own, "clients/app.key", 1, "clients/app.key has no certificate"),
         (&of_client, "nodes/ca.crt", 1, "would be refused by other nodes"),
     ] {
@@ -248,6 +250,75 @@ fn the_flag_needs_a_certificate_and_a_closed_port_for_nodes() {
         let output = child.wait_with_output().unwrap();
         assert_has(&String::from_utf8_lossy(&output.stderr), error);
         assert_eq!(output.status.code(), Some(exit));
+    }
+}
+
+#[test]
+fn a_single_node_without_a_password_neither_admits_nor_follows_a_stranger() {
+    let mut cluster = prepare(3, &[]);
+    cluster.nodes[0].flags.retain(|flag| !flag.starts_with("--tls-ca"));
+    cluster.nodes[0].start_afresh();
+    wait_voters(&cluster, 0, 1);
+    let before = app(&cluster, 0).status().unwrap();
+
+    cluster.nodes[1].flags.clear();
+    cluster.nodes[1].join = vec![cluster.nodes[0].address.clone()];
+    cluster.nodes[1].start();
+    cluster.nodes[1].wait_log("the member has --tls-client-ca");
+
+    // The node was never written to, so without its flag it would accept this invitation.
+    cluster.nodes[2].flags.clear();
+    cluster.nodes[2].start_afresh();
+    cluster.wait_serving(2);
+    let invite =
+        format!("--addr {} join node1 {}", cluster.nodes[2].address, cluster.nodes[0].peer_address);
+    cachecli(&cluster, &invite, 4);
+
+    let after = app(&cluster, 0).status().unwrap();
+    assert_eq!((after.cluster, after.members.len()), (before.cluster, 1));
+}
+
+#[test]
+fn a_node_without_a_password_ignores_a_cluster_that_calls_its_address() {
+    let mut cluster = prepare(2, &[]);
+    let mut flags = std::mem::take(&mut cluster.nodes[0].flags);
+    cluster.nodes[0].start_afresh();
+    cluster.nodes[1].flags.clear();
+    cluster.nodes[1].join = vec![cluster.nodes[0].address.clone()];
+    cluster.nodes[1].start();
+    cluster.wait_voter(1);
+
+    cluster.nodes[0].kill9();
+    fs::remove_dir_all(&cluster.nodes[0].data_dir).unwrap();
+    flags.retain(|flag| !flag.starts_with("--tls-ca"));
+    cluster.nodes[0].flags = flags;
+    cluster.nodes[0].start();
+    cluster.nodes[0].wait_log("it stays because it has --tls-client-ca");
+    assert_eq!(cluster.nodes[0].count_set_aside(), 0);
+}
+
+#[test]
+fn every_command_of_cachecli_passes_a_refusal_on() {
+    let cluster = start_one(&[]);
+    cachecli(&cluster, &format!("{APP} export dump.rdb"), 0);
+    for (options, refusal) in [("", "accepts only TLS"), ("--tls-ca nodes/ca.crt ", DEMANDED)] {
+        for (command, exit) in [
+            ("get k", 4),
+            ("subscribe c", 4),
+            ("seed --keys 5", 4),
+            ("status", 4),
+            ("shards", 4),
+            ("backup saved", 4),
+            ("export other.rdb", 4),
+            ("bench --duration 50ms", 4),
+            ("bench --duration 50ms --protocol resp", 4),
+            ("import dump.rdb", 3),
+            ("import dump.rdb --verify", 3),
+            ("import --finish", 3),
+        ] {
+            let said = cachecli(&cluster, &format!("{options}{command}"), exit);
+            assert!(said.contains(refusal) && !said.contains("warning"), "{command}: {said}");
+        }
     }
 }
 
@@ -407,4 +478,22 @@ fn cert_never_turns_a_client_into_a_node_or_back() {
     let json = cachecli(&cluster, "cert --client stranger --dir nodes --output json", 0);
     assert_has(&json, "\"cert\":\"nodes/stranger.crt\"");
     assert!(read("stranger.crt") != before[1]);
+}
+
+#[test]
+fn an_invited_node_without_a_password_takes_no_cluster_from_a_stranger() {
+    let mut cluster = prepare(2, &[]);
+    let node = &mut cluster.nodes[0];
+    node.flags.retain(|flag| !flag.starts_with("--tls-ca"));
+    fs::create_dir(&node.data_dir).unwrap();
+    fs::write(node.data_dir.join("invited"), other_port(node, '5')).unwrap();
+    node.start();
+    node.wait_log("can't join yet");
+
+    cluster.nodes[1].flags.clear();
+    cluster.nodes[1].start_afresh();
+    cluster.wait_serving(1);
+    let [node, stranger] = [0, 1].map(|number| &cluster.nodes[number]);
+    cachecli(&cluster, &format!("--addr {} join node1 {}", stranger.address, node.peer_address), 4);
+    assert_eq!(stranger.user().status().unwrap().members.len(), 1);
 }

@@ -4,8 +4,10 @@ mod client_certificates;
 mod connections;
 mod door;
 mod enabling_auth;
+mod guards;
 pub mod node_key;
 mod permissions;
+mod renewals;
 mod strangers;
 mod tls;
 

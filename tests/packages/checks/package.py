@@ -108,7 +108,8 @@ class Package(Network):
         Path("systemctl").write_text(SYSTEMCTL)
         self.machines = {name: self.machine(name, f"10.0.0.{i}") for i, name in enumerate("abc", 1)}
         self.shells = dict.fromkeys(self.machines, "cd /run; export PATH=/usr/bin:/usr/sbin\n")
-        commands = commands_in((ROOT / "src/docs/operate/deploy.md").read_text())
+        page = (ROOT / "src/docs/operate/deploy.md").read_text()
+        commands = commands_in(page.split("# Rehearse a restore")[0])
         self.assertIn(len(commands), range(10, 16))
         for name, command in commands:
             if command == "cachecli status":
@@ -119,6 +120,19 @@ class Package(Network):
             if command.startswith("apt install"):
                 calls = self.sh(name, "cat /run/calls").splitlines()
                 self.assertEqual(set(calls), {"daemon-reload"})
+
+    def assert_clean_status(self) -> None:
+        wait_for("a clean status", lambda: self.assertNotRegex(self.status(), "warning|notice"))
+        self.assertIn("guards: --tls only, --peer-tls only, --tls-ca", self.status())
+
+    def status(self) -> str:
+        return self.sh("a", "cachecli status 2>&1")
+
+    def rehearse_a_restore(self) -> None:
+        """Types the commands into one shell, because one of them starts a job that a later one ends."""
+        commands = commands_in(block("operate/deploy.md", "Rehearse a restore", "console"))
+        printed = self.sh("a", "\n".join(command for _, command in commands))
+        self.assertTrue(printed.endswith("\n100001\n"), printed)
 
     def undo_a_flush(self) -> None:
         self.sh("a", "cachecli set session:1 kept; cachecli flushall")
@@ -175,12 +189,21 @@ class Package(Network):
         for name in self.machines:
             self.sh(name, "systemctl stop cached; find /var/lib/cached -mindepth 1 -delete")
         self.sh("a", "rm cache.backup")
-        self.follow(commands_in(block("operate/recover.md", "All nodes are lost", "console")))
+        export, listing, *restore = commands_in(
+            block("operate/recover.md", "All nodes are lost", "console")
+        )
+        self.follow([export])
+        chosen = self.sh(*listing).split()[-1].removesuffix("/complete")
+        self.follow([(name, command.replace("CLUSTER/TIME", chosen)) for name, command in restore])
         self.wait_for_three_voters()
         self.assertEqual(self.sh("a", "cachecli get session:1"), "kept\n")
 
     def test_the_commands_of_the_manual_make_and_run_a_secured_cluster(self) -> None:
         self.install()
+        self.rehearse_a_restore()
+        self.assert_clean_status()
+        for name in self.machines:
+            self.sh(name, "grep ^CACHED_BOOTSTRAP=never /etc/cached/cached.env")
         a = partial(self.sh, "a")
         self.assertIn(": 100001 keys", a("cachecli backup --check cache.backup"))
         self.assertEqual(a("cachecli get counter:__rand_int__"), a("cat counted"))
@@ -205,6 +228,7 @@ class Package(Network):
         self.follow(commands_in(block("operate/backup.md", "Nightly backups", "console")))
         self.scrape()
         self.restart_behind_the_balancer()
+        self.assert_clean_status()
         self.lose_all_nodes()
 
         # An upgrade keeps the process and its settings, and a purge keeps the data.

@@ -85,12 +85,17 @@ class LikeRedis(Network):
         on_ipv4 = {f"127.0.0.1:{port}" for port in (6379, 7000, 16379, 26379)}
         self.assertEqual(self.listening(machine) - {"[::1]:6379"}, on_ipv4)
         self.assertIn("only on loopback", Path("10.0.0.1/stderr").read_text())
+        status = "cachecli --addr 127.0.0.1:6379 status"
+        self.assertNotIn("notice", machine.sh(status))
 
         node.terminate()
         node.wait()
         self.start(machine, "cached --protected-mode no")
         self.wait_reply("10.0.0.1", "ping", "PONG")
         self.assertIn("127.0.0.1:16379", self.listening(machine))
+        wait_for("the notice", lambda: "reach the keys without a login" in machine.sh(status))
+        self.assertIn("OK", self.ask("10.0.0.1", "config set requirepass secret"))
+        wait_for("its end", lambda: "notice" not in machine.sh(f"CACHED_PASSWORD=secret {status}"))
 
     def test_a_single_node_gets_two_more(self) -> None:
         first, *others = self.machines

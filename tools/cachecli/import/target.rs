@@ -12,6 +12,7 @@ use std::time::Instant;
 use raftcache::client::{Error, dialled};
 use raftcache::group::TransferWindow;
 
+use super::examine::warn;
 use super::link::{Link, Reply};
 use super::position::Position;
 use super::step::{Batch, Step};
@@ -69,7 +70,7 @@ pub struct State {
 pub struct Target<'a> {
     options: &'a Options,
     /// The addresses of nodes. The first is in use.
-    addresses: Vec<String>,
+    pub addresses: Vec<String>,
     link: Option<Link>,
     has_connected: bool,
     /// The position after all steps that were sent, and after those that are known to be stored.
@@ -153,6 +154,12 @@ impl<'a> Target<'a> {
         }
         self.sent.push_back(sent);
         Ok(())
+    }
+
+    /// Sends a step without commands that stays at this position, and waits for its reply.
+    pub fn repeat_position(&mut self, position: String) -> Result<(), Failure> {
+        let step = Step::default().between(position.clone(), position);
+        self.ask_batch(&step.encode()).map(drop)
     }
 
     fn sent_bytes(&self) -> u64 {
@@ -336,6 +343,7 @@ impl<'a> Target<'a> {
     /// answer.
     fn exchange(&mut self, batch: &Batch) -> Result<Reply, Failure> {
         let start = Instant::now();
+        let mut has_warned = false;
         for attempts in 1.. {
             let reason = match self.attempt(batch) {
                 Ok(Reply::Error(text)) if !is_final(&text) => text,
@@ -343,7 +351,19 @@ impl<'a> Target<'a> {
                 Err(error) => error.to_string(),
             };
 
+            // Unlike a failover, a full disk doesn't pass by itself.
+            let is_disk_full = reason.starts_with("MISCONF");
             let reason = format!("{}: {reason}", self.addresses[0]);
+            if is_disk_full && start.elapsed() > PATIENCE {
+                return Err(refused(reason));
+            }
+            if is_disk_full && !has_warned {
+                has_warned = true;
+                warn(format!(
+                    "the import waits for up to {PATIENCE:?}, and falls behind: {reason}"
+                ));
+            }
+
             if !self.has_connected && attempts == self.addresses.len() {
                 return Err(Error::Unreachable(reason).into());
             }
@@ -394,9 +414,11 @@ fn split(step: Step, refusal: String, unsettled: &mut VecDeque<Sent>) -> Result<
 fn receive(link: &mut Link, batch: &Batch) -> io::Result<Reply> {
     let mut result = Reply::Nil;
     for _ in 0..batch.count {
-        let reply = link.receive()?;
-        if !matches!(result, Reply::Error(_)) {
-            result = reply;
+        match (link.receive(), &result) {
+            // A node that refuses a connection closes it after one error, which has the reason.
+            (Err(_), Reply::Error(refusal)) => return Err(io::Error::other(refusal.clone())),
+            (Ok(_), Reply::Error(_)) => {}
+            (reply, _) => result = reply?,
         }
     }
     Ok(result)

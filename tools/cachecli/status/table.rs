@@ -6,7 +6,7 @@ use raftcache::request::Security;
 use raftcache::request::warnings::Warning;
 use serde_json::{Value, json};
 
-use super::{Node, member_json};
+use super::{Node, guards, member_json};
 use crate::output::size;
 use crate::{memory, security};
 
@@ -142,6 +142,7 @@ fn row(node: &Node, lag: Option<u64>) -> Vec<String> {
 fn node_json(node: &Node, lag: Option<u64>) -> Value {
     let mut json = member_json(node);
     security::add_fields(&mut json, node.security);
+    guards::add_fields(&mut json, node.guards.as_ref());
     match &node.status {
         Ok(status) => {
             json["role"] = status.role.name().into();

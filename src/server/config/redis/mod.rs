@@ -37,6 +37,7 @@ mod tunables;
 mod wildcards;
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use clap::Command;
 use clap::error::ErrorKind;
@@ -67,6 +68,8 @@ pub(crate) struct LikeRedis {
     pub data: data::Places,
     pub binding: Binding,
     pub disabled: DisabledCommands,
+    /// The value of `tls-ca-cert-file`, if there is a `tls-port`.
+    pub ca_file: Option<PathBuf>,
     /// Whether the operator has given these two, even if only their defaults.
     pub has_memory_limit: bool,
     pub has_eviction_policy: bool,
@@ -157,6 +160,9 @@ impl LikeRedis {
         self.data = data::Places::of(directives, has_named_data_dir)?;
         self.binding = ports::set_addresses(flags, directives, translation)?;
         self.disabled = access::disabled_commands(directives)?;
+        if ports::tls_port(directives)?.is_some() {
+            self.ca_file = directives.file("tls-ca-cert-file")?;
+        }
         self.read_supervisor(directives)?;
         self.warn_of_unkept_promises(flags, directives);
 

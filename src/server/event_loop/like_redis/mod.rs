@@ -10,7 +10,7 @@ use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -112,8 +112,8 @@ impl Watch {
         shared: Arc<Shared>,
     ) {
         // This warning needs no leader.
-        let changed_files = self.look_at_files(self.whole_imports).await;
-        self.report(Vec::from_iter(changed_files), &shared);
+        let mut changed_files = self.look_at_files(self.whole_imports).await;
+        self.report(Vec::from_iter(changed_files.clone()), &shared);
 
         // A node that replays its log sees a state which the cluster has long replaced.
         while !requests.catch_up().await {
@@ -121,6 +121,7 @@ impl Watch {
         }
         self.on_caught_up(router.borrow().group());
 
+        let mut files_due_at = Instant::now();
         loop {
             // The record has to follow soon after a password is in force, or the next edit would fail.
             let demands_password = router.borrow().group().demands_password();
@@ -130,8 +131,12 @@ impl Watch {
             self.save_changes().await;
 
             // These files may be on a slow disk, for which the password must not wait.
-            warnings.extend(self.look_at_files(whole_imports).await);
-            self.save_changes().await;
+            if Instant::now() >= files_due_at {
+                files_due_at = Instant::now() + INTERVAL;
+                changed_files = self.look_at_files(whole_imports).await;
+                self.save_changes().await;
+            }
+            warnings.extend(changed_files.clone());
             self.report(warnings, &shared);
             sleep(if demands_password { SHORT_INTERVAL } else { INTERVAL }).await;
         }

@@ -24,11 +24,12 @@ use crate::wal::{self, Identity};
 /// The description of some contents, and the function that writes them to an empty directory.
 type Contents = (&'static str, fn(&Path));
 
-const CONTENTS: [Contents; 11] = [
+const CONTENTS: [Contents; 12] = [
     ("nothing", |_| {}),
     ("a stray file", |dir| overwrite(dir, "notes")),
     ("another program's log", |dir| overwrite(dir, "raft.db")),
     ("a node that hasn't joined", |dir| drop(start_with(dir, "--id=a --join=b:1"))),
+    ("another node that hasn't joined", |dir| drop(start_with(dir, "--id=other --join=b:1"))),
     ("half a bootstrap", |dir| {
         let unjoined = start_with(dir, "--id=a --join=b:1").unjoined.unwrap();
         let identity = Identity { cluster: Some(ClusterId(9)), founder: true, ..unjoined.identity };

@@ -133,6 +133,10 @@ pub async fn open(
 /// away, and has to answer the probes of those that bootstrap with it.
 fn admits_unproved(hello: &Hello, has_tls: bool, peers: &Peers) -> bool {
     let access = &peers.access;
+    // The caller could give such a node its own cluster, and would then get what clients write.
+    if access.has_only_client_ca() && !has_tls {
+        return false;
+    }
     access.trusts_unproved(hello) && (access.cluster().is_none() || access.may_skip_proof(has_tls))
 }
 

@@ -105,6 +105,12 @@ impl Access {
         self.awaited_password.get().is_none() && (has_tls || !self.demands_client_certificates)
     }
 
+    /// Whether only the certificates of clients guard the data. A caller at the peer port then has
+    /// nothing to prove, so it must not move this node into its own cluster.
+    pub(crate) fn has_only_client_ca(&self) -> bool {
+        self.demands_client_certificates && self.credentials.is_none() && !self.is_tls_only
+    }
+
     /// Whether a node is let in that has proved no key.
     pub fn trusts_unproved(&self, hello: &Hello) -> bool {
         trusts_unproved(hello, &self.ring(), self.cluster().is_some(), self.credentials.is_some())

@@ -1,0 +1,259 @@
+//! Finds the risks that no request reveals, and shows them in this node's status.
+//!
+//! They are open ports, unencrypted links, a certificate that expires, an import without its tool, and
+//! self-repairs that are used up. Each node judges only itself, so members exchange nothing about them.
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::frontend::Shared;
+use crate::group::Group;
+use crate::request::security::LoginMode;
+use crate::request::warnings::{self, Level, Warning};
+use crate::router::Router;
+use crate::server::config::Settings;
+use crate::server::disk::set_aside;
+use crate::server::lifecycle::handle::is_only_member;
+use crate::server::lifecycle::rebuild::MAX_OLD_COPIES;
+use crate::tls::{Remaining, Tls, WARNING_DAYS};
+
+/// The time between two looks at the node.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// The time between two looks at the data directory.
+const DIRECTORY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// An import has lost its tool after this time without a step. The tool stores one every ten seconds.
+const IMPORT_SILENCE: Duration = Duration::from_secs(30);
+
+const HOUR_S: i64 = 60 * 60;
+const DAY_S: i64 = 24 * HOUR_S;
+
+/// A certificate causes a warning only in this many last seconds, however long its lifetime is.
+const MAX_CERTIFICATE_WARNING_S: i64 = 7 * DAY_S;
+
+/// The addresses at which other machines reach this node.
+pub struct Exposure {
+    /// Those that serve keys to clients.
+    of_clients: Vec<SocketAddr>,
+    of_nodes: Vec<SocketAddr>,
+}
+
+impl Exposure {
+    /// Takes all addresses on which the node listens.
+    pub fn new(mut of_clients: Vec<SocketAddr>, mut of_nodes: Vec<SocketAddr>) -> Self {
+        for addresses in [&mut of_clients, &mut of_nodes] {
+            addresses.retain(|address| !address.ip().to_canonical().is_loopback());
+        }
+        Self { of_clients, of_nodes }
+    }
+}
+
+/// Runs for as long as the node does.
+pub async fn watch(
+    settings: Settings,
+    exposure: Exposure,
+    router: Rc<RefCell<Router>>,
+    shared: Arc<Shared>,
+) {
+    let mut import = ImportWatch::default();
+    let mut of_logins = Vec::new();
+    let mut shown = Vec::new();
+    loop {
+        let mut found = Vec::new();
+        {
+            let router = router.borrow();
+            let group = router.group();
+            // A node that replays its log sees users that the cluster has long replaced.
+            if group.is_current() {
+                of_logins = about_logins(&settings, &exposure, group);
+            }
+            found.extend_from_slice(&of_logins);
+            found.extend(import.look(steps_at_leader(group), Instant::now()));
+            if let Some(tls) = &settings.tls {
+                found.extend(about_tls(tls, group));
+            }
+        }
+
+        if found != shown {
+            log_new_warnings(&found, &shown);
+            shared.set_warnings("risks", found.clone());
+            shown = found;
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Notices aren't logged. The start and the daily line about the certificate say the same.
+fn log_new_warnings(found: &[Warning], earlier: &[Warning]) {
+    for warning in found.iter().filter(|warning| warning.row().level != Level::Notice) {
+        if !earlier.iter().any(|old| old.row().kind == warning.row().kind) {
+            log::warn!("{warning}");
+        }
+    }
+}
+
+/// The notices about callers that get keys without a login.
+fn about_logins(settings: &Settings, exposure: &Exposure, group: &Group) -> Vec<Warning> {
+    // A node that withholds its keys admits no caller, and has a warning for that.
+    if group.awaited_password().is_some() {
+        return Vec::new();
+    }
+
+    let users = group.users();
+    let admits_any_client = users.login_mode() != LoginMode::Required;
+    let mut notices = Vec::new();
+    if admits_any_client && settings.credentials.is_some() {
+        notices.push(warnings::password_not_required());
+    }
+
+    // A certificate takes the place of a login, at the peer port too.
+    if settings.tls.as_deref().is_some_and(Tls::demands_client_certificates) {
+        return notices;
+    }
+    let mut open = Vec::new();
+    if admits_any_client {
+        open.extend(exposure.of_clients.iter().map(SocketAddr::to_string));
+    }
+    if users.admits_any_node() && !users.requires_tls && !settings.extras.requires_peer_tls {
+        open.extend(exposure.of_nodes.iter().map(SocketAddr::to_string));
+    }
+    if !open.is_empty() {
+        notices.push(warnings::port_open(open.join(", ")));
+    }
+    notices
+}
+
+fn about_tls(tls: &Tls, group: &Group) -> Vec<Warning> {
+    let mut found = Vec::new();
+    if !tls.serves_nodes() && (has_other_members(group) || group.fsm().is_sharded()) {
+        found.push(warnings::peer_links_plain());
+    }
+    found.extend(about_expiry(tls.remaining()));
+    found.extend(tls.expired_client_ca().map(warnings::client_ca_expired));
+    found
+}
+
+fn has_other_members(group: &Group) -> bool {
+    let has_joined = group.raft().membership().iter().next().is_some();
+    has_joined && !is_only_member(group)
+}
+
+/// A certificate that has expired is left out, because the members tell each other of that.
+fn about_expiry(Remaining { left_s, lifetime_s }: Remaining) -> Option<Warning> {
+    if !(0..=WARNING_DAYS * DAY_S).contains(&left_s) {
+        return None;
+    }
+
+    let time = match left_s / HOUR_S {
+        0 | 1 => format!("{} minutes", left_s / 60),
+        hours @ ..48 => format!("{hours} hours"),
+        hours => format!("{} days", hours / 24),
+    };
+    // A short-lived certificate is renewed automatically, and usually late in its life.
+    if left_s <= MAX_CERTIFICATE_WARNING_S.min(lifetime_s / 10) {
+        return Some(warnings::certificate_nearly_expired(time));
+    }
+    Some(warnings::certificate_expiring(time))
+}
+
+/// The count of steps, if this node leads while an import is unfinished.
+fn steps_at_leader(group: &Group) -> Option<u64> {
+    let leads = group.is_current() && group.raft().leader() == Some(group.raft().id());
+    (leads && group.fsm().import_mode().is_some()).then(|| group.fsm().import_steps())
+}
+
+/// Measures the time for which a leader has applied no step of an unfinished import.
+#[derive(Default)]
+struct ImportWatch {
+    /// The count of steps, and the time since which it is that.
+    last_change: Option<(u64, Instant)>,
+}
+
+impl ImportWatch {
+    /// A new leader begins to measure anew, because the tool could store no step without a leader.
+    fn look(&mut self, steps: Option<u64>, now: Instant) -> Option<Warning> {
+        self.last_change.take_if(|(known, _)| Some(*known) != steps);
+        let (_, changed_at) = self.last_change.get_or_insert((steps?, now));
+        (now - *changed_at >= IMPORT_SILENCE).then(warnings::import_abandoned)
+    }
+}
+
+/// Counts the old copies in the data directory, for as long as the node runs. This is a task of its own,
+/// because the disk may hang.
+pub async fn watch_repairs(settings: Settings, router: Rc<RefCell<Router>>, shared: Arc<Shared>) {
+    loop {
+        let dir = settings.data_dir.clone();
+        let files = settings.extras.files.clone();
+        let counted = spawn_blocking(move || set_aside::count_within(&dir, &files)).await;
+        let count = counted.ok().and_then(Result::ok).unwrap_or(0);
+
+        // Without other members, there is no data to repair from.
+        let could_repair = has_other_members(router.borrow().group());
+        let dir = settings.data_dir.display();
+        let mut found = Vec::new();
+        if could_repair && count >= MAX_OLD_COPIES {
+            found.push(warnings::repairs_used_up(count, dir));
+        } else if could_repair && count + 1 == MAX_OLD_COPIES {
+            found.push(warnings::repairs_nearly_used_up(dir));
+        }
+
+        shared.set_warnings("repairs", found);
+        sleep(DIRECTORY_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_has_a_notice_for_30_days_and_a_warning_in_its_last_tenth_or_week() {
+        let level = |left_s, lifetime_days| {
+            let warning = about_expiry(Remaining { left_s, lifetime_s: lifetime_days * DAY_S });
+            warning.map(|warning| warning.row().level)
+        };
+        for (left_s, lifetime_days, expected) in [
+            (30 * DAY_S + 1, 730, None),
+            (30 * DAY_S, 730, Some(Level::Notice)),
+            (7 * DAY_S + 1, 730, Some(Level::Notice)),
+            (7 * DAY_S, 730, Some(Level::Warning)),
+            (DAY_S + 1, 10, Some(Level::Notice)),
+            (DAY_S, 10, Some(Level::Warning)),
+            (0, 1, Some(Level::Warning)),
+            (-1, 730, None),
+        ] {
+            assert_eq!(
+                level(left_s, lifetime_days),
+                expected,
+                "{left_s} s of {lifetime_days} days"
+            );
+        }
+    }
+
+    #[test]
+    fn each_step_and_each_new_leader_restarts_the_30_seconds_of_an_import() {
+        let start = Instant::now();
+        let mut watch = ImportWatch::default();
+        for (second, steps, warns) in [
+            (0, Some(1), false),
+            (29, Some(1), false),
+            (30, Some(1), true),
+            (31, Some(2), false),
+            (60, Some(2), false),
+            (61, None, false),
+            (100, Some(2), false),
+            (130, Some(2), true),
+            (131, None, false),
+        ] {
+            let warning = watch.look(steps, start + Duration::from_secs(second));
+            assert_eq!(warning.is_some(), warns, "at {second} s");
+        }
+    }
+}
