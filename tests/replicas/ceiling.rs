@@ -146,6 +146,31 @@ fn a_transaction_that_does_not_fit_is_refused_whole_and_evicts_nothing() {
 }
 
 /// A dry run ignores guards and sessions, and can't tell whether a version will match.
+/// `cachecli del` was told to delete keys, because its session didn't fit.
+#[test]
+fn a_full_cache_opens_sessions_up_to_half_of_the_reserve() {
+    const ATTEMPTS: usize = 1500;
+    let mut cluster = limited(EvictionPolicy::NoEviction);
+    let [leader, ..] = cluster.roles();
+    done(&mut cluster, pages(110));
+    let small = (0..200).map(|number| set(&format!("small{number}"), "v"));
+    assert!(done(&mut cluster, small) < 200, "the cache is full");
+
+    let asked = [(); ATTEMPTS].map(|()| cluster.send(leader, 1, Request::OpenSession));
+    let replies = asked.map(|asked| cluster.wait_for(asked));
+    let Reply::SessionOpened { session } = replies[0] else { panic!("{:?}", replies[0]) };
+    assert!(is_out_of_memory(&replies[ATTEMPTS - 1]));
+    let half_bytes = LIMIT_BYTES + RESERVE_BYTES / 2;
+    assert!((half_bytes - 1000..=half_bytes).contains(&used_bytes(&cluster)));
+
+    let delete = Request::Run {
+        batch: Batch::of(Command::Delete(Key::new("page0"))),
+        consistency: Consistency::Linearizable,
+        session: Some(SessionStamp { session, sequence: 1 }),
+    };
+    assert_eq!(cluster.call(leader, 1, delete), Reply::Answers(vec![Answer::Integer(1)]));
+}
+
 #[test]
 fn a_write_keeps_its_guards_its_session_and_its_conditions_after_a_dry_run() {
     let mut cluster = limited(EvictionPolicy::NoEviction);

@@ -55,7 +55,8 @@ impl SubAssign for Growth {
 pub enum Reserve {
     /// The write adds data, so it needs room below the limit.
     None,
-    /// The write belongs to a script which has begun, and which doesn't drain a queue.
+    /// The write opens a session, or belongs to a script which has begun, and which doesn't drain a
+    /// queue.
     Half,
     /// The write drains a queue, renames a key or sets an expiry time.
     Whole,

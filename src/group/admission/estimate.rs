@@ -27,7 +27,10 @@ pub fn estimate(core: &mut Core, pending: &PendingRequest) -> Cost {
             }
             cost
         }
-        Request::OpenSession => Cost::of_bytes(SESSION_BYTES),
+        // Our clients open a session before any write, also before one that frees memory.
+        Request::OpenSession => {
+            Cost { basis: Basis::Final, reserve: Reserve::Half, ..Cost::of_bytes(SESSION_BYTES) }
+        }
         Request::Shards(order) => match **order {
             Order::Change(Change::Piece { growth_bytes, .. }) => Cost::of_bytes(growth_bytes),
             _ => Cost::NOTHING,
