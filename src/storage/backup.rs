@@ -134,13 +134,15 @@ pub fn plant_journal<D: Disk>(disk: &D, config: wal::Config) -> Result<Fsm> {
 ///
 /// Versions and lock tokens follow from log indexes, and none may be given out twice. No cluster has
 /// appended 2^40 entries that its backup lacks. That margin grows with the age of the seed; otherwise
-/// two restores of one backup could begin at the same index.
+/// two restores of one backup could begin at the same index. It applies to the clock too; otherwise
+/// the restore of a newer backup could begin below an earlier restore of an older one.
 pub fn first_index(highest: Index, written_ms: u64, now_ms: u64) -> Index {
     // Without a write, log time is still 0, and no version was given out.
     let since_backup =
         if written_ms == 0 { 0 } else { most_entries_in(now_ms.saturating_sub(written_ms)) };
-    let margin = since_backup + (1 << 40);
-    Index(most_entries_in(now_ms).max(highest.0.saturating_add(margin)))
+    let by_backup = highest.0.saturating_add(since_backup);
+    let by_clock = most_entries_in(now_ms);
+    Index(by_backup.max(by_clock).saturating_add(1 << 40))
 }
 
 /// The initial member of a cluster that is bootstrapped from a seed.
@@ -358,7 +360,7 @@ mod tests {
     #[test]
     fn no_two_restores_begin_at_the_same_index() {
         let first = first_index(Index(500), THEN_MS, THEN_MS + 1000);
-        assert_eq!(first.0, (THEN_MS / 1000 + 1) << 20);
+        assert_eq!(first.0, ((THEN_MS / 1000 + 1) << 20) + (1 << 40));
         assert!(first_index(Index(500), THEN_MS, THEN_MS + 1001).0 > first.0 + 1000);
 
         // The backup of a restored cluster is ahead of the clock for twelve days.
@@ -367,5 +369,24 @@ mod tests {
         assert_eq!(first_index(first, THEN_MS, 0).0, first.0 + (1 << 40), "a clock in 1970");
         let in_2241_ms = 271 * 365 * DAY_MS;
         assert!(first_index(first, THEN_MS, in_2241_ms).0 < 1 << 53);
+    }
+
+    #[test]
+    fn a_later_restore_begins_higher_whichever_backup_of_a_cluster_it_takes() {
+        // The serial numbers of a cluster begin at the clock, and then fall behind it.
+        let base = most_entries_in(THEN_MS);
+        let restore = |age_ms: u64, now_ms: u64| {
+            first_index(Index(base + age_ms), THEN_MS + age_ms, THEN_MS + now_ms)
+        };
+
+        let ages_ms = [0, 20_000, DAY_MS, 30 * DAY_MS];
+        for first_ms in ages_ms {
+            for second_ms in ages_ms {
+                let now_ms = first_ms.max(second_ms);
+                let earlier = restore(first_ms, now_ms);
+                let later = restore(second_ms, now_ms + 1000);
+                assert!(later.0 >= earlier.0 + (1 << 20) - 1, "{first_ms}, then {second_ms}");
+            }
+        }
     }
 }
