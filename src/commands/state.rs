@@ -224,6 +224,8 @@ pub struct State {
     pub scripts: LoadedSources,
     /// Whether the connection closes after the current reply, because of QUIT or CLIENT KILL.
     pub is_closing: bool,
+    /// Whether SENTINEL has named a master on this connection, other than a stand-in.
+    pub was_told_master: bool,
     /// Name and version of the client's library, from CLIENT SETINFO.
     pub library: [String; 2],
     /// The commands of the last request.
@@ -247,6 +249,7 @@ impl State {
             subscription_counts: [0; 3],
             scripts: LoadedSources::default(),
             is_closing: false,
+            was_told_master: false,
             library: Default::default(),
             calls: Calls::Implied,
             rng: SmallRng::seed_from_u64(seed),

@@ -1,6 +1,8 @@
 //! The members of a cluster, with their roles, addresses and states. SENTINEL, CLUSTER, ROLE, INFO and
 //! the status all show this one list; `router/health/directory.rs` has the rules for the states.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use crate::encoding::{Malformed, Reader, wire_enum, wire_structs};
@@ -20,9 +22,13 @@ pub struct Directory {
     pub members: Vec<Listed>,
     /// Whether the node is a read replica, or is joining as one.
     pub is_of_read_replica: bool,
-    /// Whether the node was the master, and has had no leader for so long that its clients should ask
-    /// the sentinels again.
+    /// Whether the node is a voter, and has had no leader for so long that its clients should ask the
+    /// sentinels again.
     pub dismisses_clients: bool,
+    /// The voters that the node names in place of a master, if it has long had no leader.
+    pub stand_ins: Vec<u128>,
+    /// The number of answers that have named a stand-in. Successive directories share it.
+    pub stand_in_answers: Arc<AtomicUsize>,
 }
 
 impl Directory {
@@ -42,6 +48,15 @@ impl Directory {
     /// The voter to which the clients of Sentinel are sent.
     pub fn named(&self) -> Option<&Listed> {
         self.voters().find(|voter| voter.is_named)
+    }
+
+    /// Returns the stand-in whose turn it is, and passes the turn on.
+    pub fn next_stand_in(&self) -> Option<&Listed> {
+        if self.stand_ins.is_empty() {
+            return None;
+        }
+        let turn = self.stand_in_answers.fetch_add(1, Relaxed);
+        self.member(self.stand_ins[turn % self.stand_ins.len()])
     }
 
     /// Whether the member with this incarnation is a read replica.

@@ -244,7 +244,7 @@ fn subscribers_learn_that_a_read_replica_joins_hangs_and_returns() {
 }
 
 #[test]
-fn only_a_master_dismisses_its_clients_and_only_after_ten_seconds() {
+fn voters_dismiss_their_clients_only_after_ten_seconds_without_a_leader() {
     let (mut cluster, nodes @ [master, one, another]) = start();
     let dismissing = |cluster: &Cluster| {
         nodes.map(|node| cluster.nodes[&node].router.directory().dismisses_clients)
@@ -257,10 +257,64 @@ fn only_a_master_dismisses_its_clients_and_only_after_ten_seconds() {
     cluster.run_ms(9900);
     assert_eq!(dismissing(&cluster), [false; 3]);
     cluster.run_ms(2000);
-    assert_eq!(dismissing(&cluster), [true, false, false]);
+    assert_eq!(dismissing(&cluster), [true; 3]);
     cluster.cut_links.clear();
     cluster.run_ms(2000);
     assert_eq!(dismissing(&cluster), [false; 3]);
+}
+
+fn stand_ins(cluster: &Cluster, node: NodeId) -> Vec<NodeId> {
+    cluster.nodes[&node].router.directory().stand_ins.iter().map(|&voter| id(voter)).collect()
+}
+
+/// Cuts some of five nodes off from the others, and returns those.
+fn partition(cluster: &mut Cluster, minority: &[NodeId]) -> Vec<NodeId> {
+    let majority = Vec::from_iter((1..=5).map(id).filter(|node| !minority.contains(node)));
+    for &one in minority {
+        for &other in &majority {
+            cluster.cut(one, other);
+        }
+    }
+    majority
+}
+
+#[test]
+fn a_minority_names_the_voters_of_the_majority_but_not_during_an_election() {
+    let mut cluster = start_with(5, |_| {});
+    let minority = [cluster.leader().unwrap(), cluster.follower()];
+    let majority = partition(&mut cluster, &minority);
+
+    cluster.run_ms(2900);
+    assert!((1..=5).all(|node| stand_ins(&cluster, id(node)).is_empty()));
+    cluster.run_ms(3000);
+    for node in minority {
+        let mut named = stand_ins(&cluster, node);
+        named.sort();
+        assert_eq!(named, majority);
+    }
+    assert!(majority.iter().all(|&node| stand_ins(&cluster, node).is_empty()));
+
+    cluster.cut_links.clear();
+    cluster.run_ms(2000);
+    assert!((1..=5).all(|node| stand_ins(&cluster, id(node)).is_empty()));
+}
+
+/// Jedis would stay with the stand-in, and get no message when that dies.
+#[test]
+fn a_node_that_has_named_a_stand_in_announces_the_master_when_it_returns() {
+    let mut cluster = start_with(5, |_| {});
+    let master = cluster.leader().unwrap();
+    let followers = Vec::from_iter((1..=5).map(id).filter(|&node| node != master));
+    let minority @ [asked, unasked] = [followers[0], followers[1]];
+    partition(&mut cluster, &minority);
+    cluster.run_ms(6000);
+    assert!(cluster.nodes[&asked].router.directory().next_stand_in().is_some());
+
+    cluster.cut_links.clear();
+    cluster.run_ms(5000);
+    assert_all_name(&cluster, master);
+    assert_eq!(switches(&cluster, asked), [master]);
+    assert_eq!(switches(&cluster, unasked), []);
 }
 
 fn restart_with_requirepass(cluster: &mut Cluster, node: NodeId) {

@@ -10,7 +10,7 @@ use crate::commands::context::node_context::NodeContext;
 use crate::commands::plan::{Confirmation, Invocation, Plan, PlanResult, Spec};
 use crate::commands::reply::shape::{ReplyShape, write_error};
 use crate::commands::reply::writer::Writer;
-use crate::commands::state::State;
+use crate::commands::state::{Port, State};
 use crate::request::Reply;
 use crate::request::call::pubsub::{Changes, Topic, TopicKind, is_replicated};
 use crate::request::declaration::Access;
@@ -56,13 +56,19 @@ commands! {
 /// The maximum number of subscriptions of a connection.
 const MAX_SUBSCRIPTIONS: usize = 100_000;
 
+/// The same at the sentinel port, where the limits on the subscriptions in the log don't apply.
+const MAX_SENTINEL_SUBSCRIPTIONS: usize = 100;
+
 /// Checks that the connection can subscribe to the topics that a command names.
 fn check_limits(call: &Invocation<'_>, kind: TopicKind) -> Result<(), CommandError> {
     call.from(1).try_for_each(|name| kind.check(name))?;
     let queued = call.state.transaction.as_ref().map_or(0, |transaction| transaction.topics);
-    if call.state.subscriptions.len() + queued + call.len() - 1 > MAX_SUBSCRIPTIONS {
-        let most = format!("at most {MAX_SUBSCRIPTIONS} subscriptions");
-        return Err(format!("ERR a connection can have {most}").into());
+    let limit = match call.state.port {
+        Port::Sentinel => MAX_SENTINEL_SUBSCRIPTIONS,
+        _ => MAX_SUBSCRIPTIONS,
+    };
+    if call.state.subscriptions.len() + queued + call.len() - 1 > limit {
+        return Err(format!("ERR a connection can have at most {limit} subscriptions").into());
     }
     Ok(())
 }
@@ -86,12 +92,23 @@ enum Change {
     Unsubscribe,
 }
 
+/// The kind of a command's topics at a port. The sentinel port has channels of its own, because
+/// clients subscribe to `*` there, and would get the messages of all applications from each node.
+fn kind_at(port: Port, kind: TopicKind) -> TopicKind {
+    match (port, kind) {
+        (Port::Sentinel, TopicKind::Channel) => TopicKind::SentinelChannel,
+        (Port::Sentinel, TopicKind::Pattern) => TopicKind::SentinelPattern,
+        _ => kind,
+    }
+}
+
 /// Changes the subscriptions to the topics that a command names, or else to all of this kind.
 fn change(call: &mut Invocation<'_>, kind: TopicKind, change: Change) -> PlanResult {
+    let topic_kind = kind_at(call.state.port, kind);
     let State { subscriptions, subscription_counts: counts, dialect, .. } = &mut *call.state;
     let names: Vec<Bytes> = match call.args.len() {
         1 => {
-            let of_kind = subscriptions.iter().filter(|(other, _)| *other == kind);
+            let of_kind = subscriptions.iter().filter(|(other, _)| *other == topic_kind);
             of_kind.map(|(_, name)| name.clone()).collect()
         }
         count => (1..count).map(|i| Bytes::copy_from_slice(&call.args[i])).collect(),
@@ -104,7 +121,7 @@ fn change(call: &mut Invocation<'_>, kind: TopicKind, change: Change) -> PlanRes
             write_confirmation(call.spec, None, kind, *counts, out);
         }
         for name in &names {
-            let topic = (kind, name.clone());
+            let topic = (topic_kind, name.clone());
             match change {
                 Change::Subscribe => {
                     let is_new = subscriptions.insert(topic.clone());
@@ -172,7 +189,7 @@ pub fn fail(changes: &Changes, reply: &Reply, state: &mut State, out: &mut Write
     for topic @ (kind, _) in changes.keys() {
         let was_subscribed = state.subscriptions.remove(topic);
         if was_subscribed {
-            state.subscription_counts[*kind as usize] -= 1;
+            state.subscription_counts[kind.at_usual_port() as usize] -= 1;
         }
     }
 
@@ -186,7 +203,8 @@ pub fn fail(changes: &Changes, reply: &Reply, state: &mut State, out: &mut Write
 /// of it. The node has current users by then, so it needn't catch up first, during which it would miss
 /// messages.
 pub fn is_confirmed_by_log(call: &mut Invocation<'_>) -> bool {
-    let is_local = |i| !is_replicated(&(TopicKind::Channel, call.args.bytes(i)));
+    let kind = kind_at(call.state.port, TopicKind::Channel);
+    let is_local = |i| !is_replicated(&(kind, call.args.bytes(i)));
     !call.state.is_in_transaction() && !(1..call.len()).any(is_local)
 }
 
@@ -208,13 +226,13 @@ pub fn may_listen<'a>(mut topics: impl Iterator<Item = &'a Topic>, user: Option<
 
 fn check_topic(user: &User, (kind, name): &Topic) -> Result<(), Denial> {
     let command = match kind {
-        TopicKind::Channel => "subscribe",
-        TopicKind::Pattern => "psubscribe",
+        TopicKind::Channel | TopicKind::SentinelChannel => "subscribe",
+        TopicKind::Pattern | TopicKind::SentinelPattern => "psubscribe",
         TopicKind::Shard => "ssubscribe",
     };
     let spec = COMMANDS.iter().find(|spec| spec.name == command).expect("the table has this row");
     user.check_command(spec)?;
-    user.check_channel(name, *kind == TopicKind::Pattern)
+    user.check_channel(name, kind.at_usual_port() == TopicKind::Pattern)
 }
 
 /// Refuses a command of a subscriber in RESP2, unless its reply can't be taken for a message.

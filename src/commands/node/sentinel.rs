@@ -41,7 +41,7 @@ commands! {
     /// Describes the node that clients should use as their master.
     "SENTINEL MASTER master-name"
     "sentinel|master" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
-        |call| answer(call, View::master);
+        |call| answer_with_master(call, View::master);
     /// Returns a list whose only element is the reply to SENTINEL MASTER.
     "SENTINEL MASTERS"
     "sentinel|masters" 2 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
@@ -56,7 +56,7 @@ commands! {
     /// Is Valkey's name of SENTINEL MASTER.
     "SENTINEL PRIMARY master-name"
     "sentinel|primary" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
-        |call| answer(call, View::master);
+        |call| answer_with_master(call, View::master);
     /// Describes the read replicas.
     "SENTINEL REPLICAS master-name"
     "sentinel|replicas" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
@@ -100,8 +100,7 @@ pub fn check_offered(spec: &Spec) -> Result<(), CommandError> {
     Err(format!("ERR unknown command '{}': {advice}", spec.name).into())
 }
 
-/// The node that this one names. A node that is cut off names none, which makes clients ask their
-/// next sentinel.
+/// The master, if this node can know it. Without one, most clients ask their next sentinel.
 pub fn named_master(directory: &Directory, availability: Availability) -> Option<&Listed> {
     directory.named().filter(|_| availability == Availability::Serving)
 }
@@ -116,7 +115,7 @@ pub fn other_sentinels(directory: &Directory, port: Port) -> Vec<(&Listed, Strin
     others.map(|node| (node, node.sentinel_port.to_string())).collect()
 }
 
-/// Ends a connection behind a CLUSTERDOWN of a master that is cut off, because clients ask the sentinels
+/// Ends a connection behind a CLUSTERDOWN of a voter that is cut off, because clients ask the sentinels
 /// only when they connect. One with READONLY can still read here.
 #[cold]
 pub fn dismiss_if_cut_off(state: &mut State, reply: &Reply, node: &dyn NodeContext) {
@@ -135,7 +134,7 @@ fn check_name(call: &Invocation<'_>) -> Result<(), CommandError> {
     Err(format!("ERR No such master with that name: use '{name}'").into())
 }
 
-fn answer(call: &mut Invocation<'_>, write: fn(&View, &mut Writer<'_>)) -> PlanResult {
+fn answer(call: &mut Invocation<'_>, write: impl FnOnce(&View, &mut Writer<'_>)) -> PlanResult {
     // A client whose node has just died waits here for the election, so one attempt is enough.
     if call.node.catch_up().is_pending() {
         return Ok(Plan::Pending);
@@ -146,11 +145,32 @@ fn answer(call: &mut Invocation<'_>, write: fn(&View, &mut Writer<'_>)) -> PlanR
     call.reply(|out| write(&view, out))
 }
 
+/// Answers a question for the node to connect to, which is the master or else a stand-in.
+///
+/// A client that asks again on one connection watches all sentinels, as Redisson does every second.
+/// It gets no stand-in, because it would take each one for a failover.
+fn answer_with_master(
+    call: &mut Invocation<'_>,
+    write: fn(&View, Option<&Listed>, &mut Writer<'_>),
+) -> PlanResult {
+    let mut was_told_master = call.state.was_told_master;
+    let plan = answer(call, |view, out| {
+        let mut named = view.named();
+        was_told_master |= named.is_some();
+        if !was_told_master {
+            named = view.directory.next_stand_in();
+        }
+        write(view, named, out);
+    });
+    call.state.was_told_master = was_told_master;
+    plan
+}
+
 fn address(call: &mut Invocation<'_>) -> PlanResult {
     if check_name(call).is_err() {
         return call.reply(|out| out.null_array());
     }
-    answer(call, |view, out| match view.named() {
+    answer_with_master(call, |_, named, out| match named {
         Some(master) => {
             let (host, port) = host_and_port(&master.address);
             out.list(&[host, port]);
@@ -235,8 +255,8 @@ impl View {
         }
     }
 
-    fn master(&self, out: &mut Writer<'_>) {
-        let Some(master) = self.named() else { return out.error(NO_MASTER) };
+    fn master(&self, named: Option<&Listed>, out: &mut Writer<'_>) {
+        let Some(master) = named else { return out.error(NO_MASTER) };
         let directory = &self.directory;
         let fields = [
             ["info-refresh", "0"],
@@ -250,15 +270,18 @@ impl View {
             ["parallel-syncs", "1"],
         ];
         let (_, port) = host_and_port(&master.address);
-        write_record(master, [&directory.name, port, "master"], &fields, out);
+        // A stand-in seems down only because this node is cut off, and Lettuce would skip it.
+        let is_down = !master.serves() && self.named().is_some();
+        write_record(master, [&directory.name, port, "master"], is_down, &fields, out);
     }
 
+    /// Lists no stand-in. The clients that use this list, such as redis-py, ask their next sentinel.
     fn masters(&self, out: &mut Writer<'_>) {
         if self.named().is_none() {
             return out.array(0);
         }
         out.array(1);
-        self.master(out);
+        self.master(self.named(), out);
     }
 
     fn replicas(&self, out: &mut Writer<'_>) {
@@ -280,7 +303,13 @@ impl View {
                 ["replica-announced", "1"],
             ];
             let (_, port) = host_and_port(&replica.address);
-            write_record(replica, [&replica.address, port, "slave"], &fields, out);
+            write_record(
+                replica,
+                [&replica.address, port, "slave"],
+                !replica.serves(),
+                &fields,
+                out,
+            );
         }
     }
 
@@ -290,7 +319,7 @@ impl View {
         for (node, port) in &sentinels {
             let (host, _) = node.address.rsplit_once(':').unwrap_or_default();
             let name = format!("{host}:{port}");
-            write_record(node, [&name, port, "sentinel"], &SENTINEL_FIELDS, out);
+            write_record(node, [&name, port, "sentinel"], !node.serves(), &SENTINEL_FIELDS, out);
         }
     }
 }
@@ -299,16 +328,17 @@ impl View {
 fn write_record(
     node: &Listed,
     [name, port, role]: [&str; 3],
+    is_down: bool,
     further: &[[&str; 2]],
     out: &mut Writer<'_>,
 ) {
     let (host, _) = host_and_port(&node.address);
     let id = long_id(node.node);
-    let flags = if node.serves() { role.to_owned() } else { format!("s_down,{role}") };
+    let flags = if is_down { format!("s_down,{role}") } else { role.to_owned() };
     let mut fields =
         vec![["name", name], ["ip", host], ["port", port], ["runid", &id], ["flags", &flags]];
     fields.extend(LINK_FIELDS);
-    if !node.serves() {
+    if is_down {
         fields.push(["s-down-time", "0"]);
     }
     fields.push(["down-after-milliseconds", "1000"]);

@@ -47,7 +47,7 @@ pub(crate) fn is_for_notifications((_, name): &Topic) -> bool {
 /// Whether a subscriber to a topic may get keyspace notifications, as one to the pattern `*` does.
 pub(crate) fn may_get_notifications((kind, name): &Topic) -> bool {
     let plain_bytes = match kind {
-        TopicKind::Shard => return false,
+        TopicKind::Shard | TopicKind::SentinelChannel | TopicKind::SentinelPattern => return false,
         TopicKind::Channel => None,
         TopicKind::Pattern => first_special(name),
     };

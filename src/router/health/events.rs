@@ -26,6 +26,8 @@ struct Switch {
 pub struct Events {
     /// The host and port of the master that clients know from this node; `None` if they know none.
     master: Option<String>,
+    /// Whether the master is announced even if it hasn't changed.
+    repeats_master: bool,
     switches: Vec<Switch>,
 }
 
@@ -33,6 +35,12 @@ impl Events {
     /// Lets the next master pass without a message.
     pub fn forget_master(&mut self) {
         self.master = None;
+    }
+
+    /// Announces the master once more. Jedis changes its node only at `+switch-master`, so it would
+    /// stay with a stand-in even after that has died.
+    pub fn repeat_master(&mut self) {
+        self.repeats_master = true;
     }
 
     /// Returns the messages that are due, now that `new` replaces `old`.
@@ -47,11 +55,17 @@ impl Events {
         let name = &new.name;
         let before = self.master.take();
         self.master = new.named().map(endpoint).or_else(|| before.clone());
-        let (Some(before), Some(master)) = (before, &self.master) else { return pushes };
+        let Some(master) = &self.master else { return pushes };
+        let repeats_master = std::mem::take(&mut self.repeats_master);
+        let Some(before) = before.or_else(|| repeats_master.then(|| master.clone())) else {
+            return pushes;
+        };
 
         if before != *master {
             // node-redis asks again after `+sdown`, and misses the second message.
             pushes.extend(encode(audiences, "+sdown", &format!("master {name} {before}")));
+        }
+        if before != *master || repeats_master {
             // This empty message isn't sent. It only finds the present subscribers of the channel.
             let subscribers =
                 encode(audiences, SWITCH_CHANNEL, "").flat_map(|push| push.to.to_vec());
@@ -116,7 +130,6 @@ fn endpoint(member: &Listed) -> String {
 /// Makes the pushes of a message for the present subscribers.
 fn encode(audiences: &Audiences, channel: &str, text: &str) -> impl Iterator<Item = SharedPush> {
     let mut delivery = audiences.begin_delivery();
-    let is_shard = false;
-    delivery.add(channel.as_bytes(), text.as_bytes(), is_shard);
+    delivery.add_sentinel_event(channel.as_bytes(), text.as_bytes());
     delivery.into_pushes().map(|(_, push)| push)
 }

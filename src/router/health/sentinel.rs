@@ -16,10 +16,14 @@
 //! SENTINEL FAILOVER lets any member choose the leader. That is also the only new master that the leader
 //! could choose in its term, so the two can't disagree.
 //!
+//! A node that has long had no leader can't know the master. Lettuce asks no second sentinel, so such
+//! a node names *stand-ins*: the other voters in turn, each of which takes writes if it has a leader.
+//!
 //! Below format 5 there are no reports, and each node chooses for itself by the same rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::directory::Objections;
@@ -28,7 +32,7 @@ use super::readiness::Monitor;
 use crate::format::Feature;
 use crate::group::{Group, MasterChoice, PeerMessage, SentinelReport};
 use crate::raft::{NodeId, Raft, Time};
-use crate::request::directory::{Directory, Listed};
+use crate::request::directory::{Directory, Listed, MemberRole, MemberState};
 use crate::request::{Availability, MemberInfo, Severity};
 use crate::router::forwarding::peers::Peers;
 use crate::router::outbox::Outbox;
@@ -44,8 +48,13 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// If this node takes no turn for this long, its peers stop naming it.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// A master that has had no leader for this time, and for this many election timeouts, *dismisses*
-/// its clients: it makes them ask the sentinels again.
+/// A node that has had no leader for this time, and for this many election timeouts, names stand-ins.
+/// An election ends sooner, and by then the members that have stopped reporting count as down.
+const STAND_INS_AFTER: Duration = Duration::from_secs(3);
+const STAND_INS_AFTER_TIMEOUTS: u32 = 5;
+
+/// A voter that has had no leader for this time, and for this many election timeouts, *dismisses* its
+/// clients: it makes them ask the sentinels again. Any voter may have been named, as a stand-in.
 const DISMISS_AFTER: Duration = Duration::from_secs(10);
 const DISMISS_AFTER_TIMEOUTS: u32 = 10;
 
@@ -67,8 +76,6 @@ pub struct Sentinel {
     ports: BTreeMap<NodeId, u16>,
     /// The member that this node names.
     named: Option<NodeId>,
-    /// Whether that was this node itself when it last had a leader.
-    was_master: bool,
     failover: Option<Failover>,
     /// Whether this node has caught up since its start, so that clients may know its answer.
     has_answered: bool,
@@ -137,10 +144,13 @@ impl Sentinel {
         let silent = leader.and_then(|_| monitor.silent(group, peers, now));
         let unreachable = peers.unreachable().collect();
         monitor.members.reassess(group, now, &Objections { silent, unreachable, unfit });
-        if monitor.leaderless_since.is_none() {
-            self.was_master = master == Some(group.raft().id());
-        }
         let directory = self.describe(group, monitor, master, now);
+
+        // Clients that were given a stand-in have to learn the master, now that this node knows it.
+        if availability == Availability::Serving && directory.stand_in_answers.swap(0, Relaxed) > 0
+        {
+            self.events.repeat_master();
+        }
         pushes.extend(self.events.follow(&self.directory, &directory, audiences, now));
 
         self.directory = Arc::new(directory);
@@ -272,14 +282,35 @@ impl Sentinel {
             false => group.config().joins_as_read_replica,
         };
 
-        let patience = DISMISS_AFTER.max(raft.election_timeout() * DISMISS_AFTER_TIMEOUTS);
-        let is_cut_off = monitor.leaderless_since.is_some_and(|since| now >= since + patience);
+        let members = Vec::from_iter(group.members().into_iter().map(list));
+
+        let lacks_leader_for = |least: Duration, timeouts: u32| {
+            let patience = least.max(raft.election_timeout() * timeouts);
+            monitor.leaderless_since.is_some_and(|since| now >= since + patience)
+        };
+        let names_stand_ins = lacks_leader_for(STAND_INS_AFTER, STAND_INS_AFTER_TIMEOUTS);
+        let is_cut_off = lacks_leader_for(DISMISS_AFTER, DISMISS_AFTER_TIMEOUTS);
         Directory {
             name: group.config().sentinel_name.clone(),
             term: raft.term().0,
-            members: group.members().into_iter().map(list).collect(),
             is_of_read_replica,
-            dismisses_clients: self.was_master && is_cut_off,
+            dismisses_clients: is_cut_off && raft.membership().is_voter(raft.id()),
+            stand_ins: if names_stand_ins { choose_stand_ins(&members) } else { Vec::new() },
+            stand_in_answers: Arc::clone(&self.directory.stand_in_answers),
+            members,
         }
     }
+}
+
+/// The voters to which a node without a leader sends clients. Those that still report to it are
+/// probably on its side of a partition, so they are left out unless all others report.
+fn choose_stand_ins(members: &[Listed]) -> Vec<u128> {
+    let is_other_voter = |member: &&Listed| member.role == MemberRole::Voter && !member.is_own;
+    let mut voters = Vec::from_iter(members.iter().filter(is_other_voter));
+
+    let is_out_of_touch = |voter: &&Listed| voter.state == MemberState::Down;
+    if voters.iter().any(is_out_of_touch) {
+        voters.retain(is_out_of_touch);
+    }
+    voters.iter().map(|voter| voter.node).collect()
 }

@@ -26,7 +26,7 @@ const BULK_FRAMING_BYTES: usize = 16;
 
 /// The connections that subscribe to each name, for each kind of topic.
 #[derive(Debug, Default)]
-pub struct Audiences([BTreeMap<Bytes, BTreeSet<u64>>; 3]);
+pub struct Audiences([BTreeMap<Bytes, BTreeSet<u64>>; TopicKind::ALL.len()]);
 
 /// The messages for one topic, with the fields of their [`SharedPush`].
 struct Frames<'a> {
@@ -60,9 +60,13 @@ impl Audiences {
         }
     }
 
-    /// The number of topics of each kind.
+    /// The numbers of channels, patterns and shard channels, at all ports together.
     pub fn counts(&self) -> [u64; 3] {
-        self.0.each_ref().map(|all| all.len() as u64)
+        let mut counts = [0; 3];
+        for (kind, all) in TopicKind::ALL.iter().zip(&self.0) {
+            counts[kind.at_usual_port() as usize] += all.len() as u64;
+        }
+        counts
     }
 
     pub fn begin_delivery(&self) -> Delivery<'_> {
@@ -73,24 +77,43 @@ impl Audiences {
 impl<'a> Delivery<'a> {
     /// Adds a message. Returns the steps of work that it causes here and in the front ends.
     pub fn add(&mut self, channel: &[u8], payload: &[u8], is_shard: bool) -> usize {
-        let Audiences(all) = self.audiences;
-        let (kind, title) =
-            if is_shard { (TopicKind::Shard, "smessage") } else { (TopicKind::Channel, "message") };
-        let mut body = Body { channel, payload, copied_bytes: 0, shared: None };
-        let mut steps = match all[kind as usize].get_key_value(channel) {
-            Some(audience) => self.put(kind, audience, &[title.as_bytes()], &mut body),
-            None => 1,
-        };
-
+        let mut body = Body::new(channel, payload);
         // Patterns don't apply to shard channels.
         if is_shard {
-            return steps;
+            return self.add_to_channel(TopicKind::Shard, &mut body);
         }
-        for (pattern, to) in &all[TopicKind::Pattern as usize] {
-            steps += 1 + pattern.len() * channel.len() / BYTES_PER_STEP;
-            if Pattern::new(pattern).matches(channel) {
-                steps +=
-                    self.put(TopicKind::Pattern, (pattern, to), &[b"pmessage", pattern], &mut body);
+        let steps = self.add_to_channel(TopicKind::Channel, &mut body);
+        steps + self.add_to_patterns(TopicKind::Pattern, &mut body)
+    }
+
+    /// Adds an event of this node as a sentinel, for the subscribers at all ports.
+    pub fn add_sentinel_event(&mut self, channel: &[u8], payload: &[u8]) {
+        let is_shard = false;
+        self.add(channel, payload, is_shard);
+
+        let mut body = Body::new(channel, payload);
+        self.add_to_channel(TopicKind::SentinelChannel, &mut body);
+        self.add_to_patterns(TopicKind::SentinelPattern, &mut body);
+    }
+
+    /// Adds a message for the subscribers of its channel, and returns the steps of work.
+    fn add_to_channel(&mut self, kind: TopicKind, body: &mut Body) -> usize {
+        let Audiences(all) = self.audiences;
+        let title = if kind == TopicKind::Shard { "smessage" } else { "message" };
+        match all[kind as usize].get_key_value(body.channel) {
+            Some(audience) => self.put(kind, audience, &[title.as_bytes()], body),
+            None => 1,
+        }
+    }
+
+    /// Adds a message for the subscribers of the matching patterns, and returns the steps of work.
+    fn add_to_patterns(&mut self, kind: TopicKind, body: &mut Body) -> usize {
+        let Audiences(all) = self.audiences;
+        let mut steps = 0;
+        for (pattern, to) in &all[kind as usize] {
+            steps += 1 + pattern.len() * body.channel.len() / BYTES_PER_STEP;
+            if Pattern::new(pattern).matches(body.channel) {
+                steps += self.put(kind, (pattern, to), &[b"pmessage", pattern], body);
             }
         }
         steps
@@ -158,7 +181,11 @@ struct Body<'a> {
     shared: Option<Bytes>,
 }
 
-impl Body<'_> {
+impl<'a> Body<'a> {
+    fn new(channel: &'a [u8], payload: &'a [u8]) -> Self {
+        Self { channel, payload, copied_bytes: 0, shared: None }
+    }
+
     fn size_bytes(&self) -> usize {
         self.channel.len() + self.payload.len() + 2 * BULK_FRAMING_BYTES
     }

@@ -89,7 +89,7 @@ const MAX_BYTES: u64 = 128 << 20;
 /// The maximum number of different patterns, each of which a PUBLISH tries. A part of the format.
 const MAX_PATTERNS: usize = 50_000;
 
-/// The three separate spaces of names to which a client can subscribe.
+/// The separate spaces of names to which a client can subscribe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TopicKind {
     /// The channels of PUBLISH.
@@ -98,10 +98,28 @@ pub enum TopicKind {
     Pattern,
     /// The channels of SPUBLISH.
     Shard,
+    /// The channels at the sentinel port, which carry only the node's own events.
+    SentinelChannel,
+    /// Patterns of those channels.
+    SentinelPattern,
 }
 
 impl TopicKind {
-    pub(crate) const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::Shard];
+    /// All kinds, each at the index of its number.
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Channel, Self::Pattern, Self::Shard, Self::SentinelChannel, Self::SentinelPattern];
+
+    /// The kinds that an entry of the log can have. This is a part of the log's format.
+    const LOGGED: [Self; 3] = [Self::Channel, Self::Pattern, Self::Shard];
+
+    /// The kind that the same command subscribes to at the usual port.
+    pub(crate) fn at_usual_port(self) -> Self {
+        match self {
+            Self::SentinelChannel => Self::Channel,
+            Self::SentinelPattern => Self::Pattern,
+            usual => usual,
+        }
+    }
 
     /// Checks the length of a name. The limits are a part of the log's format.
     pub(crate) fn check(self, name: &[u8]) -> Outcome<()> {
@@ -131,7 +149,11 @@ const LOCAL_CHANNELS: &str = "__redis__:invalidate __sentinel__:hello +switch-ma
 
 /// Whether the subscriptions to a topic go through the log.
 pub(crate) fn is_replicated((kind, name): &Topic) -> bool {
-    *kind != TopicKind::Channel || !LOCAL_CHANNELS.split(' ').any(|local| name == local)
+    match kind {
+        TopicKind::Channel => !LOCAL_CHANNELS.split(' ').any(|local| name == local),
+        TopicKind::Pattern | TopicKind::Shard => true,
+        TopicKind::SentinelChannel | TopicKind::SentinelPattern => false,
+    }
 }
 
 /// Topics, each with whether a connection subscribes to it from now on.
@@ -171,13 +193,17 @@ pub fn is_change(call: &Call) -> bool {
 /// Reads the changes of such a call. They don't keep its arguments in memory.
 pub fn changes_in(call: &Call) -> Changes {
     let copy = |(kind, name, is_on)| ((kind, Bytes::copy_from_slice(name)), is_on);
-    topics(call.args()).map(copy).collect()
+    topics(call.args(), &TopicKind::ALL).map(copy).collect()
 }
 
-fn topics(args: &Args) -> impl Iterator<Item = (TopicKind, &[u8], bool)> {
-    args.pairs(2).filter_map(|(mark, name)| {
+/// Reads the changes of a call that concern these kinds of topics.
+fn topics<'a>(
+    args: &'a Args,
+    kinds: &'static [TopicKind],
+) -> impl Iterator<Item = (TopicKind, &'a [u8], bool)> {
+    args.pairs(2).filter_map(move |(mark, name)| {
         let &[kind, is_on] = mark else { return None };
-        Some((*TopicKind::ALL.get(usize::from(kind))?, name, is_on != 0))
+        Some((*kinds.get(usize::from(kind))?, name, is_on != 0))
     })
 }
 
@@ -234,7 +260,8 @@ fn change(args: &Args, data: &mut Data) -> Outcome {
     // The limits are checked first, because a call can't fail after an edit.
     let rows = data.get(KEY, Kind::Set)?;
     let mut patterns = rows.section(PATTERNS).len();
-    for (kind, name, _) in topics(args).filter(|&(_, _, subscribes)| subscribes) {
+    for (kind, name, _) in topics(args, &TopicKind::LOGGED).filter(|&(_, _, subscribes)| subscribes)
+    {
         if kind == TopicKind::Pattern && rows.get(kind.row(name)).is_none() {
             patterns += 1;
         }
@@ -249,7 +276,7 @@ fn change(args: &Args, data: &mut Data) -> Outcome {
 
     let rows = data.edit(KEY, Kind::Set);
     let value = [&sequence.to_le_bytes()[..], &node.to_le_bytes()].concat();
-    for (kind, name, subscribes) in topics(args) {
+    for (kind, name, subscribes) in topics(args, &TopicKind::LOGGED) {
         let bytes = [&connection.to_le_bytes()[..], &[kind as u8], name].concat();
         let row = Name::new(SUBSCRIPTIONS, run, &bytes);
         if subscribes {

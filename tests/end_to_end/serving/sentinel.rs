@@ -69,9 +69,14 @@ fn the_named_node_changes_only_when_it_stops_serving() {
     assert_eq!(moved.ask(&["PING"]).text(), "*[$pong $]", "a client that has moved gets no switch");
     assert!(ask(&cluster, other, "SENTINELS jobs").contains("$flags $s_down,sentinel"));
 
+    let mut watcher = RespClient::to(&cluster.nodes[other].address);
+    let question = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "jobs"];
+    eventually("the watcher is told a master", || {
+        Some(watcher.ask(&question).text()).filter(|reply| reply != "*-1").ok_or_else(String::new)
+    });
     cluster.nodes[third].kill9();
-    eventually("a node without a majority names none", || {
-        named_by(&cluster, other).err().filter(|reply| reply == "*-1").ok_or_else(String::new)
+    eventually("a node without a majority names none to a client that watches it", || {
+        Some(watcher.ask(&question).text()).filter(|reply| reply == "*-1").ok_or_else(String::new)
     });
 }
 

@@ -1,5 +1,6 @@
 //! The topology that nodes describe at their three ports, and how clients find their way by it.
 
+mod cut_off;
 mod operators;
 mod ports;
 mod read_only_scripts;

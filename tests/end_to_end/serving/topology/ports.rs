@@ -130,6 +130,46 @@ fn the_sentinel_port_is_only_a_sentinel_and_has_the_users_of_the_usual_port() {
     assert_eq!(records(&say(client, "SENTINEL MASTERS")).len(), 1);
 }
 
+/// Lettuce subscribes to `*` at each sentinel, and got every message of the applications from each.
+#[test]
+fn the_sentinel_port_delivers_only_the_events_of_a_sentinel() {
+    let mut nodes = Nodes::start();
+    let master = address_in(&record(&ask(&nodes.usual_port(0), "SENTINEL MASTER mymaster")));
+    let master = (0..3).find(|&node| nodes.usual_port(node) == master).unwrap();
+    let [usual_port, sentinel_port] =
+        [Nodes::usual_port, Nodes::sentinel_port].map(|port| port(&nodes, (master + 1) % 3));
+    let [mut by_pattern, mut by_name] = [(); 2].map(|()| RespClient::to(&sentinel_port));
+    assert_eq!(say(&mut by_pattern, "PSUBSCRIBE *").text(), "*[$psubscribe $* :1]");
+    say(&mut by_name, "SUBSCRIBE orders");
+    assert_eq!(say(&mut by_name, "SUBSCRIBE +sdown").text(), "*[$subscribe $+sdown :2]");
+    let mut application = RespClient::to(&usual_port);
+    say(&mut application, "PSUBSCRIBE *");
+
+    assert_eq!(ask(&usual_port, "CONFIG SET notify-keyspace-events KA").text(), "+OK");
+    for line in ["PUBLISH orders 1", "PUBLISH +sdown 2"] {
+        assert_eq!(ask(&usual_port, line).text(), ":1", "only the application is counted");
+    }
+    assert_eq!(ask(&usual_port, "SET key 3").text(), "+OK");
+    for channel in ["orders", "+sdown", "__keyspace@0__:key"] {
+        assert!(application.receive().text().starts_with(&format!("*[$pmessage $* ${channel} ")));
+    }
+
+    nodes.0.nodes[master].kill9();
+    assert!(by_name.receive().text().starts_with("*[$message $+sdown $master mymaster"));
+    for channel in ["+sdown", "+switch-master"] {
+        let message = by_pattern.receive().text();
+        assert!(message.starts_with(&format!("*[$pmessage $* ${channel} $m")), "{message}");
+    }
+
+    // These subscriptions need no leader.
+    nodes.0.nodes[(master + 2) % 3].kill9();
+    let client = &mut RespClient::to(&sentinel_port);
+    assert_eq!(say(client, "PSUBSCRIBE *").text(), "*[$psubscribe $* :1]");
+    assert_eq!(say(client, "PUNSUBSCRIBE").text(), "*[$punsubscribe $* :0]");
+    let refusal = say(client, &format!("SUBSCRIBE{}", " channel".repeat(101))).text();
+    assert_eq!(refusal, "-ERR a connection can have at most 100 subscriptions");
+}
+
 /// go-redis, Lettuce and phpredis kept calling a former leader after it had stopped.
 #[test]
 fn a_leader_that_is_stopped_first_redirects_its_cluster_clients() {
