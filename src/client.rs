@@ -22,6 +22,7 @@
 mod calls;
 mod connection;
 mod pending;
+mod session;
 pub(crate) mod sockets;
 mod subscription;
 
@@ -32,6 +33,7 @@ use tokio::time::timeout;
 pub use calls::SetOutcome;
 use connection::Connection;
 use pending::{Frame, PendingCall, explain_loss, give_up_before_last_write, unsettled};
+use session::Session;
 pub use subscription::Subscription;
 
 use crate::protocol::Limits;
@@ -51,6 +53,9 @@ const DEFAULT_EXTENSIONS: u32 = 11;
 /// The time in which a node has to answer a ping for such a write to wait longer.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The time for which [`Client::close`] waits for the release of a session's replies.
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(250);
+
 /// Why a request has no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -66,13 +71,6 @@ pub enum Error {
     /// The command had no effect because of the data, for example because a value isn't a number.
     #[error(transparent)]
     Failed(#[from] Failure),
-}
-
-/// A session, and the number of its next write.
-#[derive(Debug, Clone, Copy)]
-struct Session {
-    id: u64,
-    next: u64,
 }
 
 /// A client of one cluster.
@@ -197,7 +195,7 @@ impl Client {
     /// Requests without a stamp are sent together, before the first reply arrives. A stamped write
     /// is sent alone. It may have to be sent again, and that must not happen after a later request
     /// has taken effect. For the same reason, nothing is sent after a request that no node is known
-    /// to have executed or finally refused.
+    /// to have executed or finally refused. If no session can be opened, the reads are still sent.
     pub async fn call_many(&mut self, requests: Vec<Request>) -> Vec<Result<Reply, Error>> {
         let mut calls: Vec<_> =
             requests.into_iter().map(Frame::Request).map(PendingCall::new).collect();
@@ -205,15 +203,26 @@ impl Client {
         let ends = self.pipeline_ends(&calls);
         let mut begin = 0;
         for end in ends {
-            self.run_stamped(&mut calls[begin..end]).await;
+            let (pipeline, later) = calls[begin..].split_at_mut(end - begin);
             begin = end;
-            if calls[..end].iter().any(PendingCall::may_still_take_effect) {
+            if let Err(error) = self.run_stamped(pipeline).await {
+                // A later write must not overtake the one that lacks a session. A user who can't
+                // write gets none at all, but may be allowed to send requests that need none.
+                let is_denied = matches!(error, Error::Refused(ErrorKind::NoPermission, _));
+                let fails = |call: &&mut PendingCall| {
+                    if is_denied { self.needs_stamp(call) } else { call.is_write() }
+                };
+                for call in later.iter_mut().filter(fails) {
+                    call.give_up(error.clone());
+                }
+            }
+            if pipeline.iter().any(PendingCall::may_still_take_effect) {
                 break;
             }
         }
 
         let unsent = Error::Unreachable("not sent, because a request before it failed".to_owned());
-        for call in &mut calls[begin..] {
+        for call in unsettled(&mut calls[begin..]) {
             call.note_error(unsent.clone());
         }
         calls.into_iter().map(|call| call.result).collect()
@@ -231,28 +240,39 @@ impl Client {
         ends
     }
 
-    /// Stamps and runs requests. If the session has expired, it does so again with a new one.
-    async fn run_stamped(&mut self, calls: &mut [PendingCall]) {
-        for _ in 0..2 {
+    /// Stamps and runs a pipeline. If a write finds its session ended, it is sent again in a new
+    /// one. Returns an error only if no session could be opened; the write then has that error too.
+    async fn run_stamped(&mut self, calls: &mut [PendingCall]) -> Result<(), Error> {
+        for is_last_round in [false, true] {
+            if unsettled(calls).next().is_none() {
+                break;
+            }
             if let Err(error) = self.stamp(calls).await {
                 for call in unsettled(calls) {
-                    call.note_error(error.clone());
-                    // A user who can't write gets no session, but its later reads are still sent.
-                    call.is_settled = matches!(error, Error::Refused(ErrorKind::NoPermission, _));
+                    call.give_up(error.clone());
                 }
-                return;
+                return Err(error);
             }
 
             self.run(calls).await;
-            if !calls.iter().any(PendingCall::needs_new_session) {
-                return;
+            let [write] = calls else { break };
+            if !write.has_own_stamp() {
+                break;
+            }
+            if let Some(session) = &mut self.session {
+                session.count_reply(write);
+            }
+            if !write.ends_session() {
+                break;
             }
 
             self.session = None;
-            for call in calls.iter_mut().filter(|call| call.needs_new_session()) {
-                call.set_stamp(None);
+            if is_last_round || !write.may_change_session() {
+                break;
             }
+            write.set_stamp(None);
         }
+        Ok(())
     }
 
     /// Stamps the writes that are still to be sent, if this client stamps its writes.
@@ -277,15 +297,11 @@ impl Client {
     }
 
     async fn next_stamp(&mut self) -> Result<SessionStamp, Error> {
-        let mut session = match self.session {
+        let session = match self.session.take() {
             Some(session) => session,
-            None => Session { id: self.open_session().await?, next: 1 },
+            None => Session::new(self.open_session().await?),
         };
-
-        let stamp = SessionStamp { session: session.id, sequence: session.next };
-        session.next += 1;
-        self.session = Some(session);
-        Ok(stamp)
+        Ok(self.session.insert(session).next_stamp())
     }
 
     async fn open_session(&mut self) -> Result<u64, Error> {
@@ -345,8 +361,7 @@ impl Client {
                 Frame::Call(call) => connection.send_call(call, &self.limits),
             };
             if let Err(error) = encoded {
-                call.note_error(Error::Refused(ErrorKind::Invalid, error.to_string()));
-                call.is_settled = true;
+                call.give_up(Error::Refused(ErrorKind::Invalid, error.to_string()));
             }
         }
 
@@ -473,6 +488,30 @@ impl Client {
         self.connection = None;
     }
 
+    /// Closes the connection. If the cluster stores large replies for the client's session, this
+    /// first releases them, and waits briefly for that. The client can be used again.
+    ///
+    /// Dropping a client releases them too, but doesn't wait.
+    pub async fn close(&mut self) {
+        let Some(mut connection) = self.begin_release() else { return };
+        // The connection reports an error once it awaits no more replies.
+        let replies = async { while connection.receive(&self.limits).await.is_ok() {} };
+        // Replies that aren't released expire with their session.
+        let _ = timeout(RELEASE_TIMEOUT, replies).await;
+    }
+
+    /// Takes the connection out of the client. Returns it if a release has been queued on it, which
+    /// makes the client forget its session.
+    fn begin_release(&mut self) -> Option<Connection> {
+        // Requests of `send` may still be queued, and must not be written after the caller has closed.
+        let mut connection = self.connection.take().filter(|open| !open.awaits_reply())?;
+        let session = self.session.take_if(|session| session.needs_release())?;
+        for request in session.into_release() {
+            connection.send(&request, &self.limits).ok()?;
+        }
+        Some(connection)
+    }
+
     fn use_next_address(&mut self) {
         self.connection = None;
         self.is_suspect = false;
@@ -515,6 +554,15 @@ impl Client {
             Reply::Error(ErrorKind::Unknown, reason) => Err(Error::Unknown(reason)),
             Reply::Error(kind, reason) => Err(Error::Refused(kind, reason)),
             reply => Ok(reply),
+        }
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        if let Some(connection) = self.begin_release() {
+            // Replies that aren't released expire with their session.
+            let _ = connection.write_and_close();
         }
     }
 }

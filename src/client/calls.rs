@@ -206,7 +206,7 @@ impl Client {
         let call = Standalone { db, consistency, allowed, session: None, args };
 
         let mut call = PendingCall::new(Frame::Call(call));
-        self.run_stamped(std::slice::from_mut(&mut call)).await;
+        self.run_stamped(std::slice::from_mut(&mut call)).await?;
         value_of(call.result?)
     }
 

@@ -102,6 +102,11 @@ impl Connection {
         self.awaited.is_empty() && self.input.is_empty() && is_open
     }
 
+    /// Whether a request has no reply yet.
+    pub(super) fn awaits_reply(&self) -> bool {
+        !self.awaited.is_empty()
+    }
+
     /// Queues a request. It is written by `receive`.
     pub(super) fn send(
         &mut self,
@@ -140,6 +145,16 @@ impl Connection {
 
             self.exchange().await?;
         }
+    }
+
+    /// Writes as much of the queued requests as the socket accepts at once, and closes it.
+    pub(super) fn write_and_close(mut self) -> Result<()> {
+        if let Some((mut session, mut unsent)) = self.tls {
+            session.encrypt(&self.output, &mut unsent)?;
+            session.close(&mut unsent)?;
+            self.output = unsent;
+        }
+        self.stream.try_write(&self.output).map(drop)
     }
 
     /// Queues a command on a connection that speaks RESP.

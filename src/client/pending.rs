@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::Error;
-use crate::protocol::calls::{Effect, Standalone, wait_of};
+use crate::protocol::calls::{Effect, Standalone, declaration_of, wait_of};
 use crate::request::released::{self, LACKS_PASSWORDS, Reason};
-use crate::request::{ErrorKind, Reply, Request, SessionStamp};
+use crate::request::{Category, Command, DATABASES, ErrorKind, Key, Reply, Request, SessionStamp};
 
 /// The content of a frame.
 #[derive(Debug)]
@@ -20,6 +20,10 @@ pub(super) struct PendingCall {
     pub frame: Frame,
     /// Whether this client has stamped it, not the caller.
     has_own_stamp: bool,
+    /// How often it was sent with its present stamp.
+    sent_count: u32,
+    /// Whether its number was below the window of its session.
+    is_below_window: bool,
     /// Whether an earlier attempt may have taken effect. Then only a reply with a result counts.
     may_have_run: bool,
     /// Whether it isn't sent again.
@@ -30,7 +34,15 @@ pub(super) struct PendingCall {
 impl PendingCall {
     pub fn new(frame: Frame) -> Self {
         let result = Err(Error::Unreachable("no address".to_owned()));
-        Self { frame, has_own_stamp: false, may_have_run: false, is_settled: false, result }
+        Self {
+            frame,
+            has_own_stamp: false,
+            sent_count: 0,
+            is_below_window: false,
+            may_have_run: false,
+            is_settled: false,
+            result,
+        }
     }
 
     pub fn is_write(&self) -> bool {
@@ -84,13 +96,54 @@ impl PendingCall {
         }
     }
 
-    /// Gives a write this client's stamp, or removes it so that it can be sent in a new session.
+    /// Whether this client has stamped it, not the caller.
+    pub fn has_own_stamp(&self) -> bool {
+        self.has_own_stamp
+    }
+
+    /// The first key that it names. With shards, that decides where it is executed.
+    pub fn first_key(&self) -> Option<Key> {
+        match &self.frame {
+            Frame::Request(Request::Run { batch, .. }) => {
+                let mut keys = Vec::new();
+                for command in &batch.commands {
+                    command.each_key(&mut |key| keys.push(key));
+                }
+                // Some calls also have hidden keys, which no client can name.
+                keys.into_iter().find(|key| key.db < DATABASES).cloned()
+            }
+            Frame::Request(_) => None,
+            Frame::Call(Standalone { db, args, .. }) => {
+                let command = declaration_of(args).filter(|command| command.fits(args.len()))?;
+                let (index, _) = command.keys_of(args.len(), |i| &args[i]).next()?;
+                Some(Key { db: *db, name: args[index].clone() })
+            }
+        }
+    }
+
+    /// Whether it clears databases, which each shard does by itself.
+    fn is_clear(&self) -> bool {
+        match &self.frame {
+            Frame::Request(Request::Run { batch, .. }) => {
+                matches!(batch.commands[..], [Command::Clear { .. }])
+            }
+            Frame::Request(_) => false,
+            Frame::Call(call) => declaration_of(&call.args)
+                .is_some_and(|command| command.is_in(Category::Write) && command.keys.is_empty()),
+        }
+    }
+
+    /// Gives a write this client's stamp, or removes it so that it can be sent in a new session. No
+    /// earlier attempt may have taken effect.
     pub fn set_stamp(&mut self, stamp: Option<SessionStamp>) {
         if let Frame::Request(Request::Run { session, .. })
         | Frame::Call(Standalone { session, .. }) = &mut self.frame
         {
             *session = stamp;
-            self.has_own_stamp = true;
+            self.has_own_stamp = stamp.is_some();
+            self.sent_count = 0;
+            self.is_below_window = false;
+            self.may_have_run = false;
             self.is_settled = false;
         }
     }
@@ -112,6 +165,7 @@ impl PendingCall {
 
     /// Records that the connection was lost after the request was sent.
     pub fn note_lost(&mut self, reason: &str) {
+        self.sent_count += 1;
         self.may_have_run |= self.is_write();
         self.is_settled = !self.is_repeatable();
 
@@ -127,6 +181,7 @@ impl PendingCall {
 
     /// Records the reply of a node.
     pub fn note_reply(&mut self, reply: Reply) {
+        self.sent_count += 1;
         let Reply::Error(kind, reason) = reply else {
             self.result = Ok(reply);
             self.is_settled = true;
@@ -134,8 +189,9 @@ impl PendingCall {
         };
 
         self.may_have_run |= kind == ErrorKind::Unknown;
-        let another_node_may_help =
-            matches!(kind, ErrorKind::NoLeader | ErrorKind::NotServing | ErrorKind::Unknown);
+        self.is_below_window = kind == ErrorKind::Unknown && Reason::BelowWindow.matches(&reason);
+        let another_node_may_help = !self.is_below_window
+            && matches!(kind, ErrorKind::NoLeader | ErrorKind::NotServing | ErrorKind::Unknown);
         self.is_settled = !(self.is_repeatable() && another_node_may_help);
         self.note_error(Error::Refused(kind, reason));
     }
@@ -154,6 +210,12 @@ impl PendingCall {
         });
     }
 
+    /// Records an error after which it isn't sent.
+    pub fn give_up(&mut self, error: Error) {
+        self.note_error(error);
+        self.is_settled = true;
+    }
+
     /// Records that a node couldn't be reached. If another node has refused the request, that error
     /// is more informative, so it is kept.
     pub fn note_unreachable(&mut self, reason: &str) {
@@ -162,10 +224,23 @@ impl PendingCall {
         }
     }
 
-    /// Whether the request wasn't executed because this client's session has expired.
-    pub fn needs_new_session(&self) -> bool {
-        self.has_own_stamp
-            && matches!(self.result, Err(Error::Refused(ErrorKind::SessionExpired, _)))
+    /// Whether the outcome of a write shows that its session must not be used again. A shard in which
+    /// the session has ended refuses its part of each clear, and the node reports that as unknown.
+    pub fn ends_session(&self) -> bool {
+        match self.result {
+            Err(Error::Refused(ErrorKind::SessionExpired, _)) => true,
+            Err(Error::Unknown(_)) => self.is_below_window || self.is_clear(),
+            _ => false,
+        }
+    }
+
+    /// Whether a write that has [ended its session](Self::ends_session) certainly wasn't executed.
+    ///
+    /// This client sends nothing behind a stamped write. So if the first attempt is below the window,
+    /// another client holds the same id, and has moved the window.
+    pub fn may_change_session(&self) -> bool {
+        let is_displaced = self.is_below_window && self.sent_count == 1 && !self.is_clear();
+        is_displaced || !self.may_have_run
     }
 }
 

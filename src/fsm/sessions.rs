@@ -1,9 +1,10 @@
 //! Sessions: a write that a client sends twice is executed only once.
 //!
 //! A log entry opens a session, and the entry's serial number is the session's id. So an id is
-//! never used twice, not even by a cluster that is set up afresh.
+//! never used twice, not even by a cluster that is set up afresh. Only a single node whose directory
+//! is rolled back repeats ids, which clients detect by the window.
 //!
-//! The writes of a session are numbered from 1, and several of them can be pending at once,
+//! The writes of a session have rising numbers above 0, and several of them can be pending at once,
 //! in any order. Their numbers may differ by at most the window:
 //!
 //! ```text
@@ -46,6 +47,7 @@ use bytes::Bytes;
 use super::data::hash;
 use super::entries::limits::SessionLimits;
 use crate::format::{Feature, Format};
+use crate::request::released::BELOW_WINDOW;
 use crate::request::shards::dedup::{FIRST_DEDUP_TABLE, WriteId};
 use crate::request::{Reply, SessionStamp};
 
@@ -119,7 +121,7 @@ impl Session {
 
     fn decide(&self, sequence: u64) -> SessionDecision {
         if sequence <= self.floor {
-            return SessionDecision::OutcomeUnknown("the sequence is below the session's window");
+            return SessionDecision::OutcomeUnknown(BELOW_WINDOW);
         }
         match self.executed.get(&sequence) {
             None => SessionDecision::Execute,

@@ -17,6 +17,11 @@ pub struct Guard {
     pub version: u64,
 }
 
+impl Guard {
+    /// A version that no key ever has.
+    pub(crate) const NO_SUCH_VERSION: u64 = u64::MAX;
+}
+
 /// The router keeps this many watched keys of a connection, or as many as its last WATCH has read. If
 /// the connection watches more, its WATCH ends with [`Command::Exists`], and the router keeps all.
 pub(crate) const USUAL_WATCHED_KEYS: usize = 1000;

@@ -23,6 +23,9 @@ pub const INTERRUPTED: &str = "a node of another shard has failed, not applied: 
 /// The reason with which a leader refuses a write, before it has an entry, because of its table.
 pub(crate) const TABLE_ENDED: &str = "the deduplication table is sealed or has expired";
 
+/// The reason for the unknown outcome of a write whose number its session has left behind.
+pub(crate) const BELOW_WINDOW: &str = "the sequence is below the session's window";
+
 /// The refusal of a node that can't pass on a request to join.
 pub const NOT_A_MEMBER: &str = "it is not a member of the cluster";
 
@@ -56,6 +59,8 @@ pub enum Reason {
     Interrupted,
     /// The deduplication table accepts no more writes.
     TableEnded,
+    /// The session has had writes with far higher numbers.
+    BelowWindow,
     /// The peer hasn't joined the cluster.
     NotAMember,
     /// The peer has other node keys.
@@ -79,6 +84,7 @@ impl Reason {
             Self::ShardUnreachable => text == UNREACHABLE,
             Self::Interrupted => text == INTERRUPTED,
             Self::TableEnded => text == TABLE_ENDED,
+            Self::BelowWindow => text == BELOW_WINDOW,
             Self::NotAMember => text == NOT_A_MEMBER,
             Self::NoCommonKey => text.ends_with(NO_COMMON_KEY),
             Self::TlsFailed => text.starts_with(TLS_FAILED),

@@ -4,6 +4,7 @@
 
 mod cachecli;
 mod calls;
+mod drivers;
 #[path = "../support/fake_node.rs"]
 mod fake_node;
 mod logins;
@@ -11,10 +12,13 @@ mod logins;
 #[path = "../end_to_end/faults/network.rs"]
 mod network;
 mod other_languages;
+mod pipelines;
 #[path = "../support/ports.rs"]
 mod ports;
+mod proxy;
 mod rust;
 mod scenarios;
+mod sessions;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/mod.rs"]
 mod support;

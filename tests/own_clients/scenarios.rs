@@ -1,34 +1,17 @@
 //! One list of faults for our four clients, on real processes. Each client runs with and without a
 //! session, and increments a counter of its own, which shows a lost or a repeated write.
-//!
-//! A small program in `drivers` runs each client but that for Rust. Its arguments are `session` or
-//! `plain`, a timeout in milliseconds, and the addresses. For each line of keys on its input, it
-//! increments all of them concurrently, and prints a line of their outcomes: the new number,
-//! `unknown`, or `failed` for a write without effect.
 
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, ChildStdout, Stdio};
-use std::sync::Mutex;
 use std::time::Duration;
 
-use raftcache::client::Error;
-use raftcache::request::Value;
-
 use crate::calls::losing_proxy;
+use crate::drivers::{Driver, concurrently};
 use crate::network::{Cut, Network};
-use crate::other_languages;
-use crate::support::processes::{Cluster, PATIENCE, User, eventually, run};
-
-enum Driver {
-    /// Threads can share the Rust client only behind a lock.
-    Rust(Box<Mutex<User>>),
-    Process(Child, BufReader<ChildStdout>),
-}
+use crate::pipelines::{copy_directory, roll_back};
+use crate::support::processes::{Cluster, PATIENCE, eventually, run};
 
 /// One of our clients, with its counter.
 struct Writer {
     driver: Driver,
-    has_session: bool,
     /// The key of the counter, which also names the client in a failure.
     key: String,
 }
@@ -36,22 +19,7 @@ struct Writer {
 impl Writer {
     /// Sends this many increments concurrently, and returns their outcomes.
     fn increment_many(&mut self, count: usize) -> Vec<String> {
-        let mut keys = vec![self.key.as_str(); count];
-        match &mut self.driver {
-            Driver::Rust(user) => concurrently(&mut keys, |key| {
-                let mut user = Mutex::lock(user).unwrap();
-                match user.ask(async |client| client.run_call(0, &["INCR", key]).await) {
-                    Ok(Value::Integer(number)) => number.to_string(),
-                    Err(Error::Unknown(_)) => "unknown".to_owned(),
-                    _ => "failed".to_owned(),
-                }
-            }),
-            Driver::Process(child, output) => {
-                writeln!(child.stdin.as_mut().unwrap(), "{}", keys.join(" ")).unwrap();
-                let line = output.lines().next().expect("the driver runs").unwrap();
-                line.split(' ').map(str::to_owned).collect()
-            }
-        }
+        self.driver.increment(&self.key, count)
     }
 
     fn increment(&mut self) -> String {
@@ -75,46 +43,11 @@ impl Writer {
     }
 }
 
-impl Drop for Writer {
-    fn drop(&mut self) {
-        // This closes the driver's input, at which it exits.
-        if let Driver::Process(child, _) = &mut self.driver {
-            let _ = child.wait();
-        }
-    }
-}
-
-/// Calls a function for all elements, each on a thread of its own.
-fn concurrently<T: Send, R: Send>(all: &mut [T], work: impl Fn(&mut T) -> R + Sync) -> Vec<R> {
-    std::thread::scope(|scope| {
-        let threads = Vec::from_iter(all.iter_mut().map(|one| scope.spawn(|| work(one))));
-        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
-    })
-}
-
 /// Starts each client with and without a session. Each gets its own result of `addresses`.
 fn start_writers(timeout: Duration, addresses: impl Fn() -> Vec<String>) -> Vec<Writer> {
-    let languages = Vec::from_iter(other_languages::ALL.iter().filter(|one| one.is_available()));
-    let mut writers = Vec::new();
-    for (mode, has_session) in [("plain", false), ("session", true)] {
-        let mut user = User::new(addresses());
-        user.client = user.client.with_timeout(timeout);
-        if has_session {
-            user.client = user.client.with_session();
-        }
-        let driver = Driver::Rust(Box::new(Mutex::new(user)));
-        writers.push(Writer { driver, has_session, key: format!("rust-{mode}") });
-
-        for language in &languages {
-            let mut command = language.command(language.driver);
-            command.args([mode, &timeout.as_millis().to_string()]).args(addresses());
-            let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-            let output = BufReader::new(child.stdout.take().unwrap());
-            let key = format!("{}-{mode}", language.folder);
-            writers.push(Writer { driver: Driver::Process(child, output), has_session, key });
-        }
-    }
-    writers
+    let start = |has_session| Driver::start_all(has_session, timeout, &addresses);
+    let drivers = [false, true].into_iter().flat_map(start);
+    drivers.map(|driver| Writer { key: driver.name.clone(), driver }).collect()
 }
 
 /// Lets the node fail at which all clients have written, and checks that they go on elsewhere.
@@ -151,7 +84,7 @@ fn a_write_whose_reply_is_lost_is_executed_once() {
     let mut writers = start_writers(PATIENCE, || vec![losing_proxy(address), address.clone()]);
 
     concurrently(&mut writers, |writer| {
-        writer.expect(if writer.has_session { "1" } else { "unknown" });
+        writer.expect(if writer.driver.has_session { "1" } else { "unknown" });
         writer.expect("2");
     });
 }
@@ -185,6 +118,18 @@ fn a_fresh_cluster_gives_no_client_the_session_of_another() {
     cluster.nodes[0].start();
     cluster.wait_serving(0);
 
+    assert_no_session_is_shared(&cluster, &mut writers);
+}
+
+#[test]
+fn a_node_that_is_rolled_back_loses_no_later_write_of_a_client() {
+    let mut cluster = Cluster::one(&["--request-timeout-ms=60000"]);
+    cluster.user().set_patiently("first", "1");
+    let copy = copy_directory(&mut cluster);
+    let mut writers = start_writers(PATIENCE, || cluster.addresses());
+    concurrently(&mut writers, |writer| writer.expect("1"));
+
+    roll_back(&mut cluster, &copy);
     assert_no_session_is_shared(&cluster, &mut writers);
 }
 

@@ -56,6 +56,10 @@ const COMPARISONS: &[Comparison] = &[
         texts: &[(Is("a node of another shard has failed, not applied: retry later"), RELEASED)],
     },
     Comparison {
+        reason: "clients compare it to recognise that another client holds the id of their session",
+        texts: &[(Is("the sequence is below the session's window"), RELEASED)],
+    },
+    Comparison {
         reason: "a node compares it to recognise that another shard lacks a script",
         texts: &[(
             Is("NOSCRIPT No matching script. Please use EVAL."),

@@ -1,7 +1,7 @@
 //! Describes what an entry does: its commands and their keys, but no value and no password.
 
 use crate::fsm::Action;
-use crate::request::{Command, Key, Verb};
+use crate::request::{Command, Guard, Key, Verb};
 use crate::types::hidden::functions;
 
 /// The names under which the log holds commands that clients send by other names. Commands that
@@ -76,6 +76,11 @@ pub fn changes_of(action: &Action) -> Vec<Change> {
         | Action::SetWallOffset(_)
         | Action::UpdateMemory(_) => return Vec::new(),
     };
+
+    // Clients release the replies of their sessions with such a batch, which never has an effect.
+    if batch.guards.iter().any(|guard| guard.version == Guard::NO_SUCH_VERSION) {
+        return Vec::new();
+    }
 
     let steps = batch.commands.iter().flat_map(Command::steps);
     // Loading a library runs its Lua, but is no write of a script.

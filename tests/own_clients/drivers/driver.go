@@ -1,4 +1,4 @@
-// This program lets scenarios.rs use the Go client. That file describes the arguments and the lines.
+// This program lets drivers.rs use the Go client. That file describes the arguments and the lines.
 package main
 
 import (
@@ -12,15 +12,62 @@ import (
 	"raftcache"
 )
 
-func increment(cache *raftcache.Client, key string) string {
-	value, err := cache.Do(raftcache.Command(0, raftcache.Linearizable, raftcache.WritesKeys, "INCR", key))
-	switch err.(type) {
-	case nil:
-		return fmt.Sprint(value)
-	case *raftcache.OutcomeUnknown:
+func requestFor(command string) *raftcache.Request {
+	if command == "clear" {
+		return raftcache.Clear(0)
+	}
+	words := strings.Split(command, ",")
+	effect := raftcache.WritesKeys
+	if words[0] == "GET" {
+		effect = raftcache.OnlyReads
+	}
+	return raftcache.Command(0, raftcache.Linearizable, effect, words...)
+}
+
+func describe(outcome raftcache.Outcome) string {
+	if _, isUnknown := outcome.Err.(*raftcache.OutcomeUnknown); isUnknown {
 		return "unknown"
-	default:
+	}
+	if outcome.Err != nil {
 		return "failed"
+	}
+	switch value := outcome.Value.(type) {
+	case nil:
+		return "nil"
+	case []byte:
+		return string(value)
+	default:
+		return fmt.Sprint(value)
+	}
+}
+
+func increment(cache *raftcache.Client, keys []string) []raftcache.Outcome {
+	outcomes := make([]raftcache.Outcome, len(keys))
+	var running sync.WaitGroup
+	for i := range keys {
+		running.Add(1)
+		go func(i int) {
+			defer running.Done()
+			outcomes[i] = cache.Pipeline(requestFor("INCR," + keys[i]))[0]
+		}(i)
+	}
+	running.Wait()
+	return outcomes
+}
+
+func execute(cache *raftcache.Client, verb string, rest []string) []raftcache.Outcome {
+	switch verb {
+	case "increment":
+		return increment(cache, rest)
+	case "pipeline":
+		var requests []*raftcache.Request
+		for _, command := range rest {
+			requests = append(requests, requestFor(command))
+		}
+		return cache.Pipeline(requests...)
+	default:
+		cache.Close()
+		return []raftcache.Outcome{{}}
 	}
 }
 
@@ -31,18 +78,14 @@ func main() {
 	}
 	cache := raftcache.New(raftcache.Options{Session: os.Args[1] == "session", Timeout: timeout}, os.Args[3:]...)
 
-	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
-		keys := strings.Fields(lines.Text())
-		outcomes := make([]string, len(keys))
-		var running sync.WaitGroup
-		for i := range keys {
-			running.Add(1)
-			go func(i int) {
-				defer running.Done()
-				outcomes[i] = increment(cache, keys[i])
-			}(i)
+	lines := bufio.NewScanner(os.Stdin)
+	lines.Buffer(nil, 1<<20)
+	for lines.Scan() {
+		words := strings.Fields(lines.Text())
+		var described []string
+		for _, outcome := range execute(cache, words[0], words[1:]) {
+			described = append(described, describe(outcome))
 		}
-		running.Wait()
-		fmt.Println(strings.Join(outcomes, " "))
+		fmt.Println(strings.Join(described, " "))
 	}
 }

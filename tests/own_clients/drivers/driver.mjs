@@ -1,4 +1,4 @@
-// Lets scenarios.rs use the Node client. That file describes the arguments and the lines.
+// Lets drivers.rs use the Node client. That file describes the arguments and the lines.
 
 import { createInterface } from 'node:readline';
 import { CacheError, Client, OutcomeUnknown, request } from '../../../tools/clients/node/raftcache.mjs';
@@ -6,13 +6,34 @@ import { CacheError, Client, OutcomeUnknown, request } from '../../../tools/clie
 const [mode, timeoutMs, ...addresses] = process.argv.slice(2);
 const cache = new Client(addresses, { session: mode === 'session', timeoutMs: Number(timeoutMs) });
 
-async function increment(key) {
-  const [outcome] = await cache.pipeline([request.command(['INCR', key])]);
+/** @type {(command: string) => import('../../../tools/clients/node/raftcache.mjs').Request} */
+function requestFor(command) {
+  if (command === 'clear') return request.clear(0);
+  const words = command.split(',');
+  return request.command(words, { effect: words[0] === 'GET' ? 0 : 1 });
+}
+
+/** @type {(outcome: unknown) => string} */
+function describe(outcome) {
   if (outcome instanceof OutcomeUnknown) return 'unknown';
-  return outcome instanceof CacheError ? 'failed' : `${outcome}`;
+  return outcome instanceof CacheError ? 'failed' : `${outcome ?? 'nil'}`;
+}
+
+/** @type {(key: string) => Promise<unknown>} */
+async function increment(key) {
+  const [outcome] = await cache.pipeline([requestFor(`INCR,${key}`)]);
+  return outcome;
+}
+
+/** @type {(line: string) => Promise<unknown[]>} */
+async function execute(line) {
+  const [verb, ...rest] = line.split(' ');
+  if (verb === 'increment') return Promise.all(rest.map(increment));
+  if (verb === 'pipeline') return cache.pipeline(rest.map(requestFor));
+  return [await cache.close()];
 }
 
 for await (const line of createInterface({ input: process.stdin })) {
-  console.log(...await Promise.all(line.split(' ').map(increment)));
+  console.log((await execute(line)).map(describe).join(' '));
 }
 cache.close();

@@ -1,4 +1,4 @@
-"""Lets scenarios.rs use the Python client. That file describes the arguments and the lines."""
+"""Lets drivers.rs use the Python client. That file describes the arguments and the lines."""
 
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -9,15 +9,35 @@ mode, timeout_ms, *addresses = sys.argv[1:]
 cache = raftcache.Client(addresses, session=mode == "session", timeout_s=int(timeout_ms) / 1000)
 
 
-def increment(key):
-    try:
-        return str(cache.call(raftcache.command("INCR", key)))
-    except raftcache.OutcomeUnknown:
+def request_for(command: str) -> raftcache.Request:
+    if command == "clear":
+        return raftcache.clear(0)
+    words = command.split(",")
+    return raftcache.command(*words, effect=0 if words[0] == "GET" else 1)
+
+
+def describe(outcome: object) -> str:
+    if isinstance(outcome, raftcache.OutcomeUnknown):
         return "unknown"
-    except raftcache.Error:
+    if isinstance(outcome, raftcache.Error):
         return "failed"
+    if outcome is None:
+        return "nil"
+    return outcome.decode() if isinstance(outcome, bytes) else str(outcome)
+
+
+def increment(key: str) -> object:
+    return cache.pipeline([request_for(f"INCR,{key}")])[0]
 
 
 with ThreadPoolExecutor(8) as threads:
     for line in sys.stdin:
-        print(*threads.map(increment, line.split()), flush=True)
+        verb, *rest = line.split()
+        if verb == "increment":
+            outcomes = list(threads.map(increment, rest))
+        elif verb == "pipeline":
+            outcomes = cache.pipeline(map(request_for, rest))
+        else:
+            cache.close()
+            outcomes = [None]
+        print(*map(describe, outcomes), flush=True)

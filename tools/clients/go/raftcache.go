@@ -23,7 +23,7 @@
 //   - *OutcomeUnknown: the write may or may not have taken effect.
 //
 // The version of an absent key is 0. If a write in a pipeline has to be sent again, it may
-// take effect after the writes behind it.
+// take effect after the writes behind it. A read keeps its place, or fails.
 //
 // Several goroutines can share a client; their requests take turns. It has no connection
 // pool and no contexts, and it doesn't wait for a leader.
@@ -33,6 +33,7 @@ import (
 	"bufio"
 	"crypto/tls"
 	"fmt"
+	"io"
 	"math/big"
 	"net"
 	"strings"
@@ -162,8 +163,7 @@ type Client struct {
 	options   Options
 	at        int // the address in use, or the next one to try
 	conn      *connection
-	session   uint64 // 0 without a session
-	sequence  uint64
+	session   *clientSession
 	effects   sync.Map // the Effect of each command that does more than read
 }
 
@@ -176,10 +176,15 @@ func New(options Options, addresses ...string) *Client {
 	return &Client{addresses: addresses, options: options}
 }
 
-// Close closes the connection. The next request opens a new one.
+// Close closes the connection. If the cluster stores large replies for the client's session, it
+// first releases them, and waits briefly for that. The next request opens a new connection.
 func (c *Client) Close() {
 	c.lock.Lock()
 	defer c.lock.Unlock()
+	if c.session != nil && c.session.needsRelease() && c.conn != nil && c.conn.isClean() {
+		c.conn.sendBriefly(c.session.release(), releaseTimeout)
+		c.session = nil
+	}
 	c.disconnect()
 }
 
@@ -207,28 +212,21 @@ func (c *Client) Pipeline(requests ...*Request) []Outcome {
 }
 
 func (c *Client) settle(attempts []*attempt) {
-	// An idle session may have expired. Then the writes are sent again with a new one.
-	for round := 0; round < 2; round++ {
+	// The session may have ended. Then the writes are sent again with a new one.
+	for _, isLastRound := range []bool{false, true} {
 		if err := c.stamp(attempts); err != nil {
-			for _, a := range unsettled(attempts) {
-				// A user who can't write gets no session, but its reads are still sent.
-				if a.request.kind == write || !isRefused(err, NoPermission) {
-					a.failed(err)
-					a.settled = true
-				}
-			}
+			failForLackOfSession(attempts, err)
 		}
 		c.run(attempts)
-		again := false
+
 		for _, a := range attempts {
-			if a.needsAnotherSession() {
-				a.request, a.settled, again = a.asked, false, true
+			if c.session != nil && a.session == c.session && a.endsSession() {
+				c.session = nil
 			}
 		}
-		if !again {
+		if isLastRound || !removeUselessStamps(attempts) {
 			return
 		}
-		c.session = 0
 	}
 }
 
@@ -237,7 +235,7 @@ func (c *Client) stamp(attempts []*attempt) error {
 		if !c.options.Session || a.request.kind != write {
 			continue
 		}
-		if c.session == 0 {
+		if c.session == nil {
 			opening := newAttempt(OpenSession())
 			c.run([]*attempt{opening})
 			if unknown, ok := opening.outcome.Err.(*OutcomeUnknown); ok {
@@ -247,10 +245,10 @@ func (c *Client) stamp(attempts []*attempt) error {
 			if opening.outcome.Err != nil {
 				return opening.outcome.Err
 			}
-			c.session, c.sequence = opening.outcome.Value.(uint64), 0
+			c.session = newSession(opening.outcome.Value.(uint64))
 		}
-		c.sequence++
-		a.request = Stamped(c.session, c.sequence, a.asked)
+		a.session = c.session
+		a.request = c.session.stamp(a.asked)
 	}
 	return nil
 }
@@ -275,8 +273,11 @@ func (c *Client) run(attempts []*attempt) {
 				a.unreached(err.Error())
 			}
 		} else {
+			reopenReadsBehindWrites(attempts)
+			giveUpReadsBeforeWrites(attempts)
 			sent := unsettled(attempts)
 			hasFailed = c.conn.exchange(sent, c.options.Timeout) != nil
+			giveUpReadsBeforeWrites(attempts)
 			for _, a := range sent {
 				hasFailed = hasFailed || cannotServe(a.outcome.Err)
 			}
@@ -339,6 +340,35 @@ func (c *connection) isClean() bool {
 	return ok && timeout.Timeout()
 }
 
+// sendBriefly sends a few requests whose outcomes don't matter, and waits for them for at most this long.
+func (c *connection) sendBriefly(requests []*Request, timeout time.Duration) {
+	c.SetDeadline(time.Now().Add(timeout))
+	var output []byte
+	for _, q := range requests {
+		output = append(output, q.Encode()...)
+	}
+	if _, err := c.Write(output); err != nil {
+		return
+	}
+	for _, q := range requests {
+		if _, err := q.Decode(c.input); err != nil {
+			return
+		}
+	}
+}
+
+// countingReader counts the bytes that are read through it.
+type countingReader struct {
+	io.Reader
+	count uint64
+}
+
+func (r *countingReader) Read(buffer []byte) (int, error) {
+	length, err := r.Reader.Read(buffer)
+	r.count += uint64(length)
+	return length, err
+}
+
 // exchange sends and receives at the same time. If it wrote a long pipeline without
 // reading, the node would stop reading, and both would wait for ever.
 func (c *connection) exchange(attempts []*attempt, timeout time.Duration) error {
@@ -359,8 +389,9 @@ func (c *connection) exchange(attempts []*attempt, timeout time.Duration) error 
 		if failure == nil {
 			var outcome Outcome
 			c.SetReadDeadline(time.Now().Add(timeout))
-			if outcome, failure = a.request.Decode(c.input); failure == nil {
-				a.answered(outcome)
+			reply := &countingReader{Reader: c.input}
+			if outcome, failure = a.request.Decode(reply); failure == nil {
+				a.answered(outcome, reply.count)
 				c.needsLogin = c.needsLogin || isRefused(outcome.Err, NoAuth)
 				continue
 			}
@@ -372,76 +403,4 @@ func (c *connection) exchange(attempts []*attempt, timeout time.Duration) error 
 	<-done
 	c.used = time.Now()
 	return failure
-}
-
-// attempt is a request, and what came of it at the addresses tried so far.
-type attempt struct {
-	asked, request *Request
-	uncertain      bool // it may have taken effect, so only a result is certain
-	settled        bool // no more attempts
-	outcome        Outcome
-}
-
-func newAttempt(q *Request) *attempt {
-	a := &attempt{asked: q, request: q, outcome: Outcome{Err: &Unreachable{"no address"}}}
-	if q.refused != nil {
-		a.outcome.Err, a.settled = q.refused, true
-	}
-	return a
-}
-
-func unsettled(attempts []*attempt) (found []*attempt) {
-	for _, a := range attempts {
-		if !a.settled {
-			found = append(found, a)
-		}
-	}
-	return found
-}
-
-func (a *attempt) repeatable() bool { return a.request.kind == read || a.request.kind == stampedWrite }
-
-// lost records that the connection failed after the request was sent.
-func (a *attempt) lost(why string) {
-	a.uncertain = a.uncertain || a.request.kind != read
-	a.settled = !a.repeatable()
-	a.failed(&Unreachable{why})
-}
-
-func (a *attempt) answered(outcome Outcome) {
-	a.outcome, a.settled = outcome, true
-	anotherMayDo := false
-	switch err := outcome.Err.(type) {
-	case nil:
-		return
-	case *OutcomeUnknown:
-		a.uncertain, anotherMayDo = true, true
-	case *Refused:
-		anotherMayDo = cannotServe(err)
-	}
-	a.settled = !(a.repeatable() && anotherMayDo)
-	a.failed(outcome.Err)
-}
-
-// unreached records that a node could not be reached. An earlier refusal says more and is kept.
-func (a *attempt) unreached(why string) {
-	if _, refused := a.outcome.Err.(*Refused); !refused {
-		a.failed(&Unreachable{why})
-	}
-}
-
-// failed records an error. This attempt had no effect, but an earlier one may have had.
-func (a *attempt) failed(err error) {
-	if a.uncertain {
-		cause, _, _ := strings.Cut(err.Error(), ", not applied")
-		err = &OutcomeUnknown{cause}
-	}
-	a.outcome = Outcome{Err: err}
-}
-
-// needsAnotherSession returns whether the write was not executed because the client's own
-// session has expired.
-func (a *attempt) needsAnotherSession() bool {
-	refused, ok := a.outcome.Err.(*Refused)
-	return ok && refused.Kind == SessionExpired && a.request != a.asked
 }

@@ -333,7 +333,7 @@ func Command(db byte, c Consistency, e Effect, words ...string) *Request {
 func OpenSession() *Request { return asking(0x01, session, read) }
 
 // Stamped returns the same write with a session number, so that it is executed once even if
-// it is sent again. The sequence numbers of a session start at 1.
+// it is sent again. The sequence numbers of a session are above 0.
 func Stamped(session, sequence uint64, of *Request) *Request {
 	q := asking(0x02, of.form, stampedWrite, session, sequence, raw(of.head), raw(of.fields)).listing(of.forms)
 	if of.kind != write {

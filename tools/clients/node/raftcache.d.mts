@@ -91,7 +91,7 @@ type Methods = {
 export interface Client extends Methods {}
 export class Client {
   constructor(addresses: Iterable<string>, options?: ClientOptions);
-  close(): void;
+  close(): Promise<void>;
   call<T>(one: Request<T>): Promise<T>;
   runCall(words: readonly Word[], options?: CallOptions): Promise<CallResult>;
   batch<const R extends readonly Request[]>(commands: R, guards?: Guards, options?: ReadOptions):

@@ -25,7 +25,7 @@
 // A key or value is a Buffer, or a string for its UTF-8; `{ name, db }` is a key of another
 // database. Integers of 64 bits and more are BigInt. Times are in milliseconds. The version
 // of an absent key is 0n. If a write in a pipeline has to be sent again, it may take effect
-// after the writes behind it.
+// after the writes behind it. A read keeps its place, or fails.
 //
 // A client has no connection pool and doesn't wait for a leader.
 
@@ -392,7 +392,7 @@ export const request = {
   },
   /** Returns the number of a new session. Unused sessions expire. */
   openSession: () => asking(0x01, session, READ),
-  /** Returns the same write with a session number, so that it is executed once. The sequence numbers start at 1. */
+  /** Returns the same write with a session number, so that it is executed once. The sequence numbers are above 0. */
   stamped: (of, sequence, write) => {
     if (write.kind !== WRITE) throw new TypeError('only a write is stamped');
     return asking(0x02, write.form, STAMPED, u64(of), u64(sequence), write.head, write.fields);
@@ -425,6 +425,133 @@ for (const [name, make] of Object.entries(request)) {
   if (most > 0) request[name] = (...args) => make(...atMost(name, args, most));
 }
 
+// ---- Sessions ----------------------------------------------------------------
+
+/** The cluster keeps the replies to this many numbers of a session, up to the highest one. */
+const WINDOW = 1024n;
+/** The text of the unknown outcome that a lower number gets. */
+const BELOW_WINDOW = "the sequence is below the session's window";
+
+/** The memory that a stored reply takes besides its content. */
+const REPLY_OVERHEAD_BYTES = 64;
+/** Replies that take no more than this together aren't worth the write that releases them. */
+const RELEASE_ABOVE_BYTES = 1 << 10;
+/** A reply above this size is worth a release in the shard of its key. */
+const LARGE_REPLY_BYTES = 256;
+const MAX_RELEASE_KEYS = 16;
+const RELEASE_TIMEOUT_MS = 250;
+const NO_SUCH_VERSION = 2n ** 64n - 1n;
+
+const OPCODES = { mset: 0x1b, count: 0x1c, clear: 0x1d, batch: 0x1e };
+const FLUSHES = ['flushall', 'flushdb'];
+
+/** @typedef {{ name: Buffer, db: number }} Key */
+
+/** @type {(write: Request) => boolean} */
+const isCall = (write) => write.head.length === 2;
+
+/** @type {(call: Request) => Buffer[]} */
+const wordsOf = (call) => new Reader(call.fields.subarray(3)).list((words) => words.bytes());
+
+/** @type {(word: Buffer | undefined) => string} */
+const lowerCase = (word) => `${word}`.toLowerCase();
+
+/**
+ * The first key that a write names. With shards, that decides where it is executed.
+ * @type {(write: Request) => Key | null}
+ */
+function firstKey(write) {
+  if (isCall(write)) return firstKeyOfCall(write);
+
+  const fields = new Reader(write.fields);
+  let [opcode] = write.head;
+  if (opcode === OPCODES.mset) fields.u32();
+  if (opcode === OPCODES.batch) {
+    fields.u8();
+    const hasGuards = fields.u32() > 0;
+    if (!hasGuards) {
+      fields.u32();
+      opcode = fields.u8();
+    }
+  }
+  if (opcode === OPCODES.count || opcode === OPCODES.clear) return null;
+  return { db: fields.u8(), name: fields.bytes() };
+}
+
+/**
+ * Knows the commands with large replies. A wrong guess for another only spoils a release.
+ * @type {(call: Request) => Key | null}
+ */
+function firstKeyOfCall(call) {
+  const words = wordsOf(call);
+  const command = lowerCase(words[0]);
+  if ([...FLUSHES, 'publish', 'spublish'].includes(command)) return null;
+
+  let index = 1;
+  if (command.endsWith('mpop')) index = 2;
+  if (command === 'xreadgroup') index = words.findIndex((word) => lowerCase(word) === 'streams') + 1;
+  const name = words[index];
+  return name === undefined || name.length > LIMITS.key ? null : { db: call.fields[2], name };
+}
+
+/**
+ * Whether a write clears databases, which each shard does by itself.
+ * @type {(write: Request) => boolean}
+ */
+const isClear = (write) => (isCall(write) ? FLUSHES.includes(lowerCase(wordsOf(write)[0])) : firstKey(write) === null);
+
+/** An open session: the numbers of its writes, and the release of its stored replies. */
+class Session {
+  #id;
+  /**
+   * The number of the last write, which begins at the clock's microseconds. A node whose directory was rolled back
+   * gives an id out again. The numbers of the two clients are then far apart, so neither gets the replies of the other.
+   */
+  #last = BigInt(Math.max(0, Date.now())) * 1000n;
+  #storedBytes = 0;
+  /**
+   * The keys of the first write, and of writes with large replies. The user may write them, and their shards have the
+   * replies.
+   * @type {Key[]}
+   */
+  #keys = [];
+
+  /** @param {bigint} id */
+  constructor(id) { this.#id = id; }
+
+  /** @type {(write: Request) => Request} */
+  stamp(write) {
+    this.#last += 1n;
+    return request.stamped(this.#id, this.#last, write);
+  }
+
+  /** @type {(write: Request, replyBytes: number) => void} */
+  countReply(write, replyBytes) {
+    this.#storedBytes += REPLY_OVERHEAD_BYTES + replyBytes;
+    const needsKey = this.#keys.length === 0 || replyBytes > LARGE_REPLY_BYTES;
+    if (!needsKey || this.#keys.length >= MAX_RELEASE_KEYS) return;
+
+    const key = firstKey(write);
+    if (key === null || this.#keys.some(({ db, name }) => db === key.db && name.equals(key.name))) return;
+    // Without a copy, the name would keep the whole request in memory.
+    this.#keys.push({ db: key.db, name: Buffer.from(key.name) });
+  }
+
+  get needsRelease() { return this.#storedBytes > RELEASE_ABOVE_BYTES && this.#keys.length > 0; }
+
+  /**
+   * Returns the writes that move the window past all stored replies. They have no effect, because their guard fails.
+   * They share a number, so each shard executes only one.
+   *
+   * The session must not be used again: a later write with that number would get their reply.
+   * @type {() => Request[]}
+   */
+  release() {
+    const writes = this.#keys.map((key) => request.batch([request.delete(key)], [[key, NO_SUCH_VERSION]]));
+    return writes.map((write) => request.stamped(this.#id, this.#last + WINDOW, write));
+  }
+}
+
 // ---- The client --------------------------------------------------------------
 
 /** The time after which the next address of a name is tried beside the earlier ones. */
@@ -452,6 +579,7 @@ async function dial({ host, port }, timeout) {
 /** One connection. It writes and reads at the same time, so a long pipeline can't block itself. */
 class Connection {
   #socket; #timeoutMs; #input = Buffer.alloc(0); #pieces = []; #waiting = 0; #wake = () => {}; #failure = null;
+  lastReplyBytes = 0;
 
   static async open(address, timeoutMs, secureContext) {
     const [, host, port] = /^(?:http:\/\/)?(.*):(\d+)\/?$/.exec(address) ?? [];
@@ -502,9 +630,22 @@ class Connection {
 
   send(requests) { this.#socket.write(Buffer.concat(requests.map((one) => one.encode()))); }
 
+  /**
+   * Sends requests whose outcomes don't matter, and waits for them for at most this long.
+   * @type {(requests: Request[], timeoutMs: number) => Promise<void>}
+   */
+  async sendBriefly(requests, timeoutMs) {
+    const deadline = Date.now() + timeoutMs;
+    this.send(requests);
+    try {
+      for (const one of requests) await this.receive(one, deadline);
+    } catch {
+      // The connection has failed, or the time is over.
+    }
+  }
+
   /** Returns the outcome of a request, which has to be the oldest one without a reply. */
-  async receive(one) {
-    const deadline = Date.now() + this.#timeoutMs;
+  async receive(one, deadline = Date.now() + this.#timeoutMs) {
     for (;;) {
       // The parts of a large reply are joined only once.
       if (this.#waiting > 0 && this.#input.length + this.#waiting >= one.expects(this.#input)) {
@@ -514,6 +655,7 @@ class Connection {
       const decoded = one.decode(this.#input);
       if (decoded !== null) {
         this.#input = this.#input.subarray(decoded.length);
+        this.lastReplyBytes = decoded.length;
         return decoded.outcome;
       }
       if (this.#failure !== null) throw new Error(this.#failure);
@@ -535,6 +677,12 @@ class Connection {
 /** @type {(outcome: any) => boolean} */
 const cannotServe = (outcome) => ['no leader', 'not serving'].includes(outcome?.kind);
 
+/**
+ * The refusals that executing a request can give. A script that ends with an error is "invalid", and keeps its earlier
+ * writes.
+ */
+const KINDS_OF_RESULTS = ['invalid', 'guard failed', 'not an integer', 'overflow', 'invalid expiry'];
+
 /** A request, and what came of it at the addresses tried so far. */
 class Attempt {
   /** Whether an attempt may have taken effect. Then only a result is certain. */
@@ -542,6 +690,16 @@ class Attempt {
   /** Whether no more attempts are made. */
   settled = false;
   outcome = new Unreachable('no address');
+  /**
+   * The client's own session, if the request has its stamp.
+   * @type {Session | null}
+   */
+  session = null;
+  /** How often it was sent with its present stamp. */
+  sentCount = 0;
+  /** Whether it was executed, or may have been. */
+  mayHaveRun = false;
+  isBelowWindow = false;
 
   constructor(asked) { this.asked = this.request = asked; }
 
@@ -549,18 +707,27 @@ class Attempt {
 
   /** Records that the connection failed after the request was sent. */
   lost(why) {
+    this.sentCount += 1;
+    this.mayHaveRun = true;
     this.uncertain ||= this.request.kind !== READ;
     this.settled = !this.repeatable;
     this.failed(new Unreachable(why));
   }
 
-  answered(result) {
+  answered(result, replyBytes) {
+    this.sentCount += 1;
     this.outcome = result;
     this.settled = true;
-    if (!(result instanceof CacheError)) return;
+    if (!(result instanceof CacheError)) {
+      this.mayHaveRun = true;
+      this.session?.countReply(this.asked, replyBytes);
+      return;
+    }
     const unknown = result instanceof OutcomeUnknown;
     this.uncertain ||= unknown;
-    const anotherMayDo = unknown || cannotServe(result);
+    this.mayHaveRun ||= unknown || KINDS_OF_RESULTS.includes(result.kind);
+    this.isBelowWindow = unknown && result.message === BELOW_WINDOW;
+    const anotherMayDo = (unknown && !this.isBelowWindow) || cannotServe(result);
     this.settled = !(this.repeatable && anotherMayDo);
     this.failed(result);
   }
@@ -580,11 +747,96 @@ class Attempt {
     this.settled = true;
   }
 
-  /** Whether the write was not executed because the client's own session has expired. */
-  get needsAnotherSession() { return this.request !== this.asked && this.outcome?.kind === 'session expired'; }
+  /**
+   * Whether the outcome of a write shows that its session must not be used again. A shard in which the session has
+   * ended refuses its part of each clear, which makes that unknown.
+   */
+  get endsSession() {
+    if (this.outcome instanceof OutcomeUnknown) return this.isBelowWindow || isClear(this.asked);
+    return this.outcome?.kind === 'session expired';
+  }
+
+  /**
+   * Whether the client's own session has kept a write from being executed.
+   *
+   * If its only attempt is below the window, another client holds the same id. But later writes move the window too,
+   * and a clear may have been executed by some shards.
+   * @type {(laterMayHaveRun: boolean) => boolean}
+   */
+  mayChangeSession(laterMayHaveRun) {
+    if (this.session === null) return false;
+    if (this.isBelowWindow) return this.sentCount === 1 && !laterMayHaveRun && !isClear(this.asked);
+    return this.outcome?.kind === 'session expired';
+  }
+
+  /** Prepares a write that was not executed for another session. */
+  removeStamp() {
+    this.request = this.asked;
+    this.session = null;
+    this.sentCount = 0;
+    this.uncertain = this.mayHaveRun = this.isBelowWindow = this.settled = false;
+  }
 }
 
 const unsettled = (attempts) => attempts.filter((attempt) => !attempt.settled);
+
+/**
+ * Drops the results of the reads behind a write that is about to be sent again. They may lack its effect, so these
+ * reads are repeated too, or fail.
+ * @type {(attempts: Attempt[]) => void}
+ */
+function reopenReadsBehindWrites(attempts) {
+  let isBehindWrite = false;
+  for (const attempt of attempts) {
+    if (attempt.request.kind !== READ) {
+      isBehindWrite ||= !attempt.settled;
+    } else if (isBehindWrite && attempt.settled) {
+      attempt.settled = false;
+      attempt.failed(new Unreachable('a write before this read had to be sent again'));
+    }
+  }
+}
+
+/**
+ * Leaves the reads before a write that may have run with their errors. If they were repeated, they would see its effect.
+ * @type {(attempts: Attempt[]) => void}
+ */
+function giveUpReadsBeforeWrites(attempts) {
+  let isBeforeWrite = false;
+  for (const attempt of [...attempts].reverse()) {
+    if (attempt.request.kind !== READ) isBeforeWrite ||= attempt.mayHaveRun;
+    else if (isBeforeWrite) attempt.settled = true;
+  }
+}
+
+/**
+ * Fails the writes, so that none overtakes one that needs the session. Reads are still sent.
+ * @type {(attempts: Attempt[], error: CacheError) => void}
+ */
+function failForLackOfSession(attempts, error) {
+  // A user who can't write gets no session at all, but may send requests that need none.
+  const failing = error.kind === 'no permission' ? [WRITE] : [WRITE, STAMPED, ONCE];
+  for (const attempt of unsettled(attempts)) {
+    if (failing.includes(attempt.request.kind)) attempt.giveUp(error);
+  }
+}
+
+/**
+ * Prepares the writes that may change their session. Returns whether there are any.
+ * @type {(attempts: Attempt[]) => boolean}
+ */
+function removeUselessStamps(attempts) {
+  let hasAny = false;
+  let laterMayHaveRun = false;
+  for (const attempt of [...attempts].reverse()) {
+    if (attempt.mayChangeSession(laterMayHaveRun)) {
+      attempt.removeStamp();
+      hasAny = true;
+    }
+    laterMayHaveRun ||= attempt.mayHaveRun;
+  }
+  return hasAny;
+}
 
 /**
  * A client for the nodes at these addresses, each `host:port`. It connects when the first request needs a
@@ -598,7 +850,7 @@ const unsettled = (attempts) => attempts.filter((attempt) => !attempt.settled);
  */
 export class Client {
   #addresses; #timeoutMs; #stampsWrites; #login; #secureContext;
-  #at = 0; #connection = null; #session = null; #sequence = 0n;
+  #at = 0; #connection = null; #session = null;
   #queue = []; #busy = false; #effects = new Map();
 
   constructor(addresses, options = {}) {
@@ -616,7 +868,24 @@ export class Client {
     this.#stampsWrites = stampsWrites;
   }
 
-  close() {
+  /**
+   * Closes the connection. If the cluster stores large replies for the client's session, this first releases them, and
+   * waits briefly for that. The promise never fails, and needn't be awaited. The client can be used again.
+   */
+  async close() {
+    const connection = this.#connection;
+    this.#connection = null;
+
+    // Calls in flight still need their session.
+    if (!this.#busy && this.#session?.needsRelease && connection?.isClean()) {
+      const release = this.#session.release();
+      this.#session = null;
+      await connection.sendBriefly(release, RELEASE_TIMEOUT_MS);
+    }
+    connection?.close();
+  }
+
+  #disconnect() {
     this.#connection?.close();
     this.#connection = null;
   }
@@ -676,22 +945,19 @@ export class Client {
   }
 
   async #settle(attempts) {
-    // An idle session may have expired. Then the writes are sent again with a new one.
-    for (let round = 0; round < 2; round += 1) {
+    // The session may have ended. Then the writes are sent again with a new one.
+    for (const isLastRound of [false, true]) {
       const error = await this.#stamp(attempts);
       if (error !== null) {
-        // A user who can't write gets no session, but its reads are still sent.
-        const fails = (attempt) => attempt.request.kind === WRITE || error.kind !== 'no permission';
-        unsettled(attempts).filter(fails).forEach((attempt) => attempt.giveUp(error));
-        if (unsettled(attempts).length === 0) return undefined;
+        failForLackOfSession(attempts, error);
+        if (unsettled(attempts).length === 0) return;
       }
       await this.#run(attempts);
-      const expired = attempts.filter((attempt) => attempt.needsAnotherSession);
-      if (expired.length === 0) return undefined;
-      this.#session = null;
-      expired.forEach((attempt) => Object.assign(attempt, { request: attempt.asked, settled: false }));
+
+      const own = this.#session;
+      if (own !== null && attempts.some((one) => one.session === own && one.endsSession)) this.#session = null;
+      if (isLastRound || !removeUselessStamps(attempts)) return;
     }
-    return undefined;
   }
 
   /** Gives every unsettled write a session number, if this client uses sessions. Returns an error, or null. */
@@ -704,10 +970,10 @@ export class Client {
         // The write that needs the session was not sent.
         if (opening.outcome instanceof OutcomeUnknown) return new Unreachable(opening.outcome.message);
         if (opening.outcome instanceof CacheError) return opening.outcome;
-        [this.#session, this.#sequence] = [opening.outcome, 0n];
+        this.#session = new Session(opening.outcome);
       }
-      this.#sequence += 1n;
-      attempt.request = request.stamped(this.#session, this.#sequence, attempt.asked);
+      attempt.session = this.#session;
+      attempt.request = this.#session.stamp(attempt.asked);
     }
     return null;
   }
@@ -721,7 +987,7 @@ export class Client {
       let hasFailed = false;
       try {
         await this.#connect();
-        hasFailed = !await this.#exchange(unsettled(attempts));
+        hasFailed = !await this.#exchange(attempts);
       } catch (error) {
         // All nodes have the same users, so the next one would refuse the login too.
         if (error instanceof Refused) unsettled(attempts).forEach((one) => one.giveUp(error));
@@ -732,7 +998,7 @@ export class Client {
       // Even if no request may be sent again, the next one avoids a node that has failed.
       const isDone = unsettled(attempts).length === 0;
       if (hasFailed || !isDone) {
-        this.close();
+        this.#disconnect();
         this.#at = (this.#at + 1) % this.#addresses.length;
       }
       if (isDone) return;
@@ -741,7 +1007,7 @@ export class Client {
 
   async #connect() {
     if (this.#connection?.isClean()) return;
-    this.close();
+    this.#disconnect();
     const address = this.#addresses[this.#at];
     const connection = await Connection.open(address, this.#timeoutMs, this.#secureContext);
     if (this.#login) await connection.logIn(this.#login);
@@ -749,21 +1015,25 @@ export class Client {
   }
 
   /** Returns whether the node has answered, and can serve. */
-  async #exchange(sent) {
+  async #exchange(attempts) {
+    reopenReadsBehindWrites(attempts);
+    giveUpReadsBeforeWrites(attempts);
+    const sent = unsettled(attempts);
     const connection = this.#connection;
     connection.send(sent.map((attempt) => attempt.request));
     let why = null;
     for (const attempt of sent) {
       try {
-        if (why === null) attempt.answered(await connection.receive(attempt.request));
+        if (why === null) attempt.answered(await connection.receive(attempt.request), connection.lastReplyBytes);
       } catch (error) {
         why = `${this.#addresses[this.#at]}: ${error.message}`;
-        this.close();
+        this.#disconnect();
       }
       if (why !== null) attempt.lost(why);
     }
+    giveUpReadsBeforeWrites(attempts);
     // A login ends with its user. The next call logs in again, on a new connection.
-    if (sent.some((attempt) => attempt.outcome?.kind === 'no auth')) this.close();
+    if (sent.some((attempt) => attempt.outcome?.kind === 'no auth')) this.#disconnect();
     return why === null && !sent.some((attempt) => cannotServe(attempt.outcome));
   }
 }

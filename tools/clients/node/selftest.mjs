@@ -10,6 +10,7 @@
 
 import assert from 'node:assert/strict';
 import dns from 'node:dns';
+import { once } from 'node:events';
 import fs from 'node:fs';
 import net from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -155,7 +156,9 @@ function golden() {
 // A node that answers each request with the next reply. null closes the connection.
 async function fake(...replies) {
   const seen = [];
+  const sockets = [];
   const server = net.createServer((socket) => {
+    sockets.push(socket);
     socket.on('data', (bytes) => {
       seen.push(bytes.toString('hex'));
       const reply = replies.shift();
@@ -166,7 +169,7 @@ async function fake(...replies) {
   });
   await new Promise((resolve) => { server.listen(0, '127.0.0.1', resolve); });
   server.unref();
-  return { address: `127.0.0.1:${server.address().port}`, seen, server };
+  return { address: `127.0.0.1:${server.address().port}`, seen, sockets, server };
 }
 
 // Returns an address on which no server listens.
@@ -239,6 +242,30 @@ async function failover() {
   // A node that doesn't answer.
   await assert.rejects(use([fake()], { timeoutMs: 100 }, write), OutcomeUnknown);
   await assert.rejects(use([fake()], { timeoutMs: 100 }, (cache) => cache.get('a')), Unreachable);
+}
+
+/** A release has to name a key that the user may write, in the shard that has the replies. */
+async function releases() {
+  const key = { name: 'k', db: 3 };
+  const call = (...words) => ask.command(words, { db: 3 });
+  const release = ask.batch([ask.delete(key)], [[key, 2n ** 64n - 1n]]).fields.toString('hex');
+  const large = `01d507000003d0070000${'00'.repeat(2000)}`;
+  const oneStored = `011100000001000000${STORED}`;
+
+  for (const [write, reply, isReleased] of [
+    [call('LPOP', 'k', 9), large, true], [call('LMPOP', 1, 'k', 'LEFT'), large, true],
+    [call('XREADGROUP', 'GROUP', 'g', 'c', 'STREAMS', 'k', '>'), large, true], [call('PUBLISH', 'k', 'v'), large, false],
+    [ask.incr(key), STORED, true], [ask.mset([[key, 'v']]), oneStored, true], [ask.batch([ask.incr(key)]), oneStored, true],
+    [ask.batch([ask.incr('other')], [[key, 1]]), oneStored, true], [ask.clear(3), '0100000000', false],
+  ]) {
+    const node = await fake(SESSION, ...Array(20).fill(reply), null);
+    const cache = new Client([node.address], { session: true });
+    for (let count = 0; count < 20; count += 1) await cache.call(write);
+
+    const [connection] = node.sockets;
+    await Promise.all([once(connection, 'close'), cache.close()]);
+    assert.equal(node.seen.at(-1).endsWith(release), isReleased, `${write.fields}`);
+  }
 }
 
 async function live(address) {
@@ -376,6 +403,7 @@ async function slips() {
 console.log('golden bytes:', golden());
 await slips();
 await failover();
+await releases();
 console.log('failing over: ok');
 if (process.argv[2] === '--live') {
   await live(process.argv[3]);

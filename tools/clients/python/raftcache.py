@@ -22,7 +22,7 @@ these to every write. So there are three errors:
 
 A key or value is bytes, or str for its UTF-8; `Key(name, db)` is a key of another database.
 Times are in milliseconds. The `version` of an absent key is 0. If a write in a pipeline has to
-be sent again, it may take effect after the writes behind it.
+be sent again, it may take effect after the writes behind it. A read keeps its place, or fails.
 
 Threads can share a client; their requests take turns. In a forked process, and in a copy, it opens
 a connection and a session of its own. It has no connection pool and doesn't wait for a leader.
@@ -40,7 +40,7 @@ import threading
 import time
 from collections import namedtuple
 from collections.abc import Iterator, Mapping, Set
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any, Callable, Iterable, NamedTuple, Optional, Union
 
 NO_DEADLINE = -1
@@ -463,7 +463,7 @@ def open_session() -> Request:
 
 def stamped(session: int, sequence: int, write: Request) -> Request:
     """Returns the same write with a session number, so that it is executed once even if it is sent
-    again. The sequence numbers of a session start at 1."""
+    again. The sequence numbers of a session are above 0."""
     if write.kind != WRITE:
         raise ValueError("only a write is stamped")
     fields = struct.pack("<QQ", session, sequence) + write.head + write.fields
@@ -510,14 +510,141 @@ def classic_join(name: str, peer_address: str) -> Request:
     return Request(b"\x03", _name(name) + _name(peer_address), _nothing, ONCE, classic=True)
 
 
+# -- Sessions -----------------------------------------------------------------
+
+# The cluster keeps the replies to this many numbers of a session, up to the highest one. A lower
+# number gets an unknown outcome with this text.
+_WINDOW = 1024
+_BELOW_WINDOW = "the sequence is below the session's window"
+
+# A stored reply takes this much memory besides its content.
+_REPLY_OVERHEAD_BYTES = 64
+# Replies that take no more than this together aren't worth the write that releases them.
+_RELEASE_ABOVE_BYTES = 1 << 10
+# A reply above this size is worth a release in the shard of its key.
+_LARGE_REPLY_BYTES = 256
+_MAX_RELEASE_KEYS = 16
+_RELEASE_TIMEOUT_S = 0.25
+_NO_SUCH_VERSION = 2**64 - 1
+
+_COUNT, _CLEAR, _MSET, _BATCH, _CALL = b"\x1c", b"\x1d", b"\x1b", b"\x1e", b"\x1f\x20"
+
+
+def _first_key(write: Request) -> Optional[Key]:
+    """The first key that a write names. With shards, that decides where it is executed."""
+    if write.head == _CALL:
+        return _first_key_of_call(write)
+
+    fields, opcode = _Reader(write.fields), write.head
+    if opcode == _MSET:
+        fields.number("I")
+    if opcode == _BATCH:
+        fields.take(1)
+        has_guards = fields.number("I") > 0
+        if not has_guards:
+            fields.number("I")
+            opcode = fields.take(1)
+    if opcode in (_COUNT, _CLEAR):
+        return None
+    return Key(db=fields.number("B"), name=fields.data())
+
+
+def _words_of(call: Request) -> Iterator[bytes]:
+    fields = _Reader(call.fields)
+    fields.take(3)
+    return (fields.data() for _ in range(fields.number("I")))
+
+
+def _first_key_of_call(call: Request) -> Optional[Key]:
+    """Knows the commands with large replies. A wrong guess for another only spoils a release."""
+    words = _words_of(call)
+    name = next(words, b"").lower()
+    if name in (b"flushall", b"flushdb", b"publish", b"spublish"):
+        return None
+
+    if name.endswith(b"mpop"):
+        next(words, None)
+    if name == b"xreadgroup":
+        words = itertools.dropwhile(lambda word: word.lower() != b"streams", words)
+        next(words, None)
+    key = next(words, None)
+    return None if key is None or len(key) > KEY_BYTES else Key(key, call.fields[2])
+
+
+def _is_clear(write: Request) -> bool:
+    """Whether a write clears databases, which each shard does by itself."""
+    if write.head == _CALL:
+        return next(_words_of(write), b"").lower() in (b"flushall", b"flushdb")
+    return _first_key(write) is None
+
+
+class _Session:
+    """An open session: the numbers of its writes, and the release of its stored replies."""
+
+    def __init__(self, session_id: int):
+        self._id = session_id
+        # A node whose directory was rolled back gives an id out again. The numbers of the two
+        # clients are then far apart, so neither gets the replies of the other.
+        self._sequences = itertools.count(max(1, time.time_ns() // 1000))
+        self._stored_bytes = 0
+        # These are the keys of the first write, and of writes with large replies. The user may write
+        # them, and their shards have the replies.
+        self._keys: list[Key] = []
+
+    def stamp(self, write: Request) -> Request:
+        # A signal handler may write too, so a number is taken in a single step.
+        return stamped(self._id, next(self._sequences), write)
+
+    def count_reply(self, write: Request, reply_bytes: int) -> None:
+        self._stored_bytes += _REPLY_OVERHEAD_BYTES + reply_bytes
+        needs_key = not self._keys or reply_bytes > _LARGE_REPLY_BYTES
+        if needs_key and len(self._keys) < _MAX_RELEASE_KEYS:
+            key = _first_key(write)
+            if key is not None and key not in self._keys:
+                self._keys.append(key)
+
+    def needs_release(self) -> bool:
+        return self._stored_bytes > _RELEASE_ABOVE_BYTES and bool(self._keys)
+
+    def release(self) -> list[Request]:
+        """Returns the writes that move the window past all stored replies. They have no effect,
+        because their guard fails. They share a number, so each shard executes only one.
+
+        The session must not be used again: a later write with that number would get their reply."""
+        last = next(self._sequences) - 1
+        writes = [batch([delete(key)], [(key, _NO_SUCH_VERSION)]) for key in self._keys]
+        return [stamped(self._id, last + _WINDOW, write) for write in writes]
+
+
 # -- The client ---------------------------------------------------------------
+
+# A forked process doesn't inherit a kqueue, and would close another file under its number. These
+# two selectors have no file of their own.
+_Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
+
+
+class _Tls:
+    """A context for TLS, which unlike an `SSLContext` can be copied and pickled. A copy shares the
+    context. A pickle has only the names of the files, and so never the private key."""
+
+    def __init__(self, ca: Optional[str], cert: Optional[str], key: Optional[str]):
+        self.context = ssl.create_default_context(cafile=ca)
+        if cert is not None:
+            self.context.load_cert_chain(cert, key)
+        self._files = tuple(file and os.path.abspath(file) for file in (ca, cert, key))
+
+    def __deepcopy__(self, _: dict[int, Any]) -> _Tls:
+        return self
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _Tls, self._files
 
 
 class _Connection:
     """A connection that writes and reads whenever the socket allows it. If it wrote a long
     pipeline without reading, the node would stop reading, and both would wait for ever."""
 
-    def __init__(self, address: str, timeout_s: float, tls: Optional[ssl.SSLContext]):
+    def __init__(self, address: str, timeout_s: float, tls: Optional[_Tls]):
         address = address[len("http://") :] if address.startswith("http://") else address
         host, _, port = address.rstrip("/").rpartition(":")
         where = host.strip("[]") or "127.0.0.1", int(port)
@@ -525,11 +652,12 @@ class _Connection:
         self._socket = socket.create_connection(where, timeout_s)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if tls:
-            self._socket = tls.wrap_socket(self._socket, server_hostname=where[0])
+            self._socket = tls.context.wrap_socket(self._socket, server_hostname=where[0])
         self._socket.setblocking(False)
-        self._selector = selectors.DefaultSelector()
+        self._selector = _Selector()
         self._selector.register(self._socket, selectors.EVENT_READ)
         self._timeout_s, self._input, self._output = timeout_s, bytearray(), bytearray()
+        self.last_reply_bytes = 0
 
     def close(self) -> None:
         self._selector.close()
@@ -555,14 +683,26 @@ class _Connection:
     def send(self, request: Request) -> None:
         self._output += request.encode()
 
+    def send_briefly(self, requests: list[Request], timeout_s: float) -> None:
+        """Sends requests whose outcomes don't matter, and waits for them for at most this long."""
+        deadline = time.monotonic() + timeout_s
+        for request in requests:
+            self.send(request)
+        with suppress(OSError, Malformed):
+            for request in requests:
+                self._receive_until(request, deadline)
+
     def receive(self, request: Request) -> Any:
         """Returns the outcome of `request`, which has to be the oldest one without a reply."""
-        deadline = time.monotonic() + self._timeout_s
+        return self._receive_until(request, time.monotonic() + self._timeout_s)
+
+    def _receive_until(self, request: Request, deadline: float) -> Any:
         while True:
             decoded = request.decode(self._input)
             if decoded:
                 outcome, length = decoded
                 del self._input[:length]
+                self.last_reply_bytes = length
                 return outcome
             self._exchange(deadline)
 
@@ -586,6 +726,11 @@ class _Connection:
             self._input += received
 
 
+# The refusals that executing a request can give. A script that ends with an error is "invalid", and
+# keeps its earlier writes.
+_KINDS_OF_RESULTS = ("invalid", "guard failed", "not an integer", "overflow", "invalid expiry")
+
+
 class _Attempt:
     """A request, and what came of it at the addresses tried so far."""
 
@@ -594,23 +739,34 @@ class _Attempt:
         self.uncertain = False  # an attempt may have taken effect, so only a result is certain
         self.settled = False  # no more attempts
         self.outcome: Any = Unreachable("no address")
+        self.session: Optional[_Session] = None  # the client's own session, if it has its stamp
+        self.sent_count = 0  # how often it was sent with its present stamp
+        self.may_have_run = False  # it was executed, or may have been
+        self.is_below_window = False
 
     def repeatable(self) -> bool:
         return self.request.kind in (READ, STAMPED)
 
     def lost(self, why: str) -> None:
         """Records that the connection failed after the request was sent."""
+        self.sent_count += 1
+        self.may_have_run = True
         self.uncertain |= self.request.kind != READ
         self.settled = not self.repeatable()
         self.failed(Unreachable(why))
 
-    def answered(self, outcome: Any) -> None:
+    def answered(self, outcome: Any, reply_bytes: int) -> None:
+        self.sent_count += 1
         if not isinstance(outcome, Error):
-            self.outcome, self.settled = outcome, True
+            self.outcome, self.settled, self.may_have_run = outcome, True, True
+            if self.session:
+                self.session.count_reply(self.asked, reply_bytes)
             return
         unknown = isinstance(outcome, OutcomeUnknown)
         self.uncertain |= unknown
-        another_may_do = unknown or _cannot_serve(outcome)
+        self.may_have_run |= unknown or outcome.kind in _KINDS_OF_RESULTS
+        self.is_below_window = unknown and str(outcome) == _BELOW_WINDOW
+        another_may_do = (unknown and not self.is_below_window) or _cannot_serve(outcome)
         self.settled = not (self.repeatable() and another_may_do)
         self.failed(outcome)
 
@@ -624,10 +780,77 @@ class _Attempt:
         cause = str(error).partition(", not applied")[0]
         self.outcome = OutcomeUnknown(cause) if self.uncertain else error
 
-    def needs_another_session(self) -> bool:
-        """Whether the write was not executed because the client's own session has expired."""
-        expired = isinstance(self.outcome, Refused) and self.outcome.kind == "session expired"
-        return expired and self.request is not self.asked
+    def give_up(self, error: Error) -> None:
+        """Records an error after which no more attempts are made."""
+        self.failed(error)
+        self.settled = True
+
+    def ends_session(self) -> bool:
+        """Whether the outcome of a write shows that its session must not be used again. A shard in
+        which the session has ended refuses its part of each clear, which makes that unknown."""
+        if isinstance(self.outcome, OutcomeUnknown):
+            return self.is_below_window or _is_clear(self.asked)
+        return _is_refused(self.outcome, "session expired")
+
+    def may_change_session(self, later_may_have_run: bool) -> bool:
+        """Whether the client's own session has kept a write from being executed.
+
+        If its only attempt is below the window, another client holds the same id. But later writes
+        move the window too, and a clear may have been executed by some shards."""
+        if self.session is None:
+            return False
+        if self.is_below_window:
+            return self.sent_count == 1 and not later_may_have_run and not _is_clear(self.asked)
+        return _is_refused(self.outcome, "session expired")
+
+    def remove_stamp(self) -> None:
+        """Prepares a write that was not executed for another session."""
+        self.request, self.session = self.asked, None
+        self.sent_count = 0
+        self.uncertain = self.may_have_run = self.is_below_window = self.settled = False
+
+
+def _reopen_reads_behind_writes(attempts: list[_Attempt]) -> None:
+    """Drops the results of the reads behind a write that is about to be sent again. They may lack
+    its effect, so these reads are repeated too, or fail."""
+    is_behind_write = False
+    for attempt in attempts:
+        if attempt.request.kind != READ:
+            is_behind_write |= not attempt.settled
+        elif is_behind_write and attempt.settled:
+            attempt.settled = False
+            attempt.failed(Unreachable("a write before this read had to be sent again"))
+
+
+def _give_up_reads_before_writes(attempts: list[_Attempt]) -> None:
+    """Leaves the reads before a write that may have run with their errors. If they were repeated,
+    they would see its effect."""
+    is_before_write = False
+    for attempt in reversed(attempts):
+        if attempt.request.kind != READ:
+            is_before_write |= attempt.may_have_run
+        elif is_before_write:
+            attempt.settled = True
+
+
+def _fail_for_lack_of_session(attempts: list[_Attempt], error: Error) -> None:
+    """Fails the writes, so that none overtakes one that needs the session. Reads are still sent."""
+    # A user who can't write gets no session at all, but may send requests that need none.
+    failing = (WRITE,) if _is_refused(error, "no permission") else (WRITE, STAMPED, ONCE)
+    for attempt in _unsettled(attempts):
+        if attempt.request.kind in failing:
+            attempt.give_up(error)
+
+
+def _remove_useless_stamps(attempts: list[_Attempt]) -> bool:
+    """Prepares the writes that may change their session. Returns whether there are any."""
+    has_any = later_may_have_run = False
+    for attempt in reversed(attempts):
+        if attempt.may_change_session(later_may_have_run):
+            attempt.remove_stamp()
+            has_any = True
+        later_may_have_run |= attempt.may_have_run
+    return has_any
 
 
 _forks = 0
@@ -665,16 +888,14 @@ class Client:
                  tls: bool = False, tls_ca: Optional[str] = None,
                  tls_cert: Optional[str] = None, tls_key: Optional[str] = None):  # fmt: skip
         self._login = _auth(user or "default", password or "") if user or password else None
-        uses_tls = tls or tls_ca is not None or tls_cert is not None
-        self._tls = ssl.create_default_context(cafile=tls_ca) if uses_tls else None
-        if self._tls and tls_cert is not None:
-            self._tls.load_cert_chain(tls_cert, tls_key)
-        elif tls_key is not None:
+        if tls_key is not None and tls_cert is None:
             raise ValueError("tls_key needs tls_cert")
+        uses_tls = tls or tls_ca is not None or tls_cert is not None
+        self._tls = _Tls(tls_ca, tls_cert, tls_key) if uses_tls else None
         self._addresses = _several(addresses, "addresses")
         self._at, self._connection = 0, None
         self._timeout_s, self._stamps_writes = timeout_s, session
-        self._session: Optional[tuple[int, Iterator[int]]] = None
+        self._session: Optional[_Session] = None
         self._effects: dict[Union[str, bytes], int] = {}
         self._owner = _process()
         self._locks: dict[tuple[int, int], Any] = {}
@@ -694,10 +915,34 @@ class Client:
         self.close()
 
     def close(self) -> None:
+        """Closes the connection. If the cluster stores large replies for the client's session, this
+        first releases them, and waits briefly for that. The client can be used again."""
         with self._lock():
-            if self._connection:
-                self._connection.close()
-            self._connection = None
+            self._leave_parent()
+            connection, self._connection = self._connection, None
+            if not connection:
+                return
+
+            with closing(connection):
+                session = self._session
+                if session and session.needs_release() and connection.is_clean():
+                    self._session = None
+                    connection.send_briefly(session.release(), _RELEASE_TIMEOUT_S)
+
+    def _disconnect(self) -> None:
+        if self._connection:
+            self._connection.close()
+        self._connection = None
+
+    def _leave_parent(self) -> None:
+        """In a forked process, drops the connection and the session of the parent.
+
+        If two processes shared a session, the cluster would take the writes of one for repetitions
+        of the other's, and acknowledge them without executing them."""
+        if self._owner != _process():
+            self._disconnect()
+            self._session = None
+            self._owner = _process()
 
     def call(self, request: Request) -> Any:
         """Executes one request. Returns its result, or raises its error."""
@@ -728,45 +973,35 @@ class Client:
         errors are returned, not raised."""
         attempts = [_Attempt(request) for request in requests]
         with self._lock():
-            # If two processes shared a session, the cluster would take the writes of one for
-            # repetitions of the other's, and acknowledge them without executing them.
-            if self._owner != _process():
-                self.close()
-                self._session = None
-                self._owner = _process()
-
+            self._leave_parent()
             self._settle(attempts)
         return [attempt.outcome for attempt in attempts]
 
     def _settle(self, attempts: list[_Attempt]) -> None:
-        # An idle session may have expired. Then the writes are sent again with a new one.
-        for _ in range(2):
+        # The session may have ended. Then the writes are sent again with a new one.
+        for is_last_round in (False, True):
             try:
                 self._stamp(attempts)
             except Error as error:
-                for attempt in _unsettled(attempts):
-                    # A user who can't write gets no session, but its reads are still sent.
-                    if attempt.request.kind == WRITE or not _is_refused(error, "no permission"):
-                        attempt.failed(error)
-                        attempt.settled = True
+                _fail_for_lack_of_session(attempts, error)
                 if not _unsettled(attempts):
-                    break
+                    return
             self._run(attempts)
-            expired = [attempt for attempt in attempts if attempt.needs_another_session()]
-            if not expired:
-                break
-            self._session = None
-            for attempt in expired:
-                attempt.request, attempt.settled = attempt.asked, False
+
+            session = self._session
+            if session and any(one.session is session and one.ends_session() for one in attempts):
+                self._session = None
+            if is_last_round or not _remove_useless_stamps(attempts):
+                return
 
     def _stamp(self, attempts: list) -> None:
         for attempt in _unsettled(attempts):
             if self._stamps_writes and attempt.request.kind == WRITE:
-                if self._session is None:
-                    self._session = self._open_session(), itertools.count(1)
-                # A signal handler may write too, so a number is taken in a single step.
-                session, numbers = self._session
-                attempt.request = stamped(session, next(numbers), attempt.asked)
+                session = self._session
+                if session is None:
+                    session = self._session = _Session(self._open_session())
+                attempt.session = session
+                attempt.request = session.stamp(attempt.asked)
 
     def _open_session(self) -> int:
         attempt = _Attempt(open_session())
@@ -789,8 +1024,7 @@ class Client:
             except Refused as error:
                 # All nodes have the same users, so the next one would refuse the login too.
                 for attempt in _unsettled(attempts):
-                    attempt.failed(error)
-                    attempt.settled = True
+                    attempt.give_up(error)
                 serves = True
             except (OSError, ValueError) as error:
                 for attempt in _unsettled(attempts):
@@ -801,7 +1035,7 @@ class Client:
                 # The next request avoids a node that has failed, even if no request may be sent
                 # again, or if the caller has interrupted the wait.
                 if not serves or _unsettled(attempts):
-                    self.close()
+                    self._disconnect()
                     self._at = (self._at + 1) % len(self._addresses)
             if not _unsettled(attempts):
                 return
@@ -819,23 +1053,27 @@ class Client:
 
     def _exchange(self, connection: _Connection, attempts: list) -> bool:
         """Returns whether the node has answered, and can serve."""
+        _reopen_reads_behind_writes(attempts)
+        _give_up_reads_before_writes(attempts)
         sent, why = _unsettled(attempts), None
         for attempt in sent:
             connection.send(attempt.request)
         for attempt in sent:
             if why is None:
                 try:
-                    attempt.answered(connection.receive(attempt.request))
+                    outcome = connection.receive(attempt.request)
+                    attempt.answered(outcome, connection.last_reply_bytes)
                     continue
                 except (OSError, Malformed) as error:
                     why = f"{self._addresses[self._at]}: {error}"
                     connection.close()
             attempt.lost(why)
+        _give_up_reads_before_writes(attempts)
         if why is None:
             self._connection = connection
         # A login ends with its user. The next call logs in again, on a new connection.
         if any(_is_refused(attempt.outcome, "no auth") for attempt in sent):
-            self.close()
+            self._disconnect()
         return why is None and not any(_cannot_serve(attempt.outcome) for attempt in sent)
 
 

@@ -366,6 +366,9 @@ def certificates(address: str, folder: str) -> None:
 
     client("clients/app").set("a", "1")
     expect("with a certificate", client("clients/app").get("a").value, b"1")
+    original = client("clients/app")
+    for make in copy.copy, copy.deepcopy, lambda it: pickle.loads(pickle.dumps(it)):
+        expect("a copy with TLS", make(original).get("a").value, b"1")
     assert "refuses the client certificate" in str(error_of(client("stranger").ping))
     without = Client([address], tls_ca=f"{folder}/ca.crt")
     assert "demands a client certificate" in str(error_of(without.set, "a", "2"))
@@ -391,6 +394,34 @@ def arguments():
     expect("an iterator", rc.mset(zip("k", "v")).encode(), rc.mset({"k": "v"}).encode())
 
 
+def first_keys() -> None:
+    """A release has to name a key that the user may write, in the shard that has the replies."""
+    key = Key(b"k", 3)
+    for write, expected in [
+        (rc.incr(key), key), (rc.mset({key: "v"}), key), (rc.batch([rc.delete(key)]), key),
+        (rc.batch([rc.clear(0)], [(key, 1)]), key), (rc.batch([rc.clear(0)]), None), (rc.clear(3), None),
+        (rc.command("LPOP", "k", 9, db=3), key), (rc.command("LMPOP", 1, "k", "LEFT", db=3), key),
+        (rc.command("XREADGROUP", "GROUP", "g", "c", "STREAMS", "k", ">", db=3), key),
+        (rc.command("PUBLISH", "k", "v"), None), (rc.command("XREADGROUP"), None), (rc.command(), None),
+    ]:  # fmt: skip
+        expect(f"the key of {write.fields!r}", rc._first_key(write), expected)
+
+
+def forked_close(address: str) -> None:
+    """A child that closes its copy of a client leaves the session and the files of its parent alone."""
+    with Client([address], session=True) as cache:
+        cache.pipeline([rc.command("GETSET", "forked", "v" * 10_000)] * 3)
+        session = cache._session
+        assert session.needs_release() and not hasattr(cache._connection._selector, "fileno")
+
+        child = os.fork()
+        if child == 0:
+            cache.close()
+            os._exit(0)
+        expect("the child", os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), 0)
+        expect("the parent's write", (cache.delete("forked"), cache._session), (True, session))
+
+
 def copies(address):
     """Each copy of a client has to execute its own writes."""
     cache = Client([address], session=True)
@@ -406,11 +437,13 @@ def copies(address):
             os._exit(cache.incr("copies"))
         expect("a worker", os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), number)
     expect("the parent", cache.incr("copies"), 7)
+    forked_close(address)
 
 
 if __name__ == "__main__":
     print("golden bytes:", golden())
     arguments()
+    first_keys()
     failover()
     print("failing over: ok")
     if sys.argv[1:2] == ["--live"]:

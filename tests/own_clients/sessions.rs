@@ -1,0 +1,175 @@
+//! How each of our four clients opens, changes and releases its session.
+
+use crate::drivers::{Driver, concurrently};
+use crate::pipelines::clock_micros;
+use crate::proxy::{BELOW_WINDOW, Cut, Fault, NO_LEADER, OUT_OF_MEMORY, Plan, Proxied};
+use crate::support::processes::{Cluster, eventually, run};
+
+const INCR: &str = "INCRBY,KEY,1";
+
+/// Runs a check with each client, all at one node. `KEY` in a command is the client's name.
+fn with_each_client(check: impl Fn(&mut Proxied) + Sync) {
+    let cluster = Cluster::one(&["--request-timeout-ms=60000"]);
+    let has_session = true;
+    concurrently(&mut Proxied::start_all(&cluster.nodes[0].address, has_session), check);
+}
+
+fn no_fault() -> Plan {
+    Plan::default()
+}
+
+#[test]
+fn the_numbers_of_a_session_begin_at_the_clock() {
+    with_each_client(|client| {
+        // JavaScript has only milliseconds.
+        let before = clock_micros() - 1000;
+        let stamps = client.expect(no_fault(), &[INCR; 2].join(" "), "1 2").stamps;
+        assert!((before..=clock_micros()).contains(&stamps[0].sequence), "{stamps:?}");
+        assert_eq!(stamps[1].sequence, stamps[0].sequence + 1);
+    });
+}
+
+#[test]
+fn a_long_pipeline_is_sent_before_its_first_reply() {
+    const PAIRS: usize = 1100;
+    with_each_client(|client| {
+        if !client.driver.pipelines_stamped_writes() {
+            return;
+        }
+        client.expect(no_fault(), INCR, "1");
+        let commands = [[INCR, "GET,KEY"]; PAIRS].concat().join(" ");
+        let expected = Vec::from_iter((2..PAIRS + 2).map(|count| format!("{count} {count}")));
+        client.expect(Plan { gathered: 2 * PAIRS, ..no_fault() }, &commands, &expected.join(" "));
+    });
+}
+
+#[test]
+fn a_read_behind_a_write_sees_it_after_the_session_has_ended() {
+    with_each_client(|client| {
+        client.expect(no_fault(), INCR, "1");
+        let commands = [INCR, "GET,KEY", INCR, "GET,KEY"].join(" ");
+        let seen = client.expect(Plan::of([(0, Fault::SessionEnds)]), &commands, "2 2 3 3");
+        assert_eq!(seen.opened_sessions, 1);
+    });
+}
+
+#[test]
+fn reads_succeed_although_no_session_can_be_opened() {
+    with_each_client(|client| {
+        let commands = [INCR, "GET,KEY", INCR, "GET,KEY"].join(" ");
+        let full = Plan::of([(0, Fault::Refusal(OUT_OF_MEMORY))]);
+        let leaderless = Plan::of((0..4).map(|request| (request, Fault::Refusal(NO_LEADER))));
+        for plan in [full, leaderless] {
+            let seen = client.expect(plan, &commands, "failed nil failed nil");
+            assert_eq!(seen.stamps, []);
+        }
+        client.expect(no_fault(), &commands, "1 1 2 2");
+    });
+}
+
+#[test]
+fn a_write_moves_to_a_new_session_if_another_client_holds_its_id() {
+    with_each_client(|client| {
+        client.expect(no_fault(), INCR, "1");
+        let seen = client.expect(Plan::of([(0, Fault::Rival)]), &[INCR; 2].join(" "), "2 3");
+        assert!(seen.displaced > 0 && seen.opened_sessions == 1, "{seen:?}");
+    });
+}
+
+#[test]
+fn a_write_that_may_have_run_stays_in_its_session() {
+    with_each_client(|client| {
+        client.expect(no_fault(), INCR, "1");
+
+        // The first attempt was executed.
+        let repeated = Plan { cuts: [Cut::Replies(0)].into(), ..Plan::of([(1, Fault::Rival)]) };
+        assert_eq!(client.expect(repeated, INCR, "unknown").displaced, 1);
+        assert_eq!(client.expect(no_fault(), INCR, "3").displaced, 0);
+
+        // Only the exact text counts.
+        let other = Fault::Unknown("the sequence is below the session's window.");
+        let plan = Plan::of((0..4).map(|request| (request, other)));
+        assert_eq!(client.expect(plan, INCR, "unknown").opened_sessions, 0);
+        assert_eq!(client.expect(no_fault(), INCR, "5").opened_sessions, 0);
+
+        // A node may repeat a write by itself, after later ones of the client have moved the window.
+        if client.driver.pipelines_stamped_writes() {
+            let plan = Plan::of([(0, Fault::Unknown(BELOW_WINDOW))]);
+            client.expect(plan, &[INCR; 2].join(" "), "unknown 7");
+        }
+    });
+}
+
+/// With shards, a clear flushed only those that still had the session, however often it was called.
+#[test]
+fn a_clear_with_an_unknown_outcome_ends_the_session_and_is_not_sent_in_the_next() {
+    with_each_client(|client| {
+        for (clear, done) in [("clear", "nil"), ("flushdb", "OK"), ("FLUSHALL,SYNC", "OK")] {
+            client.expect(no_fault(), clear, done);
+            for fault in [Fault::Unknown("one shard has refused"), Fault::Rival] {
+                let plan = Plan::of((0..4).map(|request| (request, fault)));
+                assert_eq!(client.expect(plan, clear, "unknown").opened_sessions, 0);
+                assert_eq!(client.expect(no_fault(), clear, done).opened_sessions, 1);
+            }
+        }
+    });
+}
+
+/// Makes a client's session store about 100 kB of replies, and leaves one byte in the key.
+fn store_large_replies(client: &mut Proxied, key: &str) {
+    let write = format!("GETSET,{key},{}", "x".repeat(10_000));
+    let commands = format!("{} GETSET,{key},1", [write.as_str(); 10].join(" "));
+    let outcomes = client.driver.pipeline(&commands);
+    assert!(outcomes.len() > 100_000, "{outcomes}");
+}
+
+fn memory_bytes(cluster: &Cluster) -> u64 {
+    cluster.user().status().unwrap().memory_bytes
+}
+
+fn wait_released(cluster: &Cluster, before_bytes: u64) {
+    eventually("the replies are released", || {
+        let added_bytes = memory_bytes(cluster).saturating_sub(before_bytes);
+        if added_bytes < 1000 { Ok(()) } else { Err(format!("{added_bytes} bytes are left")) }
+    });
+}
+
+#[test]
+fn a_client_that_closes_releases_its_large_replies_and_can_be_used_again() {
+    let cluster = Cluster::one(&["--request-timeout-ms=60000"]);
+    let has_session = true;
+    for client in &mut Proxied::start_all(&cluster.nodes[0].address, has_session) {
+        let key = client.driver.name.clone();
+        client.expect(no_fault(), INCR, "1");
+        assert_eq!(client.under(no_fault(), Driver::close).1.requests, 0, "{key}");
+        assert_eq!(client.expect(no_fault(), INCR, "2").opened_sessions, 0);
+
+        // The second release has an unknown outcome, and the third gets no reply.
+        let silence = Plan { gathered: 2, ..no_fault() };
+        for plan in [no_fault(), Plan::cutting(Cut::Replies(0)), silence] {
+            let before_bytes = memory_bytes(&cluster);
+            store_large_replies(client, &key);
+            assert!(memory_bytes(&cluster) > before_bytes + 100_000);
+
+            client.under(plan, |driver| {
+                driver.close();
+                wait_released(&cluster, before_bytes);
+            });
+            assert_eq!(client.expect(no_fault(), INCR, "2").opened_sessions, 1);
+        }
+    }
+}
+
+#[test]
+fn cachecli_releases_its_large_replies_when_it_exits() {
+    let cluster = Cluster::one(&["--request-timeout-ms=60000"]);
+    let address = &cluster.nodes[0].address;
+    cluster.user().set_patiently("page", "1");
+    let before_bytes = memory_bytes(&cluster);
+    cluster.user().set_patiently("page", "x".repeat(100_000));
+
+    let printed = run("cachecli", &["--addr", address, "call", "getset", "page", "1"], 0);
+    assert!(printed.len() >= 100_000);
+    wait_released(&cluster, before_bytes);
+    assert_eq!(cluster.user().get("page"), Ok(Some("1".into())));
+}

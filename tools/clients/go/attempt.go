@@ -1,0 +1,168 @@
+package raftcache
+
+// The attempts to execute the requests of a pipeline, and which of them may be sent again.
+
+import "strings"
+
+// attempt is a request, and what came of it at the addresses tried so far.
+type attempt struct {
+	asked, request *Request
+	uncertain      bool // it may have taken effect, so only a result is certain
+	settled        bool // no more attempts
+	outcome        Outcome
+	session        *clientSession // the client's own session, if the request has its stamp
+	sentCount      int            // how often it was sent with its present stamp
+	mayHaveRun     bool           // it was executed, or may have been
+	isBelowWindow  bool
+}
+
+func newAttempt(q *Request) *attempt {
+	a := &attempt{asked: q, request: q, outcome: Outcome{Err: &Unreachable{"no address"}}}
+	if q.refused != nil {
+		a.outcome.Err, a.settled = q.refused, true
+	}
+	return a
+}
+
+func unsettled(attempts []*attempt) (found []*attempt) {
+	for _, a := range attempts {
+		if !a.settled {
+			found = append(found, a)
+		}
+	}
+	return found
+}
+
+func (a *attempt) repeatable() bool { return a.request.kind == read || a.request.kind == stampedWrite }
+
+// lost records that the connection failed after the request was sent.
+func (a *attempt) lost(why string) {
+	a.sentCount++
+	a.mayHaveRun = true
+	a.uncertain = a.uncertain || a.request.kind != read
+	a.settled = !a.repeatable()
+	a.failed(&Unreachable{why})
+}
+
+func (a *attempt) answered(outcome Outcome, size uint64) {
+	a.sentCount++
+	a.outcome, a.settled = outcome, true
+	anotherMayDo := false
+	switch err := outcome.Err.(type) {
+	case nil:
+		a.mayHaveRun = true
+		if a.session != nil {
+			a.session.countReply(a.asked, size)
+		}
+		return
+	case *OutcomeUnknown:
+		a.uncertain, a.mayHaveRun = true, true
+		a.isBelowWindow = err.Why == belowWindow
+		anotherMayDo = !a.isBelowWindow
+	case *Refused:
+		a.mayHaveRun = a.mayHaveRun || isResult(err.Kind)
+		anotherMayDo = cannotServe(err)
+	}
+	a.settled = !(a.repeatable() && anotherMayDo)
+	a.failed(outcome.Err)
+}
+
+// unreached records that a node could not be reached. An earlier refusal says more and is kept.
+func (a *attempt) unreached(why string) {
+	if _, refused := a.outcome.Err.(*Refused); !refused {
+		a.failed(&Unreachable{why})
+	}
+}
+
+// failed records an error. This attempt had no effect, but an earlier one may have had.
+func (a *attempt) failed(err error) {
+	if a.uncertain {
+		cause, _, _ := strings.Cut(err.Error(), ", not applied")
+		err = &OutcomeUnknown{cause}
+	}
+	a.outcome = Outcome{Err: err}
+}
+
+// isResult returns whether executing a request can give this refusal. A script that ends with an
+// error is Invalid, and keeps its earlier writes.
+func isResult(k Kind) bool {
+	return k == Invalid || k == GuardFailed || k == NotAnInteger || k == Overflow || k == InvalidExpiry
+}
+
+// endsSession returns whether the outcome of a write shows that its session must not be used again.
+// A shard in which the session has ended refuses its part of each clear, which makes that unknown.
+func (a *attempt) endsSession() bool {
+	if _, isUnknown := a.outcome.Err.(*OutcomeUnknown); isUnknown {
+		return a.isBelowWindow || a.asked.isClear()
+	}
+	return isRefused(a.outcome.Err, SessionExpired)
+}
+
+// mayChangeSession returns whether the client's own session has kept a write from being executed.
+//
+// If its only attempt is below the window, another client holds the same id. But later writes move
+// the window too, and a clear may have been executed by some shards.
+func (a *attempt) mayChangeSession(laterMayHaveRun bool) bool {
+	if a.session == nil {
+		return false
+	}
+	if a.isBelowWindow {
+		return a.sentCount == 1 && !laterMayHaveRun && !a.asked.isClear()
+	}
+	return isRefused(a.outcome.Err, SessionExpired)
+}
+
+// reopenReadsBehindWrites drops the results of the reads behind a write that is about to be sent
+// again. They may lack its effect, so these reads are repeated too, or fail.
+func reopenReadsBehindWrites(attempts []*attempt) {
+	isBehindWrite := false
+	for _, a := range attempts {
+		if a.request.kind != read {
+			isBehindWrite = isBehindWrite || !a.settled
+		} else if isBehindWrite && a.settled && a.request.refused == nil {
+			a.settled = false
+			a.failed(&Unreachable{"a write before this read had to be sent again"})
+		}
+	}
+}
+
+// giveUpReadsBeforeWrites leaves the reads before a write that may have run with their errors. If
+// they were repeated, they would see its effect.
+func giveUpReadsBeforeWrites(attempts []*attempt) {
+	isBeforeWrite := false
+	for i := len(attempts) - 1; i >= 0; i-- {
+		if a := attempts[i]; a.request.kind != read {
+			isBeforeWrite = isBeforeWrite || a.mayHaveRun
+		} else if isBeforeWrite {
+			a.settled = true
+		}
+	}
+}
+
+// failForLackOfSession fails the writes, so that none overtakes one that needs the session. Reads
+// are still sent.
+func failForLackOfSession(attempts []*attempt, err error) {
+	// A user who can't write gets no session at all, but may send requests that need none.
+	isDenied := isRefused(err, NoPermission)
+	for _, a := range unsettled(attempts) {
+		if a.request.kind == write || (a.request.kind != read && !isDenied) {
+			a.failed(err)
+			a.settled = true
+		}
+	}
+}
+
+// removeUselessStamps prepares the writes that may change their session. It returns whether there
+// are any.
+func removeUselessStamps(attempts []*attempt) (hasAny bool) {
+	laterMayHaveRun := false
+	for i := len(attempts) - 1; i >= 0; i-- {
+		a := attempts[i]
+		if a.mayChangeSession(laterMayHaveRun) {
+			*a = *newAttempt(a.asked)
+			hasAny = true
+		}
+		laterMayHaveRun = laterMayHaveRun || a.mayHaveRun
+	}
+	return hasAny
+}
