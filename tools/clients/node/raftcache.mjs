@@ -798,7 +798,8 @@ function reopenReadsBehindWrites(attempts) {
 }
 
 /**
- * Leaves the reads before a write that may have run with their errors. If they were repeated, they would see its effect.
+ * Leaves the reads before a write that may have run with their errors. If they were repeated, they would see its
+ * effect.
  * @type {(attempts: Attempt[]) => void}
  */
 function giveUpReadsBeforeWrites(attempts) {

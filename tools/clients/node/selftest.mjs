@@ -253,10 +253,15 @@ async function releases() {
   const oneStored = `011100000001000000${STORED}`;
 
   for (const [write, reply, isReleased] of [
-    [call('LPOP', 'k', 9), large, true], [call('LMPOP', 1, 'k', 'LEFT'), large, true],
-    [call('XREADGROUP', 'GROUP', 'g', 'c', 'STREAMS', 'k', '>'), large, true], [call('PUBLISH', 'k', 'v'), large, false],
-    [ask.incr(key), STORED, true], [ask.mset([[key, 'v']]), oneStored, true], [ask.batch([ask.incr(key)]), oneStored, true],
-    [ask.batch([ask.incr('other')], [[key, 1]]), oneStored, true], [ask.clear(3), '0100000000', false],
+    [call('LPOP', 'k', 9), large, true],
+    [call('LMPOP', 1, 'k', 'LEFT'), large, true],
+    [call('XREADGROUP', 'GROUP', 'g', 'c', 'STREAMS', 'k', '>'), large, true],
+    [call('PUBLISH', 'k', 'v'), large, false],
+    [ask.incr(key), STORED, true],
+    [ask.mset([[key, 'v']]), oneStored, true],
+    [ask.batch([ask.incr(key)]), oneStored, true],
+    [ask.batch([ask.incr('other')], [[key, 1]]), oneStored, true],
+    [ask.clear(3), '0100000000', false],
   ]) {
     const node = await fake(SESSION, ...Array(20).fill(reply), null);
     const cache = new Client([node.address], { session: true });

@@ -419,7 +419,10 @@ def forked_close(address: str) -> None:
             cache.close()
             os._exit(0)
         expect("the child", os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), 0)
-        expect("the parent's write", (cache.delete("forked"), cache._session), (True, session))
+
+        # One of these would have the number of the child's release.
+        outcomes = cache.pipeline([rc.delete("forked")] + [rc.incr("forked")] * 1024)
+        expect("the parent's writes", (outcomes[-1], cache._session), (1024, session))
 
 
 def copies(address):
