@@ -305,7 +305,7 @@ mod tests {
             let expected = [1, 0, 1].map(Answer::Integer).into();
             assert_eq!(fsm.query(&Batch::all(exists.into()), 0), Reply::Answers(expected));
             assert_eq!((fsm.format(), fsm.sessions()), (Format::NEWEST, 0));
-            assert_eq!(fsm.applied(), ((THEN_MS + 2 * DAY_MS) / 1000) << 20);
+            assert_eq!(fsm.applied(), (((THEN_MS + 2 * DAY_MS) / 1000) << 20) + (1 << 40));
         }
     }
 

@@ -172,4 +172,9 @@ fn cachecli_releases_its_large_replies_when_it_exits() {
     assert!(printed.len() >= 100_000);
     wait_released(&cluster, before_bytes);
     assert_eq!(cluster.user().get("page"), Ok(Some("1".into())));
+
+    // An operator who looks for the deletion of a key must not find the release.
+    let directory = cluster.nodes[0].data_dir.display().to_string();
+    let history = run("cached", &["history", "--data-dir", &directory], 0);
+    assert!(history.contains("page") && !history.contains(" del "), "{history}");
 }
