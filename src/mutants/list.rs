@@ -452,4 +452,16 @@ mutants_of_replication_and! {
     LoadingLearnerPromoted,
     /// A heartbeat response from before a learner's snapshot counts for its promotion.
     EmptyLearnerServes,
+    /// A client numbers its writes from 1, so two holders of one session id get each other's replies.
+    SessionNumberedFromOne,
+    /// A client sends a write in a new session although an earlier attempt may have run.
+    RepeatedWriteChangesSession,
+    /// A client takes a clear for any other write when its outcome is unknown.
+    ClearKeepsSession,
+    /// A client repeats a read behind a later write that may have run.
+    ReadRepeatedBehindWrite,
+    /// A restore adds its margin only to the backup, so a later one may begin lower.
+    RestoreBelowEarlierRestore,
+    /// A sentinel that is cut off also names the voters that are cut off with it.
+    StandInsOnOwnSide,
 }

@@ -369,6 +369,12 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::StartCommitsAll, "wal", "start::"),
     (Mutant::LoadingLearnerPromoted, "raft", "promotion::"),
     (Mutant::EmptyLearnerServes, "raft", "promotion::"),
+    (Mutant::SessionNumberedFromOne, "own_clients", "the_numbers_of_a_session"),
+    (Mutant::RepeatedWriteChangesSession, "own_clients", "stays_in_its_session"),
+    (Mutant::ClearKeepsSession, "own_clients", "a_clear_with_an_unknown"),
+    (Mutant::ReadRepeatedBehindWrite, "own_clients", "random_pipelines"),
+    (Mutant::RestoreBelowEarlierRestore, "lib", "a_later_restore_begins_higher"),
+    (Mutant::StandInsOnOwnSide, "replicas", "a_minority_names"),
 ];
 
 /// Builds a test target with the hooks, and returns the path of its binary.
