@@ -35,6 +35,9 @@ use crate::types::hidden::import::Mode;
 /// The share of the memory limit, in percent, from which the status has a warning.
 const MEMORY_WARNING_PERCENT: u64 = 90;
 
+/// The same for the share that sessions take. No eviction frees it.
+const SESSIONS_WARNING_PERCENT: u64 = 25;
+
 /// If log time and the wall clock differ by more milliseconds than this, the status has a warning.
 const OFFSET_WARNING_MS: u64 = 1000;
 
@@ -397,11 +400,16 @@ impl Group {
         }
 
         let MemoryLimit { bytes: limit_bytes, eviction } = self.core.config.memory;
-        let percent = self.core.fsm.memory_bytes().saturating_mul(100) / limit_bytes.max(1);
+        let percent_of_limit = |bytes: u64| bytes.saturating_mul(100) / limit_bytes.max(1);
+        let percent = percent_of_limit(self.core.fsm.memory_bytes());
         // A cache that may evict any key is meant to be full.
         let may_refuse = eviction == EvictionPolicy::NoEviction || eviction.is_volatile();
         if percent >= MEMORY_WARNING_PERCENT && may_refuse {
             warnings.push(warnings::memory_nearly_full(percent));
+        }
+        let sessions_percent = percent_of_limit(self.core.fsm.sessions_bytes());
+        if sessions_percent >= SESSIONS_WARNING_PERCENT {
+            warnings.push(warnings::sessions_take_memory(sessions_percent));
         }
         warnings.extend(headroom::warning(self.core.config.system_bytes, limit_bytes));
         if let Some(mode) = self.core.fsm.import_mode()

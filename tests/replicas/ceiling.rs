@@ -145,7 +145,6 @@ fn a_transaction_that_does_not_fit_is_refused_whole_and_evicts_nothing() {
     }
 }
 
-/// A dry run ignores guards and sessions, and can't tell whether a version will match.
 /// `cachecli del` was told to delete keys, because its session didn't fit.
 #[test]
 fn a_full_cache_opens_sessions_up_to_half_of_the_reserve() {
@@ -171,6 +170,18 @@ fn a_full_cache_opens_sessions_up_to_half_of_the_reserve() {
     assert_eq!(cluster.call(leader, 1, delete), Reply::Answers(vec![Answer::Integer(1)]));
 }
 
+#[test]
+fn a_session_opens_far_above_a_lowered_limit() {
+    let mut cluster = limited(EvictionPolicy::NoEviction);
+    done(&mut cluster, pages(110));
+    lower_limit(&mut cluster, LIMIT_BYTES / 8);
+    assert!(used_bytes(&cluster) > LIMIT_BYTES / 8 + RESERVE_BYTES);
+
+    let reply = cluster.call(cluster.follower(), 1, Request::OpenSession);
+    assert!(matches!(reply, Reply::SessionOpened { .. }), "{reply:?}");
+}
+
+/// A dry run ignores guards and sessions, and can't tell whether a version will match.
 #[test]
 fn a_write_keeps_its_guards_its_session_and_its_conditions_after_a_dry_run() {
     let mut cluster = limited(EvictionPolicy::NoEviction);
@@ -452,4 +463,21 @@ fn writes_go_on_while_keys_are_evicted_down_to_a_lowered_limit() {
     lower_limit(&mut cluster, LIMIT_BYTES);
     assert_eq!(done(&mut cluster, [set("new", "v")]), 1);
     assert!(used_bytes(&cluster) > CEILING_BYTES, "the write has waited for all evictions");
+}
+
+#[test]
+fn sessions_that_take_a_quarter_of_the_limit_cause_a_warning() {
+    let mut cluster = limited(EvictionPolicy::AllKeysLru);
+    let [leader, ..] = cluster.roles();
+    let warns_after = |cluster: &mut Cluster, sessions| {
+        let open = |_| cluster.send(leader, 1, Request::OpenSession);
+        for asked in Vec::from_iter((0..sessions).map(open)) {
+            assert!(matches!(cluster.wait_for(asked), Reply::SessionOpened { .. }));
+        }
+        crate::warnings(cluster, leader).contains("sessions take 25 % of the memory limit")
+    };
+
+    // Each takes 256 bytes.
+    assert!(!warns_after(&mut cluster, 1023));
+    assert!(warns_after(&mut cluster, 1));
 }

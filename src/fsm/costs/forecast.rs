@@ -55,9 +55,11 @@ impl SubAssign for Growth {
 pub enum Reserve {
     /// The write adds data, so it needs room below the limit.
     None,
-    /// The write opens a session, or belongs to a script which has begun, and which doesn't drain a
-    /// queue.
+    /// The write belongs to a script which has begun, and which doesn't drain a queue.
     Half,
+    /// The write opens a session. It may use half too, but also above a lowered limit, because
+    /// clients need a session in order to delete keys.
+    HalfAboveBase,
     /// The write drains a queue, renames a key or sets an expiry time.
     Whole,
 }

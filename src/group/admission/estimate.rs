@@ -29,7 +29,8 @@ pub fn estimate(core: &mut Core, pending: &PendingRequest) -> Cost {
         }
         // Our clients open a session before any write, also before one that frees memory.
         Request::OpenSession => {
-            Cost { basis: Basis::Final, reserve: Reserve::Half, ..Cost::of_bytes(SESSION_BYTES) }
+            let reserve = Reserve::HalfAboveBase;
+            Cost { basis: Basis::Final, reserve, ..Cost::of_bytes(SESSION_BYTES) }
         }
         Request::Shards(order) => match **order {
             Order::Change(Change::Piece { growth_bytes, .. }) => Cost::of_bytes(growth_bytes),

@@ -46,7 +46,8 @@ impl Ceiling {
         if reserve == Reserve::Whole {
             return self.whole_bytes(config);
         }
-        let base_bytes = if can_evict { self.base_bytes } else { config.memory.bytes };
+        let counts_from_base = can_evict || reserve == Reserve::HalfAboveBase;
+        let base_bytes = if counts_from_base { self.base_bytes } else { config.memory.bytes };
         base_bytes.saturating_add(reserve_bytes(config, base_bytes) / 2)
     }
 

@@ -127,6 +127,11 @@ catalogue! {
         ", and writes are refused at the limit: delete keys, raise --max-memory-bytes, or let \
          any key be evicted"
         => "Raise the limit, delete keys, or set a maxmemory-policy such as allkeys-lru.";
+    SessionsTakeMemory = sessions_take_memory(percent), Warning:
+        "sessions take {percent} % of the memory limit"
+        ", and no eviction frees that: let clients close properly and live longer, or raise the limit"
+        => "Sessions keep their replies until their client closes, or for an hour after their last \
+            write. Update clients older than 0.7, which release none. The warning begins at 25 %.";
     MemoryLimitTooHigh =
         memory_limit_too_high(limit_bytes, needed_bytes, system_bytes, advice), Warning:
         "the memory limit is too high"
