@@ -224,7 +224,7 @@ pub struct State {
     pub scripts: LoadedSources,
     /// Whether the connection closes after the current reply, because of QUIT or CLIENT KILL.
     pub is_closing: bool,
-    /// Whether SENTINEL has named a master on this connection, other than a stand-in.
+    /// Whether SENTINEL has named a master or a stand-in on this connection.
     pub was_told_master: bool,
     /// Name and version of the client's library, from CLIENT SETINFO.
     pub library: [String; 2],

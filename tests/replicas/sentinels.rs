@@ -299,6 +299,22 @@ fn a_minority_names_the_voters_of_the_majority_but_not_during_an_election() {
     assert!((1..=5).all(|node| stand_ins(&cluster, id(node)).is_empty()));
 }
 
+/// Jedis would stay with the dead voter, because the master of the others doesn't change.
+#[test]
+fn a_voter_that_was_down_before_the_partition_is_no_stand_in() {
+    let mut cluster = start_with(5, |_| {});
+    let master = cluster.leader().unwrap();
+    let followers = Vec::from_iter((1..=5).map(id).filter(|&node| node != master));
+    let [dead, cut_off] = [followers[0], followers[1]];
+    cluster.kill(dead);
+    cluster.run_ms(5000);
+
+    partition(&mut cluster, &[cut_off]);
+    cluster.run_ms(6000);
+    let named = stand_ins(&cluster, cut_off);
+    assert!(named.len() == 3 && !named.contains(&dead), "{named:?}");
+}
+
 /// Jedis would stay with the stand-in, and get no message when that dies.
 #[test]
 fn a_node_that_has_named_a_stand_in_announces_the_master_when_it_returns() {

@@ -148,7 +148,7 @@ fn answer(call: &mut Invocation<'_>, write: impl FnOnce(&View, &mut Writer<'_>))
 /// Answers a question for the node to connect to, which is the master or else a stand-in.
 ///
 /// A client that asks again on one connection watches all sentinels, as Redisson does every second.
-/// It gets no stand-in, because it would take each one for a failover.
+/// It gets no further stand-in, because it would take each one for a failover.
 fn answer_with_master(
     call: &mut Invocation<'_>,
     write: fn(&View, Option<&Listed>, &mut Writer<'_>),
@@ -156,10 +156,10 @@ fn answer_with_master(
     let mut was_told_master = call.state.was_told_master;
     let plan = answer(call, |view, out| {
         let mut named = view.named();
-        was_told_master |= named.is_some();
-        if !was_told_master {
+        if named.is_none() && !was_told_master {
             named = view.directory.next_stand_in();
         }
+        was_told_master |= named.is_some();
         write(view, named, out);
     });
     call.state.was_told_master = was_told_master;

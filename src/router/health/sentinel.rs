@@ -77,6 +77,8 @@ pub struct Sentinel {
     /// The member that this node names.
     named: Option<NodeId>,
     failover: Option<Failover>,
+    /// The voters that were down when this node last had a leader.
+    lost_voters: Vec<u128>,
     /// Whether this node has caught up since its start, so that clients may know its answer.
     has_answered: bool,
     events: Events,
@@ -145,6 +147,9 @@ impl Sentinel {
         let unreachable = peers.unreachable().collect();
         monitor.members.reassess(group, now, &Objections { silent, unreachable, unfit });
         let directory = self.describe(group, monitor, master, now);
+        if monitor.leaderless_since.is_none() {
+            self.note_lost_voters(&directory);
+        }
 
         // Clients that were given a stand-in have to learn the master, now that this node knows it.
         if availability == Availability::Serving && directory.stand_in_answers.swap(0, Relaxed) > 0
@@ -295,22 +300,32 @@ impl Sentinel {
             term: raft.term().0,
             is_of_read_replica,
             dismisses_clients: is_cut_off && raft.membership().is_voter(raft.id()),
-            stand_ins: if names_stand_ins { choose_stand_ins(&members) } else { Vec::new() },
+            stand_ins: if names_stand_ins { self.choose_stand_ins(&members) } else { Vec::new() },
             stand_in_answers: Arc::clone(&self.directory.stand_in_answers),
             members,
         }
     }
-}
 
-/// The voters to which a node without a leader sends clients. Those that still report to it are
-/// probably on its side of a partition, so they are left out unless all others report.
-fn choose_stand_ins(members: &[Listed]) -> Vec<u128> {
-    let is_other_voter = |member: &&Listed| member.role == MemberRole::Voter && !member.is_own;
-    let mut voters = Vec::from_iter(members.iter().filter(is_other_voter));
-
-    let is_out_of_touch = |voter: &&Listed| voter.state == MemberState::Down;
-    if voters.iter().any(is_out_of_touch) {
-        voters.retain(is_out_of_touch);
+    fn note_lost_voters(&mut self, directory: &Directory) {
+        let down = directory.voters().filter(|voter| voter.state == MemberState::Down);
+        let down = Vec::from_iter(down.map(|voter| voter.node));
+        // If half of them seem down, this node is being cut off itself.
+        if 2 * down.len() < directory.voters().count() {
+            self.lost_voters = down;
+        }
     }
-    voters.iter().map(|voter| voter.node).collect()
+
+    /// The voters to which a node without a leader sends clients. Those that still report to it are
+    /// probably on its side of a partition, so they are left out unless all others report.
+    fn choose_stand_ins(&self, members: &[Listed]) -> Vec<u128> {
+        let is_other_voter = |member: &&Listed| member.role == MemberRole::Voter && !member.is_own;
+        let mut voters = Vec::from_iter(members.iter().filter(is_other_voter));
+        voters.retain(|voter| !self.lost_voters.contains(&voter.node));
+
+        let is_out_of_touch = |voter: &&Listed| voter.state == MemberState::Down;
+        if voters.iter().any(is_out_of_touch) {
+            voters.retain(is_out_of_touch);
+        }
+        voters.iter().map(|voter| voter.node).collect()
+    }
 }

@@ -55,6 +55,9 @@ fn check_minority(cluster: &Cluster, network: &Network, minority: &[usize]) {
 
     // Redisson asks on one connection every second, and would change its master each time.
     assert_eq!(named_on(&mut watcher), None);
+    let mut late_watcher = RespClient::to(&addresses[minority[0]]);
+    assert!(named_on(&mut late_watcher).is_some());
+    assert_eq!(named_on(&mut late_watcher), None);
 }
 
 /// Starts voters, and returns the number of their master too.
