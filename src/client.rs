@@ -298,8 +298,8 @@ impl Client {
 
     async fn next_stamp(&mut self) -> Result<SessionStamp, Error> {
         let session = match self.session.take() {
-            Some(session) => session,
-            None => Session::new(self.open_session().await?),
+            Some(session) if !session.is_inherited() => session,
+            _ => Session::new(self.open_session().await?),
         };
         Ok(self.session.insert(session).next_stamp())
     }

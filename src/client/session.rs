@@ -45,6 +45,11 @@ impl Session {
         Self { id, last, process: std::process::id(), stored_bytes: 0, keys: Vec::new() }
     }
 
+    /// Whether another process has opened it, from which this one was forked.
+    pub fn is_inherited(&self) -> bool {
+        self.process != std::process::id()
+    }
+
     pub fn next_stamp(&mut self) -> SessionStamp {
         self.last += 1;
         SessionStamp { session: self.id, sequence: self.last }
@@ -69,7 +74,7 @@ impl Session {
     /// Whether a release is worth a write. A forked process leaves it to its parent.
     pub fn needs_release(&self) -> bool {
         let is_worthwhile = self.stored_bytes > RELEASE_ABOVE_BYTES && !self.keys.is_empty();
-        is_worthwhile && self.process == std::process::id()
+        is_worthwhile && !self.is_inherited()
     }
 
     /// Returns the writes that move the window past all stored replies. They have no effect, because
