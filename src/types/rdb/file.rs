@@ -25,7 +25,7 @@ use version_15::{COMPACT_HASHES, HAS_COMPACT, HASH_TEMPLATE, REDIS_8_10};
 
 pub use super::libraries::from_payload as libraries_in;
 pub use crate::types::base::key::MAX_TIME_MS;
-pub use digest::Digester;
+pub use digest::{Digester, TimedField};
 pub use version_15::downgraded;
 
 /// The limits of a collection that becomes a RESTORE: in the file, and in memory.
@@ -65,6 +65,9 @@ pub enum Record<'a> {
     /// A key, and a hash of its value that doesn't depend on the encoding. It is `None` if all its
     /// fields have expired.
     Digest(&'a Key<'a>, Option<u64>),
+    /// The fields of the next `Digest` that have an expiry time, if there are any. Its hash doesn't
+    /// cover them.
+    TimedFields(Vec<TimedField>),
     /// The name and the arguments of a command, and the memory that it needs beyond them.
     Command(&'a [&'a [u8]], usize),
     /// The source of a library of functions.
@@ -403,7 +406,13 @@ impl Converter<'_> {
             let sink = Digester::new(now_ms);
             let mut input = Decoder { source: &mut input.source, sink, is_valkey };
             input.value(code)?;
-            return (self.take)(Record::Digest(key, input.sink.finish()?));
+
+            let timed_fields = input.sink.take_timed_fields();
+            let digest = input.sink.finish()?;
+            if !timed_fields.is_empty() {
+                (self.take)(Record::TimedFields(timed_fields))?;
+            }
+            return (self.take)(Record::Digest(key, digest));
         }
 
         if code == code::STRING {

@@ -277,7 +277,12 @@ impl Scan<'_, '_> {
             return self.take(Record::LostKey(key, refusal));
         };
         match pages::digest(self.link, key.name, now_ms) {
-            Ok(digest) => self.take(Record::Digest(key, digest)),
+            Ok((digest, timed_fields)) => {
+                if !timed_fields.is_empty() {
+                    self.take(Record::TimedFields(timed_fields))?;
+                }
+                self.take(Record::Digest(key, digest))
+            }
             Err(pages::Error::Refused(reason)) => self.take(Record::LostKey(key, &reason)),
             Err(pages::Error::Link(error)) => Err(error),
         }

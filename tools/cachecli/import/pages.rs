@@ -2,7 +2,7 @@
 
 use std::io;
 
-use raftcache::request::call::rdb::Digester;
+use raftcache::request::call::rdb::{Digester, TimedField};
 
 use super::link::{Link, Reply};
 use super::seen::Seen;
@@ -18,8 +18,12 @@ pub enum Error {
 }
 
 /// Returns the hash that the payload of a key would have; `None` if nothing is left of the key.
-/// Fields that expire by `now_ms` don't count.
-pub fn digest(link: &mut Link, key: &[u8], now_ms: u64) -> Result<Option<u64>, Error> {
+/// The fields that have an expiry time follow it. Those that expire by `now_ms` don't count.
+pub fn digest(
+    link: &mut Link,
+    key: &[u8],
+    now_ms: u64,
+) -> Result<(Option<u64>, Vec<TimedField>), Error> {
     let mut pages = Pages { link, key, elements: 1, digester: Digester::new(now_ms) };
     match pages.ask(&[b"TYPE", key])?.text() {
         "none" => {}
@@ -34,7 +38,10 @@ pub fn digest(link: &mut Link, key: &[u8], now_ms: u64) -> Result<Option<u64>, E
         "stream" => pages.stream()?,
         other => return Err(Error::Refused(format!("it has the type {other}"))),
     }
-    pages.digester.finish().map_err(|error| Error::Refused(error.0.into_owned()))
+
+    let timed_fields = pages.digester.take_timed_fields();
+    let digest = pages.digester.finish().map_err(|error| Error::Refused(error.0.into_owned()))?;
+    Ok((digest, timed_fields))
 }
 
 fn invalid() -> Error {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use indicatif::ProgressBar;
 use raftcache::client::Error;
-use raftcache::request::call::rdb::{Converter, Key, Product, Record};
+use raftcache::request::call::rdb::{Converter, Key, Product, Record, TimedField};
 use serde_json::json;
 
 use super::clock::Clock;
@@ -20,7 +20,7 @@ use crate::commands::{Failure, Outcome};
 use crate::output::Shown;
 
 /// Expiry times count as equal if they differ by at most this, because a scan computes them from
-/// TTLs.
+/// TTLs, and a move between shards delays them.
 const EXPIRY_MARGIN_MS: u64 = 2000;
 
 /// Fields that expire within this time from the start aren't compared, because one side is read later.
@@ -29,10 +29,11 @@ const FIELD_MARGIN_MS: u64 = 60_000;
 /// The exit code for data that differs.
 const DIFFERS: u8 = 1;
 
-#[derive(Clone, Copy)]
 struct Value {
     digest: u64,
     expires_at_ms: Option<u64>,
+    /// The fields of a hash that have an expiry time, in the order of their digests.
+    timed_fields: Box<[TimedField]>,
 }
 
 impl Value {
@@ -41,12 +42,27 @@ impl Value {
         self.expires_at_ms.is_some_and(|ms| ms <= clock.now_ms() + EXPIRY_MARGIN_MS)
     }
 
+    /// Whether the other value has each timed field of this one, with about the same expiry time. A
+    /// field at the edge of the [`FIELD_MARGIN_MS`] may have been left out on the other side only.
+    fn has_timed_fields_in(&self, other: &Self, clock: Clock) -> bool {
+        let edge_ms = clock.now_ms() + FIELD_MARGIN_MS + EXPIRY_MARGIN_MS;
+        let theirs = &other.timed_fields;
+        self.timed_fields.iter().all(|field| {
+            match theirs.binary_search_by_key(&field.digest, |their_field| their_field.digest) {
+                Ok(place) => theirs[place].expiry_ms.abs_diff(field.expiry_ms) <= EXPIRY_MARGIN_MS,
+                Err(_) => field.expiry_ms <= edge_ms,
+            }
+        })
+    }
+
     fn difference_from(&self, other: &Self, clock: Clock) -> Option<&'static str> {
         let have_same_expiry = match (self.expires_at_ms, other.expires_at_ms) {
             (Some(one), Some(another)) => one.abs_diff(another) <= EXPIRY_MARGIN_MS,
             (one, another) => one == another,
         };
-        if self.digest != other.digest {
+        let have_same_fields =
+            self.has_timed_fields_in(other, clock) && other.has_timed_fields_in(self, clock);
+        if self.digest != other.digest || !have_same_fields {
             return Some("its value differs");
         }
         let are_expiring = self.is_expiring(clock) && other.is_expiring(clock);
@@ -59,6 +75,8 @@ struct Comparison {
     /// The keys of the source, by their database here and their name. One that is counted already
     /// has no value any more, so that it isn't counted again.
     keys: BTreeMap<(u64, Vec<u8>), Option<Value>>,
+    /// The timed fields of the key whose digest comes next.
+    timed_fields: Vec<TimedField>,
     source_libraries: BTreeSet<Vec<u8>>,
     cluster_libraries: BTreeSet<Vec<u8>>,
     equal: u64,
@@ -75,10 +93,17 @@ impl Comparison {
         }
     }
 
+    fn value_of(&mut self, key: &Key, digest: u64) -> Value {
+        let mut timed_fields = std::mem::take(&mut self.timed_fields).into_boxed_slice();
+        timed_fields.sort_unstable_by_key(|field| field.digest);
+        Value { digest, expires_at_ms: key.deadline_ms, timed_fields }
+    }
+
     fn take_of_source(&mut self, record: Record, db_here: impl Fn(u64) -> u64) {
         match record {
+            Record::TimedFields(fields) => self.timed_fields = fields,
             Record::Digest(key, Some(digest)) => {
-                let value = Value { digest, expires_at_ms: key.deadline_ms };
+                let value = self.value_of(key, digest);
                 self.keys.insert((db_here(key.db), key.name.to_vec()), Some(value));
             }
             Record::LostKey(key, reason) => {
@@ -93,8 +118,9 @@ impl Comparison {
 
     fn take_of_cluster(&mut self, record: Record, clock: Clock) {
         match record {
+            Record::TimedFields(fields) => self.timed_fields = fields,
             Record::Digest(key, Some(digest)) => {
-                let ours = Value { digest, expires_at_ms: key.deadline_ms };
+                let ours = self.value_of(key, digest);
                 let before = self.keys.insert((key.db, key.name.to_vec()), None);
                 let difference = match before {
                     Some(Some(theirs)) => ours.difference_from(&theirs, clock),

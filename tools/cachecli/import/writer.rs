@@ -174,7 +174,7 @@ impl<'a> Writer<'a> {
                 self.progress.suspend(|| warn(format!("{what} aren't imported")))
             }
             Record::StreamDatabase(db) => self.stream_db = db,
-            Record::Digest(..) | Record::Partial(_) => {}
+            Record::Digest(..) | Record::TimedFields(_) | Record::Partial(_) => {}
         }
         Ok(())
     }

@@ -3,6 +3,9 @@
 //! The hashes of the parts are added up, so their order counts only where a part has its position.
 //! Left out is what differs between a server and its own replica, or between versions of Redis: the
 //! times and counters of a stream's consumers, and the cached count of a HyperLogLog.
+//!
+//! The fields that have an expiry time are listed beside the hash. A move between shards delays those
+//! times by a moment, so they have to be compared with a margin.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -13,6 +16,16 @@ use crate::types::stream::Id;
 const HYPERLOGLOG: &[u8] = b"HYLL";
 const CACHED_COUNT: std::ops::Range<usize> = 8..16;
 
+/// A field of a hash that has an expiry time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TimedField {
+    /// The hash of its name and its value.
+    pub digest: u64,
+    /// The Unix time at which it expires, in milliseconds.
+    pub expiry_ms: u64,
+}
+
 /// The hash of one value. It takes the parts from a decoder, or from the replies of a server. Ids of
 /// stream entries are given as text.
 #[derive(Debug, Default)]
@@ -22,6 +35,7 @@ pub struct Digester {
     sum: u64,
     parts: u64,
     has_lost: bool,
+    timed_fields: Vec<TimedField>,
     /// The last group of a stream, and its last consumer.
     group: Vec<u8>,
     consumer: Vec<u8>,
@@ -31,6 +45,11 @@ impl Digester {
     /// Begins a value, without the fields that expire by this Unix time.
     pub fn new(now_ms: u64) -> Self {
         Self { now_ms, ..Self::default() }
+    }
+
+    /// Removes the fields that have an expiry time, which the hash doesn't cover.
+    pub fn take_timed_fields(&mut self) -> Vec<TimedField> {
+        std::mem::take(&mut self.timed_fields)
     }
 
     /// Returns the hash; `None` if the value has no part.
@@ -70,8 +89,11 @@ impl Digester {
 
     /// Takes a field of a hash, with the Unix time at which it expires.
     pub fn field(&mut self, name: &[u8], value: &[u8], expiry_ms: Option<u64>) {
-        if expiry_ms.is_none_or(|ms| ms > self.now_ms) {
-            self.add(hash(5, &[name, value, &expiry_ms.unwrap_or(0).to_le_bytes()]));
+        let digest = hash(5, &[name, value]);
+        let Some(expiry_ms) = expiry_ms else { return self.add(digest) };
+        if expiry_ms > self.now_ms {
+            self.timed_fields.push(TimedField { digest, expiry_ms });
+            self.parts += 1;
         }
     }
 
