@@ -439,6 +439,11 @@ impl Connection {
                 Step::Waits(pending)
             }
             Way::Held => Step::Delayed(pending, elsewhere()),
+            Way::Stuck => {
+                // The slot may have any owner when the next write is sent.
+                self.cut_off(Scope::All, &pending, &unreachable());
+                Step::Fails(pending, unreachable())
+            }
             Way::Refused(error) => Step::Fails(pending, error),
             Way::Unlisted => match unlisted {
                 Some(why) => {

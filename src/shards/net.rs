@@ -145,6 +145,14 @@ impl Net {
         shard != self.own.id && self.probes.get(&shard).is_some_and(Probes::is_down)
     }
 
+    /// Whether the present move waits for a shard that is down: its source, its target, or the first
+    /// shard, which decides it. Requests for its slots would then wait for their whole timeout.
+    pub fn is_move_stuck(&self) -> bool {
+        let map = &self.standing().map;
+        let Some(moving) = &map.moving else { return false };
+        [moving.source, moving.target, map.first()].into_iter().any(|shard| self.is_down(shard))
+    }
+
     /// Whether any shard has reported that it is fenced, because it was rolled back.
     pub fn is_any_fenced(&self) -> bool {
         let mut surveys = self.probes.values().filter_map(|probes| probes.survey.as_ref());

@@ -58,6 +58,8 @@ pub enum Way {
     Task(Box<dyn FnOnce(TaskContext) -> Task<Outcome<Finish>>>),
     /// It has to wait for the end of a move.
     Held,
+    /// Its slot is in a move that waits for a shard which is down.
+    Stuck,
     /// It has to wait for a subscription, but only until this time.
     After(Time),
     /// It gets this error.
@@ -162,7 +164,9 @@ impl Client {
             Place::Several => return Way::Refused(refused(CROSSSLOT)),
         };
 
-        let Some(owner) = net.owner(slot) else { return Way::Held };
+        let Some(owner) = net.owner(slot) else {
+            return if net.is_move_stuck() { Way::Stuck } else { Way::Held };
+        };
         if net.is_withheld(owner, slot) {
             return Way::Refused(withheld());
         }
@@ -210,7 +214,8 @@ impl Client {
         if place == Place::Several {
             return self.way_of_several(net, request, batch, claim);
         }
-        let way = if route == Route::AnyShard && net.is_down(net.standing().first) {
+        let suits_any_shard = matches!(route, Route::AnyShard | Route::FindScripts);
+        let way = if suits_any_shard && net.is_down(net.standing().first) {
             Way::to_shard(net.own.id)
         } else {
             self.way_to(net, place)
@@ -219,6 +224,10 @@ impl Client {
         let Way::To(shard, target) = way else { return way };
         if let Some(preparation) = self.preparation(net, pending, batch, shard, target) {
             return preparation;
+        }
+        if route == Route::FindScripts {
+            let request = request.clone();
+            return Way::reply_by(async move |cx| common::find_scripts(cx, request, shard).await);
         }
         self.way_of_common(net, request, batch, target).unwrap_or(way)
     }

@@ -260,10 +260,13 @@ impl TaskContext {
         let end = self.deadline();
         loop {
             let find = |net: &mut Net| match target {
-                Target::Slot(slot) => net.owner(slot),
-                Target::Shard(shard) => Some(shard),
+                Target::Slot(slot) => match net.owner(slot) {
+                    None if net.is_move_stuck() => Some(Err(unreachable())),
+                    owner => owner.map(Ok),
+                },
+                Target::Shard(shard) => Some(Ok(shard)),
             };
-            let shard = self.until(end, find).await.ok_or_else(elsewhere)?;
+            let shard = self.until(end, find).await.unwrap_or_else(|| Err(elsewhere()))?;
             match attempt(shard).await {
                 Err(error) if is_elsewhere(&error) => self.retry(end, error).await?,
                 result => return result,

@@ -116,6 +116,36 @@ async fn send_to_others(cx: &TaskContext, source: ShardId, call: &Call) {
     side_by_side(others.map(|shard| cx.send(shard, run_call(call.clone())))).await;
 }
 
+/// Answers SCRIPT EXISTS, beginning at the shard `source`. A script counts only if each shard that has
+/// slots and answers has it. Otherwise a client would never load again what one shard has missed.
+pub async fn find_scripts(cx: &TaskContext, request: Request, source: ShardId) -> Outcome {
+    let reply = cx.send(source, request.clone()).await?;
+    let Some(mut flags) = list_in(&reply) else { return Ok(reply) };
+
+    let cx = cx.as_node().within(cx.timeout() / 5);
+    let standing = cx.standing();
+    let owners = standing.map.shards.iter().filter(|shard| !shard.slots.is_empty());
+    let others = owners.filter(|shard| shard.id != source);
+    let replies = side_by_side(others.map(|shard| cx.send(shard.id, request.clone()))).await;
+
+    for theirs in replies.iter().flatten().filter_map(list_in) {
+        for (flag, their_flag) in flags.iter_mut().zip(theirs) {
+            if their_flag == Value::Integer(0) {
+                *flag = their_flag;
+            }
+        }
+    }
+    Ok(Reply::Answers(vec![Answer::Value(Value::List(flags))]))
+}
+
+/// The elements of a reply that is one list.
+fn list_in(reply: &Reply) -> Option<Vec<Value>> {
+    let Reply::Answers(answers) = reply else { return None };
+    let [Answer::Value(value)] = &answers[..] else { return None };
+    let Ok(Value::List(list)) = value.clone().unpacked() else { return None };
+    Some(list)
+}
+
 /// Changes the settings for notifications in this shard. With `notify-all-shards`, a subscriber
 /// expects the same events from all shards, so the others get both settings too.
 pub async fn configure_notifications(cx: &TaskContext, request: Request) -> Outcome {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::format::Format;
 use crate::request::shards::{ShardId, elsewhere, slot_of};
 use crate::request::{Answer, Batch, Command, FORMAT_1_PARTS, Many, Reply, Verb, max_answer_bytes};
-use crate::shards::errors::{Outcome, failure_of, is_elsewhere, may_have_run};
+use crate::shards::errors::{Outcome, failure_of, is_elsewhere, may_have_run, unreachable};
 use crate::shards::task::{TaskContext, answers_of, run_all, side_by_side};
 
 /// Runs a batch whose commands have one key each, or one packed list of them.
@@ -70,6 +70,9 @@ impl Scatter {
             }
 
             // The slots of the remaining commands are moving, or have moved.
+            if cx.net().is_move_stuck() {
+                return Err(failure_of(unreachable(), self.has_written));
+            }
             cx.retry(end, elsewhere())
                 .await
                 .map_err(|error| failure_of(error, self.has_written))?;

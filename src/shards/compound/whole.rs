@@ -4,9 +4,10 @@
 //! for those slots, and the answers show whether a move has come between.
 
 use crate::fsm::sharding::moves::{cursor_at, slot_at};
+use crate::raft::Time;
 use crate::request::shards::{SLOTS, ShardId, Slots, elsewhere, result_of, slot_of};
 use crate::request::{Answer, Command, Reply, Request};
-use crate::shards::errors::{Outcome, failure_of, may_have_run, unknown, withheld};
+use crate::shards::errors::{Outcome, failure_of, may_have_run, unknown, unreachable, withheld};
 use crate::shards::net::Net;
 use crate::shards::task::{Target, TaskContext, answers_of, side_by_side};
 use crate::types::hidden::outbox::slots_query;
@@ -30,13 +31,23 @@ async fn ask(cx: &TaskContext, shard: ShardId, request: &Request) -> Outcome<Par
     Ok(Part { answer: answers.swap_remove(0), served, stored })
 }
 
+/// Waits until no slot is moving.
+async fn await_end_of_move(cx: &TaskContext, end: Time) -> Outcome<()> {
+    let find_outcome = |net: &mut Net| {
+        if net.is_move_stuck() {
+            return Some(Err(unreachable()));
+        }
+        net.standing().map.moving.is_none().then_some(Ok(()))
+    };
+    cx.until(end, find_outcome).await.unwrap_or_else(|| Err(elsewhere()))
+}
+
 /// Counts or flushes in all shards, and again until that has covered each slot exactly once.
 pub async fn count_or_flush(cx: &TaskContext, request: Request, is_flush: bool) -> Outcome {
     let end = cx.deadline();
     let mut has_written = false;
     loop {
-        let is_at_rest = |net: &mut Net| net.standing().map.moving.is_none().then_some(());
-        cx.until(end, is_at_rest).await.ok_or_else(|| failure_of(elsewhere(), has_written))?;
+        await_end_of_move(cx, end).await.map_err(|error| failure_of(error, has_written))?;
         // A fenced shard was replaced or rolled back, so it may store keys that it doesn't own.
         if cx.net().is_any_fenced() {
             return Err(failure_of(withheld(), has_written));

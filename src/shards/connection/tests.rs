@@ -1,9 +1,12 @@
 //! A connection's requests wait for its client, and leave no hole behind one that has failed.
 
+use std::time::Duration;
+
 use super::*;
 use crate::acl::Claim;
 use crate::group::Input;
 use crate::raft::Time;
+use crate::request::shards::{Map, Move, Shard, ShardState, Slots};
 use crate::request::{Command, Key, Request};
 
 fn ticket(number: u64) -> Ticket {
@@ -147,4 +150,41 @@ fn a_refusal_for_lack_of_memory_cuts_off_the_held_writes() {
 
     let is_refused = |number| connection.refusal_of(&write(number), Some(9), true).is_some();
     assert_eq!([0, 2, 4].map(is_refused), [false, true, false]);
+}
+
+/// Returns a node of the first of three shards, at which shard 3 is down, while all slots move.
+fn with_move(source: ShardId, target: ShardId) -> Rc<RefCell<Net>> {
+    let shards = Vec::from_iter((1..=3).map(|id| Shard { id, ..Shard::default() }));
+    let moving = Some(Move { source, target, slots: Slots::all(), ..Move::default() });
+    let map = Map { shards, moving, ..Map::default() };
+
+    let mut net = Net::default();
+    net.timeout = Duration::from_secs(3);
+    net.own.id = 1;
+    net.own.is_sharded = true;
+    net.own.standing = ShardState { id: 1, first: 1, map, ..ShardState::default() }.into();
+    for _ in 0..2 {
+        net.probes.entry(3).or_default().on_failure(Time::ZERO, Time::MAX, net.timeout);
+    }
+    assert!(net.is_down(3));
+    Rc::new(RefCell::new(net))
+}
+
+#[test]
+fn requests_for_slots_that_move_from_or_to_a_shard_that_is_down_fail_at_once() {
+    let commands = [Command::Get(Key::new("k")), Command::Count { db: 0 }];
+
+    for (source, target, fails) in [(3, 1, true), (1, 3, true), (1, 2, false)] {
+        for request in commands.clone().map(Request::run) {
+            let net = with_move(source, target);
+            let mut connection = Connection::default();
+            let mut ledger = Ledger::default();
+            let pending = PendingRequest { request: request.clone(), ..write(0) };
+            connection.add(&mut ledger, &mut net.borrow_mut(), pending);
+            connection.start_waiting_requests(&mut ledger, &net, None);
+
+            let expected = if fails { vec![(ticket(0), unreachable())] } else { Vec::new() };
+            assert_eq!(ledger.replies, expected, "{request:?} from {source} to {target}");
+        }
+    }
 }

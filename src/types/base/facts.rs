@@ -114,6 +114,8 @@ pub enum Route {
     First,
     /// It concerns the stored scripts, which all shards have. It goes to the first, unless that is down.
     AnyShard,
+    /// It asks for stored scripts, and a script counts only if all shards have it.
+    FindScripts,
     /// It stays in the shard of the client's node.
     OwnShard,
     /// It changes the functions of the first shard, which are then copied to all others.

@@ -38,7 +38,7 @@ commands! {
         Lua(Script::EvalSha);
     /// Says which digests belong to stored scripts.
     "SCRIPT EXISTS sha1 [sha1 ...]"
-    "script|exists" -3 [NO_SCRIPT] [Scripting], route: Route::AnyShard =>
+    "script|exists" -3 [NO_SCRIPT] [Scripting], route: Route::FindScripts =>
         Query(exists), hidden: HIDDEN;
     /// Removes all stored scripts.
     "SCRIPT FLUSH [ASYNC | SYNC]"
