@@ -122,6 +122,15 @@ impl Overview {
         self.health_of(shard).is_some_and(|health| health.is_down)
     }
 
+    /// Whether this node reaches a shard; `None` until its probes have shown that.
+    pub fn reaches(&self, shard: ShardId) -> Option<bool> {
+        let health = self.health_of(shard)?;
+        if health.is_down {
+            return Some(false);
+        }
+        health.survey.as_ref().map(|_| true)
+    }
+
     /// The number of slots of a shard that the clients of this node can't use.
     pub fn failed_slots(&self, shard: ShardId) -> usize {
         self.health_of(shard).map_or(0, |health| health.failed_slots(&self.map))

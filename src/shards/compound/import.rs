@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::request::shards::{CROSSSLOT, Map, Order, Place, Report, ShardId};
+use crate::request::shards::{CROSSSLOT, Details, Map, Order, Place, Report, ShardId};
 use crate::request::{Answer, Batch, Call, Command, Reply, Value};
 use crate::shards::errors::{Outcome, refused, unknown};
 use crate::shards::task::{Target, TaskContext, answers_of, run_all, run_call, side_by_side};
@@ -33,6 +33,12 @@ async fn newest_map(cx: &TaskContext) -> Outcome<Map> {
     let mut map = report.standing.unwrap_or_default().map;
     map.shards.retain(|shard| !shard.slots.is_empty());
     Ok(map)
+}
+
+/// Whether the operator has paused the moves, and the last one of this map has ended.
+async fn is_paused(cx: &TaskContext, map: &Map) -> bool {
+    let details = cx.order::<Details>(cx.first(), Order::Details).await;
+    map.moving.is_none() && details.is_ok_and(|details| details.is_paused)
 }
 
 async fn state_of(cx: &TaskContext, shard: ShardId) -> Outcome<State> {
@@ -71,8 +77,11 @@ pub async fn state(cx: &TaskContext) -> Outcome {
 pub async fn step(cx: &TaskContext, batch: Batch, old: Bytes) -> Outcome {
     let batch = cx.checked(batch).await?;
     let map = newest_map(cx).await?;
-    if old.is_empty() && !cx.standing().map.is_balanced() {
-        return Err(refused("slots are moving: wait until `cachecli shards` shows them balanced"));
+    if old.is_empty() && !cx.standing().map.is_balanced() && !is_paused(cx, &map).await {
+        return Err(refused(
+            "slots are moving: wait until `cachecli shards` shows them balanced, or run `cachecli \
+             shards pause`",
+        ));
     }
 
     let parts = divide(&batch, &map)?;

@@ -17,6 +17,7 @@
 
 use std::time::Duration;
 
+use super::reachability;
 use super::reports::{INTERVAL, Reports};
 use crate::raft::Time;
 use crate::request::Reply;
@@ -142,6 +143,10 @@ impl Coordinator<'_> {
 
         let mut map = cx.standing().map.clone();
         self.await_revision([source, target], map.revision).await?;
+        if candidate.target.slots.is_empty() {
+            reachability::check(cx, candidate.target).await?;
+        }
+
         let count = candidate.count.min(self.slots_per_move) as u32;
         let (slots, bytes): (Slots, u64) = cx.order(source, Order::Pick(count)).await?;
         if !slots.without(&map.slots_of(source)).is_empty() {

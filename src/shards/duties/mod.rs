@@ -3,12 +3,14 @@
 //! | file | content |
 //! |---|---|
 //! | `reports` | the coordinator asks each shard how it is, and sends it what it lacks |
+//! | `reachability` | the coordinator checks that a new shard and the others reach each other |
 //! | `coordinator` | the coordinator keeps the map up to date, and evens out the slots |
 //! | `probes` | every node asks each shard whether it serves, and checks its view of this shard |
 //! | `upkeep` | deduplication tables, the outbox, and the node's port for cluster clients |
 
 mod coordinator;
 mod probes;
+mod reachability;
 mod reports;
 mod upkeep;
 

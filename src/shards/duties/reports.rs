@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::request::shards::{Change, Order, Report, ShardId};
+use crate::group::Group;
+use crate::request::shards::{Change, Details, Order, Report, ShardId};
 use crate::shards::compound::common::copy_notifications;
 use crate::shards::errors::Outcome;
 use crate::shards::net::Net;
@@ -20,6 +21,13 @@ struct Known {
     report: Report,
     /// The revision of its map, which may be newer than that in the report.
     revision: u64,
+}
+
+/// The hashes of the users, functions and hash secret of the first shard and of another one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct CommonHashes {
+    own: u64,
+    theirs: u64,
 }
 
 /// The last reports of the shards that answer. A clone shares them.
@@ -49,8 +57,9 @@ impl Reports {
 
     /// Follows a shard for as long as it is in the map.
     pub async fn watch(&self, cx: &TaskContext, shard: ShardId) {
+        let mut equivalent = None;
         while cx.standing().map.get(shard).is_some() {
-            let result = self.follow(cx, shard).await;
+            let result = self.follow(cx, shard, &mut equivalent).await;
             if result.is_err() {
                 self.0.borrow_mut().remove(&shard);
                 cx.sleep(INTERVAL / 5).await;
@@ -61,15 +70,24 @@ impl Reports {
 
     /// Asks a shard for a report, and sends it the users and functions if its own differ. Then
     /// sends it each new map for one interval. The first shard is the source of all these, so for
-    /// it only the report and the revision are recorded.
-    async fn follow(&self, cx: &TaskContext, shard: ShardId) -> Outcome<()> {
+    /// it only the report and the revision are recorded. `equivalent` is the result of the last
+    /// [`copy_common`].
+    async fn follow(
+        &self,
+        cx: &TaskContext,
+        shard: ShardId,
+        equivalent: &mut Option<CommonHashes>,
+    ) -> Outcome<()> {
         let report: Report = cx.order(shard, Order::Report).await?;
         let mut revision = report.standing.as_ref().map_or(0, |own| own.map.revision);
 
         let is_first = shard == cx.first();
-        if !is_first && report.common_hash != cx.look(|group| group.fsm().common_hash()).await {
-            let common = cx.look(facts::common).await;
-            cx.order::<()>(shard, common).await?;
+        if !is_first {
+            let own = cx.look(|group| group.fsm().common_hash()).await;
+            let hashes = CommonHashes { own, theirs: report.common_hash };
+            if hashes.own != hashes.theirs && *equivalent != Some(hashes) {
+                *equivalent = copy_common(cx, shard).await?;
+            }
         }
         // A new shard inherits these settings before its first map, and so before its first key.
         if !is_first && revision == 0 {
@@ -99,4 +117,29 @@ impl Reports {
             }
         }
     }
+}
+
+/// Sends the users and functions to a shard. Returns both hashes if they differ only by the hash
+/// secret.
+///
+/// A shard with keys keeps its secret, and an empty cluster that has replaced the first shard has
+/// another one. Without the returned hashes, each report would cause another copy.
+async fn copy_common(cx: &TaskContext, shard: ShardId) -> Outcome<Option<CommonHashes>> {
+    let read = |group: &Group| {
+        let fsm = group.fsm();
+        (facts::common(group), fsm.common_hash(), fsm.applied())
+    };
+    let (common, own, index) = cx.look(read).await;
+    cx.order::<()>(shard, common).await?;
+
+    let report: Report = cx.order(shard, Order::Report).await?;
+    let has_this_copy = report.standing.is_some_and(|theirs| theirs.common_index == index);
+    if report.common_hash == own || !has_this_copy {
+        return Ok(None);
+    }
+
+    let lineage = cx.look(|group| group.fsm().lineage()).await;
+    let details = cx.order::<Details>(shard, Order::Details).await;
+    let has_other_secret = details.is_ok_and(|details| details.lineage != lineage);
+    Ok(has_other_secret.then_some(CommonHashes { own, theirs: report.common_hash }))
 }
