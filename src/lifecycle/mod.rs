@@ -10,7 +10,7 @@
 //! | `machine` | what a running node does next; it has the phases, and **all ways to create a cluster** |
 //! | [`decision`] | what follows from the answers to one survey of the `--join` list |
 //! | `join_list` | which listed addresses this node calls |
-//! | `calls`, `shard_calls` | what follows from the calls of other nodes |
+//! | `calls`, `shard_calls`, `unlinked_shards` | what follows from the calls of other nodes |
 //! | `facts` | nothing: it has what these rules need to know about the node's group |
 
 pub(crate) mod calls;
@@ -22,3 +22,4 @@ pub(crate) mod plan;
 mod shard_calls;
 #[cfg(test)]
 mod tests;
+pub(crate) mod unlinked_shards;

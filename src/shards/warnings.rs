@@ -3,7 +3,7 @@
 use super::net::Net;
 use super::orders::facts;
 use crate::group::Group;
-use crate::request::shards::{Settings, Shard, Slots};
+use crate::request::shards::{FIRST_NAME, Settings, Shard, Slots};
 use crate::request::warnings::{self, Warning};
 
 const CALLED: &str = "another cluster calls this node, which may have lost its disk, not applied: use \
@@ -14,6 +14,8 @@ const CALLED: &str = "another cluster calls this node, which may have lost its d
 pub enum Unlisted {
     Called,
     NotAdded,
+    /// The node has `--shard`, although its cluster can't become a further shard.
+    Misnamed,
     Restored,
     Dismissed,
 }
@@ -28,6 +30,7 @@ impl Unlisted {
         match self {
             Self::Called => None,
             Self::NotAdded => Some(warnings::shard_not_added()),
+            Self::Misnamed => Some(warnings::shard_flag_misplaced()),
             Self::Restored => Some(warnings::shard_restored()),
             Self::Dismissed => Some(warnings::shard_dismissed()),
         }
@@ -40,7 +43,10 @@ pub fn unlisted(group: &Group) -> Option<Unlisted> {
         if group.awaits_link() {
             return Some(Unlisted::Called);
         }
-        return group.config().shard.is_some().then_some(Unlisted::NotAdded);
+        group.config().shard.as_ref()?;
+        // A cluster with keys can't be added, so it is the flag that is wrong.
+        let has_keys = group.fsm().keys() > 0;
+        return Some(if has_keys { Unlisted::Misnamed } else { Unlisted::NotAdded });
     };
     if !group.fsm().is_sharded() {
         return None;
@@ -83,6 +89,10 @@ pub fn all(group: &Group, net: &Net) -> Vec<Warning> {
         warnings.push(warnings::shard_rolled_back(&doubt.witness, effect));
     } else if net.outdated_revision == Some(own.map.revision) {
         warnings.push(warnings::shard_outdated());
+    }
+    // A node that replays its log may be at a time when its shard had another name.
+    if group.config().shard.as_deref().unwrap_or(FIRST_NAME) != own.name && group.is_current() {
+        warnings.push(warnings::shard_flag_differs(&own.name));
     }
     if !own.map.problem.is_empty() {
         warnings.push(Warning::read(&own.map.problem));

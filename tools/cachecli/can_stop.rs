@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use raftcache::client::Error;
 use raftcache::format::Feature;
-use raftcache::request::warnings::{Level, Warning};
+use raftcache::request::warnings::{Kind, Level, Warning};
 use raftcache::request::{
     MemberInfo, Problem, Reply, Request, RoleName, Severity, Status, spare_voters,
 };
@@ -121,9 +121,19 @@ impl Survey {
 
         self.problems = all().flat_map(|answer| answer.problems.clone()).collect();
         self.read_replicas = all().flat_map(|answer| answer.read_replicas.clone()).collect();
+
+        // In a shard that isn't added or relinked, no member serves keys, and only the majority matters.
+        let serves_keys = |member: &MemberInfo| {
+            let Some(Ok(Answer { status, .. })) = answers.get(&member.node) else { return false };
+            explain_unfit(member, status, leader, *commit).or(explain_unlisted(status)).is_none()
+        };
+        let has_clients = self.members.iter().any(serves_keys);
         for member in &self.members {
             let reason = match answers.get(&member.node) {
-                Some(Ok(Answer { status, .. })) => explain_unfit(member, status, leader, *commit),
+                Some(Ok(Answer { status, .. })) => {
+                    let unlisted = explain_unlisted(status).filter(|_| has_clients);
+                    explain_unfit(member, status, leader, *commit).or(unlisted)
+                }
                 Some(Err(error)) => Some(error.to_string()),
                 None => Some("it has only just joined".to_owned()),
             };
@@ -264,6 +274,13 @@ fn explain_unfit(
 
     let lags = member.durable.min(Some(status.applied)) < commit;
     lags.then(|| "it lacks committed entries".to_owned())
+}
+
+/// Returns the warning of a member that serves no keys because of its `--shard`, in an empty cluster or
+/// with a version that has no critical warning for that.
+fn explain_unlisted(status: &Status) -> Option<String> {
+    let is_unlisted = |text: &&String| Warning::read(text).row().kind == Kind::ShardNotAdded;
+    status.warnings.iter().find(is_unlisted).cloned()
 }
 
 /// `can-stop`

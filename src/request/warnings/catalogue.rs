@@ -307,6 +307,21 @@ catalogue! {
     ShardNotAdded = shard_not_added(), Warning:
         "this shard isn't added" ": run `cachecli shards add`, or stop its nodes"
         => "Add the shard to a cluster. Stop its nodes if it was removed.";
+    ShardFlagMisplaced = shard_flag_misplaced(), Critical:
+        "this node serves no keys because of --shard"
+        ", as its cluster has keys and never had shards: remove the flag, and restart the node"
+        => "Restart the node without --shard. If it was meant for a new shard, remove it with \
+         `cachecli leave`, and give it an empty data directory and a --join list of that shard.";
+    ShardFlagDiffers = shard_flag_differs(name), Warning:
+        "this node belongs to shard"
+        " {name}, whatever its flags say: start it with --shard {name}"
+        => "Correct --shard. With an empty data directory, the node wouldn't join its shard.";
+    UnlinkedShardCalls = unlinked_shard_calls(cluster, address), Warning:
+        "the unlinked shard {cluster} calls"
+        " this node from {address}, and may serve the same slots: name it in `cachecli shards \
+         relink`, or stop it"
+        => "After a restore, relink all shards, also those that are younger than the backup. Stop a \
+         shard that was replaced or dropped. The warning ends 10 s after its last call.";
     ShardRestored = shard_restored(), Warning:
         "this shard was restored" ": run `cachecli shards relink`"
         => "Start all shards, and relink them.";

@@ -14,6 +14,7 @@ use crate::acl::DisabledCommands;
 use crate::address;
 use crate::commands::Changeable;
 use crate::request::guards::Guards;
+use crate::request::shards::FIRST_NAME;
 use crate::request::warnings::Warning;
 use crate::storage::history::retention::Limits;
 use crate::tls::Tls;
@@ -100,7 +101,7 @@ pub(crate) struct Extras {
     /// The numbers under which these two ports are announced; 0 without such a port.
     pub sentinel_port: u16,
     pub cluster_port: u16,
-    /// The value of `--shard`.
+    /// The value of `--shard`; `None` for the first shard, whether that is named or not.
     pub shard: Option<String>,
     /// The values of `--history` and `--history-bytes`, if there is a history.
     pub history: Option<Limits>,
@@ -145,7 +146,7 @@ impl Extras {
             listen_cluster: clients.listen_cluster.clone(),
             sentinel_port: announced(&clients.advertise_sentinel, &clients.listen_sentinel),
             cluster_port: announced(&clients.advertise_cluster, &clients.listen_cluster),
-            shard: clients.shard.clone(),
+            shard: clients.shard.clone().filter(|name| name != FIRST_NAME),
             history: clients.history.limits(),
             requires_peer_tls: clients.site.requires_peer_tls(),
             read_replica: clients.site.read_replica,

@@ -7,6 +7,7 @@ use crate::group::{Input, Ticket};
 use crate::request::{Reply, Request};
 use crate::server::error::StartError;
 use crate::server::lifecycle::directory;
+use crate::server::peers::tunnels;
 use crate::server::system::{logging, os};
 
 impl EventLoop {
@@ -46,6 +47,10 @@ impl EventLoop {
                 let members = router.group().raft().membership();
                 let facts = self.lifecycle.facts();
                 status.add_warnings(self.lifecycle.machine().warnings(facts, members));
+                // A node that replays its log may not have reached the map with the caller yet.
+                if router.group().is_current() {
+                    status.add_warnings(tunnels::warnings(&self.peers));
+                }
             }
         }
     }

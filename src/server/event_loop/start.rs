@@ -15,6 +15,7 @@ use super::turn_timer::TurnTimer;
 use super::{EventLoop, backup_notes, free_memory};
 use crate::group::{Group, Input, Peer, Ticket};
 use crate::lifecycle::machine::Beginning;
+use crate::request::shards::FIRST_NAME;
 use crate::request::tracking::Note;
 use crate::router::Router;
 use crate::server::config::{PeerLimits, Settings};
@@ -241,6 +242,7 @@ impl<'a> Parts<'a> {
         let joiner = Joiner {
             join_addresses: lifecycle.machine().addresses().to_vec(),
             is_named: settings.is_named,
+            shard: settings.extras.shard.clone().unwrap_or_else(|| FIRST_NAME.to_owned()),
             own: peers.own(),
             remembered,
             access: Rc::clone(&peers.access),

@@ -28,6 +28,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::{sleep, timeout};
 
 use super::rebuild_approval::has_left;
+use super::shard_name::{self, Found};
 use crate::address;
 use crate::client::Client;
 use crate::group::{KeyRing, Peer};
@@ -93,6 +94,8 @@ pub struct Joiner {
     pub join_addresses: Vec<String>,
     /// Whether `--id` gave the name of this node.
     pub is_named: bool,
+    /// The name of the shard that this node is meant for.
+    pub shard: String,
     /// Client addresses of the members that this node knew before it was rebuilt.
     pub remembered: Vec<String>,
     /// The keys and the password of this node.
@@ -208,6 +211,8 @@ impl Joiner {
             return self.ask_first_release(address, peer_address, accepts_no_auth).await;
         };
 
+        self.check_shard(address).await?;
+
         let mut sender = Peer { cluster: access.cluster(), ..self.own.clone() };
         // A default name doesn't say which member this node was, so the leader goes by its address.
         if !self.is_named && sender.cluster.is_none() && self.remembered.is_empty() {
@@ -226,6 +231,33 @@ impl Joiner {
         }
         let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
         Ok(())
+    }
+
+    /// Fails if this node is new, and the cluster at an address is another shard than its own.
+    async fn check_shard(&self, address: &str) -> io::Result<()> {
+        let access = &self.access;
+        // An initial member has the key of its cluster, which may need it to elect a leader.
+        let has_chosen_cluster = access.cluster().is_some() || access.ring().cluster != 0;
+        if has_chosen_cluster || !self.remembered.is_empty() {
+            return Ok(());
+        }
+
+        let own = &self.shard;
+        match shard_name::ask(address, access).await {
+            Ok(Found::Name(name)) if name != *own => Err(denied(format!(
+                "{address} belongs to shard {name}, and this node to shard {own}: correct --join or \
+                 --shard"
+            ))),
+            Ok(Found::NoLeader) => Err(denied(format!("{address} has no leader"))),
+            Ok(Found::Name(_) | Found::NoCluster) => Ok(()),
+            Err(error) => {
+                self.log_once(Ok(format!(
+                    "joining without a check that {address} belongs to shard {own}, because this node \
+                     may not ask it ({error})"
+                )));
+                Ok(())
+            }
+        }
     }
 
     /// Whether the node at an address is trusted without a proof.
@@ -364,6 +396,7 @@ mod tests {
         Joiner {
             join_addresses: vec![join_address],
             is_named: true,
+            shard: "first".to_owned(),
             own: peer("a", ":2"),
             remembered: Vec::new(),
             access: Rc::default(),

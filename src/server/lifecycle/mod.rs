@@ -10,7 +10,7 @@
 //! | `handle`, `driver` | share the state machine, and perform its actions |
 //! | `peer_hooks` | passes the requests of other nodes to it, and to the parts below |
 //! | [`bootstrap`] | surveys the `--join` list, and offers it a new cluster |
-//! | [`join`] | asks a cluster to add this node |
+//! | [`join`], `shard_name` | ask a cluster to add this node, unless it is another shard |
 //! | [`invitation`] | moves a node from its own unused cluster into another one |
 //! | [`rebuild`], [`rebuild_approval`] | replace this node's data with a copy, once a leader agrees |
 //! | [`from_backup`], [`old_members`] | create a cluster from restored data, and look for the old one |
@@ -29,6 +29,7 @@ pub mod old_members;
 pub(super) mod peer_hooks;
 pub mod rebuild;
 pub mod rebuild_approval;
+mod shard_name;
 pub mod start;
 #[cfg(test)]
 mod tests;

@@ -12,18 +12,23 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
 
+use super::past;
 use crate::encoding::{Reader, Wire};
 use crate::format::Feature;
 use crate::os::{self, User};
 use crate::raft::ClusterId;
+use crate::request::shards::ShardState;
 use crate::request::{ErrorKind, Password, Reply, Request, SecurityChange};
 use crate::server::config::credentials::{CredentialFlags, Credentials};
 use crate::server::disk::small_file;
 use crate::server::queues::own_requests::OwnRequests;
+use crate::server::system;
+use crate::storage::history::Moment;
 use crate::wal::{Identity, StdDisk};
 
 /// The name of the command, and of its note.
@@ -41,6 +46,12 @@ pub struct ResetPassword {
     #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]
     data_dir: PathBuf,
 
+    /// Change a further shard, as one needs that was restored with a lost password.
+    ///
+    /// It gets the users of the first shard again as soon as the two are linked.
+    #[arg(long)]
+    force: bool,
+
     #[command(flatten)]
     credentials: CredentialFlags,
 }
@@ -50,6 +61,10 @@ impl ResetPassword {
     pub fn run(self) -> Result<String, String> {
         let dir = self.data_dir.display();
         let (_lock, _, owner) = lock_member(&self.data_dir)?;
+        if !self.force {
+            refuse_further_shard(&self.data_dir)?;
+        }
+
         let credentials = match Credentials::load(&self.credentials)? {
             Some(credentials) => credentials,
             None => {
@@ -69,6 +84,35 @@ impl ResetPassword {
             "Start this member. The user {user:?} then gets all permissions and this password."
         ))
     }
+}
+
+/// Fails if a member's shard gets its users from the first shard, which would undo the change.
+fn refuse_further_shard(path: &Path) -> Result<(), String> {
+    let standing = read_standing(path).unwrap_or_else(|reason| {
+        eprintln!("cached: warning: cannot check that this is the first shard: {reason}");
+        None
+    });
+    let Some(own) = standing.filter(|own| !own.is_first() && !own.is_free()) else { return Ok(()) };
+
+    let nodes = own.map.get(own.first).into_iter().flat_map(|first| &first.nodes);
+    let addresses = Vec::from_iter(nodes.map(|node| node.client_address.as_str())).join(", ");
+    Err(format!(
+        "this member belongs to shard {}, which gets its users from the first shard: run the command \
+         on a member of that one ({addresses}). If this shard was restored, and `cachecli shards \
+         relink` can't log in to it, add --force",
+        own.name
+    ))
+}
+
+/// Applies the whole log of a member, and returns what its cluster has stored as a shard.
+fn read_standing(path: &Path) -> Result<Option<Arc<ShardState>>, String> {
+    let (_, history) = past::open(path)?;
+    let Some(last) = history.reaches().last().map(|reach| reach.last) else { return Ok(None) };
+
+    let takes_uncommitted = true;
+    let has_memory = |bytes| system::os::free_memory_bytes().is_none_or(|free| free >= bytes);
+    let replay = history.rewind(Moment::Index(last.next().0), takes_uncommitted, has_memory);
+    Ok(replay.map_err(|error| error.to_string())?.fsm.standing().cloned())
 }
 
 /// Locks the directory of a stopped member in format 2. The user is the owner of its files.

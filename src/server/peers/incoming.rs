@@ -184,6 +184,7 @@ async fn exchange(
 
     // A node of another shard has no node key of this cluster. It proves its shard's key instead.
     if opening.intent == Intent::Tunnel {
+        tunnels::note_call(peers, &hello, source);
         let admission = tunnels::admit(&mut talk, &hello, peers);
         let sender = quotas.unproved.run(limit, source, admission).await??;
         return Ok(tunnels::serve(talk, sender, &hello, peers).await?);

@@ -14,6 +14,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,11 +28,15 @@ use tokio::time::sleep;
 use super::auth::handshake::{Conversation, aside, denied, out_of_turn};
 use super::sockets::{Progress, Received, Socket};
 use super::{Peers, dial};
+use crate::address;
 use crate::encoding::Wire;
 use crate::format::Feature;
 use crate::group::{Input, Tunnel, TunnelEnd};
+use crate::lifecycle::unlinked_shards::{Links, UnlinkedShards};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Side, Step, decode_tunnel, encode_tunnel};
 use crate::request::shards::{ShardId, ShardState, WitnessView};
+use crate::request::warnings::Warning;
+use crate::server::system::os;
 
 /// The maximum number of tunnels of a node.
 const MAX_TUNNELS: usize = 1024;
@@ -62,12 +67,28 @@ pub struct Tunnels {
     shard_state: RefCell<Arc<ShardState>>,
     outputs: RefCell<BTreeMap<u64, Rc<Output>>>,
     accepted: Cell<u64>,
+    unlinked_shards: RefCell<UnlinkedShards>,
 }
 
 impl Tunnels {
     fn keys_of(&self, shard: ShardId) -> Vec<Bytes> {
         self.shard_state.borrow().map.get(shard).map(|shard| shard.keys.clone()).unwrap_or_default()
     }
+}
+
+/// Notes that a node opens a tunnel, whether it will be admitted or not.
+pub fn note_call(peers: &Peers, hello: &Hello, source: IpAddr) {
+    let Some(caller) = hello.sender.cluster else { return };
+    let address = address::with_host(&hello.sender.client_address, source);
+
+    let standing = peers.tunnels.shard_state.borrow();
+    let links = Links { cluster: peers.access.ring().cluster, standing: &standing };
+    peers.tunnels.unlinked_shards.borrow_mut().note(os::now().time, links, caller.0, address);
+}
+
+/// The warnings about shards that call this node, although they aren't linked with its cluster.
+pub fn warnings(peers: &Peers) -> Vec<Warning> {
+    peers.tunnels.unlinked_shards.borrow().warnings(os::now().time)
 }
 
 /// Carries out the effects of a turn. `shard_state` is the state of this node's shard after that
@@ -77,8 +98,12 @@ pub fn dispatch(
     shard_state: Option<&Arc<ShardState>>,
     events: Vec<(u64, Tunnel)>,
 ) {
-    if let Some(shard_state) = shard_state {
-        peers.tunnels.shard_state.borrow_mut().clone_from(shard_state);
+    if let Some(standing) = shard_state
+        && !Arc::ptr_eq(standing, &peers.tunnels.shard_state.borrow())
+    {
+        peers.tunnels.shard_state.replace(Arc::clone(standing));
+        let links = Links { cluster: peers.access.ring().cluster, standing };
+        peers.tunnels.unlinked_shards.borrow_mut().on_map(links);
     }
 
     let mut outputs = peers.tunnels.outputs.borrow_mut();

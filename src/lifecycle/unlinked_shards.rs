@@ -1,0 +1,112 @@
+//! Notices the calls of shards that aren't linked with this node's cluster.
+//!
+//! A shard opens tunnels only to the addresses in its map. So such a caller expects another cluster
+//! here, and may serve slots that this one serves too. A shard that is younger than the backup from
+//! which all others were restored shows in no other way. `cachecli shards relink` reads the warnings.
+
+use std::collections::BTreeMap;
+
+use super::decision::HOLD_FOR;
+use crate::raft::{ClusterId, Time};
+use crate::request::shards::{MAX_SHARDS, ShardId, ShardState};
+use crate::request::warnings::{self, Warning};
+
+/// The last call of a shard.
+#[derive(Debug)]
+struct Call {
+    /// The client address of the node that has made it.
+    address: String,
+    /// The time until which it counts.
+    counts_until: Time,
+}
+
+/// The unlinked shards that have called this node recently, at most [`MAX_SHARDS`].
+#[derive(Debug, Default)]
+pub struct UnlinkedShards(BTreeMap<ShardId, Call>);
+
+/// The shards that a cluster is linked with.
+#[derive(Debug, Clone, Copy)]
+pub struct Links<'a> {
+    /// The present id of the cluster.
+    pub cluster: ShardId,
+    pub standing: &'a ShardState,
+}
+
+impl Links<'_> {
+    /// A restored cluster has the map of its original, and is linked with none of those shards.
+    fn include(self, shard: ShardId) -> bool {
+        let map = &self.standing.map;
+        map.get(self.cluster).is_some() && map.get(shard).is_some()
+    }
+}
+
+impl UnlinkedShards {
+    /// Notes that a node of the shard `caller` opens a tunnel.
+    pub fn note(&mut self, now: Time, links: Links, caller: ShardId, address: String) {
+        self.0.retain(|_, call| now < call.counts_until);
+
+        let has_room = self.0.len() < MAX_SHARDS || self.0.contains_key(&caller);
+        if has_room && !links.include(caller) {
+            self.0.insert(caller, Call { address, counts_until: now + HOLD_FOR });
+        }
+    }
+
+    /// Forgets the callers that a new map has linked. They may have had that map a moment sooner, and
+    /// their calls mustn't count again if a later map drops them.
+    pub fn on_map(&mut self, links: Links) {
+        self.0.retain(|&shard, _| !links.include(shard));
+    }
+
+    /// A warning for each recent caller.
+    pub fn warnings(&self, now: Time) -> Vec<Warning> {
+        let recent = self.0.iter().filter(|(_, call)| now < call.counts_until);
+        let warn = |(&shard, call): (&ShardId, &Call)| {
+            warnings::unlinked_shard_calls(ClusterId(shard), call.address.escape_debug())
+        };
+        recent.map(warn).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::shards::Shard;
+
+    fn listing(ids: &[ShardId]) -> ShardState {
+        let mut standing = ShardState::default();
+        standing.map.shards = ids.iter().map(|&id| Shard { id, ..Shard::default() }).collect();
+        standing
+    }
+
+    /// Counts the warnings of cluster 1 at a time. Shard 2 has called while it had the first of these
+    /// maps.
+    fn count_warnings(maps: &[&[ShardId]], at: Time) -> usize {
+        let mut callers = UnlinkedShards::default();
+        let links = Links { cluster: 1, standing: &listing(maps[0]) };
+        callers.note(Time::ZERO, links, 2, "b:1".into());
+        for map in &maps[1..] {
+            callers.on_map(Links { cluster: 1, standing: &listing(map) });
+        }
+        callers.warnings(at).len()
+    }
+
+    #[test]
+    fn a_call_counts_only_while_it_is_recent_and_its_shard_has_never_been_linked() {
+        let now = Time::ZERO;
+        assert_eq!(count_warnings(&[&[1], &[1, 3]], now), 1);
+        assert_eq!(count_warnings(&[&[9, 2]], now), 1, "this shard was restored");
+        assert_eq!(count_warnings(&[&[1]], now + HOLD_FOR), 0);
+        assert_eq!(count_warnings(&[&[1, 2], &[1]], now), 0, "the caller was removed");
+        assert_eq!(count_warnings(&[&[1], &[1, 2], &[1]], now), 0, "it had its first map sooner");
+    }
+
+    #[test]
+    fn the_number_of_callers_is_limited() {
+        let links = Links { cluster: 1, standing: &ShardState::default() };
+        let mut callers = UnlinkedShards::default();
+        for caller in 2..1000 {
+            callers.note(Time::ZERO, links, caller, String::new());
+        }
+        assert_eq!(callers.warnings(Time::ZERO).len(), MAX_SHARDS);
+    }
+}
