@@ -88,5 +88,6 @@ pub use entries::limits::{Limits, SessionLimits};
 pub use entries::memory::MemorySettings;
 pub use entries::origin::Origin;
 pub use execution::job::Job;
+pub use sharding::common::Common;
 pub use snapshot::{Restore, RestoreError, SnapshotHead};
 pub use state::{Fsm, MAX_EXPIRED_PER_ENTRY};

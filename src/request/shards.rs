@@ -173,6 +173,7 @@ impl Order {
             self,
             Self::Report
                 | Self::Details
+                | Self::Common
                 | Self::Change(Change::Link { .. } | Change::Map(..) | Change::Pause(_))
         )
     }
@@ -183,7 +184,8 @@ impl Order {
             Self::Change(change) => change.format(),
             Self::Report | Self::Layout | Self::Common => Format::V3,
             Self::Owner(_) | Self::Pick(_) | Self::Copy(..) => Format::V3,
-            // A node answers this only for its own clients, and stores nothing.
+            // A node answers this for its own clients in any format, and stores nothing. The
+            // coordinator asks only shards in format 4 or later.
             Self::Overview | Self::OverviewWithReplicas => Format::V3,
             Self::Survey(_) | Self::Details | Self::Relayed => Format::V4,
             Self::SurveyWithReplicas(_) => Format::V5,

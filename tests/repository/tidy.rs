@@ -88,7 +88,8 @@ const FOLDERS: [(&str, &str); 8] = [
          entries/import_step entries/limits entries/origin entries/memory entries/command sessions \
          execution/view execution/answer_size execution/job execution/execute execution/edit \
          execution/operation execution/call execution/notify execution/import state serial \
-         sharding/hidden sharding/moves sharding/maps sharding/shard apply query without_effect snapshot \
+         sharding/hidden sharding/moves sharding/maps sharding/shard sharding/common \
+         apply query without_effect snapshot \
          costs/sizes costs/demand costs/forecast costs/calls costs/strings costs/growth costs/estimate \
          costs/replies costs/checks speculative/changes speculative/preview",
     ),

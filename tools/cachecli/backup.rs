@@ -14,6 +14,7 @@ use raftcache::storage::{self, backup};
 use crate::args::{Options, Output};
 use crate::commands::{Failure, Outcome};
 use crate::output::Shown;
+use crate::shards::{is_silence, reworded};
 use crate::{export, import};
 
 mod download;
@@ -189,7 +190,8 @@ fn gather(
 
     loop {
         let target = target_after(&parts)?;
-        let (mut part, mut attempt) = download::run(&runtime, &options, rdb_writer, &target, name)?;
+        let downloaded = download::run(&runtime, &options, rdb_writer, &target, name);
+        let (mut part, mut attempt) = downloaded.map_err(|failure| name_shard(failure, &parts))?;
         rdb_writer = part.writer.take();
         parts.push(part);
         if product != Product::OneShard
@@ -215,6 +217,24 @@ fn gather(
         target.write(&rdb_trailer).map_err(not_written(name))?;
         store(&parts)?;
         return Ok(export::describe(counts, parts[0].index, parts.len()));
+    }
+}
+
+/// Adds the name of the shard that follows these parts to its failure, and the way out if it is down.
+fn name_shard(failure: Failure, parts: &[Part]) -> Failure {
+    let next = if parts.is_empty() { None } else { next_shard(parts).ok().flatten() };
+    match (failure, next) {
+        (Failure::Client(error), Some(shard)) if is_silence(&error) => {
+            let explain = |reason: &str| {
+                format!(
+                    "shard {} doesn't answer ({reason}): start its nodes. Until then, `cachecli backup \
+                     --one-shard FILE` copies the shard of --addr",
+                    shard.name
+                )
+            };
+            reworded(error, explain).into()
+        }
+        (failure, _) => failure,
     }
 }
 

@@ -59,7 +59,7 @@ use crate::across;
 use crate::args::Options;
 use crate::commands::{Failure, Outcome, Session, done};
 use crate::output::Shown;
-use crate::shards::client_of;
+use crate::shards::{are_moves_paused, client_of};
 use clock::Clock;
 pub use files::is_backup;
 use follow::Follower;
@@ -184,6 +184,7 @@ pub async fn run(session: &mut Session, plan: &Import) -> Outcome {
     // The other members take over if the named nodes die.
     let members = session.client.members().await.unwrap_or_default();
     let (_, shards) = across::shards(session).await.unwrap_or_default();
+    let is_paused = shards.len() > 1 && are_moves_paused(&mut session.client).await;
     let has_format_4 = has_format_4(session, plan).await?;
     let refuses_steps_atomically = plan.follow && has_format_5(session, &shards).await;
 
@@ -196,7 +197,8 @@ pub async fn run(session: &mut Session, plan: &Import) -> Outcome {
     writer.has_format_4 = has_format_4;
     writer.refuses_steps_atomically = refuses_steps_atomically;
 
-    let outcome = crate::backup::on_own_thread(|| Job { plan, options, shards, writer }.run());
+    let job = Job { plan, options, shards, is_paused, writer };
+    let outcome = crate::backup::on_own_thread(|| job.run());
     progress.finish_and_clear();
     outcome
 }
@@ -272,6 +274,8 @@ struct Job<'a> {
     options: &'a Options,
     /// The shards, the first one first. There are none if the cluster has no map.
     shards: Vec<Shard>,
+    /// Whether a resize waits for `cachecli shards resume`.
+    is_paused: bool,
     writer: Writer<'a>,
 }
 
@@ -392,7 +396,7 @@ impl Job<'_> {
     /// Checks that this import can complete an unfinished one. Otherwise it would only end the warning.
     fn check_may_supersede(&self, source: &Source) -> Result<(), Failure> {
         let map = Map { shards: self.shards.clone(), ..Map::default() };
-        if self.shards.len() > 1 && !map.is_balanced() {
+        if self.shards.len() > 1 && !map.is_balanced() && !self.is_paused {
             return Err(Failure::Condition(format!(
                 "an earlier import is unfinished, and slots wait for its end. Run `cachecli import \
                  --finish`, wait until `cachecli shards` says balanced, and repeat it. {BOTH_CHOICES}"

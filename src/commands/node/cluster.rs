@@ -5,16 +5,19 @@
 //! doesn't serve, and NODES and SHARDS mark it.
 
 use std::fmt::Write;
+use std::task::Poll;
 
+use crate::acl::{Calls, User};
+use crate::commands::context::node_context::Judgement;
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec, mismatch};
 use crate::commands::reply::shape::ReplyShape;
 use crate::commands::reply::writer::Writer;
 use crate::encoding::Wire;
 use crate::format::{Feature, Format};
-use crate::request::Answer;
 use crate::request::directory::{MemberState, Vitals, host_and_port, long_id};
 use crate::request::shards::{Node, Order, Overview, SLOTS, Shard, ShardId, result_of, slot_of};
 use crate::request::syntax::SYNTAX;
+use crate::request::{Answer, BackupStep, Request};
 use crate::types::commands;
 
 commands! {
@@ -65,10 +68,7 @@ commands! {
         |_| plan_order(Order::Layout);
     /// Executes an encoded request from `cachecli shards`.
     "SHARDS ORDER order"
-    "shards|order" 3 [LOCAL NO_MULTI NO_SCRIPT] [Admin], since: Format::V3 => |call| {
-        let order = Order::decode_all(call.bytes(2)).ok().filter(Order::is_for_operators);
-        plan_order(order.ok_or(SYNTAX)?)
-    };
+    "shards|order" 3 [LOCAL NO_MULTI NO_SCRIPT] [Admin], since: Format::V3 => order_of_operator;
     /// Returns the encoded shard map and this node's view of the shards' health, for `cachecli`.
     "SHARDS OVERVIEW"
     "shards|overview" 2 [LOCAL NO_MULTI NO_SCRIPT] [Dangerous], since: Format::V3 =>
@@ -78,6 +78,22 @@ commands! {
 /// Plans an order whose answer is the reply.
 fn plan_order(order: Order) -> PlanResult {
     Ok(Plan::Request((order.into(), Continuation::Write(ReplyShape::Bulk))))
+}
+
+fn order_of_operator(call: &mut Invocation<'_>) -> PlanResult {
+    let order = Order::decode_all(call.bytes(2)).ok().filter(Order::is_for_operators);
+    let order = order.ok_or(SYNTAX)?;
+
+    // The answer has the hashes of all passwords and the hash secret, as a backup does.
+    if order == Order::Common {
+        let backup = Request::Backup(BackupStep::Begin);
+        let check = |user: &User| user.check_request(&Calls::Implied, &backup);
+        match call.node.authorize(Judgement::Admin, &check) {
+            Poll::Pending => return Ok(Plan::Pending),
+            Poll::Ready(verdict) => verdict?,
+        }
+    }
+    plan_order(order)
 }
 
 fn keys_in_slot(call: &mut Invocation<'_>) -> PlanResult {

@@ -8,7 +8,9 @@
 //! | `moves` | encoding and installing the slots that move |
 //! | `maps` | how a shard is linked, and which slots a new map gives it and takes away |
 //! | `shard` | refusing commands on other slots, and applying the changes |
+//! | `common` | the users and functions of a shard, for an empty cluster that replaces the first |
 
+pub(super) mod common;
 mod hidden;
 mod maps;
 pub(crate) mod moves;

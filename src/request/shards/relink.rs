@@ -78,7 +78,7 @@ impl Candidate {
     }
 
     /// Whether it has neither keys nor a map, so that it can take the place of any lost shard.
-    fn is_blank(&self) -> bool {
+    pub fn is_blank(&self) -> bool {
         self.report.keys == 0 && self.map().revision == 0
     }
 
@@ -107,6 +107,11 @@ impl Candidate {
     /// The slots whose keys it would delete if it got this map.
     pub fn surplus(&self, map: &Map) -> Slots {
         self.received().without(&map.slots_of(self.id()))
+    }
+
+    /// The slots that would begin empty if it got this map.
+    pub fn lacking(&self, map: &Map) -> Slots {
+        map.slots_of(self.id()).without(&self.received())
     }
 
     /// The ids of all clusters that it has belonged to, or been linked with.
@@ -180,7 +185,8 @@ pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map,
 
     for shard in &mut map.shards {
         let name = &shard.name;
-        let candidate = find(name).ok_or_else(|| format!("name a node of shard {name} too"))?;
+        let candidate = find(name)
+            .ok_or_else(|| format!("name a node of shard {name} too. {}", way_around(shard)))?;
         let lacking = shard.slots.without(&candidate.received()).count();
         if lacking > 0 && !is_forced {
             return Err(format!(
@@ -198,8 +204,17 @@ pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map,
     Ok(map)
 }
 
+/// Tells the operator what to do about a shard that doesn't answer.
+pub fn way_around(shard: &Shard) -> &'static str {
+    if shard.slots.is_empty() {
+        return "If it is down, start its nodes. It has no slots, so --force continues without it";
+    }
+    "If it is down, start its nodes. If its data is lost, restore it or start an empty cluster in its \
+     place, and name that one in `cachecli shards relink`; see operate/shards.md#restoring-a-shard"
+}
+
 /// Returns the newest of the known maps, without its move, and with the highest of their revisions.
-fn newest_map(current: &Map, all: &[Candidate]) -> Map {
+pub fn newest_map(current: &Map, all: &[Candidate]) -> Map {
     let maps: Vec<Map> = all.iter().map(Candidate::map).chain([current.clone()]).collect();
     // A first shard that was rolled back may have made further revisions, without knowing of moves.
     let newest = maps.iter().max_by_key(|map| (map.moved_at, map.revision));

@@ -1,17 +1,41 @@
 //! A shard, or a cluster that may become one, as the tool sees it.
 
+use std::io;
 use std::ops::Deref;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use raftcache::client::{Client, Error};
+use raftcache::request::ErrorKind;
 use raftcache::request::released::Terms;
 use raftcache::request::shards::relink::Candidate;
-use raftcache::request::shards::{Change, FIRST_NAME, Map, Order, Report, Shard, Slots};
+use raftcache::request::shards::{Change, FIRST_NAME, Map, Order, Report, Shard, ShardId, Slots};
+use raftcache::server::lifecycle::join::speaks_resp;
+use tokio::time::timeout;
 
-use super::orders::{PATIENCE, client_of, details_at, order};
+use super::orders::{PATIENCE, client_of, details_at, order, order_once, overview_at, repeat};
 use super::refused;
 use crate::args::Options;
 use crate::commands::Failure;
+
+/// Whether an error shows that a cluster is down, or has no leader.
+pub fn is_silence(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Unreachable(_)
+            | Error::Unknown(_)
+            | Error::Refused(ErrorKind::NoLeader | ErrorKind::NotServing, _)
+    )
+}
+
+/// Gives an error another text, which `text` makes of the old one. The exit code stays the same.
+pub fn reworded(error: Error, text: impl FnOnce(&str) -> String) -> Error {
+    match error {
+        Error::Unreachable(old) => Error::Unreachable(text(&old)),
+        Error::Unknown(old) => Error::Unknown(text(&old)),
+        Error::Refused(kind, old) => Error::Refused(kind, text(&old)),
+        Error::Failed(_) => error,
+    }
+}
 
 /// The way to a cluster, and its last description.
 pub struct Contact {
@@ -28,10 +52,16 @@ impl Deref for Contact {
 }
 
 impl Contact {
-    /// Asks a node, and continues with any voter of its cluster.
-    pub async fn new(options: &Options, mut client: Client) -> Result<Self, Error> {
+    /// Asks a node, and continues with any voter of its cluster. A cluster that accepts connections
+    /// has the time `patience` to answer.
+    pub async fn new(
+        options: &Options,
+        mut client: Client,
+        patience: Duration,
+    ) -> Result<Self, Error> {
         client.reach().await?;
-        let report: Report = order(&mut client, Order::Report).await?;
+        let ask = async || order_once(&mut client, &Order::Report).await;
+        let report: Report = repeat(patience, ask).await?;
         let details = details_at(&mut client).await?;
 
         let others = report.shard.nodes.iter().map(|node| node.client_address.as_str());
@@ -39,40 +69,58 @@ impl Contact {
         Ok(Self { client, candidate: Candidate::new(report, details) })
     }
 
+    /// Asks the node at an address that the operator has typed.
+    pub async fn at(options: &Options, address: &str) -> Result<Self, Error> {
+        let mut client = options.client(&[address]);
+        if matches!(client.ping().await, Err(Error::Unreachable(_)))
+            && let Ok(Err(error)) = timeout(options.timeout(), speaks_resp(address)).await
+            && error.kind() == io::ErrorKind::UnexpectedEof
+        {
+            return Err(Error::Unreachable(format!(
+                "{address} closes the connection: if it is a node's port for other nodes \
+                 (--peer-listen), name the one for clients (--listen)"
+            )));
+        }
+        Self::new(options, client, PATIENCE).await
+    }
+
     /// Asks a node at each address. Two nodes of one cluster count once.
     pub async fn all(options: &Options, addresses: &[String]) -> Result<Vec<Self>, Failure> {
-        let mut all = Vec::<Self>::new();
+        let mut all = Vec::new();
         for address in addresses {
-            let new = Self::new(options, options.client(&[address])).await?;
-            match all.iter().find(|known| known.name() == new.name()) {
-                Some(known) if known.id() == new.id() => {}
-                Some(known) => {
-                    let name = new.name();
-                    let other = known.client.address();
-                    return Err(refused(format!(
-                        "two clusters are named {name}: {other} and {address}"
-                    )));
-                }
-                None => all.push(new),
-            }
+            let name_address = |error| match error {
+                Error::Refused(..) => reworded(error, |text| format!("{address}: {text}")),
+                _ => error,
+            };
+            Self::at(options, address).await.map_err(name_address)?.add_to(&mut all)?;
         }
         Ok(all)
     }
 
+    /// Adds this cluster to a list, unless it is there already. Their names have to differ.
+    pub fn add_to(self, all: &mut Vec<Self>) -> Result<(), Failure> {
+        match all.iter().find(|known| known.name() == self.name()) {
+            Some(known) if known.id() == self.id() => {}
+            Some(known) => {
+                return Err(refused(format!(
+                    "two clusters are named {}: {} and {}",
+                    self.name(),
+                    known.client.address(),
+                    self.client.address()
+                )));
+            }
+            None => all.push(self),
+        }
+        Ok(())
+    }
+
     /// Finds the first shard by way of `--addr`.
     pub async fn first(options: &Options) -> Result<Self, Failure> {
-        let mut found = Self::new(options, options.client(&options.addr)).await?;
-        if found.name() != FIRST_NAME
-            && let Some(first) = found.map().shards.first()
-        {
-            found = Self::new(options, client_of(options, first)).await?;
+        let mut found = Self::new(options, options.client(&options.addr), PATIENCE).await?;
+        if found.name() != FIRST_NAME {
+            found = found.follow_map(options).await?;
         }
 
-        if found.name() != FIRST_NAME {
-            return Err(refused(
-                "--addr names a shard that isn't added: name a node of the cluster",
-            ));
-        }
         if found.was_restored() && found.map().shards.len() > 1 {
             return Err(refused("the first shard was restored: run `cachecli shards relink`"));
         }
@@ -80,6 +128,37 @@ impl Contact {
             return Err(refused("the first shard was rolled back: run `cachecli shards relink`"));
         }
         Ok(found)
+    }
+
+    /// Asks the first shard of this further one.
+    async fn follow_map(&self, options: &Options) -> Result<Self, Failure> {
+        // The map of a copy has the addresses of the original shards, which may still serve.
+        if self.was_restored() {
+            let name = self.name();
+            return Err(refused(format!(
+                "shard {name} was restored: run `cachecli shards relink`"
+            )));
+        }
+        let map = self.map();
+        if map.get(self.id()).is_none() {
+            return Err(refused(
+                "--addr names a shard that isn't added: name a node of the cluster",
+            ));
+        }
+
+        let first = Self::new(options, client_of(options, &map.shards[0]), PATIENCE).await?;
+        if first.id() != map.first() {
+            return Err(refused(
+                "another cluster has the addresses of the first shard: run `cachecli shards relink`",
+            ));
+        }
+        Ok(first)
+    }
+
+    /// Whether its node has found that a shard doesn't answer.
+    pub async fn finds_down(&mut self, shard: ShardId) -> bool {
+        let overview = overview_at(&mut self.client).await;
+        overview.ok().flatten().is_some_and(|overview| overview.is_down(shard))
     }
 
     /// Whether its map knows it by an earlier id.

@@ -5,26 +5,16 @@ use std::collections::BTreeMap;
 use raftcache::request::shards::relink::Candidate;
 use raftcache::request::shards::{MAX_SLOT_BYTES, Map, ShardId, Stage};
 
-use super::contact::Contact;
-use super::orders::client_of;
 use super::refused;
-use crate::args::Options;
+use super::touched::Touched;
 use crate::commands::Failure;
 use crate::output::size;
 
-/// Refuses a map if a shard would exceed its limit, or couldn't get rid of a slot. A shard that doesn't
-/// answer is left out, because no slot moves from it or to it.
-pub async fn check(options: &Options, map: &Map) -> Result<(), Failure> {
-    // Only the shards that will lose or gain slots are asked.
-    let mut shards = BTreeMap::new();
-    for (shard, _) in map.excesses().filter(|&(_, excess)| excess != 0) {
-        if let Ok(contact) = Contact::new(options, client_of(options, shard)).await {
-            shards.insert(shard.id, contact);
-        }
-    }
-
+/// Refuses a map if a shard would exceed its limit, or couldn't get rid of a slot. `shards` has all that
+/// lose or gain slots.
+pub fn check(shards: &Touched, map: &Map) -> Result<(), Failure> {
     for source in map.shards.iter().filter(|shard| shard.stage == Stage::Leaving) {
-        let sizes = shards.get(&source.id).and_then(|contact| contact.details());
+        let sizes = shards.get(&source.id).and_then(Candidate::details);
         let mut sizes = sizes.iter().flat_map(|details| &details.sizes);
         if let Some(slot) = sizes.position(|size| size.memory_bytes > MAX_SLOT_BYTES) {
             return Err(refused(format!(
@@ -36,18 +26,17 @@ pub async fn check(options: &Options, map: &Map) -> Result<(), Failure> {
         }
     }
 
-    let bytes_of =
-        |source, slot| shards.get(&source).map_or(0, |contact| slot_bytes(contact, slot));
+    let bytes_of = |source, slot| shards.get(&source).map_or(0, |source| slot_bytes(source, slot));
     for (target, arriving) in arrivals(map, bytes_of) {
-        let Some(contact) = shards.get(&target) else { continue };
-        let present = contact.report().memory_bytes;
-        let limit = contact.report().limit_bytes;
+        let Some(target) = shards.get(&target) else { continue };
+        let present = target.report().memory_bytes;
+        let limit = target.report().limit_bytes;
         let needed = present.saturating_add(arriving);
         if needed > limit {
             return Err(refused(format!(
                 "the keys don't fit: shard {} would need {}, and its limit is {}. Raise its \
                  maxmemory, or add --force, with which it evicts keys or stops the moves",
-                contact.name(),
+                target.name(),
                 size(needed),
                 size(limit),
             )));
@@ -65,11 +54,13 @@ fn slot_bytes(source: &Candidate, slot: usize) -> u64 {
 }
 
 /// Returns the bytes that each target will get. Like the coordinator, this takes the highest slots of
-/// each source, and fills the targets in their order.
+/// each source that aren't too large to move, and fills the targets in their order.
 fn arrivals(map: &Map, bytes_of: impl Fn(ShardId, usize) -> u64) -> BTreeMap<ShardId, u64> {
     let departures = map.excesses().flat_map(|(source, excess)| {
-        let slots = source.slots.iter().rev().take(excess.max(0).unsigned_abs());
-        slots.map(|slot| bytes_of(source.id, slot))
+        let sizes = source.slots.iter().rev().map(|slot| bytes_of(source.id, slot));
+        let movable =
+            sizes.filter(|&bytes| bytes <= MAX_SLOT_BYTES || source.stage == Stage::Forced);
+        movable.take(excess.max(0).unsigned_abs())
     });
     let vacancies = map
         .excesses()
@@ -101,5 +92,17 @@ mod tests {
         map.shards = vec![shard(1, Slots::of(0..100)), shard(2, Slots::of(100..SLOTS))];
         map.shards[1].stage = Stage::Leaving;
         assert_eq!(arrivals(&map, |_, _| 2), [(1, 2 * (SLOTS as u64 - 100))].into());
+    }
+
+    #[test]
+    fn a_slot_that_is_too_large_to_move_needs_room_only_if_its_shard_is_removed_by_force() {
+        let shard = |id, slots| Shard { id, slots, ..Shard::default() };
+        let shards = vec![shard(1, Slots::default()), shard(2, Slots::all())];
+        let mut map = Map { shards, ..Map::default() };
+        let bytes_of = |_, slot| if slot == SLOTS - 1 { MAX_SLOT_BYTES + 1 } else { 1 };
+        assert_eq!(arrivals(&map, bytes_of), [(1, SLOTS as u64 / 2)].into());
+
+        map.shards[1].stage = Stage::Forced;
+        assert_eq!(arrivals(&map, bytes_of), [(1, MAX_SLOT_BYTES + SLOTS as u64)].into());
     }
 }

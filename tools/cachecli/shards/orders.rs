@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use raftcache::client::{Client, Error};
 use raftcache::encoding::Wire;
 use raftcache::request::shards::{Details, Map, Order, Overview, Shard, ShardId};
+use raftcache::request::warnings::{Kind, Warning};
 use raftcache::request::{ErrorKind, Value};
 use tokio::time::sleep;
 
@@ -12,6 +13,9 @@ use crate::args::Options;
 
 /// How long to wait for a shard without a leader, or for slots that can't move.
 pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// How long to wait for a shard that may be down. That covers an election.
+pub const SHORT_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The time between two attempts, and two looks at the map.
 pub const PAUSE: Duration = Duration::from_millis(100);
@@ -41,6 +45,12 @@ pub fn unless_too_new<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
 pub async fn map_at(client: &mut Client) -> Result<(ShardId, Map), Error> {
     let (_, own, map): (u128, ShardId, Map) = call(client, &[b"SHARDS", b"MAP"]).await?;
     Ok((own, map))
+}
+
+/// Whether the map of a node says that a resize waits for `shards resume`.
+pub async fn are_moves_paused(client: &mut Client) -> bool {
+    let is_paused = |map: &Map| Warning::read(&map.problem).row().kind == Kind::MovesPaused;
+    map_at(client).await.is_ok_and(|(_, map)| is_paused(&map))
 }
 
 /// Returns what a node knows about the health of the shards, unless it runs version 0.3.
@@ -74,12 +84,24 @@ pub async fn order_once<T: Wire>(client: &mut Client, order: &Order) -> Result<T
 
 /// Gives an order, and again while the shard has no leader. No order does harm if it is repeated.
 pub async fn order<T: Wire>(client: &mut Client, order: Order) -> Result<T, Error> {
+    match repeat(PATIENCE, async || order_once(client, &order).await).await {
+        // A shard that gets the users of another first shard ends its logins. The client logs in again.
+        Err(Error::Refused(ErrorKind::NoAuth, _)) => order_once(client, &order).await,
+        result => result,
+    }
+}
+
+/// Makes a request that does no harm if it is repeated, until a shard serves it or the time is over.
+pub async fn repeat<T>(
+    patience: Duration,
+    mut request: impl AsyncFnMut() -> Result<T, Error>,
+) -> Result<T, Error> {
     use ErrorKind::{Busy, NoLeader};
     let start = Instant::now();
     loop {
-        match order_once(client, &order).await {
+        match request().await {
             Err(Error::Unreachable(_) | Error::Unknown(_) | Error::Refused(NoLeader | Busy, _))
-                if start.elapsed() < PATIENCE =>
+                if start.elapsed() < patience =>
             {
                 sleep(PAUSE).await
             }

@@ -1,34 +1,45 @@
 //! `shards relink`: gives shards that were restored, replaced or rolled back one map again.
 //!
-//! That can delete keys, and gives all shards the users of the first. So most of this file checks
-//! that the operator has named the correct clusters. `raftcache::request::shards::relink` makes the
-//! map.
+//! That can delete keys, and gives all shards the users of the first. So it first makes a [`Plan`],
+//! which changes nothing. `raftcache::request::shards::relink` makes the map.
+//!
+//! | file | content |
+//! |---|---|
+//! | `named` | asking the clusters that the operator has named |
+//! | `checks` | the mistakes that are refused |
+//! | `losses` | what the operator has to know beforehand |
+
+mod checks;
+mod losses;
+mod named;
 
 use std::time::Instant;
 
-use raftcache::request::security::LoginMode;
-use raftcache::request::shards::relink::{Candidate, Kinship, find_strangers, renewed};
-use raftcache::request::shards::{FIRST_NAME, Map, Order, Report, Shard, ShardState, Stage};
+use raftcache::request::shards::relink::renewed;
+use raftcache::request::shards::{Change, Map, Order, Shard};
 use serde_json::json;
 use tokio::time::sleep;
 
+use self::named::{candidates, place_of_first};
 use super::contact::Contact;
-use super::orders::{PATIENCE, PAUSE, client_of, order_once};
+use super::inherit::{Heritage, Settings};
+use super::orders::{PATIENCE, PAUSE, order, unless_too_new};
 use super::refused;
-use crate::addresses::address;
+use crate::addresses::{List, address, list};
 use crate::args::Options;
 use crate::commands::{Failure, Outcome, Session, done};
-use crate::output::{Shown, size};
+use crate::output::Shown;
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Relink {
     /// The client address of a node of every shard
-    #[arg(required = true, value_parser = address)]
-    addresses: Vec<String>,
-    /// Let slots begin empty that a restored shard has gained after its backup
+    #[arg(required = true, value_parser = |text: &str| list(text, address))]
+    addresses: Vec<List<String>>,
+    /// Let slots begin empty whose keys are lost, and continue without a shard that has no slots, or
+    /// that calls and isn't named
     #[arg(long)]
     force: bool,
-    /// Only check the shards, and say what would be deleted
+    /// Only check the shards, and say what would be lost
     #[arg(long)]
     dry_run: bool,
     /// Don't ask for confirmation
@@ -36,31 +47,44 @@ pub struct Relink {
     yes: bool,
 }
 
-/// Executes `shards relink`. Nothing changes before [`link_all`], which makes the map anew. The map
-/// here serves only the checks and the warnings.
-pub async fn run(session: &Session, plan: &Relink) -> Outcome {
-    let options = &session.options;
-    let mut all = Contact::all(options, &plan.addresses).await?;
-    let origin_warning = check_descent(&all)?;
-    let map = renewed(&Map::default(), &candidates(&all), plan.force).map_err(refused)?;
-    check_replaced(options, &all).await?;
-    check_security(&mut all).await?;
+/// The clusters that will be linked, and what will happen to them.
+struct Plan {
+    first: Contact,
+    others: Vec<Contact>,
+    is_forced: bool,
+    /// The settings for each empty cluster.
+    settings: Settings,
+    /// What the first shard gets from another one, if it is empty.
+    heritage: Option<Heritage>,
+    /// The names of the shards in which slots begin empty.
+    emptied: Vec<String>,
+    /// Whether slots have yet to move.
+    is_in_resize: bool,
+    /// The warning if nothing shows that the clusters belong together.
+    origin_warning: Option<String>,
+    losses: Vec<String>,
+}
 
-    let losses = Vec::from_iter(all.iter().flat_map(|contact| losses(contact, &map)));
-    let warnings = Vec::from_iter(origin_warning.iter().chain(&losses).cloned());
-    if plan.dry_run {
-        let text = if warnings.is_empty() {
-            "No key would be deleted.".to_owned()
-        } else {
-            warnings.join("\n")
-        };
-        return Ok(Shown::text(text, json!({ "shards": all.len(), "warnings": warnings })));
+/// Executes `shards relink`.
+pub async fn run(session: &Session, flags: &Relink) -> Outcome {
+    let mut plan = Plan::make(&session.options, flags).await?;
+    let count = plan.others.len() + 1;
+    let warnings = Vec::from_iter(plan.origin_warning.iter().chain(&plan.losses).cloned());
+    if flags.dry_run {
+        let mut lines = warnings.clone();
+        if lines.is_empty() {
+            lines.push("No key would be deleted.".to_owned());
+        }
+        if plan.pauses() {
+            lines.push("The moves would be paused, so that the keys can be imported.".to_owned());
+        }
+        return Ok(Shown::text(lines.join("\n"), json!({ "shards": count, "warnings": warnings })));
     }
 
     // An uncertain origin always needs a confirmation. Lost keys need one only at a terminal, because
     // existing scripts relink the shards of one cluster without --yes.
-    let asks = origin_warning.is_some() || (!losses.is_empty() && session.can_ask());
-    if asks && !plan.yes {
+    let asks = plan.origin_warning.is_some() || (!plan.losses.is_empty() && session.can_ask());
+    if asks && !flags.yes {
         if !session.agrees(&warnings.join("\n"), "Relink the shards?")? {
             return Err(refused("nothing was changed"));
         }
@@ -70,151 +94,160 @@ pub async fn run(session: &Session, plan: &Relink) -> Outcome {
         }
     }
 
-    link_all(options, &mut all, plan.force).await?;
-    Ok(done(&format!("{} shards are linked", all.len())))
+    plan.carry_out().await?;
+    Ok(done(&format!("{count} shards are linked")).with_note(&plan.next_steps()))
 }
 
-fn candidates(all: &[Contact]) -> Vec<Candidate> {
-    all.iter().map(|contact| Candidate::clone(contact)).collect()
-}
+impl Plan {
+    /// Asks and checks the clusters. The map here serves only the checks and the warnings, because
+    /// [`store_map`] makes it anew.
+    async fn make(options: &Options, flags: &Relink) -> Result<Self, Failure> {
+        let is_forced = flags.force;
+        let mut all = named::ask(options, &flags.addresses.concat(), is_forced).await?;
+        let origin_warning = checks::check_descent(&all)?;
+        let callers = checks::find_other_callers(options, &all).await;
+        named::ask_between_moves(&mut all).await?;
 
-/// Refuses clusters of different origins. Returns a warning if their data doesn't show the origin.
-fn check_descent(all: &[Contact]) -> Result<Option<String>, Failure> {
-    let candidates = candidates(all);
-    let Some((one, other, kinship)) = find_strangers(&candidates) else { return Ok(None) };
-
-    let describe = |candidate: &Candidate| {
-        let contact = all.iter().find(|contact| contact.id() == candidate.id());
-        let address = contact.map_or("", |contact| contact.client.address());
-        format!("shard {} at {address}, with {} keys,", candidate.name(), candidate.report().keys)
-    };
-    let one = describe(one);
-    let other = describe(other);
-    if kinship == Kinship::Foreign {
-        return Err(refused(format!(
-            "{one} and {other} descend from different clusters: check the addresses"
-        )));
-    }
-    Ok(Some(format!("Nothing shows that {one} and {other} descend from the same cluster.")))
-}
-
-/// A copy must not take the place of a running shard, and no shard may be taken from a running
-/// cluster. Copies of all shards are listed nowhere, and make a new cluster.
-async fn check_replaced(options: &Options, all: &[Contact]) -> Result<(), Failure> {
-    let mut asked = Vec::from_iter(all.iter().map(|contact| contact.id()));
-    for contact in all {
-        let map = contact.map();
-        if map.get(contact.id()).is_none() {
-            continue;
+        let described = candidates(&all);
+        let map = renewed(&Map::default(), &described, is_forced).map_err(refused)?;
+        checks::check_replaced(options, &all).await?;
+        checks::check_security(&mut all).await?;
+        if let Some(caller) = callers.first().filter(|_| !is_forced) {
+            return Err(refused(format!(
+                "{caller}. Its calls count for 10 s after that. With --force, it keeps serving beside \
+                 the linked shards"
+            )));
         }
-        for old in map.shards.iter().filter(|shard| shard.stage != Stage::Gone) {
-            if asked.contains(&old.id) {
-                continue;
-            }
-            asked.push(old.id);
-            if is_serving(options, old).await {
-                return Err(refused(format!(
-                    "shard {} still serves at {}, and shard {} is linked with it: name it, or stop it",
-                    old.name,
-                    old.nodes.first().map_or("", |node| &node.client_address),
-                    contact.name()
-                )));
-            }
+
+        let mut losses = losses::describe(&described, &map);
+        losses.extend(callers.into_iter().map(|caller| format!("{caller}.")));
+        let emptied = described.iter().filter(|shard| !shard.lacking(&map).is_empty());
+        let emptied = emptied.map(|shard| shard.name().to_owned()).collect();
+
+        let mut first = all.remove(place_of_first(&all)?);
+        let mut others = all;
+        let mut settings = Settings::of(&mut first).await;
+        let mut heritage = None;
+        if let Some(survivor) = survivor_for(&first, &mut others) {
+            settings = Settings::of(survivor).await;
+            heritage = Some(Heritage::read(survivor, &mut first).await?);
         }
-    }
-    Ok(())
-}
+        if heritage.as_ref().is_some_and(|heritage| heritage.common.has_named_users()) {
+            losses.push("Clients of other users than default are disconnected once.".to_owned());
+        }
 
-async fn is_serving(options: &Options, shard: &Shard) -> bool {
-    let report = order_once::<Report>(&mut client_of(options, shard), &Order::Report).await;
-    // A shard that was removed may still run, although an old copy lists it.
-    let has_left = |report: &Report| report.standing.as_ref().is_none_or(ShardState::is_free);
-    report.is_ok_and(|report| report.shard.id == shard.id && !has_left(&report))
-}
-
-/// The first shard gives its users to all others, so it has to be as strict as each of them.
-async fn check_security(all: &mut [Contact]) -> Result<(), Failure> {
-    let mut logins = Vec::new();
-    for contact in all.iter_mut() {
-        // An administrator may lack the permission to ask. Then only `loses_password` below applies,
-        // which needs no more than the shard's report.
-        let login = contact.client.security().await.map(|security| security.login);
-        logins.push(login.ok());
+        let is_in_resize = !map.is_balanced();
+        Ok(Self {
+            first,
+            others,
+            is_forced,
+            settings,
+            heritage,
+            emptied,
+            is_in_resize,
+            origin_warning,
+            losses,
+        })
     }
 
-    let Some(place) = all.iter().position(|contact| contact.name() == FIRST_NAME) else {
-        return Err(refused("name a node of the first shard too"));
-    };
-    let first = all[place].terms();
-    let first_login = logins[place];
+    /// Whether the moves have to wait. An import takes the present slots of a shard, so it would miss
+    /// the empty ones that have moved on, and bring back deleted keys in those that have arrived.
+    fn pauses(&self) -> bool {
+        self.is_in_resize && !self.emptied.is_empty()
+    }
 
-    for (contact, &login) in all.iter().zip(&logins) {
-        let loses_login = matches!(
-            (first_login, login),
-            (Some(LoginMode::Open), Some(LoginMode::Optional | LoginMode::Required))
-                | (Some(LoginMode::Optional), Some(LoginMode::Required))
+    async fn carry_out(&mut self) -> Result<(), Failure> {
+        // The first write lets an empty first shard serve all slots until it has the map, so it is last.
+        let all = self.others.iter_mut().chain([&mut self.first]);
+        for empty in all.filter(|contact| contact.is_blank()) {
+            self.settings.require_tls_in(empty).await?;
+            self.settings.configure(empty).await?;
+        }
+        if let Some(heritage) = &self.heritage {
+            heritage.copy_users(&mut self.first).await?;
+        }
+
+        // Each shard learns which cluster is the first shard now. From here on, a delayed map from the
+        // former first shard can't take effect.
+        self.first.refresh().await?;
+        let first = self.first.shard();
+        let horizon = self.first.report().index;
+        link(&mut self.first, &first, horizon).await?;
+        if let Some(heritage) = &self.heritage {
+            heritage.complete(&mut self.first).await?;
+        }
+        if self.pauses() {
+            pause(&mut self.first).await?;
+        }
+        for contact in &mut self.others {
+            link(contact, &first, horizon).await?;
+        }
+
+        store_map(&mut self.first, &mut self.others, self.is_forced).await
+    }
+
+    /// The lines that tell the operator how to fill the empty slots.
+    fn next_steps(&self) -> String {
+        if self.emptied.is_empty() {
+            return String::new();
+        }
+
+        let mut lines = String::new();
+        if self.pauses() {
+            lines += "The moves are paused, so that the empty slots stay where they are.\n";
+        }
+        lines +=
+            "To fill the empty slots from the directory with the backups of all shards, run:\n";
+        for name in &self.emptied {
+            lines += &format!("  cachecli import DIR --shard {name}\n");
+        }
+        if self.pauses() {
+            lines += "  cachecli shards resume\n";
+        }
+        lines
+    }
+}
+
+/// Chooses the shard whose users, functions and settings an empty first shard gets.
+fn survivor_for<'a>(first: &Contact, others: &'a mut [Contact]) -> Option<&'a mut Contact> {
+    // An interrupted relink has completed the copy before it has linked another shard. That link has
+    // reset the index by which the survivors are compared.
+    let has_inherited = others.iter().any(|shard| shard.standing().first == first.id());
+    if !first.is_blank() || has_inherited {
+        return None;
+    }
+
+    // A shard that was down has missed changes.
+    let survivors = others.iter_mut().filter(|shard| !shard.is_blank());
+    survivors.max_by_key(|shard| shard.standing().common_index)
+}
+
+async fn link(contact: &mut Contact, first: &Shard, horizon: u64) -> Result<(), Failure> {
+    let is_new = contact.map().revision == 0;
+    contact.link(first.clone(), horizon, is_new).await
+}
+
+async fn pause(first: &mut Contact) -> Result<(), Failure> {
+    let result = order::<()>(&mut first.client, Order::Change(Change::Pause(true))).await;
+    if unless_too_new(result)?.is_none() {
+        eprintln!(
+            "cachecli: warning: the moves can't be paused before format 4, so wait until the slots are \
+             balanced, and import the backups without --shard"
         );
-        let loses_password = contact.terms().has_password && !first.has_password;
-        let (lost, remedy) = if loses_login || loses_password {
-            ("its password", "passwd")
-        } else if contact.terms().requires_tls && !first.requires_tls {
-            ("the requirement of TLS", "tls require")
-        } else {
-            continue;
-        };
-        return Err(refused(format!(
-            "shard {} would lose {lost}, because it gets the users of the first shard: run \
-             `cachecli --addr {} {remedy}`, and then relink",
-            contact.name(),
-            all[place].client.address()
-        )));
     }
     Ok(())
 }
 
-/// Describes the keys that a shard deletes if it gets this map, and the slots that begin empty.
-fn losses(contact: &Contact, map: &Map) -> Vec<String> {
-    let name = contact.name();
-    let mut losses = Vec::new();
-    let surplus = contact.surplus(map);
-    let keys = match contact.details().map(|details| details.size_of(&surplus)) {
-        Some(sum) if sum.keys == 0 => None,
-        Some(sum) => Some(format!("{} keys ({})", sum.keys, size(sum.memory_bytes))),
-        None if surplus.is_empty() || contact.report().keys == 0 => None,
-        None => Some("the keys".to_owned()),
-    };
-    if let Some(keys) = keys {
-        let count = surplus.count();
-        losses.push(format!("Shard {name} deletes {keys} of {count} slots that other shards own."));
-    }
-
-    let count = map.slots_of(contact.id()).without(&contact.received()).count();
-    if count > 0 {
-        losses.push(format!("{count} slots of shard {name} begin empty."));
-    }
-    losses
-}
-
-/// Links the shards, stores their new map, and waits until all have it.
-pub async fn link_all(
-    options: &Options,
-    all: &mut [Contact],
+/// Stores the new map of shards that are linked, and waits until all have it.
+async fn store_map(
+    first: &mut Contact,
+    others: &mut [Contact],
     is_forced: bool,
 ) -> Result<(), Failure> {
-    let first = all.iter().find(|contact| contact.name() == FIRST_NAME);
-    let first = first.ok_or_else(|| refused("name a node of the first shard too"))?;
-    let mut first = Contact::new(options, options.client(&[first.client.address()])).await?;
-
-    // Each shard learns which cluster is the first shard now. From here on, a delayed map from the
-    // former first shard can't take effect.
-    for contact in all.iter_mut() {
-        let is_new = contact.map().revision == 0;
-        contact.link(first.shard(), first.report().index, is_new).await?;
-    }
-
-    let candidates = candidates(all);
+    let mut all = candidates(others);
+    all.extend(candidates(std::slice::from_ref(first)));
     let renew = |map: &mut Map| {
-        *map = renewed(map, &candidates, is_forced).map_err(refused)?;
+        *map = renewed(map, &all, is_forced).map_err(refused)?;
         Ok(())
     };
     first.edit(renew).await?;
@@ -222,7 +255,7 @@ pub async fn link_all(
     // `renewed` has set `moved_at` to the revision of the new map.
     let revision = first.refresh().await?.moved_at;
     let start = Instant::now();
-    for contact in all {
+    for contact in others {
         while contact.refresh().await?.revision < revision {
             if start.elapsed() > PATIENCE {
                 let name = contact.name();
@@ -234,4 +267,15 @@ pub async fn link_all(
         }
     }
     Ok(())
+}
+
+/// Relinks a restored cluster that has no other shard.
+pub async fn link_alone(first: &mut Contact) -> Result<(), Failure> {
+    first.refresh().await?;
+    let shard = first.shard();
+    let horizon = first.report().index;
+    link(first, &shard, horizon).await?;
+
+    let may_begin_empty = false;
+    store_map(first, &mut [], may_begin_empty).await
 }

@@ -3,14 +3,14 @@
 use std::time::Instant;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use raftcache::request::released::Terms;
-use raftcache::request::shards::{Change, FIRST_NAME, MAX_SHARDS, Map, Order, Stage};
-use raftcache::request::{SecurityChange, Value};
+use raftcache::request::shards::{Change, FIRST_NAME, MAX_SHARDS, Map, Order, Slots, Stage};
 use tokio::time::sleep;
 
-use super::contact::Contact;
+use super::contact::{Contact, is_silence};
+use super::inherit::{Settings, setting};
 use super::orders::{PATIENCE, PAUSE, client_of, order, unless_too_new};
-use super::{fit, refused, relink};
+use super::reachability::{self, has_no_slots};
+use super::{fit, refused, relink, touched};
 use crate::args::Options;
 use crate::commands::{Failure, Outcome, Session, done};
 
@@ -50,8 +50,13 @@ pub async fn add(
     }
     let unchanged = planned.clone();
     include(&mut planned, &named);
-    if planned != unchanged && !is_forced {
-        fit::check(options, &planned).await?;
+    if planned != unchanged {
+        let known = named.iter().chain([&first]);
+        let touched = touched::ask(options, &planned, known, is_forced).await?;
+        if !is_forced {
+            fit::check(&touched, &planned)?;
+        }
+        warn_of_other_databases(&first);
     }
 
     // A cluster that never had shards, whose revision is 0, always needs a confirmation. One that has
@@ -61,23 +66,7 @@ pub async fn add(
         return Err(refused("no shard was added"));
     }
 
-    // A cluster that was restored after its last other shard had left has to list its new id.
-    if first.was_restored() {
-        let mut alone = [Contact::new(options, options.client(&[first.client.address()])).await?];
-        let may_begin_empty = false;
-        relink::link_all(options, &mut alone, may_begin_empty).await?;
-        first.refresh().await?;
-    }
-
-    let is_new = true;
-    let last_ended_session = 0;
-    for contact in named.iter_mut().filter(|contact| map.get(contact.id()).is_none()) {
-        inherit(contact, first.terms()).await?;
-        contact.link(first.shard(), last_ended_session, is_new).await?;
-    }
-    if map.revision == 0 {
-        first.link(first.shard(), last_ended_session, is_new).await?;
-    }
+    link(&mut first, &mut named).await?;
     if notifies_per_shard(&mut first).await {
         eprintln!("cachecli: {NOTIFICATIONS}");
     }
@@ -87,8 +76,55 @@ pub async fn add(
         Ok(())
     };
     first.edit(edit).await?;
+    reachability::confirm(options, &mut first, &mut named).await?;
     let count = watch(options, &mut first).await?.shards.len();
     Ok(done(&format!("the slots are spread over {count} shards")))
+}
+
+/// Links the first shard and those of the named clusters that aren't in its map, and gives them its
+/// settings.
+async fn link(first: &mut Contact, named: &mut [Contact]) -> Result<(), Failure> {
+    let map = first.map();
+    let mut new =
+        Vec::from_iter(named.iter_mut().filter(|contact| map.get(contact.id()).is_none()));
+    let settings = Settings::of(first).await;
+
+    // The steps that a cluster may refuse come first, so that a refusal changes as little as possible.
+    for contact in &mut new {
+        settings.require_tls_in(contact).await?;
+    }
+
+    // A cluster that was restored after its last other shard had left has to list its new id.
+    if first.was_restored() {
+        relink::link_alone(first).await?;
+    }
+
+    let is_new = true;
+    let last_ended_session = 0;
+    for contact in &mut new {
+        contact.link(first.shard(), last_ended_session, is_new).await?;
+    }
+    for contact in &mut new {
+        settings.configure(contact).await?;
+    }
+    if map.revision == 0 {
+        first.link(first.shard(), last_ended_session, is_new).await?;
+    }
+    Ok(())
+}
+
+/// Warns if most keys of the first shard are in the databases that no resize moves.
+fn warn_of_other_databases(first: &Contact) {
+    let Some(details) = first.details() else { return };
+    let movable = details.size_of(&Slots::all()).keys;
+    let all = first.report().keys;
+    let staying = all.saturating_sub(movable);
+    if staying > movable {
+        eprintln!(
+            "cachecli: warning: {staying} of the first shard's {all} keys are in the databases 1 to 15, \
+             and stay there: shards divide only database 0"
+        );
+    }
 }
 
 /// The reason why a cluster can't be added, as one of `new_count` new shards.
@@ -111,6 +147,13 @@ fn obstacle(first: &Contact, new: &Contact, new_count: usize) -> Option<String> 
     if map.shards.iter().any(|shard| shard.name == new.name()) {
         return Some("its name is taken".to_owned());
     }
+    if !new.standing().is_free() {
+        return Some(
+            "it is a shard already: remove it from its cluster, or if it was dropped by force, start \
+             its nodes with empty data directories"
+                .to_owned(),
+        );
+    }
     if new.report().keys > 0 {
         return Some("it has keys, and clusters with data can't be merged".to_owned());
     }
@@ -118,7 +161,7 @@ fn obstacle(first: &Contact, new: &Contact, new_count: usize) -> Option<String> 
         return Some(format!("a cluster has at most {MAX_SHARDS} shards"));
     }
 
-    // `inherit` sets the eviction policy and can require TLS. All other settings have to be equal.
+    // A new shard inherits the eviction policy and the requirement of TLS. All other settings have to be equal.
     let own = first.terms();
     let theirs = new.terms();
     let mut inherited = theirs;
@@ -135,37 +178,24 @@ fn obstacle(first: &Contact, new: &Contact, new_count: usize) -> Option<String> 
 /// Makes all these shards active ones of the map.
 fn include(map: &mut Map, named: &[Contact]) {
     for contact in named {
-        match map.shards.iter_mut().find(|listed| listed.id == contact.id()) {
-            Some(listed) => listed.stage = Stage::Active,
-            None => map.shards.push(contact.shard()),
+        let Some(listed) = map.shards.iter_mut().find(|listed| listed.id == contact.id()) else {
+            map.shards.push(contact.shard());
+            continue;
+        };
+
+        listed.stage = Stage::Active;
+        // It may have no slots because its addresses were wrong, and the operator has corrected them.
+        if listed.slots.is_empty() {
+            listed.nodes = contact.shard().nodes;
         }
     }
-}
-
-/// Gives a new shard the cluster's eviction policy, and its requirement of TLS.
-async fn inherit(new: &mut Contact, cluster: Terms<'_>) -> Result<(), Failure> {
-    // The shard's leader checks the certificates.
-    if cluster.requires_tls && !new.terms().requires_tls {
-        new.client.secure(SecurityChange::RequireTls(true)).await?;
-    }
-    if cluster.policy != new.terms().policy {
-        new.client.run_call(0, &["CONFIG", "SET", "maxmemory-policy", cluster.policy]).await?;
-    }
-    Ok(())
 }
 
 /// Whether keyspace notifications are on, and `notify-all-shards` is off.
 async fn notifies_per_shard(first: &mut Contact) -> bool {
     let events = setting(first, "notify-keyspace-events").await;
-    let is_on = events.is_some_and(|events| events != Value::Bytes("".into()));
-    is_on && setting(first, "notify-all-shards").await == Some(Value::Bytes("no".into()))
-}
-
-/// Asks a shard for the value of a setting.
-async fn setting(shard: &mut Contact, name: &str) -> Option<Value> {
-    let reply = shard.client.run_call(0, &["CONFIG", "GET", name]).await.ok()?;
-    let Value::Map(mut pairs) = reply.unpacked().ok()? else { return None };
-    pairs.pop().map(|(_, value)| value)
+    let is_on = events.is_some_and(|events| !events.is_empty());
+    is_on && setting(first, "notify-all-shards").await.is_some_and(|value| value == "no")
 }
 
 /// Moves all slots away from a shard, and waits until it has left the map. `is_forced` skips the check
@@ -179,29 +209,40 @@ pub async fn remove(options: &Options, name: &str, is_forced: bool) -> Outcome {
         return Err(refused(format!("no shard is named {name}: it may be removed already")));
     };
 
-    let is_dead = is_forced && client_of(options, &listed).reach().await.is_err();
     let mark_as_leaving = |map: &mut Map| {
-        let is_target = map.open_move().is_some_and(|open| open.target == listed.id);
-        // A shard normally stays in the map until it knows of its removal, which a dead one never
-        // will. So it is dropped at once, provided that it neither owns nor receives slots.
-        if is_dead && !is_target && map.slots_of(listed.id).is_empty() {
-            map.shards.retain(|shard| shard.name != name);
-        }
         for shard in &mut map.shards {
-            if shard.name == name && shard.stage != Stage::Gone {
+            if shard.id == listed.id && shard.stage != Stage::Gone {
                 shard.stage = if is_forced { Stage::Forced } else { Stage::Leaving };
             }
         }
-        Ok(())
     };
+    let mut planned = first.map();
+    mark_as_leaving(&mut planned);
 
-    if listed.stage == Stage::Active && !is_forced {
-        let mut planned = first.map();
-        mark_as_leaving(&mut planned)?;
-        fit::check(options, &planned).await?;
+    // A repeated command only watches, which is possible beside a silent shard.
+    if planned != first.map() {
+        let touched = touched::ask(options, &planned, [&first].into_iter(), is_forced).await?;
+        if !is_forced {
+            fit::check(&touched, &planned)?;
+        }
     }
 
-    first.edit(mark_as_leaving).await?;
+    // A shard normally stays in the map until it knows of its removal, which one that no map reaches
+    // never will. So it is dropped at once, provided that it neither owns nor receives slots.
+    let may_drop = listed.slots.is_empty()
+        && match touched::ask_one(options, &listed).await {
+            Ok(leaving) => leaving.map().revision == 0 && first.finds_down(listed.id).await,
+            Err(error) => is_forced && is_silence(&error),
+        };
+    let edit = |map: &mut Map| {
+        if may_drop && has_no_slots(map, listed.id) {
+            map.shards.retain(|shard| shard.id != listed.id);
+        }
+        mark_as_leaving(map);
+        Ok(())
+    };
+    first.edit(edit).await?;
+
     let balanced = watch(options, &mut first).await?;
     if balanced.shards.iter().any(|shard| shard.name == name) {
         return Err(refused(format!("shard {name} was added again meanwhile")));

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::orders::{client_of, map_at, order_once, overview_at};
 use crate::args::Options;
 use crate::commands::{Outcome, Session};
-use crate::output::{Shown, size};
+use crate::output::{Shown, raw_rows, size};
 use crate::status::PATIENCE;
 
 const HEADER: [&str; 9] =
@@ -28,6 +28,8 @@ struct Row<'a> {
     is_cut_off: bool,
     /// Its last answer to the node of `--addr`, if this machine reaches only that node.
     survey: Option<&'a Survey>,
+    /// Whether it wasn't asked, because the cluster of `--addr` was restored and isn't linked with it.
+    is_unlinked: bool,
 }
 
 /// The size of a shard's data, and its limit.
@@ -58,12 +60,26 @@ impl<'a> Row<'a> {
         if report.is_some() {
             details = order_once(client, &Order::Details).await.ok();
         }
-        Ok(Self { shard, report, details, is_cut_off, survey: None })
+        Ok(Self { shard, report, details, is_cut_off, survey: None, is_unlinked: false })
+    }
+
+    fn unlinked(shard: &'a Shard) -> Self {
+        Self {
+            shard,
+            report: None,
+            details: None,
+            is_cut_off: false,
+            survey: None,
+            is_unlinked: true,
+        }
     }
 
     /// The reason why the shard doesn't serve all its slots. The state `in doubt` means that the
     /// shard is fenced. It is a value of the JSON output.
     fn fault(&self) -> Option<&'static str> {
+        if self.is_unlinked {
+            return Some("unlinked");
+        }
         if let Some(survey) = self.survey {
             return survey.is_in_doubt.then_some("in doubt");
         }
@@ -78,7 +94,19 @@ impl<'a> Row<'a> {
     }
 
     fn state(&self) -> &'static str {
-        self.fault().unwrap_or(if self.shard.stage == Stage::Active { "active" } else { "leaving" })
+        self.fault().unwrap_or(if self.is_leaving() { "leaving" } else { "active" })
+    }
+
+    fn is_leaving(&self) -> bool {
+        self.shard.stage != Stage::Active
+    }
+
+    /// The state for the table, which doesn't let a fault hide a removal.
+    fn full_state(&self) -> String {
+        match self.fault() {
+            Some(fault) if self.is_leaving() => format!("{fault}, leaving"),
+            _ => self.state().to_owned(),
+        }
     }
 
     fn leader(&self) -> Option<&str> {
@@ -109,11 +137,11 @@ impl<'a> Row<'a> {
         self.sizes().filter(|&(_, bytes)| bytes > MAX_SLOT_BYTES)
     }
 
-    fn cells(&self) -> Vec<String> {
+    fn cells(&self, state: String) -> Vec<String> {
         let Shard { name, slots, nodes, .. } = self.shard;
         let mut cells = vec![
             name.clone(),
-            self.state().to_owned(),
+            state,
             slots.count().to_string(),
             nodes.len().to_string(),
             self.leader().unwrap_or_default().to_owned(),
@@ -133,6 +161,7 @@ impl<'a> Row<'a> {
         json!({
             "name": self.shard.name,
             "state": self.state(),
+            "leaving": self.is_leaving(),
             "slots": self.shard.slots.count(),
             "voters": self.shard.nodes.len(),
             "leader": self.leader(),
@@ -150,8 +179,14 @@ impl<'a> Row<'a> {
 pub async fn run(session: &mut Session) -> Outcome {
     let (own, map) = map_at(&mut session.client).await?;
     let view = overview_at(&mut session.client).await.ok().flatten().unwrap_or_default();
+    // The map of a copy has the addresses of the original shards, which may still serve.
+    let was_restored = map.revision > 0 && map.get(own).is_none();
     let mut rows = Vec::new();
     for shard in &map.shards {
+        if was_restored {
+            rows.push(Row::unlinked(shard));
+            continue;
+        }
         let client = client_of(&session.options, shard);
         rows.push(Row::ask(&session.options, client, shard, &view).await?);
     }
@@ -159,7 +194,9 @@ pub async fn run(session: &mut Session) -> Outcome {
 
     let is_healthy = rows.iter().all(|row| row.fault().is_none());
     let of_first = rows.first().and_then(|row| row.details.as_ref());
-    let note = if map.get(own).is_some_and(|shard| shard.stage == Stage::Gone) {
+    let note = if was_restored {
+        "this shard was restored, so the table is that of its backup: run `cachecli shards relink`"
+    } else if map.get(own).is_some_and(|shard| shard.stage == Stage::Gone) {
         "this shard is removed, so the table is out of date: stop its nodes"
     } else {
         summary(&map, of_first, is_healthy)
@@ -184,9 +221,11 @@ pub async fn run(session: &mut Session) -> Outcome {
         }
     }
 
-    let cells = Vec::from_iter(rows.iter().map(Row::cells));
+    let cells = Vec::from_iter(rows.iter().map(|row| row.cells(row.full_state())));
+    // Scripts compare the state in the raw output.
+    let raw = raw_rows(&Vec::from_iter(rows.iter().map(|row| row.cells(row.state().to_owned()))));
     let exit = if is_healthy { 0 } else { UNHEALTHY };
-    Ok(Shown::rows(&HEADER, &cells, json).with_note(&lines).exiting(exit))
+    Ok(Shown::rows(&HEADER, &cells, json).with_raw(raw).with_note(&lines).exiting(exit))
 }
 
 /// Completes the rows behind a forwarded port, which is detected when the session has reached the
