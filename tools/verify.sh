@@ -55,6 +55,7 @@ step_rdb() {
 step_cases() {
     PROPTEST_RNG_SEED=$seed FUZZ_SEED=$seed run_tests --lib --test wal --test protocols
     FAULTS_SEED=$seed run_tests --test end_to_end faults::
+    FAULTS_SEED=$seed run_tests --test end_to_end resize_disasters::
     FIRST=$seed SEEDS=$(budget 100 4) run_tests --test replicas chaos::
     SEED=$seed COMMANDS=$(budget 200000 20000) run_tests --test compatibility differential
 }

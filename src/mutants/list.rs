@@ -91,6 +91,16 @@ mutants_of_replication_and! {
     OlderMapTaken,
     /// `relink` takes a cluster of another origin for a shard.
     ForeignShardRelinked,
+    /// `relink` lets slots move on that have begun empty in a resize.
+    EmptySlotsMoveOn,
+    /// An empty first shard gets the users of a shard that has missed changes.
+    StaleSurvivorInherited,
+    /// `relink` ignores the calls of a shard that isn't named.
+    YoungerShardIgnored,
+    /// A resize is planned without a shard that doesn't answer.
+    SilentShardLeftOut,
+    /// A shard gets its first slots although it doesn't reach the others.
+    CutOffShardGetsSlots,
     /// A write that arrives after its deduplication table was sealed is executed, although it is
     /// also sent again.
     SealedBookTakesWrites,

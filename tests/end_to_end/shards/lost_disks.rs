@@ -12,7 +12,7 @@ use crate::support::resp_client::RespClient;
 
 const REFUSAL: &str = "-CLUSTERDOWN another cluster calls";
 
-fn lose_disk(node: &mut Node) {
+pub fn lose_disk(node: &mut Node) {
     node.kill9();
     fs::remove_dir_all(&node.data_dir).unwrap();
 }

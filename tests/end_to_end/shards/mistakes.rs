@@ -9,7 +9,7 @@ use crate::support::processes::eventually;
 
 impl Shards {
     /// Starts another cluster of one node, and returns its number.
-    fn start_another(&mut self, flags: &[&str]) -> usize {
+    pub fn start_another(&mut self, flags: &[&str]) -> usize {
         let number = self.all.add();
         self.all.nodes[number].flags.extend(flags.iter().map(|&flag| flag.to_owned()));
         self.all.nodes[number].start();
@@ -17,7 +17,7 @@ impl Shards {
     }
 
     /// Stops the only node of a shard, runs a line of the shell, and starts the node again.
-    fn while_stopped(&mut self, shard: usize, line: &str) {
+    pub fn while_stopped(&mut self, shard: usize, line: &str) {
         self.all.nodes[shard].kill9();
         shell(&self.all, line, 0);
         self.all.nodes[shard].start();

@@ -2,15 +2,23 @@
 
 mod commands;
 mod faults;
+mod flags;
 mod health;
 mod lost_disks;
 mod mistakes;
 mod operating;
+mod plans;
+mod recovery;
+mod resize_disasters;
 
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Child, Command, Output, Stdio};
 
-use crate::support::processes::{Cluster, Node, cachecli_command, eventually};
+use raftcache::encoding::Wire;
+use raftcache::request::Value;
+use raftcache::request::shards::{Map, Order, Report};
+
+use crate::support::processes::{Cluster, Node, User, cachecli_command, eventually};
 use crate::support::resp_client::RespClient;
 
 /// The nodes of all shards, in one directory. The shards after the first are named `b`, `c` and so on.
@@ -91,8 +99,51 @@ impl Shards {
         text
     }
 
+    /// The linearizable report of a shard without authentication.
+    pub fn report(&self, shard: usize) -> Report {
+        let order = Order::Report.encoded();
+        let mut user = User::new([self.address(shard)]);
+        eventually("the shard reports", || {
+            let args = [&b"SHARDS"[..], b"ORDER", &order];
+            match user.ask(async |client| client.run_call(0, &args).await) {
+                Ok(Value::Bytes(bytes)) => Ok(Report::decode_all(bytes).unwrap()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+    }
+
+    /// The map of a shard without authentication.
+    pub fn map(&self, shard: usize) -> Map {
+        self.report(shard).standing.unwrap_or_default().map
+    }
+
+    /// Waits until the first shard has no slot left to move.
+    pub fn wait_balanced(&self) {
+        eventually("the slots are balanced", || {
+            let map = self.map(0);
+            if map.is_balanced() { Ok(()) } else { Err(format!("{map:?}")) }
+        });
+    }
+
+    /// Starts `cachecli` in the background.
+    pub fn spawn(&self, line: &str) -> Background {
+        let mut command = self.command(line);
+        Background(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+    }
+
     pub fn add(&self, shard: usize) {
         self.cli(0, &format!("shards add --yes {}", self.address(shard)));
+    }
+}
+
+/// A process that is killed when this is dropped.
+pub struct Background(Child);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        // It may have exited by itself.
+        let _ = self.0.kill();
+        self.0.wait().unwrap();
     }
 }
 

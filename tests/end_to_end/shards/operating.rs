@@ -27,7 +27,7 @@ impl Shards {
     }
 
     /// Replaces the only node of a shard by one that starts from a backup.
-    fn restore(&mut self, shard: usize, file: &str) {
+    pub fn restore(&mut self, shard: usize, file: &str) {
         self.all.nodes[shard].kill9();
         let name = &self.all.nodes[shard].name;
         shell(&self.all, &format!("rm -r {name} && cached restore {file} --data-dir {name}"), 0);
