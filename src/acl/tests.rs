@@ -295,6 +295,15 @@ fn a_prefix_is_permitted_only_if_every_key_with_it_is() {
 }
 
 #[test]
+fn a_login_ends_if_its_id_passes_to_another_name() {
+    let old = after(&[set("app", "on >a +get")]);
+    let new = after(&[set("admin", "on >b +@all")]);
+    let login = Login::lasting(old.find(b"app").unwrap());
+    assert_eq!(new.user_of(login).unwrap().name, "admin");
+    assert!(new.user_of(login.after_change(&old, &new)).is_err());
+}
+
+#[test]
 fn a_new_user_of_the_same_name_inherits_no_login() {
     let create = || set("u", "on >one");
     let login = after(&[create()]).log_in(b"u", PasswordHash::of(b"one")).unwrap();

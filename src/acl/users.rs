@@ -54,8 +54,10 @@ impl Login {
 
     /// This login after a change of the users. If that ends it, no later change brings it back.
     pub(crate) fn after_change(self, old: &Users, new: &Users) -> Self {
-        let times_off = |users: &Users| users.get(self.user).map(|user| user.times_off);
-        let was_off = !old.is_provisional && times_off(old) != times_off(new);
+        // An empty first shard creates all users anew, so an id can pass to another name.
+        let [before, after] =
+            [old, new].map(|users| users.get(self.user).map(|user| (&user.name, user.times_off)));
+        let was_off = !old.is_provisional && before != after;
         let has_ended = self != Self::ANONYMOUS && (was_off || new.user_of(self).is_err());
         if has_ended && !new.is_provisional { Self { password: Self::ENDED, ..self } } else { self }
     }

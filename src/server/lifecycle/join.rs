@@ -248,7 +248,7 @@ impl Joiner {
                 "{address} belongs to shard {name}, and this node to shard {own}: correct --join or \
                  --shard"
             ))),
-            Ok(Found::NoLeader) => Err(denied(format!("{address} has no leader"))),
+            Ok(Found::NotYet) => Err(denied(format!("{address} has no leader, or is busy"))),
             Ok(Found::Name(_) | Found::NoCluster) => Ok(()),
             Err(error) => {
                 self.log_once(Ok(format!(

@@ -6,22 +6,24 @@
 
 use std::time::Duration;
 
+use tokio::time::timeout;
+
 use crate::client::{Client, Error};
 use crate::encoding::Wire;
-use crate::request::Value;
 use crate::request::shards::relink::Candidate;
 use crate::request::shards::{FIRST_NAME, Order, Report};
+use crate::request::{ErrorKind, Value};
 use crate::server::peers::auth::access::Access;
 
-/// Maximum time to wait for each reply.
+/// Maximum time to wait for the report. The client itself waits longer, so that this ends first.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// What a node has told about its cluster.
 pub enum Found {
     /// The cluster is the shard with this name, or is meant to become it.
     Name(String),
-    /// The cluster can't answer before it has a leader.
-    NoLeader,
+    /// The cluster can't answer now, because it has no leader or is busy.
+    NotYet,
     /// The node has no cluster.
     NoCluster,
 }
@@ -34,11 +36,17 @@ pub async fn ask(address: &str, access: &Access) -> Result<Found, Error> {
         return Ok(Found::NoCluster);
     }
     if status.leader.is_none() {
-        return Ok(Found::NoLeader);
+        return Ok(Found::NotYet);
     }
 
     let order = Order::Report.encoded();
-    let reply = client.run_call(0, &[&b"SHARDS"[..], b"ORDER", &order]).await?;
+    let words = [&b"SHARDS"[..], b"ORDER", &order];
+    let reply = match timeout(PATIENCE, client.run_call(0, &words)).await {
+        Ok(Err(Error::Refused(ErrorKind::NoLeader | ErrorKind::Busy, _))) | Err(_) => {
+            return Ok(Found::NotYet);
+        }
+        Ok(reply) => reply?,
+    };
     let invalid = || Error::Unreachable(format!("{address}: the reply is no report"));
     let Value::Bytes(bytes) = reply else { return Err(invalid()) };
     let report = Report::decode_all(bytes).map_err(|_| invalid())?;
@@ -46,7 +54,7 @@ pub async fn ask(address: &str, access: &Access) -> Result<Found, Error> {
 }
 
 fn client_for(address: &str, access: &Access) -> Client {
-    let client = Client::new([address]).with_timeout(PATIENCE);
+    let client = Client::new([address]).with_timeout(2 * PATIENCE);
     let Some((config, _)) = access.tls.as_ref().and_then(|tls| tls.dial_nodes()) else {
         return client;
     };

@@ -8,6 +8,7 @@ use raftcache::client::Error;
 use raftcache::encoding::Wire;
 use raftcache::request::ErrorKind;
 use raftcache::request::shards::Order;
+use raftcache::request::shards::relink::Candidate;
 
 use super::lost_disks::lose_disk;
 use super::operating::seeded;
@@ -134,7 +135,7 @@ fn a_dry_run_names_the_users_that_a_restored_first_shard_takes_away() {
     let mut shards = seeded(2);
     shards.says("cachecli backup all && cachecli acl setuser later", 0, "OK");
     shards.restore(0, "all/first.backup");
-    shards.says("cachecli shards relink --dry-run $1 $2", 0, "Shard b loses the changes of users");
+    shards.says("cachecli shards relink --dry-run $1 $2", 0, "Shard b loses any changes of users");
 }
 
 #[test]
@@ -290,4 +291,44 @@ fn a_script_exists_only_if_it_also_runs_in_a_shard_that_was_down() {
          EVALSHA {digest} 1 a => :5"
     );
     check(client, &lines);
+}
+
+#[test]
+fn a_restored_shard_gives_no_users_to_an_empty_first_one_while_another_has_survived() {
+    let mut shards = seeded(3);
+    shards.says("cachecli acl setuser gone && cachecli backup all", 0, "3 shards");
+    shards.says("cachecli acl deluser gone && cachecli acl setuser later", 0, "OK");
+    shards.says("cachecli shards relink $1 $2 $3", 0, "3 shards are linked");
+
+    shards.replace_by_empty(0);
+    shards.restore(1, "all/b.backup");
+    let index = |shard| shards.report(shard).standing.unwrap().common_index;
+    assert!(index(1) > index(2), "the relink has reset the survivor's index");
+
+    shards.says("cachecli shards relink --force $1 $2 $3", 0, "the users and functions of shard c");
+    check(&mut shards.client(1), "ACL USERS => *[$default $later]");
+}
+
+#[test]
+fn an_interrupted_relink_is_repeated_once_the_writes_to_the_empty_first_shard_are_gone() {
+    let mut shards = seeded(2);
+    shards.replace_by_empty(0);
+    let relink = "cachecli shards relink --force $1 $2";
+
+    // These are the first steps of a relink: the empty cluster is linked, and then the other.
+    let first = shards.report(0);
+    for shard in 0..2 {
+        let candidate = Candidate::new(shards.report(shard), None);
+        let named = Candidate::new(first.clone(), None).shard();
+        let order = Order::Change(candidate.link(named, first.index, shard == 0)).encoded();
+        let words = [&b"SHARDS"[..], b"ORDER", &order];
+        let mut user = shards.all.nodes[shard].user();
+        user.ask(async |client| client.run_call(0, &words).await).unwrap();
+
+        shards.all.nodes[0].user().set_patiently("stray", "write");
+        shards.says(relink, 4, &format!("cachecli --addr {} flushall", shards.address(0)));
+    }
+
+    shards.says("cachecli --addr $1 flushall", 0, "OK");
+    shards.says(relink, 0, "cachecli import DIR --shard first");
 }

@@ -33,8 +33,12 @@ pub async fn confirm(
     named: &mut [Contact],
 ) -> Result<(), Failure> {
     let mut reasons = Vec::new();
+    let mut confirmed = Vec::new();
     for new in named {
-        let Some(gap) = find_lasting_gap(options, first, new).await? else { continue };
+        let Some(gap) = find_lasting_gap(options, first, new, &confirmed).await? else {
+            confirmed.push(new.id());
+            continue;
+        };
         let is_taken_out = take_out(first, new).await?;
         if is_taken_out {
             reasons.push(format!("cannot add shard {}: {}", new.name(), gap.description));
@@ -51,11 +55,13 @@ pub async fn confirm(
     )))
 }
 
-/// Returns `None` once the shard has slots, or it and all shards with slots reach each other.
+/// Returns `None` once the shard has slots, or it and all shards with slots reach each other. The
+/// `confirmed` shards count among those, because they are about to get slots.
 async fn find_lasting_gap(
     options: &Options,
     first: &mut Contact,
     new: &mut Contact,
+    confirmed: &[ShardId],
 ) -> Result<Option<Gap>, Failure> {
     let start = Instant::now();
     let mut edited_at = start;
@@ -64,7 +70,11 @@ async fn find_lasting_gap(
         let Some(listed) = map.get(new.id()).filter(|listed| listed.slots.is_empty()) else {
             return Ok(None);
         };
-        let Some(gap) = find_gap(options, first, new, &map, listed).await else { return Ok(None) };
+        let is_owner = |shard: &&Shard| !shard.slots.is_empty() || confirmed.contains(&shard.id);
+        let owners = Vec::from_iter(map.shards.iter().filter(is_owner));
+        let Some(gap) = find_gap(options, first, new, &owners, listed).await else {
+            return Ok(None);
+        };
         if (gap.is_certain && edited_at.elapsed() > GRACE) || start.elapsed() > PATIENCE {
             return Ok(Some(gap));
         }
@@ -86,16 +96,16 @@ async fn find_lasting_gap(
     }
 }
 
-/// Asks a node of each shard with slots, and one of the new shard. A certain gap comes first.
+/// Asks a node of each owner, and one of the new shard. A certain gap comes first.
 async fn find_gap(
     options: &Options,
     first: &mut Contact,
     new: &mut Contact,
-    map: &Map,
+    owners: &[&Shard],
     listed: &Shard,
 ) -> Option<Gap> {
     let mut gaps = Vec::new();
-    for owner in map.shards.iter().filter(|shard| !shard.slots.is_empty()) {
+    for &owner in owners {
         let client = match owner.id == first.id() {
             true => &mut first.client,
             false => &mut client_of(options, owner),

@@ -94,6 +94,15 @@ pub async fn run(session: &Session, flags: &Relink) -> Outcome {
         }
     }
 
+    // A repetition after an interruption may no longer know that slots have begun empty.
+    if plan.pauses() {
+        eprintln!(
+            "cachecli: the moves will be paused: even if this is interrupted, import the slots of {} \
+             before you resume them",
+            plan.emptied.join(" and ")
+        );
+    }
+
     plan.carry_out().await?;
     Ok(done(&format!("{count} shards are linked")).with_note(&plan.next_steps()))
 }
@@ -104,6 +113,7 @@ impl Plan {
     async fn make(options: &Options, flags: &Relink) -> Result<Self, Failure> {
         let is_forced = flags.force;
         let mut all = named::ask(options, &flags.addresses.concat(), is_forced).await?;
+        checks::check_first_is_unwritten(&all)?;
         let origin_warning = checks::check_descent(&all)?;
         let callers = checks::find_other_callers(options, &all).await;
         named::ask_between_moves(&mut all).await?;
@@ -129,6 +139,10 @@ impl Plan {
         let mut settings = Settings::of(&mut first).await;
         let mut heritage = None;
         if let Some(survivor) = survivor_for(&first, &mut others) {
+            losses.push(format!(
+                "The first shard gets the users and functions of shard {}, but no script of SCRIPT LOAD.",
+                survivor.name()
+            ));
             settings = Settings::of(survivor).await;
             heritage = Some(Heritage::read(survivor, &mut first).await?);
         }
@@ -217,9 +231,10 @@ fn survivor_for<'a>(first: &Contact, others: &'a mut [Contact]) -> Option<&'a mu
         return None;
     }
 
-    // A shard that was down has missed changes.
+    // A shard that was down has missed changes. An old copy may have the highest index, because each
+    // relink resets it.
     let survivors = others.iter_mut().filter(|shard| !shard.is_blank());
-    survivors.max_by_key(|shard| shard.standing().common_index)
+    survivors.max_by_key(|shard| (losses::is_current(shard), shard.standing().common_index))
 }
 
 async fn link(contact: &mut Contact, first: &Shard, horizon: u64) -> Result<(), Failure> {

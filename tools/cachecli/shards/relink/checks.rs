@@ -22,6 +22,30 @@ use crate::status::statuses;
 /// just started.
 const CALLS_WITHIN: Duration = Duration::from_millis(1500);
 
+/// An empty first shard serves all slots from the first step of a relink on. If that was interrupted and
+/// a client has written, the cluster would pass for one that has the keys of all these slots.
+pub fn check_first_is_unwritten(all: &[Contact]) -> Result<(), Failure> {
+    let first = &all[place_of_first(all)?];
+    let lineage = |contact: &Contact| contact.details().map(|details| details.lineage);
+    let was_linked_with_it = |other: &Contact| {
+        let has_other_origin = lineage(other).zip(lineage(first)).is_some_and(|(a, b)| a != b);
+        has_other_origin && other.map().revision > 0 && other.standing().first == first.id()
+    };
+
+    if first.map().revision == 0 && !first.is_blank() && all.iter().any(was_linked_with_it) {
+        return Err(refused(format!("a relink was interrupted. {}", advice_for_written(first))));
+    }
+    Ok(())
+}
+
+fn advice_for_written(first: &Contact) -> String {
+    format!(
+        "If the first shard was empty until then, and clients have written to it since, keep them \
+         away, save what you need, run `cachecli --addr {} flushall`, and repeat the command",
+        first.client.address()
+    )
+}
+
 /// Refuses clusters of different origins. Returns a warning if their data doesn't show the origin.
 pub fn check_descent(all: &[Contact]) -> Result<Option<String>, Failure> {
     let candidates = candidates(all);
@@ -32,12 +56,17 @@ pub fn check_descent(all: &[Contact]) -> Result<Option<String>, Failure> {
         let address = contact.map_or("", |contact| contact.client.address());
         format!("shard {} at {address}, with {} keys,", candidate.name(), candidate.report().keys)
     };
+    let first = &all[place_of_first(all)?];
+    let may_be_written = first.map().revision == 0 && [one.id(), other.id()].contains(&first.id());
     let one = describe(one);
     let other = describe(other);
     if kinship == Kinship::Foreign {
-        return Err(refused(format!(
-            "{one} and {other} descend from different clusters: check the addresses"
-        )));
+        let mut reason =
+            format!("{one} and {other} descend from different clusters: check the addresses");
+        if may_be_written {
+            reason += &format!(". Or a relink was interrupted. {}", advice_for_written(first));
+        }
+        return Err(refused(reason));
     }
     Ok(Some(format!("Nothing shows that {one} and {other} descend from the same cluster.")))
 }

@@ -45,16 +45,18 @@ fn of_keys(shard: &Candidate, map: &Map) -> Vec<String> {
     losses
 }
 
+/// Whether a shard was neither restored nor rolled back.
+pub fn is_current(shard: &Candidate) -> bool {
+    let is_fenced = shard.details().is_some_and(|details| details.is_in_doubt);
+    shard.map().get(shard.id()).is_some() && !is_fenced
+}
+
 /// Describes what is lost because the first shard is empty, or older than other shards.
 fn by_first(first: &Candidate, all: &[Candidate]) -> Vec<String> {
     if first.is_blank() {
         return vec!["The databases 1 to 15 begin empty.".to_owned()];
     }
 
-    let is_current = |shard: &Candidate| {
-        let is_fenced = shard.details().is_some_and(|details| details.is_in_doubt);
-        shard.map().get(shard.id()).is_some() && !is_fenced
-    };
     if is_current(first) {
         return Vec::new();
     }
@@ -63,7 +65,7 @@ fn by_first(first: &Candidate, all: &[Candidate]) -> Vec<String> {
     let newer = all.iter().filter(|shard| is_current(shard) && differs(shard));
     let describe = |shard: &Candidate| {
         let name = shard.name();
-        format!("Shard {name} loses the changes of users and functions that the first shard lacks.")
+        format!("Shard {name} loses any changes of users and functions that the first shard lacks.")
     };
     newer.map(describe).collect()
 }
