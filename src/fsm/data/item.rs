@@ -155,6 +155,12 @@ impl<'a> Item<'a> {
         Self { record: allocation, allocation: Some(allocation), tree: None }
     }
 
+    /// The record, and any others that follow it. This reads none of them.
+    #[inline(always)]
+    pub(super) fn bytes_from_start(self) -> &'a [u8] {
+        self.record
+    }
+
     /// The log time at which the key expires, or [`NEVER`].
     #[inline(always)]
     pub fn deadline_ms(self) -> u64 {

@@ -9,16 +9,17 @@
 //! leaves take turns. So an insertion never moves more than one or two leaves, even if a million
 //! keys share a slot.
 //!
-//! A leaf is an array of 16-bit tags, each with the item's location in the [`heap`](super::heap).
-//! To find a key, all tags are compared. With this few items, that is as fast as a hash table and
-//! takes less memory. The order of the items depends on earlier writes and snapshots, so it can
-//! differ between nodes.
+//! A [leaf](leaf) is a sorted array of 16-bit tags, each with the item's location in the
+//! [`heap`](super::heap). The order of items with equal tags depends on earlier writes and snapshots,
+//! and so does the number of leaves. So the order of all items can differ between nodes.
 //!
 //! A snapshot visits leaf by leaf. Each leaf has the number of the last snapshot that visited it.
 //!
 //! The leaf of a key depends on the cluster's secret; see [`Hasher`]. In a cluster without one, a
 //! malicious client can choose keys that all end up in one leaf and make that leaf slow.
 
+mod cache;
+mod leaf;
 mod occupied;
 mod scan;
 mod usage;
@@ -27,6 +28,7 @@ use std::cell::RefCell;
 
 use smallvec::SmallVec;
 
+use self::leaf::{Entry, Leaf};
 use self::occupied::Occupied;
 pub(crate) use self::usage::Sampled;
 use super::hasher::Hasher;
@@ -34,8 +36,7 @@ use super::heap::{COMPACTION_STEPS_PER_WRITE, CompactionStep, Heap, Location};
 use super::item::{Item, NewItem};
 use super::key_hash::{KeyHash, SLOTS};
 use super::prefetched::Prefetched;
-use crate::collection::{CACHE_LINE_BYTES, Rows};
-use crate::request::expected::{Expected, Few};
+use crate::collection::Rows;
 use crate::request::shards::SlotSize;
 
 /// A leaf is split when the average number of items per leaf exceeds this.
@@ -51,10 +52,6 @@ const LONG_NAME_BYTES: usize = 128;
 pub(in crate::fsm) fn extra_weight(name: &[u8]) -> u32 {
     (name.len() / LONG_NAME_BYTES) as u32
 }
-
-/// The number of cache lines of a value that are loaded in advance. The CPU loads the rest of a longer
-/// value by itself.
-const PREFETCHED_LINES: usize = 8;
 
 /// All elements, beginning at `number` modulo their count.
 fn starting_at<T>(all: &[T], number: usize) -> impl Iterator<Item = &T> {
@@ -74,104 +71,6 @@ fn locate_rank(key_counts: impl Iterator<Item = usize>, mut rank: usize) -> Opti
     None
 }
 
-/// Makes the CPU load these machine words into its caches. None depends on another, so they are
-/// loaded in parallel.
-fn touch(words: impl Iterator<Item = u64>) {
-    std::hint::black_box(words.fold(0, |sum, word| sum ^ word));
-}
-
-/// A few dozen items.
-#[derive(Debug, Default)]
-struct Leaf {
-    entries: Vec<Entry>,
-    /// The [bits of use](usage) of each entry. Missing ones are 0, so they take no memory unless a
-    /// policy of eviction needs them.
-    usage: Box<[u32]>,
-    /// The number of the last snapshot that visited this leaf.
-    last_snapshot: u32,
-}
-
-/// An item's tag (16 bits), then its location (48 bits).
-#[derive(Debug, Clone, Copy)]
-struct Entry(u64);
-
-impl Entry {
-    fn new(key_hash: KeyHash, item: Location) -> Self {
-        Self(item.tagged(key_hash.tag()))
-    }
-
-    fn item(self) -> Location {
-        Location::untagged(self.0)
-    }
-
-    fn tag(self) -> u16 {
-        (self.0 >> Location::BITS) as u16
-    }
-
-    fn has_tag_of(self, key_hash: KeyHash) -> bool {
-        self.0 >> Location::BITS == u64::from(key_hash.tag())
-    }
-}
-
-impl Leaf {
-    fn items<'a>(&'a self, heap: &'a Heap) -> impl ExactSizeIterator<Item = Item<'a>> + Clone {
-        self.entries.iter().map(|entry| heap.get(entry.item()))
-    }
-
-    /// Finds the first item with the tag of `key_hash` that `is_wanted` accepts.
-    fn position(&self, key_hash: KeyHash, is_wanted: impl Fn(Location) -> bool) -> Option<usize> {
-        const STEP: usize = 16;
-        for (step, entries) in self.entries.chunks(STEP).enumerate() {
-            // Without an early exit, the compiler can use vector instructions.
-            if !entries.iter().fold(false, |found, entry| found | entry.has_tag_of(key_hash)) {
-                continue;
-            }
-            for (i, entry) in (step * STEP..).zip(entries) {
-                if entry.has_tag_of(key_hash) && is_wanted(entry.item()) {
-                    return Some(i);
-                }
-            }
-        }
-        None
-    }
-
-    fn push(&mut self, entry: Entry, usage: u32) {
-        if self.entries.len() == self.entries.capacity() {
-            // Doubling the capacity would leave a quarter of the memory unused on average. Smaller
-            // steps would leave gaps in the allocator's memory that nothing fits into.
-            self.entries.reserve_exact((self.entries.len() / 8).max(16));
-        }
-        self.entries.push(entry);
-        self.set_usage(self.entries.len() - 1, usage);
-    }
-
-    fn remove(&mut self, position: usize) -> Location {
-        self.set_usage(position, self.usage(self.entries.len() - 1));
-        let entry = self.entries.swap_remove(position);
-        if self.entries.capacity() > 2 * self.entries.len() + 8 {
-            self.entries.shrink_to_fit();
-            if !self.usage.is_empty() {
-                self.fit_usage();
-            }
-        }
-        entry.item()
-    }
-
-    /// Moves the items out that belong to leaf `to` when there are `leaves` leaves.
-    fn split(&mut self, heap: &Heap, hasher: &Hasher, to: usize, leaves: usize) -> Self {
-        let mut new = Self { last_snapshot: self.last_snapshot, ..Self::default() };
-        let old =
-            std::mem::replace(self, Self { last_snapshot: new.last_snapshot, ..Self::default() });
-
-        for (position, &entry) in old.entries.iter().enumerate() {
-            let leaf = hasher.key_hash(heap.get(entry.item()).name()).leaf(leaves);
-            let half = if leaf == to { &mut new } else { &mut *self };
-            half.push(entry, old.usage(position));
-        }
-        new
-    }
-}
-
 /// A slot with its leaves. It has none until its first key arrives. The first leaf is stored in the
 /// slot itself, because most slots have only one, and following a pointer can take as long as a
 /// hundred instructions.
@@ -184,16 +83,21 @@ struct Slot {
 }
 
 impl Slot {
-    /// Adds a leaf if the others are too full. Its items come from the leaf whose number differs
-    /// only in the highest bit.
-    fn grow(&mut self, heap: &Heap, hasher: &Hasher) {
-        if self.keys <= self.leaves.len() * LEAF_KEYS {
-            return;
+    /// Adds leaves until they have room for this many keys. The items of a new leaf come from the leaf
+    /// whose number differs only in the highest bit.
+    #[inline]
+    fn grow_for(&mut self, keys: usize, heap: &Heap, hasher: &Hasher) {
+        if self.leaves.is_empty() {
+            self.leaves.push(Leaf::default());
         }
-        let to = self.leaves.len();
-        let from = to - (to + 1).next_power_of_two() / 2;
-        let new = self.leaves[from].split(heap, hasher, to, to + 1);
-        self.leaves.push(new);
+
+        while keys > self.leaves.len() * LEAF_KEYS {
+            let to = self.leaves.len();
+            let from = to - (to + 1).next_power_of_two() / 2;
+            let moves = |item| hasher.key_hash(heap.get(item).name()).leaf(to + 1) == to;
+            let new = self.leaves[from].split_off(moves);
+            self.leaves.push(new);
+        }
     }
 
     /// Merges the last leaf into the one that it was split from, if the leaves are rather empty. If
@@ -209,9 +113,7 @@ impl Slot {
         }
 
         if let Some(leaf) = self.leaves.pop() {
-            for (position, &entry) in leaf.entries.iter().enumerate() {
-                self.leaves[into].push(entry, leaf.usage(position));
-            }
+            self.leaves[into].append(&leaf);
         }
     }
 
@@ -281,34 +183,6 @@ impl Slots {
         Some(ItemPosition { slot, leaf, position })
     }
 
-    /// Loads items that will be used next into the CPU caches. Each step is done for all items
-    /// before the next step begins.
-    pub fn prefetch(&self, keys: &Expected) {
-        // The names are hashed first, so that the next step does little else than load memory.
-        let hashes = self.prefetched.borrow_mut().replace(&keys.names, &self.hasher);
-
-        let leaf = |key_hash: KeyHash| {
-            let slot = &self.slots[key_hash.slot()];
-            Some((key_hash, &slot.leaves[slot.leaf(key_hash)?]))
-        };
-        let leaves: Few<(KeyHash, &Leaf)> = hashes.into_iter().filter_map(leaf).collect();
-        let entries = leaves.iter().flat_map(|(_, leaf)| leaf.entries.chunks(CACHE_LINE_BYTES / 8));
-        touch(entries.map(|line| line[0].0));
-
-        // Only tags are compared, because comparing a name would wait for its item to be loaded.
-        let item = |&(key_hash, leaf): &(KeyHash, &Leaf)| {
-            let position = leaf.position(key_hash, |_| true)?;
-            Some(self.heap.get(leaf.entries[position].item()))
-        };
-        let items: Few<Item> = leaves.iter().filter_map(item).collect();
-        touch(items.iter().map(|item| item.version()));
-
-        let lines = items
-            .into_iter()
-            .flat_map(|item| item.value().chunks(CACHE_LINE_BYTES).take(PREFETCHED_LINES));
-        touch(lines.map(|line| u64::from(line[0])));
-    }
-
     /// The number of keys in a slot, and their memory.
     pub fn size_of(&self, slot: usize) -> SlotSize {
         let Slot { keys, memory_bytes, .. } = self.slots[slot];
@@ -339,33 +213,33 @@ impl Slots {
     pub fn find_due(&self, key_hash: KeyHash, is_due: impl Fn(&Item) -> bool) -> Option<Item<'_>> {
         let slot = &self.slots[key_hash.slot()];
         let leaf = &slot.leaves[slot.leaf(key_hash)?];
-        let tagged = leaf.entries.iter().filter(|entry| entry.has_tag_of(key_hash));
-        let items = tagged.map(|entry| self.heap.get(entry.item()));
+        let tagged = leaf.positions_of(key_hash.tag());
+        let items = tagged.map(|position| self.heap.get(leaf.entries[position].item()));
         let due = items.filter(is_due);
         due.filter(|item| self.hasher.key_hash(item.name()) == key_hash)
             .min_by_key(|item| item.name())
     }
 
+    /// Makes room for this many further keys in the slot of a hash, so that no leaf is split for them.
+    pub(super) fn reserve(&mut self, key_hash: KeyHash, further_keys: usize) {
+        let slot = &mut self.slots[key_hash.slot()];
+        slot.grow_for(slot.keys + further_keys, &self.heap, &self.hasher);
+    }
+
     /// Stores an item with a new name, and returns its position.
     pub fn insert(&mut self, key_hash: KeyHash, new_item: &NewItem) -> ItemPosition {
+        self.reserve(key_hash, 1);
         let slot = &mut self.slots[key_hash.slot()];
-        if slot.leaves.is_empty() {
-            slot.leaves.push(Leaf::default());
-        }
         let leaf = key_hash.leaf(slot.leaves.len());
         let location = self.heap.add(new_item);
-        slot.leaves[leaf].push(Entry::new(key_hash, location), 0);
+        let position = slot.leaves[leaf].insert(Entry::new(key_hash, location), 0);
 
         if slot.keys == 0 {
             self.occupied.insert(key_hash.slot());
         }
         slot.keys += 1;
         self.groups[key_hash.slot() / GROUP_SLOTS] += 1;
-        slot.grow(&self.heap, &self.hasher);
-
-        // The item is still the last one in its leaf, even if that leaf was split.
-        let leaf = key_hash.leaf(slot.leaves.len());
-        ItemPosition { slot: key_hash.slot(), leaf, position: slot.leaves[leaf].entries.len() - 1 }
+        ItemPosition { slot: key_hash.slot(), leaf, position }
     }
 
     /// Replaces the item at a position with one with the same name.
@@ -506,6 +380,7 @@ mod tests {
     use crate::format::Secret;
     use crate::fsm::data::item::NEVER;
     use crate::fsm::data::key_hash::slot_of;
+    use crate::request::expected::Expected;
 
     fn hasher() -> Hasher {
         Hasher::new(Some(Secret(7)))
@@ -586,6 +461,57 @@ mod tests {
         }
     }
 
+    /// The names share three slots, and there are phases in which these grow and shrink. With few tags,
+    /// many entries of a leaf are equal in theirs, or far from the place that it suggests.
+    #[test]
+    fn the_table_equals_a_plain_map_with_the_bits_of_use() {
+        const TAG_BITS: u64 = 0xffff << 34;
+        let tag_masks = [TAG_BITS, 0xc000 << 34, 0x0003 << 34];
+        for (seed, tag_mask) in (0..).zip(tag_masks) {
+            let mut rng = SmallRng::seed_from_u64(seed);
+            let mut slots = Slots::new(hasher());
+            let mut model = BTreeMap::<Vec<u8>, (Vec<u8>, u32)>::new();
+            let hash_of =
+                |name: &[u8]| KeyHash::from_bits(hash_of(name).bits() & (tag_mask | !TAG_BITS));
+
+            for step in 0..30_000_u32 {
+                let name = format!("{{{}}}{}", step % 3, rng.random_range(0..400)).into_bytes();
+                let key_hash = hash_of(&name);
+                let found = slots.find(key_hash, &name);
+                let stored =
+                    found.map(|found| (slots.get(found).value().to_vec(), slots.usage(found)));
+                assert_eq!(stored.as_ref(), model.get(&name), "seed {seed}, step {step}");
+
+                let shrinks = step / 7500 % 2 == 1;
+                match found {
+                    Some(found) if rng.random_bool(if shrinks { 0.9 } else { 0.1 }) => {
+                        slots.remove(found);
+                        model.remove(&name);
+                    }
+                    Some(found) => {
+                        let usage = if rng.random_bool(0.3) { 0 } else { step };
+                        *slots.usage_mut(found) = usage;
+                        model.get_mut(&name).unwrap().1 = usage;
+                    }
+                    None if shrinks && rng.random_bool(0.95) => {}
+                    None => {
+                        slots.reserve(key_hash, rng.random_range(0..9));
+                        let value = step.to_le_bytes();
+                        let item = NewItem { name: &name, value: &value, ..NewItem::default() };
+                        let inserted = slots.insert(key_hash, &item);
+                        assert_eq!(slots.get(inserted).name(), name);
+                        model.insert(name, (value.to_vec(), 0));
+                    }
+                }
+            }
+
+            let mut listed = Vec::new();
+            slots.scan(0, u32::MAX, |item| listed.push(item.name().to_vec()));
+            listed.sort();
+            assert!(listed.iter().eq(model.keys()), "seed {seed}");
+        }
+    }
+
     #[test]
     fn names_with_the_same_tag_are_distinguished() {
         let mut leaf = Leaf::default();
@@ -594,7 +520,7 @@ mod tests {
         for name in [b"a", b"b", b"c"] {
             let new_item =
                 NewItem { name, value: b"", deadline_ms: NEVER, version: 1, ..NewItem::default() };
-            leaf.push(Entry::new(key_hash, heap.add(&new_item)), 0);
+            leaf.insert(Entry::new(key_hash, heap.add(&new_item)), 0);
         }
         let find = |name: &[u8]| leaf.position(key_hash, |item| heap.get(item).name() == name);
         assert_eq!((find(b"b"), find(b"d")), (Some(1), None));

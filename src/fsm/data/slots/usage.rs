@@ -20,32 +20,6 @@ pub(crate) struct Sampled {
 }
 
 impl Leaf {
-    pub(super) fn usage(&self, position: usize) -> u32 {
-        self.usage.get(position).copied().unwrap_or(0)
-    }
-
-    pub(super) fn set_usage(&mut self, position: usize, usage: u32) {
-        if usage != self.usage(position) {
-            *self.usage_mut(position) = usage;
-        }
-    }
-
-    fn usage_mut(&mut self, position: usize) -> &mut u32 {
-        if position >= self.usage.len() {
-            self.fit_usage();
-        }
-        &mut self.usage[position]
-    }
-
-    /// Gives the bits of use as much room as the entries have.
-    pub(super) fn fit_usage(&mut self) {
-        self.usage = (0..self.entries.capacity()).map(|position| self.usage(position)).collect();
-    }
-
-    fn positions_of(&self, tag: u16) -> impl Iterator<Item = usize> {
-        (0..self.entries.len()).filter(move |&position| self.entries[position].tag() == tag)
-    }
-
     fn sampled(&self, slot: usize, leaf: usize, position: usize) -> Sampled {
         let tag = self.entries[position].tag();
         Sampled { slot: slot as u16, leaf: leaf as u32, tag, usage: self.usage(position) }
