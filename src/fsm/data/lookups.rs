@@ -8,6 +8,9 @@ use std::cell::{Cell, RefCell};
 
 use crate::request::Key;
 
+/// The memory of a longer record is freed after its request.
+const MAX_KEPT_LOOKUPS: usize = 64;
+
 /// A key that a command has read.
 #[derive(Debug)]
 pub(crate) struct Lookup {
@@ -38,6 +41,14 @@ impl Lookups {
     pub fn end(&self) -> Vec<Lookup> {
         self.is_on.set(false);
         self.recorded.take()
+    }
+
+    /// Takes back what [`Self::end`] has returned, so that the next record needs no allocation.
+    pub fn reuse(&self, mut lookups: Vec<Lookup>) {
+        if lookups.capacity() <= MAX_KEPT_LOOKUPS {
+            lookups.clear();
+            self.recorded.replace(lookups);
+        }
     }
 
     #[inline]

@@ -44,6 +44,22 @@ impl View<'_> {
         Opened { call: call.clone(), slots, context: self.context(entropy), events: Events(None) }
     }
 
+    /// Records the keys that a call is about to read, without looking them up again.
+    fn record_opened(&self, Opened { call, slots, .. }: &Opened) {
+        let lookups = &self.store.lookups;
+        if !lookups.is_on() {
+            return;
+        }
+
+        for key in call.read_keys() {
+            let position = match slots.len() {
+                1 => Ok(0),
+                _ => slots.binary_search_by(|slot| slot.key.cmp(key)),
+            };
+            lookups.add_named(key, position.is_ok_and(|position| slots[position].object.is_some()));
+        }
+    }
+
     /// Answers a batch of reads on this thread. A write is an error, because it needs the log.
     pub fn query(&self, batch: &Batch) -> Reply {
         self.try_query(batch, 0, &mut { usize::MAX }).expect("no call is too long here")
@@ -69,12 +85,15 @@ impl View<'_> {
         for (place, command) in batch.commands.iter().enumerate() {
             let plain_answer = self.read(command);
             self.store.lookups.move_to(place);
-            self.record_reads(command, plain_answer.as_ref());
 
             let answer = match (plain_answer, command) {
-                (Some(answer), _) => answer,
+                (Some(answer), _) => {
+                    self.record_reads(command, Some(&answer));
+                    answer
+                }
                 (_, Command::Call(call)) if !call.is_write() => {
                     let mut opened = self.open(call, [seed, place as u64]);
+                    self.record_opened(&opened);
                     match opened.run(Some(self), &mut budget) {
                         Some(value) => Answer::Value(value),
                         // The call is too long for this thread. Its job will replace this answer.

@@ -36,7 +36,8 @@ impl Core {
     pub fn count_query(&mut self, now: Time, batch: &Batch, claim: &Claim, reply: Option<&Reply>) {
         let [command @ Command::Get(key)] = &batch.commands[..] else {
             let lookups = self.fsm.lookups().end();
-            return self.count_lookups(now, &lookups, batch, claim);
+            self.count_lookups(now, &lookups, batch, claim);
+            return self.fsm.lookups().reuse(lookups);
         };
         let is_found = match reply {
             Some(Reply::Answers(answers)) => !matches!(answers[..], [Answer::Item(None)]),
