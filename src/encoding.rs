@@ -111,6 +111,20 @@ impl Reader {
         Ok(self.rest.split_to(length))
     }
 
+    /// Skips `length` bytes, and returns them as a part of `input`, which must be all bytes of this reader.
+    /// Unlike [`Self::take`], this changes no shared counter.
+    #[inline]
+    pub(crate) fn borrow_from<'a>(
+        &mut self,
+        input: &'a [u8],
+        length: usize,
+    ) -> Result<&'a [u8], Malformed> {
+        self.need(length)?;
+        let start = input.len() - self.rest.len();
+        self.rest.advance(length);
+        Ok(&input[start..start + length])
+    }
+
     /// Skips these bytes if they are next. Returns whether they were.
     #[inline]
     pub(crate) fn skip_prefix(&mut self, prefix: &[u8]) -> bool {

@@ -39,6 +39,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 
 pub use export::{Export, ExportError};
+pub(crate) use restore::HashedPiece;
 pub use restore::{Check, Restore, RestoreError};
 
 use super::data::database::Totals;

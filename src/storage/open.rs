@@ -1,5 +1,6 @@
 //! Opening the data directory of a member, and turning a new node's directory into one.
 
+use super::snapshots::{PushBlocks, push_blocks, restore_with};
 use crate::format::{Feature, Format, Secret};
 use crate::fsm::{Action, Fsm, Limits, Proposal};
 use crate::group::SnapshotInfo;
@@ -61,9 +62,22 @@ pub fn open_with_voters<D: Disk>(
     founding: impl FnOnce() -> Founding,
     voters: Membership,
 ) -> Result<Opened<D>> {
+    open_with_reader(disk, identity, config, founding, voters, push_blocks)
+}
+
+/// Does what [`open_with_voters`] does, with another way to read the blocks of the snapshot.
+pub(crate) fn open_with_reader<D: Disk>(
+    disk: &D,
+    identity: &mut Identity,
+    config: wal::Config,
+    founding: impl FnOnce() -> Founding,
+    voters: Membership,
+    push_blocks: PushBlocks<D::File>,
+) -> Result<Opened<D>> {
     let cluster = identity.cluster.expect("a member's identity names its cluster");
     let config =
         wal::Config { create: !identity.has_journal, ..owned_by(identity, cluster, config) };
+    let restore = |reader: &mut _| restore(reader, push_blocks);
     let (mut wal, snapshot) = Wal::recover(disk.clone(), config, restore)?;
     let (snapshot, state) = snapshot.unzip();
     let mut recovered = super::tail::read(&wal, snapshot)?;
@@ -109,9 +123,12 @@ fn owned_by(identity: &Identity, cluster: ClusterId, config: wal::Config) -> wal
 }
 
 /// Restores the state from a snapshot file, and describes that file.
-fn restore<F: DiskFile>(reader: &mut SnapshotReader<F>) -> Result<(Fsm, SnapshotInfo)> {
+fn restore<F: DiskFile>(
+    reader: &mut SnapshotReader<F>,
+    push_blocks: PushBlocks<F>,
+) -> Result<(Fsm, SnapshotInfo)> {
     log::info!("loading the snapshot at {}: {} bytes", reader.meta().last, reader.size_bytes());
-    let fsm = super::restore(reader)?;
+    let fsm = restore_with(reader, push_blocks)?;
     Ok((fsm, SnapshotInfo { last: reader.meta().last, size_bytes: reader.size_bytes() }))
 }
 

@@ -38,11 +38,31 @@ impl Default for SnapshotConfig {
 
 /// Builds the state that a snapshot holds.
 pub fn restore<F: DiskFile>(reader: &mut SnapshotReader<F>) -> Result<Fsm> {
-    let restore = Restore::new(reader.state().clone(), Limits::default());
-    let mut restore = restore.map_err(|error| reader.damaged(error))?;
+    restore_with(reader, push_blocks)
+}
+
+/// Gives the rest of a snapshot's blocks to the state, on this thread.
+pub(crate) fn push_blocks<F: DiskFile>(
+    reader: &mut SnapshotReader<F>,
+    restore: &mut Restore,
+) -> Result<()> {
     while let Some(block) = reader.next_block()? {
         restore.push(block).map_err(|error| reader.damaged(error))?;
     }
+    Ok(())
+}
+
+/// A function that does what [`push_blocks`] does.
+pub(crate) type PushBlocks<F> = fn(&mut SnapshotReader<F>, &mut Restore) -> Result<()>;
+
+/// Like [`restore`], with another way to read the blocks.
+pub(crate) fn restore_with<F: DiskFile>(
+    reader: &mut SnapshotReader<F>,
+    push_blocks: PushBlocks<F>,
+) -> Result<Fsm> {
+    let restore = Restore::new(reader.state().clone(), Limits::default());
+    let mut restore = restore.map_err(|error| reader.damaged(error))?;
+    push_blocks(reader, &mut restore)?;
 
     let fsm = restore.finish().map_err(|error| reader.damaged(error))?;
     check_index(reader, &fsm)?;

@@ -31,6 +31,10 @@ impl KeyHash {
         (self.0 >> HASH_BITS) as usize
     }
 
+    pub(in crate::fsm) fn has_slot_of(self, other: Self) -> bool {
+        self.slot() == other.slot()
+    }
+
     pub(super) fn tag(self) -> u16 {
         (self.0 >> (HASH_BITS - TAG_BITS)) as u16
     }

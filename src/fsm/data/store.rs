@@ -156,6 +156,28 @@ impl Store {
         self.put_at(db, None, new_item);
     }
 
+    /// Stores an item whose name has this hash, unless it exists. Returns whether it was absent.
+    pub(in crate::fsm) fn put_if_absent(
+        &mut self,
+        db: u8,
+        key_hash: KeyHash,
+        item: &NewItem,
+    ) -> bool {
+        let database = database_or_new(&mut self.databases, db, &self.hasher);
+        if database.slots.find(key_hash, item.name).is_some() {
+            return false;
+        }
+        self.put_at(db, Some(Place { key_hash, found: None }), item);
+        true
+    }
+
+    /// Makes room for this many further keys in the slot of a hash.
+    pub(in crate::fsm) fn reserve(&mut self, db: u8, key_hash: KeyHash, further_keys: usize) {
+        database_or_new(&mut self.databases, db, &self.hasher)
+            .slots
+            .reserve(key_hash, further_keys);
+    }
+
     /// Looks a key up for a write. Returns `None` if its database doesn't exist yet.
     pub(in crate::fsm) fn place_of(&self, key: &Key) -> Option<Place> {
         Some(look_up(self.database(key.db)?, &key.name))
@@ -168,12 +190,7 @@ impl Store {
             self.notify_if_due(db, new_item.name);
         }
 
-        if usize::from(db) >= self.databases.len() {
-            self.databases.resize_with(usize::from(db) + 1, || None);
-        }
-        let create = || Box::new(Database::new(self.hasher));
-        let database = self.databases[usize::from(db)].get_or_insert_with(create);
-
+        let database = database_or_new(&mut self.databases, db, &self.hasher);
         let Place { key_hash, found } = place.unwrap_or_else(|| look_up(database, new_item.name));
         debug_assert_eq!(found, look_up(database, new_item.name).found, "the place is outdated");
         let found = match found {
@@ -438,6 +455,18 @@ impl Store {
     pub(super) fn database_mut(&mut self, db: u8) -> Option<&mut Database> {
         self.databases.get_mut(usize::from(db))?.as_deref_mut()
     }
+}
+
+#[inline]
+fn database_or_new<'a>(
+    databases: &'a mut Vec<Option<Box<Database>>>,
+    db: u8,
+    hasher: &Hasher,
+) -> &'a mut Database {
+    if usize::from(db) >= databases.len() {
+        databases.resize_with(usize::from(db) + 1, || None);
+    }
+    databases[usize::from(db)].get_or_insert_with(|| Box::new(Database::new(*hasher)))
 }
 
 fn look_up(database: &Database, name: &[u8]) -> Place {

@@ -12,10 +12,14 @@ use crate::fsm::data::database::Totals;
 use crate::fsm::data::form::Form;
 use crate::fsm::data::hasher::Hasher;
 use crate::fsm::data::item::{Item, NAME_BITS, NEVER, NewItem};
+use crate::fsm::data::key_hash::KeyHash;
 use crate::fsm::entries::command::MAX_TIME_MS;
 use crate::fsm::entries::limits::Limits;
 use crate::fsm::state::Fsm;
 use crate::types::base::key::HIDDEN;
+
+/// Each item has a database, an expiry time, a version, and the lengths of its name and its value.
+const LEAST_ITEM_BYTES: usize = 1 + 8 + 8 + 4 + 4;
 
 /// Why a snapshot was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -31,6 +35,36 @@ pub enum RestoreError {
         /// The part that differs.
         what: &'static str,
     },
+}
+
+/// A piece with the hashes of its names. Making it needs no state, so another thread can do that.
+pub(crate) struct HashedPiece {
+    bytes: Bytes,
+    /// There is one for each item, and for each part of a tree.
+    keys: Vec<HashedKey>,
+}
+
+struct HashedKey {
+    db: u8,
+    hash: KeyHash,
+}
+
+impl HashedPiece {
+    pub fn new(bytes: Bytes, hasher: &Hasher) -> Result<Self, RestoreError> {
+        let mut reader = Reader::new(bytes.clone());
+        let count = reader.count(LEAST_ITEM_BYTES)?;
+        let mut keys = Vec::with_capacity(count);
+        for _ in 0..count {
+            let (db, item) = read_item(&bytes, &mut reader)?;
+            keys.push(HashedKey { db, hash: hasher.key_hash(item.name) });
+
+            let rows = if item.form.is_tree() { reader.count(4)? } else { 0 };
+            for _ in 0..rows {
+                read_bytes(&bytes, &mut reader)?;
+            }
+        }
+        Ok(Self { bytes, keys })
+    }
 }
 
 /// Builds a new state machine from a snapshot.
@@ -76,18 +110,30 @@ impl Restore {
 
     /// Stores the items of a piece, as [`crate::fsm::Piece::encode`] wrote it.
     pub fn push(&mut self, piece: Bytes) -> Result<(), RestoreError> {
-        self.decoder.each_item(piece, |db, item| Self::push_item(&mut self.fsm, db, item))
+        self.push_hashed(HashedPiece::new(piece, &self.hasher())?)
     }
 
-    fn push_item(fsm: &mut Fsm, db: u8, item: &NewItem) -> Result<(), Malformed> {
-        let keys = fsm.store.totals_of(db).keys;
-        fsm.store.put(db, item);
-        // The number of keys tells whether the name was new. Looking for it first would take twice
-        // as long.
-        if fsm.store.totals_of(db).keys == keys {
-            return Err(Malformed("a key appears twice"));
+    /// The hash functions for [`HashedPiece::new`].
+    pub(crate) fn hasher(&self) -> Hasher {
+        *self.fsm.store.hasher()
+    }
+
+    /// Does the part of [`Self::push`] that needs the state.
+    pub(crate) fn push_hashed(&mut self, piece: HashedPiece) -> Result<(), RestoreError> {
+        let HashedPiece { bytes, keys } = piece;
+        let store = &mut self.fsm.store;
+
+        // A snapshot is written slot by slot, so most leaves are created before their first item.
+        let is_same_slot =
+            |a: &HashedKey, b: &HashedKey| a.db == b.db && a.hash.has_slot_of(b.hash);
+        for run in keys.chunk_by(is_same_slot).filter(|run| run.len() > 1) {
+            store.reserve(run[0].db, run[0].hash, run.len());
         }
-        Ok(())
+
+        self.decoder.each_item(bytes, |position, db, item| {
+            let is_new = store.put_if_absent(db, keys[position].hash, item);
+            if is_new { Ok(()) } else { Err(Malformed("a key appears twice")) }
+        })
     }
 
     /// Returns the state machine if it has exactly the contents that the head describes.
@@ -151,7 +197,7 @@ impl Check {
     ) -> Result<(), RestoreError> {
         let hasher = self.restore.fsm.store.hasher();
         let mut record = Vec::new();
-        self.decoder.each_item(piece, |db, new_item| {
+        self.decoder.each_item(piece, |_, db, new_item| {
             record.resize(new_item.record_bytes(), 0);
             new_item.write(&mut record);
             let mut item = Item::small(&record);
@@ -181,47 +227,20 @@ struct Decoder {
 }
 
 impl Decoder {
-    /// Decodes and checks a piece, and calls `see` for each complete item, with its database. The rows
-    /// of a tree may span several pieces, so `see` gets it only with the piece that completes it.
+    /// Decodes and checks a piece, and calls `see` for each complete item, with its position and its
+    /// database. The rows of a tree may span several pieces, so `see` gets it only with the last one.
     fn each_item(
         &mut self,
         piece: Bytes,
-        mut see: impl FnMut(u8, &NewItem) -> Result<(), Malformed>,
+        mut see: impl FnMut(usize, u8, &NewItem) -> Result<(), Malformed>,
     ) -> Result<(), RestoreError> {
-        let mut reader = Reader::new(piece);
-        // Each item has a database, an expiry time, a version, and the lengths of name and value.
-        let least_item_bytes = 1 + 8 + 8 + 4 + 4;
-        for _ in 0..reader.count(least_item_bytes)? {
-            let db = reader.u8()?;
-            let deadline_ms = reader.u64()?;
-            let version = reader.u64()?;
-            let form_and_length = reader.u32()? as usize;
-            let form = Form((form_and_length >> NAME_BITS) as u8);
-            let name = reader.take(form_and_length % (1 << NAME_BITS))?;
-            let value = reader.bytes()?;
-            let item = NewItem {
-                name: &name,
-                value: &value,
-                deadline_ms,
-                version,
-                form,
-                ..NewItem::default()
-            };
-
-            if db > HIDDEN {
-                return Err(Malformed("there is no such database").into());
-            }
-            if deadline_ms > MAX_TIME_MS && deadline_ms != NEVER {
-                return Err(Malformed("an expiry time is too large").into());
-            }
-            if !form.allows(&value) {
-                return Err(Malformed("a value doesn't match its declared type").into());
-            }
-
-            if !form.is_tree() {
-                see(db, &item)?;
-            } else if let Some(rows) = self.add_rows(db, &item, &mut reader)? {
-                see(db, &NewItem { tree: Some(&rows), ..item })?;
+        let mut reader = Reader::new(piece.clone());
+        for position in 0..reader.count(LEAST_ITEM_BYTES)? {
+            let (db, item) = read_item(&piece, &mut reader)?;
+            if !item.form.is_tree() {
+                see(position, db, &item)?;
+            } else if let Some(rows) = self.add_rows(db, &item, &piece, &mut reader)? {
+                see(position, db, &NewItem { tree: Some(&rows), ..item })?;
             }
         }
         Ok(reader.finish()?)
@@ -232,6 +251,7 @@ impl Decoder {
         &mut self,
         db: u8,
         item: &NewItem,
+        piece: &[u8],
         reader: &mut Reader,
     ) -> Result<Option<Rows>, Malformed> {
         let key = (db, item.name.to_vec());
@@ -239,8 +259,8 @@ impl Decoder {
         let (mut totals, mut rows) = self.trees.remove(&key).unwrap_or_else(empty);
 
         for _ in 0..reader.count(4)? {
-            let encoded = reader.bytes()?;
-            let row = Row::decode(&encoded).ok_or(Malformed("a row ends early"))?;
+            let encoded = read_bytes(piece, reader)?;
+            let row = Row::decode(encoded).ok_or(Malformed("a row ends early"))?;
             totals.add(row);
             if self.builds_trees {
                 let is_new = rows.put(row.name, row.value);
@@ -256,4 +276,34 @@ impl Decoder {
         self.trees.insert(key, (totals, rows));
         Ok(None)
     }
+}
+
+/// Reads and checks the next item of a piece, with its database. The rows of a tree follow it.
+#[inline]
+fn read_item<'a>(piece: &'a [u8], reader: &mut Reader) -> Result<(u8, NewItem<'a>), Malformed> {
+    let db = reader.u8()?;
+    let deadline_ms = reader.u64()?;
+    let version = reader.u64()?;
+    let form_and_length = reader.u32()? as usize;
+    let form = Form((form_and_length >> NAME_BITS) as u8);
+    let name = reader.borrow_from(piece, form_and_length % (1 << NAME_BITS))?;
+    let value = read_bytes(piece, reader)?;
+
+    if db > HIDDEN {
+        return Err(Malformed("there is no such database"));
+    }
+    if deadline_ms > MAX_TIME_MS && deadline_ms != NEVER {
+        return Err(Malformed("an expiry time is too large"));
+    }
+    if !form.allows(value) {
+        return Err(Malformed("a value doesn't match its declared type"));
+    }
+    Ok((db, NewItem { name, value, deadline_ms, version, form, ..NewItem::default() }))
+}
+
+/// Reads a length, and then that many bytes.
+#[inline]
+fn read_bytes<'a>(piece: &'a [u8], reader: &mut Reader) -> Result<&'a [u8], Malformed> {
+    let length = reader.u32()? as usize;
+    reader.borrow_from(piece, length)
 }

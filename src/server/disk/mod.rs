@@ -12,6 +12,7 @@ pub(super) mod history;
 pub mod journal;
 pub mod key_file;
 pub mod permissions;
+pub(super) mod read_ahead;
 pub(super) mod read_progress;
 pub(super) mod rebuilt;
 pub mod set_aside;

@@ -26,11 +26,12 @@ use crate::server::disk::history::Keeper;
 use crate::server::disk::journal::{Unjoined, wal_config};
 use crate::server::disk::key_file::KeyFile;
 use crate::server::disk::set_aside::keys_set_aside;
-use crate::server::disk::{acknowledged_file, clock_file, permissions, read_progress};
+use crate::server::disk::{acknowledged_file, clock_file, permissions, read_ahead, read_progress};
 use crate::server::error::StartError;
 use crate::server::system::{memory, os};
 use crate::storage;
 use crate::storage::backup::{SEED, UNFINISHED_SEED};
+use crate::storage::open::open_with_reader;
 use crate::wal::{Identity, StdDisk, SystemCalls, Wal, WalError};
 
 /// The parts that a node starts with.
@@ -394,7 +395,15 @@ fn recover(
         users: group_config(settings, Some(cluster)).founding_changes(),
     };
     read_progress::log_during(&settings.name, disk, || {
-        storage::open_with_voters(disk, &mut identity, journal, first_entries, voters.clone())
+        let voters = voters.clone();
+        open_with_reader(
+            disk,
+            &mut identity,
+            journal,
+            first_entries,
+            voters,
+            read_ahead::push_blocks,
+        )
     })
 }
 
