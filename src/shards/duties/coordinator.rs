@@ -87,6 +87,18 @@ impl Coordinator<'_> {
         // After a failure, other shards get their turn.
         let candidates = candidates(&map, self.reports);
         let candidate = candidates[self.failures as usize % candidates.len()];
+        if candidate.target.slots.is_empty() {
+            match reachability::check(cx, candidate.target).await {
+                // The candidate is valid only for the map that it was chosen from.
+                Ok(true) if cx.standing().map == map => {}
+                Ok(_) => {
+                    self.move_at = cx.now() + INTERVAL;
+                    return;
+                }
+                Err(error) => return self.warn_and_back_off(candidate, &error),
+            }
+        }
+
         let begun_at = cx.now();
         match self.move_slots(candidate).await {
             Ok(()) => {
@@ -143,10 +155,6 @@ impl Coordinator<'_> {
 
         let mut map = cx.standing().map.clone();
         self.await_revision([source, target], map.revision).await?;
-        if candidate.target.slots.is_empty() {
-            reachability::check(cx, candidate.target).await?;
-        }
-
         let count = candidate.count.min(self.slots_per_move) as u32;
         let (slots, bytes): (Slots, u64) = cx.order(source, Order::Pick(count)).await?;
         if !slots.without(&map.slots_of(source)).is_empty() {

@@ -4,48 +4,35 @@
 //! requests on to every shard, and a move needs a tunnel from its source to its target. So each shard
 //! is asked what its own probes have found.
 
-use std::time::Duration;
-
 use crate::format::Feature;
-use crate::raft::Time;
 use crate::request::shards::{Order, Overview, Shard, ShardId};
 use crate::shards::errors::{Outcome, refused};
 use crate::shards::task::TaskContext;
 
-/// The time between two questions to a shard whose probes have no result yet.
-const INTERVAL: Duration = Duration::from_millis(50);
-
-/// Fails unless the shard `new` and all shards with slots reach each other.
-pub async fn check(cx: &TaskContext, new: &Shard) -> Outcome<()> {
+/// Returns true if the shard `new` and all shards with slots reach each other, and fails if two don't.
+///
+/// It returns false while some probes have no result. It doesn't wait for them, because they may need
+/// a corrected address that the coordinator has yet to put into the map.
+pub async fn check(cx: &TaskContext, new: &Shard) -> Outcome<bool> {
     // In an older format, nodes may run a version that doesn't probe.
     let format = cx.look(|group| group.fsm().format()).await;
     if !format.has(Feature::ShardProbes) {
-        return Ok(());
+        return Ok(true);
     }
 
-    let end = cx.deadline();
     let standing = cx.standing();
-    for owner in standing.map.shards.iter().filter(|shard| !shard.slots.is_empty()) {
-        check_direction(cx, new, owner, end).await?;
-        check_direction(cx, owner, new, end).await?;
-    }
-    Ok(())
-}
-
-async fn check_direction(cx: &TaskContext, from: &Shard, to: &Shard, end: Time) -> Outcome<()> {
-    loop {
-        match reaches(cx, from.id, to.id).await? {
-            Some(true) => return Ok(()),
-            None if cx.now() < end => cx.sleep(INTERVAL).await,
-            Some(false) | None => {
-                return Err(refused(format!(
-                    "shard {} doesn't reach shard {}: check its nodes, their peer addresses and their \
-                     certificates",
-                    from.name, to.name
-                )));
-            }
+    let owners = standing.map.shards.iter().filter(|shard| !shard.slots.is_empty());
+    for (from, to) in owners.flat_map(|owner| [(new, owner), (owner, new)]) {
+        let Some(is_reached) = reaches(cx, from.id, to.id).await? else { return Ok(false) };
+        if !is_reached {
+            return Err(refused(format!(
+                "shard {} doesn't reach shard {}: check its nodes, their peer addresses and their \
+                 certificates",
+                from.name, to.name
+            )));
         }
     }
+    Ok(true)
 }
 
 /// Whether a node of one shard reaches another shard; `None` while that isn't known.

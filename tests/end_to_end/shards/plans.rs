@@ -24,12 +24,12 @@ impl Shards {
         assert_eq!(self.report(shard).shard.nodes[0].peer_address, address);
     }
 
-    /// Restarts that node without the wrong address. It stores its own a moment later.
+    /// Restarts that node without the wrong address, and waits until it has stored its own.
     fn correct_address(&mut self, shard: usize) {
         let node = &mut self.all.nodes[shard];
         node.flags.retain(|flag| !flag.starts_with("--peer-advertise"));
         node.restart();
-        self.leader(shard);
+        node.wait_log(&format!("has moved to {}", node.peer_address));
     }
 
     fn names_in_map(&self) -> Vec<String> {

@@ -64,9 +64,16 @@ async fn find_lasting_gap(
     confirmed: &[ShardId],
 ) -> Result<Option<Gap>, Failure> {
     let start = Instant::now();
-    let mut edited_at = start;
+    let mut addresses = Vec::new();
+    let mut changed_at = start;
     loop {
         let map = first.refresh().await?;
+        let present_addresses = Vec::from_iter(map.shards.iter().map(peer_addresses));
+        if present_addresses != addresses {
+            addresses = present_addresses;
+            changed_at = Instant::now();
+        }
+
         let Some(listed) = map.get(new.id()).filter(|listed| listed.slots.is_empty()) else {
             return Ok(None);
         };
@@ -75,7 +82,7 @@ async fn find_lasting_gap(
         let Some(gap) = find_gap(options, first, new, &owners, listed).await else {
             return Ok(None);
         };
-        if (gap.is_certain && edited_at.elapsed() > GRACE) || start.elapsed() > PATIENCE {
+        if (gap.is_certain && changed_at.elapsed() > GRACE) || start.elapsed() > PATIENCE {
             return Ok(Some(gap));
         }
 
@@ -90,7 +97,6 @@ async fn find_lasting_gap(
                 Ok(())
             };
             first.edit(correct).await?;
-            edited_at = Instant::now();
         }
         sleep(PAUSE).await;
     }
