@@ -852,7 +852,7 @@ function removeUselessStamps(attempts) {
 export class Client {
   #addresses; #timeoutMs; #stampsWrites; #login; #secureContext;
   #at = 0; #connection = null; #session = null;
-  #queue = []; #busy = false; #effects = new Map();
+  #queue = []; #busy = false; #working = Promise.resolve(); #effects = new Map();
 
   constructor(addresses, options = {}) {
     if (typeof addresses === 'string') throw new TypeError('the addresses have to be an array');
@@ -871,14 +871,21 @@ export class Client {
 
   /**
    * Closes the connection. If the cluster stores large replies for the client's session, this first releases them, and
-   * waits briefly for that. The promise never fails, and needn't be awaited. The client can be used again.
+   * waits briefly for that. Calls that are under way get as long to end. The promise never fails, and needn't be
+   * awaited. The client can be used again.
    */
   async close() {
+    if (this.#busy) await Promise.race([this.#working, sleep(RELEASE_TIMEOUT_MS, null, { ref: false })]);
+    if (this.#busy) {
+      // These calls still need their session, and may be repeated on a new connection.
+      this.#disconnect();
+      this.#working.then(() => { if (!this.#busy) this.#disconnect(); });
+      return;
+    }
+
     const connection = this.#connection;
     this.#connection = null;
-
-    // Calls in flight still need their session.
-    if (!this.#busy && this.#session?.needsRelease && connection?.isClean()) {
+    if (this.#session?.needsRelease && connection?.isClean()) {
       const release = this.#session.release();
       this.#session = null;
       await connection.sendBriefly(release, RELEASE_TIMEOUT_MS);
@@ -928,7 +935,7 @@ export class Client {
       if (!requests.every((one) => one?.encode)) throw new TypeError('create each request with `request`');
       const attempts = requests.map((one) => new Attempt(one));
       this.#queue.push({ attempts, done: () => resolve(attempts.map((attempt) => attempt.outcome)) });
-      if (!this.#busy) this.#work();
+      if (!this.#busy) this.#working = this.#work();
     });
   }
 

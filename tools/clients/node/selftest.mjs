@@ -271,6 +271,19 @@ async function releases() {
     await Promise.all([once(connection, 'close'), cache.close()]);
     assert.equal(node.seen.at(-1).endsWith(release), isReleased, `${write.fields}`);
   }
+
+  // A call is under way when the client closes. The second one gets no reply before the client has reconnected.
+  for (const isPrompt of [true, false]) {
+    const node = await fake(SESSION, large, ...isPrompt ? [large, null] : [undefined, large]);
+    const cache = new Client([node.address], { session: true });
+    await cache.call(call('LPOP', 'k', 9));
+    await Promise.all([cache.call(call('LPOP', 'k', 9)), cache.close()]);
+
+    const open = node.sockets.filter((socket) => !socket.closed);
+    await Promise.all(open.map((socket) => once(socket, 'close', { signal: AbortSignal.timeout(30_000) })));
+    assert.equal(node.sockets.length, isPrompt ? 1 : 2);
+    assert.equal(node.seen.at(-1).endsWith(release), isPrompt);
+  }
 }
 
 async function live(address) {
