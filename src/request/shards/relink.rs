@@ -179,7 +179,11 @@ pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map,
     });
     for candidate in all {
         if map.shards.iter().all(|shard| shard.name != candidate.name()) {
-            return Err(format!("the newest map has no shard {}", candidate.name()));
+            let name = candidate.name();
+            return Err(format!(
+                "the newest map has no shard {name}: correct its --shard, or leave it out and add it \
+                 afterwards; at least one named shard has to have a map"
+            ));
         }
     }
 

@@ -349,8 +349,10 @@ catalogue! {
         "shard {name} differs from" " this one in {settings}: use CONFIG SET in each shard"
         => "Give these settings the same values in all shards.";
     MovesPaused = moves_paused(), Warning:
-        "the moves are paused" ": run `cachecli shards resume`"
-        => "Resume the moves, so that the slots get balanced.";
+        "the moves are paused"
+        ": run `cachecli shards resume`, but after a `relink --force`, first import the emptied slots"
+        => "Resume the moves, so that the slots get balanced. A later import of a lost shard would miss \
+            the slots that have moved on.";
     MoveFailed = move_failed(source, target, reason), Warning:
         "slots can't move" " from {source} to {target}: {reason}"
         => "Remove the obstacle that is named. The move is retried.";

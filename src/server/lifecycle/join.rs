@@ -251,7 +251,7 @@ impl Joiner {
             Ok(Found::NotYet) => Err(denied(format!("{address} has no leader, or is busy"))),
             Ok(Found::Name(_) | Found::NoCluster) => Ok(()),
             Err(error) => {
-                self.log_once(Ok(format!(
+                self.log_once(Err(format!(
                     "joining without a check that {address} belongs to shard {own}, because this node \
                      may not ask it ({error})"
                 )));

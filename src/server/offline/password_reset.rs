@@ -28,6 +28,7 @@ use crate::server::config::credentials::{CredentialFlags, Credentials};
 use crate::server::disk::small_file;
 use crate::server::queues::own_requests::OwnRequests;
 use crate::server::system;
+use crate::storage::backup::SEED;
 use crate::storage::history::Moment;
 use crate::wal::{Identity, StdDisk};
 
@@ -118,6 +119,12 @@ fn read_standing(path: &Path) -> Result<Option<Arc<ShardState>>, String> {
 /// Locks the directory of a stopped member in format 2. The user is the owner of its files.
 pub(super) fn lock_member(path: &Path) -> Result<(StdDisk, ClusterId, User), String> {
     let dir = path.display();
+    if path.join(SEED).exists() && !path.join(Identity::NAME).exists() {
+        return Err(format!(
+            "{dir} was only restored: start its node once, stop it, and repeat this"
+        ));
+    }
+
     let owner = os::owner_of(&path.join(Identity::NAME))
         .map_err(|error| format!("cannot find a member in {dir} ({error}): check --data-dir"))?;
     let disk = StdDisk::open(path)

@@ -193,6 +193,7 @@ fn a_password_is_reset_at_the_first_shard_and_by_force_at_a_restored_one() {
     assert!(!shards.all.nodes[1].data_dir.join("reset-password").exists());
 
     shell(&shards.all, "rm -r node2 && cached restore all/b.backup --data-dir node2", 0);
+    shards.says(&format!("{reset} node2 --force"), 1, "start its node once");
     shards.all.nodes[0].kill9();
     shell(&shards.all, &format!("{reset} node1"), 0);
     let wait_for_login = |shards: &Shards, shard: usize, password: &str| {

@@ -34,14 +34,20 @@ pub async fn confirm(
 ) -> Result<(), Failure> {
     let mut reasons = Vec::new();
     let mut confirmed = Vec::new();
-    for new in named {
-        let Some(gap) = find_lasting_gap(options, first, new, &confirmed).await? else {
-            confirmed.push(new.id());
-            continue;
-        };
-        let is_taken_out = take_out(first, new).await?;
-        if is_taken_out {
-            reasons.push(format!("cannot add shard {}: {}", new.name(), gap.description));
+    // The second round finds a shard that was confirmed before a later one got slots.
+    for _ in 0..2 {
+        for new in named.iter_mut() {
+            let id = new.id();
+            confirmed.retain(|&other| other != id);
+            let Some(gap) = find_lasting_gap(options, first, new, &confirmed).await? else {
+                confirmed.push(id);
+                continue;
+            };
+
+            let is_taken_out = take_out(first, new).await?;
+            if is_taken_out {
+                reasons.push(format!("cannot add shard {}: {}", new.name(), gap.description));
+            }
         }
     }
 
@@ -49,13 +55,13 @@ pub async fn confirm(
         return Ok(());
     }
     Err(refused(format!(
-        "{}. Each such shard was taken out again: check --peer-advertise, the firewalls and the \
+        "{}. Each such shard was taken out again, and any other stays: check --peer-advertise, the firewalls and the \
          certificates, and repeat the command",
         reasons.join("; ")
     )))
 }
 
-/// Returns `None` once the shard has slots, or it and all shards with slots reach each other. The
+/// Returns `None` once the shard has slots or is out, or it and all shards with slots reach each other. The
 /// `confirmed` shards count among those, because they are about to get slots.
 async fn find_lasting_gap(
     options: &Options,
@@ -74,10 +80,13 @@ async fn find_lasting_gap(
             changed_at = Instant::now();
         }
 
-        let Some(listed) = map.get(new.id()).filter(|listed| listed.slots.is_empty()) else {
+        let awaits_slots = |shard: &Shard| shard.stage == Stage::Active && shard.slots.is_empty();
+        let Some(listed) = map.get(new.id()).filter(|listed| awaits_slots(listed)) else {
             return Ok(None);
         };
-        let is_owner = |shard: &&Shard| !shard.slots.is_empty() || confirmed.contains(&shard.id);
+        let is_owner = |shard: &&Shard| {
+            !shard.slots.is_empty() || (awaits_slots(shard) && confirmed.contains(&shard.id))
+        };
         let owners = Vec::from_iter(map.shards.iter().filter(is_owner));
         let Some(gap) = find_gap(options, first, new, &owners, listed).await else {
             return Ok(None);

@@ -275,7 +275,8 @@ async fn store_map(
             if start.elapsed() > PATIENCE {
                 let name = contact.name();
                 return Err(refused(format!(
-                    "the first shard doesn't reach {name}: see their logs"
+                    "the first shard doesn't reach {name}: check --peer-advertise, the firewalls and the \
+                     certificates, see their logs, and repeat the command"
                 )));
             }
             sleep(PAUSE).await;

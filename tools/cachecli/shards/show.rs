@@ -258,7 +258,10 @@ fn summary<'a>(map: &'a Map, of_first: Option<&Details>, is_healthy: bool) -> &'
     let is_held = of_first.is_some_and(|details| details.is_held);
     match &*map.problem {
         _ if map.shards.is_empty() => "this shard isn't added yet",
-        "" if is_paused => "the moves are paused: run `cachecli shards resume`",
+        "" if is_paused => {
+            "the moves are paused: run `cachecli shards resume`, but after a `relink --force`, first \
+             import the emptied slots"
+        }
         "" if map.is_balanced() => "the slots are balanced",
         "" if !is_healthy => "slots wait for a shard that doesn't serve",
         "" if is_held => "the moves wait for a backup or export",
