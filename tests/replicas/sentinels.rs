@@ -307,12 +307,26 @@ fn a_voter_that_was_down_before_the_partition_is_no_stand_in() {
     let followers = Vec::from_iter((1..=5).map(id).filter(|&node| node != master));
     let [dead, cut_off] = [followers[0], followers[1]];
     cluster.kill(dead);
-    cluster.run_ms(5000);
+    cluster.run_ms(6000);
 
     partition(&mut cluster, &[cut_off]);
     cluster.run_ms(6000);
     let named = stand_ins(&cluster, cut_off);
     assert!(named.len() == 3 && !named.contains(&dead), "{named:?}");
+}
+
+#[test]
+fn a_voter_that_falls_silent_just_before_the_others_is_a_stand_in() {
+    let (mut cluster, [master, one, another]) = start();
+    cluster.cut(master, one);
+    while state_at(&cluster, master, one) != "down" {
+        cluster.run_ms(10);
+    }
+
+    cluster.cut(master, another);
+    cluster.run_ms(6000);
+    let named = stand_ins(&cluster, master);
+    assert!(named.contains(&one) && named.contains(&another), "{named:?}");
 }
 
 /// Jedis would stay with the stand-in, and get no message when that dies.

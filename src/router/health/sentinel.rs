@@ -77,8 +77,8 @@ pub struct Sentinel {
     /// The member that this node names.
     named: Option<NodeId>,
     failover: Option<Failover>,
-    /// The voters that were down when this node last had a leader.
-    lost_voters: Vec<u128>,
+    /// The voters that were down when this node last had a leader, and since when.
+    down_since: BTreeMap<u128, Time>,
     /// Whether this node has caught up since its start, so that clients may know its answer.
     has_answered: bool,
     events: Events,
@@ -148,7 +148,7 @@ impl Sentinel {
         monitor.members.reassess(group, now, &Objections { silent, unreachable, unfit });
         let directory = self.describe(group, monitor, master, now);
         if monitor.leaderless_since.is_none() {
-            self.note_lost_voters(&directory);
+            self.note_down_voters(&directory, now);
         }
 
         // Clients that were given a stand-in have to learn the master, now that this node knows it.
@@ -289,38 +289,44 @@ impl Sentinel {
 
         let members = Vec::from_iter(group.members().into_iter().map(list));
 
-        let lacks_leader_for = |least: Duration, timeouts: u32| {
-            let patience = least.max(raft.election_timeout() * timeouts);
-            monitor.leaderless_since.is_some_and(|since| now >= since + patience)
+        let stand_in_patience =
+            STAND_INS_AFTER.max(raft.election_timeout() * STAND_INS_AFTER_TIMEOUTS);
+        let stand_ins = match monitor.leaderless_since {
+            Some(since) if now >= since + stand_in_patience => {
+                // The voters fall silent one by one while this node is being cut off itself.
+                let was_lost = |down_since: Time| down_since + stand_in_patience <= since;
+                self.choose_stand_ins(&members, was_lost)
+            }
+            _ => Vec::new(),
         };
-        let names_stand_ins = lacks_leader_for(STAND_INS_AFTER, STAND_INS_AFTER_TIMEOUTS);
-        let is_cut_off = lacks_leader_for(DISMISS_AFTER, DISMISS_AFTER_TIMEOUTS);
+
+        let dismiss_patience = DISMISS_AFTER.max(raft.election_timeout() * DISMISS_AFTER_TIMEOUTS);
+        let is_cut_off =
+            monitor.leaderless_since.is_some_and(|since| now >= since + dismiss_patience);
         Directory {
             name: group.config().sentinel_name.clone(),
             term: raft.term().0,
             is_of_read_replica,
             dismisses_clients: is_cut_off && raft.membership().is_voter(raft.id()),
-            stand_ins: if names_stand_ins { self.choose_stand_ins(&members) } else { Vec::new() },
+            stand_ins,
             stand_in_answers: Arc::clone(&self.directory.stand_in_answers),
             members,
         }
     }
 
-    fn note_lost_voters(&mut self, directory: &Directory) {
+    fn note_down_voters(&mut self, directory: &Directory, now: Time) {
         let down = directory.voters().filter(|voter| voter.state == MemberState::Down);
-        let down = Vec::from_iter(down.map(|voter| voter.node));
-        // If half of them seem down, this node is being cut off itself.
-        if 2 * down.len() < directory.voters().count() {
-            self.lost_voters = down;
-        }
+        let since = |node: u128| self.down_since.get(&node).copied().unwrap_or(now);
+        self.down_since = down.map(|voter| (voter.node, since(voter.node))).collect();
     }
 
-    /// The voters to which a node without a leader sends clients. Those that still report to it are
-    /// probably on its side of a partition, so they are left out unless all others report.
-    fn choose_stand_ins(&self, members: &[Listed]) -> Vec<u128> {
+    /// The voters to which a node without a leader sends clients. Those that were lost earlier are
+    /// left out. So are those that still report to it, which are probably on its side of a
+    /// partition, unless all others report.
+    fn choose_stand_ins(&self, members: &[Listed], was_lost: impl Fn(Time) -> bool) -> Vec<u128> {
         let is_other_voter = |member: &&Listed| member.role == MemberRole::Voter && !member.is_own;
         let mut voters = Vec::from_iter(members.iter().filter(is_other_voter));
-        voters.retain(|voter| !self.lost_voters.contains(&voter.node));
+        voters.retain(|voter| !self.down_since.get(&voter.node).copied().is_some_and(&was_lost));
 
         let is_out_of_touch = |voter: &&Listed| voter.state == MemberState::Down;
         if voters.iter().any(is_out_of_touch) {
