@@ -70,7 +70,7 @@ ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($
 
 .PHONY: help demo test test-all test-tools build build-nodes upgrades-build dist install run \
         runfollower1 runfollower2 runset runget cluster clean clean-data check lint fix docs bench \
-        bench-build bench-release instructions instructions-run sim mutants soak clients upgrades \
+        bench-build bench-release instructions sim mutants soak clients upgrades \
         memcheck fuzz verify hosts platforms
 
 # `make help` prints the comments that begin with two signs. Those with ##@ are its headings.
@@ -284,10 +284,11 @@ bench-release: ## build the last release for speed, so that `make bench` measure
 	cp '$(RELEASED)/build/release/cached' '$(RELEASED)/build/release/cachecli' '$(RELEASED)'
 	rm -rf '$(RELEASED)/source' '$(RELEASED)/build'
 
-instructions: ## count a node's CPU instructions per request with valgrind
-## RECORD=1 saves the figures; PROGRAMS=folder measures another build
+instructions: RELEASED = $(abspath $(TARGET))/released/$(or $(RELEASE_VERSION),$(RELEASE))-release
+instructions: BIN = $(or $(PROGRAMS),$(TARGET)/release)
+instructions: ## count the CPU instructions per request, beside the last release and Valkey
+## PROGRAMS=folder measures another build
 	@$(if $(PROGRAMS),:,$(MAKE) --no-print-directory build PROFILE=release)
-	@$(MAKE) --no-print-directory instructions-run BIN='$(or $(PROGRAMS),$(TARGET)/release)'
-
-instructions-run:
-	@$(SETTINGS) RECORD='$(RECORD)' PATH="$(SERVERS)/redis/bin:$$PATH" bash tools/bench/instructions.sh
+	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE_COMMIT) '$(RELEASED)' '$(abspath $(TARGET))' release
+	@$(SETTINGS) RELEASED='$(RELEASED)' PATH="$(SERVERS)/redis/bin:$(SERVERS)/valkey/bin:$$PATH" \
+		bash tools/bench/instructions.sh

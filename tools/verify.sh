@@ -19,6 +19,7 @@ steps=(
     'upgrades   runs this version beside the release before the last'
     'clients    runs all third-party clients'
     'small      runs nodes on small disks and with little memory, under four loads'
+    'counts     counts instructions, and names the rows that have risen since the last release'
     'fuzz       fuzzes each parser under AddressSanitizer'
     'seeds      simulates clusters with fresh seeds'
     'mutants    breaks each rule, and checks that a test notices'
@@ -94,6 +95,10 @@ step_clients() {
 step_small() {
     SECONDS_PER_LOAD=$(budget 120 0) run_tests --test end_to_end small_machine::under \
         -- --ignored --test-threads=1 --nocapture
+}
+
+step_counts() {
+    run_make instructions
 }
 
 step_fuzz() {

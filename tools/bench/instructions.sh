@@ -1,82 +1,103 @@
 #!/usr/bin/env bash
-# Counts the CPU instructions that a single node needs per request, and shows the recorded
-# numbers beside them. They vary less than times do, but compare only those of an idle machine: on a
-# busy one, they can be a quarter higher. This needs valgrind, which slows everything down fifty
-# times, and redis-benchmark. RECORD=1 saves the new numbers.
+# Counts the CPU instructions that a single server needs per request: this version, the last release,
+# and a Valkey that syncs each write. It names each row that has risen by more than 3 % since the release.
+# Counts vary less than times do, but on a busy machine those without a pipeline can be a quarter higher.
+# This needs valgrind, which slows everything down fifty times, and redis-benchmark.
+#
+#   RELEASED  the folder with the last release, built with the same settings as CACHED
 set -euo pipefail
 
 NODES=1
 work=$(mktemp -d "${TMPDIR:-/tmp}/raftcache-bench.XXXXXX")
 DATA=$work
-recorded=$(dirname "$0")/instructions.txt
-program=$CACHED
 source "$(dirname "$0")/../nodes.sh"
 trap 'stop_everything; rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
 
-for tool in valgrind redis-benchmark; do
+for tool in valgrind redis-benchmark redis-cli; do
     command -v "$tool" >/dev/null || { echo "$tool is not installed"; exit 1; }
 done
-CACHED=$work/cached
-cat >"$CACHED" <<END
-#!/bin/sh
-exec valgrind --tool=callgrind --callgrind-out-file='$work/counts' --instr-atstart=no '$program' \\
-    --io-threads 1 --request-timeout-ms 600000 "\$@"
-END
-chmod +x "$CACHED"
-find_ports
-start_node 1 >"$work/log"
-wait_for "the node" all_ready
-cli seed --keys 10000 --value-bytes 256 >/dev/null
-# Under valgrind every request is slow. Writing them all to the slow log would be counted, too.
-exec 3<>"/dev/tcp/$HOST/$PORT_BASE"
-printf 'HELLO 2\r\nCONFIG SET slowlog-log-slower-than -1\r\nQUIT\r\n' >&3
-[[ $(cat <&3) == *+OK*+OK* ]]
-exec 3>&-
 
+value=$(printf '%0100d' 0)
+script="redis.call('get',KEYS[1])return(redis.call('set',KEYS[1],ARGV[1]))"
+
+# Each row has its title, its requests, its clients, its pipeline and its command.
+rows=(
+    "SET, 1 client|1000|1|1|SET key:__rand_int__ $value"
+    "SET, pipeline of 16|16000|50|16|SET key:__rand_int__ $value"
+    "HSET, pipeline of 16|16000|50|16|HSET hash:__rand_int__ field $value"
+    "GET|8000|50|1|GET key:__rand_int__"
+    "GET, pipeline of 16|16000|50|16|GET key:__rand_int__"
+    "HGET, pipeline of 16|16000|50|16|HGET hash:__rand_int__ field"
+    "EVAL, pipeline of 16|4000|50|16|EVAL $script 1 key:__rand_int__ $value"
+)
+
+ask() { redis-cli -h "$HOST" -p "$PORT_BASE" "$@" 2>/dev/null; }
+takes_writes() { [[ $(ask set ready yes) == OK ]]; }
 control() { callgrind_control "$1" "${pids[1]}" >/dev/null 2>&1; }
-dumps=0
-touch "$work/new"
 
-# Each of these two loads prints the number of requests that were answered.
-get_and_set() {
-    cli --output json bench --protocol resp --no-prepare --keep-keys --duration 3s "$@" |
-        grep -o '"count":[0-9]*' | awk -F : '{ sum += $2 } END { print sum }'
+# send REQUESTS CLIENTS PIPELINE COMMAND: uses 2,000 keys, and fails at the first error reply.
+send() {
+    local words
+    read -ra words <<<"$4"
+    redis-benchmark -h "$HOST" -p "$PORT_BASE" -q -r 2000 -n "$1" -c "$2" -P "$3" "${words[@]}" >/dev/null
 }
 
-# repeat COUNT WORDS…: redis-benchmark fails at the first error reply.
-repeat() {
-    local count=$1
-    shift
-    redis-benchmark -h "$HOST" -p "$PORT_BASE" -q -c 50 -P 16 -r 1000 -n "$count" "$@" >/dev/null &&
-        echo "$count"
-}
-
-# measure NAME LOAD…: prints the instructions per request of a load.
+# measure NAME COMMAND…: runs a server, and writes its count for each row to the file NAME.
 measure() {
-    local name=$1 requests instructions before
+    local name=$1 row requests clients pipeline command total dumps=0
     shift
-    control --instr=on
-    requests=$("$@") || requests=0
-    ((requests > 0)) || { echo "$name: the load has failed" >&2; return 1; }
-    control --instr=off
-    control --dump
-    dumps=$((dumps + 1))
-    # The sum in the file itself is 0 once counting is off.
-    instructions=$(callgrind_annotate "$work/counts.$dumps" 2>/dev/null |
-        awk '/PROGRAM TOTALS/ { print $1 }' | tr -d ,)
-    ((instructions > 0)) || { echo "$name: nothing was counted" >&2; return 1; }
-    before=$(awk -F '\t' -v name="$name" '$1 == name { print $2 }' "$recorded" 2>/dev/null) || true
-    printf '%s\t%d\n' "$name" $((instructions / requests)) >>"$work/new"
-    printf '%-30s %8d  recorded %8s\n' "$name" $((instructions / requests)) "${before:-nothing}"
+    valgrind --tool=callgrind --callgrind-out-file="$work/$name.counts" --instr-atstart=no "$@" \
+        >"$work/$name.log" 2>&1 </dev/null &
+    pids[1]=$!
+    wait_for "$name" takes_writes
+
+    # Under valgrind every request is slow. Writing them all to the slow log would be counted, too.
+    [[ $(ask config set slowlog-log-slower-than -1) == OK ]]
+    send 16000 50 16 "SET key:__rand_int__ $value"
+    send 16000 50 16 "HSET hash:__rand_int__ field $value"
+
+    for row in "${rows[@]}"; do
+        IFS='|' read -r _ requests clients pipeline command <<<"$row"
+        control --instr=on
+        send "$requests" "$clients" "$pipeline" "$command"
+        control --instr=off
+        control --dump
+        dumps=$((dumps + 1))
+
+        # The sum in the file itself is 0 once counting is off.
+        total=$(callgrind_annotate "$work/$name.counts.$dumps" 2>/dev/null |
+            awk '/PROGRAM TOTALS/ { print $1 }' | tr -d ,)
+        ((total > 0)) || { echo "$name: nothing was counted" >&2; return 1; }
+        echo $((total / requests)) >>"$work/$name"
+    done
+    stop_everything
 }
 
-measure 'SET, 1 client' get_and_set --read-share 0 --clients 1
-measure 'SET, 50 clients, pipeline 16' get_and_set --read-share 0 --pipeline 16
-measure 'GET, 50 clients' get_and_set --read-share 1
-measure 'GET, 50 clients, pipeline 16' get_and_set --read-share 1 --pipeline 16
-# There are 1,000 hashes, which stay small, and the script reads and writes one of 1,000 strings.
-measure 'HSET, 50 clients, pipeline 16' repeat 16000 HSET hash:__rand_int__ field:__rand_int__ value
-measure 'EVAL, 50 clients, pipeline 16' repeat 4000 \
-    EVAL "redis.call('get', KEYS[1]) return redis.call('set', KEYS[1], ARGV[1])" 1 key:__rand_int__ value
-if [[ -n ${RECORD:-} ]]; then mkdir -p "$(dirname "$recorded")" && cp "$work/new" "$recorded"; fi
+# measure_node NAME PROGRAM
+measure_node() {
+    find_ports
+    measure "$1" "$2" --listen "$(client_address 1)" --peer-listen "$(peer_address 1)" \
+        --data-dir "$work/$1.data" --io-threads 1 --request-timeout-ms 600000
+}
+
+measure_node ours "$CACHED"
+measure_node release "${RELEASED:?}/cached"
+if command -v valkey-server >/dev/null; then
+    find_ports
+    measure valkey valkey-server --bind "$HOST" --port "$PORT_BASE" --dir "$work" --save '' \
+        --appendonly yes --appendfsync always
+else
+    [[ ${CI:-} != true ]] || { echo "valkey-server is not installed, and CI=true" >&2; exit 1; }
+    touch "$work/valkey"
+fi
+
+printf '%s\n' "${rows[@]%%|*}" | paste - "$work/ours" "$work/release" "$work/valkey" | awk -F '\t' '
+    BEGIN { printf "%-22s %9s %9s %6s %9s %6s\n", "", "now", "release", "ratio", "Valkey", "ratio" }
+    {
+        printf "%-22s %9d %9d %6.2f", $1, $2, $3, $2 / $3
+        if ($4) printf " %9d %6.2f", $4, $2 / $4
+        print ""
+        if ($2 > 1.03 * $3) risen = risen sprintf("%s has risen by %.0f %%.\n", $1, 100 * $2 / $3 - 100)
+    }
+    END { printf "\n%s", risen ? risen : "No row has risen by more than 3 %.\n" }'

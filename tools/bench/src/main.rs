@@ -59,6 +59,7 @@ mod read_replicas;
 mod readme_chart;
 mod relay;
 mod resp_client;
+mod restarts;
 mod rows;
 mod scale;
 mod servers;
@@ -234,6 +235,9 @@ fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     rows.extend(snapshots::measure(settings)?);
     if many_keys::TITLES.iter().any(|title| settings.wants(title)) {
         rows.extend(many_keys::measure(settings)?);
+    }
+    if settings.wants(restarts::TITLE) {
+        rows.extend(restarts::measure(settings)?);
     }
     rows.extend(collections::measure(settings)?);
     rows.extend(applications::measure(settings)?);

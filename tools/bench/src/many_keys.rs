@@ -1,5 +1,5 @@
-//! Measures the cost of a million keys: memory, disk space, the time to restart a node or to add
-//! one, and the memory that is left after most keys are deleted.
+//! Measures the cost of a million keys: memory, disk space, the time to add a node,
+//! and the memory that is left after most keys are deleted.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -31,11 +31,9 @@ const SETTLING: Duration = Duration::from_secs(10);
 const STAYS: u64 = 10;
 
 /// The titles of the rows. The number of keys is put in front.
-pub const TITLES: [&str; 6] = [
+pub const TITLES: [&str; 4] = [
     "keys of 100 B: resident memory per node",
     "keys of 100 B: disk per node",
-    "keys: restart",
-    "keys, each overwritten three times: restart",
     "keys: a fourth node joins while writes go on",
     "keys, then 90 % deleted: resident memory per node",
 ];
@@ -43,8 +41,6 @@ pub const TITLES: [&str; 6] = [
 /// A server that goes through all measurements: raftcache or redis.
 trait Subject {
     fn server(&self) -> &Server;
-    /// Restarts a node, and returns the time until it has answered a request.
-    fn restart(&mut self) -> Outcome<Duration>;
     /// Adds a node, and returns the time until it is a voter. `None` if the server has no such
     /// thing.
     fn join(&mut self, keys: u64) -> Outcome<Option<Duration>>;
@@ -53,14 +49,6 @@ trait Subject {
 impl Subject for Cluster {
     fn server(&self) -> &Server {
         &self.server
-    }
-
-    fn restart(&mut self) -> Outcome<Duration> {
-        self.wait_until_ready()?;
-        let follower = (self.server.leader + 1) % self.server.nodes.len();
-        let time = time_restart(&mut self.server, follower)?;
-        self.wait_until_ready()?;
-        Ok(time)
     }
 
     /// Adds the node while clients write.
@@ -84,12 +72,6 @@ impl Subject for Cluster {
 impl Subject for Server {
     fn server(&self) -> &Server {
         self
-    }
-
-    /// Saves the data to a file before the restart.
-    fn restart(&mut self) -> Outcome<Duration> {
-        Connection::open(self.addresses[0])?.call(&["SAVE"])?;
-        time_restart(self, 0)
     }
 
     fn join(&mut self, _: u64) -> Outcome<Option<Duration>> {
@@ -135,9 +117,8 @@ fn row(title: &str, keys: u64) -> Row {
     let (unit, floor) = match title {
         _ if title == TITLES[0] => (Unit::Megabytes, Some(Floor::Maximum(1.0))),
         _ if title == TITLES[1] => (Unit::Megabytes, None),
-        _ if title == TITLES[5] => (Unit::Megabytes, Some(Floor::Maximum(1.5))),
-        _ if title == TITLES[4] => (Unit::Milliseconds, None),
-        _ => (Unit::Milliseconds, Some(Floor::Maximum(1.5))),
+        _ if title == TITLES[2] => (Unit::Milliseconds, None),
+        _ => (Unit::Megabytes, Some(Floor::Maximum(1.5))),
     };
     Row { title: format!("{} {title}", number(keys as f64)), unit, floor, cells: Vec::new() }
 }
@@ -147,27 +128,20 @@ fn live_through(
     subject: &mut dyn Subject,
     data: &Path,
     settings: &Settings,
-    rows: &mut [Row; 6],
+    rows: &mut [Row; 4],
 ) -> Outcome<()> {
-    let restarts = |subject: &mut dyn Subject| {
-        let mut cell = Cell::of(subject.server());
-        for _ in 0..settings.rounds.min(3) {
-            cell.rounds.push(subject.restart()?.as_secs_f64() * 1e3);
-        }
-        Outcome::Ok(cell)
-    };
-    let [memory, disk, restart, restart_again, join, deleted] = rows;
+    let [memory, disk, join, deleted] = rows;
     eprintln!("{}: {} keys", subject.server().name, settings.many_keys);
     write_json(subject.server(), 0..settings.many_keys)?;
     memory.cells.push(Cell::of(subject.server()).with(subject.server().resident_mb()?));
-    restart.cells.push(restarts(subject)?);
+    // Redis has a file only after this command, which a node ignores.
+    Connection::open(subject.server().addresses[0])?.call(&["SAVE"])?;
     // The size on the disk rises and falls between two snapshots.
     let (mut sizes, part) = (Cell::of(subject.server()), settings.many_keys / 10);
     for first in (0..30).map(|step| step % 10 * part) {
         write_json(subject.server(), first..first + part)?;
         sizes.rounds.push(bytes_below(data)? as f64 / 1e6);
     }
-    restart_again.cells.push(restarts(subject)?);
     disk.cells.push(sizes);
     if let Some(time) = subject.join(settings.many_keys)? {
         join.cells.push(Cell::of(subject.server()).with(time.as_secs_f64() * 1e3));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 
 use super::loads::{Command, Kind, Load};
+use super::paced;
 use super::template::{Template, VALUE_BYTES};
 use crate::load::{self, BeginTls, Order, Plan, Tally, Work};
 use crate::resp_client::Connection;
@@ -50,7 +51,7 @@ impl Contestant<'_> {
             connection.send_lines(&[format!("ACL SETUSER {user} {rules}")])?;
             connection.receive()?;
         }
-        let mut keys = key_count(settings);
+        let mut keys = key_count(settings, load);
         if load.kind == Kind::FullCache {
             let limit = MIN_CACHE_BYTES.max(keys * CACHE_BYTES_PER_KEY);
             connection.call(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"])?;
@@ -89,13 +90,22 @@ impl Contestant<'_> {
             bullmq::measure(settings, target, duration, cell)?;
             return self.settle(settings);
         }
+        if load.kind == Kind::Paced {
+            let keys = key_count(settings, load);
+            let of_round = paced::run(self.plain_address(), keys, round, 2 * duration)?;
+            cell.rounds.push(of_round.value_at_quantile(0.99) as f64 / 1e6);
+            return self.settle(settings);
+        }
         let (keys, order) = match load.kind {
             Kind::NewKeys | Kind::FullCache => (round * NEW_KEYS_PER_ROUND..u64::MAX, Order::Each),
-            _ => (0..key_count(settings), Order::Random),
+            _ => (0..key_count(settings, load), Order::Random),
         };
         let duration = settings.command_warm_up + duration;
         let work = Work { pipeline: load.pipeline, order, duration, ..filling(keys, 0) };
-        let template = self.template(load, load.command)?;
+        let mut template = self.template(load, load.command)?;
+        if let Kind::Mixed(usual) = load.kind {
+            template.usual = Some(Box::new(self.template(load, usual)?));
+        }
         let mut before = Ok(Duration::ZERO);
         // A server begins a round idle, but ends it with work left: a compaction, or replicas that
         // lag. So the rate counts only after a warm-up, which leaves such work to the round, too.
@@ -170,6 +180,9 @@ impl Contestant<'_> {
 }
 
 /// Returns the number of keys. A quick run has very few, because each load fills five servers.
-fn key_count(settings: &Settings) -> u64 {
-    if settings.is_quick { settings.keys / 10 } else { settings.keys }
+fn key_count(settings: &Settings, load: &Load) -> u64 {
+    if settings.is_quick {
+        return settings.keys / 10;
+    }
+    if load.has_millions { 3_000_000 } else { settings.keys }
 }

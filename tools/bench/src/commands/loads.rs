@@ -10,6 +10,8 @@ pub struct Load {
     pub tail_goal: Option<f64>,
     pub kind: Kind,
     pub pipeline: usize,
+    /// Whether it has three million keys, which don't fit into the CPU caches.
+    pub has_millions: bool,
     /// Whether the command adds nothing to the log of either server.
     pub is_read_only: bool,
     /// The command that is sent once for each key before the first round, if any.
@@ -18,7 +20,7 @@ pub struct Load {
 }
 
 /// The arguments of a [`Template`](super::template::Template), and the beginning of its reply.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Command {
     pub args: &'static str,
     pub reply: &'static str,
@@ -36,6 +38,10 @@ pub enum Kind {
     FullCache,
     /// The argument `<digest>` in the command names this script.
     Script(&'static str),
+    /// Nine requests in ten are this other command.
+    Mixed(Command),
+    /// Nine GETs and one SET take turns at a fixed rate. Its row has the p99, and its goal is the highest ratio.
+    Paced,
     /// BullMQ sends its own commands.
     BullMq,
 }
@@ -52,6 +58,8 @@ const READER: &str = "return redis.call('GET', KEYS[1])";
 const SET: Command = Command { args: "SET <key> <value>", reply: "+OK" };
 const SET_TTL: Command = Command { args: "SET <key> <value> EX 3600", reply: "+OK" };
 const GET: Command = Command { args: "GET <key>", reply: "$256\r" };
+const SET_SMALL: Command = Command { args: "SET <key> <small>", reply: "+OK" };
+const GET_SMALL: Command = Command { reply: "$100\r", ..GET };
 const SET_NX: Command = Command { args: "SET <key> <value> NX", reply: "+OK" };
 const INCR: Command = Command { args: "INCR <key>", reply: ":" };
 const HSET: Command = Command { args: "HSET <key> field <element>", reply: ":" };
@@ -74,6 +82,7 @@ const fn single(title: &'static str, goal: f64, command: Command) -> Load {
         tail_goal: None,
         kind: Kind::Plain,
         pipeline: 1,
+        has_millions: false,
         is_read_only: false,
         filling: Some(command),
         command,
@@ -89,7 +98,11 @@ const fn read_only(filling: Option<Command>, load: Load) -> Load {
     Load { is_read_only: true, filling, ..load }
 }
 
-pub const LOADS: [Load; 20] = [
+const fn millions(load: Load) -> Load {
+    Load { has_millions: true, ..load }
+}
+
+pub const LOADS: [Load; 27] = [
     pipelined("SET", 1.6, SET),
     pipelined("SET with a TTL", 1.6, SET_TTL),
     Load { kind: Kind::AsUser, ..pipelined("SET as a user with a key pattern", 1.6, SET) },
@@ -113,4 +126,17 @@ pub const LOADS: [Load; 20] = [
     read_only(Some(FREE_LOCK), single("SET NX of a taken lock", 0.9, TAKEN_LOCK)),
     Load { kind: Kind::BullMq, filling: None, ..single("BullMQ jobs", 0.9, SET) },
     Load { kind: Kind::FullCache, ..pipelined("SET into a full LRU cache", 1.2, SET) },
+    millions(pipelined("SET", 1.6, SET_SMALL)),
+    millions(pipelined("HSET", 1.5, HSET)),
+    millions(read_only(Some(SET_SMALL), pipelined("GET", 1.2, GET_SMALL))),
+    millions(read_only(Some(HSET), pipelined("HGET", 1.3, HGET))),
+    millions(Load {
+        kind: Kind::Mixed(GET_SMALL),
+        ..pipelined("nine GETs to one SET", 1.2, SET_SMALL)
+    }),
+    millions(single("SET", 1.0, SET_SMALL)),
+    millions(Load {
+        kind: Kind::Paced,
+        ..single("nine GETs to one SET, 1,000 a second: p99", 1.5, SET_SMALL)
+    }),
 ];

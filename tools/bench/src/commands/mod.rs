@@ -9,13 +9,14 @@
 
 mod contestant;
 mod loads;
+mod paced;
 mod template;
 
 use std::path::Path;
 
 use contestant::{Contestant, Tls};
 use hdrhistogram::Histogram;
-use loads::{LOADS, Load};
+use loads::{Kind, LOADS, Load};
 
 use crate::load::histogram;
 use crate::rows::{Cell, Floor, Row, Unit};
@@ -58,7 +59,8 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     for load in loads {
         // Each load gets new servers. Both kinds compact their log when it has grown by the size
         // of the last snapshot, so the data of one load would postpone that work in the next.
-        let field = start(settings, &dir, &certificate)?;
+        let has_tls = settings.has_tls && !load.has_millions;
+        let field = start(settings, &dir, has_tls.then_some(&certificate))?;
         rows.extend(measure_load(settings, &field, load)?);
         drop(field);
         std::fs::remove_dir_all(&dir)?;
@@ -68,15 +70,19 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
 }
 
 fn title(load: &Load) -> String {
+    let table = if load.has_millions { "three million keys" } else { "commands" };
     match load.pipeline {
-        1 => format!("commands: {}", load.title),
-        depth => format!("commands: pipeline {depth}, {}", load.title),
+        1 => format!("{table}: {}", load.title),
+        depth => format!("{table}: pipeline {depth}, {}", load.title),
     }
 }
 
-fn start<'a>(settings: &Settings, dir: &Path, certificate: &'a Certificate) -> Outcome<Field<'a>> {
+fn start<'a>(
+    settings: &Settings,
+    dir: &Path,
+    certificate: Option<&'a Certificate>,
+) -> Outcome<Field<'a>> {
     let plain = |server| Contestant { server, tls: None };
-    let secure = |server, address| Contestant { server, tls: Some(Tls { address, certificate }) };
     let cluster = |binaries: &Binaries, name: &str, flags: &[&str]| -> Outcome<Server> {
         Ok(Cluster::start(binaries, &dir.join(name), 3, flags)?.server)
     };
@@ -87,10 +93,9 @@ fn start<'a>(settings: &Settings, dir: &Path, certificate: &'a Certificate) -> O
         Err(reason) => Err(reason),
     };
     let mut field = vec![Ok(ours), peer, released];
-    if !settings.has_tls {
-        return Ok(field);
-    }
+    let Some(certificate) = certificate else { return Ok(field) };
 
+    let secure = |server, address| Contestant { server, tls: Some(Tls { address, certificate }) };
     let Certificate { cert, key, ca, .. } = certificate;
     let flags = ["--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls", "only"];
     let ours_tls = cluster(&settings.binaries, "ours-tls", &flags)?;
@@ -144,6 +149,10 @@ fn measure_load(settings: &Settings, field: &Field, load: &Load) -> Outcome<Vec<
         if ours < cells.len() {
             cells[ours].ratios = cells[ours].ratios_to(&cells[peer]);
         }
+    }
+    if load.kind == Kind::Paced {
+        let floor = Some(Floor::Maximum(load.goal));
+        return Ok(vec![Row { title, unit: Unit::Milliseconds, floor, cells }]);
     }
     let rate = Row { title, unit: Unit::PerSecond, floor: Some(Floor::Minimum(load.goal)), cells };
     let tail = load.tail_goal.map(|goal| tail_row(&rate, &latencies_ns, goal));

@@ -11,6 +11,12 @@ use crate::noise;
 pub const VALUE_BYTES: usize = 256;
 const ELEMENT_BYTES: usize = 32;
 
+/// The size of a value among millions.
+pub const SMALL_BYTES: usize = 100;
+
+/// With a second command, the first one is every tenth request.
+const MIX_PERIOD: u64 = 10;
+
 /// A score has this many digits.
 const SCORE_DIGITS: u32 = 6;
 
@@ -19,12 +25,15 @@ const SCORE_DIGITS: u32 = 6;
 /// | placeholder | is replaced by |
 /// |---|---|
 /// | `<key>` | the generator's key |
-/// | `<value>`, `<element>` | random bytes |
+/// | `<value>`, `<small>`, `<element>` | random bytes |
 /// | `<score>` | a random number |
 pub struct Template {
     args: Vec<Arg>,
     /// The bytes with which every reply has to begin.
     reply: &'static str,
+    /// The command of nine requests in ten, if there is another one.
+    pub usual: Option<Box<Template>>,
+    requests: Cell<u64>,
     /// The user and password that each connection logs in with, if any.
     pub login: Option<[&'static str; 2]>,
     /// Number of connections whose setup isn't answered yet. No request is sent before it is 0.
@@ -44,6 +53,7 @@ impl Template {
         let parse = |arg: &str| match arg {
             "<key>" => Arg::Key,
             "<value>" => Arg::Noise { bytes: VALUE_BYTES },
+            "<small>" => Arg::Noise { bytes: SMALL_BYTES },
             "<element>" => Arg::Noise { bytes: ELEMENT_BYTES },
             "<score>" => Arg::Score,
             _ => Arg::Fixed(arg.to_owned()),
@@ -51,6 +61,8 @@ impl Template {
         Self {
             args: command.split(' ').map(parse).collect(),
             reply,
+            usual: None,
+            requests: Cell::new(0),
             login: None,
             open_setups: Cell::new(0),
         }
@@ -86,6 +98,13 @@ impl Wire for Template {
     }
 
     fn put_set(&self, key: &[u8], _value: &[u8], output: &mut Vec<u8>) {
+        if let Some(usual) = &self.usual {
+            self.requests.update(|count| count + 1);
+            if !self.requests.get().is_multiple_of(MIX_PERIOD) {
+                return usual.put_set(key, &[], output);
+            }
+        }
+
         put_length(b'*', self.args.len(), output);
         for arg in &self.args {
             match arg {
@@ -120,7 +139,8 @@ impl Wire for Template {
             self.open_setups.update(|count| count - 1);
             return Ok(Some((reply, length)));
         }
-        if !input.starts_with(self.reply.as_bytes()) {
+        let fits = |template: &Self| input.starts_with(template.reply.as_bytes());
+        if !fits(self) && !self.usual.as_deref().is_some_and(fits) {
             return Err(format!("an unexpected reply: {}", input[..length].escape_ascii()));
         }
         Ok(Some((Reply::Done, length)))
@@ -144,6 +164,19 @@ mod tests {
         assert!(first.starts_with(b"*4\r\n$4\r\nZADD\r\n$1\r\nk\r\n$6\r\n"));
         assert_eq!(first.len(), model.len());
         assert_ne!(first, second);
+    }
+
+    #[test]
+    fn a_mix_has_nine_usual_requests_in_ten_and_takes_both_replies() {
+        let mut mix = Template::new("SET <key> v", "+OK");
+        mix.usual = Some(Box::new(Template::new("GET <key>", "$1\r")));
+        let mut requests = Vec::new();
+        (0..20).for_each(|_| mix.put_set(b"k", b"", &mut requests));
+        let requests = String::from_utf8(requests).unwrap();
+        assert_eq!(["GET", "SET"].map(|name| requests.matches(name).count()), [18, 2]);
+
+        let replies = [&b"+OK\r\n"[..], b"$1\r\nv\r\n", b"$-1\r\n"];
+        assert_eq!(replies.map(|reply| mix.parse(false, reply).is_ok()), [true, true, false]);
     }
 
     #[test]

@@ -60,6 +60,13 @@ impl Flavour {
         start(self, self.durable_name, promise, dir, launcher, &DURABLE)
     }
 
+    /// Starts such a server that rewrites its file only on request, also after a restart.
+    pub fn start_without_rewrites(self, dir: &Path) -> Outcome<Server> {
+        let promise = Promise { writes: "on 1 disk", reads: "1 copy" };
+        let flags = [&DURABLE[..], &["--auto-aof-rewrite-percentage", "0"]].concat();
+        start(self, self.durable_name, promise, dir, &[], &flags)
+    }
+
     /// Starts such a server with the settings for serving replicas.
     pub fn start_primary(self, dir: &Path) -> Outcome<Server> {
         let server = self.start_durable(dir, &[])?;
