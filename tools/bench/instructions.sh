@@ -40,7 +40,8 @@ control() { callgrind_control "$1" "${pids[1]}" >/dev/null 2>&1; }
 send() {
     local words
     read -ra words <<<"$4"
-    redis-benchmark -h "$HOST" -p "$PORT_BASE" -q -r 2000 -n "$1" -c "$2" -P "$3" "${words[@]}" >/dev/null
+    # Without the timeout, it would wait for ever for a server that has crashed.
+    timeout 300 redis-benchmark -h "$HOST" -p "$PORT_BASE" -q -r 2000 -n "$1" -c "$2" -P "$3" "${words[@]}" >/dev/null
 }
 
 # measure NAME COMMAND…: runs a server, and writes its count for each row to the file NAME.
@@ -85,8 +86,9 @@ measure_node ours "$CACHED"
 measure_node release "${RELEASED:?}/cached"
 if command -v valkey-server >/dev/null; then
     find_ports
+    # Its title would overwrite the environment, from which valgrind makes the names of its pipes.
     measure valkey valkey-server --bind "$HOST" --port "$PORT_BASE" --dir "$work" --save '' \
-        --appendonly yes --appendfsync always
+        --appendonly yes --appendfsync always --set-proc-title no
 else
     [[ ${CI:-} != true ]] || { echo "valkey-server is not installed, and CI=true" >&2; exit 1; }
     touch "$work/valkey"
