@@ -16,7 +16,7 @@ use crate::request::call::pubsub::{Changes, request_for};
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::{
     Answer, Batch, Call, Category, Command, Consistency, DATABASES, FORMAT_1_PARTS, Key, Many,
-    Request, Status, Value, Verb,
+    Request, Status, Value, Verb, spare,
 };
 use crate::types::{Args, Definition, Facts, Flags};
 
@@ -279,7 +279,9 @@ impl Invocation<'_> {
 
 /// Returns the plan of a command that is a single command of the state machine.
 pub fn execute(command: Command, shape: ReplyShape) -> PlanResult {
-    Ok(Plan::Execute(vec![command], shape))
+    let mut commands = spare::commands();
+    commands.push(command);
+    Ok(Plan::Execute(commands, shape))
 }
 
 impl From<Denial> for CommandError {

@@ -1,6 +1,7 @@
 //! Tests of the front end, with fake sockets and a clock that only the test advances.
 //! `tests/protocols/client_limits.rs` has those that need real sockets.
 
+mod allocations;
 mod closing;
 mod encrypted;
 pub mod fake;

@@ -41,7 +41,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::acl::{Calls, User};
+use crate::acl::{Calls, Claim, Login, User};
 use crate::commands::Action;
 pub use crate::commands::context::limits::Limits;
 pub use crate::commands::context::protocol::Protocol;
@@ -192,6 +192,13 @@ pub trait Codec {
     /// Whether the client has turned CLIENT NO-TOUCH on.
     fn no_touch(&self) -> bool {
         false
+    }
+
+    /// The claim of the last request, if its sender has this login.
+    fn claim(&self, login: Login) -> Claim {
+        let follows_readonly = self.follows_readonly();
+        let no_touch = self.no_touch();
+        Claim { follows_readonly, no_touch, ..Claim::new(login, self.calls()) }
     }
 
     /// Whether the reply to the last request has to be encoded before the next one is decoded.

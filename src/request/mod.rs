@@ -38,6 +38,7 @@
 //! | `released` | reads the facts that released versions send only as sentences |
 //! | [`glob`] | the patterns of KEYS and SCAN |
 //! | [`expected`] | keys to load into the CPU caches in advance |
+//! | `spare` | the memory of the last read, for the next one |
 
 mod backup;
 mod batch;
@@ -61,6 +62,7 @@ pub mod security;
 pub mod settings;
 #[doc(hidden)]
 pub mod shards;
+pub(crate) mod spare;
 mod status;
 pub mod tracking;
 #[doc(hidden)]

@@ -239,6 +239,10 @@ impl Call {
 
     /// Returns a slot for each key, with what `open` finds there.
     pub(crate) fn slots(&self, mut open: impl FnMut(&Key) -> Option<Object>) -> Vec<Slot> {
+        if let [(key, _)] = self.keys() {
+            return vec![Slot { key: key.clone(), object: open(key), is_changed: false }];
+        }
+
         let slot = |(key, _): &(Key, _)| Slot { key: key.clone(), object: None, is_changed: false };
         let mut slots: Vec<Slot> = self.keys().iter().map(slot).collect();
         slots.sort_unstable_by(|a, b| a.key.cmp(&b.key));

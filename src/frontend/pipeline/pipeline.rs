@@ -28,7 +28,7 @@ use crate::protocol::node_context::NodeContext;
 use crate::protocol::plain_lines::LineScanner;
 use crate::protocol::{Codec, Decoded, Protocol, ProtocolError};
 use crate::request::shards::Slots;
-use crate::request::{Command, Reply, Request, expected};
+use crate::request::{Command, Reply, Request, expected, spare};
 use crate::tls::ClientRefusal;
 
 /// The size of the input and of the output buffer that an idle client keeps.
@@ -285,18 +285,16 @@ impl Pipeline {
             _ => {}
         }
 
-        let calls = self.codec.as_ref().map_or(Calls::Implied, |(_, codec)| codec.calls());
         let client = cx.client();
-        if calls.is_watch() {
+        let claim = match &self.codec {
+            Some((_, codec)) => codec.claim(client.gate.login),
+            None => Claim::new(client.gate.login, Calls::Implied),
+        };
+        if claim.calls.is_watch() {
             // EXEC has to catch up with the writes after this WATCH, even if they arrived together.
             client.gate.is_caught_up = None;
         }
-        let login = client.gate.login;
         let last_active_at = client.last_active_at;
-        let follows_readonly =
-            self.codec.as_ref().is_some_and(|(_, codec)| codec.follows_readonly());
-        let no_touch = self.codec.as_ref().is_some_and(|(_, codec)| codec.no_touch());
-        let claim = Claim { follows_readonly, no_touch, ..Claim::new(login, calls) };
         read_only_scripts::mark_as_reads(&mut request, &claim, cx);
 
         let is_paused = cx.common.pause.holds_until(&request, cx.now).is_some();
@@ -328,6 +326,7 @@ impl Pipeline {
                 cx.read_clock();
             }
             // Encoding the reply now frees its memory for the next one.
+            spare::keep_request(request);
             self.encode_since_reading(cx);
             return;
         }
@@ -428,6 +427,7 @@ impl Pipeline {
                     let output = &mut self.output;
                     follow_up =
                         encode_reply(&reply, slot.label, took, *protocol, &mut **codec, output, cx);
+                    spare::keep_reply(reply);
 
                     // A transaction executes local commands only now, and one may end this
                     // connection, such as CLIENT KILL. A held request has to be answered first.

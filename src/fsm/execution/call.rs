@@ -18,7 +18,7 @@ use crate::fsm::data::item::Item;
 use crate::fsm::data::store::Place;
 use crate::request::event::Events;
 use crate::request::{
-    Answer, Batch, Call, Command, ErrorKind, Failure, Reply, Value, max_answer_bytes,
+    Answer, Batch, Call, Command, ErrorKind, Failure, Reply, Value, max_answer_bytes, spare,
 };
 use crate::types::{Budget, Context, Slot};
 
@@ -80,10 +80,13 @@ impl View<'_> {
         let mut budget = Budget { short_rows: *rows, ..Budget::QUERY };
         self.joinable_bytes.update(|bytes| bytes.min(rows.saturating_mul(CHUNK_BYTES)));
 
-        let mut answers = Vec::with_capacity(batch.commands.len());
+        let mut answers = spare::answers(batch.commands.len());
         let mut long_calls = Vec::new();
         for (place, command) in batch.commands.iter().enumerate() {
-            let plain_answer = self.read(command);
+            let plain_answer = match command {
+                Command::Get(key) => Some(self.get_for_query(key)),
+                _ => self.read(command),
+            };
             self.store.lookups.move_to(place);
 
             let answer = match (plain_answer, command) {

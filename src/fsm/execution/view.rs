@@ -19,7 +19,7 @@ use crate::request::command::offsets_between;
 use crate::request::glob::Pattern;
 use crate::request::{
     Answer, Collection, Command, Condition, Expiry, Failure, Guard, Item as ItemAnswer, Key, Test,
-    Ttl, max_answer_bytes,
+    Ttl, max_answer_bytes, spare,
 };
 use crate::types::{Content, encoding_of};
 
@@ -174,6 +174,18 @@ impl<'a> View<'a> {
             }
             _ => return None,
         })
+    }
+
+    /// Answers a GET whose reply no session stores, so that a small value may use the spare memory.
+    #[inline]
+    pub(super) fn get_for_query(&self, key: &Key) -> Answer {
+        let Some(item) = self.find_live(key) else { return Answer::Item(None) };
+        if item.form() != Form::PLAIN || item.allocation().is_some() {
+            return self.get(item);
+        }
+
+        let value = spare::copy_of(item.value());
+        Answer::Item(Some(ItemAnswer { value, version: item.version() }))
     }
 
     fn get(&self, item: Item) -> Answer {

@@ -1,0 +1,74 @@
+//! A GET that needs no turn allocates nothing.
+
+#![expect(unsafe_code, reason = "only an allocator can count allocations")]
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+
+use super::fake::{End, Server};
+
+struct CountingAllocator;
+
+thread_local! {
+    static ALLOCATIONS: Cell<usize> = const { Cell::new(0) };
+}
+
+// SAFETY: every call is passed on to the system's allocator with the same arguments. The counter is a
+// plain number of the thread, so using it neither allocates nor panics.
+unsafe impl GlobalAlloc for CountingAllocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+        // SAFETY: the caller keeps the contract of this function, which is the same.
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+        // SAFETY: the caller keeps the contract of this function, which is the same.
+        unsafe { System.alloc_zeroed(layout) }
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+        // SAFETY: the caller keeps the contract of this function, which is the same.
+        unsafe { System.realloc(block, layout, size) }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: the caller keeps the contract of this function, which is the same.
+        unsafe { System.dealloc(block, layout) }
+    }
+}
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
+
+/// Reads a long value, an absent key and a short value so many times in one pipeline. Returns the
+/// allocations of that, which include those of the fake socket.
+fn allocations_of_reads(server: &mut Server, client: &End, times: usize) -> usize {
+    let reads = ["a", "b", "c"].map(|key| format!("*2\r\n$3\r\nGET\r\n$1\r\n{key}\r\n"));
+    client.write(reads.concat().repeat(times));
+
+    let before = ALLOCATIONS.get();
+    server.poll();
+    let allocations = ALLOCATIONS.get() - before;
+
+    assert_eq!(server.read_all(client), "$6\r\nlonger\r\n$-1\r\n$1\r\nv\r\n".repeat(times));
+    allocations
+}
+
+#[test]
+fn sixty_gets_allocate_no_more_than_three() {
+    let mut server = Server::start();
+    let client = server.connect_resp();
+    client.write("SET a longer\r\nSET c v\r\n");
+    assert_eq!(server.read_all(&client), "+OK\r\n+OK\r\n");
+
+    // The first reads let the buffers grow.
+    server.host.has_lease = true;
+    allocations_of_reads(&mut server, &client, 20);
+    let of_few = allocations_of_reads(&mut server, &client, 1);
+    let of_many = allocations_of_reads(&mut server, &client, 20);
+    assert!(of_many <= of_few, "{of_many} allocations, and {of_few} for three reads");
+    assert_eq!(server.executed, 2, "no read has needed a turn");
+}
