@@ -37,7 +37,7 @@ use session::Session;
 pub use subscription::Subscription;
 
 use crate::protocol::Limits;
-use crate::request::released::Reason;
+use crate::request::released::{self, Reason};
 use crate::request::security::Password;
 use crate::request::{ErrorKind, Failure, Reply, Request, SessionStamp};
 pub use crate::tls::{TlsError, Trust};
@@ -71,6 +71,17 @@ pub enum Error {
     /// The command had no effect because of the data, for example because a value isn't a number.
     #[error(transparent)]
     Failed(#[from] Failure),
+}
+
+impl Error {
+    /// Why a node has refused the request or couldn't be reached, if the error tells more than its
+    /// kind.
+    pub fn reason(&self) -> Option<Reason> {
+        match self {
+            Self::Unreachable(text) | Self::Refused(_, text) => released::reason(text),
+            Self::Unknown(_) | Self::Failed(_) => None,
+        }
+    }
 }
 
 /// A client of one cluster.
@@ -285,7 +296,7 @@ impl Client {
                 Ok(stamp) => call.set_stamp(Some(stamp)),
                 // Only the first shard opens sessions, and the write's own shard may work. Without
                 // a stamp, the write is sent only once.
-                Err(Error::Refused(_, reason)) if Reason::ShardUnreachable.matches(&reason) => {}
+                Err(error) if error.reason() == Some(Reason::ShardUnreachable) => {}
                 Err(error) => return Err(error),
             }
         }

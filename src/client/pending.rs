@@ -182,6 +182,7 @@ impl PendingCall {
     /// Records the reply of a node.
     pub fn note_reply(&mut self, reply: Reply) {
         self.sent_count += 1;
+        let is_below_window = reply.reason() == Some(Reason::BelowWindow);
         let Reply::Error(kind, reason) = reply else {
             self.result = Ok(reply);
             self.is_settled = true;
@@ -189,7 +190,7 @@ impl PendingCall {
         };
 
         self.may_have_run |= kind == ErrorKind::Unknown;
-        self.is_below_window = kind == ErrorKind::Unknown && Reason::BelowWindow.matches(&reason);
+        self.is_below_window = is_below_window;
         let another_node_may_help = !self.is_below_window
             && matches!(kind, ErrorKind::NoLeader | ErrorKind::NotServing | ErrorKind::Unknown);
         self.is_settled = !(self.is_repeatable() && another_node_may_help);

@@ -2,7 +2,8 @@
 //!
 //! The wire formats of released versions, and the errors of the Rust client, carry some facts only as
 //! English. These functions turn such a text into a value. They look only at the parts that we have
-//! worded, so a name or a path within a text doesn't change the result.
+//! worded, so a name or a path within a text doesn't change the result. A caller asks for the
+//! [`reason`] of an error, and matches on the [`Reason`].
 //!
 //! `tests/repository/compared_texts.rs` pins the texts. A new fact gets a type instead.
 
@@ -10,6 +11,7 @@ use std::fmt::{self, Display};
 
 use super::shards::{CROSSSLOT, ELSEWHERE, UNREACHABLE};
 use super::warnings::{CATALOGUE, Kind};
+use super::{ErrorKind, Reply};
 
 /// The reason for an error after which the client can retry.
 pub const NO_LEADER: &str = "no leader, not applied: retry later";
@@ -73,24 +75,62 @@ pub enum Reason {
     LacksPasswords,
 }
 
+/// Reads the reason from the text of an error. Returns `None` for a text that no caller acts on.
+pub fn reason(text: &str) -> Option<Reason> {
+    let reason = match text {
+        NO_LEADER => Reason::NoLeader,
+        ELSEWHERE => Reason::Elsewhere,
+        CROSSSLOT => Reason::CrossSlot,
+        UNREACHABLE => Reason::ShardUnreachable,
+        INTERRUPTED => Reason::Interrupted,
+        TABLE_ENDED => Reason::TableEnded,
+        BELOW_WINDOW => Reason::BelowWindow,
+        NOT_A_MEMBER => Reason::NotAMember,
+
+        // These texts are followed by a cause.
+        _ if text.starts_with(OUTCOME_UNKNOWN) => Reason::OutcomeUnknown,
+        _ if text.starts_with(TLS_FAILED) => Reason::TlsFailed,
+
+        // These texts follow the address of a node.
+        _ if text.ends_with(NO_COMMON_KEY) => Reason::NoCommonKey,
+        _ if text.ends_with(CLOSED) => Reason::Closed,
+        _ if text.ends_with(LACKS_PASSWORDS) => Reason::LacksPasswords,
+        _ => return None,
+    };
+    Some(reason)
+}
+
 impl Reason {
     /// Whether the text of an error gives this reason.
     pub fn matches(self, text: &str) -> bool {
+        reason(text) == Some(self)
+    }
+
+    /// Whether a reply of this kind can have this reason.
+    fn occurs_with(self, kind: ErrorKind) -> bool {
         match self {
-            Self::NoLeader => text == NO_LEADER,
-            Self::OutcomeUnknown => text.starts_with(OUTCOME_UNKNOWN),
-            Self::Elsewhere => text == ELSEWHERE,
-            Self::CrossSlot => text == CROSSSLOT,
-            Self::ShardUnreachable => text == UNREACHABLE,
-            Self::Interrupted => text == INTERRUPTED,
-            Self::TableEnded => text == TABLE_ENDED,
-            Self::BelowWindow => text == BELOW_WINDOW,
-            Self::NotAMember => text == NOT_A_MEMBER,
-            Self::NoCommonKey => text.ends_with(NO_COMMON_KEY),
-            Self::TlsFailed => text.starts_with(TLS_FAILED),
-            Self::Closed => text.ends_with(CLOSED),
-            Self::LacksPasswords => text.ends_with(LACKS_PASSWORDS),
+            Self::NoLeader | Self::Interrupted => kind == ErrorKind::NoLeader,
+            Self::OutcomeUnknown | Self::BelowWindow => kind == ErrorKind::Unknown,
+            Self::Elsewhere => kind == ErrorKind::Busy,
+            Self::TableEnded => kind == ErrorKind::SessionExpired,
+            Self::CrossSlot => kind == ErrorKind::Refused,
+            Self::ShardUnreachable => matches!(kind, ErrorKind::NoLeader | ErrorKind::Refused),
+            // These are failures of a connection, and not replies.
+            Self::NotAMember
+            | Self::NoCommonKey
+            | Self::TlsFailed
+            | Self::Closed
+            | Self::LacksPasswords => false,
         }
+    }
+}
+
+impl Reply {
+    /// The reason of an error, or `None` if the reply is no error or its kind tells all.
+    #[inline]
+    pub(crate) fn reason(&self) -> Option<Reason> {
+        let Self::Error(kind, text) = self else { return None };
+        reason(text).filter(|reason| reason.occurs_with(*kind))
     }
 }
 
@@ -164,5 +204,29 @@ impl Display for Terms<'_> {
         let password = if self.has_password { "a" } else { "no" };
         let tls = if self.requires_tls { "required" } else { "not required" };
         write!(f, "{format}, {policy}, {password} password, TLS between nodes {tls}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_is_read_beside_a_cause_or_an_address() {
+        let cause = "(there is no majority, because b can't be reached)";
+        assert_eq!(reason(&format!("{OUTCOME_UNKNOWN} {cause}")), Some(Reason::OutcomeUnknown));
+        assert_eq!(reason(&format!("{NO_LEADER} {cause}")), None);
+        assert_eq!(reason(&format!("a:1: {CLOSED}")), Some(Reason::Closed));
+
+        let at_login = format!("a:1: {CLOSED}; {LACKS_PASSWORDS}");
+        assert_eq!(reason(&at_login), Some(Reason::LacksPasswords));
+    }
+
+    #[test]
+    fn a_reply_has_a_reason_only_with_the_right_kind() {
+        let reason_with = |kind| Reply::Error(kind, ELSEWHERE.to_owned()).reason();
+        assert_eq!(reason_with(ErrorKind::Busy), Some(Reason::Elsewhere));
+        assert_eq!(reason_with(ErrorKind::Refused), None);
+        assert_eq!(Reply::Done.reason(), None);
     }
 }

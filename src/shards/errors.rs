@@ -36,12 +36,12 @@ pub fn refused(reason: impl Into<String>) -> Reply {
 
 /// Whether a shard has refused a request for its slot.
 pub fn is_elsewhere(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(ErrorKind::Busy, reason) if Reason::Elsewhere.matches(reason))
+    reply.reason() == Some(Reason::Elsewhere)
 }
 
 /// Whether a reply is the error that [`interrupted`] returns.
 pub fn is_interrupted(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(ErrorKind::NoLeader, reason) if Reason::Interrupted.matches(reason))
+    reply.reason() == Some(Reason::Interrupted)
 }
 
 /// Whether a request had no effect, and another node of its shard may execute it.
@@ -51,8 +51,7 @@ pub fn is_unserved(reply: &Reply) -> bool {
 
 /// Whether a request may still take effect. Another UNKNOWN says that only the reply is missing.
 pub fn is_undecided(reply: &Reply) -> bool {
-    let Reply::Error(ErrorKind::Unknown, reason) = reply else { return false };
-    Reason::OutcomeUnknown.matches(reason)
+    reply.reason() == Some(Reason::OutcomeUnknown)
 }
 
 /// Whether a write may have had an effect.

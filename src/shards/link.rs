@@ -58,8 +58,8 @@ impl Loss {
 
     /// Whether a reply says that the request's table has ended, and not its client's session.
     fn has_table_ended(self, reply: &Reply) -> bool {
-        let Reply::Error(ErrorKind::SessionExpired, reason) = reply else { return false };
-        matches!(self, Self::Traceable(_)) || Reason::TableEnded.matches(reason)
+        let Reply::Error(ErrorKind::SessionExpired, _) = reply else { return false };
+        matches!(self, Self::Traceable(_)) || reply.reason() == Some(Reason::TableEnded)
     }
 }
 

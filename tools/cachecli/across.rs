@@ -50,7 +50,7 @@ pub async fn members_of(options: &Options, shard: &Shard) -> Vec<MemberInfo> {
 }
 
 fn crosses_slots(error: &Error) -> bool {
-    matches!(error, Error::Refused(_, reason) if Reason::CrossSlot.matches(reason))
+    error.reason() == Some(Reason::CrossSlot)
 }
 
 /// Runs a command of Redis. A node splits a write by slots only if it comes without a session.

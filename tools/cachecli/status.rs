@@ -148,8 +148,7 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
     let mut client = options.client(&address).with_timeout(timeout);
     let mut status = client.status().await;
     // Version 0.1 has no passwords, and closes the connection at a login.
-    if matches!(&status, Err(Error::Unreachable(reason)) if Reason::LacksPasswords.matches(reason))
-    {
+    if status.as_ref().is_err_and(|error| error.reason() == Some(Reason::LacksPasswords)) {
         client = options.anonymous_client(&address).with_timeout(timeout);
         status = client.status().await;
     }

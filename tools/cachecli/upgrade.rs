@@ -17,7 +17,7 @@ use crate::status::ask_all;
 pub async fn version_at(client: &mut Client) -> Option<Version> {
     match client.version().await {
         // Version 0.1 closes the connection at this request, but answers others.
-        Err(Error::Unreachable(reason)) if Reason::Closed.matches(&reason) => {
+        Err(error) if error.reason() == Some(Reason::Closed) => {
             client.ping().await.ok()?;
             Some(Version { program: Program::first(), format: Format::V1 })
         }

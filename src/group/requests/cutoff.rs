@@ -52,13 +52,14 @@ impl Cutoff {
     /// to repeat it at another node.
     #[inline]
     pub fn is_caused_by(reply: &Reply) -> bool {
-        match reply {
+        let Reply::Error(kind, _) = reply else { return false };
+        match (kind, reply.reason()) {
             // The sharding layer repeats a request that has met the wrong shard.
-            Reply::Error(ErrorKind::Busy, reason) => !Reason::Elsewhere.matches(reason),
-            Reply::Error(ErrorKind::NoLeader, _) => true,
+            (ErrorKind::Busy, Some(Reason::Elsewhere)) => false,
+            (ErrorKind::Busy | ErrorKind::NoLeader, _) => true,
             // The other reason is a reply that was too large, whose request has been executed.
-            Reply::Error(ErrorKind::Unknown, reason) => Reason::OutcomeUnknown.matches(reason),
-            Reply::Error(ErrorKind::Refused, _) => Moved::of(reply).is_some(),
+            (ErrorKind::Unknown, Some(Reason::OutcomeUnknown)) => true,
+            (ErrorKind::Refused, _) => Moved::of(reply).is_some(),
             _ => false,
         }
     }

@@ -224,7 +224,7 @@ impl Waiters {
         let is_nil = is_nil(&reply);
         let retry_at = match reply {
             Reply::Error(ErrorKind::NoLeader, _) => self.now + RETRY_AFTER,
-            Reply::Error(ErrorKind::Busy, ref why) if !Reason::Elsewhere.matches(why) => {
+            Reply::Error(ErrorKind::Busy, _) if reply.reason() != Some(Reason::Elsewhere) => {
                 self.now + RETRY_AFTER
             }
             Reply::Error(ErrorKind::DiskFull, _) if is_queued => self.now + RETRY_AFTER,

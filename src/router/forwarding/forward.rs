@@ -445,10 +445,10 @@ fn later_deadline(
 
 /// Whether a request keeps waiting after this reply, because the leader doesn't know the outcome.
 fn may_learn_more(sent: &SentForward, reply: &Reply) -> bool {
-    let Reply::Error(ErrorKind::Unknown, reason) = reply else { return false };
+    let Reply::Error(ErrorKind::Unknown, _) = reply else { return false };
     // The leader has lost its majority, so the next one may still serve the read.
     if batch_of(&sent.pending.request).is_some_and(Batch::only_reads) {
-        return Reason::OutcomeUnknown.matches(reason);
+        return reply.reason() == Some(Reason::OutcomeUnknown);
     }
     // This node's own log will show the outcome. A node that needs a relay may get no entries.
     sent.is_traced && sent.path.relay.is_none()

@@ -27,7 +27,7 @@ use crate::format::Feature;
 use crate::group::Peer;
 use crate::lifecycle::machine::{Invitation, UNPROVED};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Step};
-use crate::request::released::Reason;
+use crate::request::released::{self, Reason};
 use crate::server::config::addresses::parse_join_address;
 use crate::server::peers::Peers;
 use crate::server::peers::auth::accept::NO_COMMON_KEY;
@@ -109,7 +109,8 @@ async fn probe_until_new(
 
 /// Whether an error says why a node of another cluster stays there.
 fn is_refusal(error: &io::Error) -> bool {
-    error.kind() == PermissionDenied && !Reason::NoCommonKey.matches(&error.to_string())
+    error.kind() == PermissionDenied
+        && released::reason(&error.to_string()) != Some(Reason::NoCommonKey)
 }
 
 async fn invite(address: &str, name: &str, peers: &Peers) -> io::Result<()> {

@@ -35,7 +35,7 @@ use crate::group::{KeyRing, Peer};
 use crate::protocol::peer::{Hello, Intent, JOIN_QUESTION, LinkClass, NOT_FOR_CLIENTS, Step};
 use crate::raft::Raft;
 use crate::request::Status;
-use crate::request::released::Reason;
+use crate::request::released::{self, Reason};
 use crate::server::peers::auth::accept::NOT_A_MEMBER;
 use crate::server::peers::auth::access::Access;
 use crate::server::peers::auth::enrol;
@@ -318,7 +318,7 @@ impl Joiner {
 /// Whether an error is the answer of a member, so that no other one has to be asked in this round.
 fn is_answer(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::PermissionDenied
-        && !Reason::NotAMember.matches(&error.to_string())
+        && released::reason(&error.to_string()) != Some(Reason::NotAMember)
 }
 
 /// Asks for the status of a server that doesn't know the question of a joining node.
