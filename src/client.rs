@@ -26,13 +26,14 @@ mod session;
 pub(crate) mod sockets;
 mod subscription;
 
+use std::io;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
 pub use calls::SetOutcome;
 use connection::Connection;
-use pending::{Frame, PendingCall, explain_loss, give_up_before_last_write, unsettled};
+use pending::{Frame, Loss, PendingCall, explain_loss, give_up_before_last_write, unsettled};
 use session::Session;
 pub use subscription::Subscription;
 
@@ -376,12 +377,12 @@ impl Client {
             }
         }
 
-        let mut failure: Option<String> = None;
+        let mut failure: Option<Loss> = None;
         let mut needs_login = false;
         let mut cannot_serve = false;
         for call in unsettled(calls) {
-            if let Some(reason) = &failure {
-                call.note_lost(reason);
+            if let Some(loss) = &failure {
+                call.note_lost(loss);
                 continue;
             }
 
@@ -396,9 +397,9 @@ impl Client {
                     );
                     call.note_reply(reply);
                 }
-                Err(reason) => {
-                    call.note_lost(&reason);
-                    failure = Some(reason);
+                Err(loss) => {
+                    call.note_lost(&loss);
+                    failure = Some(loss);
                 }
             }
         }
@@ -418,17 +419,21 @@ impl Client {
         connection: &mut Connection,
         wait: Duration,
         mut extensions: u32,
-    ) -> Result<Reply, String> {
+    ) -> Result<Reply, Loss> {
         let mut limit = self.timeout.saturating_add(wait);
         let mut waited = Duration::ZERO;
         loop {
             if let Ok(result) = timeout(limit, connection.receive(&self.limits)).await {
-                return result.map_err(|error| format!("{}: {error}", self.address()));
+                return result.map_err(|error| Loss {
+                    reason: format!("{}: {error}", self.address()),
+                    is_closed: error.kind() == io::ErrorKind::UnexpectedEof,
+                });
             }
 
             waited = waited.saturating_add(limit);
             if extensions == 0 || timeout(PING_TIMEOUT, self.answers_ping()).await != Ok(true) {
-                return Err(format!("{}: no reply in {} ms", self.address(), waited.as_millis()));
+                let reason = format!("{}: no reply in {} ms", self.address(), waited.as_millis());
+                return Err(Loss { reason, is_closed: false });
             }
             extensions -= 1;
             limit = self.timeout;
@@ -490,7 +495,7 @@ impl Client {
                 Err(Error::Unreachable(format!("{}: {reason}", self.address())))
             }
             Ok(_) => Ok(()),
-            Err(reason) => Err(Error::Unreachable(explain_loss(login, &reason))),
+            Err(loss) => Err(Error::Unreachable(explain_loss(login, &loss))),
         }
     }
 
@@ -556,8 +561,8 @@ impl Client {
         };
 
         self.is_suspect = true;
-        let reply =
-            self.receive_from(&mut connection, Duration::ZERO, 0).await.map_err(Error::Unknown)?;
+        let received = self.receive_from(&mut connection, Duration::ZERO, 0).await;
+        let reply = received.map_err(|loss| Error::Unknown(loss.reason))?;
         self.is_suspect = false;
         self.connection = Some(connection);
 

@@ -31,9 +31,8 @@ use crate::lua::clock::ScriptClock;
 use crate::lua::stack::{MAX_ENTRY_BYTES, Need, Resume, Setting, Stack, too_large};
 use crate::raft::Time;
 use crate::request::bytes::encode_reply;
-use crate::request::released::Reason;
 use crate::request::shards::dedup::{TABLE_ENDED, WriteId};
-use crate::request::shards::{ELSEWHERE, Place, elsewhere};
+use crate::request::shards::{Place, elsewhere};
 use crate::request::{
     Answer, Batch, Command, ErrorKind, MAX_PARTS, Reply, Request, SessionStamp, Value,
 };
@@ -88,7 +87,7 @@ impl Speculation {
         batch: &Batch,
     ) -> Stage<Reply> {
         self.turn.was_continued = true;
-        let reply = self.run(core, now, pending, batch).map_err(|stop| refusal(batch, stop))?;
+        let reply = self.run(core, now, pending, batch)?;
         reply.ok_or(NotTaken::Wait(Wait::Script))
     }
 
@@ -114,6 +113,7 @@ impl Speculation {
     }
 
     /// Runs the batch until it has its reply, or returns `None` if it has to wait for a later turn.
+    /// The error is the reply to a batch that was refused or stopped.
     ///
     /// The scripts run on `stack`, a coroutine that suspends with a [`Need`]. Each pass of the loop
     /// meets that need and resumes it. `running.need` is `None` until the batch has begun.
@@ -123,7 +123,7 @@ impl Speculation {
         now: Now,
         pending: &PendingRequest,
         batch: &Batch,
-    ) -> Result<Option<Reply>, Stop> {
+    ) -> Result<Option<Reply>, Reply> {
         let Self {
             running: Some(Running::Script(running)),
             stack: Some(stack),
@@ -135,6 +135,7 @@ impl Speculation {
         else {
             unreachable!("the batch is admitted")
         };
+        let refuse = |stop| refusal(batch, stop);
         let limit = time_limit(core);
         stopwatch.resume(now.time);
         // This reading is dropped, so that the script isn't charged for the time before it.
@@ -181,10 +182,10 @@ impl Speculation {
                 }
                 Some(Need::Turn) => Resume::With(Ok(Reply::Done)),
                 Some(Need::Reply(commands, claim)) => {
-                    check_commands(core, commands, running.place)?;
+                    check_commands(core, commands, running.place).map_err(refuse)?;
                     match run_and_count(core, speculative, now.time, commands, claim) {
                         Ok(reply) => {
-                            check_changes(core, speculative)?;
+                            check_changes(core, speculative).map_err(refuse)?;
                             Resume::With(Ok(reply))
                         }
                         Err(Delay::Pause) => continue,
@@ -201,7 +202,7 @@ impl Speculation {
                     }
                 }
                 Some(Need::Batch(result)) => {
-                    let answers = std::mem::replace(result, Ok(Vec::new()))?;
+                    let answers = std::mem::replace(result, Ok(Vec::new())).map_err(refuse)?;
                     return Ok(Some(Reply::Answers(answers)));
                 }
             };
@@ -211,13 +212,13 @@ impl Speculation {
 }
 
 /// Checks that this shard serves a batch whose scripts are about to run, and accepts its write id.
-fn check_at_start(core: &Core, batch: &Batch, write_id: Option<SessionStamp>) -> Result<(), Stop> {
+fn check_at_start(core: &Core, batch: &Batch, write_id: Option<SessionStamp>) -> Result<(), Reply> {
     if core.fsm.refuses(batch) {
-        return Err(Stop(ELSEWHERE.to_owned()));
+        return Err(elsewhere());
     }
     // Every entry that seals a table is applied by now, and none can come before that of this batch.
     if write_id.is_some_and(|stamp| !core.fsm.accepts_write_id(stamp)) {
-        return Err(Stop(TABLE_ENDED.to_owned()));
+        return Err(Reply::Error(ErrorKind::SessionExpired, TABLE_ENDED.to_owned()));
     }
     Ok(())
 }
@@ -326,12 +327,6 @@ pub fn out_of_memory(batch: &Batch) -> Reply {
 
 /// The reply to a batch that was stopped. A transaction fails as a whole.
 fn refusal(batch: &Batch, Stop(text): Stop) -> Reply {
-    if Reason::Elsewhere.matches(&text) {
-        return elsewhere();
-    }
-    if Reason::TableEnded.matches(&text) {
-        return Reply::Error(ErrorKind::SessionExpired, text);
-    }
     if batch.commands.len() == 1 {
         return Reply::Answers(vec![Answer::Value(Value::Error(text))]);
     }

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::raft::{Membership, NodeId, Raft};
-use crate::request::released::Reason;
+use crate::request::released::{NO_LEADER, OUTCOME_UNKNOWN};
+use crate::request::{ErrorKind, Reply};
 
 /// If more peer addresses than this are known, those of former members are forgotten.
 const MAX_PEER_ADDRESSES: usize = 2 * Membership::LIMIT;
@@ -43,12 +44,22 @@ impl Peers {
         self.unreachable.iter().copied()
     }
 
-    /// The reason for an error. If too few voters can be reached for a majority, it names the
-    /// unreachable ones. A follower that only lags doesn't claim to have no leader.
-    pub fn with_cause(&self, reason: &str) -> String {
-        if self.is_lagging && self.no_majority.is_empty() && Reason::NoLeader.matches(reason) {
-            return LAGGING.to_owned();
+    /// The error for a request that has had no effect. A follower that only lags doesn't claim to
+    /// have no leader.
+    pub fn no_leader(&self) -> Reply {
+        if self.is_lagging && self.no_majority.is_empty() {
+            return Reply::Error(ErrorKind::NoLeader, LAGGING.to_owned());
         }
+        Reply::Error(ErrorKind::NoLeader, self.with_cause(NO_LEADER))
+    }
+
+    /// The error for a request that may still take effect.
+    pub fn outcome_unknown(&self) -> Reply {
+        Reply::Error(ErrorKind::Unknown, self.with_cause(OUTCOME_UNKNOWN))
+    }
+
+    /// Adds the names of the unreachable voters to a reason, if the others are no majority.
+    fn with_cause(&self, reason: &str) -> String {
         [reason, &self.no_majority].concat()
     }
 

@@ -6,7 +6,7 @@ use super::connections::Connections;
 use super::unsettled::{Unsettled, Whereabouts};
 use crate::group::requests::cutoff::Cutoff;
 use crate::group::requests::pending::{
-    NO_LEADER, OUTCOME_UNKNOWN, PendingRequest, Wait, is_logged_write, no_leader,
+    OUTCOME_UNKNOWN, PendingRequest, Wait, is_logged_write, no_leader,
 };
 use crate::group::{Group, LeaderReply, Outcome, Output, Source, Ticket};
 use crate::raft::EntryId;
@@ -111,15 +111,14 @@ impl Clients {
 
     /// Tells a client the outcome of its request, which ended when this entry was `applied`.
     pub fn tell(&mut self, ticket: Ticket, outcome: Outcome, applied: EntryId) {
-        let error = |kind, reason| Reply::Error(kind, self.remote.peers.with_cause(reason));
         let reply = match outcome {
             Outcome::Reply(reply) => reply,
-            Outcome::Unknown => error(ErrorKind::Unknown, OUTCOME_UNKNOWN),
+            Outcome::Unknown => self.remote.peers.outcome_unknown(),
             // A node that has forwarded the request would retry it out of order.
             Outcome::Overtaken if is_from_peer(ticket) => {
                 Reply::Error(ErrorKind::Unknown, OUTCOME_UNKNOWN.to_owned())
             }
-            Outcome::Overtaken => error(ErrorKind::NoLeader, NO_LEADER),
+            Outcome::Overtaken => self.remote.peers.no_leader(),
         };
 
         // A failed attempt of a waiter is repeated, so it isn't the failure of a request.

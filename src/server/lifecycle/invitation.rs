@@ -34,7 +34,7 @@ use crate::server::peers::auth::accept::NO_COMMON_KEY;
 use crate::server::peers::auth::access::Access;
 use crate::server::peers::auth::enrol::{check_caller, log_in, wait_for_turn};
 use crate::server::peers::auth::handshake::{Conversation, denied, out_of_turn};
-use crate::server::peers::dial::{Opened, explain_failure, open};
+use crate::server::peers::dial::{DialError, Opened, explain_failure, open};
 
 /// Maximum time that a leader waits for a node that has agreed. It covers the slowest stop.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
@@ -72,13 +72,13 @@ async fn probe_until_new(
         let found = peers.probe_address(address).await;
         let is_foreign = match &found {
             Ok(peer) => peer.cluster.is_some() && peer.cluster != peers.access.cluster(),
-            Err(reason) => Reason::NoCommonKey.matches(reason),
+            Err(error) => matches!(error, DialError::NoCommonKey(_)),
         };
         // A node that has agreed doesn't answer while it restarts.
         let is_restarting = has_agreed && found.is_err();
         let keeps_trying = is_foreign || is_restarting;
         if lifecycle.machine().is_ending() || !keeps_trying {
-            return found;
+            return found.map_err(String::from);
         }
 
         // Each invitation gives the other node a guess at this one's password, so it is
@@ -100,7 +100,9 @@ async fn probe_until_new(
             }
             Err(_) if has_agreed => {}
             // The node is a member without the key, or it runs version 0.1.
-            Err(error) if matches!(error.kind(), PermissionDenied | Unsupported) => return found,
+            Err(error) if matches!(error.kind(), PermissionDenied | Unsupported) => {
+                return found.map_err(String::from);
+            }
             Err(error) => return Err(explain_failure(address, &error)),
         }
     }

@@ -15,12 +15,11 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
 use tokio::time::{Instant, sleep};
 
-use super::dial::dial_member;
+use super::dial::{TlsProblem, dial_member};
 use super::{Peers, names};
 use crate::group::{Peer, Run};
 use crate::protocol::peer::LinkClass;
 use crate::raft::{Index, NodeId};
-use crate::request::released::Reason;
 use crate::request::warnings::{self, Warning};
 use crate::request::{Problem, Severity};
 use crate::router::{Router, STALLED_AFTER, stalled};
@@ -179,7 +178,7 @@ async fn check_member(peers: Rc<Peers>, node: NodeId) -> Vec<Problem> {
                     link.open();
                 }
             }
-            let why = opened.tls_problem.filter(|why| Reason::TlsFailed.matches(why));
+            let why = opened.tls_problem.filter(|why| matches!(why, TlsProblem::Failed(_)));
             why.map(|why| {
                 problem(Severity::Warning, warnings::link_unencrypted(&own.name, &name, why))
             })

@@ -18,7 +18,7 @@ use crate::format::{Feature, Program};
 use crate::group::Peer;
 use crate::protocol::peer::{Hello, Intent, Refusal, Side, Step, Welcome};
 use crate::raft::NodeId;
-use crate::request::released::TLS_FAILED;
+use crate::request::released::{self, Reason, TLS_FAILED};
 use crate::server::system::os;
 use crate::tls;
 
@@ -36,9 +36,24 @@ pub struct Opened {
     /// Whether the other node has proved knowledge of a node key.
     pub is_proved: bool,
     /// Why the connection has no TLS; `None` if it has.
-    pub tls_problem: Option<String>,
+    pub tls_problem: Option<TlsProblem>,
     /// The last answer to the hello.
     welcome: Welcome,
+}
+
+/// Why a connection between two nodes has no TLS.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum TlsProblem {
+    /// This node, which has this name, can't verify a certificate.
+    #[error("TLS wasn't tried, because {0} has no --tls-ca")]
+    NotTried(String),
+    /// The other node doesn't answer a TLS handshake.
+    #[error("it doesn't accept TLS")]
+    NotAccepted,
+    /// One node has refused the certificate of the other, for this reason.
+    #[error("{TLS_FAILED}: {0}")]
+    Failed(String),
 }
 
 /// Why a link or a probe has failed.
@@ -48,6 +63,9 @@ pub enum DialError {
     /// its identity.
     #[error("{0}")]
     OtherRun(String),
+    /// The nodes have no node key in common, so the other one may belong to another cluster.
+    #[error("{0}")]
+    NoCommonKey(String),
     /// Any other reason, as a sentence for the operator.
     #[error("{0}")]
     Failed(String),
@@ -67,25 +85,37 @@ pub async fn dial(
     patience: Duration,
 ) -> Result<(Opened, Peer), DialError> {
     let negotiated = negotiate(address, hello, access, patience).await;
-    let opened = negotiated.map_err(|error| DialError::Failed(explain_failure(address, &error)))?;
+    let opened = negotiated.map_err(|error| {
+        let explanation = explain_failure(address, &error);
+        // The other node tells its refusal only as a sentence.
+        match released::reason(&error.to_string()) {
+            Some(Reason::NoCommonKey) => DialError::NoCommonKey(explanation),
+            _ => DialError::Failed(explanation),
+        }
+    })?;
 
-    let reason = match opened.welcome.clone() {
+    match opened.welcome.clone() {
         Welcome::Accepted(peer) => {
             let is_newcomer = hello.to.is_none() && peer.cluster.is_none();
             if opened.is_proved || is_newcomer || !access.ring().is_demanded {
                 return Ok((opened, peer));
             }
-            let name = format!("the node at {address}");
-            let too_old = peer.program.explain_too_old(&name, Feature::NodeKey.first_format());
-            too_old.unwrap_or_else(|| format!("{address}: {NO_COMMON_KEY}"))
-        }
-        Welcome::Refused(refusal) => format!("{address} refuses this node: {refusal}"),
-        Welcome::Challenge(_) => explain_failure(address, &out_of_turn()),
-    };
 
-    let is_other_instance =
-        opened.is_proved && opened.welcome == Welcome::Refused(Refusal::OtherRun);
-    Err(if is_other_instance { DialError::OtherRun(reason) } else { DialError::Failed(reason) })
+            let name = format!("the node at {address}");
+            match peer.program.explain_too_old(&name, Feature::NodeKey.first_format()) {
+                Some(explanation) => Err(DialError::Failed(explanation)),
+                None => Err(DialError::NoCommonKey(format!("{address}: {NO_COMMON_KEY}"))),
+            }
+        }
+        Welcome::Refused(refusal) => {
+            let explanation = format!("{address} refuses this node: {refusal}");
+            if opened.is_proved && refusal == Refusal::OtherRun {
+                return Err(DialError::OtherRun(explanation));
+            }
+            Err(DialError::Failed(explanation))
+        }
+        Welcome::Challenge(_) => Err(DialError::Failed(explain_failure(address, &out_of_turn()))),
+    }
 }
 
 /// Like [`dial`], but only this member may answer. Its address is remembered.
@@ -194,7 +224,7 @@ async fn greet(
         io::Result::Ok(Opened { talk, is_proved: false, tls_problem, welcome })
     };
 
-    let mut problem = format!("TLS wasn't tried, because {} has no --tls-ca", hello.sender.name);
+    let mut problem = TlsProblem::NotTried(hello.sender.name.clone());
     if let Some((config, name)) = access.tls.as_ref().and_then(|tls| tls.dial_nodes()) {
         let socket = connect().await?;
         let shake_hands = async { TlsConnector::from(config).connect(name, socket).await };
@@ -206,10 +236,10 @@ async fn greet(
         problem = match attempt.await {
             Ok(opened) => return Ok(opened),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                format!("{TLS_FAILED}: {}", tls::explain(&error))
+                TlsProblem::Failed(tls::explain(&error))
             }
             Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(error),
-            Err(_) => "it doesn't accept TLS".to_owned(),
+            Err(_) => TlsProblem::NotAccepted,
         };
     }
 

@@ -98,6 +98,6 @@ impl Lifecycle for OnlyLinks {
         _: &'a str,
         peers: &'a Peers,
     ) -> LocalFuture<'a, Result<Peer, String>> {
-        Box::pin(peers.probe_address(address))
+        Box::pin(async { peers.probe_address(address).await.map_err(String::from) })
     }
 }

@@ -326,7 +326,7 @@ impl Peers {
                 self.inbox.submit(Input::Run(link.to, RunEvent::Refuses));
                 Err(reason)
             }
-            Err(DialError::Failed(reason)) => {
+            Err(DialError::NoCommonKey(reason) | DialError::Failed(reason)) => {
                 // The node may have moved since a probe found it there.
                 let mut probed = self.probed_addresses.borrow_mut();
                 if probed.get(&link.to) == Some(&address) {
@@ -369,7 +369,7 @@ impl Peers {
             (Ok(_permit), Some(name)) => {
                 self.lifecycle.probe_and_invite(&probe.address, name, &self).await
             }
-            (Ok(_permit), None) => self.probe_address(&probe.address).await,
+            (Ok(_permit), None) => self.probe_address(&probe.address).await.map_err(String::from),
             (Err(_), _) => Err(format!(
                 "cannot check which node is at {}, because {MAX_PROBES} other checks are running; \
                  try again",
@@ -380,17 +380,18 @@ impl Peers {
     }
 
     /// Finds out which node is at an address.
-    pub async fn probe_address(&self, address: &str) -> Result<Peer, String> {
+    pub async fn probe_address(&self, address: &str) -> Result<Peer, DialError> {
         let hello = self.hello(LinkClass::Urgent, None);
         let patience = self.patience(self.limits.probe_timeout);
         let (opened, peer) = dial(address, &hello, &self.access, patience).await?;
 
         let is_member = (self.member_name)(peer.node).is_some();
         if is_member && !opened.is_proved && self.access.ring().is_demanded {
-            return Err(format!("the node at {address} has a member's id, but not the node key"));
+            let reason = format!("the node at {address} has a member's id, but not the node key");
+            return Err(DialError::Failed(reason));
         }
         if self.is_peer(&peer) && self.admit_run(&peer).await.is_err() {
-            return Err(explain_duplicate(address, &peer));
+            return Err(DialError::Failed(explain_duplicate(address, &peer)));
         }
 
         // If the probe has found a member, its links use this address from now on.

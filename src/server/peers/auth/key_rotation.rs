@@ -118,7 +118,7 @@ async fn visit(peers: Rc<Peers>, node: NodeId, to: Recipient) {
     let explain = |error| explain_failure(&to.address, &error);
     let (tls_problem, stored) = match opened.await.map_err(explain) {
         Ok(opened) => {
-            let tls_problem = opened.tls_problem.clone();
+            let tls_problem = opened.tls_problem.as_ref().map(ToString::to_string);
             let stored = deliver(opened, &peers, &to).await.map_err(explain);
             (tls_problem, stored)
         }
