@@ -23,7 +23,7 @@ use crate::request::{Batch, MemoryLimit, Reply, Request};
 /// The bytes that show that a connection carries large packets. A jumbo frame has about half as many.
 pub const ARRIVAL_BYTES: usize = 16 << 10;
 
-/// An event that the router or its group has to handle.
+/// An event that the router has to handle, or to pass on to its group.
 #[derive(Debug)]
 pub enum Input {
     /// A client has sent a request.
@@ -148,6 +148,39 @@ pub enum Input {
     AwaitLink(bool),
     /// The process is asked to stop. A leader first hands over leadership. It refuses writes only
     /// if no other node can take over.
+    Stop,
+}
+
+/// An event that the router passes on to its group. Each variant comes from the [`Input`] with the
+/// same name, which describes it.
+#[derive(Debug)]
+pub(crate) enum GroupInput {
+    ConnectionClosed { connection: u64 },
+
+    // The links to other nodes report these.
+    PeerConnected(NodeId, Program),
+    PeerDisconnected(NodeId),
+    Run(NodeId, RunEvent),
+    LinkLost(NodeId),
+    BytesArrived(NodeId),
+    Probed { id: u64, found: Result<Peer, String> },
+    JoinedCluster(ClusterId),
+    NodeKey(Box<KeyReport>),
+    AwaitLink(bool),
+
+    // The disk and the workers report these.
+    Durable { seq: WriteSeq, journal_bytes: u64, written_bytes: u64, room_bytes: u64 },
+    VoteDurable(WriteSeq),
+    JournalChanged { journal_bytes: u64, written_bytes: u64, room_bytes: u64 },
+    DiskUsage(Box<DiskUsage>),
+    Fetched { fetch: Fetch, read: Option<(EntryId, Vec<Entry>)> },
+    Snapshot(SnapshotReport),
+    Worked(Work),
+
+    // The operating system and the operator cause these.
+    FreeMemory(u64),
+    MemoryLimit(MemoryLimit),
+    ClockSynchronised(bool),
     Stop,
 }
 

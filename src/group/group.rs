@@ -7,7 +7,7 @@ use super::capacity::settings::Memory;
 use super::capacity::{headroom, victims};
 use super::config::Config;
 use super::core::Core;
-use super::effects::{CanWait, Effects, Input, Output, RunEvent};
+use super::effects::{CanWait, Effects, GroupInput, Output, RunEvent};
 use super::integrity::clone_check::ProcessInstances;
 use super::integrity::rollback_check::DiskCheck;
 use super::integrity::state_check::Agreement;
@@ -16,7 +16,7 @@ use super::members::replacement::Replacements;
 use super::members::stopping::Stopping;
 use super::members::tasks::Tasks;
 use super::members::{removal, upgrade};
-use super::messages::PeerMessage;
+use super::messages::{GroupMessage, PeerMessage};
 use super::requests::apply::Applier;
 use super::requests::interests::Interests;
 use super::requests::listener::Listener;
@@ -101,28 +101,16 @@ impl Group {
         }
     }
 
-    /// Handles an input other than a request. It arrived before the clocks were read for `now`.
-    pub(crate) fn step(&mut self, now: Now, input: Input) {
+    /// Handles an input. It arrived before the clocks were read for `now`.
+    pub(crate) fn step(&mut self, now: Now, input: GroupInput) {
         let core = &mut self.core;
         match input {
-            Input::Request { .. }
-            | Input::CatchUp { .. }
-            | Input::Resume(_)
-            | Input::Held { .. }
-            | Input::HungUp { .. }
-            | Input::Track(..)
-            | Input::Failover(_)
-            | Input::ClusterClient(_)
-            | Input::Tunnel(..) => {
-                unreachable!("the router submits requests")
-            }
-            Input::ConnectionClosed { connection } => {
+            GroupInput::ConnectionClosed { connection } => {
                 self.queues.active.remove(&connection);
                 self.tasks.drop_waits(connection);
                 self.snapshots.backups.end(core, connection);
             }
-            Input::Unblock(..) => unreachable!("the router has the waiters"),
-            Input::PeerConnected(node, program) => {
+            GroupInput::PeerConnected(node, program) => {
                 // The node may have restarted with another certificate, or without its key.
                 core.keys.visits.remove(&node);
                 // Version 0.1 reports no acknowledged indexes, so there is nothing to wait for.
@@ -132,15 +120,16 @@ impl Group {
                 upgrade::note_program(core, node, Some(program));
             }
             // A process instance opens one connection for each class of messages.
-            Input::Run(node, RunEvent::Connected(run)) if self.instances.of(node) == Some(run) => {}
-            Input::Run(node, event) => {
+            GroupInput::Run(node, RunEvent::Connected(run))
+                if self.instances.of(node) == Some(run) => {}
+            GroupInput::Run(node, event) => {
                 if matches!(event, RunEvent::Connected(_)) {
                     self.lag.forget(node);
                     self.disk_check.on_connected(core, node);
                 }
                 self.instances.on_event(core, now.time, node, event);
             }
-            Input::PeerDisconnected(node) => {
+            GroupInput::PeerDisconnected(node) => {
                 core.raft.connection_closed(now.time, node);
                 self.instances.forget(node);
                 self.memory.forget(node);
@@ -149,32 +138,31 @@ impl Group {
                 core.keys.visits.remove(&node);
                 upgrade::note_program(core, node, None);
             }
-            Input::Peer { from, message } => self.on_peer(now, from, message),
-            Input::LinkLost(node) => {
+            GroupInput::LinkLost(node) => {
                 core.raft.link_lost(node);
                 core.raft.connection_closed(now.time, node);
             }
-            Input::BytesArrived(node) => core.raft.bytes_arrived(node),
-            Input::FreeMemory(bytes) => core.allowance.follow_free_memory(&core.fsm, bytes),
-            Input::Durable { seq, journal_bytes, written_bytes, room_bytes } => {
+            GroupInput::BytesArrived(node) => core.raft.bytes_arrived(node),
+            GroupInput::FreeMemory(bytes) => core.allowance.follow_free_memory(&core.fsm, bytes),
+            GroupInput::Durable { seq, journal_bytes, written_bytes, room_bytes } => {
                 core.raft.durable(seq);
                 self.snapshots.own.on_batch(core, written_bytes);
                 self.update_journal(now.time, journal_bytes, room_bytes);
             }
-            Input::VoteDurable(seq) => core.raft.vote_durable(seq),
-            Input::JournalChanged { journal_bytes, written_bytes, room_bytes } => {
+            GroupInput::VoteDurable(seq) => core.raft.vote_durable(seq),
+            GroupInput::JournalChanged { journal_bytes, written_bytes, room_bytes } => {
                 self.snapshots.own.on_journal_changed(core, written_bytes);
                 self.update_journal(now.time, journal_bytes, room_bytes);
             }
-            Input::DiskUsage(usage) => self.snapshots.on_disk_usage(core, *usage),
-            Input::Fetched { fetch, read } => core.raft.entries_read(now.time, fetch, read),
-            Input::Probed { id, found } => self.tasks.on_probed(core, id, found),
-            Input::JoinedCluster(cluster) => core.config.cluster = Some(cluster),
-            Input::NodeKey(report) => key_rotation::on_report(core, now.time, *report),
-            Input::Snapshot(report) => {
+            GroupInput::DiskUsage(usage) => self.snapshots.on_disk_usage(core, *usage),
+            GroupInput::Fetched { fetch, read } => core.raft.entries_read(now.time, fetch, read),
+            GroupInput::Probed { id, found } => self.tasks.on_probed(core, id, found),
+            GroupInput::JoinedCluster(cluster) => core.config.cluster = Some(cluster),
+            GroupInput::NodeKey(report) => key_rotation::on_report(core, now.time, *report),
+            GroupInput::Snapshot(report) => {
                 self.snapshots.on_report(core, &mut self.agreement, now, report)
             }
-            Input::Worked(work) => match work.into_script_job() {
+            GroupInput::Worked(work) => match work.into_script_job() {
                 Ok(job) => self.speculation.on_worked(job),
                 // This is no error. The work belongs to a long command instead of a script.
                 Err(work) => {
@@ -184,21 +172,21 @@ impl Group {
                     }
                 }
             },
-            Input::MemoryLimit(limit) => {
+            GroupInput::MemoryLimit(limit) => {
                 let is_resized = limit.bytes != core.config.memory.bytes;
                 let bytes = is_resized.then_some(limit.bytes);
                 let change = MemoryChange { bytes, eviction: Some(limit.eviction) };
                 self.memory.change_own(core, change);
             }
-            Input::ClockSynchronised(is_synchronised) => {
+            GroupInput::ClockSynchronised(is_synchronised) => {
                 self.wall_clocks.is_unsynchronised = !is_synchronised
             }
-            Input::AwaitLink(awaits_link) => {
+            GroupInput::AwaitLink(awaits_link) => {
                 // `shards relink` takes a cluster without a shard name for the first shard too.
                 core.config.shard = awaits_link.then(|| FIRST_NAME.to_owned());
                 core.awaits_link = awaits_link;
             }
-            Input::Stop => self.stopping = Some(Stopping::HandingOver),
+            GroupInput::Stop => self.stopping = Some(Stopping::HandingOver),
         }
     }
 
@@ -216,19 +204,20 @@ impl Group {
         }
     }
 
-    fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage) {
+    /// Handles a message from another node.
+    pub(crate) fn on_message(&mut self, now: Now, from: NodeId, message: GroupMessage) {
         let core = &mut self.core;
         self.lag.on_message(core, now.time, from, &message);
 
         match message {
-            PeerMessage::Raft { envelope, .. } if envelope.from != from => {
+            GroupMessage::Raft { envelope, .. } if envelope.from != from => {
                 let sender = core.raft.name_of(from);
                 let claimed = core.raft.name_of(envelope.from);
                 log::warn!("dropped a message of {sender} that claims to be from {claimed}");
             }
-            PeerMessage::Raft { .. } | PeerMessage::Snapshot(_)
+            GroupMessage::Raft { .. } | GroupMessage::Snapshot(_)
                 if !self.disk_check.accepts_from(from) => {}
-            PeerMessage::Raft { envelope, clock } => {
+            GroupMessage::Raft { envelope, clock } => {
                 let term = envelope.term;
                 self.disk_check.restrain_raft(core, &self.instances, now.time);
                 self.disk_check.on_raft_message(core, &self.instances, &envelope);
@@ -243,46 +232,34 @@ impl Group {
                     ticks::on_clock_reading(core, now, from, reading);
                 }
             }
-            PeerMessage::Snapshot(message) => self.snapshots.on_message(core, now, from, message),
-            PeerMessage::State(message) => {
+            GroupMessage::Snapshot(message) => self.snapshots.on_message(core, now, from, message),
+            GroupMessage::State(message) => {
                 self.agreement.on_message(core, now, from, message);
                 self.abandon_untrusted_snapshot();
             }
-            PeerMessage::PasswordTag(tag) => {
+            GroupMessage::PasswordTag(tag) => {
                 self.passwords.tags.insert(from, tag);
             }
-            PeerMessage::WallClock(reading) => {
+            GroupMessage::WallClock(reading) => {
                 self.wall_clocks.on_reading(core, now.time, from, reading)
             }
-            PeerMessage::Memory(report) => self.memory.on_report(core, from, report),
-            PeerMessage::Report(report) => {
+            GroupMessage::Memory(report) => self.memory.on_report(core, from, report),
+            GroupMessage::Report(report) => {
                 removal::tell_if_removed(core, from);
                 self.instances.on_report(core, from, &report);
                 self.disk_check.on_report(core, &self.instances, now.time, from, *report);
             }
             // A process instance with a stale disk doesn't answer, so that it is replaced by one
             // whose disk may be intact.
-            PeerMessage::RunQuestion(_) if self.disk_check.evidence().is_lost => {}
-            PeerMessage::RunQuestion(number) => core.send(from, PeerMessage::RunAnswer(number)),
-            PeerMessage::RunAnswer(number) => self.instances.on_answer(now.time, from, number),
-            PeerMessage::ReadKeys(hashes) => {
+            GroupMessage::RunQuestion(_) if self.disk_check.evidence().is_lost => {}
+            GroupMessage::RunQuestion(number) => core.send(from, PeerMessage::RunAnswer(number)),
+            GroupMessage::RunAnswer(number) => self.instances.on_answer(now.time, from, number),
+            GroupMessage::ReadKeys(hashes) => {
                 core.evictions.note_read_keys(&hashes, &mut core.fsm, now.time)
             }
-            PeerMessage::Removed => core.raft.note_removed(),
-            // These were handled before the match, or by the router or the server.
-            PeerMessage::KeyProofs(_)
-            | PeerMessage::Problems(_)
-            | PeerMessage::Applied(_)
-            | PeerMessage::Sentinel(_)
-            | PeerMessage::Clients(_) => {}
-            PeerMessage::Forward(_)
-            | PeerMessage::ForwardReply { .. }
-            | PeerMessage::Withdrawal { .. }
-            | PeerMessage::Inquiry(_)
-            | PeerMessage::RelayQuestion
-            | PeerMessage::RelayOffer { .. }
-            | PeerMessage::PassOn(..)
-            | PeerMessage::PassedOn(..) => unreachable!("the router handles forwarding"),
+            GroupMessage::Removed => core.raft.note_removed(),
+            // Only `lag` needs these.
+            GroupMessage::Problems(_) | GroupMessage::Applied(_) => {}
         }
     }
 

@@ -107,6 +107,25 @@ impl PeerMessage {
     }
 }
 
+/// A message that the router passes on to its group. Each variant comes from the [`PeerMessage`]
+/// with the same name, which describes it.
+#[derive(Debug)]
+pub(crate) enum GroupMessage {
+    Raft { envelope: Envelope, clock: Option<ClockReading> },
+    Snapshot(SnapshotMessage),
+    WallClock(WallReading),
+    Memory(MemoryReport),
+    Problems(Vec<Problem>),
+    Applied(Index),
+    State(StateMessage),
+    PasswordTag(u64),
+    Removed,
+    Report(Box<Report>),
+    RunQuestion(u64),
+    RunAnswer(u64),
+    ReadKeys(Vec<u64>),
+}
+
 /// What a member tells the other members as a sentinel.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SentinelReport {

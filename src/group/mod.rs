@@ -64,12 +64,13 @@ pub use auth::key_ring::{KeyChange, KeyRing, NodeKey, Stamp};
 pub use auth::key_rotation::KeyWork;
 pub use config::Config;
 pub use effects::{ARRIVAL_BYTES, CanWait, DiskUsage, Effects, Input, RunEvent};
-pub(crate) use effects::{Outcome, Output};
+pub(crate) use effects::{GroupInput, Outcome, Output};
 pub use group::Group;
 pub(crate) use group::Turn;
 pub use integrity::acknowledged::{Acknowledged, AcknowledgedIndexes, Report, Run};
 pub use integrity::clone_check::RunVerdict;
 pub(crate) use members::joining::explain_read_replica_format;
+pub(crate) use messages::GroupMessage;
 pub use messages::{
     Author, Forward, Inquiry, LeaderReply, MasterChoice, MemoryReport, Peer, PeerMessage, Probe,
     SentinelReport, StateMessage,

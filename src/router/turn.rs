@@ -9,7 +9,7 @@ use super::requests::replies::Clients;
 use super::router::Router;
 use crate::acl::Claim;
 use crate::group::requests::pending::EarliestDeadline;
-use crate::group::{Effects, Input, Now, Ticket, Turn};
+use crate::group::{Effects, GroupInput, Input, Now, Ticket, Turn};
 use crate::raft::Time;
 use crate::request::event::Event;
 
@@ -141,22 +141,58 @@ impl Router {
             Input::Failover(master) => self.sentinel.fail_over(&self.group, now.time, master),
             Input::Track(connection, note) => self.clients.trackers.on_note(connection, note),
             Input::CatchUp { connection } => self.catch_up(now, connection),
+            Input::Tunnel(..) => self.shards.take(&self.group, input),
             Input::Peer { from, .. } if self.group.ignores(from) => {}
             Input::Peer { from, message } => self.on_peer(now, from, message),
+
+            // These concern the router first, and then the group.
             Input::ConnectionClosed { connection } => {
                 self.close(now, connection);
-                self.group.step(now, input);
+                self.group.step(now, GroupInput::ConnectionClosed { connection });
             }
             Input::LinkLost(node) => {
                 self.clients.remote.peers.set_reachable(self.group.raft(), node, false);
                 self.pathfinder.note_link_failure(&self.group, node);
-                self.group.step(now, input);
+                self.group.step(now, GroupInput::LinkLost(node));
             }
             Input::PeerDisconnected(node) => {
                 self.pathfinder.note_link_failure(&self.group, node);
+                self.group.step(now, GroupInput::PeerDisconnected(node));
+            }
+
+            // The rest concerns only the group.
+            Input::PeerConnected(node, program) => {
+                self.group.step(now, GroupInput::PeerConnected(node, program))
+            }
+            Input::Run(node, event) => self.group.step(now, GroupInput::Run(node, event)),
+            Input::BytesArrived(node) => self.group.step(now, GroupInput::BytesArrived(node)),
+            Input::Probed { id, found } => self.group.step(now, GroupInput::Probed { id, found }),
+            Input::JoinedCluster(cluster) => {
+                self.group.step(now, GroupInput::JoinedCluster(cluster))
+            }
+            Input::NodeKey(report) => self.group.step(now, GroupInput::NodeKey(report)),
+            Input::AwaitLink(awaits) => self.group.step(now, GroupInput::AwaitLink(awaits)),
+            Input::Durable { seq, journal_bytes, written_bytes, room_bytes } => {
+                let input = GroupInput::Durable { seq, journal_bytes, written_bytes, room_bytes };
                 self.group.step(now, input);
             }
-            _ => self.group.step(now, input),
+            Input::VoteDurable(seq) => self.group.step(now, GroupInput::VoteDurable(seq)),
+            Input::JournalChanged { journal_bytes, written_bytes, room_bytes } => {
+                let input = GroupInput::JournalChanged { journal_bytes, written_bytes, room_bytes };
+                self.group.step(now, input);
+            }
+            Input::DiskUsage(usage) => self.group.step(now, GroupInput::DiskUsage(usage)),
+            Input::Fetched { fetch, read } => {
+                self.group.step(now, GroupInput::Fetched { fetch, read })
+            }
+            Input::Snapshot(report) => self.group.step(now, GroupInput::Snapshot(report)),
+            Input::Worked(work) => self.group.step(now, GroupInput::Worked(work)),
+            Input::FreeMemory(bytes) => self.group.step(now, GroupInput::FreeMemory(bytes)),
+            Input::MemoryLimit(limit) => self.group.step(now, GroupInput::MemoryLimit(limit)),
+            Input::ClockSynchronised(is_synchronised) => {
+                self.group.step(now, GroupInput::ClockSynchronised(is_synchronised))
+            }
+            Input::Stop => self.group.step(now, GroupInput::Stop),
         }
 
         // If the group has handed a request back unexecuted, that request has to be in its

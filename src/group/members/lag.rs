@@ -27,7 +27,7 @@ use std::time::Duration;
 use crate::format::Feature;
 use crate::group::auth::passwords;
 use crate::group::core::Core;
-use crate::group::messages::{PeerMessage, StateMessage};
+use crate::group::messages::{GroupMessage, PeerMessage, StateMessage};
 use crate::group::snapshots::jobs::SnapshotMessage;
 use crate::raft::{Index, NodeId, Time};
 use crate::request::{Problem, Severity};
@@ -136,15 +136,21 @@ pub struct Lag {
 
 impl Lag {
     /// Notes what a message tells about the progress of its sender.
-    pub fn on_message(&mut self, core: &Core, now: Time, from: NodeId, message: &PeerMessage) {
+    pub(crate) fn on_message(
+        &mut self,
+        core: &Core,
+        now: Time,
+        from: NodeId,
+        message: &GroupMessage,
+    ) {
         match message {
-            PeerMessage::Applied(index) | PeerMessage::State(StateMessage::Ask { index }) => {
+            GroupMessage::Applied(index) | GroupMessage::State(StateMessage::Ask { index }) => {
                 self.note_applied(core, from, *index)
             }
-            PeerMessage::Snapshot(SnapshotMessage::Offer { last, .. }) => {
+            GroupMessage::Snapshot(SnapshotMessage::Offer { last, .. }) => {
                 self.note_applied(core, from, last.index);
             }
-            PeerMessage::Problems(problems) if core.raft.membership().contains(from) => {
+            GroupMessage::Problems(problems) if core.raft.membership().contains(from) => {
                 let is_own = |problem: &Problem| {
                     problem.node == from.0
                         && problem.peer == from.0

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::ids::{Sender, connection_of_peer};
 use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::{PendingRequest, no_leader};
-use crate::group::{Forward, Input, Now, PeerMessage};
+use crate::group::{Forward, GroupMessage, Now, PeerMessage};
 use crate::raft::NodeId;
 use crate::request::{ErrorKind, Reply, Request};
 use crate::router::router::Router;
@@ -44,26 +44,62 @@ impl Router {
             PeerMessage::RelayOffer { leader, term } => {
                 pathfinder.on_offer(group, from, leader, term);
             }
-            _ => {
-                if let PeerMessage::Report(report) = &message
-                    && report.silent.contains(&group.raft().id())
-                {
+            // The link has checked the proofs already.
+            PeerMessage::KeyProofs(_) => {}
+
+            PeerMessage::Report(report) => {
+                if report.silent.contains(&group.raft().id()) {
                     pathfinder.note_link_failure(group, from);
                 }
+                self.tell_group(now, from, GroupMessage::Report(report));
+            }
 
-                let old_leader = (group.raft().term(), group.raft().leader());
-                group.step(now, Input::Peer { from, message });
+            // The rest concerns only the group.
+            PeerMessage::Raft { envelope, clock } => {
+                self.tell_group(now, from, GroupMessage::Raft { envelope, clock })
+            }
+            PeerMessage::Snapshot(message) => {
+                self.tell_group(now, from, GroupMessage::Snapshot(message))
+            }
+            PeerMessage::WallClock(reading) => {
+                self.tell_group(now, from, GroupMessage::WallClock(reading))
+            }
+            PeerMessage::Memory(report) => self.tell_group(now, from, GroupMessage::Memory(report)),
+            PeerMessage::Problems(problems) => {
+                self.tell_group(now, from, GroupMessage::Problems(problems))
+            }
+            PeerMessage::Applied(index) => self.tell_group(now, from, GroupMessage::Applied(index)),
+            PeerMessage::State(message) => self.tell_group(now, from, GroupMessage::State(message)),
+            PeerMessage::PasswordTag(tag) => {
+                self.tell_group(now, from, GroupMessage::PasswordTag(tag))
+            }
+            PeerMessage::Removed => self.tell_group(now, from, GroupMessage::Removed),
+            PeerMessage::RunQuestion(number) => {
+                self.tell_group(now, from, GroupMessage::RunQuestion(number))
+            }
+            PeerMessage::RunAnswer(number) => {
+                self.tell_group(now, from, GroupMessage::RunAnswer(number))
+            }
+            PeerMessage::ReadKeys(hashes) => {
+                self.tell_group(now, from, GroupMessage::ReadKeys(hashes))
+            }
+        }
+    }
 
-                // The other inputs of this turn depend on the role: a new leader must set its log
-                // time before it proposes, and requests that the last leader left unanswered have
-                // to be queued before new ones.
-                if (group.raft().term(), group.raft().leader()) != old_leader {
-                    self.follow_leader(now);
-                    if self.forwarding.sent.len() > 0 {
-                        // These requests wait for the first entry of the new term.
-                        self.group.ask_for_commit_index();
-                    }
-                }
+    /// Passes a message on to the group, and follows a change of the leader at once.
+    fn tell_group(&mut self, now: Now, from: NodeId, message: GroupMessage) {
+        let group = &mut self.group;
+        let old_leader = (group.raft().term(), group.raft().leader());
+        group.on_message(now, from, message);
+
+        // The other inputs of this turn depend on the role: a new leader must set its log time
+        // before it proposes, and requests that the last leader left unanswered have to be queued
+        // before new ones.
+        if (group.raft().term(), group.raft().leader()) != old_leader {
+            self.follow_leader(now);
+            if self.forwarding.sent.len() > 0 {
+                // These requests wait for the first entry of the new term.
+                self.group.ask_for_commit_index();
             }
         }
     }
