@@ -26,12 +26,13 @@ use crate::acl::Users;
 use crate::acl::requirepass::Recorded;
 use crate::encoding::Arena;
 use crate::format::{Feature, Format, Program};
+use crate::fsm::costs::forecast::{Cost, Measuring};
 use crate::fsm::{Action, Fsm, Origin, Proposal, to_log_ms};
-use crate::raft::{EntryId, NodeId, ProposeError, Raft, Time};
+use crate::raft::{EntryId, Index, NodeId, ProposeError, Raft, Time};
 use crate::request::event::SubscriberCounts;
 use crate::request::notification::Classes;
 use crate::request::tracking::Tracked;
-use crate::request::{ErrorKind, Reply};
+use crate::request::{Batch, ErrorKind, Reply};
 use crate::types::Facts;
 
 /// A member counts as silent if it hasn't responded to its leader for this long.
@@ -139,8 +140,6 @@ pub struct Core {
     pub(crate) recorded_password: Recorded,
     /// The writes of clients that are in the log, but not applied.
     pub writes: Writes,
-    pub backlog: Backlog,
-    pub ceiling: Ceiling,
     pub evictions: Evictions,
     /// The row by which the last read has counted. Most often the next is the same, which saves
     /// a search.
@@ -151,14 +150,10 @@ pub struct Core {
     pub counts: Counts,
     pub keys: KeyHolders,
     pub leads: bool,
-    /// The request whose scripts or dry run hold back other writes. No other command may be proposed
-    /// meanwhile.
-    pub log_holder: Option<Ticket>,
     /// The last entry with which this node has sealed deduplication tables as the leader.
     pub last_seal: EntryId,
     /// The last entry that this node has proposed, and that may change the slots which its shard serves.
     pub last_slot_change: EntryId,
-    pub allowance: Allowance,
     pub wanted_snapshot: WantedSnapshot,
     /// The events that the router wants.
     pub interests: Interests,
@@ -173,6 +168,10 @@ pub struct Core {
     /// The outputs that the router has not taken yet.
     pub outputs: VecDeque<Output>,
     pub draft: Draft,
+    backlog: Backlog,
+    ceiling: Ceiling,
+    allowance: Allowance,
+    log_holder: Option<Ticket>,
     /// Memory for the commands that this node proposes.
     command_arena: Arena,
     last_probe: u64,
@@ -243,7 +242,7 @@ impl Core {
     /// Whether this node applies no further entry until its snapshot has freed memory.
     #[inline]
     pub fn holds_entries(&self) -> bool {
-        !self.leads && self.allowance.usage(&self.fsm) > Usage::Within
+        !self.leads && self.snapshot_usage() > Usage::Within
     }
 
     /// Whether this node takes and applies entries, as a follower must to reach a read index.
@@ -313,7 +312,7 @@ impl Core {
     /// Proposes an entry of the node's own, which is stamped with the current log time. Returns
     /// `None` if the log takes no entry now.
     pub fn propose(&mut self, now: Now, action: Action) -> Option<EntryId> {
-        if self.log_holder.is_some() {
+        if self.is_log_held() {
             return None;
         }
 
@@ -377,5 +376,105 @@ impl Core {
 
     pub fn refuse(&mut self, ticket: Ticket, kind: ErrorKind, reason: &str) {
         self.reply(ticket, Reply::Error(kind, reason.to_owned()));
+    }
+}
+
+/// The *log holder* is the request whose scripts or dry run hold back other writes. No other command
+/// may be proposed meanwhile.
+impl Core {
+    #[inline]
+    pub fn log_holder(&self) -> Option<Ticket> {
+        self.log_holder
+    }
+
+    #[inline]
+    pub fn is_log_held(&self) -> bool {
+        self.log_holder.is_some()
+    }
+
+    pub fn hold_log(&mut self, ticket: Ticket) {
+        self.log_holder = Some(ticket);
+    }
+
+    pub fn release_log(&mut self) {
+        self.log_holder = None;
+    }
+}
+
+/// The [capacity](super::capacity) for writes. Every part may read it, but only `Core` changes it.
+impl Core {
+    #[inline]
+    pub fn backlog(&self) -> &Backlog {
+        &self.backlog
+    }
+
+    #[inline]
+    pub fn ceiling(&self) -> &Ceiling {
+        &self.ceiling
+    }
+
+    /// Estimates the cost of a batch that follows the entries of the backlog.
+    #[inline]
+    pub fn estimate_cost(&mut self, batch: &Batch, measuring: Measuring) -> Cost {
+        self.backlog.forecast.cost(&self.fsm, batch, measuring)
+    }
+
+    /// Estimates the cost of a transaction, and whether it may exceed a limit.
+    pub fn estimate_cost_with_limits(&mut self, batch: &Batch, max_answer_bytes: usize) -> Cost {
+        let measuring = self.backlog.measuring(&self.config);
+        self.backlog.forecast.cost_with_limits(&self.fsm, batch, measuring, max_answer_bytes)
+    }
+
+    /// Adds the entry of the write whose cost was estimated last.
+    #[inline]
+    pub fn add_to_backlog(&mut self, index: Index, now: Time, cost: Cost) {
+        self.backlog.add(index, now, cost);
+    }
+
+    /// Begins an empty backlog, because this node has gained or lost the leadership.
+    pub fn reset_backlog(&mut self) {
+        self.backlog = Backlog::new(&self.config);
+    }
+
+    /// Tells the forecast that the writes of this turn are proposed.
+    pub fn end_forecast_turn(&mut self) {
+        self.backlog.forecast.end_turn();
+    }
+
+    /// Returns the work that was proposed since the last call, in bytes.
+    pub fn take_work_since_ticks(&mut self) -> u64 {
+        std::mem::take(&mut self.backlog.work_since_ticks_bytes)
+    }
+
+    /// Notes that a write waits for this much memory. Keys are evicted only for the first such write.
+    pub fn want_memory(&mut self, bytes: u64) {
+        self.backlog.wanted_bytes.get_or_insert(bytes);
+    }
+
+    /// Forgets the write that waits for memory. If it still has to wait, it says so again.
+    pub fn forget_wanted_memory(&mut self) {
+        self.backlog.wanted_bytes = None;
+    }
+
+    /// How much of its allowance the running snapshot uses.
+    #[inline]
+    pub fn snapshot_usage(&self) -> Usage {
+        self.allowance.usage(&self.fsm)
+    }
+
+    /// Whether the next write has to wait until the running snapshot has freed memory.
+    #[inline]
+    pub fn snapshot_holds_write(&self) -> bool {
+        self.allowance.holds_write(&self.fsm, self.writes.len())
+    }
+
+    /// Adapts the allowance of snapshots to the free memory of the machine.
+    pub fn follow_free_memory(&mut self, free_bytes: u64) {
+        self.allowance.follow_free_memory(&self.fsm, free_bytes);
+    }
+
+    /// Notes that this node leaves committed entries unapplied because of its own snapshot.
+    pub fn note_paced(&mut self) {
+        self.allowance.paced_until = self.raft.commit();
     }
 }

@@ -2,7 +2,6 @@
 
 use super::auth::key_rotation;
 use super::auth::passwords::Passwords;
-use super::capacity::backlog::Backlog;
 use super::capacity::settings::Memory;
 use super::capacity::{headroom, victims};
 use super::config::Config;
@@ -143,7 +142,7 @@ impl Group {
                 core.raft.connection_closed(now.time, node);
             }
             GroupInput::BytesArrived(node) => core.raft.bytes_arrived(node),
-            GroupInput::FreeMemory(bytes) => core.allowance.follow_free_memory(&core.fsm, bytes),
+            GroupInput::FreeMemory(bytes) => core.follow_free_memory(bytes),
             GroupInput::Durable { seq, journal_bytes, written_bytes, room_bytes } => {
                 core.raft.durable(seq);
                 self.snapshots.own.on_batch(core, written_bytes);
@@ -276,7 +275,7 @@ impl Group {
         let core = &mut self.core;
         let leads = matches!(core.raft.role(), Role::Leader(_));
         if leads != core.leads {
-            core.backlog = Backlog::new(&core.config);
+            core.reset_backlog();
         }
         if leads && !core.leads {
             ticks::start_leading(core, now);
@@ -323,7 +322,7 @@ impl Group {
         ticks::tick(core, &self.queues.reads, now);
         victims::evict(core, now);
 
-        core.backlog.forecast.end_turn();
+        core.end_forecast_turn();
         self.speculation.on_decided();
         Turn { ready: core.raft.ready(now.time), has_more_work: false }
     }

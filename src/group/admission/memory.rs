@@ -52,10 +52,10 @@ pub enum Verdict {
 /// Decides whether the next write is admitted.
 pub fn check_write(core: &Core, now: Now, cost: Cost) -> Verdict {
     let is_busy = cost.work_bytes > 0
-        && (core.backlog.is_full_for(cost.work_bytes)
-            || core.allowance.holds_write(&core.fsm, core.writes.len())
+        && (core.backlog().is_full_for(cost.work_bytes)
+            || core.snapshot_holds_write()
             || core.raft.holds_commands()
-            || core.backlog.is_overdue(&core.config, core.raft.commit(), now.time));
+            || core.backlog().is_overdue(&core.config, core.raft.commit(), now.time));
     if is_busy {
         return Verdict::WaitForWork;
     }
@@ -76,13 +76,13 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
         return Verdict::Admit;
     }
     // Without this rule, small writes would take the memory that is freed for a large one.
-    if core.backlog.wanted_bytes.is_some() && reserve < Reserve::Whole {
+    if core.backlog().wanted_bytes.is_some() && reserve < Reserve::Whole {
         return Verdict::WaitForMemory;
     }
 
     let limit_bytes = core.config.memory.bytes;
     let used_bytes = core.fsm.memory_bytes();
-    let pending = core.backlog.growth();
+    let pending = core.backlog().growth();
     let worst_total_bytes = used_bytes + pending.max_bytes + max_bytes;
     if worst_total_bytes <= limit_bytes {
         return Verdict::Admit;
@@ -92,7 +92,7 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
     // have to wait.
     let can_evict = victims::can_evict(core);
     let soft_limit_bytes =
-        if can_evict { core.ceiling.eviction_bytes(&core.config) } else { limit_bytes };
+        if can_evict { core.ceiling().eviction_bytes(&core.config) } else { limit_bytes };
     // No key is evicted for a write that wouldn't fit even into an empty data set.
     let is_too_large = core.fsm.sessions_bytes() + likely_bytes > limit_bytes;
 
@@ -108,12 +108,12 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
         if !can_evict && likely_total_bytes > limit_bytes {
             // The pending writes may only overwrite keys, or store some that the policy can evict.
             let may_help = used_bytes + likely_bytes <= limit_bytes || victims::is_allowed(core);
-            let awaits_writes = may_help && core.backlog.adds_data();
+            let awaits_writes = may_help && core.backlog().adds_data();
             return wait_or_refuse(awaits_writes || victims::is_any_due(core));
         }
         // The likely total leaves out the results that pending writes will store. Their true size
         // is known once they are applied.
-        if !can_evict && likely_total_bytes + core.backlog.result_bytes() > limit_bytes {
+        if !can_evict && likely_total_bytes + core.backlog().result_bytes() > limit_bytes {
             return Verdict::WaitForMemory;
         }
     }
@@ -126,7 +126,7 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
 
     // Then the upper bound has to fit below the ceiling. If it wouldn't even without the pending
     // writes, a dry run may find a lower one.
-    let ceiling_bytes = core.ceiling.bytes_for(&core.config, reserve, can_evict);
+    let ceiling_bytes = core.ceiling().bytes_for(&core.config, reserve, can_evict);
     if worst_total_bytes <= ceiling_bytes {
         return Verdict::Admit;
     }

@@ -54,13 +54,13 @@ impl Group {
         {
             return Err(Wait::LargeEntry.into());
         }
-        if self.core.log_holder.is_some_and(|holder| holder != pending.ticket) {
+        if self.core.log_holder().is_some_and(|holder| holder != pending.ticket) {
             return Err(Wait::Script.into());
         }
 
         self.speculation.follow_term(&mut self.core);
         // Only this request itself can be the log holder here.
-        if self.core.log_holder.is_some() {
+        if self.core.is_log_held() {
             return self.continue_speculation(now, pending);
         }
 
@@ -160,7 +160,7 @@ impl Group {
         let tried = tried.ok_or(Wait::Script)?;
         // The result isn't needed. The call records which keys the batch enlarges, for later
         // estimates.
-        core.backlog.forecast.cost(&core.fsm, batch, Measuring::NEVER);
+        core.estimate_cost(batch, Measuring::NEVER);
 
         match tried {
             Tried::Measured { cost, reply, stamp_ms } => {
@@ -284,7 +284,7 @@ fn check_before_waiting(core: &Core, now: Now, pending: &PendingRequest) -> Stag
 /// Decides whether to admit a batch whose scripts have run. It began as a short write, and may have
 /// become a long one.
 fn check_after_scripts(core: &Core, cost: Cost) -> Verdict {
-    if core.backlog.is_long(cost.work_bytes) && core.backlog.is_full_for(cost.work_bytes) {
+    if core.backlog().is_long(cost.work_bytes) && core.backlog().is_full_for(cost.work_bytes) {
         return Verdict::WaitForWork;
     }
     check_memory(core, cost)
@@ -307,8 +307,7 @@ fn reason_to_wait(core: &mut Core, verdict: Verdict, cost: Cost) -> Option<Wait>
     match verdict {
         Verdict::WaitForWork => Some(Wait::Backlog),
         Verdict::WaitForMemory => {
-            // Keys are evicted for the first write that waits for memory.
-            core.backlog.wanted_bytes.get_or_insert(cost.growth.likely_bytes);
+            core.want_memory(cost.growth.likely_bytes);
             Some(Wait::Memory)
         }
         Verdict::Admit | Verdict::Try | Verdict::Refuse => None,

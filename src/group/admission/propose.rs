@@ -233,7 +233,7 @@ impl Group {
         if changes_slots {
             core.last_slot_change = entry;
         }
-        core.backlog.add(entry.index, now.time, cost);
+        core.add_to_backlog(entry.index, now.time, cost);
 
         let queue = queues.open(ticket);
         queue.last_write = entry;

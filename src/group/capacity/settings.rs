@@ -219,7 +219,7 @@ pub fn explain_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<
 
 /// The size of the data set once the pending writes are applied.
 pub(super) fn held_bytes(core: &Core) -> u64 {
-    core.fsm.memory_bytes().saturating_add(core.backlog.growth().likely_bytes)
+    core.fsm.memory_bytes().saturating_add(core.backlog().growth().likely_bytes)
 }
 
 /// Updates the flags and the machine's limit by the reports of all members. A report is `None` if

@@ -47,7 +47,7 @@ pub fn is_any_due(core: &Core) -> bool {
 /// Whether the data set can grow by this many bytes within its limit, once the victims are gone.
 fn fits(core: &Core, growth_bytes: u64) -> bool {
     let limit_bytes = core.config.memory.bytes.saturating_add(core.evictions.victim_bytes);
-    core.fsm.fits(growth_bytes, core.backlog.wanted_bytes.unwrap_or(0), limit_bytes)
+    core.fsm.fits(growth_bytes, core.backlog().wanted_bytes.unwrap_or(0), limit_bytes)
 }
 
 /// Whether the data set is at its limit, or would be after the write that waits.
@@ -61,7 +61,7 @@ fn may_choose(core: &Core) -> bool {
     // The entries of earlier leaders may delete the same keys.
     let is_current = leader.noop() <= core.applied.index;
     let can_propose =
-        core.evictions.can_propose() && !core.raft.is_transferring() && core.log_holder.is_none();
+        core.evictions.can_propose() && !core.raft.is_transferring() && !core.is_log_held();
     // Ticks are about to free the memory of the expired keys, so live ones need not go for it.
     let awaits_expiry = is_any_due(core);
     // Sessions can't be evicted. If they fill the memory alone, it helps nothing to evict keys.
@@ -102,7 +102,7 @@ pub fn is_due(core: &Core, now: Now) -> bool {
         && is_short_of_memory(core)
         && may_choose(core)
         && core.raft.majority_has_room(now.time);
-    needs_more || (core.evictions.has_chosen() && core.log_holder.is_none())
+    needs_more || (core.evictions.has_chosen() && !core.is_log_held())
 }
 
 /// After the inputs of a turn, chooses victims if memory is short, and proposes all victims that

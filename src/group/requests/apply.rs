@@ -72,7 +72,7 @@ impl Applier {
         while work_bytes < max_bytes && core.raft.has_committed() && !core.fsm.awaits_job() {
             // A follower pauses while its own snapshot keeps too much memory.
             if core.holds_entries() {
-                core.allowance.paced_until = core.raft.commit();
+                core.note_paced();
                 break;
             }
             if prefetched == 0 {

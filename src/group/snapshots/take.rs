@@ -298,7 +298,7 @@ impl OwnSnapshots {
             self.disk_worked_at = now;
         }
 
-        let usage_before = core.allowance.usage(&core.fsm);
+        let usage_before = core.snapshot_usage();
         let mut max_in_flight = core.config.snapshot_pieces_under_way;
         if is_sending {
             max_in_flight = max_in_flight.min(PIECES_BESIDE_TRANSFER);
@@ -317,7 +317,7 @@ impl OwnSnapshots {
         }
 
         // Writes may wait for the memory that was just freed.
-        has_more || core.allowance.usage(&core.fsm) < usage_before
+        has_more || core.snapshot_usage() < usage_before
     }
 
     /// Keeps the log from taking the disk space of the snapshot. Returns whether writes that have
@@ -376,7 +376,7 @@ impl OwnSnapshots {
     /// Whether the snapshot has stopped all writes for too long, or can't keep its memory in bounds.
     fn is_too_costly(&mut self, core: &Core, now: Time) -> bool {
         let Some(own) = &mut self.current else { return false };
-        let usage = core.allowance.usage(&core.fsm);
+        let usage = core.snapshot_usage();
         if usage < Usage::QuarterBeyond && !core.holds_entries() {
             own.stops_writes_since = None;
             return false;

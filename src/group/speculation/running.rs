@@ -151,7 +151,7 @@ impl Speculation {
         self.is_in_use = true;
         self.running = Some(running);
         self.stopwatch = Stopwatch::default();
-        core.log_holder = Some(ticket);
+        core.hold_log(ticket);
 
         self.speculative.release(&core.fsm);
         let mut budget_bytes = core.config.applied_bytes_per_turn;
@@ -181,7 +181,7 @@ impl Speculation {
 
         self.speculative.end(entry.map(|entry| entry.index.0), is_certain);
         self.job = None;
-        core.log_holder = None;
+        core.release_log();
     }
 
     /// Ends the running batch, if there is one, and discards its changes.

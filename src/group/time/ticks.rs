@@ -118,7 +118,7 @@ pub fn send(core: &mut Core, now: Now, envelope: Envelope) {
 
 /// Proposes ticks if keys are due, or if a read waits for a log time that no entry in the log has.
 pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
-    if !core.leads || core.clock.undecided_until.is_some() || core.log_holder.is_some() {
+    if !core.leads || core.clock.undecided_until.is_some() || core.is_log_held() {
         return;
     }
 
@@ -142,7 +142,7 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
     // One tick is enough for a read. With full disks, a round also has only one.
     let mut count = 1;
     if is_round_due && has_disk_space {
-        let work_bytes = std::mem::take(&mut core.backlog.work_since_ticks_bytes);
+        let work_bytes = core.take_work_since_ticks();
         let for_writes = (work_bytes / WORK_PER_TICK_BYTES).min(MAX_TICKS as u64) as usize;
         let most = if is_urgent { MAX_TICKS } else { (USUAL_TICKS + for_writes).min(MAX_TICKS) };
         count = core.fsm.entries_to_expire(log_time).clamp(1, most);
@@ -176,7 +176,7 @@ fn next_tick_ms(core: &Core) -> Option<u64> {
 
 /// The time at which this leader has to propose the next tick.
 pub fn next_tick_at(core: &Core, now: Now) -> Option<Time> {
-    if !core.leads || core.log_holder.is_some() {
+    if !core.leads || core.is_log_held() {
         return None;
     }
     let due_at = core.clock.time_of(now, next_tick_ms(core)?)?;
