@@ -25,7 +25,7 @@ use hashbrown::HashMap;
 
 use super::idle_entries::{self, FIRST_LOOK_AFTER, Look};
 use super::wait_queues::{Place, WaitQueues, count_in, key_of, size_bytes};
-use super::waiter::Waiter;
+use super::waiter::{Phase, Waiter};
 use crate::acl::Claim;
 use crate::group::requests::listener::BetweenEntries;
 use crate::group::requests::pending::PendingRequest;
@@ -50,19 +50,6 @@ const LOOKS_PER_TURN: usize = 16;
 
 /// The pause after an attempt that was refused.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
-
-/// If a key has waiters, two empty reads precede the first attempt. They end once the connection's
-/// earlier requests have ended, and once this node has applied them. Without this, a client that
-/// pipelines a push and a pop would always take its own element, and starve the older waiters.
-///
-/// The two reads also come first if earlier requests are in flight. The client may hang up while
-/// these take long, and an attempt behind them in the log would still take an element.
-///
-/// This is a value of `Waiter::starts_in`, which counts the two reads and the attempt.
-const DELAYED_START: u8 = 3;
-
-/// The value of `Waiter::starts_in` if the first request is the attempt itself.
-const IMMEDIATE_START: u8 = 1;
 
 /// All waiters. A turn visits only those whose keys have changed or whose timers are due.
 #[derive(Debug, Default)]
@@ -89,6 +76,18 @@ pub struct Waiters {
 pub fn is_nil(reply: &Reply) -> bool {
     let is_nil = |answer: &Answer| matches!(answer, Answer::Value(Value::Null | Value::NullList));
     matches!(reply, Reply::Answers(answers) if answers.iter().all(is_nil))
+}
+
+/// Whether a waiter in this phase repeats a request that has this reply.
+fn is_repeated(reply: &Reply, phase: &Phase) -> bool {
+    let Reply::Error(kind, _) = reply else { return false };
+    match (kind, reply.reason()) {
+        // The sharding layer repeats the command at the shard that has the key.
+        (ErrorKind::Busy, Some(Reason::Elsewhere)) => false,
+        (ErrorKind::Busy | ErrorKind::NoLeader, _) => true,
+        (ErrorKind::DiskFull, _) => phase.is_queued(),
+        _ => false,
+    }
 }
 
 fn too_many_waiters() -> Reply {
@@ -150,14 +149,13 @@ impl Waiters {
             call: call.clone(),
             consistency,
             claim: claim.clone(),
+            phase: if is_delayed { Phase::BeforeFirstRead } else { Phase::BeforeFirstAttempt },
             deadline: self.now + timeout,
             timer: None,
             ending: Unblock::Timeout,
-            queries: Vec::new(),
             seen: EntryId::ZERO,
             nil_at: Time::ZERO,
             looks_at: None,
-            starts_in: if is_delayed { DELAYED_START } else { IMMEDIATE_START },
             was_busy: false,
         };
 
@@ -185,12 +183,12 @@ impl Waiters {
 
     /// Whether this is the ticket of a waiter that has found nothing, and has a place in the queues.
     pub fn is_queued(&self, ticket: Ticket) -> bool {
-        self.has(ticket) && !self.by_connection[&ticket.connection].queries.is_empty()
+        self.has(ticket) && self.by_connection[&ticket.connection].phase.is_queued()
     }
 
     /// Whether this is the ticket of a waiter whose client no longer wants an element.
     pub fn is_unblocked(&self, ticket: Ticket) -> bool {
-        self.has(ticket) && self.by_connection[&ticket.connection].deadline == Time::ZERO
+        self.has(ticket) && self.by_connection[&ticket.connection].is_unblocked()
     }
 
     /// Whether this is the ticket of a waiter whose connection ends. No attempt may begin for it.
@@ -205,38 +203,43 @@ impl Waiters {
     pub fn on_reply(&mut self, connection: u64, mut reply: Reply, seen: EntryId) -> Option<Reply> {
         let waiter = self.by_connection.get_mut(&connection)?;
         // An empty read of a delayed start has ended, so the next request is due.
-        if waiter.starts_in > 0 && matches!(reply, Reply::Answers(_)) {
+        if waiter.phase.is_starting() && matches!(reply, Reply::Answers(_)) {
             waiter.set_timer(&mut self.timers, Some(self.now));
             return None;
         }
 
         waiter.was_busy = matches!(reply, Reply::Error(ErrorKind::Busy, _));
-        let ends_at = if waiter.outwaits_leader() { Time::MAX } else { waiter.deadline };
         // If an empty read has timed out, the earlier requests may still be in flight.
-        let starts_again = waiter.starts_in > 0 && self.now < ends_at;
-        waiter.starts_in = if starts_again { DELAYED_START } else { 0 };
+        if waiter.phase.is_starting() {
+            let starts_again = waiter.has_time_left(self.now);
+            waiter.phase = if starts_again { Phase::BeforeFirstRead } else { Phase::Attempting };
+        }
 
         // An attempt of XREAD also asks for the last ids of its streams, which later attempts use.
         waiter.take_last_ids(&mut reply);
 
         // A refused attempt is repeated, a nil waits for a change, and any other reply is final.
-        let is_queued = !waiter.queries.is_empty();
-        let is_nil = is_nil(&reply);
-        let retry_at = match reply {
-            Reply::Error(ErrorKind::NoLeader, _) => self.now + RETRY_AFTER,
-            Reply::Error(ErrorKind::Busy, _) if reply.reason() != Some(Reason::Elsewhere) => {
-                self.now + RETRY_AFTER
+        if is_repeated(&reply, &waiter.phase) {
+            let mut due_at = self.now + RETRY_AFTER;
+            if !waiter.outwaits_leader() {
+                due_at = due_at.min(waiter.deadline);
             }
-            Reply::Error(ErrorKind::DiskFull, _) if is_queued => self.now + RETRY_AFTER,
-            _ if is_nil => Time::MAX,
-            _ => {
-                self.remove(connection, seen);
-                return Some(reply);
-            }
-        };
+            waiter.set_timer(&mut self.timers, Some(due_at));
+            return None;
+        }
+        if is_nil(&reply) {
+            return self.on_nil(connection, seen);
+        }
+        self.remove(connection, seen);
+        Some(reply)
+    }
 
+    /// Lets a waiter that has found nothing wait for a change of its keys. Returns the error for its
+    /// client if the queues have no room for it.
+    fn on_nil(&mut self, connection: u64, seen: EntryId) -> Option<Reply> {
+        let waiter = self.by_connection.get_mut(&connection)?;
         // The first nil puts the waiter into the queues of its keys.
-        if is_nil && !is_queued {
+        if !waiter.phase.is_queued() {
             let queries = waiter.call.queries();
             let bytes = self.bytes + size_bytes(&waiter.call, &queries);
             if bytes > MAX_BYTES {
@@ -246,21 +249,22 @@ impl Waiters {
             for query in &queries {
                 self.queues.join(query, waiter.place);
             }
-            waiter.queries = queries;
+            waiter.phase = Phase::Queued(queries);
             self.bytes = bytes;
             self.queued += 1;
         }
 
-        waiter.set_timer(&mut self.timers, Some(retry_at.min(ends_at)));
-        if is_nil {
-            waiter.seen = seen;
-            waiter.nil_at = self.now;
-            // Stream entries can become idle enough to be claimed without any write to their key.
-            if !waiter.call.due_queries().is_empty() {
-                waiter.set_look(&mut self.looks, Some(self.now + FIRST_LOOK_AFTER));
-            }
-            // This node may have applied a later push already, or may not have the last pop yet.
-            self.to_check.extend(waiter.queries.iter().map(|query| (seen, key_of(query).clone())));
+        waiter.set_timer(&mut self.timers, Some(waiter.deadline));
+        waiter.seen = seen;
+        waiter.nil_at = self.now;
+        // Stream entries can become idle enough to be claimed without any write to their key.
+        if !waiter.call.due_queries().is_empty() {
+            waiter.set_look(&mut self.looks, Some(self.now + FIRST_LOOK_AFTER));
+        }
+
+        // This node may have applied a later push already, or may not have the last pop yet.
+        if let Phase::Queued(queries) = &waiter.phase {
+            self.to_check.extend(queries.iter().map(|query| (seen, key_of(query).clone())));
         }
         None
     }
@@ -271,12 +275,11 @@ impl Waiters {
         let Some(mut waiter) = self.by_connection.remove(&connection) else { return };
         waiter.set_timer(&mut self.timers, None);
         waiter.set_look(&mut self.looks, None);
-        if !waiter.queries.is_empty() {
-            self.queued -= 1;
-            self.bytes -= size_bytes(&waiter.call, &waiter.queries);
-        }
 
-        for query in &waiter.queries {
+        let Phase::Queued(queries) = &waiter.phase else { return };
+        self.queued -= 1;
+        self.bytes -= size_bytes(&waiter.call, queries);
+        for query in queries {
             let has_others = self.queues.leave(query, waiter.place);
             if has_others {
                 self.to_check.insert((seen, key_of(query).clone()));
@@ -291,7 +294,7 @@ impl Waiters {
         if waiter.ending != Unblock::Close {
             waiter.ending = how;
         }
-        if waiter.timer.is_some() {
+        if !waiter.has_request_in_flight() {
             waiter.set_timer(&mut self.timers, Some(Time::ZERO));
         }
     }
@@ -311,9 +314,7 @@ impl Waiters {
             for connection in self.ready_readers(key, state) {
                 // A reader that names a stream twice is in two of its queues.
                 let Some(waiter) = self.by_connection.get(&connection) else { continue };
-                // A waiter without a timer has an attempt in flight. A deadline of zero means that
-                // it has been unblocked.
-                let is_idle = waiter.timer.is_some() && waiter.deadline != Time::ZERO;
+                let is_idle = !waiter.has_request_in_flight() && !waiter.is_unblocked();
                 if !is_idle || waiter.seen > state.entry() {
                     continue;
                 }
@@ -394,8 +395,8 @@ impl Waiters {
 
             let waiter = self.by_connection.get_mut(&connection).expect("a timer has a waiter");
             // Even the shortest timeout leaves time for one attempt, unless the client is gone.
-            let needs_attempt = waiter.starts_in > 0 && waiter.ending != Unblock::Close;
-            if waiter.deadline <= self.now && !needs_attempt && !waiter.outwaits_leader() {
+            let needs_attempt = waiter.phase.is_starting() && waiter.ending != Unblock::Close;
+            if !needs_attempt && !waiter.has_time_left(self.now) {
                 replies.push((waiter.ticket, waiter.last_reply()));
                 self.remove(connection, EntryId::ZERO);
             } else {
