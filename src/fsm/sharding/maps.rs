@@ -7,7 +7,7 @@
 
 use super::hidden::{HORIZON, hidden};
 use crate::collection::Kind;
-use crate::format::Feature;
+use crate::format::{Feature, Format};
 use crate::fsm::sessions::Sessions;
 use crate::fsm::state::Fsm;
 use crate::request::event::Event;
@@ -27,12 +27,52 @@ const REMOVAL: &str = "removal";
 const RELINK_MS: u64 = 10 * 60 * 1000;
 const MAX_FORMER_FIRSTS: usize = 16;
 
+/// The operation that a link stands for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LinkMode {
+    /// The cluster is being added, and its state as a shard starts afresh.
+    Add,
+    /// `relink` adds the cluster, for example in place of a lost shard. The map of `relink` follows.
+    AddByRelink,
+    /// The cluster is a shard already, and `relink` links it again after a restore or a rollback.
+    /// The map of `relink` follows.
+    Relink,
+    /// The cluster is a shard already, and only learns its id and that of the first shard. In
+    /// format 3, `relink` does no more than this.
+    Update,
+}
+
+impl LinkMode {
+    /// Reads the mode from the fields of a link. Only a cluster that is being added gets a name, and
+    /// only `relink` names a horizon.
+    fn of(name: &str, horizon: u64, format: Format) -> Self {
+        let is_from_relink = horizon > 0 && format.has(Feature::ShardFencing);
+        match name {
+            "" if is_from_relink => Self::Relink,
+            "" => Self::Update,
+            _ if is_from_relink => Self::AddByRelink,
+            _ => Self::Add,
+        }
+    }
+
+    fn adds(self) -> bool {
+        matches!(self, Self::Add | Self::AddByRelink)
+    }
+
+    fn relinks(self) -> bool {
+        matches!(self, Self::AddByRelink | Self::Relink)
+    }
+}
+
+/// Whether the last map that a cluster has stored has removed it.
+fn was_removed(own: &ShardState) -> bool {
+    own.map.get(own.id).is_some_and(|listed| listed.stage == Stage::Gone)
+}
+
 impl Fsm {
-    /// Tells the cluster that it is the shard `id`, and which shard is the first.
-    ///
-    /// With a `name`, the cluster is being added, and its state as a shard starts afresh. With an empty
-    /// one, it is a shard already, and is linked again after a restore or a rollback. If it has to drop
-    /// its sessions then, all ids up to `horizon` count as ended.
+    /// Tells the cluster that it is the shard `id`, and which shard is the first. `name` and `horizon`
+    /// choose the [`LinkMode`]. If a shard has to drop its sessions, all ids up to `horizon` count as
+    /// ended.
     pub(super) fn link(
         &mut self,
         id: ShardId,
@@ -41,37 +81,13 @@ impl Fsm {
         horizon: u64,
     ) -> Result<(), Refusal> {
         let mut own = self.standing().map(|own| ShardState::clone(own)).unwrap_or_default();
-        let was_removed = own.map.get(own.id).is_some_and(|listed| listed.stage == Stage::Gone);
-        let is_free = own.is_free();
-        let is_new = !name.is_empty();
         let is_first = id == first.id;
-        // Only `relink` names a horizon. Format 3 treats both links alike.
-        let is_relink = horizon > 0 && self.format.has(Feature::ShardFencing);
+        let mode = LinkMode::of(name, horizon, self.format);
+        self.check_link(&own, mode, is_first)?;
 
-        if is_new && !is_free {
-            return Err("it is a shard already");
+        if mode.adds() {
+            self.start_afresh(&mut own, name, first, is_first);
         }
-        // A removed shard may be the only one that can tell an old copy of the first shard about
-        // the removal.
-        if !is_new && is_free && !(was_removed && is_relink) {
-            return Err("it was never added");
-        }
-        if is_new && !is_first && self.store.totals().keys > 0 {
-            return Err("it has keys, and clusters with data can't be merged");
-        }
-
-        // The map is reset below, but `was_removed_since` still has to recognise the old maps.
-        if was_removed && is_new {
-            self.put_hidden_value(REMOVAL, &(own.first, own.map.revision));
-        }
-        if is_new {
-            own.name = name.to_owned();
-            own.slots = if is_first { Slots::all() } else { Slots::default() };
-            let shards = vec![Shard { slots: Slots::all(), ..first.clone() }];
-            own.map = Map { shards, ..Map::default() };
-            own.marks = Marks::default();
-        }
-
         if own.id != id {
             // A restored cluster has a new id. Its backup may have pieces of an incoming move, which
             // may have been aborted since.
@@ -83,9 +99,9 @@ impl Fsm {
             *listed = Shard { slots: listed.slots.clone(), ..first.clone() };
             // The ids of sessions come from the first shard, and a restore has lost writes. A
             // shard that was rolled back has lost them too, and has kept its id.
-            if own.id != id || own.first != first.id || is_relink {
+            if own.id != id || own.first != first.id || mode.relinks() {
                 self.sessions = Sessions::default();
-                self.put_hidden_value(HORIZON, &if is_new { 0 } else { horizon });
+                self.put_hidden_value(HORIZON, &if mode.adds() { 0 } else { horizon });
                 own.common_index = 0;
             }
             if self.hidden_rows(OUTBOX).is_empty() {
@@ -93,8 +109,8 @@ impl Fsm {
             }
         }
 
-        if is_relink {
-            self.prepare_relink(&mut own, first.id, is_new);
+        if mode.relinks() {
+            self.prepare_relink(&mut own, first.id, mode);
         }
         own.id = id;
         own.first = first.id;
@@ -102,7 +118,7 @@ impl Fsm {
         // A shard that was rolled back would reuse the ids of sessions, so its serial numbers skip
         // those that the lost entries may have had. A version is a serial number plus the offset, so
         // the offset shrinks by as much: versions that are ahead already needn't rise.
-        let skipped = if is_relink { self.count_lost_serials() } else { 0 };
+        let skipped = if mode.relinks() { self.count_lost_serials() } else { 0 };
         own.version_offset = own.version_offset.saturating_sub(skipped);
         self.store_standing(&own);
 
@@ -112,11 +128,48 @@ impl Fsm {
         Ok(())
     }
 
-    fn prepare_relink(&mut self, own: &mut ShardState, first: ShardId, is_new: bool) {
+    /// Checks that the cluster can be linked in this mode.
+    fn check_link(&self, own: &ShardState, mode: LinkMode, is_first: bool) -> Result<(), Refusal> {
+        match mode {
+            LinkMode::Add | LinkMode::AddByRelink => {
+                if !own.is_free() {
+                    return Err("it is a shard already");
+                }
+                if !is_first && self.store.totals().keys > 0 {
+                    return Err("it has keys, and clusters with data can't be merged");
+                }
+            }
+            // A removed shard may be the only one that can tell an old copy of the first shard about
+            // the removal.
+            LinkMode::Relink if was_removed(own) => {}
+            LinkMode::Relink | LinkMode::Update => {
+                if own.is_free() {
+                    return Err("it was never added");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Resets the state of a cluster that is being added. Its map gives all slots to the first shard.
+    fn start_afresh(&mut self, own: &mut ShardState, name: &str, first: &Shard, is_first: bool) {
+        // The map is reset below, but `was_removed_since` still has to recognise the old maps.
+        if was_removed(own) {
+            self.put_hidden_value(REMOVAL, &(own.first, own.map.revision));
+        }
+
+        own.name = name.to_owned();
+        own.slots = if is_first { Slots::all() } else { Slots::default() };
+        let shards = vec![Shard { slots: Slots::all(), ..first.clone() }];
+        own.map = Map { shards, ..Map::default() };
+        own.marks = Marks::default();
+    }
+
+    fn prepare_relink(&mut self, own: &mut ShardState, first: ShardId, mode: LinkMode) {
         // Without a time limit, a shard that is later rolled back to this moment would mistake any
         // map for that of `relink`.
         own.marks.relinks_until_ms = self.log_time_ms + RELINK_MS;
-        if !is_new && own.first != first {
+        if mode == LinkMode::Relink && own.first != first {
             own.marks.former_firsts.insert(0, own.first);
             own.marks.former_firsts.truncate(MAX_FORMER_FIRSTS);
         }
