@@ -140,6 +140,62 @@ impl Gate {
         logins.anonymous_requests += u64::from(admits && self.is_anonymous);
         admits
     }
+
+    /// Keeps the facts about the login's user by which [`Self::admits_at_once`] decides about the
+    /// next requests. `user` is absent if the login isn't valid.
+    #[inline]
+    fn remember_user(&mut self, users: &Users, user: Option<&User>) {
+        self.is_anonymous = user.is_some_and(|user| !self.login.is_proved_for(user));
+        let is_unrestricted = user.is_some_and(User::is_unrestricted);
+        let serves_keys = !users.is_provisional() && !users.withhold_keys();
+        self.unrestricted_by = (is_unrestricted && serves_keys).then(|| users.hash());
+    }
+}
+
+/// What the users that a node knows say about a request. All but `Admit` first wait until the node
+/// has tried to catch up.
+enum Decision {
+    /// The request is admitted at once.
+    Admit,
+    /// The request is allowed, but it needs users that are as current as the node can get them.
+    AdmitAfterCatchUp,
+    /// The request is denied, whether or not the node catches up.
+    Deny(Denial),
+    /// The request is denied if the node catches up. Otherwise the user may have a permission that
+    /// the node doesn't know of, so the request is passed on, and the group's own check decides.
+    DenyIfCaughtUp(Denial),
+    /// The node has a `requirepass`, and serves no data until its cluster requires that password.
+    WithholdKeys,
+}
+
+/// Decides about a request of this user, or of a client whose login isn't valid.
+#[inline]
+fn decide(
+    users: &Users,
+    login: Login,
+    user: Result<&User, Denial>,
+    judgement: Judgement,
+    check: Check<'_>,
+) -> Decision {
+    if users.withhold_keys() && user.is_ok() && uses_data(judgement, check) {
+        return Decision::WithholdKeys;
+    }
+
+    let is_checked_again = matches!(judgement, Judgement::Repeated | Judgement::Message);
+    let verdict = user.and_then(check);
+    // The users are provisional while the node doesn't know those of its cluster. Only a request of
+    // `default`, whose id is 0, can wait in the group for the real ones, because no other id is known.
+    if users.is_provisional() && is_checked_again && (verdict.is_err() || login.user != 0) {
+        return Decision::Deny(Denial::Loading);
+    }
+
+    match verdict {
+        Ok(()) if needs_current_users(users, judgement) => Decision::AdmitAfterCatchUp,
+        Ok(()) => Decision::Admit,
+        Err(Denial::NoLogin) => Decision::Deny(Denial::NoLogin),
+        Err(denial) if is_checked_again => Decision::DenyIfCaughtUp(denial),
+        Err(denial) => Decision::Deny(denial),
+    }
 }
 
 /// In a cluster whose users were never changed, commands such as PING don't wait for the leader.
@@ -188,36 +244,25 @@ impl Authorizer<'_> {
         let users = &self.logins.users;
         let login = self.gate.login;
         let user = users.user_of(login);
-        // A node with a `requirepass` serves no data until its cluster requires that password.
-        if users.withhold_keys() && user.is_ok() && uses_data(judgement, check) {
-            ready!(self.catch_up());
-            return Poll::Ready(Err(Denial::KeysWithheld));
+        let valid_user = user.as_ref().ok().copied();
+        let decision = decide(users, login, user, judgement, check);
+
+        if !matches!(decision, Decision::WithholdKeys) {
+            self.gate.remember_user(users, valid_user);
         }
 
-        // These facts let `admits_at_once` decide about the next requests.
-        self.gate.is_anonymous = user.as_ref().is_ok_and(|user| !login.is_proved_for(user));
-        let is_unrestricted = user.as_ref().is_ok_and(|user| user.is_unrestricted());
-        let serves_keys = !users.is_provisional() && !users.withhold_keys();
-        self.gate.unrestricted_by = (is_unrestricted && serves_keys).then(|| users.hash());
-
-        let is_checked_again = matches!(judgement, Judgement::Repeated | Judgement::Message);
-        let mut verdict = user.and_then(check);
-        // The users are provisional while the node doesn't know those of its cluster. Only a
-        // request of `default`, whose id is 0, can wait in the group for the real ones, because no
-        // other id is known.
-        if users.is_provisional() && is_checked_again && (verdict.is_err() || login.user != 0) {
-            ready!(self.catch_up());
-            return Poll::Ready(Err(Denial::Loading));
-        }
-        if verdict.is_err() || needs_current_users(users, judgement) {
-            let is_caught_up = ready!(self.catch_up());
-            // The node has failed to catch up, so the user may have a permission that it doesn't
-            // know of. The request is passed on, and the group's own check decides.
-            if !is_caught_up && is_checked_again && verdict != Err(Denial::NoLogin) {
-                verdict = Ok(());
-            }
+        let mut is_caught_up = false;
+        if !matches!(decision, Decision::Admit) {
+            is_caught_up = ready!(self.catch_up());
         }
 
+        let verdict = match decision {
+            Decision::Admit | Decision::AdmitAfterCatchUp => Ok(()),
+            Decision::Deny(denial) => Err(denial),
+            Decision::DenyIfCaughtUp(denial) if is_caught_up => Err(denial),
+            Decision::DenyIfCaughtUp(_) => Ok(()),
+            Decision::WithholdKeys => Err(Denial::KeysWithheld),
+        };
         self.logins.anonymous_requests += u64::from(verdict.is_ok() && self.gate.is_anonymous);
         Poll::Ready(verdict)
     }
