@@ -137,6 +137,25 @@ struct Waits {
     login: Option<Instant>,
 }
 
+/// The times at which a connection needs another round even if nothing happens. `None` means never.
+struct Deadlines {
+    /// A client that has read nothing until then counts as jammed.
+    jam: Option<Instant>,
+    /// A delayed request or reply is due.
+    delay: Option<Instant>,
+    /// The plain lines stop waiting for a line that shows their protocol.
+    look_ahead: Option<Instant>,
+    /// The connection is closed, unless it has made progress.
+    close: Option<Instant>,
+}
+
+impl Deadlines {
+    #[inline]
+    fn earliest(&self) -> Option<Instant> {
+        earlier(earlier(self.jam, self.delay), earlier(self.look_ahead, self.close))
+    }
+}
+
 impl Connection {
     /// Creates a connection that was just accepted.
     pub fn new(socket: Box<dyn Socket>, tls: Option<Box<Encryption>>) -> Self {
@@ -205,11 +224,17 @@ impl Connection {
     /// connection needs another round even if nothing happens. Fails if a timeout has expired.
     pub fn end_round(&mut self, cx: &mut Context) -> io::Result<Option<Instant>> {
         self.write(cx)?;
-        let jammed_at = self.check_jam(cx)?;
+
+        // Only a write shows that the socket is still full. A jam lifts the limit on unread replies,
+        // so it has to be known before paused requests are resumed.
+        let jam = self.check_jam(cx)?;
         self.pipeline.resume_if_taken(cx);
-        let released_at = self.pipeline.release_delayed(cx);
-        let look_ahead_ends_at = self.look_ahead(cx);
-        let delayed_until = earlier(released_at, look_ahead_ends_at);
+
+        // The end of a delay may leave requests to decode, and the look-ahead waits only without any.
+        // Either may let requests proceed, so both precede the test whether the connection is finished.
+        let delay = self.pipeline.release_delayed(cx);
+        let look_ahead = self.look_ahead(cx);
+
         self.pipeline.unblock_if_ending(cx);
         if self.ready.has_failed {
             self.pipeline.stop_if_blocked(cx);
@@ -225,16 +250,17 @@ impl Connection {
 
         self.count_buffers(cx);
         self.awaits_notices = false;
-        match self.deadline(cx) {
-            Some(deadline) if deadline <= cx.now => {
-                let timeout = cx.common.limits.slow_reader_timeout;
-                if self.waits.output.is_some_and(|since| since + timeout <= cx.now) {
-                    log::warn!("closing the connection of {cx}: it doesn't read its replies");
-                }
-                Err(ErrorKind::TimedOut.into())
+
+        // This comes last, because each step above can change what the connection waits for.
+        let close = self.close_deadline(cx);
+        if close.is_some_and(|at| at <= cx.now) {
+            let timeout = cx.common.limits.slow_reader_timeout;
+            if self.waits.output.is_some_and(|since| since + timeout <= cx.now) {
+                log::warn!("closing the connection of {cx}: it doesn't read its replies");
             }
-            deadline => Ok(earlier(deadline, earlier(delayed_until, jammed_at))),
+            return Err(ErrorKind::TimedOut.into());
         }
+        Ok(Deadlines { jam, delay, look_ahead, close }.earliest())
     }
 
     /// Ends the connection after its last reply, or lets it linger if the client may still be sending.
@@ -598,7 +624,7 @@ impl Connection {
 
     /// Starts and stops the timeouts in [`Waits`]. Returns the time at which the connection is
     /// closed unless it makes progress.
-    fn deadline(&mut self, cx: &Context) -> Option<Instant> {
+    fn close_deadline(&mut self, cx: &Context) -> Option<Instant> {
         let pipeline = &self.pipeline;
         let limits = &cx.common.limits;
         let input_timeout = match (self.lingering, &pipeline.codec) {
