@@ -1,6 +1,7 @@
 //! The paths that public modules had in released versions. Programs that use them still compile.
 //!
-//! Our own code uses today's paths. A public item that moves gets a line here.
+//! Our own code uses today's paths. A public item that moves gets a line here, and a public method
+//! that is renamed keeps its old name at the end of this file.
 
 pub mod costs {
     pub use crate::fsm::speculative::preview;
@@ -114,5 +115,12 @@ pub mod server {
     pub mod peer_auth {
         pub use crate::server::disk::key_file;
         pub use crate::server::peers::auth::{accept, access, enrol, handshake, key_rotation};
+    }
+}
+
+impl crate::group::Group {
+    #[doc(hidden)]
+    pub fn evidence(&self) -> &crate::group::AcknowledgedIndexes {
+        self.acknowledged_indexes()
     }
 }

@@ -8,8 +8,8 @@ use super::config::Config;
 use super::core::Core;
 use super::effects::{CanWait, Effects, GroupInput, Output, RunEvent};
 use super::integrity::clone_check::ProcessInstances;
-use super::integrity::rollback_check::DiskCheck;
-use super::integrity::state_check::Agreement;
+use super::integrity::rollback_check::RollbackCheck;
+use super::integrity::state_check::StateChecks;
 use super::members::lag::Lag;
 use super::members::replacement::Replacements;
 use super::members::stopping::Stopping;
@@ -46,12 +46,12 @@ pub struct Group {
     pub(super) replacements: Replacements,
     pub(super) snapshots: Snapshots,
     pub(super) passwords: Passwords,
-    pub(super) disk_check: DiskCheck,
+    pub(super) rollback_check: RollbackCheck,
     pub(super) instances: ProcessInstances,
     pub(super) memory: Memory,
     pub(super) wall_clocks: WallClocks,
     pub(super) lag: Lag,
-    agreement: Agreement,
+    state_checks: StateChecks,
     applier: Applier,
     start_progress: StartProgress,
     stopping: Option<Stopping>,
@@ -81,9 +81,9 @@ impl Group {
         core.update_memory_peak_and_limit();
 
         Self {
-            agreement: Agreement::of(core.raft.applied_membership()),
+            state_checks: StateChecks::of(core.raft.applied_membership()),
             instances: ProcessInstances::new(core.raft.seed()),
-            disk_check: DiskCheck::new(&mut core),
+            rollback_check: RollbackCheck::new(&mut core),
             start_progress: StartProgress::new(&core),
             core,
             queues: ConnectionQueues::default(),
@@ -114,7 +114,7 @@ impl Group {
                 core.keys.visits.remove(&node);
                 // Version 0.1 reports no acknowledged indexes, so there is nothing to wait for.
                 if !program.reads.has(Feature::RollbackCheck) {
-                    self.disk_check.add_witness(core, node);
+                    self.rollback_check.add_witness(core, node);
                 }
                 upgrade::note_program(core, node, Some(program));
             }
@@ -124,7 +124,7 @@ impl Group {
             GroupInput::Run(node, event) => {
                 if matches!(event, RunEvent::Connected(_)) {
                     self.lag.forget(node);
-                    self.disk_check.on_connected(core, node);
+                    self.rollback_check.on_connected(core, node);
                 }
                 self.instances.on_event(core, now.time, node, event);
             }
@@ -159,7 +159,7 @@ impl Group {
             GroupInput::JoinedCluster(cluster) => core.config.cluster = Some(cluster),
             GroupInput::NodeKey(report) => key_rotation::on_report(core, now.time, *report),
             GroupInput::Snapshot(report) => {
-                self.snapshots.on_report(core, &mut self.agreement, now, report)
+                self.snapshots.on_report(core, &mut self.state_checks, now, report)
             }
             GroupInput::Worked(work) => match work.into_script_job() {
                 Ok(job) => self.speculation.on_worked(job),
@@ -215,11 +215,11 @@ impl Group {
                 log::warn!("dropped a message of {sender} that claims to be from {claimed}");
             }
             GroupMessage::Raft { .. } | GroupMessage::Snapshot(_)
-                if !self.disk_check.accepts_from(from) => {}
+                if !self.rollback_check.accepts_from(from) => {}
             GroupMessage::Raft { envelope, clock } => {
                 let term = envelope.term;
-                self.disk_check.restrain_raft(core, &self.instances, now.time);
-                self.disk_check.on_raft_message(core, &self.instances, &envelope);
+                self.rollback_check.restrain_raft(core, &self.instances, now.time);
+                self.rollback_check.on_raft_message(core, &self.instances, &envelope);
                 if matches!(envelope.message, Message::HeartbeatResponse(_) | Message::PreVote(_)) {
                     removal::tell_if_removed(core, from);
                 }
@@ -233,7 +233,7 @@ impl Group {
             }
             GroupMessage::Snapshot(message) => self.snapshots.on_message(core, now, from, message),
             GroupMessage::State(message) => {
-                self.agreement.on_message(core, now, from, message);
+                self.state_checks.on_message(core, now, from, message);
                 self.abandon_untrusted_snapshot();
             }
             GroupMessage::PasswordTag(tag) => {
@@ -246,11 +246,11 @@ impl Group {
             GroupMessage::Report(report) => {
                 removal::tell_if_removed(core, from);
                 self.instances.on_report(core, from, &report);
-                self.disk_check.on_report(core, &self.instances, now.time, from, *report);
+                self.rollback_check.on_report(core, &self.instances, now.time, from, *report);
             }
             // A process instance with a stale disk doesn't answer, so that it is replaced by one
             // whose disk may be intact.
-            GroupMessage::RunQuestion(_) if self.disk_check.evidence().is_lost => {}
+            GroupMessage::RunQuestion(_) if self.rollback_check.acknowledged_indexes().is_lost => {}
             GroupMessage::RunQuestion(number) => core.send(from, PeerMessage::RunAnswer(number)),
             GroupMessage::RunAnswer(number) => self.instances.on_answer(now.time, from, number),
             GroupMessage::ReadKeys(hashes) => {
@@ -264,7 +264,7 @@ impl Group {
 
     /// Keeps a state that may be wrong from reaching the disk.
     fn abandon_untrusted_snapshot(&mut self) {
-        if !self.agreement.is_trusted() || self.core.wanted_snapshot.replaces_state() {
+        if !self.state_checks.is_trusted() || self.core.wanted_snapshot.replaces_state() {
             self.snapshots.own.abandon(&mut self.core);
         }
     }
@@ -310,7 +310,7 @@ impl Group {
         }
 
         self.instances.close_unresponsive(core, now.time);
-        self.disk_check.restrain_raft(core, &self.instances, now.time);
+        self.rollback_check.restrain_raft(core, &self.instances, now.time);
 
         key_rotation::begin_turn(core);
         let stops = self.stopping == Some(Stopping::NoSuccessor);
@@ -358,7 +358,7 @@ impl Group {
         if self.core.wanted_snapshot.replaces_state() {
             self.snapshots.request_snapshot_and_chunks(&mut self.core, now.time);
         }
-        self.agreement.compare_states(&mut self.core, now.time);
+        self.state_checks.compare_states(&mut self.core, now.time);
         self.abandon_untrusted_snapshot();
     }
 
@@ -368,7 +368,7 @@ impl Group {
         self.snapshots.restore(core, last);
         self.queues.on_restored(core);
         core.has_skipped_events = true;
-        self.agreement.on_state_replaced(core);
+        self.state_checks.on_state_replaced(core);
 
         // The users that were known at the start stand in only until the state has caught up.
         core.early_users.take_if(|early| early.are_outdated(&core.raft));
@@ -376,14 +376,14 @@ impl Group {
 
     /// Applies this turn's share of the entries, and records events if the router wants any.
     fn apply_committed(&mut self, now: Now, turn: &mut Turn, listener: &mut dyn Listener) {
-        let Self { core, queues, agreement, applier, .. } = self;
+        let Self { core, queues, state_checks, applier, .. } = self;
         core.fsm.listen(core.interests.any());
         // This node may send more classes of keyspace notifications than the cluster has enabled.
         core.fsm.set_own_classes(core.config.own_classes);
 
         // A leader that doesn't know log time yet applies nothing, so reads and writes wait.
         if core.clock.undecided_until.is_none() {
-            turn.has_more_work |= applier.apply(core, queues, agreement, now, listener);
+            turn.has_more_work |= applier.apply(core, queues, state_checks, now, listener);
         }
     }
 
@@ -469,7 +469,7 @@ impl Group {
         {
             core.send(leader, PeerMessage::ReadKeys(hashes));
         }
-        self.disk_check.send_reports(core, &self.instances, now.time, &ready.messages);
+        self.rollback_check.send_reports(core, &self.instances, now.time, &ready.messages);
         for envelope in ready.messages {
             ticks::send(core, now, envelope);
         }
@@ -508,8 +508,8 @@ impl Group {
             self.queues.reads.deadline(),
             self.tasks.deadlines().min(),
             self.snapshots.wake_at(),
-            self.agreement.wake_at(),
-            self.disk_check.wake_at(&self.core),
+            self.state_checks.wake_at(),
+            self.rollback_check.wake_at(&self.core),
             self.instances.wake_at(),
             self.lag.wake_at(),
         ];

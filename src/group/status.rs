@@ -243,8 +243,8 @@ impl Group {
     }
 
     /// The acknowledged indexes of the members, which this node has to keep on its disk.
-    pub fn evidence(&self) -> &AcknowledgedIndexes {
-        self.disk_check.evidence()
+    pub fn acknowledged_indexes(&self) -> &AcknowledgedIndexes {
+        self.rollback_check.acknowledged_indexes()
     }
 
     /// Whether this node exchanges messages with this process instance of another node.
@@ -435,7 +435,7 @@ impl Group {
         let members = self.core.raft.membership().iter();
         let format = self.core.latest_format();
         warnings.extend(members.filter_map(|(node, _)| version_warning(&self.core, node, format)));
-        warnings.extend(self.disk_check.warnings(&self.core, now.time));
+        warnings.extend(self.rollback_check.warnings(&self.core, now.time));
         warnings.extend(self.instances.warnings(&self.core));
         warnings.extend(self.replacements.warnings(&self.core));
         warnings.extend(self.memory.warnings(&self.core));

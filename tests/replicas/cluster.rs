@@ -363,7 +363,7 @@ impl Cluster {
     /// Kills a node. Returns its journal, without the writes that were not durable.
     pub fn kill(&mut self, node: NodeId) -> Recovered {
         let Node { router, journal, .. } = self.nodes.remove(&node).expect("the node runs");
-        self.acknowledged.insert(node, router.group().evidence().clone());
+        self.acknowledged.insert(node, router.group().acknowledged_indexes().clone());
         journal
     }
 

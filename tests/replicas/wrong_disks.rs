@@ -182,7 +182,8 @@ fn a_tail_that_the_next_leader_has_replaced_is_no_loss() {
     cluster.run_ms(200);
     let tail = cluster.nodes[&follower].journal.entries.last().unwrap().id;
     assert_eq!(
-        cluster.nodes[&follower].router.group().evidence().acknowledged[&follower].entry,
+        cluster.nodes[&follower].router.group().acknowledged_indexes().acknowledged[&follower]
+            .entry,
         tail
     );
     cluster.kill(old);

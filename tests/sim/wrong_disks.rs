@@ -174,7 +174,7 @@ impl World {
 
     fn knows_of_loss(&self, machine: usize) -> bool {
         let process = self.machines[machine].process.as_ref();
-        process.is_some_and(|process| process.router.group().evidence().is_lost)
+        process.is_some_and(|process| process.router.group().acknowledged_indexes().is_lost)
     }
 
     fn start_copy(&mut self, original: usize, volume: Volume, is_for_clone: bool) -> Stage {

@@ -101,16 +101,16 @@ mod tests {
 
     #[test]
     fn the_highest_acknowledgement_stays_with_the_instance_that_made_it_first() {
-        let mut evidence = AcknowledgedIndexes::default();
+        let mut indexes = AcknowledgedIndexes::default();
         let members = Membership::default();
         for (term, index, run) in [(2, 20, 1), (3, 10, 2), (3, 10, 3), (2, 30, 4)] {
-            evidence.note(NodeId(1), acknowledged(term, index, run), &members);
+            indexes.note(NodeId(1), acknowledged(term, index, run), &members);
         }
-        assert_eq!(evidence.acknowledged[&NodeId(1)], acknowledged(3, 10, 2));
+        assert_eq!(indexes.acknowledged[&NodeId(1)], acknowledged(3, 10, 2));
 
         for node in 0..200 {
-            evidence.note(NodeId(node), acknowledged(1, 1, 1), &members);
-            assert!(evidence.acknowledged.len() <= AcknowledgedIndexes::LIMIT);
+            indexes.note(NodeId(node), acknowledged(1, 1, 1), &members);
+            assert!(indexes.acknowledged.len() <= AcknowledgedIndexes::LIMIT);
         }
     }
 }

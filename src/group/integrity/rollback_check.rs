@@ -69,10 +69,10 @@ struct MemberLog {
 
 /// The check of this node's disk, and what it knows about the disks of the others.
 #[derive(Debug)]
-pub struct DiskCheck {
+pub struct RollbackCheck {
     /// The term and the last entry on the disk when this process started.
     at_start: (Term, EntryId),
-    evidence: AcknowledgedIndexes,
+    indexes: AcknowledgedIndexes,
     /// The nodes that have reported their acknowledged indexes to this process instance; `None`
     /// once they are enough.
     witnesses: Option<BTreeSet<NodeId>>,
@@ -91,13 +91,13 @@ pub struct DiskCheck {
     reported: Report,
 }
 
-impl DiskCheck {
+impl RollbackCheck {
     /// Starts with the acknowledged indexes that were on the disk.
     pub fn new(core: &mut Core) -> Self {
         let waits = core.latest_format().has(Feature::RollbackCheck);
         let mut check = Self {
             at_start: (core.raft.term(), core.raft.last()),
-            evidence: std::mem::take(&mut core.config.evidence),
+            indexes: std::mem::take(&mut core.config.evidence),
             witnesses: waits.then(BTreeSet::new),
             last_report_at: BTreeMap::new(),
             stale: BTreeMap::new(),
@@ -108,21 +108,21 @@ impl DiskCheck {
         };
 
         // The journal may have been rolled back, but not the file with the acknowledged indexes.
-        let own = check.evidence.acknowledged.get(&core.raft.id());
-        check.evidence.is_lost |= own.is_some_and(|own| check.proves_loss(core, own));
+        let own = check.indexes.acknowledged.get(&core.raft.id());
+        check.indexes.is_lost |= own.is_some_and(|own| check.proves_loss(core, own));
         check.add_witness(core, core.raft.id());
         check
     }
 
-    pub fn evidence(&self) -> &AcknowledgedIndexes {
-        &self.evidence
+    pub fn acknowledged_indexes(&self) -> &AcknowledgedIndexes {
+        &self.indexes
     }
 
     /// Whether Raft may get the messages of a node. Until the check is passed, that node has to
     /// report its acknowledged indexes first. Otherwise this process could acknowledge new entries.
     /// That would overwrite the index which proves that its disk is stale.
     pub fn accepts_from(&self, node: NodeId) -> bool {
-        !self.evidence.is_lost && self.witnesses.as_ref().is_none_or(|nodes| nodes.contains(&node))
+        !self.indexes.is_lost && self.witnesses.as_ref().is_none_or(|nodes| nodes.contains(&node))
     }
 
     fn proves_loss(&self, core: &Core, own: &Acknowledged) -> bool {
@@ -172,7 +172,7 @@ impl DiskCheck {
             && core.latest_format().has(Feature::RollbackCheck)
         {
             let entry = EntryId { term: core.raft.term(), index };
-            self.evidence.note(node, Acknowledged { entry, run }, core.raft.membership());
+            self.indexes.note(node, Acknowledged { entry, run }, core.raft.membership());
         }
     }
 
@@ -223,12 +223,12 @@ impl DiskCheck {
         let id = core.raft.id();
         let members = core.raft.membership();
         for (&node, acknowledged) in &reported.acknowledged {
-            if node == id && !self.evidence.is_lost && self.proves_loss(core, acknowledged) {
-                self.evidence.is_lost = true;
+            if node == id && !self.indexes.is_lost && self.proves_loss(core, acknowledged) {
+                self.indexes.is_lost = true;
                 // The other members are told at once.
                 self.reported_at = None;
             }
-            self.evidence.note(node, *acknowledged, members);
+            self.indexes.note(node, *acknowledged, members);
         }
     }
 
@@ -267,7 +267,7 @@ impl DiskCheck {
     /// Takes a node with a stale disk out of Raft, and keeps one from voting while it waits for the
     /// acknowledged indexes.
     pub fn restrain_raft(&mut self, core: &mut Core, instances: &ProcessInstances, now: Time) {
-        if self.evidence.is_lost {
+        if self.indexes.is_lost {
             core.raft.note_lost_entries(now);
         }
 
@@ -329,7 +329,7 @@ impl DiskCheck {
         let non_member = asked_by.filter(|&node| !members.contains(node));
         let nodes = members.iter().map(|(node, _)| node).chain(non_member);
 
-        let mut indexes = self.evidence.clone();
+        let mut indexes = self.indexes.clone();
         indexes.acknowledged.retain(|&node, _| !core.raft.has_removed(node));
         for (&node, acknowledged) in &mut indexes.acknowledged {
             // A machine that was restored with its memory continues as the same process instance,
@@ -359,18 +359,18 @@ impl DiskCheck {
     /// passed the check: a member that it needs for an election may not know whom to ask.
     pub fn wake_at(&self, core: &Core) -> Option<Time> {
         let is_settled = core.raft.leader().is_some() && self.witnesses.is_none();
-        if !self.evidence.is_lost
+        if !self.indexes.is_lost
             && (is_settled || !core.latest_format().has(Feature::RollbackCheck))
         {
             return None;
         }
 
-        let interval = if self.evidence.is_lost { STALE_INTERVAL } else { ASKING_INTERVAL };
+        let interval = if self.indexes.is_lost { STALE_INTERVAL } else { ASKING_INTERVAL };
         Some(self.reported_at.map_or(Time::ZERO, |(_, last)| last + interval))
     }
 
     fn is_stale(&self, core: &Core, node: NodeId) -> bool {
-        let is_own = node == core.raft.id() && self.evidence.is_lost;
+        let is_own = node == core.raft.id() && self.indexes.is_lost;
         is_own || self.stale.get(&node) == Some(&true) || core.raft.has_rolled_back(node)
     }
 
@@ -380,7 +380,7 @@ impl DiskCheck {
         }
 
         let acknowledged =
-            self.evidence.acknowledged.get(&node).map_or(EntryId::ZERO, |known| known.entry);
+            self.indexes.acknowledged.get(&node).map_or(EntryId::ZERO, |known| known.entry);
         let Some(&reported) = self.logs.get(&node) else {
             return MemberLog { last: acknowledged, has_diverged: false };
         };
@@ -428,7 +428,7 @@ impl DiskCheck {
         let has_waited = self.reported_at.is_some_and(|(at, _)| now >= at + WAIT_WARNING_AFTER);
         if let Some(warning) = no_majority {
             warnings.push(warning);
-        } else if self.witnesses.is_some() && has_waited && !self.evidence.is_lost {
+        } else if self.witnesses.is_some() && has_waited && !self.indexes.is_lost {
             warnings.push(warnings::not_voting());
         }
         warnings

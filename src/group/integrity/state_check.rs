@@ -152,7 +152,7 @@ pub(in crate::group) enum Distrust {
 
 /// What a node knows about its own state, and as the leader about the states of the others.
 #[derive(Debug, Default)]
-pub(in crate::group) struct Agreement {
+pub(in crate::group) struct StateChecks {
     samples: VecDeque<(Index, u64)>,
     /// The hash of the last applied membership.
     membership_hash: u64,
@@ -162,7 +162,7 @@ pub(in crate::group) struct Agreement {
     distrust: Option<Distrust>,
 }
 
-impl Agreement {
+impl StateChecks {
     /// Starts with a state that has this membership.
     pub fn of(membership: &Membership) -> Self {
         Self { membership_hash: membership_hash(membership), ..Self::default() }

@@ -19,7 +19,7 @@ use super::queues::ConnectionQueues;
 use super::ticket::Ticket;
 use crate::fsm::{Action, Origin, Proposal};
 use crate::group::core::Core;
-use crate::group::integrity::state_check::Agreement;
+use crate::group::integrity::state_check::StateChecks;
 use crate::group::time::log_clock::Now;
 use crate::raft::{Entry, EntryId, Index, Payload, Time};
 use crate::request::tracking::Writer;
@@ -50,7 +50,7 @@ impl Applier {
         &mut self,
         core: &mut Core,
         queues: &mut ConnectionQueues,
-        agreement: &mut Agreement,
+        state_checks: &mut StateChecks,
         now: Now,
         listener: &mut dyn Listener,
     ) -> bool {
@@ -89,10 +89,10 @@ impl Applier {
                 break;
             };
 
-            work_bytes += mark_applied(core, agreement);
+            work_bytes += mark_applied(core, state_checks);
             let id = core.applied;
             core.evictions.on_applied(id, &reply);
-            agreement.sample_state(core, id.index);
+            state_checks.sample_state(core, id.index);
             queues.on_applied(core, reply);
             if core.fsm.events().len() > first_event {
                 let long_calls = &mut queues.long_calls;
@@ -268,12 +268,12 @@ fn writer_of(core: &Core, id: EntryId, own_forward: Option<Origin>) -> Option<Wr
 /// Advances the applied index to the entry that the state machine has just finished. Returns the
 /// work that counts for this turn, in bytes.
 #[inline]
-fn mark_applied(core: &mut Core, agreement: &mut Agreement) -> usize {
+fn mark_applied(core: &mut Core, state_checks: &mut StateChecks) -> usize {
     let entry = core.raft.first_committed().expect("the entry was just applied");
     let id = entry.id;
     let entry_bytes = entry.size();
     if let Payload::Membership(membership) = &entry.payload {
-        agreement.note_membership(membership);
+        state_checks.note_membership(membership);
     }
 
     core.raft.mark_applied();

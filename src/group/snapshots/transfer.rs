@@ -34,7 +34,7 @@ use crate::fsm::{Fsm, Restore};
 use crate::group::capacity::outgrown::{Outgrown, replica_machine_bytes};
 use crate::group::core::Core;
 use crate::group::effects::DiskUsage;
-use crate::group::integrity::state_check::Agreement;
+use crate::group::integrity::state_check::StateChecks;
 use crate::group::members::lag::Lag;
 use crate::group::messages::PeerMessage;
 use crate::group::time::log_clock::Now;
@@ -416,7 +416,7 @@ impl Snapshots {
     pub fn on_report(
         &mut self,
         core: &mut Core,
-        agreement: &mut Agreement,
+        state_checks: &mut StateChecks,
         now: Now,
         report: SnapshotReport,
     ) {
@@ -436,7 +436,9 @@ impl Snapshots {
                 self.own.on_verified(core, last, verdict);
             }
             // If the snapshot was given up, its state may have been replaced already.
-            SnapshotReport::Damaged(last) if self.own.is_taking(last) => agreement.on_damage(core),
+            SnapshotReport::Damaged(last) if self.own.is_taking(last) => {
+                state_checks.on_damage(core)
+            }
             SnapshotReport::Damaged(_) => {}
             SnapshotReport::Read { to, last, offset, bytes: Some(bytes) } => {
                 self.send_chunk(core, to, last, offset, bytes);
@@ -465,7 +467,7 @@ impl Snapshots {
                 self.on_complete(core, now.time, meta, size_bytes, restore);
             }
             SnapshotReport::Loaded { pieces, is_last } => {
-                self.load(core, agreement, now.time, pieces, is_last);
+                self.load(core, state_checks, now.time, pieces, is_last);
             }
             SnapshotReport::NotReceived(last) => {
                 self.receiving.take_if(|receiving| receiving.last == last);

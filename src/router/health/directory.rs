@@ -127,7 +127,7 @@ pub fn durable_index(group: &Group, node: NodeId) -> Index {
         return raft.durable_index();
     }
 
-    let told = || Some(group.evidence().acknowledged.get(&node)?.entry.index);
+    let told = || Some(group.acknowledged_indexes().acknowledged.get(&node)?.entry.index);
     raft.durable_at(node).or_else(told).unwrap_or(Index(0))
 }
 

@@ -121,7 +121,7 @@ impl AcknowledgedFile {
         loop {
             sleep(INTERVAL).await;
             let file = Arc::clone(&self);
-            let acknowledged = router.borrow().group().evidence().clone();
+            let acknowledged = router.borrow().group().acknowledged_indexes().clone();
             spawn_blocking(move || file.save(acknowledged)).await.ok();
         }
     }

@@ -167,7 +167,7 @@ impl EventLoop {
 
         self.close_links(&tasks)?;
         self.journal.close();
-        self.acknowledged_file.save(self.router.borrow().group().evidence().clone());
+        self.acknowledged_file.save(self.router.borrow().group().acknowledged_indexes().clone());
         self.restart_if_due()
     }
 

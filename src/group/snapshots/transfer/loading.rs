@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::Snapshots;
 use crate::group::core::Core;
-use crate::group::integrity::state_check::Agreement;
+use crate::group::integrity::state_check::StateChecks;
 use crate::group::snapshots::jobs::SnapshotJob;
 use crate::raft::{EntryId, Time};
 
@@ -35,7 +35,7 @@ impl Snapshots {
     pub(super) fn load(
         &mut self,
         core: &mut Core,
-        agreement: &mut Agreement,
+        state_checks: &mut StateChecks,
         now: Time,
         pieces: Vec<Bytes>,
         is_last: bool,
@@ -54,7 +54,7 @@ impl Snapshots {
         core.raft.set_loading(now, false);
         match self.loading.take().and_then(|state| state.finish().ok()) {
             Some(fsm) => core.fsm = fsm,
-            None => agreement.on_damage(core),
+            None => state_checks.on_damage(core),
         }
     }
 }
