@@ -124,3 +124,17 @@ impl crate::group::Group {
         self.acknowledged_indexes()
     }
 }
+
+impl crate::fsm::Fsm {
+    #[doc(hidden)]
+    pub fn standing(&self) -> Option<&std::sync::Arc<crate::slots::ShardState>> {
+        self.shard_state()
+    }
+}
+
+impl crate::request::shards::relink::Candidate {
+    #[doc(hidden)]
+    pub fn standing(&self) -> crate::slots::ShardState {
+        self.shard_state()
+    }
+}

@@ -147,7 +147,7 @@ impl Fsm {
     }
 
     fn open_session(&mut self, index: u64, user: u64) -> Reply {
-        if let Some(own) = self.standing() {
+        if let Some(own) = self.shard_state() {
             // The ids of all sessions come from the first shard.
             if !own.is_first() {
                 return elsewhere();

@@ -272,7 +272,7 @@ impl Group {
             expiring_collections: self.core.fsm.expiring_collections(),
             format: self.core.fsm.format(),
             election_timeout: self.core.raft.election_timeout(),
-            shards: self.core.fsm.standing().map_or(0, |own| own.map.shards.len()),
+            shards: self.core.fsm.shard_state().map_or(0, |own| own.map.shards.len()),
             is_sharded: self.core.fsm.is_sharded(),
             notifies_all_shards: self.core.fsm.notifies_all_shards(),
             noted_backup_ms: self.core.fsm.last_backup_ms(),

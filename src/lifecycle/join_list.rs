@@ -54,14 +54,14 @@ impl JoinList {
     pub fn end_survey(&mut self, answers: &[Answer]) {
         self.is_surveyed = true;
         for answer in answers.iter().filter(|answer| self.addresses.contains(&answer.address)) {
-            let all = answer.nodes.iter().flatten().map(|standing| {
-                let node = NodeId(standing.node);
-                let cluster = match standing.stage {
+            let all = answer.nodes.iter().flatten().map(|join_state| {
+                let node = NodeId(join_state.node);
+                let cluster = match join_state.stage {
                     Stage::Joined { cluster, .. } => Some(ClusterId(cluster)),
                     _ => None,
                 };
                 let instance = self.connected_before_survey.get(&node).copied();
-                Found { node, name: standing.name.clone(), cluster, instance }
+                Found { node, name: join_state.name.clone(), cluster, instance }
             });
 
             // Of several nodes behind one address, one that isn't connected decides.

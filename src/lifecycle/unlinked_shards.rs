@@ -29,13 +29,13 @@ pub struct UnlinkedShards(BTreeMap<ShardId, Call>);
 pub struct Links<'a> {
     /// The present id of the cluster.
     pub cluster: ShardId,
-    pub standing: &'a ShardState,
+    pub shard_state: &'a ShardState,
 }
 
 impl Links<'_> {
     /// A restored cluster has the map of its original, and is linked with none of those shards.
     fn include(self, shard: ShardId) -> bool {
-        let map = &self.standing.map;
+        let map = &self.shard_state.map;
         map.get(self.cluster).is_some() && map.get(shard).is_some()
     }
 }
@@ -73,19 +73,19 @@ mod tests {
     use crate::request::shards::Shard;
 
     fn listing(ids: &[ShardId]) -> ShardState {
-        let mut standing = ShardState::default();
-        standing.map.shards = ids.iter().map(|&id| Shard { id, ..Shard::default() }).collect();
-        standing
+        let mut shard_state = ShardState::default();
+        shard_state.map.shards = ids.iter().map(|&id| Shard { id, ..Shard::default() }).collect();
+        shard_state
     }
 
     /// Counts the warnings of cluster 1 at a time. Shard 2 has called while it had the first of these
     /// maps.
     fn count_warnings(maps: &[&[ShardId]], at: Time) -> usize {
         let mut callers = UnlinkedShards::default();
-        let links = Links { cluster: 1, standing: &listing(maps[0]) };
+        let links = Links { cluster: 1, shard_state: &listing(maps[0]) };
         callers.note(Time::ZERO, links, 2, "b:1".into());
         for map in &maps[1..] {
-            callers.on_map(Links { cluster: 1, standing: &listing(map) });
+            callers.on_map(Links { cluster: 1, shard_state: &listing(map) });
         }
         callers.warnings(at).len()
     }
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn the_number_of_callers_is_limited() {
-        let links = Links { cluster: 1, standing: &ShardState::default() };
+        let links = Links { cluster: 1, shard_state: &ShardState::default() };
         let mut callers = UnlinkedShards::default();
         for caller in 2..1000 {
             callers.note(Time::ZERO, links, caller, String::new());

@@ -485,7 +485,7 @@ impl Connection {
         }
 
         let queue = match target {
-            Target::Slot(_) => Queue::Slots { moved_at: net.standing().map.moved_at },
+            Target::Slot(_) => Queue::Slots { moved_at: net.shard_state().map.moved_at },
             Target::Shard(shard) => Queue::Shard(shard),
         };
         // Only requests of the same queue may be in flight together. A blocking command goes alone,

@@ -23,7 +23,7 @@ impl Ledger {
         self.bytes += bytes;
 
         // The router collects messages from this turn on, so no read has to wait.
-        if net.standing().is_first() && net.own.is_ready {
+        if net.shard_state().is_first() && net.own.is_ready {
             return bytes;
         }
         for ((kind, channel), is_on) in changes_of(&pending.request).unwrap_or_default() {

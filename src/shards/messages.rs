@@ -24,11 +24,11 @@ pub fn shard_to_await(
     if earlier == to {
         return None;
     }
-    if net.is_down(earlier) || net.is_down(net.standing().first) {
+    if net.is_down(earlier) || net.is_down(net.shard_state().first) {
         return None;
     }
     // A shard is dropped from the map only with an empty outbox.
-    net.standing().map.get(earlier)?;
+    net.shard_state().map.get(earlier)?;
     may_publish(&net.own.script_sources, batch).then_some(earlier)
 }
 

@@ -49,8 +49,8 @@ pub struct Paused {
 pub struct OwnShard {
     /// The id of its cluster.
     pub id: ShardId,
-    /// Its last applied standing.
-    pub standing: Arc<ShardState>,
+    /// Its last applied shard state.
+    pub shard_state: Arc<ShardState>,
     /// Whether keys are divided by their slots.
     pub is_sharded: bool,
     /// Whether the users were ever changed.
@@ -122,18 +122,18 @@ impl Net {
         Ticket::FIRST_OF_SHARDS + self.last_number
     }
 
-    pub fn standing(&self) -> &ShardState {
-        &self.own.standing
+    pub fn shard_state(&self) -> &ShardState {
+        &self.own.shard_state
     }
 
     /// Whether this node's cluster is a shard of its map. A restored one isn't.
     pub fn is_listed(&self) -> bool {
-        self.standing().id == self.own.id && self.standing().is_listed()
+        self.shard_state().id == self.own.id && self.shard_state().is_listed()
     }
 
     /// The shard that serves a slot, unless the slot is moving.
     pub fn owner(&self, slot: usize) -> Option<ShardId> {
-        let map = &self.standing().map;
+        let map = &self.shard_state().map;
         if map.moving.as_ref().is_some_and(|moving| moving.slots.has(slot)) {
             return None;
         }
@@ -148,7 +148,7 @@ impl Net {
     /// Whether the present move waits for a shard that is down: its source, its target, or the first
     /// shard, which decides it. Requests for its slots would then wait for their whole timeout.
     pub fn is_move_stuck(&self) -> bool {
-        let map = &self.standing().map;
+        let map = &self.shard_state().map;
         let Some(moving) = &map.moving else { return false };
         [moving.source, moving.target, map.first()].into_iter().any(|shard| self.is_down(shard))
     }
@@ -162,7 +162,7 @@ impl Net {
     /// Whether the owner of a slot has said that it won't serve it before `relink`.
     pub fn is_withheld(&self, owner: ShardId, slot: usize) -> bool {
         if owner == self.own.id {
-            return self.standing().marks.doubt.is_some() && !self.standing().serves(slot);
+            return self.shard_state().marks.doubt.is_some() && !self.shard_state().serves(slot);
         }
         let survey = self.probes.get(&owner).and_then(|probes| probes.survey.as_ref());
         survey.is_some_and(|survey| survey.withheld.has(slot))
@@ -171,7 +171,7 @@ impl Net {
     /// What the probes have found about the shards of the map.
     pub fn health(&self) -> Vec<Health> {
         // A shard that was replaced probes none.
-        if self.standing().marks.doubt.as_ref().is_some_and(|doubt| doubt.is_dismissed) {
+        if self.shard_state().marks.doubt.as_ref().is_some_and(|doubt| doubt.is_dismissed) {
             return vec![Health { shard: self.own.id, is_down: true, ..Health::default() }];
         }
 
@@ -243,7 +243,7 @@ impl Net {
             return true;
         }
 
-        let Some(listed) = self.own.standing.map.get(shard) else { return false };
+        let Some(listed) = self.own.shard_state.map.get(shard) else { return false };
         let link = self.links.entry(shard).or_default();
         if link.may_dial() {
             self.last_number += 1;
@@ -375,7 +375,7 @@ impl Net {
             self.notify();
         }
 
-        let map = &self.own.standing.map;
+        let map = &self.own.shard_state.map;
         self.links.retain(|&shard, link| {
             link.is_open() || link.dedup_tables.has_lost_writes() || map.get(shard).is_some()
         });

@@ -301,13 +301,13 @@ mod tests {
         const SHARD: u128 = 1;
         let mut sender = Net::default();
         let mut of_receiver = Net::default();
-        let mut standing = ShardState::default();
-        standing.map.shards.push(Shard {
+        let mut shard_state = ShardState::default();
+        shard_state.map.shards.push(Shard {
             id: SHARD,
             nodes: vec![Node::default()],
             ..Shard::default()
         });
-        sender.own.standing = standing.into();
+        sender.own.shard_state = shard_state.into();
 
         sender.timeout = Duration::from_secs(3);
         of_receiver.timeout = sender.timeout;

@@ -102,7 +102,7 @@ impl Client {
 
         match request {
             Request::Run { batch, .. } => self.way_of_batch(net, pending, batch),
-            Request::OpenSession => Way::to_shard(net.standing().first),
+            Request::OpenSession => Way::to_shard(net.shard_state().first),
             Request::Secure(SecurityChange::NewNodeKey) => own,
             Request::Secure(SecurityChange::RequireTls(false)) => {
                 let request = request.clone();
@@ -116,7 +116,7 @@ impl Client {
             Request::Usage(key) => self.way_to(net, Place::of_key(key.db, &key.name)),
             // WAIT goes to the shard of the client's last write.
             Request::AwaitDurable { .. } => match net.written.get(&ticket.connection) {
-                Some(&shard) if net.standing().map.get(shard).is_some() => Way::to_shard(shard),
+                Some(&shard) if net.shard_state().map.get(shard).is_some() => Way::to_shard(shard),
                 _ => own,
             },
             _ => own,
@@ -143,7 +143,8 @@ impl Client {
     }
 
     fn way_while_unlisted(&self, net: &Net, request: &Request) -> Way {
-        let was_removed = net.standing().id == net.own.id && net.standing().marks.doubt.is_none();
+        let was_removed =
+            net.shard_state().id == net.own.id && net.shard_state().marks.doubt.is_none();
         match request {
             // A removed shard redirects by its last map, because some clients give up at CLUSTERDOWN.
             Request::Run { batch, .. } if self.knows_slots && was_removed => {
@@ -160,7 +161,7 @@ impl Client {
     fn way_to(&self, net: &Net, place: Place) -> Way {
         let slot = match place {
             Place::Slot(slot) => slot,
-            Place::Anywhere | Place::First => return Way::to_shard(net.standing().first),
+            Place::Anywhere | Place::First => return Way::to_shard(net.shard_state().first),
             Place::Several => return Way::Refused(refused(CROSSSLOT)),
         };
 
@@ -215,7 +216,7 @@ impl Client {
             return self.way_of_several(net, request, batch, claim);
         }
         let suits_any_shard = matches!(route, Route::AnyShard | Route::FindScripts);
-        let way = if suits_any_shard && net.is_down(net.standing().first) {
+        let way = if suits_any_shard && net.is_down(net.shard_state().first) {
             Way::to_shard(net.own.id)
         } else {
             self.way_to(net, place)
@@ -290,7 +291,7 @@ impl Client {
         let Request::Run { session: Some(stamp), .. } = request else { return None };
         let session = stamp.session;
         let is_known = self.session.id == session && self.session.shards.contains(&shard);
-        if is_known || shard == net.standing().first {
+        if is_known || shard == net.shard_state().first {
             return None;
         }
 
@@ -368,7 +369,7 @@ impl Client {
 
     fn way_of_count_or_flush(&self, net: &Net, request: &Request, batch: &Batch) -> Way {
         // Every shard with slots gets the request, so each has to know its session first.
-        for shard in net.standing().map.shards.iter().filter(|shard| !shard.slots.is_empty()) {
+        for shard in net.shard_state().map.shards.iter().filter(|shard| !shard.slots.is_empty()) {
             if let Some(introduction) = self.introduction(net, request, shard.id) {
                 return introduction;
             }
@@ -404,7 +405,7 @@ fn changes_scripts(net: &Net, call: &Call) -> bool {
 
 /// The error that sends a client of Redis Cluster to the owner of a slot, if that has a port for it.
 fn redirection(net: &Net, owner: ShardId, slot: usize) -> Option<Reply> {
-    let node = net.standing().map.get(owner)?.nodes.iter().find(|node| node.cluster_port > 0)?;
+    let node = net.shard_state().map.get(owner)?.nodes.iter().find(|node| node.cluster_port > 0)?;
     let address = &cluster_address(&node.client_address, node.cluster_port);
     Some(Moved { slot, address }.reply())
 }

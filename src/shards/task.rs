@@ -102,17 +102,17 @@ impl TaskContext {
 
     /// The id of the first shard.
     pub fn first(&self) -> ShardId {
-        self.net().standing().first
+        self.net().shard_state().first
     }
 
-    pub fn standing(&self) -> Arc<ShardState> {
-        Arc::clone(&self.net().own.standing)
+    pub fn shard_state(&self) -> Arc<ShardState> {
+        Arc::clone(&self.net().own.shard_state)
     }
 
     /// The ids of all shards that may serve, beginning with the first.
     pub fn shards(&self) -> Vec<ShardId> {
-        let standing = self.standing();
-        let serving = standing.map.shards.iter().filter(|shard| shard.stage != Stage::Gone);
+        let shard_state = self.shard_state();
+        let serving = shard_state.map.shards.iter().filter(|shard| shard.stage != Stage::Gone);
         serving.map(|shard| shard.id).collect()
     }
 

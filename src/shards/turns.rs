@@ -59,7 +59,7 @@ pub struct Shards {
 
 /// Whether the requests of clients have to pass this layer.
 fn needs_routes(group: &Group) -> bool {
-    match group.fsm().standing() {
+    match group.fsm().shard_state() {
         Some(_) => group.fsm().is_sharded(),
         None => group.config().shard.is_some(),
     }
@@ -74,7 +74,7 @@ impl Shards {
     /// The highest format that all shards of the map are known to have, given that of this one.
     pub fn common_format(&self, own: Format) -> Format {
         let net = self.net.borrow();
-        let others = net.standing().map.shards.iter().filter(|shard| shard.id != net.own.id);
+        let others = net.shard_state().map.shards.iter().filter(|shard| shard.id != net.own.id);
         others.map(|shard| net.format_of(shard.id)).fold(own, Format::min)
     }
 
@@ -86,7 +86,8 @@ impl Shards {
             counts.noted_backup_ms = counts.noted_backup_ms.max(backup_ms);
 
             if probes.is_down() {
-                let slots = net.standing().map.get(shard).map_or(0, |listed| listed.slots.count());
+                let slots =
+                    net.shard_state().map.get(shard).map_or(0, |listed| listed.slots.count());
                 counts.shards_down += 1;
                 counts.slots_unavailable += slots as u64;
             } else if let Some(survey) = &probes.survey {
@@ -123,8 +124,8 @@ impl Shards {
         let net = self.net.borrow();
         // In another shard, a read may have to wait for a SUBSCRIBE that no turn has taken yet.
         let knows_slots = connection.is_some_and(|connection| connection.client.knows_slots);
-        (knows_slots || net.standing().is_first())
-            && matches!(Place::of(batch), Place::Slot(slot) if net.standing().serves(slot))
+        (knows_slots || net.shard_state().is_first())
+            && matches!(Place::of(batch), Place::Slot(slot) if net.shard_state().serves(slot))
             && net.is_listed()
     }
 
@@ -134,7 +135,7 @@ impl Shards {
         self.routes = needs_routes(group);
         self.has_routed |= self.routes;
         self.is_active = self.has_routed
-            || group.fsm().standing().is_some()
+            || group.fsm().shard_state().is_some()
             || self.duties.are_any()
             || !self.connections.is_empty()
             || !self.inputs.is_empty();
@@ -174,11 +175,11 @@ impl Shards {
         self.receiver.readable_format = readable_format;
 
         // The shard state has the map and this shard's place in it. Each change makes a new `Arc`.
-        let shard_state = fsm.standing();
-        let Some(new) = shard_state.filter(|new| !Arc::ptr_eq(new, &net.own.standing)) else {
+        let shard_state = fsm.shard_state();
+        let Some(new) = shard_state.filter(|new| !Arc::ptr_eq(new, &net.own.shard_state)) else {
             return;
         };
-        let old = std::mem::replace(&mut net.own.standing, Arc::clone(new));
+        let old = std::mem::replace(&mut net.own.shard_state, Arc::clone(new));
         net.notify();
 
         // Clients of Redis Cluster have to subscribe to a shard channel where its slot is. Before
@@ -202,7 +203,7 @@ impl Shards {
             return false;
         }
 
-        let map = &net.standing().map;
+        let map = &net.shard_state().map;
         self.notifiers.retain(|&shard| map.get(shard).is_some());
         let count_before = self.notifiers.len();
         let others = map.shards.iter().map(|shard| shard.id).filter(|&id| id != net.own.id);

@@ -39,7 +39,7 @@ impl Unlisted {
 
 /// The reason why a node serves no keys, if its cluster should be a shard and isn't.
 pub fn unlisted(group: &Group) -> Option<Unlisted> {
-    let Some(own) = group.fsm().standing() else {
+    let Some(own) = group.fsm().shard_state() else {
         if group.awaits_link() {
             return Some(Unlisted::Called);
         }
@@ -82,7 +82,7 @@ pub fn all(group: &Group, net: &Net) -> Vec<Warning> {
         return Vec::from_iter(reason.warning());
     }
 
-    let Some(own) = group.fsm().standing() else { return Vec::new() };
+    let Some(own) = group.fsm().shard_state() else { return Vec::new() };
     let mut warnings = Vec::new();
     if let Some(doubt) = &own.marks.doubt {
         let effect = effect_of_fencing(&own.withheld());

@@ -289,8 +289,8 @@ mod tests {
     use super::*;
     use crate::slots::{Move, Shard};
 
-    /// The standing of shard `id` in a map whose shards 1, 2 and so on end at these slots.
-    fn standing(id: ShardId, revision: u64, ends: &[usize]) -> ShardState {
+    /// The state of shard `id` in a map whose shards 1, 2 and so on end at these slots.
+    fn shard_state(id: ShardId, revision: u64, ends: &[usize]) -> ShardState {
         let starts = [0].iter().chain(ends);
         let shards = starts.zip(ends).zip(1..).map(|((&start, &end), id)| Shard {
             id,
@@ -308,19 +308,22 @@ mod tests {
 
     #[test]
     fn a_first_shard_that_is_behind_another_one_fences_the_slots_that_it_may_have_lost() {
-        let old = standing(1, 10, &[8192, SLOTS]);
-        let balanced = standing(2, 20, &[5462, 10_923, SLOTS]);
+        let old = shard_state(1, 10, &[8192, SLOTS]);
+        let balanced = shard_state(2, 20, &[5462, 10_923, SLOTS]);
         assert_eq!(doubt(&old, &balanced).unwrap().slots, Slots::of(5462..8192));
-        let moving = standing(2, 20, &[8000, 16_000, SLOTS]);
+        let moving = shard_state(2, 20, &[8000, 16_000, SLOTS]);
         assert_eq!(doubt(&old, &moving).unwrap().slots, old.slots);
-        assert_eq!(doubt(&standing(1, 20, &[8000, SLOTS]), &standing(2, 10, &[8192, SLOTS])), None);
+        assert_eq!(
+            doubt(&shard_state(1, 20, &[8000, SLOTS]), &shard_state(2, 10, &[8192, SLOTS])),
+            None
+        );
     }
 
     #[test]
     fn another_shard_fences_only_slots_that_were_taken_without_its_knowledge() {
-        let mut own = standing(2, 10, &[8000, SLOTS]);
-        assert_eq!(doubt(&own, &standing(1, 12, &[7000, SLOTS])), None, "it gains slots");
-        let witness = standing(1, 12, &[8192, SLOTS]);
+        let mut own = shard_state(2, 10, &[8000, SLOTS]);
+        assert_eq!(doubt(&own, &shard_state(1, 12, &[7000, SLOTS])), None, "it gains slots");
+        let witness = shard_state(1, 12, &[8192, SLOTS]);
         assert_eq!(doubt(&own, &witness).unwrap().slots, Slots::of(8000..8192));
 
         own.map.moving = Some(Move { slots: Slots::of(8000..8192), ..Move::default() });
@@ -329,9 +332,9 @@ mod tests {
 
     #[test]
     fn a_shard_is_dismissed_neither_by_a_lagging_witness_nor_by_one_of_another_cluster() {
-        let mut own = standing(3, 10, &[5462, 10_923, SLOTS]);
-        assert_eq!(doubt(&own, &standing(2, 10, &[8192, SLOTS])), None);
-        let later = standing(2, 11, &[8192, SLOTS]);
+        let mut own = shard_state(3, 10, &[5462, 10_923, SLOTS]);
+        assert_eq!(doubt(&own, &shard_state(2, 10, &[8192, SLOTS])), None);
+        let later = shard_state(2, 11, &[8192, SLOTS]);
         assert_eq!(doubt(&own, &ShardState { first: 9, ..later.clone() }), None);
 
         own.marks.doubt = doubt(&own, &later);
@@ -340,8 +343,8 @@ mod tests {
 
     #[test]
     fn a_first_shard_that_was_replaced_is_dismissed_even_if_it_knew_of_later_moves() {
-        let own = standing(1, 30, &[8000, SLOTS]);
-        let mut witness = ShardState { first: 9, ..standing(2, 11, &[8192, SLOTS]) };
+        let own = shard_state(1, 30, &[8000, SLOTS]);
+        let mut witness = ShardState { first: 9, ..shard_state(2, 11, &[8192, SLOTS]) };
         witness.map.shards[0].id = 9;
         witness.map.least_version = 1 << 40;
         assert_eq!(doubt(&own, &witness), None, "the witness may be of another cluster");
@@ -352,7 +355,7 @@ mod tests {
 
     #[test]
     fn marks_are_stored_behind_the_form_of_format_3_and_never_reported() {
-        let plain = standing(1, 10, &[SLOTS]);
+        let plain = shard_state(1, 10, &[SLOTS]);
         assert_eq!(plain.stored(), plain.encoded());
 
         let mut marked = plain.clone();

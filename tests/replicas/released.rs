@@ -139,7 +139,7 @@ impl Node {
 
     /// The map of the shards, as far as this node has applied it.
     fn map(&self) -> Option<&Map> {
-        self.router.group().fsm().standing().map(|standing| &standing.map)
+        self.router.group().fsm().shard_state().map(|shard_state| &shard_state.map)
     }
 
     /// Lists the users as `ACL LIST` does.
@@ -641,7 +641,7 @@ fn assert_backups_of_shards_are_whole(dir: &TempDir) {
         nodes.assert_users(dir, Format::NEWEST);
         let fsm = nodes.nodes[&NodeId(1)].router.group().fsm();
         keys += fsm.keys();
-        slots.extend((0..SLOTS).filter(|&slot| fsm.standing().unwrap().serves(slot)));
+        slots.extend((0..SLOTS).filter(|&slot| fsm.shard_state().unwrap().serves(slot)));
     }
     slots.sort();
     assert!(slots.into_iter().eq(0..SLOTS));

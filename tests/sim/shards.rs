@@ -45,7 +45,7 @@ pub const EVENT_KINDS: [&str; 10] = [
 
 #[derive(Default)]
 pub struct Shards {
-    /// The newest standing that any node of each shard has applied, after its index.
+    /// The newest shard state that any node of each shard has applied, after its index.
     committed: BTreeMap<usize, (u64, Arc<ShardState>)>,
     /// The shards that the operator wants besides the first.
     wanted: BTreeSet<usize>,
@@ -60,11 +60,12 @@ pub struct Shards {
 impl Shards {
     /// The first shard's map.
     pub fn map(&self) -> Map {
-        self.committed.get(&0).map(|(_, standing)| standing.map.clone()).unwrap_or_default()
+        self.committed.get(&0).map(|(_, shard_state)| shard_state.map.clone()).unwrap_or_default()
     }
 
     pub fn serves(&self, shard: usize) -> bool {
-        shard == 0 || self.committed.get(&shard).is_some_and(|(_, standing)| standing.is_listed())
+        shard == 0
+            || self.committed.get(&shard).is_some_and(|(_, shard_state)| shard_state.is_listed())
     }
 
     /// Lets the operator remove a shard that it has wanted so far, or else add it.
@@ -77,7 +78,8 @@ impl Shards {
 
     /// Whether exactly the wanted shards have their share of the slots, and all of them know it.
     fn is_balanced(&self) -> bool {
-        let map_of = |shard: &usize| self.committed.get(shard).map(|(_, standing)| &standing.map);
+        let map_of =
+            |shard: &usize| self.committed.get(shard).map(|(_, shard_state)| &shard_state.map);
         let Some(map) = map_of(&0) else { return false };
         let has_map = |shard: &usize| map_of(shard).is_some_and(|own| own.revision == map.revision);
         map.shards.len() == self.wanted.len() + 1
@@ -162,7 +164,7 @@ impl World {
     pub fn check_slots(&mut self, machine: usize) {
         let Some(process) = &self.machines[machine].process else { return };
         let fsm = process.router.group().fsm();
-        let Some(new) = fsm.standing() else { return };
+        let Some(new) = fsm.shard_state() else { return };
         let (index, known) = self.shards.committed.entry(self.shard).or_default();
         if fsm.applied() <= *index || Arc::ptr_eq(new, known) {
             return;
@@ -259,7 +261,9 @@ impl World {
 
         let mut map = old.clone();
         for number in 1..self.plan.shards {
-            let Some(Report { shard, standing, .. }) = self.report_of(number) else { continue };
+            let Some(Report { shard, standing: shard_state, .. }) = self.report_of(number) else {
+                continue;
+            };
             let is_wanted = self.shards.wanted.contains(&number);
             match map.shards.iter_mut().find(|listed| listed.id == shard.id) {
                 Some(listed) => {
@@ -275,7 +279,9 @@ impl World {
                     }
                 }
                 None if !is_wanted => {}
-                None if standing.is_some_and(|own| own.map.revision == 0) => map.shards.push(shard),
+                None if shard_state.is_some_and(|own| own.map.revision == 0) => {
+                    map.shards.push(shard)
+                }
                 None => self.order(number, link(shard)),
             }
         }

@@ -128,18 +128,20 @@ impl World {
             let machines = self.machines_of(shard);
             let machine = machines.iter().position(|machine| machine.peer_address() == address)?;
             let process = machines[machine].process.as_ref()?;
-            let standing = process.router.group().fsm().standing()?.clone();
+            let shard_state = process.router.group().fsm().shard_state()?.clone();
             let end = End { shard, machine, epoch: process.epoch, tunnel };
-            (process.identity.cluster?.0 == cluster).then_some((end, standing))
+            (process.identity.cluster?.0 == cluster).then_some((end, shard_state))
         });
 
         self.tunnels.arrivals.insert(from, 0);
-        let Some((to, standing)) = receiver else { return self.deliver(from, Tunnel::Closed, 0) };
-        if standing.map.get(own.0).is_none() {
+        let Some((to, shard_state)) = receiver else {
+            return self.deliver(from, Tunnel::Closed, 0);
+        };
+        if shard_state.map.get(own.0).is_none() {
             let are_current = reads.min(self.reads_at(to)) >= Format::V4;
-            if are_current && standing.id == cluster && standing.is_listed() {
+            if are_current && shard_state.id == cluster && shard_state.is_listed() {
                 self.trace.count("tunnels refused with a shard's view");
-                self.deliver(from, Tunnel::Dismissed(standing.testimony_on(own.0)), 0);
+                self.deliver(from, Tunnel::Dismissed(shard_state.testimony_on(own.0)), 0);
             }
             return self.deliver(from, Tunnel::Closed, 0);
         }

@@ -135,7 +135,7 @@ fn load(source: impl Read + Send, name: &str) -> Result<Part, Failure> {
 
     let loaded = backup::open(source, name).and_then(|mut reader| {
         let shard_state =
-            storage::restore(&mut reader)?.standing().map(|shard_state| (**shard_state).clone());
+            storage::restore(&mut reader)?.shard_state().map(|shard_state| (**shard_state).clone());
         Part::of(&reader, shard_state, None)
     });
     loaded.map_err(|error| Failure::Damaged(backup::explain(&error)))

@@ -201,7 +201,7 @@ impl Forecast {
     /// Notes what a call adds to the hidden database, as far as the limits of PUBLISH depend on it.
     fn note_hidden(&mut self, fsm: &Fsm, call: &Call) {
         // A message can enlarge only the outbox, which is its last key. Only a shard has one.
-        let is_kept = if call.publishes() { fsm.standing().is_some() } else { call.is_write() };
+        let is_kept = if call.publishes() { fsm.shard_state().is_some() } else { call.is_write() };
         if is_kept && let Some((key, _)) = call.keys().last() {
             self.sizes.note(key, change_by_args(call));
         }

@@ -1,4 +1,4 @@
-//! What a shard keeps in the hidden database: its standing, its horizon, and values by name.
+//! What a shard keeps in the hidden database: its state, its horizon, and values by name.
 
 use std::sync::Arc;
 
@@ -33,14 +33,14 @@ fn rows_of(item: Option<Item>) -> Rows {
 
 impl Fsm {
     /// What this shard knows of the others; `None` in a cluster that never had shards.
-    pub fn standing(&self) -> Option<&Arc<ShardState>> {
+    pub fn shard_state(&self) -> Option<&Arc<ShardState>> {
         self.store.standing.as_ref()
     }
 
     /// Whether keys are divided by their slots. From format 4 on, that ends with the last other shard.
     #[inline]
     pub(crate) fn is_sharded(&self) -> bool {
-        self.standing()
+        self.shard_state()
             .is_some_and(|own| !self.format.has(Feature::LastShardUnsharded) || !own.is_alone())
     }
 
@@ -57,14 +57,14 @@ impl Fsm {
         self.store.size_of_slot(slot)
     }
 
-    pub(super) fn store_standing(&mut self, standing: &ShardState) {
-        self.put_hidden(&hidden(ShardState::KEY), Content::String(standing.stored().into()));
+    pub(super) fn store_shard_state(&mut self, shard_state: &ShardState) {
+        self.put_hidden(&hidden(ShardState::KEY), Content::String(shard_state.stored().into()));
     }
 
     /// The version of the keys that the entry with this index writes.
     #[inline]
     pub(crate) fn version_at(&self, index: u64) -> u64 {
-        self.serial_at(index) + self.standing().map_or(0, |own| own.version_offset)
+        self.serial_at(index) + self.shard_state().map_or(0, |own| own.version_offset)
     }
 
     /// The stored scripts and libraries. While an entry is applied in part, they may already have its
@@ -97,7 +97,7 @@ impl Fsm {
 
     /// An unknown session up to this id has ended. One above it was never used in this shard.
     pub(super) fn horizon(&self) -> u64 {
-        match self.standing() {
+        match self.shard_state() {
             Some(own) if !own.is_first() => self.sessions.ended.max(self.hidden_value(HORIZON)),
             _ => self.serial_at(self.applied),
         }
@@ -106,7 +106,7 @@ impl Fsm {
     /// Stores the horizon, at the end of an entry that has ended sessions.
     #[cold]
     pub(in crate::fsm) fn store_horizon(&mut self) {
-        if self.standing().is_some_and(|own| !own.is_first()) {
+        if self.shard_state().is_some_and(|own| !own.is_first()) {
             self.put_hidden_value(HORIZON, &self.horizon());
         }
         self.sessions.ended = 0;

@@ -80,7 +80,7 @@ impl Fsm {
         first: &Shard,
         horizon: u64,
     ) -> Result<(), Refusal> {
-        let mut own = self.standing().map(|own| ShardState::clone(own)).unwrap_or_default();
+        let mut own = self.shard_state().map(|own| ShardState::clone(own)).unwrap_or_default();
         let is_first = id == first.id;
         let mode = LinkMode::of(name, horizon, self.format);
         self.check_link(&own, mode, is_first)?;
@@ -120,7 +120,7 @@ impl Fsm {
         // the offset shrinks by as much: versions that are ahead already needn't rise.
         let skipped = if mode.relinks() { self.count_lost_serials() } else { 0 };
         own.version_offset = own.version_offset.saturating_sub(skipped);
-        self.store_standing(&own);
+        self.store_shard_state(&own);
 
         // The base rises last. Together with the old offset, it would give the hidden key that was just
         // stored a version from the future, and snapshots leave such keys out.
@@ -220,9 +220,9 @@ impl Fsm {
     }
 
     /// Deletes the keys of lost slots, and installs those of gained ones. Returns `None` if it pauses.
-    /// The standing changes last, so each call of a paused entry decides alike.
+    /// The shard state changes last, so each call of a paused entry decides alike.
     pub(super) fn take_map(&mut self, own: &ShardState, map: &Map, max_bytes: usize) -> Option<()> {
-        let mut new = self.standing_after(own, map);
+        let mut new = self.shard_state_after(own, map);
         let arriving = own.map.open_move().filter(|open| open.target == own.id);
         let gained = arriving.map(|open| &open.slots);
         let gained = gained.filter(|slots| slots.without(&new.slots).is_empty());
@@ -244,12 +244,12 @@ impl Fsm {
 
         let least_offset = least_version.saturating_sub(self.serial_at(self.applied));
         new.version_offset = own.version_offset.max(least_offset);
-        self.replace_standing(own, &new);
+        self.replace_shard_state(own, &new);
         Some(())
     }
 
-    /// Returns the standing with a new map, and with the slots that the shard stores from then on.
-    fn standing_after(&self, own: &ShardState, map: &Map) -> ShardState {
+    /// Returns the shard state with a new map, and with the slots that the shard stores from then on.
+    fn shard_state_after(&self, own: &ShardState, map: &Map) -> ShardState {
         let assigned = map.slots_of(own.id);
         let mut new = ShardState { slots: assigned.clone(), map: map.clone(), ..own.clone() };
         if !self.format.has(Feature::ShardFencing) {
@@ -275,12 +275,12 @@ impl Fsm {
         new
     }
 
-    /// Stores a standing in which the shard may serve fewer slots.
-    pub(super) fn replace_standing(&mut self, old: &ShardState, new: &ShardState) {
+    /// Stores a shard state in which the shard may serve fewer slots.
+    pub(super) fn replace_shard_state(&mut self, old: &ShardState, new: &ShardState) {
         if !old.served().without(&new.served()).is_empty() {
             // This invalidates what clients have cached, and sends waiters to the next owner.
             self.store.events.emit(|| Event::Flushed(Some(0)));
         }
-        self.store_standing(new);
+        self.store_shard_state(new);
     }
 }

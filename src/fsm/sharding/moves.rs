@@ -252,7 +252,7 @@ impl Fsm {
 
     /// The slots whose keys this shard stores, and those of the open move if all of it has arrived.
     pub(crate) fn received_slots(&self) -> Slots {
-        let Some(own) = self.standing() else { return Slots::default() };
+        let Some(own) = self.shard_state() else { return Slots::default() };
         let arriving = own.map.open_move().filter(|open| open.target == own.id);
         match arriving {
             Some(open) if self.has_last_piece() => own.slots.with(&open.slots),

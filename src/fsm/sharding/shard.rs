@@ -1,4 +1,4 @@
-//! The state machine as a shard: what it refuses, and how it applies the changes of its standing.
+//! The state machine as a shard: what it refuses, and how it applies the changes of its shard state.
 //!
 //! A shard executes a command only on slots that it serves at that entry. No rule about routing is
 //! needed for safety: a request that was routed by an outdated map is refused and has no effect,
@@ -40,7 +40,7 @@ impl Fsm {
     /// Whether a batch needs data that this shard doesn't serve.
     #[inline]
     pub(crate) fn refuses(&self, batch: &Batch) -> bool {
-        self.standing().is_some_and(|own| self.is_sharded() && refuses(own, batch))
+        self.shard_state().is_some_and(|own| self.is_sharded() && refuses(own, batch))
     }
 
     /// A node's port for clients of Redis Cluster, or 0.
@@ -75,7 +75,7 @@ impl Fsm {
         change: &Change,
         max_bytes: usize,
     ) -> Option<Reply> {
-        let result = match (change, self.standing().cloned()) {
+        let result = match (change, self.shard_state().cloned()) {
             (Change::Port(node, port), _) => {
                 self.store_port(*node, *port);
                 Ok(())
@@ -139,12 +139,12 @@ impl Fsm {
 
     /// Fences the slots that may have another owner according to another shard's view, so that this
     /// shard stops serving them. The node that has proposed the view may have lagged, so only the
-    /// standing at this entry decides.
+    /// shard state at this entry decides.
     fn fence_if_stale(&mut self, own: &ShardState, view: &WitnessView) {
         if let Some(fence) = own.doubt_after(view) {
             let mut new = own.clone();
             new.marks.doubt = Some(fence);
-            self.replace_standing(own, &new);
+            self.replace_shard_state(own, &new);
         }
     }
 
@@ -154,7 +154,7 @@ impl Fsm {
         }
         let mut new = own.clone();
         new.marks.is_paused = is_on;
-        self.store_standing(&new);
+        self.store_shard_state(&new);
         Ok(())
     }
 
@@ -172,7 +172,7 @@ impl Fsm {
             }
             holds.push(Hold { holder, until_ms: self.log_time_ms + HOLD_MS });
         }
-        self.store_standing(&new);
+        self.store_shard_state(&new);
         Ok(())
     }
 
@@ -207,7 +207,7 @@ impl Fsm {
             return Ok(());
         }
 
-        self.store_standing(&ShardState { common_index: index, ..own.clone() });
+        self.store_shard_state(&ShardState { common_index: index, ..own.clone() });
         self.take_common(Reader::new(common.clone())).map_err(|Malformed(reason)| reason)
     }
 

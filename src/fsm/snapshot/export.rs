@@ -25,7 +25,7 @@ pub enum ExportError {
 pub struct Export {
     check: Check,
     writer: Option<Writer>,
-    standing: Option<Bytes>,
+    shard_state: Option<Bytes>,
     /// The functions. They come last, because only those of the first shard count.
     libraries: Option<Object>,
     has_unfinished_import: bool,
@@ -33,14 +33,14 @@ pub struct Export {
 
 impl Export {
     /// Begins with the head, and with a file that may have the keys of other shards. Without a file,
-    /// this only checks the snapshot and finds its standing.
+    /// this only checks the snapshot and finds its shard state.
     pub fn new(head: SnapshotHead, writer: Option<Writer>) -> Result<Self, ExportError> {
         let writer = writer.map(|writer| writer.at(head.log_time_ms, head.wall_offset_ms));
         let check = match writer {
             Some(_) => Check::with_trees(head),
             None => Check::new(head.encoded().into()).map_err(ExportError::Damaged)?,
         };
-        Ok(Self { check, writer, standing: None, libraries: None, has_unfinished_import: false })
+        Ok(Self { check, writer, shard_state: None, libraries: None, has_unfinished_import: false })
     }
 
     /// Returns the next bytes of the file, with the keys that this piece completes.
@@ -49,7 +49,7 @@ impl Export {
         let checked = self.check.push_and_see(piece, |db, item| {
             let is_hidden = |name: &str| db == HIDDEN && item.name() == name.as_bytes();
             if is_hidden(ShardState::KEY) {
-                self.standing = Some(item.value_bytes());
+                self.shard_state = Some(item.value_bytes());
             }
             if is_hidden(import::KEY) {
                 let mode = Mode::of(State::decode(item.value()).position);
@@ -80,19 +80,19 @@ impl Export {
         self.has_unfinished_import
     }
 
-    /// Returns the unfinished file and the standing of a shard, if no key is missing or differs.
+    /// Returns the unfinished file and the shard state, if no key is missing or differs.
     pub fn finish(mut self) -> Result<(Option<Writer>, Option<ShardState>), ExportError> {
         self.check.finish().map_err(ExportError::Damaged)?;
-        let standing = self.standing.map(ShardState::from_stored).transpose();
-        let standing = standing.map_err(|error| ExportError::Damaged(error.into()))?;
+        let shard_state = self.shard_state.map(ShardState::from_stored).transpose();
+        let shard_state = shard_state.map_err(|error| ExportError::Damaged(error.into()))?;
 
         if let (Some(writer), Some(libraries)) = (&mut self.writer, &self.libraries)
-            && standing.as_ref().is_none_or(ShardState::is_first)
+            && shard_state.as_ref().is_none_or(ShardState::is_first)
         {
             writer
                 .add(HIDDEN, functions::HIDDEN[0].as_bytes(), libraries)
                 .expect("it is not a hash");
         }
-        Ok((self.writer, standing))
+        Ok((self.writer, shard_state))
     }
 }

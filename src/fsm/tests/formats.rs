@@ -182,20 +182,20 @@ fn a_snapshot_is_whole_after_a_relink_has_lowered_the_offset_of_versions() {
         let first = Shard { id: 1, name: "first".into(), ..Shard::default() };
         Action::Shard(Change::Link { id: 1, name: name.into(), first, horizon }.into())
     };
-    let offset = |node: &Node| node.fsm.standing().unwrap().version_offset;
+    let offset = |node: &Node| node.fsm.shard_state().unwrap().version_offset;
 
     // The relink skips more numbers than the first offset, and fewer than the second.
     for least_version in [1 << 21, 1 << 30] {
         let mut node = node_of(Format::NEWEST, Some(1));
         node.run(1000, set("k", "v", Expiry::Never));
         node.apply(1000, link("first", 0));
-        let map = Map { revision: 1, least_version, ..node.fsm.standing().unwrap().map.clone() };
+        let map = Map { revision: 1, least_version, ..node.fsm.shard_state().unwrap().map.clone() };
         node.apply(1000, Action::Shard(Change::Map(0, map).into()));
         let offset_before = offset(&node);
 
         node.apply(60_000, link("", 1));
         assert!(offset(&node) < offset_before);
         assert!(node.fsm.version_at(node.fsm.applied()) > least_version);
-        assert_eq!(copy(&mut node.fsm).standing(), node.fsm.standing());
+        assert_eq!(copy(&mut node.fsm).shard_state(), node.fsm.shard_state());
     }
 }

@@ -72,5 +72,5 @@ fn will_serve_slots(core: &Core, pending: &PendingRequest) -> bool {
 fn are_slots_settled(core: &Core) -> bool {
     let has_unapplied_change =
         core.applied.term < core.raft.term() || core.applied < core.last_slot_change;
-    !has_unapplied_change && core.fsm.standing().is_none_or(|own| own.map.open_move().is_none())
+    !has_unapplied_change && core.fsm.shard_state().is_none_or(|own| own.map.open_move().is_none())
 }

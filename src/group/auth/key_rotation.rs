@@ -70,7 +70,7 @@ fn next_change(core: &Core, ring: &KeyRing) -> Option<KeyChange> {
 
 /// Whether all other shards accept the newest key.
 fn is_known_to_shards(core: &Core, ring: &KeyRing) -> bool {
-    let linked = core.fsm.standing().filter(|own| own.is_listed() && own.map.revision > 0);
+    let linked = core.fsm.shard_state().filter(|own| own.is_listed() && own.map.revision > 0);
     let Some(shard) = linked.and_then(|own| own.map.get(ring.cluster)) else { return true };
     shard.keys_are_spread && shard.keys.last() == ring.public_keys().last()
 }

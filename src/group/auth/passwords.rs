@@ -181,7 +181,7 @@ pub fn verdict(core: &Core) -> Option<Verdict> {
 
 /// Whether this cluster may change its users. The first shard decides those of all.
 pub fn decides_users(core: &Core) -> bool {
-    core.fsm.standing().is_none_or(|own| own.is_first())
+    core.fsm.shard_state().is_none_or(|own| own.is_first())
 }
 
 /// Whether the cluster could take its first password.

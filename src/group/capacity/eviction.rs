@@ -374,7 +374,7 @@ impl Evictions {
             return false;
         }
         // One key of a slot that is moving would make the shard refuse all victims of the entry.
-        if db == 0 && fsm.standing().is_some_and(|own| !own.serves(slot_of(item.name()))) {
+        if db == 0 && fsm.shard_state().is_some_and(|own| !own.serves(slot_of(item.name()))) {
             return false;
         }
         // Since the sample, the key's expiry time may have been removed or postponed.

@@ -100,7 +100,7 @@ impl Backups {
             (Stage::Copying(SnapshotInfo { last, size_bytes }), BackupStep::Finish) => {
                 log::info!("{}: backed up {size_bytes} bytes at {last}", core.config.name);
                 // A shard that isn't added yet would bring the time of its empty backup along.
-                let is_listed = core.fsm.standing().is_some_and(|own| own.is_listed());
+                let is_listed = core.fsm.shard_state().is_some_and(|own| own.is_listed());
                 if is_listed || core.config.shard.is_none() {
                     core.counts.last_backup_ms = now.wall_ms;
                 }

@@ -20,17 +20,17 @@ fn own(node: u128) -> Own {
     Own { node, is_willing: true, is_read_replica: false, is_closed: false }
 }
 
-fn standing(node: u128, stage: Stage) -> JoinState {
+fn join_state(node: u128, stage: Stage) -> JoinState {
     let [client_address, peer_address, list] = [":1", ":2", "x:1,y:1"].map(str::to_owned);
     JoinState { node, name: format!("n{node}"), client_address, peer_address, list, stage }
 }
 
 fn waiting(node: u128, voters: &[u128]) -> JoinState {
-    standing(node, Stage::Waiting { voters: voters.to_vec(), is_forced: false })
+    join_state(node, Stage::Waiting { voters: voters.to_vec(), is_forced: false })
 }
 
 fn member(node: u128, cluster: u128, has_leader: bool) -> JoinState {
-    standing(node, Stage::Joined { cluster, has_log: true, has_leader })
+    join_state(node, Stage::Joined { cluster, has_log: true, has_leader })
 }
 
 fn address(place: usize) -> String {
@@ -62,7 +62,7 @@ fn assert_says(result: impl std::fmt::Debug, parts: &str) {
 #[test]
 fn a_read_replica_takes_no_part_in_bootstrapping() {
     let [two, three] = &[2, 3].map(|node| waiting(node, &[2, 3]));
-    let [replica, other] = &[1, 4].map(|node| standing(node, Stage::ReadReplica));
+    let [replica, other] = &[1, 4].map(|node| join_state(node, Stage::ReadReplica));
     let decide_as = |own, nodes: Nodes| decide(own, &list(nodes), &[], None);
 
     // The read replica has the smallest identity.
@@ -87,7 +87,7 @@ fn an_empty_node_decides_by_the_answers() {
     let unready = &waiting(3, &[]);
     let other = &waiting(3, &[1, 3, 4]);
     let twin = &JoinState { name: "n2".into(), ..three.clone() };
-    let never = &standing(3, Stage::Unwilling);
+    let never = &join_state(3, Stage::Unwilling);
     let led = &member(2, 7, true);
     let unled = &member(2, 7, false);
     let foreign = &member(3, 8, true);
@@ -146,7 +146,7 @@ fn a_bootstrap_needs_all_nodes_to_be_willing_and_to_have_the_password() {
 #[test]
 fn only_a_silent_minority_is_left_out() {
     let [one, two] = &[1, 2].map(|node| waiting(node, &[1, 2]));
-    let forced = &standing(2, Stage::Waiting { voters: vec![1, 2], is_forced: true });
+    let forced = &join_state(2, Stage::Waiting { voters: vec![1, 2], is_forced: true });
     let table: [(Nodes, &[usize], &str); 6] = [
         (&[&[one], &[two], &[]], &[2], "Found … is_forced: true"),
         (&[&[one], &[forced], &[]], &[], "Found … is_forced: false"),
@@ -167,7 +167,7 @@ fn only_a_silent_minority_is_left_out() {
 
 #[test]
 fn a_member_leaves_only_a_cluster_in_which_it_has_nothing() {
-    let bare = &standing(1, Stage::Joined { cluster: 7, has_log: false, has_leader: false });
+    let bare = &join_state(1, Stage::Joined { cluster: 7, has_log: false, has_leader: false });
     let empty = &waiting(2, &[]);
     let ours = &member(2, 7, false);
     let foreign = &member(2, 8, true);
@@ -203,8 +203,8 @@ fn a_restored_node_decides_by_the_answers() {
     let copy = Restored { is_copy: true, ..BACKUP };
     let held = Restored { is_held: true, ..BACKUP };
     let [smaller, agreed, unaware] =
-        &[(1, 2), (3, 2), (3, 3)].map(|(node, to)| standing(node, BACKUP.stage(to)));
-    let different = &standing(3, Restored { backup: 6, ..BACKUP }.stage(0));
+        &[(1, 2), (3, 2), (3, 3)].map(|(node, to)| join_state(node, BACKUP.stage(to)));
+    let different = &join_state(3, Restored { backup: 6, ..BACKUP }.stage(0));
     let old = &member(3, 7, true);
     let unled = &member(3, 7, false);
     let same = &member(4, (1 << 64) | 5, true);

@@ -136,7 +136,7 @@ wire_enum! { Step, "unknown step of a handshake";
     8 (Step::Stored(stamp)) stamp;
     9 (Step::Done);
     10 (Step::Failed(reason)) reason;
-    11 (Step::Standing(standing)) standing;
+    11 (Step::Standing(join_state)) join_state;
     12 (Step::Offer(voters, ring)) voters = decode_voters, ring;
     13 (Step::LastEntry(term, index)) term, index;
     14 (Step::Rebuild(reason)) reason;

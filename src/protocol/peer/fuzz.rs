@@ -93,7 +93,7 @@ mod tests {
             assert!(!Binding::new(&a, hello, &b, &c).verify(Side::Dialer, &ring, &proofs));
         }
 
-        let standing = |stage| {
+        let join_state = |stage| {
             let [name, client_address, peer_address, list] =
                 ["a", "a:1", "a:2", "a:1,b:1"].map(str::to_owned);
             Step::Standing(JoinState { node: 1, name, client_address, peer_address, list, stage })
@@ -111,10 +111,10 @@ mod tests {
             Step::Done,
             Step::Invitation("name".to_owned()),
             Step::Failed("reason".to_owned()),
-            standing(Stage::Unwilling),
-            standing(Stage::Restored { backup: 7, index: 8, founder: 9 }),
-            standing(Stage::Waiting { voters: vec![1, 2, 3], is_forced: true }),
-            standing(Stage::Joined { cluster: 9, has_log: true, has_leader: false }),
+            join_state(Stage::Unwilling),
+            join_state(Stage::Restored { backup: 7, index: 8, founder: 9 }),
+            join_state(Stage::Waiting { voters: vec![1, 2, 3], is_forced: true }),
+            join_state(Stage::Joined { cluster: 9, has_log: true, has_leader: false }),
             Step::Offer(vec![1, 2, 3], ring.clone()),
         ] {
             let ends = || [Side::Dialer, Side::Acceptor].map(|side| Channel::new(binding, side));

@@ -46,21 +46,23 @@ impl Candidate {
         self.report.shard.id
     }
 
-    /// Its standing, which is empty if it was never linked.
-    pub fn standing(&self) -> ShardState {
+    /// Its shard state, which is empty if it was never linked.
+    pub fn shard_state(&self) -> ShardState {
         self.report.standing.clone().unwrap_or_default()
     }
 
     /// Its copy of the map.
     pub fn map(&self) -> Map {
-        self.standing().map
+        self.shard_state().map
     }
 
     /// Its stored name. Until it has a map, `--shard` can change that.
     pub fn name(&self) -> &str {
         let flag = &*self.report.shard.name;
         match &self.report.standing {
-            Some(standing) if standing.map.revision > 0 || flag.is_empty() => &standing.name,
+            Some(shard_state) if shard_state.map.revision > 0 || flag.is_empty() => {
+                &shard_state.name
+            }
             _ if flag.is_empty() => FIRST_NAME,
             _ => flag,
         }
@@ -84,7 +86,7 @@ impl Candidate {
 
     /// The slots whose keys it has.
     pub fn received(&self) -> Slots {
-        let own = self.standing();
+        let own = self.shard_state();
         if own.map.revision == 0 && self.name() == FIRST_NAME {
             // This is a backup from before there were shards, or an empty cluster.
             return if self.report.keys > 0 { Slots::all() } else { Slots::default() };
@@ -201,7 +203,7 @@ pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map,
         // A key's version must never be assigned twice. A slot may return to its old shard, which
         // doesn't know the versions that the lost new owner has assigned. So all shards continue far
         // above the highest known version.
-        let version = candidate.report.index + candidate.standing().version_offset;
+        let version = candidate.report.index + candidate.shard_state().version_offset;
         map.least_version = map.least_version.max(version + VERSION_MARGIN);
         *shard = Shard { slots: shard.slots.clone(), stage: shard.stage, ..candidate.shard() };
     }
@@ -238,9 +240,9 @@ mod tests {
     fn candidate(id: ShardId, listed: &[ShardId], lineage: Option<u64>) -> Candidate {
         let shards = listed.iter().map(|&id| Shard { id, ..Shard::default() }).collect();
         let map = Map { revision: listed.len() as u64, shards, ..Map::default() };
-        let standing = listed.last().map(|&id| ShardState { id, map, ..ShardState::default() });
+        let shard_state = listed.last().map(|&id| ShardState { id, map, ..ShardState::default() });
         let shard = Shard { id, ..Shard::default() };
-        let report = Report { shard, standing, keys: 1, ..Report::default() };
+        let report = Report { shard, standing: shard_state, keys: 1, ..Report::default() };
         Candidate::new(report, lineage.map(|lineage| Details { lineage, ..Details::default() }))
     }
 

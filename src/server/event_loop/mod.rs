@@ -304,7 +304,7 @@ impl EventLoop {
         self.peers.election_timeout.set(raft.election_timeout());
         self.peers.access.observe(router.group());
 
-        let shard_state = router.group().fsm().standing();
+        let shard_state = router.group().fsm().shard_state();
         tunnels::dispatch(&self.peers, shard_state, std::mem::take(&mut effects.tunnels));
         drop(router);
 

@@ -43,7 +43,7 @@ impl Handle {
 /// Reads the clock, and what the state machine needs to know about a group.
 pub(crate) fn facts_of(group: &Group) -> Facts {
     let raft = group.raft();
-    let is_shard = match (group.fsm().standing(), group.config().cluster) {
+    let is_shard = match (group.fsm().shard_state(), group.config().cluster) {
         // A backup from a time without other shards serves at once under its new id.
         (Some(own), Some(cluster)) => own.id == cluster.0 || group.fsm().is_sharded(),
         _ => group.config().shard.is_some() && !group.awaits_link(),

@@ -36,7 +36,7 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    pub(crate) fn standing(&self, ClusterId(cluster): ClusterId, has_leader: bool) -> JoinState {
+    pub(crate) fn join_state(&self, ClusterId(cluster): ClusterId, has_leader: bool) -> JoinState {
         let stage = Stage::Joined { cluster, has_log: true, has_leader };
         JoinState { name: self.member.name.clone(), stage, ..JoinState::default() }
     }
@@ -90,7 +90,7 @@ pub(crate) async fn survey(cluster: ClusterId, members: &Membership) -> Vec<Answ
 
     let answer = |survivor: &Survivor| Answer {
         address: survivor.member.client_address.escape_debug().to_string(),
-        nodes: Ok(vec![survivor.standing(cluster, has_leader)]),
+        nodes: Ok(vec![survivor.join_state(cluster, has_leader)]),
         is_proved: false,
     };
     survivors.iter().map(answer).collect()

@@ -89,11 +89,13 @@ impl ResetPassword {
 
 /// Fails if a member's shard gets its users from the first shard, which would undo the change.
 fn refuse_further_shard(path: &Path) -> Result<(), String> {
-    let standing = read_standing(path).unwrap_or_else(|reason| {
+    let shard_state = read_shard_state(path).unwrap_or_else(|reason| {
         eprintln!("cached: warning: cannot check that this is the first shard: {reason}");
         None
     });
-    let Some(own) = standing.filter(|own| !own.is_first() && !own.is_free()) else { return Ok(()) };
+    let Some(own) = shard_state.filter(|own| !own.is_first() && !own.is_free()) else {
+        return Ok(());
+    };
 
     let nodes = own.map.get(own.first).into_iter().flat_map(|first| &first.nodes);
     let addresses = Vec::from_iter(nodes.map(|node| node.client_address.as_str())).join(", ");
@@ -106,14 +108,14 @@ fn refuse_further_shard(path: &Path) -> Result<(), String> {
 }
 
 /// Applies the whole log of a member, and returns what its cluster has stored as a shard.
-fn read_standing(path: &Path) -> Result<Option<Arc<ShardState>>, String> {
+fn read_shard_state(path: &Path) -> Result<Option<Arc<ShardState>>, String> {
     let (_, history) = past::open(path)?;
     let Some(last) = history.reaches().last().map(|reach| reach.last) else { return Ok(None) };
 
     let takes_uncommitted = true;
     let has_memory = |bytes| system::os::free_memory_bytes().is_none_or(|free| free >= bytes);
     let replay = history.rewind(Moment::Index(last.next().0), takes_uncommitted, has_memory);
-    Ok(replay.map_err(|error| error.to_string())?.fsm.standing().cloned())
+    Ok(replay.map_err(|error| error.to_string())?.fsm.shard_state().cloned())
 }
 
 /// Locks the directory of a stopped member in format 2. The user is the owner of its files.

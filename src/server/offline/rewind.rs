@@ -114,7 +114,7 @@ impl Rewind {
             .map_err(|error| explain(&error))?;
 
         let fsm = &replay.fsm;
-        let shard = fsm.standing().filter(|_| fsm.is_sharded());
+        let shard = fsm.shard_state().filter(|_| fsm.is_sharded());
         let shard = shard.map_or(String::new(), |own| format!(" of shard {}", own.name));
         let keys = fsm.keys();
         let index = fsm.applied();

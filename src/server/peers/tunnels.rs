@@ -81,8 +81,8 @@ pub fn note_call(peers: &Peers, hello: &Hello, source: IpAddr) {
     let Some(caller) = hello.sender.cluster else { return };
     let address = address::with_host(&hello.sender.client_address, source);
 
-    let standing = peers.tunnels.shard_state.borrow();
-    let links = Links { cluster: peers.access.ring().cluster, standing: &standing };
+    let shard_state = peers.tunnels.shard_state.borrow();
+    let links = Links { cluster: peers.access.ring().cluster, shard_state: &shard_state };
     peers.tunnels.unlinked_shards.borrow_mut().note(os::now().time, links, caller.0, address);
 }
 
@@ -98,11 +98,11 @@ pub fn dispatch(
     shard_state: Option<&Arc<ShardState>>,
     events: Vec<(u64, Tunnel)>,
 ) {
-    if let Some(standing) = shard_state
-        && !Arc::ptr_eq(standing, &peers.tunnels.shard_state.borrow())
+    if let Some(shard_state) = shard_state
+        && !Arc::ptr_eq(shard_state, &peers.tunnels.shard_state.borrow())
     {
-        peers.tunnels.shard_state.replace(Arc::clone(standing));
-        let links = Links { cluster: peers.access.ring().cluster, standing };
+        peers.tunnels.shard_state.replace(Arc::clone(shard_state));
+        let links = Links { cluster: peers.access.ring().cluster, shard_state };
         peers.tunnels.unlinked_shards.borrow_mut().on_map(links);
     }
 

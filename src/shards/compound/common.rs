@@ -123,8 +123,8 @@ pub async fn find_scripts(cx: &TaskContext, request: Request, source: ShardId) -
     let Some(mut flags) = list_in(&reply) else { return Ok(reply) };
 
     let cx = cx.as_node().within(cx.timeout() / 5);
-    let standing = cx.standing();
-    let owners = standing.map.shards.iter().filter(|shard| !shard.slots.is_empty());
+    let shard_state = cx.shard_state();
+    let owners = shard_state.map.shards.iter().filter(|shard| !shard.slots.is_empty());
     let others = owners.filter(|shard| shard.id != source);
     let replies = side_by_side(others.map(|shard| cx.send(shard.id, request.clone()))).await;
 

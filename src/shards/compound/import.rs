@@ -77,7 +77,7 @@ pub async fn state(cx: &TaskContext) -> Outcome {
 pub async fn step(cx: &TaskContext, batch: Batch, old: Bytes) -> Outcome {
     let batch = cx.checked(batch).await?;
     let map = newest_map(cx).await?;
-    if old.is_empty() && !cx.standing().map.is_balanced() && !is_paused(cx, &map).await {
+    if old.is_empty() && !cx.shard_state().map.is_balanced() && !is_paused(cx, &map).await {
         return Err(refused(
             "slots are moving: wait until `cachecli shards` shows them balanced, or run `cachecli \
              shards pause`",

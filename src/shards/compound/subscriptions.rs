@@ -26,7 +26,7 @@ pub fn divide(net: &Net, connection_id: u64, changes: Changes, receives_from_all
             continue;
         }
 
-        for shard in &net.standing().map.shards {
+        for shard in &net.shard_state().map.shards {
             // The setting may have changed since the client subscribed.
             let may_have_it = shard.id == net.own.id
                 || net.link(shard.id).is_some_and(|link| link.has_subscriber(connection_id));
@@ -45,7 +45,7 @@ fn home_of(net: &Net, topic: &Topic) -> ShardId {
     if !is_replicated(topic) || is_for_notifications(topic) {
         net.own.id
     } else {
-        net.standing().first
+        net.shard_state().first
     }
 }
 

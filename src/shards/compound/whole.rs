@@ -37,7 +37,7 @@ async fn await_end_of_move(cx: &TaskContext, end: Time) -> Outcome<()> {
         if net.is_move_stuck() {
             return Some(Err(unreachable()));
         }
-        net.standing().map.moving.is_none().then_some(Ok(()))
+        net.shard_state().map.moving.is_none().then_some(Ok(()))
     };
     cx.until(end, find_outcome).await.unwrap_or_else(|| Err(elsewhere()))
 }
@@ -53,7 +53,7 @@ pub async fn count_or_flush(cx: &TaskContext, request: Request, is_flush: bool) 
             return Err(failure_of(withheld(), has_written));
         }
 
-        let shard_state = cx.standing();
+        let shard_state = cx.shard_state();
         let owners = shard_state.map.shards.iter().filter(|shard| !shard.slots.is_empty());
         let parts = side_by_side(owners.map(|shard| ask(cx, shard.id, &request))).await;
         has_written |= is_flush && parts.iter().any(may_have_run);

@@ -162,7 +162,7 @@ fn with_move(source: ShardId, target: ShardId) -> Rc<RefCell<Net>> {
     net.timeout = Duration::from_secs(3);
     net.own.id = 1;
     net.own.is_sharded = true;
-    net.own.standing = ShardState { id: 1, first: 1, map, ..ShardState::default() }.into();
+    net.own.shard_state = ShardState { id: 1, first: 1, map, ..ShardState::default() }.into();
     for _ in 0..2 {
         net.probes.entry(3).or_default().on_failure(Time::ZERO, Time::MAX, net.timeout);
     }

@@ -76,7 +76,7 @@ impl Coordinator<'_> {
         let cx = self.cx;
         let end = if self.move_at > cx.now() { self.move_at } else { cx.now() + INTERVAL };
         let Some(map) = cx.until(end, |net| self.due_map(net)).await else { return };
-        if map != cx.standing().map {
+        if map != cx.shard_state().map {
             let result = commit(cx, map).await;
             if result.is_err() {
                 cx.sleep(INTERVAL).await;
@@ -90,7 +90,7 @@ impl Coordinator<'_> {
         if candidate.target.slots.is_empty() {
             match reachability::check(cx, candidate.target).await {
                 // The candidate is valid only for the map that it was chosen from.
-                Ok(true) if cx.standing().map == map => {}
+                Ok(true) if cx.shard_state().map == map => {}
                 Ok(_) => {
                     self.move_at = cx.now() + INTERVAL;
                     return;
@@ -115,14 +115,14 @@ impl Coordinator<'_> {
 
     /// Returns the map as it should be, if it differs from the present one or a move may begin.
     fn due_map(&mut self, net: &Net) -> Option<Map> {
-        let present = &net.standing().map;
+        let present = &net.shard_state().map;
         // All nodes have to route by a map with the new shard before any slot moves to it.
         if present.shards.len() > self.shard_count {
             self.move_at = self.move_at.max(net.now + SHORTEST_PAUSE);
         }
         self.shard_count = present.shards.len();
 
-        let problem = if net.standing().marks.is_paused {
+        let problem = if net.shard_state().marks.is_paused {
             warnings::moves_paused().into()
         } else {
             self.problem.clone()
@@ -153,7 +153,7 @@ impl Coordinator<'_> {
         let source = candidate.source.id;
         let target = candidate.target.id;
 
-        let mut map = cx.standing().map.clone();
+        let mut map = cx.shard_state().map.clone();
         self.await_revision([source, target], map.revision).await?;
         let count = candidate.count.min(self.slots_per_move) as u32;
         let (slots, bytes): (Slots, u64) = cx.order(source, Order::Pick(count)).await?;
@@ -170,7 +170,7 @@ impl Coordinator<'_> {
         cx.order::<()>(source, Order::Copy(id, bytes)).await?;
 
         // The target has acknowledged the whole copy, so it can own the slots.
-        let mut map = cx.standing().map.clone();
+        let mut map = cx.shard_state().map.clone();
         let open = map.moving.as_mut().filter(|open| open.id == id && open.decided_at == 0);
         let open = open.ok_or_else(map_has_changed)?;
         open.decided_at = map.revision + 1;
@@ -197,7 +197,7 @@ fn map_has_changed() -> Reply {
 
 /// Whether the operator or a backup keeps the next move from beginning.
 fn is_held(net: &Net) -> bool {
-    net.standing().is_held(net.own.log_time_ms)
+    net.shard_state().is_held(net.own.log_time_ms)
 }
 
 /// Makes a changed copy of a map its next revision.

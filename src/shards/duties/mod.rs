@@ -134,7 +134,7 @@ impl Duties {
         let leads = group.raft().leader() == Some(group.raft().id());
         let leads_shard = leads && group.is_current() && group.serves() && net.borrow().is_listed();
         self.assign_coordinator(net, group, leads_shard);
-        if leads_shard && !net.borrow().standing().is_first() && facts::has_messages(group) {
+        if leads_shard && !net.borrow().shard_state().is_first() && facts::has_messages(group) {
             self.start(net, Duty::Relay, upkeep::relay);
         }
     }
@@ -153,7 +153,7 @@ impl Duties {
     /// Starts and ends the tasks that probe each shard and renew its deduplication tables, so that
     /// they match the map.
     fn assign_probes(&mut self, net: &Rc<RefCell<Net>>, group: &Group) {
-        let shard_state = Arc::clone(&net.borrow().own.standing);
+        let shard_state = Arc::clone(&net.borrow().own.shard_state);
         // With many shards, this would otherwise be a large part of each turn.
         if self.probes_assigned_for.as_ref().is_some_and(|known| Arc::ptr_eq(known, &shard_state)) {
             return;
@@ -209,7 +209,7 @@ impl Duties {
     fn assign_coordinator(&mut self, net: &Rc<RefCell<Net>>, group: &Group, leads_shard: bool) {
         // Until the first map, `cachecli shards add` may link this cluster again. A first shard
         // that was rolled back would move slots by a map that is wrong.
-        let own = group.fsm().standing().filter(|own| {
+        let own = group.fsm().shard_state().filter(|own| {
             leads_shard && own.is_first() && own.map.revision > 0 && own.marks.doubt.is_none()
         });
         let Some(own) = own else {

@@ -93,7 +93,7 @@ async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<(Survey, Members)> {
 /// Whether another shard's view of this one means that slots have to be fenced, according to the
 /// entries that this node has applied.
 pub fn is_proof(group: &Group, view: &WitnessView) -> bool {
-    let own = group.fsm().standing();
+    let own = group.fsm().shard_state();
     own.is_some_and(|own| own.doubt_after(view).is_some())
 }
 
@@ -111,7 +111,7 @@ pub async fn examine(cx: &TaskContext, view: WitnessView) {
 
     let format = cx.look(|group| group.fsm().format()).await;
     if !format.has(Feature::ShardFencing) {
-        let revision = cx.standing().map.revision;
+        let revision = cx.shard_state().map.revision;
         cx.net().outdated_revision = Some(revision);
         return;
     }

@@ -20,8 +20,8 @@ pub async fn check(cx: &TaskContext, new: &Shard) -> Outcome<bool> {
         return Ok(true);
     }
 
-    let standing = cx.standing();
-    let owners = standing.map.shards.iter().filter(|shard| !shard.slots.is_empty());
+    let shard_state = cx.shard_state();
+    let owners = shard_state.map.shards.iter().filter(|shard| !shard.slots.is_empty());
     for (from, to) in owners.flat_map(|owner| [(new, owner), (owner, new)]) {
         let Some(is_reached) = reaches(cx, from.id, to.id).await? else { return Ok(false) };
         if !is_reached {

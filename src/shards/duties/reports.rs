@@ -58,7 +58,7 @@ impl Reports {
     /// Follows a shard for as long as it is in the map.
     pub async fn watch(&self, cx: &TaskContext, shard: ShardId) {
         let mut equivalent = None;
-        while cx.standing().map.get(shard).is_some() {
+        while cx.shard_state().map.get(shard).is_some() {
             let result = self.follow(cx, shard, &mut equivalent).await;
             if result.is_err() {
                 self.0.borrow_mut().remove(&shard);
@@ -100,7 +100,7 @@ impl Reports {
             cx.net().notify();
 
             let newer = |net: &mut Net| {
-                let map = &net.standing().map;
+                let map = &net.shard_state().map;
                 (map.revision > revision).then(|| map.clone())
             };
             let Some(map) = cx.until(end, newer).await else { return Ok(()) };

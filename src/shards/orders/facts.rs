@@ -38,8 +38,8 @@ fn node_of(group: &Group, member: MemberInfo) -> Node {
 /// The overview without the health. A cluster without shards appears as a single one.
 pub fn overview(group: &Group) -> Overview {
     let own = id_of(group);
-    let mut map = match group.fsm().standing() {
-        Some(standing) => standing.map.clone(),
+    let mut map = match group.fsm().shard_state() {
+        Some(shard_state) => shard_state.map.clone(),
         None if group.config().shard.is_some() => Map::default(),
         None => {
             let only = Shard { name: FIRST_NAME.into(), slots: Slots::all(), ..Shard::default() };
@@ -81,7 +81,7 @@ pub fn report(group: &Group) -> Report {
 
     Report {
         shard,
-        standing: fsm.standing().map(|own| ShardState::clone(own)),
+        standing: fsm.shard_state().map(|own| ShardState::clone(own)),
         index: fsm.serial_at(fsm.applied()),
         keys: fsm.keys(),
         memory_bytes: fsm.memory_bytes(),
@@ -94,7 +94,7 @@ pub fn report(group: &Group) -> Report {
 
 pub fn details(group: &Group) -> Details {
     let fsm = group.fsm();
-    let marks = fsm.standing().map(|own| own.marks.clone()).unwrap_or_default();
+    let marks = fsm.shard_state().map(|own| own.marks.clone()).unwrap_or_default();
     Details {
         lineage: fsm.lineage(),
         received: fsm.received_slots(),
@@ -116,7 +116,7 @@ pub fn settings(group: &Group) -> Settings {
 /// The answer to a probe of the shard `asker`.
 pub fn survey(group: &Group, asker: ShardId, listing_nodes: Vec<u128>) -> Survey {
     let fsm = group.fsm();
-    let own = fsm.standing();
+    let own = fsm.shard_state();
     let fenced = own.filter(|own| own.marks.doubt.is_some());
     Survey {
         format: fsm.format(),

@@ -28,7 +28,7 @@ const FENCED: &str =
 /// Chooses at most `count` slots, from the highest one downwards. Returns them with their size.
 pub fn pick(group: &Group, count: u32) -> Outcome<(Slots, u64)> {
     let fsm = group.fsm();
-    let own = fsm.standing().ok_or_else(|| refused("this cluster is not a shard"))?;
+    let own = fsm.shard_state().ok_or_else(|| refused("this cluster is not a shard"))?;
     if fsm.is_importing() {
         return Err(refused(IMPORTING));
     }
@@ -63,7 +63,7 @@ pub fn pick(group: &Group, count: u32) -> Outcome<(Slots, u64)> {
 /// The open move with this id. A node that is loading a snapshot has none.
 fn open_move(group: &Group, id: u64) -> Outcome<Move> {
     let not_open = || refused("the move isn't open at its source");
-    let own = group.fsm().standing().filter(|_| group.serves()).ok_or_else(not_open)?;
+    let own = group.fsm().shard_state().filter(|_| group.serves()).ok_or_else(not_open)?;
     let open = own.map.open_move().filter(|open| open.id == id).ok_or_else(not_open)?;
     if group.fsm().is_importing() {
         return Err(refused(IMPORTING));
@@ -81,7 +81,7 @@ pub async fn copy(cx: &TaskContext, id: u64, bytes: u64) -> Outcome<()> {
     let target = cx.look(move |group| open_move(group, id)).await?.target;
 
     // A shard gets the stored scripts with its first slots. Later ones reach all shards as they arrive.
-    if cx.standing().map.slots_of(target).is_empty() {
+    if cx.shard_state().map.slots_of(target).is_empty() {
         let stored = cx.look(|group| group.fsm().hidden_rows(scripts::HIDDEN[0])).await;
         for call in scripts::copies(&stored) {
             cx.send(target, run_call(call)).await?;

@@ -99,8 +99,8 @@ fn decoded<T: Wire>(bytes: Bytes) -> Outcome<T> {
 fn slots(_: &Args, data: &Data) -> Outcome {
     let content = data.object(ShardState::KEY.as_bytes())?.map(|object| &object.content);
     let Some(Content::String(bytes)) = content else { return Err(SYNTAX) };
-    let standing = ShardState::from_stored(bytes.clone()).or(Err(SYNTAX))?;
-    Ok(Value::Bytes((standing.served(), standing.slots).encoded().into()))
+    let shard_state = ShardState::from_stored(bytes.clone()).or(Err(SYNTAX))?;
+    Ok(Value::Bytes((shard_state.served(), shard_state.slots).encoded().into()))
 }
 
 fn relay(args: &Args, data: &mut Data) -> Outcome {

@@ -197,7 +197,7 @@ impl World {
             self.in_shard(shard, |world| {
                 let Some(leader) = world.leader() else { return };
                 let process = world.machines[leader].process.as_ref().unwrap();
-                let own = process.router.group().fsm().standing();
+                let own = process.router.group().fsm().shard_state();
                 let own = own.filter(|own| process.identity.cluster == Some(ClusterId(own.id)));
                 let slots = own.map(|own| own.served()).unwrap_or_default();
                 assert!(
@@ -215,11 +215,11 @@ impl World {
 
         let volume =
             |machine: &Machine| (machine.disk.crash(Crash::Killed), machine.acknowledged.clone());
-        let (_, standing) = &self.shards.committed[&shard];
+        let (_, shard_state) = &self.shards.committed[&shard];
         let copy = Copy {
             volumes: self.machines.iter().map(volume).collect(),
             leader: self.leader().unwrap(),
-            slots: standing.slots.clone(),
+            slots: shard_state.slots.clone(),
         };
         self.enter(0);
         copy

@@ -226,7 +226,7 @@ impl Plan {
 fn survivor_for<'a>(first: &Contact, others: &'a mut [Contact]) -> Option<&'a mut Contact> {
     // An interrupted relink has completed the copy before it has linked another shard. That link has
     // reset the index by which the survivors are compared.
-    let has_inherited = others.iter().any(|shard| shard.standing().first == first.id());
+    let has_inherited = others.iter().any(|shard| shard.shard_state().first == first.id());
     if !first.is_blank() || has_inherited {
         return None;
     }
@@ -234,7 +234,7 @@ fn survivor_for<'a>(first: &Contact, others: &'a mut [Contact]) -> Option<&'a mu
     // A shard that was down has missed changes. An old copy may have the highest index, because each
     // relink resets it.
     let survivors = others.iter_mut().filter(|shard| !shard.is_blank());
-    survivors.max_by_key(|shard| (losses::is_current(shard), shard.standing().common_index))
+    survivors.max_by_key(|shard| (losses::is_current(shard), shard.shard_state().common_index))
 }
 
 async fn link(contact: &mut Contact, first: &Shard, horizon: u64) -> Result<(), Failure> {

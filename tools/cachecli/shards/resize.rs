@@ -147,7 +147,7 @@ fn obstacle(first: &Contact, new: &Contact, new_count: usize) -> Option<String> 
     if map.shards.iter().any(|shard| shard.name == new.name()) {
         return Some("its name is taken".to_owned());
     }
-    if !new.standing().is_free() {
+    if !new.shard_state().is_free() {
         return Some(
             "it is a shard already: remove it from its cluster, or if it was dropped by force, start \
              its nodes with empty data directories"

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::{BACKUP, address, answer, own, standing};
+use super::{BACKUP, address, answer, join_state, own};
 use crate::lifecycle::decision::*;
 use crate::protocol::peer::Stage;
 use crate::tiers::few_or_all;
@@ -84,7 +84,7 @@ impl Model {
         };
         answer(
             place,
-            self.processes[place].iter().map(|process| standing(node, stage(process))).collect(),
+            self.processes[place].iter().map(|process| join_state(node, stage(process))).collect(),
         )
     }
 

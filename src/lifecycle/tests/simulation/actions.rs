@@ -136,7 +136,7 @@ impl World {
             self.receive_call(to, self.call_from(from, CallKind::Question, log.cluster));
         }
 
-        let standing = JoinState {
+        let join_state = JoinState {
             node,
             name: self.hosts[to].flags.name.clone(),
             client_address: address.clone(),
@@ -144,7 +144,7 @@ impl World {
             list: String::new(),
             stage: self.tell(to, |machine, facts| machine.stage(facts)),
         };
-        Answer { address, nodes: Ok(vec![standing]), is_proved: false }
+        Answer { address, nodes: Ok(vec![join_state]), is_proved: false }
     }
 
     fn continue_offer(

@@ -165,7 +165,7 @@ async fn find_harmless(address: &str, lifecycle: &Handle, peers: &Peers) -> Opti
     };
     let survivor = old_members::ask(original, member).await?;
     let has_leader = false;
-    Some(survivor.standing(original, has_leader))
+    Some(survivor.join_state(original, has_leader))
 }
 
 /// Asks a node of version 0.1 as a client would.

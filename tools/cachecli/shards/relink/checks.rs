@@ -29,7 +29,7 @@ pub fn check_first_is_unwritten(all: &[Contact]) -> Result<(), Failure> {
     let lineage = |contact: &Contact| contact.details().map(|details| details.lineage);
     let was_linked_with_it = |other: &Contact| {
         let has_other_origin = lineage(other).zip(lineage(first)).is_some_and(|(a, b)| a != b);
-        has_other_origin && other.map().revision > 0 && other.standing().first == first.id()
+        has_other_origin && other.map().revision > 0 && other.shard_state().first == first.id()
     };
 
     if first.map().revision == 0 && !first.is_blank() && all.iter().any(was_linked_with_it) {
