@@ -103,7 +103,7 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     settings.check_data_of_redis().map_err(StartError::DataOfRedis)?;
     event_loop::like_redis::check_instance(&settings)?;
     disk::volume::fit_settings(&mut settings);
-    let started = lifecycle::rebuild::open(&settings)?;
+    let started = lifecycle::rebuild::open_or_rebuild(&settings)?;
 
     // A `requirepass` guards the client ports even in a cluster without authentication, so only the
     // peer port gets a warning then.

@@ -28,6 +28,9 @@ use crate::server::peers::auth::access::Access;
 use crate::server::system::os;
 use crate::wal::{Identity, StdDisk, WalError};
 
+#[doc(hidden)]
+pub use open_or_rebuild as open;
+
 /// The pause between two questions.
 const ASK_AGAIN: Duration = Duration::from_millis(300);
 
@@ -39,12 +42,14 @@ const REPAIR_PATIENCE: Duration = Duration::from_secs(10);
 pub(in crate::server) const MAX_OLD_COPIES: usize = 2;
 
 /// Opens the data directory. If its contents are unusable, this sets them aside where that is allowed.
-pub fn open(settings: &Settings) -> Result<Started, StartError> {
-    open_with(settings, |course, disk, reason| await_approval(settings, course, disk, reason))
+pub fn open_or_rebuild(settings: &Settings) -> Result<Started, StartError> {
+    open_or_rebuild_with(settings, |course, disk, reason| {
+        await_approval(settings, course, disk, reason)
+    })
 }
 
-/// Does what [`open`] does. `await_approval` returns once a leader has agreed.
-pub(super) fn open_with(
+/// Does what [`open_or_rebuild`] does. `await_approval` returns once a leader has agreed.
+pub(super) fn open_or_rebuild_with(
     settings: &Settings,
     await_approval: impl FnOnce(&Course, &StdDisk, RebuildReason) -> io::Result<()>,
 ) -> Result<Started, StartError> {

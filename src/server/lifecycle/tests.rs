@@ -142,7 +142,7 @@ fn a_crash_right_after_the_data_was_set_aside_keeps_the_role() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("data");
     let flag = ["--join", "b:1", "--rebuild"];
-    let start = |args: &[&str]| rebuild::open(&config(&dir, args)).unwrap().own;
+    let start = |args: &[&str]| rebuild::open_or_rebuild(&config(&dir, args)).unwrap().own;
     start(&[]);
     rebuilt::note_role(&dir, true).unwrap();
     set_aside::put_aside(&dir, &[]).unwrap();
@@ -153,7 +153,7 @@ fn a_crash_right_after_the_data_was_set_aside_keeps_the_role() {
 fn the_noted_role_is_kept_until_the_rebuild_is_over() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("data");
-    let start = || rebuild::open(&config(&dir, &[])).unwrap().own;
+    let start = || rebuild::open_or_rebuild(&config(&dir, &[])).unwrap().own;
     start();
     rebuilt::note_role(&dir, true).unwrap();
     assert!(start().read_replica, "the leader may have removed this node already");
@@ -166,8 +166,9 @@ fn a_rebuilt_node_asks_for_no_rebuild_until_a_start_without_the_flag() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("data");
     let flag = ["--join", "b:1", "--rebuild"];
-    let asks =
-        |args: &[&str]| rebuild::open(&config(&dir, args)).unwrap().beginning.asks_for_rebuild();
+    let asks = |args: &[&str]| {
+        rebuild::open_or_rebuild(&config(&dir, args)).unwrap().beginning.asks_for_rebuild()
+    };
     assert!(!asks(&[]) && asks(&flag));
     rebuild::mark(&config(&dir, &flag)).unwrap();
     assert!(!asks(&flag) && !asks(&flag));
@@ -300,7 +301,7 @@ fn the_directory_of_another_program_is_left_alone() {
     let temp = tempfile::tempdir().unwrap();
     std::fs::write(temp.path().join("raft.db"), "").unwrap();
     for args in [&[][..], &["--join", "b:1", "--rebuild"]] {
-        let error = rebuild::open(&config(temp.path(), args)).err().unwrap();
+        let error = rebuild::open_or_rebuild(&config(temp.path(), args)).err().unwrap();
         assert!(error.to_string().contains("hraftd"), "{error}");
         assert_eq!(names_in(temp.path()).unwrap(), ["raft.db"]);
     }

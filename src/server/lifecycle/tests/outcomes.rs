@@ -129,7 +129,7 @@ fn outcome(dir: &Path, flags: &str) -> String {
     let old_node = start::stored_identity(dir).map(|identity| identity.node);
     let settings = settings(dir, &format!("--id=a {flags}"));
     let mut steps = Vec::new();
-    let result = rebuild::open_with(&settings, |_, _, reason| {
+    let result = rebuild::open_or_rebuild_with(&settings, |_, _, reason| {
         steps.push(format!("asks as {reason:?}"));
         Ok(())
     });
