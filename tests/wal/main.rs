@@ -1,8 +1,10 @@
 //! Tests of the journal on a simulated disk that loses, tears and damages writes. Those in
-//! `small_disk` and `start` run a whole [`node`] on it.
+//! `small_disk` and `start` run a whole [`node`] on it. Read [`a_write`] first: it takes one SET
+//! through a power cut.
 
 #![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
+mod a_write;
 mod compression;
 mod crash;
 mod damage;
