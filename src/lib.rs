@@ -1,5 +1,76 @@
 //! A key-value cache that speaks Redis and never loses an acknowledged write.
 //!
+//! Four modules do that job, and an event loop joins them:
+//!
+//! ```text
+//!             ┌──────────┐ request ┌────────────┐ proposal  ┌──────┐
+//! client ◀───▶│ protocol │◀───────▶│ event loop │◀─────────▶│ raft │◀───▶ other nodes
+//!             └──────────┘  reply  └──┬──────┬──┘  commit   └──────┘
+//!                         new entries │      │ committed entries
+//!                                  ┌──▼──┐ ┌─▼───┐
+//!                                  │ wal │ │ fsm │
+//!                                  └─────┘ └─────┘
+//! ```
+//!
+//! - [`protocol`] turns a client's bytes into requests, and replies into bytes.
+//! - [`raft`] puts the writes into one log. It commits an entry once a majority of the voters has
+//!   synced it.
+//! - [`wal`], the write-ahead log, syncs a node's entries to its disk, and recovers them after a
+//!   crash.
+//! - [`fsm`], the state machine, holds the keys. It applies committed entries, and makes the replies.
+//! - The event loop, in `server/event_loop`, owns the sockets and the clock, and passes values
+//!   between these four.
+//!
+//! This is the event loop, reduced to what a write needs:
+//!
+//! ```text
+//! loop {
+//!     for each request of a client:     raft.propose(protocol.decode(bytes))
+//!     for each message of a peer:       raft.receive(message)
+//!     for each write that wal synced:   raft.durable(write)
+//!
+//!     ready = raft.ready()              // The leader commits what is durable on a majority.
+//!     send ready.messages to the peers
+//!     queue ready.write for wal         // The disk thread writes and syncs it.
+//!
+//!     for each committed entry:
+//!         reply = fsm.apply(entry)
+//!         send protocol.encode(reply), if a client of this node waits for it
+//! }
+//! ```
+//!
+//! A write gets its OK only in the last step, so no OK precedes a majority's sync. In a real node,
+//! [`router`] and [`group`] stand between the event loop and `raft` and `fsm`. They keep each
+//! connection's requests in order, forward writes to the leader, and enforce the limits.
+//!
+//! # Where to start
+//!
+//! | to | read |
+//! |---|---|
+//! | follow one SET through the real functions | `src/docs/internals/a-write.md` |
+//! | see the four modules alone survive a power cut | `tests/wal/a_write.rs` |
+//! | get an overview of the rest | `src/docs/internals/design.md` |
+//! | find the file that answers a question | `src/docs/internals/code-map.md` |
+//! | look up one of the project's own names | `src/docs/internals/source-names.md` |
+//! | add a command or a flag | `src/docs/internals/contributing.md` |
+//!
+//! # For programs
+//!
+//! | item | what it is for |
+//! |---|---|
+//! | [`client`] | talks to a cluster: an async client that finds a node and retries safely |
+//! | [`request`] | the requests that a client can send, and their replies |
+//! | [`protocol::binary`] | encodes and decodes them, for a client of your own |
+//! | [`server::run_with`] | runs a node in your process; the older [`server::run`] takes only a part of the settings |
+//!
+//! These items, and the types that they name, keep working in later releases; enums may gain
+//! variants. **Everything else is internal.** It is public for our tests, and may change.
+//!
+//! A program that only needs the client sets `default-features = false`. That leaves out the feature
+//! `server`: the node, its interpreter for Lua, and both binaries.
+//!
+//! # The tiers
+//!
 //! ```text
 //! ┌────────────┬─────────────────────────────────────────────────────────┐
 //! │ 4. I/O     │ server  frontend  client  tls  command_line             │
@@ -20,29 +91,9 @@
 //! No module imports from a higher tier, and the tiers below the double line are pure. The helpers
 //! `os`, `address` and `mutants` stand beside the tiers, and `old_paths` only re-exports.
 //!
-//! # For programs
-//!
-//! | item | what it is for |
-//! |---|---|
-//! | [`client`] | talks to a cluster: an async client that finds a node and retries safely |
-//! | [`request`] | the requests that a client can send, and their replies |
-//! | [`protocol::binary`] | encodes and decodes them, for a client of your own |
-//! | [`server::run_with`] | runs a node in your process; the older [`server::run`] takes only a part of the settings |
-//!
-//! These items, and the types that they name, keep working in later releases; enums may gain
-//! variants. **Everything else is internal.** It is public for our tests, and may change.
-//!
-//! A program that only needs the client sets `default-features = false`. That leaves out the feature
-//! `server`: the node, its interpreter for Lua, and both binaries.
-//!
-//! # The map of the code
-//!
 //! [`server`] and [`frontend`] own threads, sockets, clocks and files. Everything up to [`storage`],
 //! except [`os`], is pure: time, randomness and the disk are passed in as values. That lets the tests run whole
 //! clusters, faults included, from one seed, and repeat each run exactly.
-//!
-//! In `src/docs`, `internals/design.md` is an overview, `internals/source-names.md` explains the
-//! project's own names, and `internals/contributing.md` shows how to add a command or a flag.
 //!
 //! # Modules, from the bottom up
 //!
@@ -87,70 +138,6 @@
 //! | `request/operation.rs`, and its counterpart in `fsm` | INCREX is in old logs and in the Rust API in this form. New commands are calls. |
 //! | `server/config/extras.rs` | `ServerConfig` can't gain a field, so this carries the later flags into [`server::run`]. |
 //! | `old_paths.rs` | Public items that have moved keep their paths. |
-//!
-//! # The way of a SET
-//!
-//! These files handle a SET on the leader, from the socket to the log. None hands it back to an
-//! earlier one, other than as the result of a call. Checks, counters and encoding are left out.
-//!
-//! | file | what happens there |
-//! |---|---|
-//! | `frontend/net/connection.rs` | The bytes are read from the socket. |
-//! | `frontend/pipeline/pipeline.rs` | It has them decoded, and queues the request. |
-//! | `protocol/resp.rs`, `protocol/resp/parse.rs` | The bytes are parsed into arguments. |
-//! | `commands/session.rs`, `commands/strings.rs` | The command's row is looked up, and the arguments become a request. |
-//! | `server/event_loop/mod.rs` | A turn takes the queue. |
-//! | `router/requests/bundles.rs` | In a pipeline, the request joins the small writes around it. |
-//! | `router/requests/arrival.rs` | It is charged to the window of its connection, and gets its deadline. |
-//! | `router/requests/dispatch.rs`, `router/requests/stages.rs` | It is next in its connection, and nothing holds it back. |
-//! | `group/admission/offer.rs` | It passes the stages of admission, beginning with its route. |
-//! | `group/admission/prepare.rs` | Its cost is estimated, and it is admitted. |
-//! | `group/admission/propose.rs` | It gets its log time, and takes its place in the queue of its connection. |
-//! | `group/core.rs` | It is proposed to Raft. |
-//!
-//! # Where does it happen?
-//!
-//! | question | start at |
-//! |---|---|
-//! | What becomes of a request? | [`router`]: it follows a write, a read and a failover through the files |
-//! | Who gets a vote, and when does an election start? | `raft/election.rs` |
-//! | When is an entry committed? | `raft/leader.rs`, `raft/quorum.rs` |
-//! | How does a leader serve reads without asking the others? | `raft/lease.rs`, `group/requests/lease_reads.rs` |
-//! | When is a write on disk? | [`wal`], `storage/journal.rs` |
-//! | What happens when the disk is full? | [`wal`] notices it; a leader hands over (`raft/leadership_transfer.rs`); only if a majority is full, `group/admission/memory.rs` refuses writes |
-//! | What does a node do with a damaged journal? | `wal/recovery.rs` finds the damage; `server/lifecycle/rebuild.rs` and `group/members/rebuild.rs` decide on a repair |
-//! | What does a command do? | on a collection, the file of its type in `types/`; otherwise `fsm/execution/execute.rs` |
-//! | How does a long command avoid an election? | `fsm/execution/call.rs`, `group/requests/long_calls.rs` |
-//! | How does a script run? | `group/speculation/scripts.rs`, on the speculative state of `fsm/speculative/preview.rs`; `lua/calls.rs` has its commands |
-//! | How does a blocked client get its element? | `router/blocking/waiters.rs` |
-//! | How does a message reach its subscribers? | `types/hidden/subscriptions.rs`, `router/pubsub/subscribers.rs` |
-//! | How does a repeated write take effect only once? | `fsm/sessions.rs`; only the binary protocol has sessions |
-//! | When does a key expire? | `group/time/log_clock.rs` has the clock, [`fsm`] removes the keys, ticks in `group/time/ticks.rs` advance an idle log |
-//! | When does a write wait, or get OOM? | `group/admission/memory.rs`, by the cost from `fsm/costs/forecast.rs` or from `group/speculation/dry_run.rs` |
-//! | Why is a transaction that exceeds a limit refused as a whole? | `group/admission/transactions.rs`, by the bounds of `fsm/costs/demand.rs` or by a dry run |
-//! | Which keys are evicted when memory is full? | `group/capacity/victims.rs`, `group/capacity/eviction.rs`, `request/eviction.rs` |
-//! | What counts as a use of a key, or as a hit? | `group/requests/key_reads.rs`, by the flags in the command's row |
-//! | Where does the memory limit come from? | `group/capacity/settings.rs`, `fsm/entries/memory.rs` |
-//! | How do clients find their node? | `router/health/sentinel.rs` names a master; `router/requests/cluster_port.rs` redirects to the leader |
-//! | How is a write forwarded to the leader? | `router/forwarding/forward.rs`; `router/forwarding/relay.rs` finds a relay if the link is lost |
-//! | What happens when the leader's process exits or crashes? | `raft/failover.rs`, then `router/forwarding/forward.rs` |
-//! | How does a follower serve reads? | `group/requests/reads.rs`, `raft/reads.rs` |
-//! | How does a node catch up that was away? | `raft/replication.rs` sends entries; if they are no longer in the journal, `group/snapshots/transfer.rs` sends a snapshot |
-//! | What happens to a node that applies entries too slowly? | `group/members/lag.rs`; `raft/follower.rs` bounds its memory, `group/snapshots/transfer.rs` lets it skip entries |
-//! | When is a snapshot due? | `group/snapshots/take.rs`, `group/snapshots/replay.rs` |
-//! | How are snapshots made, sent and installed? | `group/snapshots/transfer.rs` decides, `storage/snapshots.rs` does the work; `fsm/snapshot.rs` has the encoding |
-//! | How is a backup made and restored? | `group/snapshots/backups.rs`; `server/offline/restore.rs`, `storage/backup.rs` |
-//! | How does a slot move to another shard? | `shards/duties/coordinator.rs`, `fsm/sharding/maps.rs`, `fsm/sharding/moves.rs` |
-//! | How does an import survive a failover? | `types/hidden/import.rs`, `fsm/execution/import.rs` |
-//! | What becomes of a `redis.conf`? | `server/config/redis/table.rs` |
-//! | When does a node create a cluster? | `lifecycle/machine.rs` |
-//! | How do nodes with the same `--join` list bootstrap one cluster? | [`server::lifecycle::bootstrap`] |
-//! | How does a node join, move or leave? | `group/members/joining.rs`, `group/members/replacement.rs`, `group/members/removal.rs`, `raft/membership_change.rs`, `server/lifecycle/join.rs` |
-//! | How is a stale disk noticed, or a clone? | `group/integrity/rollback_check.rs`, `group/integrity/clone_check.rs` |
-//! | How do two versions run together, and how is a cluster upgraded? | `group/members/upgrade.rs`; `wal/identity.rs` stops an older version |
-//! | Which nodes may connect? | `server/peers/auth/accept.rs`; `group/auth/key_ring.rs` says how the node key changes |
-//! | Who may do what? | `commands/permissions.rs` authorises a command, [`acl`] a request; `frontend/logins/gate.rs` handles logins |
-//! | What does a Redis command become? | its row says so, such as that of SET in `commands/strings.rs`; `commands/mod.rs` shows the steps |
 
 #![cfg_attr(not(feature = "server"), expect(dead_code, reason = "the server uses the rest"))]
 

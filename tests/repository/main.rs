@@ -4,6 +4,7 @@
 #![cfg(unix)]
 #![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
+mod a_write;
 mod compared_texts;
 mod dist;
 mod docs;
