@@ -46,7 +46,7 @@
 //!
 //! # Files and folders
 //!
-//! Each part imports only those before it in this table; `tests/repository/tidy.rs` checks that.
+//! The table runs from the bottom up. `tests/repository/tidy.rs` checks that no imports form a circle.
 //!
 //! | place | content |
 //! |---|---|

@@ -4,6 +4,7 @@
 //! cluster from one seed. A single `SystemTime::now()` would end that, so this test reads the
 //! sources and finds it. Each message says what to do instead.
 
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -77,81 +78,14 @@ const LAYERS: [(&str, &str); 21] = [
     ("frontend", "address format types request acl commands group protocol tls os"),
 ];
 
-/// The files of a folder, from the bottom up. A file may import only those before it, and not the
-/// folder's own module, which is on top. A subfolder counts as a part of the file with its name,
-/// unless its files are listed.
-const FOLDERS: [(&str, &str); 8] = [
-    (
-        "fsm",
-        "data/hash data/key_hash data/form data/item data/hasher data/prefetched data/heap data/expiry \
-         data/slots data/database data/walk data/lookups data/store data/objects \
-         entries/import_step entries/limits entries/origin entries/memory entries/command sessions \
-         execution/view execution/answer_size execution/job execution/execute execution/edit \
-         execution/operation execution/call execution/notify execution/import state serial \
-         sharding/hidden sharding/moves sharding/maps sharding/shard sharding/common \
-         apply query without_effect snapshot \
-         costs/sizes costs/demand costs/forecast costs/calls costs/strings costs/growth costs/estimate \
-         costs/replies costs/checks speculative/changes speculative/preview",
-    ),
-    (
-        "shards",
-        "errors pulse unsettled dedup_tables link health script_sources client_lists net messages receiver task compound route \
-         ledger connection orders duties warnings turns",
-    ),
-    (
-        "group",
-        "auth/key_ring auth/key_holders integrity/acknowledged time/log_clock time/clock_note config \
-         requests/ticket requests/key_hashes requests/pending requests/cutoff requests/applying requests/long_calls snapshots/jobs messages pushes tunnels effects capacity/key_usage capacity/eviction \
-         capacity/allowance capacity/backlog capacity/ceiling capacity/headroom snapshots/disk_budget snapshots/log_growth \
-         snapshots/wanted snapshots/window snapshots/download \
-         requests/reads requests/writes requests/large_entry auth/early_users snapshots/replay \
-         requests/interests core requests/key_reads requests/listener requests/start_progress \
-         auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \
-         capacity/settings auth/passwords members/stopping requests/await_durable \
-         members/disk_probe members/places members/removal \
-         members/replacement members/lookup members/joining members/read_replicas members/rebuild members/upgrade \
-         members/tasks members/lag integrity/hash_majority integrity/state_check capacity/outgrown snapshots/take snapshots/backups \
-         snapshots/skip snapshots/transfer \
-         capacity/victims admission/memory requests/deadlines requests/queues time/ticks \
-         requests/apply speculation/limits speculation/running speculation/scripts speculation/dry_run \
-         speculation/at_follower group status requests/committed requests/lease_reads requests/pacing \
-         requests/order admission/arrival admission/route admission/without_entry admission/transactions \
-         admission/bundles admission/own_removals admission/estimate admission/prepare admission/propose admission/offer",
-    ),
-    (
-        "router",
-        "outbox forwarding/id_map requests/hold forwarding/peers forwarding/relay requests/cluster_port \
-         health/problems health/directory health/readiness \
-         requests/backpressure requests/queued_writes requests/connection requests/connections requests/unsettled \
-         blocking/wait_queues blocking/idle_entries blocking/waiter blocking/waiters blocking/fairness \
-         tracking/trackers tracking/watches forwarding/ids forwarding/inquiries forwarding/remote requests/replies requests/bundles \
-         requests/timeouts pubsub/delivery pubsub/topics pubsub/held_messages pubsub/starts \
-         pubsub/subscribers health/events health/sentinel tracking/delayed_replies forwarding/forward router listeners \
-         requests/stages requests/dispatch requests/arrival forwarding/from_peers turn",
-    ),
-    (
-        "frontend",
-        "limits reports/statistics reports/metrics pipeline/client_pause worker net/listener net/sockets \
-         net/output net/refusal pipeline/replies logins/failures logins/gate host client thread_state \
-         reports/monitors reports/named_clients node_state context reports/counting logins/revocation \
-         pipeline net/encryption net/excess net/connection net/rounds",
-    ),
-    (
-        "server",
-        "error system config queues disk front_ends peers lifecycle demo offline event_loop",
-    ),
-    (
-        "commands",
-        "context/limits context/protocol context/slow_log context/statistics context/time \
-         context/client_info context/denial_log context/node_context \
-         reply/writer reply/lcs reply/shape pending_commands unknown syntax \
-         known_scripts/lua known_scripts/reply known_scripts/known known_scripts/sources watched state plan known_scripts/eval \
-         peek strings keys transaction connection/subscriptions permissions \
-         connection/clients connection/tracking connection/settings \
-         node/sentinel node/cluster node/role node/server node/info node/redis_settings node/config node/slow \
-         node/acl describe table answer_limits effect before_exec exec continuation session native",
-    ),
-    ("lua/libraries", "stack call pattern strings bit structs message_pack json wide_integers"),
+/// The folders whose parts may import each other in no circle. [`part_of`] says what a part is.
+const WITHOUT_CIRCLES: [&str; 8] =
+    ["fsm", "shards", "group", "router", "frontend", "server", "commands", "lua/libraries"];
+
+/// Files that only add methods to the type of another file, and so count as a part of that one.
+const CONTINUATIONS: [(&str, &str); 2] = [
+    ("frontend/pipeline/delays", "frontend/pipeline/pipeline"),
+    ("frontend/pipeline/pauses", "frontend/pipeline/pipeline"),
 ];
 
 /// Returns all Rust files of the project.
@@ -246,9 +180,14 @@ fn take_paths(text: &mut &str) -> Vec<String> {
     }
 }
 
+/// Returns the path of a file's module: `raft/log` for `src/raft/log.rs`.
+fn module_of(file: &str) -> &str {
+    file.trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod")
+}
+
 /// Returns all that a file names through `crate` and `super`, as paths such as `raft/log/Log`.
 fn imports(file: &str, code: &str) -> Vec<String> {
-    let module = file.trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod");
+    let module = module_of(file);
     let resolve = |path: String| {
         let mut names: Vec<&str> = module.split('/').collect();
         for name in path.split('/') {
@@ -262,6 +201,8 @@ fn imports(file: &str, code: &str) -> Vec<String> {
     };
     let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
     let starts = starts.filter(|&(at, _)| !code[..at].ends_with("::"));
+    // A visibility such as `pub(in crate::fsm)` imports nothing.
+    let starts = starts.filter(|&(at, _)| !code[..at].ends_with("pub(in "));
     starts.flat_map(|(at, _)| take_paths(&mut &code[at..])).map(resolve).collect()
 }
 
@@ -293,44 +234,117 @@ fn layers_import_only_what_lies_below() {
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
 }
 
-/// Returns what a file imports from its folder against the `order` of the files. `inner` is the
-/// file's path in the folder, without `.rs`.
-fn imports_from_above(folder: &str, order: &str, inner: &str, code: &str) -> Vec<String> {
-    let place = |path: &str| order.split(' ').position(|name| Path::new(path).starts_with(name));
-    let own = place(inner).unwrap_or_else(|| panic!("add `{inner}` of {folder} to FOLDERS"));
-    let imports = imports(&format!("{folder}/{inner}"), code);
-    let within = imports.iter().filter_map(|path| path.strip_prefix(&format!("{folder}/")));
-    within.filter(|path| place(path).is_none_or(|it| it > own)).map(str::to_owned).collect()
+/// For each part of a folder, the other parts that it imports.
+type ImportGraph<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+
+/// Returns the part that defines an item, or `None` if the item is in none of these files.
+///
+/// Each file is a part, and `x.rs` includes the files in `x/`. In `server`, each subfolder is one
+/// part.
+fn part_of<'a>(files: &'a [(String, String)], item: &str) -> Option<&'a str> {
+    let names = files.iter().map(|(file, _)| file.as_str());
+    let mut enclosing = Vec::from_iter(names.filter(|file| is_within(item, module_of(file))));
+    enclosing.sort_by_key(|file| module_of(file).len());
+
+    let is_whole =
+        |file: &&&str| !file.ends_with("/mod.rs") || module_of(file).starts_with("server/");
+    let module = module_of(enclosing.iter().find(is_whole).or(enclosing.last())?);
+    let continued = CONTINUATIONS.into_iter().find(|&(continuation, _)| continuation == module);
+    Some(continued.map_or(module, |(_, main)| main))
+}
+
+fn is_within(item: &str, module: &str) -> bool {
+    item.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Returns the imports between the files of a folder, which are given with their code.
+fn import_graph(files: &[(String, String)]) -> ImportGraph<'_> {
+    let mut graph = ImportGraph::new();
+    for (file, code) in files {
+        let module = module_of(file);
+        let part = part_of(files, module).unwrap();
+        let imported = imports(file, code).into_iter().filter_map(|item| part_of(files, &item));
+        graph.entry(part).or_default().extend(imported);
+
+        // A `mod.rs` depends on the files that it declares. Otherwise its re-exports could hide a
+        // circle.
+        let parent = module.rsplit_once('/').and_then(|(parent, _)| part_of(files, parent));
+        if let Some(parent) = parent {
+            graph.entry(parent).or_default().insert(part);
+        }
+    }
+
+    for (part, imported) in &mut graph {
+        imported.remove(part);
+    }
+    graph
+}
+
+/// Returns the shortest chain of imports that leads from a part back to it.
+fn circle_through<'a>(graph: &ImportGraph<'a>, start: &'a str) -> Option<Vec<&'a str>> {
+    let mut reached = BTreeSet::new();
+    let mut chains = VecDeque::from([vec![start]]);
+    while let Some(chain) = chains.pop_front() {
+        for &next in &graph[chain.last().unwrap()] {
+            if !reached.insert(next) {
+                continue;
+            }
+            let longer = [&chain[..], &[next]].concat();
+            if next == start {
+                return Some(longer);
+            }
+            chains.push_back(longer);
+        }
+    }
+    None
+}
+
+/// Describes the shortest circle of imports between these files. One wrong import often closes
+/// many circles, and the shortest shows best which import that is.
+fn shortest_circle(files: &[(String, String)]) -> Option<String> {
+    let graph = import_graph(files);
+    let circles = graph.keys().filter_map(|part| circle_through(&graph, part));
+    circles.min_by_key(Vec::len).map(|circle| circle.join(" -> "))
 }
 
 #[test]
 fn the_files_of_a_folder_import_in_no_circle() {
-    let mut wrong = Vec::new();
-    for (folder, order) in FOLDERS {
-        for (file, code) in product_code(folder) {
-            let inner = file[format!("src/{folder}/").len()..].trim_end_matches(".rs");
-            // The module of a subfolder has a place only if that is listed as a whole.
-            let is_listed = order.split(' ').any(|name| Path::new(inner).starts_with(name));
-            if file.ends_with("/mod.rs") && !is_listed {
-                continue;
-            }
-            for name in imports_from_above(folder, order, inner, &code) {
-                wrong.push(format!("{file} imports `{name}`, which is not below it in FOLDERS"));
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+    let circle_in = |folder| shortest_circle(&Vec::from_iter(product_code(folder)));
+    let circles = Vec::from_iter(WITHOUT_CIRCLES.into_iter().filter_map(circle_in));
+    assert!(
+        circles.is_empty(),
+        "\n{}\nImport an item from the file that defines it, or move what both need into a third file.\n",
+        circles.join("\n")
+    );
 }
 
 #[test]
 fn circles_are_found() {
-    let found = |inner, code| imports_from_above("a/b", "low middle high", inner, code);
-    assert_eq!(found("middle", "use super::{\n low::{X, Y},\n high,\n};"), ["high"]);
-    assert_eq!(found("middle", "let x = crate::a::b::high::f(super::low::X, y);"), ["high/f"]);
-    assert_eq!(found("high", "use super::FromTheModule; use super::*;"), ["FromTheModule", "*"]);
-    assert_eq!(found("low/part", "use super::X; use super::super::middle::Y;"), ["middle/Y"]);
-    let found = |code| imports_from_above("a", "part/low core part/high", "core", code);
-    assert_eq!(found("use super::part::{low::X as Y, high::{self}};"), ["part/high/self"]);
+    // In this folder, `high` imports `middle`, which imports `sub/low`.
+    let circle_with = |file: &str, import: &str| {
+        let files = [
+            ("a/mod.rs", ""),
+            ("a/high.rs", "use super::{\n middle::{X as Y, Z},\n};"),
+            ("a/middle.rs", ""),
+            ("a/middle/inner.rs", "use super::X; let x = crate::a::sub::low::f(y);"),
+            ("a/sub/mod.rs", ""),
+            ("a/sub/low.rs", "pub(in crate::a) fn f() {}"),
+            ("a/sub/top.rs", "use crate::a::high::{self};"),
+        ];
+        shortest_circle(&files.map(|(name, code)| {
+            let added = if name == file { import } else { "" };
+            (name.to_owned(), format!("{code} {added}"))
+        }))
+    };
+
+    assert_eq!(circle_with("a/high.rs", "use super::sub::low::f; use crate::b::X;"), None);
+    let circle = circle_with("a/sub/low.rs", "use super::super::high::X;");
+    assert_eq!(circle.unwrap(), "a/high -> a/middle -> a/sub/low -> a/high");
+    let circle = circle_with("a/middle/inner.rs", "use crate::a::high;");
+    assert_eq!(circle.unwrap(), "a/high -> a/middle -> a/high");
+    for import in ["use super::ReExported;", "use super::*;"] {
+        assert_eq!(circle_with("a/high.rs", import).unwrap(), "a -> a/high -> a");
+    }
 }
 
 /// The ways in which code looks at the name of a command, or at its group.
