@@ -11,7 +11,7 @@ use crate::servers::ours::Cluster;
 use crate::servers::{Server, filling, writing};
 use crate::{Outcome, Settings, too_many};
 
-/// The settings of a measurement. Each chart changes one of them.
+/// The settings of a measurement. Each series changes one of them.
 const NODES: usize = 3;
 const CLIENTS: usize = 50;
 const KEYS: u64 = 100_000;
@@ -20,7 +20,7 @@ const VALUE_BYTES: usize = 256;
 /// The maximum size of all values together.
 const DATA_BYTES: usize = 200 << 20;
 
-/// The size of values in the chart about the number of keys. It lets ten million keys fit into
+/// The size of values in the series about the number of keys. It lets ten million keys fit into
 /// memory.
 const SMALL_VALUE_BYTES: usize = 16;
 
@@ -32,7 +32,7 @@ pub struct Cost {
     pub cpu_us: f64,
 }
 
-/// One point of a chart.
+/// One point of a series.
 #[derive(Debug, Clone, Copy)]
 pub struct Point {
     pub at: usize,
@@ -40,7 +40,7 @@ pub struct Point {
     pub get: Cost,
 }
 
-/// One chart: the setting that grows, and the measurements.
+/// One series: the setting that grows, and the measurements.
 #[derive(Debug)]
 pub struct Growth {
     pub of: &'static str,
@@ -55,7 +55,7 @@ impl Growth {
     }
 }
 
-/// Measures all charts. A quick run takes only the first two points of each.
+/// Measures all series. A quick run takes only the first two points of each.
 pub fn measure(settings: &Settings) -> Outcome<Vec<Growth>> {
     let take = if settings.is_quick { 2 } else { usize::MAX };
     let grow = |of, sizes: &[usize], measure: &mut dyn FnMut(usize) -> Outcome<Point>| {

@@ -14,7 +14,7 @@
 //! RELEASED           the directory with an optimized build of the last release; optional
 //! NODE_PACKAGES      the directory in which BullMQ is installed; optional
 //! WORK               an empty directory on the disk to measure
-//! RESULTS            the directory for the table, the JSON file and the charts
+//! RESULTS            the directory for the table, the JSON files and the README's chart
 //! QUICK              if set, the run is too short for figures and only shows that it works
 //! ONLY               measures only the rows whose title contains this text, such as "commands";
 //!                    `|` separates several texts
@@ -25,7 +25,7 @@
 //! These measurements run only if `ONLY` is their name:
 //!
 //! ```text
-//! growth             makes charts of how the cost of a request grows
+//! growth             writes to growth.json how the cost of a request grows
 //! stability          counts the elections in an hour of slow syncs and pauses
 //! replicas           measures what a read replica costs the writes
 //! zones              puts a round trip of 1 ms between the nodes
@@ -43,7 +43,6 @@ mod durability;
 mod facts;
 mod failover;
 mod growth;
-mod growth_chart;
 mod history;
 mod import;
 mod large_delete;
@@ -278,7 +277,6 @@ fn run() -> Outcome<()> {
         let growths = growth::measure(&settings)?;
         let json = growths.iter().map(Growth::json).collect::<Vec<_>>();
         write("growth.json", &format!("{:#}\n", json!({ "facts": named, "growth": json })))?;
-        write("growth.svg", &growth_chart::render(&growths, &caption))?;
     }
     if settings.only != "growth" {
         let rows = measure(&settings)?;
@@ -287,7 +285,6 @@ fn run() -> Outcome<()> {
         let json = rows.iter().map(Row::json).collect::<Vec<_>>();
         write("results.md", &table)?;
         write("results.json", &format!("{:#}\n", json!({ "facts": named, "rows": json })))?;
-        write("results.svg", &chart::render(&rows, &caption))?;
 
         let peers = [fact("etcd"), fact("valkey")];
         if let Some(chart) = readme_chart::render(&rows, &caption, &peers) {
