@@ -389,7 +389,7 @@ fn bench_verifies_the_values_that_it_reads() {
     assert!(printed.contains("wrong values: "), "{printed}");
 }
 
-/// `bench` used to write over the keys of `seed`, which `read` then reported as damaged.
+/// If `bench` wrote over the keys of `seed`, `read` would report them as damaged.
 #[test]
 fn bench_has_keys_of_its_own_and_removes_them() {
     let fakes = cluster(1);

@@ -229,7 +229,7 @@ fn the_reserve_of_a_full_disk_is_used_if_another_disk_stalls() {
     assert!(cluster.nodes[&others[0]].room_bytes < 10_000);
 }
 
-/// Syncs that took longer than a heartbeat used to make most writes fail as "disk full".
+/// A sync that takes longer than a heartbeat must not make writes fail as "disk full".
 #[test]
 fn slow_syncs_beside_a_full_disk_refuse_no_write() {
     let mut cluster = Cluster::new(3);
