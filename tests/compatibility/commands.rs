@@ -2,7 +2,7 @@
 //!
 //! The facts come from what a real node does, and not from its tables, so the record holds however
 //! those are built. `RECORD=1` writes the file anew. That is meant for new commands: a changed line
-//! affects users' programs, so `operate/upgrade.md` has to mention it.
+//! affects users' programs, so `reference/changelog.md` has to mention it.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -51,7 +51,8 @@ END
 gzip -9n >"$docs/changelog.gz" <<END
 raftcache ($version) stable; urgency=medium
 
-  * manual/operate/upgrade.md says what has changed, and how to upgrade.
+  * manual/reference/changelog.md says what has changed, and
+    manual/operate/upgrade.md how to upgrade.
 
  -- $maintainer  $(date --utc --rfc-email --date="@$SOURCE_DATE_EPOCH")
 END
