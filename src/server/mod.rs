@@ -33,7 +33,6 @@
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operate/members.md"))]
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/reference/node-health.md"))]
-#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/use/rust.md"))]
 
 pub mod config;
 mod demo;

@@ -19,8 +19,7 @@ const SHORT_PATH_WORDS: usize = 6000;
 const START_WORDS: usize = 2500;
 
 /// The pages in `use` of which a newcomer reads one.
-const LANGUAGES: [&str; 8] =
-    ["python", "javascript", "ruby", "php", "go", "java", "dotnet", "rust"];
+const LANGUAGES: [&str; 7] = ["python", "javascript", "ruby", "php", "go", "java", "dotnet"];
 
 pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
