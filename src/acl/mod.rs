@@ -24,6 +24,7 @@
 //! The rest of this page is the manual for users.
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operate/security.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operate/passwords.md"))]
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/reference/permissions.md"))]
 
 mod claim;
