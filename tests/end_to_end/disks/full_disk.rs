@@ -72,8 +72,8 @@ fn a_full_disk_refuses_writes_until_there_is_room() {
     assert!(cluster.nodes[0].sigterm().success());
 }
 
-/// With copy-on-write, as on btrfs, a write into space that the journal has reserved could fail. The
-/// node would then exit, and couldn't start again.
+/// With copy-on-write, as on btrfs, a write into space that the journal has reserved could fail.
+/// The node would then exit, and couldn't start again.
 #[test]
 fn a_node_reads_and_restarts_on_each_supported_file_system_when_it_is_full() {
     for kind in ["btrfs", "ext4", "xfs"] {
