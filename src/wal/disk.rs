@@ -16,6 +16,7 @@
 //! [`StdDisk`] is the real disk. It holds a lock on its directory as long as any clone of it
 //! exists, because two processes that use one journal would destroy it.
 
+use std::cell::RefCell;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -373,11 +374,22 @@ impl Drop for StdFile {
 /// Writes whole sectors and bypasses the cache. The operating system requires the buffer to be
 /// aligned to sectors, too, so the bytes are copied into an aligned one.
 fn write_sectors(file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
-    let mut buffer = Vec::<u8>::with_capacity(bytes.len() + SECTOR_BYTES);
-    let start = buffer.as_ptr().align_offset(SECTOR_BYTES);
-    buffer.resize(start, 0);
-    buffer.extend_from_slice(bytes);
-    os::write_all_at(file, &buffer[start..], offset)
+    thread_local! {
+        /// It grows to at most `DIRECT_BYTES` and one sector.
+        static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    }
+
+    BUFFER.with_borrow_mut(|buffer| {
+        let needed_bytes = bytes.len() + SECTOR_BYTES;
+        if buffer.len() < needed_bytes {
+            *buffer = vec![0; needed_bytes];
+        }
+
+        let start = buffer.as_ptr().align_offset(SECTOR_BYTES);
+        let aligned = &mut buffer[start..][..bytes.len()];
+        aligned.copy_from_slice(bytes);
+        os::write_all_at(file, aligned, offset)
+    })
 }
 
 impl Disk for StdDisk {
