@@ -44,7 +44,7 @@
 //! | `host` | says what the front end needs from its thread |
 //! | `worker` | runs slow jobs of connections on another thread |
 //!
-//! The files have no cyclic imports; `tests/repository/tidy.rs` has their order.
+//! The files have no cyclic imports; `tests/repository/tidy.rs` checks that.
 
 mod client;
 mod context;

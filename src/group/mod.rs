@@ -29,7 +29,7 @@
 //! | `effects`, `pushes`, `messages`, `config` | the inputs and effects of a turn, messages for clients and between nodes, settings |
 //!
 //! A folder has both plain data that `core` holds, and rules that work on `core`. So the order of
-//! imports is one of files, not of folders; `tests/repository/tidy.rs` lists it.
+//! imports is one of files, not of folders; `tests/repository/tidy.rs` checks it for circles.
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/internals/design.md"))]
 

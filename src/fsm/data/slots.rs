@@ -9,7 +9,7 @@
 //! leaves take turns. So an insertion never moves more than one or two leaves, even if a million
 //! keys share a slot.
 //!
-//! A [leaf](leaf) is a sorted array of 16-bit tags, each with the item's location in the
+//! A leaf is a sorted array of 16-bit tags, each with the item's location in the
 //! [`heap`](super::heap). The order of items with equal tags depends on earlier writes and snapshots,
 //! and so does the number of leaves. So the order of all items can differ between nodes.
 //!

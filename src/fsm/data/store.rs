@@ -106,8 +106,8 @@ pub struct Store {
     pub(in crate::fsm) whole_imports: u64,
     /// The number of steps of imports since this store was made. It isn't a part of the state either.
     pub(in crate::fsm) import_steps: u64,
-    /// A copy of the hidden standing of a shard.
-    pub(in crate::fsm) standing: Option<Arc<ShardState>>,
+    /// A copy of the hidden state of a shard.
+    pub(in crate::fsm) shard_state: Option<Arc<ShardState>>,
     /// The client of the current entry.
     pub(in crate::fsm) writer: Option<Writer>,
 }
@@ -219,7 +219,8 @@ impl Store {
         } else if item.name == backups::KEY.as_bytes() {
             self.last_backup_ms = backups::time_in(item.value);
         } else if item.name == ShardState::KEY.as_bytes() {
-            self.standing = ShardState::from_stored(item.value.to_vec().into()).ok().map(Arc::new);
+            self.shard_state =
+                ShardState::from_stored(item.value.to_vec().into()).ok().map(Arc::new);
         } else {
             return false;
         }

@@ -34,7 +34,7 @@ fn rows_of(item: Option<Item>) -> Rows {
 impl Fsm {
     /// What this shard knows of the others; `None` in a cluster that never had shards.
     pub fn shard_state(&self) -> Option<&Arc<ShardState>> {
-        self.store.standing.as_ref()
+        self.store.shard_state.as_ref()
     }
 
     /// Whether keys are divided by their slots. From format 4 on, that ends with the last other shard.

@@ -142,7 +142,7 @@ impl World {
         if now >= process.acknowledged_due_us.max(machine.disk_stalled_until) {
             process.acknowledged_due_us = now + STORE_ACKNOWLEDGED_US;
             machine.acknowledged =
-                Some((process.node(), process.router.group().evidence().clone()));
+                Some((process.node(), process.router.group().acknowledged_indexes().clone()));
         }
         if process.first_clock_note.is_none() {
             process.first_clock_note = process.router.group().clock_note(machine.clock.read(now));
