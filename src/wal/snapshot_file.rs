@@ -433,7 +433,17 @@ impl<F: DiskFile> SnapshotReader<F> {
 
     /// Creates the error that this file is damaged, at the place up to which it was read.
     pub fn damaged(&self, what: impl ToString) -> WalError {
-        WalError::damaged(self.path.clone(), self.at, what)
+        self.damaged_at(self.at, what)
+    }
+
+    /// The offset up to which the file has been read.
+    pub(crate) fn offset(&self) -> u64 {
+        self.at
+    }
+
+    /// Like [`Self::damaged`], for what was read up to an earlier offset.
+    pub(crate) fn damaged_at(&self, offset: u64, what: impl ToString) -> WalError {
+        WalError::damaged(self.path.clone(), offset, what)
     }
 
     /// Restores the state, and also checks the blocks that `restore` did not read.

@@ -24,24 +24,27 @@ pub fn push_blocks<F: DiskFile>(
         let reading = builder.spawn_scoped(scope, || read(reader, &hasher, sender)).ok()?;
 
         // An error drops the receiver, which ends the other thread.
-        let stored = pieces.into_iter().try_for_each(|piece| restore.push_hashed(piece));
+        let stored = pieces.into_iter().try_for_each(|(offset, piece)| {
+            restore.push_hashed(piece).map_err(|error| (offset, error))
+        });
         Some((reading.join().expect("a panic aborts the process"), stored))
     });
 
     // The system may have no further thread.
     let Some((read, stored)) = results else { return snapshots::push_blocks(reader, restore) };
-    stored.map_err(|error| reader.damaged(error))?;
+    stored.map_err(|(offset, error)| reader.damaged_at(offset, error))?;
     read
 }
 
+/// Sends each piece with the offset behind its block.
 fn read<F: DiskFile>(
     reader: &mut SnapshotReader<F>,
     hasher: &Hasher,
-    pieces: SyncSender<HashedPiece>,
+    pieces: SyncSender<(u64, HashedPiece)>,
 ) -> Result<(), WalError> {
     while let Some(block) = reader.next_block()? {
         let piece = HashedPiece::new(block, hasher).map_err(|error| reader.damaged(error))?;
-        if pieces.send(piece).is_err() {
+        if pieces.send((reader.offset(), piece)).is_err() {
             break;
         }
     }
