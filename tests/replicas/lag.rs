@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use raftcache::format::Format;
-use raftcache::group::{Config, Input};
+use raftcache::group::{Config, DiskUsage, Input};
 use raftcache::raft::NodeId;
 use raftcache::request::{Availability, ErrorKind, Reply};
 
@@ -79,7 +79,7 @@ fn followers(cluster: &Cluster) -> [NodeId; 2] {
 fn long_calls_start_a_snapshot_every_few_seconds_so_a_start_is_short() {
     let mut cluster = with_set(1, Format::V3, |it| _ = it.long_call_ms.insert(id(1), 100));
     run_long_calls(&mut cluster, 190);
-    assert!((8..=10).contains(&snapshots_written(&cluster, id(1))));
+    assert!((9..=13).contains(&snapshots_written(&cluster, id(1))));
     assert!(restart_ms(&mut cluster) < 2500);
 }
 
@@ -93,6 +93,48 @@ fn calls_on_the_ordering_thread_start_snapshots_but_as_many_plain_writes_do_not(
     assert_eq!(snapshots_written(&cluster, id(1)), 0);
     run_long_calls(&mut cluster, 200);
     assert!((2..20).contains(&snapshots_written(&cluster, id(1))));
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn nodes_with_equal_work_seldom_take_their_snapshots_at_the_same_time() {
+    let mut cluster = Cluster::with(3, |it| it.snapshot_replay_time = Duration::from_micros(300));
+    cluster.run_until("a leader", |it| it.leader().is_some());
+    let leader = cluster.leader().unwrap();
+    let taken = |cluster: &Cluster| cluster.nodes.values().map(|it| it.files.taken).sum::<usize>();
+
+    let mut at_once = 0;
+    for _ in 0..2500 {
+        let before = taken(&cluster);
+        cluster.call(leader, 1, set("k", "v"));
+        cluster.run_ms(2);
+        at_once += usize::from(taken(&cluster) > before + 1);
+    }
+    assert!(taken(&cluster) >= 15 && at_once <= 1, "{at_once} of {}", taken(&cluster));
+}
+
+/// Such a snapshot would fill the disk, and fail the writes for which the log still has room.
+#[test]
+fn a_snapshot_that_does_not_fit_waits_for_a_much_longer_replay() {
+    let writes_until_snapshot = |free_bytes| {
+        let mut cluster =
+            Cluster::with(1, |it| it.snapshot_replay_time = Duration::from_micros(100));
+        cluster.run_ms(200);
+        assert!(is_stored(&cluster.call(id(1), 1, set("k", "v"))));
+        let mut usage = DiskUsage::default();
+        usage.free_bytes = free_bytes;
+        cluster.input(id(1), Input::DiskUsage(Box::new(usage)));
+
+        let has_snapshot_after_write = |_: &u32| {
+            assert!(is_stored(&cluster.call(id(1), 1, set("k", "v"))));
+            snapshots_written(&cluster, id(1)) > 0
+        };
+        (1..1000).find(has_snapshot_after_write).unwrap()
+    };
+
+    let with_room = writes_until_snapshot(None);
+    let without_room = writes_until_snapshot(Some(1));
+    assert!(without_room > 2 * with_room, "{without_room} and {with_room}");
 }
 
 #[test]

@@ -41,8 +41,11 @@ const MAX_DOUBLINGS: u32 = 6;
 /// same thread, so each of them waits behind these.
 const PIECES_BESIDE_TRANSFER: usize = 2;
 
-/// A snapshot comes early by a random part of its limit on the journal, up to this many percent.
+/// A snapshot comes early by a random part of its limits, up to this many percent.
 const MAX_PERCENT_EARLY: u64 = 25;
+
+/// A snapshot that isn't expected to fit is tried once the replay takes this many times its limit.
+const REPLAYS_WITHOUT_ROOM: u32 = 3;
 
 /// A snapshot of this node's own state that is not finished.
 #[derive(Debug, Clone, Copy)]
@@ -78,7 +81,7 @@ pub struct OwnSnapshots {
     /// The index of the newest snapshot, and about its size before compression. The work of a
     /// snapshot goes by this size.
     uncompressed: Option<(Index, u64)>,
-    /// By how many percent of its limit on the journal the next snapshot comes early.
+    /// By how many percent of its limits the next snapshot comes early.
     percent_early: u64,
     /// The part of the node's replay time that the newest snapshot covers.
     covered_replay_time: Duration,
@@ -231,8 +234,14 @@ impl OwnSnapshots {
     /// it, so here too the work stays in proportion to that of the entries.
     fn is_replay_long(&self, core: &Core) -> bool {
         let replay_time = core.replay_time.total() - self.covered_replay_time;
-        let excess = replay_time.checked_sub(core.config.snapshot_replay_time);
-        excess.is_some_and(|excess| excess >= loading_time(&core.fsm))
+        let limit = core.config.snapshot_replay_time.saturating_add(loading_time(&core.fsm));
+        let limit = limit - limit / 100 * self.percent_early as u32;
+        if replay_time < limit {
+            return false;
+        }
+
+        // A longer start is better than writes that fail for a snapshot that probably doesn't fit.
+        self.disk.fits(core.fsm.uncompressed_bytes()) || replay_time / REPLAYS_WITHOUT_ROOM >= limit
     }
 
     /// Starts a snapshot if one is due, or if a backup or a follower needs one. `is_receiving` says
