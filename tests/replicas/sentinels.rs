@@ -329,6 +329,20 @@ fn a_voter_that_falls_silent_just_before_the_others_is_a_stand_in() {
     assert!(named.contains(&one) && named.contains(&another), "{named:?}");
 }
 
+#[test]
+fn a_voter_that_has_not_reported_yet_is_a_stand_in() {
+    let (mut cluster, [master, cut_off, unheard]) = start();
+    cluster.cut(cut_off, unheard);
+    cluster.restart(cut_off);
+    cluster.run_ms(1000);
+    assert_eq!(state_at(&cluster, cut_off, unheard), "loading");
+
+    cluster.cut(cut_off, master);
+    cluster.run_ms(6000);
+    let named = stand_ins(&cluster, cut_off);
+    assert!(named.contains(&master) && named.contains(&unheard), "{named:?}");
+}
+
 /// Jedis would stay with the stand-in, and get no message when that dies.
 #[test]
 fn a_node_that_has_named_a_stand_in_announces_the_master_when_it_returns() {

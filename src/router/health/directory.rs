@@ -93,6 +93,11 @@ impl MemberStates {
         }
     }
 
+    /// Whether a member's reports arrive. One that has never reported isn't down for that alone.
+    pub(super) fn is_reporting(&self, node: NodeId) -> bool {
+        self.0.get(&node).is_some_and(|member| member.report.is_some())
+    }
+
     /// Returns the record of a member, without what only the sentinel knows.
     pub fn describe(&self, group: &Group, now: Time, member: MemberInfo) -> Listed {
         let raft = group.raft();

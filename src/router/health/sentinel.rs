@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::directory::Objections;
+use super::directory::{MemberStates, Objections};
 use super::events::Events;
 use super::readiness::Monitor;
 use crate::format::Feature;
@@ -295,7 +295,7 @@ impl Sentinel {
             Some(since) if now >= since + stand_in_patience => {
                 // The voters fall silent one by one while this node is being cut off itself.
                 let was_lost = |down_since: Time| down_since + stand_in_patience <= since;
-                self.choose_stand_ins(&members, was_lost)
+                self.choose_stand_ins(&members, &monitor.members, was_lost)
             }
             _ => Vec::new(),
         };
@@ -323,12 +323,17 @@ impl Sentinel {
     /// The voters to which a node without a leader sends clients. Those that were lost earlier are
     /// left out. So are those that still report to it, which are probably on its side of a
     /// partition, unless all others report.
-    fn choose_stand_ins(&self, members: &[Listed], was_lost: impl Fn(Time) -> bool) -> Vec<u128> {
+    fn choose_stand_ins(
+        &self,
+        members: &[Listed],
+        states: &MemberStates,
+        was_lost: impl Fn(Time) -> bool,
+    ) -> Vec<u128> {
         let is_other_voter = |member: &&Listed| member.role == MemberRole::Voter && !member.is_own;
         let mut voters = Vec::from_iter(members.iter().filter(is_other_voter));
         voters.retain(|voter| !self.down_since.get(&voter.node).copied().is_some_and(&was_lost));
 
-        let is_out_of_touch = |voter: &&Listed| voter.state == MemberState::Down;
+        let is_out_of_touch = |voter: &&Listed| !states.is_reporting(NodeId(voter.node));
         if voters.iter().any(is_out_of_touch) {
             voters.retain(is_out_of_touch);
         }
