@@ -43,32 +43,32 @@ unsafe impl GlobalAlloc for CountingAllocator {
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-/// Reads a long value, an absent key and a short value so many times in one pipeline. Returns the
-/// allocations of that, which include those of the fake socket.
-fn allocations_of_reads(server: &mut Server, client: &End, times: usize) -> usize {
-    let reads = ["a", "b", "c"].map(|key| format!("*2\r\n$3\r\nGET\r\n$1\r\n{key}\r\n"));
-    client.write(reads.concat().repeat(times));
+/// Sends sixty GETs in one pipeline, and returns the allocations until all have their replies.
+fn allocations_of_reads(server: &mut Server, client: &End) -> usize {
+    let reads = ["long", "none", "tiny"].map(|key| format!("*2\r\n$3\r\nGET\r\n$4\r\n{key}\r\n"));
+    client.write(reads.concat().repeat(20));
 
     let before = ALLOCATIONS.get();
-    server.poll();
+    server.settle();
     let allocations = ALLOCATIONS.get() - before;
 
-    assert_eq!(server.read_all(client), "$6\r\nlonger\r\n$-1\r\n$1\r\nv\r\n".repeat(times));
+    assert_eq!(client.read(), "$6\r\nlonger\r\n$-1\r\n$1\r\nv\r\n".repeat(20));
     allocations
 }
 
 #[test]
-fn sixty_gets_allocate_no_more_than_three() {
+fn the_gets_of_a_pipeline_allocate_nothing() {
     let mut server = Server::start();
     let client = server.connect_resp();
-    client.write("SET a longer\r\nSET c v\r\n");
+    client.write("SET long longer\r\nSET tiny v\r\n");
     assert_eq!(server.read_all(&client), "+OK\r\n+OK\r\n");
 
     // The first reads let the buffers grow.
     server.host.has_lease = true;
-    allocations_of_reads(&mut server, &client, 20);
-    let of_few = allocations_of_reads(&mut server, &client, 1);
-    let of_many = allocations_of_reads(&mut server, &client, 20);
-    assert!(of_many <= of_few, "{of_many} allocations, and {of_few} for three reads");
+    allocations_of_reads(&mut server, &client);
+
+    // A few belong to the round and to the fake socket.
+    let allocations = allocations_of_reads(&mut server, &client);
+    assert!(allocations < 10, "{allocations} allocations");
     assert_eq!(server.executed, 2, "no read has needed a turn");
 }
