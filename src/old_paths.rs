@@ -138,3 +138,10 @@ impl crate::request::shards::relink::Candidate {
         self.shard_state()
     }
 }
+
+impl crate::slots::ShardState {
+    #[doc(hidden)]
+    pub fn testimony_on(&self, other: crate::slots::ShardId) -> crate::slots::WitnessView {
+        self.view_of(other)
+    }
+}

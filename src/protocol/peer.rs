@@ -118,9 +118,9 @@ mod channel;
 mod frames;
 mod fuzz;
 mod handshake;
+mod join_state;
 mod large_frames;
 mod numbers;
-mod standing;
 #[cfg(test)]
 mod tests;
 mod tunnel;
@@ -128,8 +128,8 @@ mod tunnel;
 pub use channel::{Binding, Channel, Intent, Proof, Side, Step, trusts_unproved};
 pub use frames::{Endpoints, FRAME_HEAD_BYTES, FrameDecoder, decode_frame, encode_frame};
 pub use handshake::{Hello, Refusal, Welcome};
+pub use join_state::{JoinState, Stage};
 pub use large_frames::{LARGE_FRAME_BYTES, LargeFrame};
-pub use standing::{JoinState, Stage};
 pub use tunnel::{decode_tunnel, encode_tunnel};
 
 use crate::encoding::Malformed;

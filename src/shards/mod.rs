@@ -40,7 +40,7 @@
 //! report their health, and refuse the requests for a dead shard at once. Each answer also says
 //! what the other shard knows about this node's shard. If that proves that this shard was replaced
 //! or rolled back to an old copy, the shard is *fenced*: it stops serving the slots that another
-//! shard might own by now. `slots/standing.rs` has the rules.
+//! shard might own by now. `slots/shard_state.rs` has the rules.
 //!
 //! | file | content |
 //! |---|---|

@@ -343,8 +343,8 @@ impl Net {
         match event {
             Tunnel::Connected { has_tls } => link.on_connected(has_tls),
             Tunnel::Reads(format) => link.receiver_reads = format,
-            Tunnel::Dismissed(testimony) if testimony.witness == shard => {
-                self.shard_views.insert(shard, testimony);
+            Tunnel::Dismissed(view) if view.witness == shard => {
+                self.shard_views.insert(shard, view);
             }
             Tunnel::Alive => {
                 let has_become_ready = link.on_alive();

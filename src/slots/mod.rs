@@ -4,8 +4,8 @@
 
 mod map;
 mod set;
-mod standing;
+mod shard_state;
 
 pub use map::{MAX_SHARDS, Map, Move, Node, Shard, ShardId, Stage};
 pub use set::{SLOTS, Slots, slot_of};
-pub use standing::{Fence, Hold, Marks, ShardState, WitnessView};
+pub use shard_state::{Fence, Hold, Marks, ShardState, WitnessView};

@@ -141,7 +141,7 @@ impl World {
             let are_current = reads.min(self.reads_at(to)) >= Format::V4;
             if are_current && shard_state.id == cluster && shard_state.is_listed() {
                 self.trace.count("tunnels refused with a shard's view");
-                self.deliver(from, Tunnel::Dismissed(shard_state.testimony_on(own.0)), 0);
+                self.deliver(from, Tunnel::Dismissed(shard_state.view_of(own.0)), 0);
             }
             return self.deliver(from, Tunnel::Closed, 0);
         }

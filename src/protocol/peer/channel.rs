@@ -29,7 +29,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use ring::{aead, hmac};
 use subtle::ConstantTimeEq;
 
-use super::standing::{JoinState, decode_voters};
+use super::join_state::{JoinState, decode_voters};
 use super::{Hello, PeerError};
 use crate::encoding::{Malformed, Reader, Wire, put_bytes, wire_enum};
 use crate::group::{KeyRing, Stamp};

@@ -250,7 +250,7 @@ fn dismissal_of(peers: &Peers, sender: ShardId) -> Option<WitnessView> {
     let own = peers.tunnels.shard_state.borrow();
     let may_report = own.id == peers.access.ring().cluster && own.is_listed();
     let is_stranger = own.map.get(sender).is_none();
-    (may_report && is_stranger).then(|| own.testimony_on(sender))
+    (may_report && is_stranger).then(|| own.view_of(sender))
 }
 
 /// Serves a sending node that was admitted.

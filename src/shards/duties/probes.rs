@@ -78,7 +78,7 @@ async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<(Survey, Members)> {
 
     // A node of version 0.3 has only the report, which is larger and needs a read index.
     let report: Report = cx.order(shard, Order::Report).await?;
-    let view_of_own_shard = report.standing.map(|theirs| theirs.testimony_on(cx.own()));
+    let view_of_own_shard = report.standing.map(|theirs| theirs.view_of(cx.own()));
     let survey = Survey {
         format: Format::V3,
         keys: report.keys,

@@ -126,7 +126,7 @@ pub fn survey(group: &Group, asker: ShardId, listing_nodes: Vec<u128>) -> Survey
         settings: Some(settings(group)),
         is_in_doubt: fenced.is_some(),
         withheld: fenced.map(|own| own.withheld()).unwrap_or_default(),
-        testimony: own.map(|own| own.testimony_on(asker)).unwrap_or_default(),
+        testimony: own.map(|own| own.view_of(asker)).unwrap_or_default(),
         listing_nodes,
         last_backup_ms: fsm.last_backup_ms(),
     }

@@ -227,7 +227,7 @@ fn a_cut_off_follower_does_not_fence_its_shard_because_of_another_shards_view() 
     world.enter(1);
     let process = world.machines[follower].process.as_ref().unwrap();
     let stale = process.router.group().fsm().shard_state().unwrap();
-    let view = world.shards.committed[&0].1.testimony_on(stale.id);
+    let view = world.shards.committed[&0].1.view_of(stale.id);
     assert!(stale.doubt_after(&view).is_some(), "the view doesn't contradict the follower");
     assert!(!world.invariants.logs.is_fenced);
 }

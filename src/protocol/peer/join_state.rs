@@ -1,7 +1,7 @@
 //! A node's answer to the question who it is and whether it belongs to a cluster.
 //!
 //! ```text
-//!  standing  node u128 | name | client address | peer address | list | stage
+//!  answer    node u128 | name | client address | peer address | list | stage
 //!  stage     0 unwilling
 //!            1 waiting: count u32, node u128 … | is forced u8
 //!            2 joined:  cluster u128 | has a log u8 | has a leader u8

@@ -178,7 +178,7 @@ impl ShardState {
     }
 
     /// Returns this shard's view of another one.
-    pub fn testimony_on(&self, other: ShardId) -> WitnessView {
+    pub fn view_of(&self, other: ShardId) -> WitnessView {
         WitnessView {
             witness: self.id,
             firsts: [&[self.first], &self.marks.former_firsts[..]].concat(),
@@ -303,7 +303,7 @@ mod tests {
     }
 
     fn doubt(own: &ShardState, witness: &ShardState) -> Option<Fence> {
-        own.doubt_after(&witness.testimony_on(own.id))
+        own.doubt_after(&witness.view_of(own.id))
     }
 
     #[test]
