@@ -7,6 +7,10 @@ pub mod costs {
     pub use crate::fsm::speculative::preview;
 }
 
+pub mod data {
+    pub use crate::fsm::data::hash_table as slots;
+}
+
 pub mod disk {
     pub use crate::server::disk::acknowledged_file as evidence_file;
 }
@@ -17,7 +21,9 @@ pub mod event_loop {
 
 pub mod fsm {
     pub use crate::fsm::costs::estimate;
-    pub use crate::fsm::data::{expiry, form, hash, hasher, heap, item, key_hash, slots, walk};
+    pub use crate::fsm::data::{
+        expiry, form, hash, hash_table as slots, hasher, heap, item, key_hash, walk,
+    };
     pub use crate::fsm::entries::{limits, memory, origin};
     pub use crate::fsm::execution::{answer_size, edit, operation};
     pub use crate::fsm::sessions::reply;

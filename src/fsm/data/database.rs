@@ -5,10 +5,10 @@
 //! depend only on the stored items, so they are equal on all nodes.
 
 use super::expiry::{ExpiryEntry, ExpiryIndex};
+use super::hash_table::{ItemPosition, Slots};
 use super::hasher::Hasher;
 use super::item::{Item, NEVER};
 use super::key_hash::KeyHash;
-use super::slots::{ItemPosition, Slots};
 use crate::request::DATABASES;
 
 /// Totals of a database, or of all databases.

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`hash`], [`hasher`], [`key_hash`] | the hash functions; the cluster's secret; the place of a key in the hash table |
 //! | [`form`], [`item`], [`heap`] | the layout of keys and values, and their memory |
-//! | [`slots`], `prefetched` | the hash table that finds keys; the hashes of the keys that are looked up next |
+//! | [`hash_table`], `prefetched` | the hash table that finds keys; the hashes of the keys that are looked up next |
 //! | [`expiry`] | the expiry index |
 //! | [`database`] | one database: a hash table, its expiry times and its totals |
 //! | [`walk`] | reading all items for a snapshot while writes continue |
@@ -18,6 +18,7 @@ pub mod database;
 pub mod expiry;
 pub mod form;
 pub mod hash;
+pub mod hash_table;
 pub mod hasher;
 pub mod heap;
 pub mod item;
@@ -25,6 +26,8 @@ pub mod key_hash;
 pub(crate) mod lookups;
 mod objects;
 mod prefetched;
-pub mod slots;
 pub mod store;
 pub mod walk;
+
+#[doc(hidden)]
+pub use crate::old_paths::data::*;

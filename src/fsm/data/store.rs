@@ -23,12 +23,12 @@ use bytes::Bytes;
 
 use super::database::{Database, Totals};
 use super::expiry::{ExpiryEntry, ExpiryIndex};
+use super::hash_table::ItemPosition;
 use super::hasher::Hasher;
 use super::heap::COMPACTION_STEPS_PER_WRITE;
 use super::item::{Item, NEVER, NewItem};
 use super::key_hash::KeyHash;
 use super::lookups::Lookups;
-use super::slots::ItemPosition;
 use super::walk::{Piece, Walk};
 use crate::format::Format;
 use crate::request::event::{Event, Events};
@@ -407,7 +407,7 @@ impl Store {
     }
 
     /// Lists the names of a database's items from a cursor on, if `is_wanted` accepts them, and
-    /// returns the next cursor; see [`Slots::scan`](super::slots::Slots::scan).
+    /// returns the next cursor; see [`Slots::scan`](super::hash_table::Slots::scan).
     pub fn scan(
         &self,
         db: u8,

@@ -24,8 +24,8 @@ use std::sync::Arc;
 use bytes::BufMut;
 
 use super::database::Database;
+use super::hash_table::Cursor;
 use super::item::Item;
-use super::slots::Cursor;
 use crate::collection::Rows;
 use crate::request::shards::{Slots, slot_of};
 

@@ -7,8 +7,8 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
+use crate::fsm::data::hash_table::LEAF_KEYS;
 use crate::fsm::data::key_hash::{SLOTS, slot_of};
-use crate::fsm::data::slots::LEAF_KEYS;
 use crate::fsm::entries::limits::SCANNED_KEYS;
 
 fn scan(fsm: &Fsm, cursor: u64, count: u32, pattern: Option<&str>) -> (u64, Vec<Bytes>) {

@@ -5,7 +5,7 @@ use rand::RngExt;
 use super::oracle::Oracle;
 use super::random::{Generator, assert_same, small_window};
 use super::*;
-use crate::fsm::data::slots::LEAF_KEYS;
+use crate::fsm::data::hash_table::LEAF_KEYS;
 use crate::fsm::data::walk::Walk;
 use crate::tiers::few_or_all;
 

@@ -24,8 +24,8 @@ use rand::{RngExt, SeedableRng};
 use super::key_usage::Usage;
 use crate::format::Feature;
 use crate::fsm::Fsm;
+use crate::fsm::data::hash_table::Sampled;
 use crate::fsm::data::item::{Item, NEVER};
-use crate::fsm::data::slots::Sampled;
 use crate::raft::{EntryId, Time};
 use crate::request::shards::slot_of;
 use crate::request::{

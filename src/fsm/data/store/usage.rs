@@ -2,9 +2,9 @@
 
 use super::Store;
 use crate::fsm::data::database::Database;
+use crate::fsm::data::hash_table::Sampled;
 use crate::fsm::data::item::{Item, NEVER};
 use crate::fsm::data::key_hash::KeyHash;
-use crate::fsm::data::slots::Sampled;
 use crate::request::{DATABASES, Key};
 
 /// A hint is the [`KeyHash`] of a key, with its database in place of these bits. They select neither

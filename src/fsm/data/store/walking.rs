@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::Store;
 use crate::fsm::data::database::Database;
-use crate::fsm::data::slots::Cursor;
+use crate::fsm::data::hash_table::Cursor;
 use crate::fsm::data::walk::{Cleared, Pieces, SnapshotProgress, Walk, is_old};
 use crate::request::shards::Slots;
 use crate::types::base::key::HIDDEN;

@@ -7,7 +7,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use super::View;
-use crate::fsm::data::slots::{LEAF_KEYS, extra_weight};
+use crate::fsm::data::hash_table::{LEAF_KEYS, extra_weight};
 use crate::fsm::data::store::Store;
 use crate::request::{Answer, Command, Key};
 
