@@ -4,10 +4,11 @@ use std::path::absolute;
 use std::process::ExitCode;
 
 use raftcache::command_line;
+use raftcache::os;
 use raftcache::server::config::{EXIT_WITH_STDIN, variables};
 use raftcache::server::offline::CommandLine;
 use raftcache::server::system::allocator::Allocator;
-use raftcache::server::system::{logging, os, panics};
+use raftcache::server::system::{logging, panics, platform};
 use raftcache::server::{Flags, Settings, run_with};
 
 #[global_allocator]
@@ -47,7 +48,7 @@ fn main() -> ExitCode {
     }
 
     flags.hide_passwords();
-    os::return_freed_blocks();
+    platform::return_freed_blocks();
     ALLOCATOR.start();
     os::survive_signals();
     exit_with_stdin();

@@ -92,6 +92,7 @@ pub mod resp {
 }
 
 pub mod server {
+    pub use super::system::os;
     pub use crate::server::config::credentials;
     pub use crate::server::disk::{
         acknowledged_file as evidence_file, clock_file, discard, journal, key_file,
@@ -109,7 +110,7 @@ pub mod server {
     };
     pub use crate::server::peers::{dial, incoming, outgoing as links};
     pub use crate::server::queues::{disk_reports as reports, inbox, own_requests};
-    pub use crate::server::system::{allocator, listen, logging, memory, os};
+    pub use crate::server::system::{allocator, listen, logging, memory};
 
     #[doc(hidden)]
     pub mod clients {
@@ -121,6 +122,14 @@ pub mod server {
     pub mod peer_auth {
         pub use crate::server::disk::key_file;
         pub use crate::server::peers::auth::{accept, access, enrol, handshake, key_rotation};
+    }
+}
+
+pub mod system {
+    #[doc(hidden)]
+    pub mod os {
+        pub use crate::os::*;
+        pub use crate::server::system::platform::*;
     }
 }
 

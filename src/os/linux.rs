@@ -228,7 +228,7 @@ pub fn zeros_from(file: &File) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::system::os::file_calls;
+    use crate::server::system::platform::file_calls;
     use crate::wal::{Disk, DiskFile, SECTOR_BYTES, StdDisk, SystemCalls};
 
     #[test]

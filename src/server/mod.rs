@@ -79,13 +79,13 @@ pub fn run(config: ServerConfig) -> Result<(), StartError> {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
-    settings.read_mode = system::os::safe_read_mode(settings.read_mode);
+    settings.read_mode = system::platform::safe_read_mode(settings.read_mode);
     system::memory::check_limit(settings.memory.bytes);
     let max_buffers_bytes = system::memory::max_buffers_bytes(settings.machine_limit_bytes);
     let buffers_bytes = &mut settings.clients.buffers_total_bytes;
     *buffers_bytes = max_buffers_bytes.min(*buffers_bytes);
 
-    let descriptors = system::os::raise_descriptor_limit();
+    let descriptors = crate::os::raise_descriptor_limit();
     let clients = ClientPorts::bind(&settings)?;
     let nodes = listen_for_nodes(&mut settings)?;
 
@@ -116,7 +116,7 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     if IS_DEBUG_BUILD {
         log::warn!("this {DEBUG_BUILD_WARNING}");
     }
-    system::os::warn_about_missing_statistics(&settings.data_dir);
+    system::platform::warn_about_missing_statistics(&settings.data_dir);
 
     let runtime = Runtime::start()?;
     system::panics::spawn_planted(&runtime.handle);

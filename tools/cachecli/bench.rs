@@ -10,9 +10,9 @@ use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use raftcache::client::{Error, dialled};
 use raftcache::format::{DEBUG_BUILD_WARNING, IS_DEBUG_BUILD};
+use raftcache::os;
 use raftcache::protocol::{Limits, binary::encode_request};
 use raftcache::request::{Command, ErrorKind, Key, Request};
-use raftcache::server::system::os;
 use raftcache::tls::Session;
 use serde_json::{Value, json};
 

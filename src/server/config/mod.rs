@@ -23,7 +23,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::system::{memory, os};
+use super::system::{memory, platform};
 use crate::frontend::ClientLimits;
 use crate::group::Run;
 use crate::protocol::http::HttpSettings;
@@ -155,7 +155,7 @@ impl TryFrom<Flags> for Settings {
         let config = ServerConfig {
             is_named: flags.id.is_some(),
             // The id 0 stands for an unknown process instance.
-            run: Run((os::random_u128() as u64).max(1)),
+            run: Run((platform::random_u128() as u64).max(1)),
             name: flags.id.unwrap_or_else(|| "node1".to_owned()),
             advertise,
             listen,

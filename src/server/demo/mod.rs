@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use clap::{Parser, value_parser};
 
-use super::system::os;
+use crate::os;
 use clients::{WRITERS, Writers, Written};
 use nodes::Nodes;
 

@@ -13,9 +13,10 @@ use tokio::time::sleep;
 
 use crate::address::with_brackets;
 use crate::client::Client;
+use crate::os::{self, Lock};
 use crate::request::{RoleName, Status};
 use crate::server::config::EXIT_WITH_STDIN;
-use crate::server::system::os::{self, Lock};
+use crate::server::system::platform;
 use crate::wal::StdDisk;
 
 /// The first of the ports is in this range. All systems assign only higher ports by themselves, so
@@ -266,7 +267,7 @@ async fn wait_for_exit(child: &mut Child, name: &str, patience: Duration) -> Res
 }
 
 fn random() -> u64 {
-    os::random_u128() as u64
+    platform::random_u128() as u64
 }
 
 /// Returns the first of this many free ports in a row.

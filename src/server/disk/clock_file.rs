@@ -19,9 +19,10 @@ use tokio::time::sleep;
 
 use crate::encoding::{Reader, Wire};
 use crate::group::{ClockNote, Input};
+use crate::os;
 use crate::router::Router;
 use crate::server::queues::inbox::Inbox;
-use crate::server::system::os;
+use crate::server::system::platform;
 use crate::wal::{Disk, DiskFile, StdDisk};
 
 /// The name of the file.
@@ -63,7 +64,7 @@ pub async fn run(disk: StdDisk, router: Rc<RefCell<Router>>, inbox: Rc<Inbox>) {
             inbox.submit(Input::ClockSynchronised(is_synchronised));
         }
 
-        let Some(note) = router.borrow().group().clock_note(os::now()) else {
+        let Some(note) = router.borrow().group().clock_note(platform::now()) else {
             sleep(LOOK_AGAIN).await;
             continue;
         };

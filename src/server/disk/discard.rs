@@ -13,7 +13,8 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-use crate::server::system::os;
+use crate::os;
+use crate::server::system::platform;
 
 /// Bytes that are freed in one step.
 const STEP_BYTES: u64 = 1 << 20;
@@ -115,7 +116,7 @@ pub(in crate::server) fn await_discarded() -> bool {
 /// latter, a node would seem to be short of space after each compaction.
 pub(in crate::server) fn free_bytes(dir: &Path) -> Option<u64> {
     let pending_bytes = PENDING_BYTES.load(SeqCst);
-    Some(os::free_disk_bytes(dir)?.saturating_add(pending_bytes))
+    Some(platform::free_disk_bytes(dir)?.saturating_add(pending_bytes))
 }
 
 #[cfg(test)]
@@ -154,7 +155,7 @@ mod tests {
             DISCARDED.lock().unwrap().push(file.metadata().unwrap().len() / 4096);
         };
         let temp = tempfile::tempdir().unwrap();
-        let calls = crate::wal::SystemCalls { discard, ..os::file_calls() };
+        let calls = crate::wal::SystemCalls { discard, ..platform::file_calls() };
         let disk = StdDisk::open_with(temp.path(), calls).unwrap();
 
         let sector = [1; crate::wal::SECTOR_BYTES];

@@ -28,10 +28,11 @@ use parking_lot::Mutex;
 use super::discard;
 use super::folder::PlainFile;
 use crate::frontend::Shared;
+use crate::os;
 use crate::raft::Index;
 use crate::request::warnings::{self, Warning};
 use crate::router::Router;
-use crate::server::system::os;
+use crate::server::system::platform;
 use crate::storage::backup::head_of;
 use crate::storage::history::FOLDER;
 use crate::storage::history::retention::{self, Inventory, Limits, Plan, Segment, Snapshot};
@@ -125,7 +126,7 @@ impl Keeper {
     /// Compares the clocks, and tells the status how far the history reaches, while the node runs.
     pub async fn report(self: Arc<Self>, router: Rc<RefCell<Router>>, shared: Arc<Shared>) {
         loop {
-            let now = os::now();
+            let now = platform::now();
             let agrees = router.borrow().group().has_agreeing_clock(now);
             self.agreed_now_ms.store(if agrees { now.wall_ms } else { 0 }, Relaxed);
 
@@ -202,7 +203,8 @@ impl Keeper {
             return;
         }
 
-        let length_ms = plan.since_ms.map_or(0, |since| os::now().wall_ms.saturating_sub(since));
+        let length_ms =
+            plan.since_ms.map_or(0, |since| platform::now().wall_ms.saturating_sub(since));
         if Duration::from_millis(length_ms) >= self.limits.duration {
             *self.shortfall.lock() = None;
         }

@@ -2,8 +2,8 @@
 
 use std::path::{Path, absolute};
 
+use crate::os;
 use crate::server::config::ServerConfig;
-use crate::server::system::os;
 
 /// The default of `--segment-bytes`.
 const USUAL_SEGMENT_BYTES: u64 = 64 << 20;

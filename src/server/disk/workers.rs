@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use prometheus_client::metrics::histogram::Histogram;
 
 use crate::group::{Input, SnapshotJob};
+use crate::os;
 use crate::server::queues::disk_reports::Reports;
-use crate::server::system::os;
 use crate::storage::{Gathering, JournalJob, JournalWorker, SnapshotWorker};
 use crate::wal::{StdDisk, WalError};
 

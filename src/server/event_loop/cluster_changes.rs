@@ -4,11 +4,12 @@ use std::io;
 
 use super::EventLoop;
 use crate::group::{Input, Ticket};
+use crate::os;
 use crate::request::{Reply, Request};
 use crate::server::error::StartError;
 use crate::server::lifecycle::directory;
 use crate::server::peers::tunnels;
-use crate::server::system::{logging, os};
+use crate::server::system::logging;
 
 impl EventLoop {
     /// Keeps requests from a cluster that may exist only because disks were lost.

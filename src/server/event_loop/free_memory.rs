@@ -9,9 +9,9 @@ use tokio::time::sleep;
 
 use crate::fsm::Fsm;
 use crate::group::Input;
+use crate::os;
 use crate::router::Router;
 use crate::server::queues::inbox::Inbox;
-use crate::server::system::os;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

@@ -69,11 +69,12 @@ use super::queues::bell::Bell;
 use super::queues::disk_reports::Reports;
 use super::queues::inbox::Inbox;
 use super::queues::own_requests::OwnRequests;
-use super::system::os;
+use super::system::platform;
 use crate::acl::Users;
 use crate::acl::requirepass::Verdict;
 use crate::frontend::{Output, Shared};
 use crate::group::{Effects, Group, Input};
+use crate::os;
 use crate::router::Router;
 use crate::storage::JournalFeed;
 use tasks::Tasks;
@@ -149,12 +150,12 @@ impl EventLoop {
                 break;
             }
 
-            let wait = effects.wake_at.map_or(STOP_TIMEOUT, |at| at.since(os::now().time));
+            let wait = effects.wake_at.map_or(STOP_TIMEOUT, |at| at.since(platform::now().time));
             if wait.is_zero() {
                 // The next turn is due at once, as during long work that may only free memory.
                 // glibc would sort all those freed blocks in one long pause later, so it is made to
                 // sort them now.
-                os::sort_freed_memory();
+                platform::sort_freed_memory();
             }
             self.wait_for_turn(Instant::now() + wait.min(STOP_TIMEOUT), &tasks)?;
             // The task above has already begun the stop. An error means that it couldn't wait for
@@ -283,7 +284,7 @@ impl EventLoop {
         let mut inbox = self.inbox.open();
         let earlier = reports.into_iter().chain(postponed.drain(..));
         let inputs = earlier.chain(self.inputs.drain(..)).chain(inbox.drain(..));
-        let effects = router.turn(inputs, os::now);
+        let effects = router.turn(inputs, platform::now);
 
         // An idle turn would make applying look faster than it is.
         if router.group().fsm().applied() > applied_before {
@@ -331,7 +332,7 @@ impl EventLoop {
     /// Queues notices for the front ends if this node stops, has become the leader, or has other users.
     fn announce_changes(&mut self) {
         let router = self.router.borrow();
-        if self.is_close_due && !router.keeps_connections(os::now().time) {
+        if self.is_close_due && !router.keeps_connections(platform::now().time) {
             self.is_close_due = false;
             self.outputs.push(Output::Close);
         }

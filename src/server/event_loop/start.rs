@@ -15,6 +15,7 @@ use super::turn_timer::TurnTimer;
 use super::{EventLoop, backup_notes, free_memory};
 use crate::group::{Group, Input, Peer, Ticket};
 use crate::lifecycle::machine::Beginning;
+use crate::os;
 use crate::request::shards::FIRST_NAME;
 use crate::request::tracking::Note;
 use crate::router::Router;
@@ -39,7 +40,7 @@ use crate::server::peers::sockets::Sockets;
 use crate::server::peers::{Peers, checks, client_lists, incoming};
 use crate::server::queues::disk_reports::Reports;
 use crate::server::queues::inbox::Inbox;
-use crate::server::system::{os, unused_memory};
+use crate::server::system::unused_memory;
 use crate::storage::JournalFeed;
 use crate::wal::StdDisk;
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::server::system::os;
+use crate::os;
 
 /// A turn that takes longer than this is reported.
 const LONG_TURN: Duration = Duration::from_millis(50);

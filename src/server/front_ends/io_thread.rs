@@ -12,7 +12,7 @@ use crate::group::{Counts, Input};
 use crate::protocol::node_context::ProcessUsage;
 use crate::request::directory::Directory;
 use crate::request::{Availability, Health, MemoryLimit};
-use crate::server::system::os;
+use crate::server::system::platform;
 use crate::types::hidden::sources::ScriptSources;
 
 /// An I/O thread runs a round at least this often, so that its rate of requests is current.
@@ -132,7 +132,7 @@ struct ThreadHost {
 
 impl Host for ThreadHost {
     fn seed(&self) -> u64 {
-        os::random_u128() as u64
+        platform::random_u128() as u64
     }
 
     fn usage(&self) -> ProcessUsage {

@@ -22,7 +22,7 @@ use crate::group::{Input, READ_REPLY_BYTES_PER_TURN, ReadPermit, Ticket};
 use crate::request::{Expected, Reply, expected};
 use crate::router::Router;
 use crate::server::queues::bell::Bell;
-use crate::server::system::os;
+use crate::server::system::platform;
 
 /// The I/O threads of a node.
 pub struct IoThreads {
@@ -135,7 +135,8 @@ impl IoThreads {
                 let id = ticket.connection;
                 if *room_bytes > 0
                     && !self.waiting_connections.contains(&id)
-                    && let Some(reply) = router.try_serve_read(permit, id, request, claim, os::now)
+                    && let Some(reply) =
+                        router.try_serve_read(permit, id, request, claim, platform::now)
                 {
                     let reply_bytes = reply.size_bytes().max(1);
                     *room_bytes = room_bytes.saturating_sub(reply_bytes);

@@ -11,11 +11,12 @@ use crate::acl::Claim;
 use crate::format::Format;
 use crate::frontend::Host;
 use crate::group::{Counts, ReadPermit};
+use crate::os;
 use crate::protocol::node_context::ProcessUsage;
 use crate::request::directory::Directory;
 use crate::request::{Availability, Expected, Health, MemoryLimit, Reply, Request};
 use crate::router::Router;
-use crate::server::system::{logging, memory, os};
+use crate::server::system::{logging, memory, platform};
 use crate::types::hidden::sources::ScriptSources;
 
 /// The greatest age of a [`View`], unless the event loop is held up.
@@ -24,7 +25,7 @@ const VIEW_AGE: Duration = Duration::from_millis(50);
 /// A front end on the thread of the router can read the data between two turns.
 impl Host for Router {
     fn seed(&self) -> u64 {
-        os::random_u128() as u64
+        platform::random_u128() as u64
     }
 
     fn usage(&self) -> ProcessUsage {
@@ -44,11 +45,11 @@ impl Host for Router {
     }
 
     fn availability(&self) -> Availability {
-        self.availability(os::now().time)
+        self.availability(platform::now().time)
     }
 
     fn health(&self) -> Health {
-        self.health(os::now().time)
+        self.health(platform::now().time)
     }
 
     fn directory(&self) -> Arc<Directory> {
@@ -66,11 +67,11 @@ impl Host for Router {
         request: &Request,
         claim: &Claim,
     ) -> Option<Reply> {
-        self.try_serve_read(permit, id, request, claim, os::now)
+        self.try_serve_read(permit, id, request, claim, platform::now)
     }
 
     fn is_caught_up(&self) -> bool {
-        self.has_read_lease(os::now())
+        self.has_read_lease(platform::now())
     }
 
     fn prefetch<'a>(&self, find_keys: &dyn Fn() -> Expected<'a>) {

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use crate::address;
 use crate::frontend::{Frontend, TcpSockets, Worker};
+use crate::os;
 use crate::server::config::{ServerConfig, Settings};
 use crate::server::error::StartError;
-use crate::server::system::{listen, os};
+use crate::server::system::{listen, platform};
 
 /// The sockets for clients. They refuse connections until the front end starts, so that a client
 /// tries another node at once while this one is still loading its data from disk.
@@ -66,7 +67,7 @@ impl ClientPorts {
         let shared = Arc::clone(frontends[0].shared());
         let dir = config.data_dir.clone();
         shared.disk_space.get_or_init(|| Box::new(move || os::disk_space(&dir)));
-        shared.spread_ids(os::random_u128() as u64);
+        shared.spread_ids(platform::random_u128() as u64);
 
         // All front ends share one thread that hashes passwords. So more front ends don't let an
         // attacker guess passwords faster.
@@ -76,7 +77,7 @@ impl ClientPorts {
         let hasher = Worker::start("passwords", os::lower_priority, report)?;
 
         for frontend in &mut frontends {
-            frontend.set_up_logins(hasher.clone(), os::random_u128(), config.http.clone());
+            frontend.set_up_logins(hasher.clone(), platform::random_u128(), config.http.clone());
             frontend.set_request_timeout(config.request_timeout);
             frontend.set_peer_address(&config.peer_advertise);
             frontend.set_cashe_addresses(cashe_addresses.clone());

@@ -11,11 +11,11 @@ use tokio::time::sleep;
 
 use crate::lifecycle::machine::Restart;
 use crate::lifecycle::plan::{Cleanup, Contents, Directory};
+use crate::os;
 use crate::server::config::{ServerConfig, Settings};
 use crate::server::disk::set_aside::{self, INVITED, LEAVING, REBUILT, own_names, unexpected_file};
 use crate::server::disk::{acknowledged_file, rebuilt, small_file};
 use crate::server::peers::Peers;
-use crate::server::system::os;
 use crate::storage::backup::{SEED, UNFINISHED_SEED};
 use crate::wal::{Disk, Identity, StdDisk};
 

@@ -14,6 +14,7 @@ use super::start::{first_member, group_config, new_identity};
 use crate::encoding::Wire;
 use crate::group::{KeyChange, KeyRing};
 use crate::lifecycle::decision::Restored;
+use crate::os;
 use crate::raft::{ClusterId, Membership, NodeId};
 use crate::request::security::LoginMode;
 use crate::server::config::{ServerConfig, Settings};
@@ -22,7 +23,7 @@ use crate::server::disk::key_file::KeyFile;
 use crate::server::disk::set_aside::{self, HELD, REBUILT, may_remain, own_names, unexpected_file};
 use crate::server::disk::{read_progress, rebuilt};
 use crate::server::error::StartError;
-use crate::server::system::os;
+use crate::server::system::platform;
 use crate::storage::backup::{self, InitialMember, SEED};
 use crate::storage::{self, Opened};
 use crate::wal::{self, Disk, Identity, SnapshotReader, StdDisk, WalError};
@@ -141,7 +142,7 @@ pub fn found_cluster(
     node: NodeId,
     backup: u64,
 ) -> io::Result<(Opened<StdDisk>, KeyRing)> {
-    let cluster = ClusterId((os::random_u128() << 64) | u128::from(backup));
+    let cluster = ClusterId((platform::random_u128() << 64) | u128::from(backup));
     let write = || write_cluster(settings, disk, node, cluster);
     let (mut identity, ring) = replace_seed(settings, disk, write)?;
 
@@ -168,7 +169,7 @@ fn write_cluster(
             segment_bytes: settings.segment_bytes,
             ..wal::Config::new(node, cluster)
         },
-        now_ms: os::now().wall_ms,
+        now_ms: platform::now().wall_ms,
     };
     let (identity, head) = backup::found(disk, &mut seed, initial_member).map_err(explain)?;
 
@@ -177,7 +178,7 @@ fn write_cluster(
     let mut keys = KeyFile::default();
     keys.ring.cluster = cluster.0;
     let term = 0;
-    keys.ring.change(KeyChange::Draw(head.users().key_epoch), term, os::random_key());
+    keys.ring.change(KeyChange::Draw(head.users().key_epoch), term, platform::random_key());
     keys.ring.is_demanded = true;
     keys.ring.is_closed = !head.users().admits_any_node();
     keys.save(disk)?;

@@ -8,7 +8,7 @@ use crate::lifecycle::calls::LISTEN_FOR;
 use crate::lifecycle::decision::Holdings;
 use crate::lifecycle::facts::Facts;
 use crate::lifecycle::machine::{Beginning, Lifecycle};
-use crate::server::system::os;
+use crate::server::system::platform;
 
 /// The variable by which a test spares a node the time for which it listens. Only a build with debug
 /// assertions reads it.
@@ -25,7 +25,7 @@ impl Handle {
     pub(crate) fn new(beginning: Beginning, facts: impl Fn() -> Facts + 'static) -> Self {
         let is_spared = cfg!(debug_assertions) && std::env::var_os(NO_LISTENING).is_some();
         let listens_for = if is_spared { Duration::ZERO } else { LISTEN_FOR };
-        let machine = Lifecycle::new(beginning, os::now().time, listens_for);
+        let machine = Lifecycle::new(beginning, platform::now().time, listens_for);
         Self { machine: RefCell::new(machine), facts: Box::new(facts) }
     }
 
@@ -50,7 +50,7 @@ pub(crate) fn facts_of(group: &Group) -> Facts {
     };
 
     Facts {
-        now: os::now().time,
+        now: platform::now().time,
         holdings: holdings(group),
         has_log: !raft.membership().is_empty(),
         has_leader: raft.leader().is_some(),

@@ -22,7 +22,7 @@ use crate::request::Status;
 use crate::server::peers::auth::access::Access;
 use crate::server::peers::auth::handshake::within;
 use crate::server::peers::dial::open;
-use crate::server::system::os;
+use crate::server::system::platform;
 
 /// The time after which a member counts as gone.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -106,7 +106,7 @@ async fn status(cluster: ClusterId, member: &Member) -> Option<Status> {
 /// Asks one member whether it still belongs to the cluster.
 pub async fn ask(cluster: ClusterId, member: Member) -> Option<Survivor> {
     let sender = Peer {
-        node: NodeId(os::random_u128()),
+        node: NodeId(platform::random_u128()),
         cluster: Some(cluster),
         name: "recovery".to_owned(),
         client_address: String::new(),

@@ -17,6 +17,7 @@ use crate::format::Program;
 use crate::group::Peer;
 use crate::lifecycle::machine::Restart;
 use crate::lifecycle::plan::{Course, Defect, plan_rebuild, plan_start};
+use crate::os;
 use crate::raft::NodeId;
 use crate::request::RebuildReason;
 use crate::server::config::Settings;
@@ -25,7 +26,7 @@ use crate::server::disk::set_aside;
 use crate::server::error::StartError;
 use crate::server::peers::Peers;
 use crate::server::peers::auth::access::Access;
-use crate::server::system::os;
+use crate::server::system::platform;
 use crate::wal::{Identity, StdDisk, WalError};
 
 #[doc(hidden)]
@@ -148,7 +149,7 @@ fn await_approval(
     // one.
     let identity = Identity::load_node(disk);
     let own = Peer {
-        node: identity.unwrap_or_else(|| NodeId(os::random_u128())),
+        node: identity.unwrap_or_else(|| NodeId(platform::random_u128())),
         cluster: None,
         name: settings.name.clone(),
         client_address: settings.advertise.clone(),

@@ -17,6 +17,7 @@ use crate::lifecycle::plan::{
 };
 #[doc(hidden)]
 pub use crate::old_paths::start::*;
+use crate::os;
 use crate::raft::{self, ClusterId, Member, Membership, NodeId, Raft, Recovered};
 use crate::request::security::{LoginMode, PasswordHash};
 use crate::server::config::credentials::Credentials;
@@ -28,7 +29,7 @@ use crate::server::disk::key_file::KeyFile;
 use crate::server::disk::set_aside::keys_set_aside;
 use crate::server::disk::{acknowledged_file, clock_file, permissions, read_ahead, read_progress};
 use crate::server::error::StartError;
-use crate::server::system::{memory, os};
+use crate::server::system::{memory, platform};
 use crate::storage;
 use crate::storage::backup::{SEED, UNFINISHED_SEED};
 use crate::storage::open::open_with_reader;
@@ -96,7 +97,7 @@ pub(super) fn carry_out(
     }
     let way = way.map_err(|refusal| explain_refusal(settings, refusal))?;
 
-    let calls = SystemCalls { discard, await_discarded, free_bytes, ..os::file_calls() };
+    let calls = SystemCalls { discard, await_discarded, free_bytes, ..platform::file_calls() };
     let disk = StdDisk::open_with(&settings.data_dir, calls).map_err(unusable)?;
     let identity = take_identity(settings, &disk, way, &found.contents)?;
     let is_bootstrapping = identity.founder && !identity.has_journal;
@@ -164,7 +165,7 @@ fn take_identity(
 
             let mut identity = new_identity(settings);
             if way == Way::Create {
-                identity.cluster = Some(ClusterId(os::random_u128()));
+                identity.cluster = Some(ClusterId(platform::random_u128()));
                 identity.founder = true;
             }
             identity.save(disk)?;
@@ -317,11 +318,11 @@ pub(super) fn first_member(config: &ServerConfig) -> Member {
 }
 
 fn build_raft(settings: &Settings, node: NodeId, recovered: Recovered) -> Raft {
-    let seed = os::random_u128() as u64;
+    let seed = platform::random_u128() as u64;
     let mut config =
         raft::Config { read_mode: settings.read_mode, ..raft::Config::new(node, seed) };
     memory::headroom(settings.machine_limit_bytes).fit_raft(&mut config);
-    Raft::new(config, recovered, os::now().time)
+    Raft::new(config, recovered, platform::now().time)
 }
 
 /// Returns the identity in a directory, if it has one that can be read. This creates nothing.
@@ -342,7 +343,7 @@ pub fn first_ring(config: &ServerConfig, cluster: ClusterId) -> KeyRing {
     // Turning authentication on requires a new key. This one is new enough, and another would hold
     // up joins.
     let epoch = if is_closed { storage::open::FIRST_USER_INDEX } else { 0 };
-    ring.change(KeyChange::Draw(epoch), 0, os::random_key());
+    ring.change(KeyChange::Draw(epoch), 0, platform::random_key());
     ring
 }
 
@@ -391,7 +392,7 @@ fn recover(
     let first_entries = || storage::Founding {
         member: listed.unwrap_or_else(|| first_member(settings)),
         format,
-        secret: Secret(os::random_u128()),
+        secret: Secret(platform::random_u128()),
         users: group_config(settings, Some(cluster)).founding_changes(),
     };
     read_progress::log_during(&settings.name, disk, || {
@@ -410,7 +411,7 @@ fn recover(
 /// Generates the identity of a node that has no cluster yet.
 pub(super) fn new_identity(config: &ServerConfig) -> Identity {
     Identity {
-        node: NodeId(os::random_u128()),
+        node: NodeId(platform::random_u128()),
         cluster: None,
         founder: false,
         has_journal: false,

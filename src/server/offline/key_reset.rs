@@ -8,7 +8,7 @@ use super::password_reset::lock_member;
 use crate::group::{KeyChange, KeyRing};
 use crate::server::disk::key_file::{self, KeyFile};
 use crate::server::disk::small_file;
-use crate::server::system::os;
+use crate::server::system::platform;
 
 /// The name of the command.
 pub const NAME: &str = "new-node-key";
@@ -36,7 +36,7 @@ impl NewNodeKey {
         // If the cluster has no authentication, its members correct this once they have a leader.
         ring.is_closed = true;
         // No cluster has this epoch, so the first leader generates a key with the highest stamp.
-        ring.change(KeyChange::Draw(u64::MAX), 0, os::random_key());
+        ring.change(KeyChange::Draw(u64::MAX), 0, platform::random_key());
 
         let bytes = KeyFile { ring, addresses: Vec::new() }.to_bytes();
         small_file::write(&self.data_dir, key_file::NAME, &bytes, Some(owner))

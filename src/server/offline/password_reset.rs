@@ -27,7 +27,6 @@ use crate::request::{ErrorKind, Password, Reply, Request, SecurityChange};
 use crate::server::config::credentials::{CredentialFlags, Credentials};
 use crate::server::disk::small_file;
 use crate::server::queues::own_requests::OwnRequests;
-use crate::server::system;
 use crate::storage::backup::SEED;
 use crate::storage::history::Moment;
 use crate::wal::{Identity, StdDisk};
@@ -113,7 +112,7 @@ fn read_shard_state(path: &Path) -> Result<Option<Arc<ShardState>>, String> {
     let Some(last) = history.reaches().last().map(|reach| reach.last) else { return Ok(None) };
 
     let takes_uncommitted = true;
-    let has_memory = |bytes| system::os::free_memory_bytes().is_none_or(|free| free >= bytes);
+    let has_memory = |bytes| os::free_memory_bytes().is_none_or(|free| free >= bytes);
     let replay = history.rewind(Moment::Index(last.next().0), takes_uncommitted, has_memory);
     Ok(replay.map_err(|error| error.to_string())?.fsm.shard_state().cloned())
 }

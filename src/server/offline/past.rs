@@ -6,10 +6,11 @@ use std::path::Path;
 
 use jiff::Timestamp;
 
+use crate::os;
 use crate::raft::{ClusterId, Index};
 use crate::request::Key;
 use crate::server::disk::folder::{Folder, PlainFile};
-use crate::server::system::os;
+use crate::server::system::platform;
 use crate::storage::history::changes::Change;
 use crate::storage::history::{FOLDER, History, Reach, explain, is_part_of_history};
 use crate::units;
@@ -65,7 +66,7 @@ pub fn parse_time(text: &str) -> Result<u64, String> {
     }
     match units::duration(text) {
         Ok(age) if !text.ends_with(|c: char| c.is_ascii_digit()) => {
-            Ok(os::now().wall_ms.saturating_sub(age.as_millis() as u64))
+            Ok(platform::now().wall_ms.saturating_sub(age.as_millis() as u64))
         }
         _ => Err("write a time with its zone, like 2026-12-29T14:05:00Z or \
                   2026-12-29T15:05:00+01:00, or an age, like 10m"

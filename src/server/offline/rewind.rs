@@ -7,9 +7,10 @@ use clap::Parser;
 
 use super::past::{self, parse_time, show_change, show_place, show_time};
 use super::progress::{self, Stage};
+use crate::os;
 use crate::raft::Index;
 use crate::server::disk::folder::Folder;
-use crate::server::system::{memory, os};
+use crate::server::system::memory;
 use crate::storage::history::changes::Change;
 use crate::storage::history::{Moment, RewindError, explain};
 

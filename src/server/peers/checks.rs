@@ -18,12 +18,13 @@ use tokio::time::{Instant, sleep};
 use super::dial::{TlsProblem, dial_member};
 use super::{Peers, names};
 use crate::group::{Peer, Run};
+use crate::os;
 use crate::protocol::peer::LinkClass;
 use crate::raft::{Index, NodeId};
 use crate::request::warnings::{self, Warning};
 use crate::request::{Problem, Severity};
 use crate::router::{Router, STALLED_AFTER, stalled};
-use crate::server::system::os;
+use crate::server::system::platform;
 use crate::tls::Tls;
 
 /// The time between two looks at the members and at the results.
@@ -91,7 +92,7 @@ pub async fn run(
         }
 
         router.borrow_mut().set_checked(problems);
-        router.borrow_mut().set_linked(os::now().time, &linked);
+        router.borrow_mut().set_linked(platform::now().time, &linked);
         sleep(LOOK_INTERVAL).await;
     }
 }

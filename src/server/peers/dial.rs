@@ -16,10 +16,10 @@ use super::names;
 use crate::client::sockets;
 use crate::format::{Feature, Program};
 use crate::group::Peer;
+use crate::os;
 use crate::protocol::peer::{Hello, Intent, Refusal, Side, Step, Welcome};
 use crate::raft::NodeId;
 use crate::request::released::{self, Reason, TLS_FAILED};
-use crate::server::system::os;
 use crate::tls;
 
 /// The system checks a connection that was idle for this time, and repeats the check at this

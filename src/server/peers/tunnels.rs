@@ -36,7 +36,7 @@ use crate::lifecycle::unlinked_shards::{Links, UnlinkedShards};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Side, Step, decode_tunnel, encode_tunnel};
 use crate::request::shards::{ShardId, ShardState, WitnessView};
 use crate::request::warnings::Warning;
-use crate::server::system::os;
+use crate::server::system::platform;
 
 /// The maximum number of tunnels of a node.
 const MAX_TUNNELS: usize = 1024;
@@ -83,12 +83,12 @@ pub fn note_call(peers: &Peers, hello: &Hello, source: IpAddr) {
 
     let shard_state = peers.tunnels.shard_state.borrow();
     let links = Links { cluster: peers.access.ring().cluster, shard_state: &shard_state };
-    peers.tunnels.unlinked_shards.borrow_mut().note(os::now().time, links, caller.0, address);
+    peers.tunnels.unlinked_shards.borrow_mut().note(platform::now().time, links, caller.0, address);
 }
 
 /// The warnings about shards that call this node, although they aren't linked with its cluster.
 pub fn warnings(peers: &Peers) -> Vec<Warning> {
-    peers.tunnels.unlinked_shards.borrow().warnings(os::now().time)
+    peers.tunnels.unlinked_shards.borrow().warnings(platform::now().time)
 }
 
 /// Carries out the effects of a turn. `shard_state` is the state of this node's shard after that

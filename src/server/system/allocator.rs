@@ -16,8 +16,8 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 
 use mimalloc::MiMalloc;
 
-use super::os;
 use crate::fsm::data::heap::BLOCK_BYTES;
+use crate::os;
 
 /// The size up to which a block comes from mimalloc.
 const SMALL_BYTES: usize = 1024;

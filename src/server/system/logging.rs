@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 use env_logger::Target;
 use log::LevelFilter;
 
-use super::os::{self, Readers};
+use super::platform;
+use crate::os::{self, Readers};
 
 /// Maximum size of the lines that wait to be written.
 const MAX_QUEUED_BYTES: usize = 1 << 20;
@@ -181,7 +182,7 @@ fn own_line(message: &str) -> String {
 
 /// The time in RFC 3339, with milliseconds.
 fn now() -> String {
-    let time = jiff::Timestamp::from_millisecond(os::now().wall_ms.cast_signed());
+    let time = jiff::Timestamp::from_millisecond(platform::now().wall_ms.cast_signed());
     format!("{:.3}", time.unwrap_or_default())
 }
 

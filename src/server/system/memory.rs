@@ -2,8 +2,9 @@
 
 use std::sync::LazyLock;
 
-use super::os;
+use super::platform;
 use crate::group::capacity::headroom::{self, Headroom};
+use crate::os;
 
 /// The buffers of all clients together may always take this much, so that the largest request passes.
 const SMALLEST_BUFFERS_BYTES: u64 = 64 << 20;
@@ -11,7 +12,7 @@ const SMALLEST_BUFFERS_BYTES: u64 = 64 << 20;
 /// The memory of the machine or, if that is less, of the container, as it was at startup.
 pub fn system_bytes() -> u64 {
     static BYTES: LazyLock<u64> =
-        LazyLock::new(|| os::machine_memory_bytes().min(os::container_memory_bytes()));
+        LazyLock::new(|| platform::machine_memory_bytes().min(os::container_memory_bytes()));
     *BYTES
 }
 

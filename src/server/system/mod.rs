@@ -6,12 +6,15 @@ pub mod allocator;
 pub mod listen;
 pub mod logging;
 pub mod memory;
-pub mod os;
 pub mod panics;
+pub mod platform;
 pub(super) mod unused_memory;
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
+
+#[doc(hidden)]
+pub use crate::old_paths::system::*;
 
 /// The time since the first call.
 pub(super) fn uptime() -> Duration {

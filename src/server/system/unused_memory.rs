@@ -22,9 +22,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{memory, os};
+use super::memory;
 use crate::frontend::Shared;
 use crate::fsm::data::store::DefragCursor;
+use crate::os;
 use crate::router::Router;
 
 /// Memory that a node needs besides 5/4 of its data set: for the log, for buffers, and for free

@@ -178,7 +178,7 @@ fn a_stranger_gets_nothing_even_with_the_hash_of_the_password() {
         talk.send(Step::Password(hash.to_vec().into())).await.unwrap();
         assert!(talk.receive().await.err().unwrap().to_string().contains("password is wrong"));
     });
-    raftcache::server::system::os::raise_descriptor_limit();
+    raftcache::os::raise_descriptor_limit();
     let _silent: Vec<_> = (0..1000).map(|_| TcpStream::connect(&address).unwrap()).collect();
     cluster.add_joining();
     start(&mut cluster.nodes[1], PASSWORD);

@@ -77,7 +77,7 @@ fn wait_for_other_leader(cluster: &Cluster) -> usize {
 /// moves the leadership away from the survivor.
 #[test]
 fn clients_of_a_follower_notice_only_a_pause_when_leaders_are_killed() {
-    raftcache::server::system::os::raise_descriptor_limit();
+    raftcache::os::raise_descriptor_limit();
     let mut cluster = Cluster::of(3, &["--request-timeout-ms=60000"]);
     let address = cluster.nodes[SURVIVOR].address.clone();
     let term = |cluster: &Cluster| cluster.nodes[SURVIVOR].user().status().expect("a status").term;

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raftcache::client::Error;
 use raftcache::encoding::Wire;
+use raftcache::os;
 use raftcache::request::{Condition, Consistency, ErrorKind, Expiry, Key, Ttl};
 use raftcache::server::disk::clock_file;
-use raftcache::server::system::os;
 
 use crate::support::processes::load::Load;
 use crate::support::processes::{Cluster, User, eventually};

@@ -30,7 +30,7 @@ use crate::server::disk::start_record::{NAME, StartRecord};
 use crate::server::error::StartError;
 use crate::server::lifecycle::start::Started;
 use crate::server::queues::own_requests::OwnRequests;
-use crate::server::system::os;
+use crate::server::system::platform;
 use overridden_memory::OverriddenMemory;
 
 /// The time between two looks while the node catches up, or waits for its password.
@@ -145,7 +145,7 @@ impl Watch {
     fn own_password(&self) -> Recorded {
         match &self.credentials {
             Some((_, password)) => {
-                Recorded::Password(SaltedPassword::new(*password, os::random_u128()))
+                Recorded::Password(SaltedPassword::new(*password, platform::random_u128()))
             }
             None => Recorded::NoPassword,
         }

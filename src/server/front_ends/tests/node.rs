@@ -19,7 +19,7 @@ use crate::router::Router;
 use crate::server::front_ends::io_thread::IoThread;
 use crate::server::front_ends::io_threads::IoThreads;
 use crate::server::queues::bell::Bell;
-use crate::server::system::os;
+use crate::server::system::platform;
 
 pub const THREADS: usize = 3;
 
@@ -78,7 +78,7 @@ fn lone_router() -> Router {
     ];
     let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
     let recovered = Recovered { hard_state, entries, ..Recovered::default() };
-    let raft = Raft::new(raft::Config::new(node, 1), recovered, os::now().time);
+    let raft = Raft::new(raft::Config::new(node, 1), recovered, platform::now().time);
 
     // The clock is real, so no timeout may depend on the speed of the machine.
     let request_timeout = Duration::from_secs(3600);
@@ -201,7 +201,7 @@ impl Node {
 
         let mut inputs = Vec::new();
         self.io_threads.take_inputs(&mut inputs);
-        let effects = self.router.turn(self.reports.drain(..).chain(inputs), os::now);
+        let effects = self.router.turn(self.reports.drain(..).chain(inputs), platform::now);
         if let Some(write) = effects.write {
             self.reports.push(Input::Durable {
                 seq: write.seq,

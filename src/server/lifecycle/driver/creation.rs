@@ -8,12 +8,13 @@ use super::Driver;
 use crate::format::{Feature, Format};
 use crate::group::{Group, Input, KeyReport, KeyRing, Now};
 use crate::lifecycle::decision::Restored;
+use crate::os;
 use crate::raft::{ClusterId, Membership};
 use crate::router::Router;
 use crate::server::lifecycle::bootstrap::questions::offer;
 use crate::server::lifecycle::{from_backup, start};
 use crate::server::peers::dial::explain_failure;
-use crate::server::system::os;
+use crate::server::system::platform;
 
 /// A new cluster whose key all its voters have stored.
 pub(super) struct Offered {
@@ -27,7 +28,7 @@ impl Driver {
     /// Generates the key of a new cluster, stores it, and has the other voters store it.
     pub(super) async fn offer(&self, voters: Membership) -> Result<Offered, String> {
         let peers = &self.peers;
-        let ring = start::first_ring(&self.settings, ClusterId(os::random_u128()));
+        let ring = start::first_ring(&self.settings, ClusterId(platform::random_u128()));
         peers.access.update(|file| file.ring = ring.clone()).await?;
 
         let own = peers.own().node;
@@ -86,7 +87,8 @@ impl Driver {
         peers.bind(ClusterId(ring.cluster));
 
         // A turn at a time far enough ahead lets all requests in the old router time out.
-        let late = || Now { time: os::now().time + 2 * settings.request_timeout, ..os::now() };
+        let late =
+            || Now { time: platform::now().time + 2 * settings.request_timeout, ..platform::now() };
         self.replies.borrow_mut().extend(old.turn([].into_iter(), late).replies);
 
         // The new router has to be told everything that the old one was told.

@@ -17,7 +17,7 @@ use super::access::Access;
 use super::handshake::{Conversation, aside, out_of_turn};
 use crate::protocol::peer::{Binding, Proof, Step};
 use crate::request::security::{DEFAULT_USER, PasswordHash};
-use crate::server::system::os;
+use crate::server::system::platform;
 
 /// The number of a user's newest passwords that admit a node. There are always this many
 /// exchanges, so that they tell nothing about the user.
@@ -227,7 +227,7 @@ async fn check_password(
     // Random hashes fill the list, so that the answers don't show how many passwords the user has.
     let binding = talk.channel()?.binding;
     let answer_shares = async move {
-        let decoys = std::iter::repeat_with(|| PasswordHash(os::random_key()));
+        let decoys = std::iter::repeat_with(|| PasswordHash(platform::random_key()));
         let candidates = hashes.into_iter().rev().chain(decoys);
         let mut answers = Vec::new();
         let mut secrets = Vec::new();

@@ -21,7 +21,7 @@ use crate::server::disk::key_file::KeyFile;
 use crate::server::peers::Peers;
 use crate::server::peers::dial::{Opened, explain_failure, open};
 use crate::server::queues::own_requests::OwnRequests;
-use crate::server::system::os;
+use crate::server::system::platform;
 
 /// The time between two looks at the group.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -35,7 +35,7 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>) {
         sleep(INTERVAL).await;
 
         visits.retain(|_, visit| !visit.is_finished());
-        let work = router.borrow().group().key_work(os::now());
+        let work = router.borrow().group().key_work(platform::now());
         if let Some(KeyWork::Visit(nodes)) = &work {
             for (node, to) in nodes.iter().cloned() {
                 let start = || spawn_local(visit(Rc::clone(&peers), node, to));
@@ -51,7 +51,7 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>) {
             if let Some(KeyWork::Change(change, term, stamp)) = work
                 && file.ring.stamp == stamp
             {
-                file.ring.change(change, term, os::random_key());
+                file.ring.change(change, term, platform::random_key());
                 made_change = Some(change);
             }
         });

@@ -1,6 +1,6 @@
 //! The operating system in the server's terms: its time, its random numbers and the journal's calls.
 //!
-//! This file is the same for all systems. It also passes on the items of [`crate::os`], which differ.
+//! This file is the same for all systems. It builds on [`crate::os`], which has the calls that differ.
 
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -10,7 +10,7 @@ use rand::rngs::SysRng;
 
 use crate::fsm::data::heap::BLOCK_BYTES;
 use crate::group::Now;
-pub use crate::os::*;
+use crate::os;
 use crate::raft::{ReadMode, Time};
 use crate::wal::SystemCalls;
 
@@ -18,12 +18,12 @@ use crate::wal::SystemCalls;
 pub fn now() -> Now {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let wall_ms = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
-    Now { time: Time::from_micros(monotonic_micros()), wall_ms }
+    Now { time: Time::from_micros(os::monotonic_micros()), wall_ms }
 }
 
 /// Returns the read mode that is safe on this system, given the one that the operator wants.
 pub(crate) fn safe_read_mode(wanted: ReadMode) -> ReadMode {
-    read_mode_with(wanted, CLOCK_COUNTS_SLEEP)
+    read_mode_with(wanted, os::CLOCK_COUNTS_SLEEP)
 }
 
 /// If the monotonic clock stopped while the machine was suspended, a leader that wakes up would rely
@@ -38,13 +38,13 @@ fn read_mode_with(wanted: ReadMode, clock_counts_sleep: bool) -> ReadMode {
 
 /// Warns about each statistic that the system doesn't provide. A node works without them.
 pub(crate) fn warn_about_missing_statistics(data_dir: &Path) {
-    if total_memory_bytes().is_none() {
+    if os::total_memory_bytes().is_none() {
         log::warn!("the system doesn't tell the size of its memory, so this node assumes 2 GiB");
     }
-    if resident_bytes().is_none() {
+    if os::resident_bytes().is_none() {
         log::warn!("the system doesn't tell the memory of this process, so the metrics show 0");
     }
-    if disk_space(data_dir).is_none() {
+    if os::disk_space(data_dir).is_none() {
         log::warn!("the system doesn't tell the free disk space: watch it with another tool");
     }
 }
@@ -65,7 +65,7 @@ pub fn random_key() -> [u8; 32] {
 /// Makes the allocator return the memory blocks of the data set to the system as soon as they are
 /// freed. This has to be called before the process starts other threads.
 pub fn return_freed_blocks() {
-    return_blocks_at_once(BLOCK_BYTES);
+    os::return_blocks_at_once(BLOCK_BYTES);
 }
 
 /// Makes the allocator sort and merge the small pieces that were freed since the last call. glibc
@@ -77,12 +77,12 @@ pub fn sort_freed_memory() {
 
 /// The machine's memory in bytes, or 2 GiB if the system doesn't tell.
 pub fn machine_memory_bytes() -> u64 {
-    total_memory_bytes().unwrap_or(2 << 30)
+    os::total_memory_bytes().unwrap_or(2 << 30)
 }
 
 /// The bytes that this user may still write to the file system of a path.
 pub(crate) fn free_disk_bytes(path: &Path) -> Option<u64> {
-    disk_space(path).filter(|space| space.size_bytes > 0).map(|space| space.free_bytes)
+    os::disk_space(path).filter(|space| space.size_bytes > 0).map(|space| space.free_bytes)
 }
 
 /// Runs both functions at the same time, the first one on another thread.
@@ -96,10 +96,10 @@ fn in_parallel(aside: &mut (dyn FnMut() + Send), here: &mut dyn FnMut()) {
 /// The system calls for files of the journal.
 pub fn file_calls() -> SystemCalls {
     SystemCalls {
-        open_direct,
-        overwrite_in_place,
-        reserve,
-        zeros_from,
+        open_direct: os::open_direct,
+        overwrite_in_place: os::overwrite_in_place,
+        reserve: os::reserve,
+        zeros_from: os::zeros_from,
         in_parallel,
         ..SystemCalls::default()
     }
