@@ -32,7 +32,7 @@ use crate::raft::{EntryId, Index, NodeId, ProposeError, Raft, Time};
 use crate::request::event::SubscriberCounts;
 use crate::request::notification::Classes;
 use crate::request::tracking::Tracked;
-use crate::request::{Batch, ErrorKind, Reply};
+use crate::request::{Batch, Command, ErrorKind, EvictionPolicy, Key, Reply};
 use crate::types::Facts;
 
 /// A member counts as silent if it hasn't responded to its leader for this long.
@@ -140,7 +140,6 @@ pub struct Core {
     pub(crate) recorded_password: Recorded,
     /// The writes of clients that are in the log, but not applied.
     pub writes: Writes,
-    pub evictions: Evictions,
     /// The row by which the last read has counted. Most often the next is the same, which saves
     /// a search.
     pub last_row: Option<&'static Facts>,
@@ -171,6 +170,7 @@ pub struct Core {
     backlog: Backlog,
     ceiling: Ceiling,
     allowance: Allowance,
+    evictions: Evictions,
     log_holder: Option<Ticket>,
     /// Memory for the commands that this node proposes.
     command_arena: Arena,
@@ -476,5 +476,81 @@ impl Core {
     /// Notes that this node leaves committed entries unapplied because of its own snapshot.
     pub fn note_paced(&mut self) {
         self.allowance.paced_until = self.raft.commit();
+    }
+}
+
+/// The state of [eviction](super::capacity::eviction). Every part may read it, but only `Core`
+/// changes it.
+impl Core {
+    #[inline]
+    pub fn evictions(&self) -> &Evictions {
+        &self.evictions
+    }
+
+    pub fn set_eviction_policy(&mut self, policy: EvictionPolicy) {
+        self.config.memory.eviction = policy;
+        self.evictions.set_policy(policy);
+    }
+
+    /// Notes that a key was used, if it exists.
+    #[inline]
+    pub fn note_key_use(&mut self, now: Time, key: &Key) {
+        self.evictions.note_use_of(key, &mut self.fsm, now);
+    }
+
+    /// Notes that the writes among these commands have used their keys.
+    #[inline]
+    pub fn note_written_keys(&mut self, now: Time, commands: &[Command]) {
+        self.evictions.note_writes(commands, &mut self.fsm, now);
+    }
+
+    /// Keeps a key that was used on this follower, so that the leader learns of the use.
+    #[inline]
+    pub fn keep_use_for_leader(&mut self, key: &Key) {
+        self.evictions.keep_for_leader(key, &self.fsm);
+    }
+
+    /// Takes the hashes of the kept keys, if there are any and the leader is to be told now.
+    pub fn take_uses_for_leader(&mut self, now: Time) -> Option<Vec<u64>> {
+        self.evictions.take_read_keys(now)
+    }
+
+    /// Notes that a follower has used the keys with these hashes.
+    pub fn note_uses_of_follower(&mut self, now: Time, hashes: &[u64]) {
+        self.evictions.note_read_keys(hashes, &mut self.fsm, now);
+    }
+
+    /// Returns what [`Evictions::usage_of`] knows about a key.
+    pub fn key_usage(&mut self, now: Time, key: &Key) -> [u32; 2] {
+        self.evictions.usage_of(key, &self.fsm, now)
+    }
+
+    /// Chooses one more key to evict. Returns false if there is none, and then the next search has
+    /// to wait until another entry is applied.
+    pub fn choose_victim(&mut self, now: Time) -> bool {
+        let is_found = self.evictions.choose_victim(&mut self.fsm, now);
+        if !is_found {
+            self.evictions.no_victims_at = Some(self.applied);
+        }
+        is_found
+    }
+
+    /// Notes that the chosen victims are in this entry, or that it could not be proposed.
+    pub fn on_victims_proposed(&mut self, entry: Option<EntryId>) {
+        if entry.is_none() {
+            self.evictions.no_victims_at = Some(self.applied);
+        }
+        self.evictions.on_proposed(entry);
+    }
+
+    /// Counts the victims of the entry that was just applied with this reply, and forgets them.
+    #[inline]
+    pub fn settle_victims(&mut self, reply: &Reply) {
+        self.evictions.on_applied(self.applied, reply);
+    }
+
+    /// Forgets the victims of the entries that a snapshot has just replaced.
+    pub fn forget_skipped_victims(&mut self) {
+        self.evictions.on_skipped(self.applied);
     }
 }

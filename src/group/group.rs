@@ -253,9 +253,7 @@ impl Group {
             GroupMessage::RunQuestion(_) if self.rollback_check.acknowledged_indexes().is_lost => {}
             GroupMessage::RunQuestion(number) => core.send(from, PeerMessage::RunAnswer(number)),
             GroupMessage::RunAnswer(number) => self.instances.on_answer(now.time, from, number),
-            GroupMessage::ReadKeys(hashes) => {
-                core.evictions.note_read_keys(&hashes, &mut core.fsm, now.time)
-            }
+            GroupMessage::ReadKeys(hashes) => core.note_uses_of_follower(now.time, &hashes),
             GroupMessage::Removed => core.raft.note_removed(),
             // Only `lag` needs these.
             GroupMessage::Problems(_) | GroupMessage::Applied(_) => {}
@@ -462,7 +460,7 @@ impl Group {
         has_more_work |= self.snapshots.own.guard_disk_space(core);
 
         // The leader chooses the keys to evict, but doesn't see the reads of its followers.
-        if let Some(hashes) = core.evictions.take_read_keys(now.time)
+        if let Some(hashes) = core.take_uses_for_leader(now.time)
             && let Some(leader) = core.raft.leader()
             && !core.leads
             && core.fsm.format().has(Feature::FollowerReadHints)

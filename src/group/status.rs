@@ -277,7 +277,7 @@ impl Group {
             notifies_all_shards: self.core.fsm.notifies_all_shards(),
             noted_backup_ms: self.core.fsm.last_backup_ms(),
             forwarded,
-            evicted: self.core.evictions.evicted,
+            evicted: self.core.evictions().evicted,
             elections: self.core.raft.elections(),
             last_snapshot_bytes: self.snapshots.own.newest.map_or(0, |newest| newest.size_bytes),
             disk_used_bytes: self.snapshots.own.disk.occupied_bytes(),
@@ -472,7 +472,7 @@ impl Group {
             return Reply::Answers(vec![Answer::Item(None)]);
         }
 
-        let usage = self.core.evictions.usage_of(key, &self.core.fsm, now.time);
+        let usage = self.core.key_usage(now.time, key);
         Reply::Answers(usage.map(|number| Answer::Integer(number.into())).into())
     }
 }

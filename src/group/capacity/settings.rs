@@ -75,8 +75,7 @@ impl Memory {
             core.config.default_memory_bytes = None;
             core.config.memory.bytes = bytes;
         }
-        core.config.memory.eviction = self.own_values.eviction;
-        core.evictions.set_policy(self.own_values.eviction);
+        core.set_eviction_policy(self.own_values.eviction);
     }
 
     /// Notes the report of a member. A new one is checked in this turn.

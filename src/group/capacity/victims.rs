@@ -31,12 +31,12 @@ pub fn can_evict(core: &Core) -> bool {
     }
     let has_keys = core.fsm.has_evictable_keys(core.config.memory.eviction.is_volatile());
     // The keys of an entry that is applied in part can be evicted once it is finished.
-    core.evictions.victim_bytes > 0 || (has_keys && (!is_stuck(core) || core.fsm.is_applying()))
+    core.evictions().victim_bytes > 0 || (has_keys && (!is_stuck(core) || core.fsm.is_applying()))
 }
 
 /// Whether the last search for a victim has failed, and no entry was applied since.
 fn is_stuck(core: &Core) -> bool {
-    core.evictions.no_victims_at == Some(core.applied)
+    core.evictions().no_victims_at == Some(core.applied)
 }
 
 /// Whether the applied entries have left an expired key or field in the data set.
@@ -46,7 +46,7 @@ pub fn is_any_due(core: &Core) -> bool {
 
 /// Whether the data set can grow by this many bytes within its limit, once the victims are gone.
 fn fits(core: &Core, growth_bytes: u64) -> bool {
-    let limit_bytes = core.config.memory.bytes.saturating_add(core.evictions.victim_bytes);
+    let limit_bytes = core.config.memory.bytes.saturating_add(core.evictions().victim_bytes);
     core.fsm.fits(growth_bytes, core.backlog().wanted_bytes.unwrap_or(0), limit_bytes)
 }
 
@@ -61,7 +61,7 @@ fn may_choose(core: &Core) -> bool {
     // The entries of earlier leaders may delete the same keys.
     let is_current = leader.noop() <= core.applied.index;
     let can_propose =
-        core.evictions.can_propose() && !core.raft.is_transferring() && !core.is_log_held();
+        core.evictions().can_propose() && !core.raft.is_transferring() && !core.is_log_held();
     // Ticks are about to free the memory of the expired keys, so live ones need not go for it.
     let awaits_expiry = is_any_due(core);
     // Sessions can't be evicted. If they fill the memory alone, it helps nothing to evict keys.
@@ -82,10 +82,8 @@ fn choose(core: &mut Core, now: Now, growth_bytes: u64, max_victims: usize) {
             return;
         }
 
-        let is_found = core.evictions.choose_victim(&mut core.fsm, now.time);
-        if !is_found {
-            core.evictions.no_victims_at = Some(core.applied);
-        } else if core.evictions.is_full() {
+        let is_found = core.choose_victim(now.time);
+        if is_found && core.evictions().is_full() {
             propose(core, now);
         }
     }
@@ -102,7 +100,7 @@ pub fn is_due(core: &Core, now: Now) -> bool {
         && is_short_of_memory(core)
         && may_choose(core)
         && core.raft.majority_has_room(now.time);
-    needs_more || (core.evictions.has_chosen() && !core.is_log_held())
+    needs_more || (core.evictions().has_chosen() && !core.is_log_held())
 }
 
 /// After the inputs of a turn, chooses victims if memory is short, and proposes all victims that
@@ -116,10 +114,7 @@ pub fn evict(core: &mut Core, now: Now) {
 
 /// Proposes an entry that deletes the chosen victims, if there are any.
 fn propose(core: &mut Core, now: Now) {
-    let Some(batch) = core.evictions.batch() else { return };
+    let Some(batch) = core.evictions().batch() else { return };
     let proposed = core.propose(now, Action::Run { batch, session: None });
-    if proposed.is_none() {
-        core.evictions.no_victims_at = Some(core.applied);
-    }
-    core.evictions.on_proposed(proposed);
+    core.on_victims_proposed(proposed);
 }

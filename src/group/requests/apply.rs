@@ -91,7 +91,7 @@ impl Applier {
 
             work_bytes += mark_applied(core, state_checks);
             let id = core.applied;
-            core.evictions.on_applied(id, &reply);
+            core.settle_victims(&reply);
             state_checks.sample_state(core, id.index);
             queues.on_applied(core, reply);
             if core.fsm.events().len() > first_event {
@@ -315,12 +315,12 @@ fn log_change(core: &Core, index: Index, action: &Action, reply: Option<&Reply>)
 /// Tells the eviction about the writes that have just been applied. They begin with command
 /// `first`, and if that is a `Many`, at offset `at` of its list.
 fn note_use(core: &mut Core, now: Time, commands: &[Command], (first, mut at): (usize, usize)) {
-    if !core.evictions.notes_use() {
+    if !core.evictions().notes_use() {
         return;
     }
 
     let (last, last_at) = core.fsm.finished_commands().unwrap_or((commands.len(), 0));
-    core.evictions.note_writes(&commands[first..last], &mut core.fsm, now);
+    core.note_written_keys(now, &commands[first..last]);
 
     // The keys of a `Many` are noted one by one. The command `last` is applied up to `last_at`.
     for (place, command) in (first..last + 1).zip(&commands[first..]) {
@@ -328,7 +328,7 @@ fn note_use(core: &mut Core, now: Time, commands: &[Command], (first, mut at): (
             && (place < last || at < last_at)
             && let Some(command) = Command::next_of(many, &mut at)
         {
-            core.evictions.note_writes(&[command], &mut core.fsm, now);
+            core.note_written_keys(now, &[command]);
         }
         at = 0;
     }

@@ -93,7 +93,7 @@ impl Core {
     /// Notes the uses of the reads in a batch that the leader will execute.
     pub fn note_forwarded_reads(&mut self, now: Time, batch: &Batch, claim: &Claim) {
         let has_reads = || !batch.commands.iter().all(Command::changes_keys);
-        if !self.evictions.notes_use()
+        if !self.evictions().notes_use()
             || !has_reads()
             || claim.check_batch(self.users(), batch).is_err()
         {
@@ -104,8 +104,7 @@ impl Core {
             if !command.changes_keys()
                 && self.row_of(command, called).reads_are_uses(claim.no_touch)
             {
-                command
-                    .each_read_key(&mut |key| self.evictions.note_use_of(key, &mut self.fsm, now));
+                command.each_read_key(&mut |key| self.note_key_use(now, key));
             }
         }
     }
@@ -120,12 +119,12 @@ impl Core {
     /// Notes a use that has no entry, here and for the leader.
     #[inline]
     fn note_use(&mut self, now: Time, key: &Key) {
-        if !self.evictions.notes_use() {
+        if !self.evictions().notes_use() {
             return;
         }
-        self.evictions.note_use_of(key, &mut self.fsm, now);
+        self.note_key_use(now, key);
         if !self.leads {
-            self.evictions.keep_for_leader(key, &self.fsm);
+            self.keep_use_for_leader(key);
         }
     }
 

@@ -26,7 +26,7 @@ impl Snapshots {
         let old = std::mem::replace(&mut core.fsm, fsm);
         core.out.snapshots.extend([SnapshotJob::Drop(Box::new(old)), SnapshotJob::Load(last)]);
         core.applied = last;
-        core.evictions.on_skipped(last);
+        core.forget_skipped_victims();
         self.own.on_installed(core);
     }
 
