@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::ids::{Sender, connection_of_peer};
 use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::{PendingRequest, no_leader};
-use crate::group::{Forward, GroupMessage, Now, PeerMessage};
+use crate::group::{Forward, GroupMessage, Inquiry, LeaderReply, Now, PeerMessage};
 use crate::raft::NodeId;
 use crate::request::{ErrorKind, Reply, Request};
 use crate::router::router::Router;
@@ -17,15 +17,13 @@ impl Router {
         monitor.on_message(group.raft(), now.time, from, &message);
 
         match message {
-            PeerMessage::Forward(_)
-            | PeerMessage::ForwardReply { .. }
-            | PeerMessage::Withdrawal { .. }
-            | PeerMessage::Inquiry(_) => {
-                self.on_forwarding(now, from, None, message);
+            PeerMessage::Forward(forward) => self.on_forward(now, from, None, forward),
+            PeerMessage::ForwardReply { id, answer } => {
+                self.on_forward_reply(now, from, id, answer)
             }
-            PeerMessage::PassedOn(sender, inner) => {
-                self.on_forwarding(now, sender, Some(from), *inner);
-            }
+            PeerMessage::Inquiry(inquiry) => self.on_inquiry(now, from, None, &inquiry),
+            PeerMessage::Withdrawal { connection } => self.on_withdrawal(from, connection),
+            PeerMessage::PassedOn(sender, inner) => self.on_passed_on(now, sender, from, *inner),
             PeerMessage::PassOn(to, inner) => {
                 clients.remote.pass_on(group, from, to, inner, &mut clients.outbox)
             }
@@ -104,31 +102,39 @@ impl Router {
         }
     }
 
-    /// Handles a message about forwarded requests.
-    fn on_forwarding(
-        &mut self,
-        now: Now,
-        from: NodeId,
-        relay: Option<NodeId>,
-        message: PeerMessage,
-    ) {
-        let Self { group, clients, forwarding, .. } = self;
+    /// Handles a message that a relay has passed on from another node.
+    fn on_passed_on(&mut self, now: Now, from: NodeId, relay: NodeId, message: PeerMessage) {
+        let relay = Some(relay);
         match message {
             PeerMessage::Forward(forward) => self.on_forward(now, from, relay, forward),
             PeerMessage::ForwardReply { id, answer } => {
-                forwarding.on_reply(group, clients, now.time, (from, id), answer);
+                self.on_forward_reply(now, from, id, answer)
             }
-            PeerMessage::Inquiry(inquiry) => {
-                let outbox = &mut clients.outbox;
-                clients.remote.answer_inquiry(group, now.time, from, relay, &inquiry, outbox);
-            }
-            PeerMessage::Withdrawal { connection } => {
-                let connection = connection_of_peer(from, connection);
-                for pending in clients.connections.take_of(connection, |_| true) {
-                    clients.reply(group, pending.ticket, leader_busy());
-                }
-            }
-            _ => unreachable!("the decoder lets a relay pass on nothing else"),
+            PeerMessage::Inquiry(inquiry) => self.on_inquiry(now, from, relay, &inquiry),
+            PeerMessage::Withdrawal { connection } => self.on_withdrawal(from, connection),
+            // The decoder refuses a frame in which a relay passes on any other message.
+            _ => {}
+        }
+    }
+
+    /// Handles the reply to a request that this node has forwarded.
+    fn on_forward_reply(&mut self, now: Now, from: NodeId, id: u64, answer: LeaderReply) {
+        let Self { group, clients, forwarding, .. } = self;
+        forwarding.on_reply(group, clients, now.time, (from, id), answer);
+    }
+
+    /// Tells another node what has become of the requests that it has forwarded.
+    fn on_inquiry(&mut self, now: Now, from: NodeId, relay: Option<NodeId>, inquiry: &Inquiry) {
+        let Self { group, clients, .. } = self;
+        clients.remote.answer_inquiry(group, now.time, from, relay, inquiry, &mut clients.outbox);
+    }
+
+    /// Refuses the queued requests of another node's connection, which has ended.
+    fn on_withdrawal(&mut self, from: NodeId, connection: u64) {
+        let Self { group, clients, .. } = self;
+        let connection = connection_of_peer(from, connection);
+        for pending in clients.connections.take_of(connection, |_| true) {
+            clients.reply(group, pending.ticket, leader_busy());
         }
     }
 
