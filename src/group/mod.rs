@@ -25,6 +25,7 @@
 //! | `members/` | joining, replacing, removing and stopping nodes; upgrades |
 //! | [`integrity`] | noticing a wrong state, a stale disk, or a clone |
 //! | `auth/` | node keys, and the password that a node was started with |
+//! | `invariants` | what must hold after every turn |
 //! | `core` | the state that all these parts share |
 //! | `effects`, `pushes`, `messages`, `config` | the inputs and effects of a turn, messages for clients and between nodes, settings |
 //!
@@ -42,6 +43,7 @@ mod effects;
 #[expect(clippy::module_inception, reason = "the group itself is what the module is named for")]
 mod group;
 pub mod integrity;
+pub(crate) mod invariants;
 mod members;
 mod messages;
 mod pushes;

@@ -108,10 +108,12 @@
 //! | `pubsub` | subscriptions and messages |
 //! | `tracking` | clients that cache or watch keys |
 //! | `health` | whether this node and the other members can serve |
+//! | `invariants` | what must hold after every turn |
 
 mod blocking;
 mod forwarding;
 mod health;
+mod invariants;
 mod listeners;
 mod outbox;
 mod pubsub;
@@ -122,5 +124,6 @@ mod tracking;
 mod turn;
 
 pub(crate) use health::problems::{STALLED_AFTER, stalled};
+pub use invariants::Invariants;
 pub(crate) use requests::hold::Hold;
 pub use router::Router;

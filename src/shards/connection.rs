@@ -49,7 +49,7 @@ const REQUEST_WINDOW_BYTES: usize = 4 << 20;
 
 /// The requests that may be in flight together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Queue {
+pub enum Queue {
     /// Those with a slot that were routed since this revision last changed an owner.
     Slots { moved_at: u64 },
     /// Those without a slot that go to this shard.
@@ -71,7 +71,7 @@ enum Scope {
 
 /// The progress of a request that was sent to a shard.
 #[derive(Debug)]
-enum Progress {
+pub enum Progress {
     /// The shard hasn't replied yet.
     InFlight(PendingRequest),
     /// The shard has refused it with this error, and it may be sent again.
@@ -82,12 +82,12 @@ enum Progress {
 
 /// A request that was sent to a shard.
 #[derive(Debug)]
-struct Sent {
+pub struct Sent {
     /// The number that its reply will have.
-    number: u64,
+    pub number: u64,
     shard: ShardId,
-    target: Target,
-    progress: Progress,
+    pub target: Target,
+    pub progress: Progress,
     /// Whether its shard waits until the client has taken the earlier replies.
     is_paused: bool,
 }
@@ -146,6 +146,40 @@ pub struct Connection {
 impl Connection {
     pub fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.sent.is_empty() && self.task.is_none()
+    }
+
+    /// The requests that the client has no reply to, wherever they wait.
+    pub fn requests(&self) -> impl Iterator<Item = &PendingRequest> {
+        let sent = self.sent.iter().filter_map(|sent| match &sent.progress {
+            Progress::InFlight(pending) | Progress::Refused(pending, _) => Some(pending),
+            Progress::Ended => None,
+        });
+        let of_task = self.task.iter().map(|(pending, _)| pending);
+        sent.chain(of_task).chain(&self.waiting)
+    }
+
+    /// The sent requests, starting at the oldest one that hasn't ended.
+    pub fn sent(&self) -> &VecDeque<Sent> {
+        &self.sent
+    }
+
+    /// The number of sent requests to which their shards haven't replied.
+    pub fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+
+    /// The queue that the sent requests belong to; `None` after a refusal.
+    pub fn queue(&self) -> Option<Queue> {
+        self.queue
+    }
+
+    pub fn has_task(&self) -> bool {
+        self.task.is_some()
+    }
+
+    /// Whether the front end was asked to resume this connection.
+    pub fn is_paused(&self) -> bool {
+        self.paused.is_some()
     }
 
     pub fn add(&mut self, ledger: &mut Ledger, net: &mut Net, pending: PendingRequest) {

@@ -100,6 +100,16 @@ impl DedupTables {
         !self.lost.is_empty()
     }
 
+    /// The ids of the writes whose replies are awaited.
+    pub fn awaited(&self) -> &BTreeSet<WriteId> {
+        &self.awaited
+    }
+
+    /// The ids of the writes whose tunnels have broken.
+    pub fn lost(&self) -> impl Iterator<Item = WriteId> {
+        self.lost.values().map(|write| write.write_id)
+    }
+
     /// Returns the tables to seal, if a new table has to be opened now.
     pub fn due_renewal(&self, now: Time) -> Option<Vec<u64>> {
         if self.unsettled.needs_seal() {

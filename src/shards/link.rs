@@ -130,6 +130,11 @@ impl Link {
         self.requests.contains_key(&ticket)
     }
 
+    /// The requests in flight in the present tunnel, each with its write id if it has one.
+    pub fn requests(&self) -> impl Iterator<Item = (Ticket, Option<WriteId>)> {
+        self.requests.iter().map(|(&ticket, loss)| (ticket, loss.write_id()))
+    }
+
     /// Whether [`Self::dial`] may be called.
     pub fn may_dial(&self) -> bool {
         self.phase == Phase::Closed && self.dial_at.is_none()

@@ -60,6 +60,7 @@
 //! | `duties` | the node's own tasks: coordinating, probing, relaying messages |
 //! | `warnings` | what the status says about shards |
 //! | `turns` | what this layer does in each turn of the event loop |
+//! | `invariants` | what must hold after every turn |
 //!
 //! Outside this folder, `slots` defines the map, `request/shards` defines the orders, and
 //! `fsm/sharding` applies them.
@@ -73,6 +74,7 @@ mod dedup_tables;
 mod duties;
 mod errors;
 mod health;
+pub(crate) mod invariants;
 mod ledger;
 mod link;
 mod messages;

@@ -200,6 +200,15 @@ impl Net {
         self.wake_at_time(connection_id, until);
     }
 
+    /// The connections that will be woken at some time.
+    pub fn timed_connections(&self) -> impl Iterator<Item = u64> {
+        self.timers.iter().map(|&(_, connection_id)| connection_id)
+    }
+
+    pub fn links(&self) -> impl Iterator<Item = &Link> {
+        self.links.values()
+    }
+
     pub fn link(&self, shard: ShardId) -> Option<&Link> {
         self.links.get(&shard)
     }

@@ -45,11 +45,11 @@ pub struct Shards {
     has_routed: bool,
     /// Whether the node is asked to stop.
     is_stopping: bool,
-    net: Rc<RefCell<Net>>,
+    pub(super) net: Rc<RefCell<Net>>,
     receiver: ReceivingNode,
     duties: Duties,
-    connections: BTreeMap<u64, Connection>,
-    ledger: Ledger,
+    pub(super) connections: BTreeMap<u64, Connection>,
+    pub(super) ledger: Ledger,
     /// The other shards whose keyspace notifications the subscribers of this node get.
     notifiers: BTreeSet<ShardId>,
     /// The messages for the front ends, and the inputs for the router.

@@ -19,7 +19,7 @@ use raftcache::raft::{
 };
 use raftcache::request::security::PasswordHash;
 use raftcache::request::{MemoryLimit, Reply, Request};
-use raftcache::router::Router;
+use raftcache::router::{Invariants, Router};
 
 /// The wall clocks at time 0, in milliseconds since 1970.
 pub const WALL_MS: u64 = 1_700_000_000_000;
@@ -28,6 +28,7 @@ pub const CLUSTER: ClusterId = ClusterId(77);
 
 pub struct Node {
     pub router: Router,
+    invariants: Invariants,
     pub inbox: Vec<Input>,
     disk: Vec<DiskWrite>,
     /// The long calls that have not run yet.
@@ -286,6 +287,7 @@ impl Cluster {
         let router = Router::new(Group::new(config, raft, fsm, newest));
         let node = Node {
             router,
+            invariants: Invariants::default(),
             inbox: Vec::new(),
             work: Vec::new(),
             worked_ms: 0,
@@ -524,7 +526,9 @@ impl Cluster {
             return;
         }
         let arrived = std::mem::take(&mut node.inbox);
+        node.invariants.note_inputs(&arrived);
         let effects = node.router.turn(arrived.into_iter(), || now);
+        node.invariants.check(&node.router, &effects);
         node.wake_at = effects.wake_at;
         node.drained |= effects.drained;
         node.removed |= effects.removed;

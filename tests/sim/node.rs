@@ -10,7 +10,7 @@ use raftcache::group::{
 };
 use raftcache::protocol::peer::LinkClass;
 use raftcache::raft::{self, ClusterId, Member, NodeId, Raft, Recovered};
-use raftcache::router::Router;
+use raftcache::router::{self, Router};
 use raftcache::storage::{
     self, Founding, JournalFeed, JournalJob, JournalWorker, Opened, SnapshotConfig, SnapshotWorker,
 };
@@ -182,6 +182,7 @@ pub struct Process {
     /// What was on the disk when the process started, with all entries after the snapshot.
     pub recovered: Recovered,
     pub router: Router,
+    pub invariants: router::Invariants,
     pub inbox: Vec<Input>,
     /// The time of the next turn.
     pub turn_at: u64,
@@ -298,6 +299,7 @@ pub fn boot(
         identity,
         recovered,
         router,
+        invariants: router::Invariants::default(),
         inbox: Vec::new(),
         turn_at: u64::MAX,
         costs: Costs::default(),

@@ -128,6 +128,16 @@ impl Backlog {
         self.result_bytes
     }
 
+    /// The work in both accounts together.
+    pub(in crate::group) fn work_bytes(&self) -> u64 {
+        self.short_bytes + self.long_bytes
+    }
+
+    /// The index and the cost of each entry.
+    pub(in crate::group) fn costs(&self) -> impl Iterator<Item = (Index, Cost)> {
+        self.entries.iter().map(|proposed| (proposed.index, proposed.cost))
+    }
+
     /// Whether an entry adds data, and doesn't only move or remove some.
     pub fn adds_data(&self) -> bool {
         self.adding_writes > 0

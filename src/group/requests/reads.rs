@@ -251,7 +251,8 @@ impl Reads {
         taken
     }
 
-    fn iter(&self) -> impl Iterator<Item = &Read> {
+    /// All reads, in no particular order.
+    pub fn iter(&self) -> impl Iterator<Item = &Read> {
         let waiting = self.for_read_index.iter().chain(self.for_entry.values());
         waiting.chain(self.for_log_time.values()).chain(self.ready.values())
     }

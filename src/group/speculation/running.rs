@@ -118,6 +118,11 @@ pub struct Speculation {
 }
 
 impl Speculation {
+    /// Whether a batch is running.
+    pub fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
     /// Whether the running batch is a dry run.
     pub fn is_dry_run(&self) -> bool {
         matches!(self.running, Some(Running::DryRun(_)))

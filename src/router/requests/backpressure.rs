@@ -58,15 +58,15 @@ const ESTIMATE_CALLS_PER_TURN: usize = 8;
 const KEPT_REQUESTS: usize = 16;
 
 /// The number and the size of requests in flight, and the expected size of their replies.
-#[derive(Debug, Clone, Copy, Default)]
-struct Sizes {
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Sizes {
     requests: usize,
     request_bytes: usize,
     reply_bytes: usize,
 }
 
 impl Sizes {
-    fn add(&mut self, other: Self) {
+    pub fn add(&mut self, other: Self) {
         self.requests += other.requests;
         self.request_bytes += other.request_bytes;
         self.reply_bytes += other.reply_bytes;
@@ -120,6 +120,11 @@ pub struct Totals {
 }
 
 impl Totals {
+    /// The sum of all charges.
+    pub fn charged(&self) -> Sizes {
+        self.charged
+    }
+
     /// Whether so many requests are in flight that each window takes only a few.
     #[inline]
     pub fn has_share_in_flight(&self, group: &Group) -> bool {
@@ -152,6 +157,16 @@ impl Window {
     #[inline]
     pub fn oldest(&self) -> Option<u64> {
         self.charges.front().map(|charge| charge.number)
+    }
+
+    /// The charges of the requests in flight.
+    pub fn charges(&self) -> impl Iterator<Item = Sizes> {
+        self.charges.iter().map(|charge| charge.sizes)
+    }
+
+    /// The sum of these charges.
+    pub fn charged(&self) -> Sizes {
+        self.charged
     }
 
     /// Charges a request, unless the window is full. Returns whether it has.

@@ -23,7 +23,7 @@ use crate::raft::Time;
 use crate::router::forwarding::relay::Path;
 
 /// The number of requests and the memory that they take.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Load {
     pub count: usize,
     pub bytes: usize,
@@ -162,6 +162,16 @@ impl Connection {
     pub fn older_than_first(&self, loads: &Loads) -> Older {
         let first = self.queue.front().filter(|queued| queued.pending.shortcut.is_some());
         first.map_or(Older::None, |queued| loads.writes.before(&queued.record))
+    }
+
+    /// All requests in the queue, begun or paused, in order.
+    pub fn queued(&self) -> impl Iterator<Item = &PendingRequest> {
+        self.queue.iter().map(|queued| &queued.pending)
+    }
+
+    /// The number of begun requests. They are the first in the queue.
+    pub fn waiting_count(&self) -> usize {
+        self.mark
     }
 
     /// The begun requests, in order.

@@ -46,6 +46,11 @@ impl Connections {
         self.table.get_mut(&id)
     }
 
+    /// All records with the numbers of their connections, in no particular order.
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &Connection)> {
+        self.table.iter().map(|(&id, connection)| (id, connection))
+    }
+
     /// The forwarded requests of a connection, which gets a record if it has none.
     pub fn forwarded_mut(&mut self, id: u64) -> &mut Forwarded {
         &mut self.table.entry(id).or_default().forwarded
@@ -253,6 +258,11 @@ impl Connections {
             self.due.remove(&id);
             self.changed.insert(id);
         }
+    }
+
+    /// Whether the next turn tries to begin the paused requests of a connection.
+    pub fn is_due(&self, id: u64) -> bool {
+        self.due.contains(&id)
     }
 
     /// Whether the next turn has paused requests to begin.

@@ -131,7 +131,9 @@ impl World {
             && process.inbox.iter().all(|input| process.can_wait.covers(input));
         let before = BeforeTurn { was_leader: process.leads(), commit: process.raft().commit() };
 
+        process.invariants.note_inputs(&process.inbox);
         let mut effects = run_router(process, &machine.clock, now);
+        process.invariants.check(&process.router, &effects);
         process.can_wait = effects.can_wait;
         if could_wait {
             // The server would have taken this turn up to a heartbeat later.
