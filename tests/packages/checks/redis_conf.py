@@ -94,7 +94,7 @@ class LikeRedis(Network):
         self.wait_reply("10.0.0.1", "ping", "PONG")
         self.assertIn("127.0.0.1:16379", self.listening(machine))
         wait_for("the notice", lambda: "reach the keys without a login" in machine.sh(status))
-        self.assertIn("OK", self.ask("10.0.0.1", "config set requirepass secret"))
+        self.assertIn("OK", self.ask("10.0.0.1", "acl setuser default '>secret'"))
         wait_for("its end", lambda: "notice" not in machine.sh(f"CACHED_PASSWORD=secret {status}"))
 
     def test_a_single_node_gets_two_more(self) -> None:
