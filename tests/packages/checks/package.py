@@ -122,7 +122,11 @@ class Package(Network):
                 self.assertEqual(set(calls), {"daemon-reload"})
 
     def assert_clean_status(self) -> None:
-        wait_for("a clean status", lambda: self.assertNotRegex(self.status(), "warning|notice"))
+        def is_clean() -> bool:
+            self.assertNotRegex(self.status(), "warning|notice")
+            return True
+
+        wait_for("a clean status", is_clean)
         self.assertIn("guards: --tls only, --peer-tls only, --tls-ca", self.status())
 
     def status(self) -> str:
