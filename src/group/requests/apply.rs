@@ -179,6 +179,9 @@ impl Applier {
                 if matches!(reply, None | Some(Reply::Answers(_))) {
                     note_use(core, now.time, &batch.commands, finished_before);
                 }
+                if reply.is_some() {
+                    core.replay_time.add_keys(batch.work());
+                }
             }
             action => log_change(core, id.index, action, reply.as_ref()),
         }

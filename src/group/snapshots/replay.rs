@@ -14,15 +14,14 @@ use crate::raft::Time;
 /// compression. Values of 1 kB take a quarter of it.
 const LOAD_NS_PER_BYTE: u64 = 4;
 
-/// A plain write, such as SET, counts at most this many bytes of work for each byte of its entry.
-const PLAIN_WORK_PER_BYTE: usize = 8;
+/// Among millions of keys, a command waits about this many nanoseconds for the memory of each of its keys.
+const NS_PER_KEY: u64 = 550;
 
-/// A byte of plain work takes about this many nanoseconds among millions of keys, where each write
-/// waits for memory. That makes nearly a microsecond for a small SET.
-const PLAIN_NS_PER_BYTE: usize = 3;
+/// A plain write, such as SET or HSET, counts at most this many bytes of work for each byte of its entry.
+const PLAIN_WORK_PER_BYTE: usize = 24;
 
-/// Further work is mostly on rows, whose cost differs widely between commands. It counts as this many
-/// nanoseconds, which fits the slow commands.
+/// A byte of plain work takes about a nanosecond. Further work is mostly on rows, whose cost differs
+/// widely between commands. It counts as this many nanoseconds, which fits the slow commands.
 const ROW_NS_PER_BYTE: usize = 8;
 
 /// About how long it takes to load a snapshot of this state.
@@ -48,8 +47,13 @@ impl ReplayTime {
     pub fn add_work(&mut self, entry_bytes: usize, work_bytes: usize) {
         let plain_bytes = work_bytes.min(PLAIN_WORK_PER_BYTE * entry_bytes);
         let row_bytes = work_bytes - plain_bytes;
-        let nanos = entry_bytes + plain_bytes * PLAIN_NS_PER_BYTE + row_bytes * ROW_NS_PER_BYTE;
+        let nanos = entry_bytes + plain_bytes + row_bytes * ROW_NS_PER_BYTE;
         self.total_ns += nanos as u64;
+    }
+
+    /// Adds the lookups of a batch that is finished.
+    pub fn add_keys(&mut self, count: usize) {
+        self.total_ns += count as u64 * NS_PER_KEY;
     }
 
     /// Adds the time for which an entry has waited for its job since the last turn.
@@ -64,27 +68,40 @@ impl ReplayTime {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format::Format;
     use crate::fsm::{Action, Limits, Proposal};
-    use crate::request::{Batch, Command, Condition, Expiry, Key};
+    use crate::request::{Batch, Call, Command, Condition, Expiry, Key};
 
-    /// Two machines need 0.6 and 1.2 µs. With a lower estimate, a start takes longer than promised.
+    /// The estimate for each of a hundred writes to different keys, in nanoseconds.
+    fn estimate_ns(write: impl Fn(String) -> Command) -> u128 {
+        let names = (0..100).map(|number| format!("key:{number:012}"));
+        let batch = Batch::all(names.map(write).collect());
+        let mut time = ReplayTime::default();
+        time.add_keys(batch.work());
+
+        let proposal = Proposal { stamp_ms: 1, action: Action::Run { batch, session: None } };
+        let mut fsm = Fsm::new(Limits::default());
+        fsm.apply_format(1, Format::NEWEST, None);
+        fsm.apply(2, &proposal);
+        assert_eq!(fsm.keys(), 100);
+        time.add_work(proposal.encode().len(), fsm.last_work_bytes());
+        time.total().as_nanos() / 100
+    }
+
+    /// With a lower estimate, a start takes longer than promised. A higher one costs snapshots.
     #[test]
-    fn a_small_write_counts_as_long_as_its_replay_takes() {
-        let set = |number: u32| Command::Set {
-            key: Key::new(format!("key:{number:012}")),
+    fn a_small_write_counts_about_as_long_as_its_replay_takes() {
+        let set_ns = estimate_ns(|name| Command::Set {
+            key: Key::new(name),
             value: vec![b'v'; 16].into(),
             expiry: Expiry::Never,
             condition: Condition::Always,
-        };
-        let batch = Batch::all((0..100).map(set).collect());
-        let proposal = Proposal { stamp_ms: 1, action: Action::Run { batch, session: None } };
+        });
+        assert!((600..=1200).contains(&set_ns), "{set_ns} ns");
 
-        let mut fsm = Fsm::new(Limits::default());
-        fsm.apply(1, &proposal);
-        let mut time = ReplayTime::default();
-        time.add_work(proposal.encode().len(), fsm.last_work_bytes());
-
-        let each_ns = time.total().as_nanos() / 100;
-        assert!((600..=1200).contains(&each_ns), "{each_ns} ns");
+        let hset_ns = estimate_ns(|name| {
+            Command::Call(Call::parse(0, &["HSET", &name, "field", "value"]).unwrap())
+        });
+        assert!((1000..=2200).contains(&hset_ns), "{hset_ns} ns");
     }
 }
