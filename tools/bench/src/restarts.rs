@@ -40,17 +40,17 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
         with_log[0].note = Some("INVALID: a snapshot has shortened the log".to_owned());
     }
 
-    let row = |what: String, speed: f64, mut cells: Vec<Cell>| {
+    let row = |what: String, goal: f64, mut cells: Vec<Cell>| {
         if let Some(reason) = &missing {
             let note = Some(reason.to_string());
             cells.push(Cell { note, ..Cell::new(VALKEY.durable_name, Promise::NONE) });
         }
         let title = format!("{TITLE} {} keys, {what}", number(keys as f64));
-        Row { title, unit: Unit::Milliseconds, floor: Some(Floor::Maximum(1.0 / speed)), cells }
+        Row { title, unit: Unit::Milliseconds, floor: Some(Floor::Maximum(goal)), cells }
     };
     let rows = vec![
-        row("from a snapshot".to_owned(), 3.0, from_snapshot),
-        row(format!("and {} writes in the log", number(writes as f64)), 2.0, with_log),
+        row("from a snapshot".to_owned(), 0.33, from_snapshot),
+        row(format!("and {} writes in the log", number(writes as f64)), 0.5, with_log),
     ];
 
     drop(servers);
