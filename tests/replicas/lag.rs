@@ -11,7 +11,7 @@ use raftcache::request::{Availability, ErrorKind, Reply};
 use crate::cluster::{Cluster, id};
 use crate::collections::call;
 use crate::health::availability;
-use crate::{all_agree, error, get, is_stored, set, value, warnings};
+use crate::{all_agree, assert_snapshots_are_spread, error, get, is_stored, set, value, warnings};
 
 /// The formats of this release and of the one before.
 const FORMATS: [Format; 3] = [Format::V3, Format::V4, Format::NEWEST];
@@ -100,17 +100,7 @@ fn calls_on_the_ordering_thread_start_snapshots_but_as_many_plain_writes_do_not(
 fn nodes_with_equal_work_seldom_take_their_snapshots_at_the_same_time() {
     let mut cluster = Cluster::with(3, |it| it.snapshot_replay_time = Duration::from_micros(300));
     cluster.run_until("a leader", |it| it.leader().is_some());
-    let leader = cluster.leader().unwrap();
-    let taken = |cluster: &Cluster| cluster.nodes.values().map(|it| it.files.taken).sum::<usize>();
-
-    let mut at_once = 0;
-    for _ in 0..2500 {
-        let before = taken(&cluster);
-        cluster.call(leader, 1, set("k", "v"));
-        cluster.run_ms(2);
-        at_once += usize::from(taken(&cluster) > before + 1);
-    }
-    assert!(taken(&cluster) >= 15 && at_once <= 1, "{at_once} of {}", taken(&cluster));
+    assert_snapshots_are_spread(&mut cluster, 2500);
 }
 
 /// Such a snapshot would fill the disk, and fail the writes for which the log still has room.

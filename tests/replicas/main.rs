@@ -669,20 +669,24 @@ fn all_agree(cluster: &mut Cluster) {
     assert_eq!(hashes.len(), 1, "states differ");
 }
 
-#[test]
-#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
-fn nodes_seldom_take_their_snapshots_at_the_same_time() {
-    let mut cluster = with_journals_of(3, 20_000);
+/// Sends so many writes, and checks that the nodes take many snapshots, but seldom together.
+fn assert_snapshots_are_spread(cluster: &mut Cluster, writes: usize) {
     let leader = cluster.leader().unwrap();
     let taken = |cluster: &Cluster| cluster.nodes.values().map(|it| it.files.taken).sum::<usize>();
     let mut at_once = 0;
-    for _ in 0..2000 {
-        let before = taken(&cluster);
+    for _ in 0..writes {
+        let before = taken(cluster);
         cluster.call(leader, 1, set("k", "v"));
         cluster.run_ms(2);
-        at_once += usize::from(taken(&cluster) > before + 1);
+        at_once += usize::from(taken(cluster) > before + 1);
     }
-    assert!(taken(&cluster) >= 15 && at_once <= 1, "{at_once} of {}", taken(&cluster));
+    assert!(taken(cluster) >= 15 && at_once <= 1, "{at_once} of {}", taken(cluster));
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn nodes_seldom_take_their_snapshots_at_the_same_time() {
+    assert_snapshots_are_spread(&mut with_journals_of(3, 20_000), 2000);
 }
 
 #[test]
