@@ -111,7 +111,7 @@ impl WalError {
         Self::Damaged { file, offset, index: None, what: what.to_string() }
     }
 
-    /// The message without the advice to rebuild the node, for a node that is doing that already.
+    /// The message without the advice to rebuild the node, for a node that may recover by itself.
     pub(crate) fn without_rebuild_advice(&self) -> String {
         match self {
             Self::Damaged { file, offset, index, what } => {

@@ -466,7 +466,8 @@ fn choose_snapshot<D: Disk, S>(
                 Ok(found) if kept.newest == Some(id) => return Ok((kept, Some(found))),
                 Ok(found) => return Ok((KeptSnapshots::only(id), Some(found))),
                 Err(error @ WalError::Damaged { .. }) => {
-                    log::error!("{error}");
+                    // The node needs no rebuild if an older snapshot or the log replaces this one.
+                    log::error!("{}; skipping this snapshot", error.without_rebuild_advice());
                     first_damage.get_or_insert(error);
                 }
                 Err(error) => return Err(error),

@@ -208,6 +208,7 @@ fn one_of_two_snapshots_is_enough() {
         cluster.assert_equal_state_hashes();
         let said = |line: &str| line.contains("damaged") && line.contains(&name);
         assert!(cluster.nodes[follower].log().lines().any(said), "the log doesn't mention {name}");
+        assert!(!cluster.nodes[follower].log().contains("To rebuild this node"));
         SOME.verify(&mut cluster.nodes[follower].user(), 7, Consistency::Stale);
         // The next round needs two snapshots again.
         eventually("the log is compacted again", || {
