@@ -115,7 +115,7 @@ fn repair(
     let dir = &settings.data_dir;
     let keys = KeyFile::load(dir)?.unwrap_or_default();
     if !keys.ring.is_demanded || keys.addresses.is_empty() {
-        return Err(io::Error::other("it knows no other member of a cluster in format 2 or later"));
+        return Err(io::Error::other("it knows no other member, or its cluster is in format 1"));
     }
     if set_aside::count_within(dir, &settings.extras.files)? >= MAX_OLD_COPIES {
         let reason = "it keeps the data of earlier repairs: check the disk, and delete old-…";
