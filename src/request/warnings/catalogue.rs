@@ -233,8 +233,7 @@ catalogue! {
         "keys are withheld"
         " by {member}, because its cluster doesn't require the password of its requirepass: {way_out}"
         => "Run `cachecli passwd`, and then `cachecli passwd --require`. If the cluster has another \
-            password, add this one with `--new-password-file`, or correct `requirepass`. If the node \
-            leads, Sentinel may name it, so run `cachecli transfer` meanwhile.";
+            password, add this one with `--new-password-file`, or correct `requirepass`.";
     OldPasswordValid = old_password_valid(user), Warning:
         "the earlier requirepass of this node"
         " is still a password of the user {user}: once all clients and nodes have the new one, log in \
