@@ -325,8 +325,8 @@ impl Pipeline {
             if !(follows_read && is_one_quick_read(&request)) {
                 cx.read_clock();
             }
-            // Encoding the reply now frees its memory for the next one.
             spare::keep_request(request);
+            // Encoding the reply now frees its memory for the next one.
             self.encode_since_reading(cx);
             return;
         }
