@@ -43,7 +43,8 @@ fn value_in_code(file: &str, text: &str) -> Option<u64> {
 #[test]
 fn every_limit_has_the_value_of_the_code() {
     let page = read("src/docs/reference/limits.md");
-    let limits = rows(&page, "Limits");
+    let limits =
+        [rows(&page, "Limits"), rows(&page, "Files of settings and certificates")].concat();
     let places = include_str!("limits.txt").lines().filter(|line| !line.starts_with('#'));
     let places: Vec<Vec<&str>> = places.map(|line| line.split(" | ").collect()).collect();
     assert_eq!(limits.len(), places.len(), "limits.txt needs one line for each row of limits.md");
