@@ -132,6 +132,25 @@ WORKERS = {
     "XACK orders workers $SCORE-0": 1,
     "SCAN 0 MATCH user:* COUNT 20": 1,
 }
+# These commands are rare, but each loops over a whole value. Without counts, the compiler would
+# neither inline nor vectorize those loops.
+REPORTS = {
+    "SETBIT seen:$GROUP $SCORE 1; BITCOUNT seen:$GROUP; BITPOS seen:$GROUP 1": 2,
+    "SETBIT last 1000000 1; BITPOS last 1; BITOP NOT others last; BITPOS others 0": 2,
+    "BITOP AND both seen:0 seen:$GROUP; BITOP OR any seen:0 seen:$GROUP": 1,
+    "BITOP XOR one seen:0 seen:$GROUP; BITOP DIFF only seen:0 seen:$GROUP": 1,
+    "BITFIELD counters INCRBY u8 #$FIELD 1 GET u16 $FIELD": 1,
+    "PFCOUNT visitors:$GROUP; PFCOUNT visitors:0 visitors:$GROUP": 1,
+    "PFMERGE visitors visitors:$GROUP; PFCOUNT visitors": 1,
+    "SINTERCARD 2 online:0 online:$GROUP; SUNIONSTORE online online:0 online:$GROUP": 1,
+    "SINTERSTORE online online:0 online:$GROUP; SDIFFSTORE online online:0 online:$GROUP": 1,
+    "ZUNIONSTORE board 2 board:0 board:$GROUP; ZINTERSTORE board 2 board:0 board:$GROUP": 1,
+    "ZCOUNT board:$GROUP $SCORE +inf; ZSCAN board:$GROUP 0; HSCAN index:$GROUP 0": 1,
+    "LPOS queue:$GROUP $WORD; LREM queue:$GROUP 0 $WORD; SORT online:$GROUP LIMIT 0 5": 1,
+    "GEOADD shops 13.$SCORE 52.$KEY shop$KEY": 4,
+    "GEOSEARCH shops FROMLONLAT 13.$SCORE 52.$KEY BYRADIUS 20 km ASC COUNT 5": 1,
+    "APPEND notes:$GROUP $VALUE; GETRANGE notes:$GROUP -100 -1; LCS page:0 page:$GROUP LEN": 1,
+}
 APPLICATION = WRITES | READS | SCRIPTED | TRANSACTIONS
 
 # The first of two shards keeps the lower half of the 16,384 slots.

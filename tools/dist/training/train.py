@@ -153,6 +153,9 @@ def train_one_shard(setup: Setup, scale: float) -> None:
     load.run(shard.leader, mix.TRANSACTIONS, 4000)
     load.run(shard.leader, mix.PAGES, 400, clients=4)
 
+    step("commands that loop over whole values")
+    load.run(shard.leader, mix.REPORTS, 1200, clients=4)
+
     step("forwarding at a follower")
     load.run(shard.follower, mix.APPLICATION, 12_000)
     load.run(shard.follower, mix.WRITES | mix.READS, 30_000, pipeline=12, is_bulk=True)
