@@ -139,7 +139,7 @@ fn matches_redis(args: &[Vec<u8>], ours: &Reply, theirs: &Reply, skew: Duration)
         ("TTL" | "EXPIRETIME", ..) => is_close(ours, theirs, tolerance_s),
         ("PTTL" | "PEXPIRETIME", ..) => is_close(ours, theirs, 1000 * tolerance_s),
         // A node refuses LCS for long values.
-        ("LCS", Reply::Line(b'-', ours), _) if ours.starts_with(b"ERR the product of both") => true,
+        ("LCS", ..) => is_lcs_refused(ours),
         // An error can quote bytes that aren't text. Redis shows them up to the first zero, a node
         // shows U+FFFD.
         (_, Reply::Line(b'-', ours), Reply::Line(b'-', theirs)) => {
@@ -167,6 +167,10 @@ fn matches_redis(args: &[Vec<u8>], ours: &Reply, theirs: &Reply, skew: Duration)
         ("KEYS", Reply::Many(_, ours), Reply::Many(_, theirs)) => sorted(ours) == sorted(theirs),
         _ => false,
     }
+}
+
+fn is_lcs_refused(reply: &Reply) -> bool {
+    matches!(reply, Reply::Line(b'-', text) if text.starts_with(b"ERR the product of both"))
 }
 
 /// Whether both replies are of the same kind, and neither is an error.
@@ -198,6 +202,11 @@ fn sorted(replies: &[Reply]) -> Vec<String> {
 struct QueuedCommands(Vec<Vec<Vec<u8>>>);
 
 impl QueuedCommands {
+    /// Whether a reply says that a node has refused the whole transaction, because of an LCS in it.
+    fn is_cancelled_by_lcs(&self, ours: &Reply) -> bool {
+        is_lcs_refused(ours) && self.0.iter().any(|args| args[0].eq_ignore_ascii_case(b"LCS"))
+    }
+
     fn compare(&mut self, args: &[Vec<u8>], ours: &Reply, theirs: &Reply, skew: Duration) -> bool {
         let is_queued = |reply: &Reply| reply.text() == "+QUEUED";
         if is_queued(theirs) {
@@ -241,9 +250,15 @@ fn compare(seed: u64, ours: &str, theirs: &str) {
         let sent_at = Instant::now();
         ours.send(&pipeline);
         theirs.send(&pipeline);
-        for args in commands {
-            let (our, their) = (ours.receive(), theirs.receive());
-            skew = skew.max(sent_at.elapsed());
+        let replies = Vec::from_iter(commands.iter().map(|_| (ours.receive(), theirs.receive())));
+        skew = skew.max(sent_at.elapsed());
+
+        for (args, (our, their)) in commands.into_iter().zip(replies) {
+            // Redis has run the other commands of that transaction, so the data now differs.
+            if queue.is_cancelled_by_lcs(&our) {
+                return;
+            }
+
             let shown: Vec<_> = args.iter().map(|arg| arg.escape_ascii().to_string()).collect();
             before.push(format!("{} -> {}", shown.join(" "), their.text()));
             if !queue.compare(&args, &our, &their, skew) {

@@ -22,20 +22,24 @@ pub fn random_command<'a>(from: &'a [Template], rng: &mut SmallRng, odd: f64) ->
     loop {
         let template = from.choose(rng).unwrap();
         let args = template.draw(rng, odd);
-        if template.mark != "ours" && is_comparable(&args) {
+        if template.mark != "ours" && is_comparable(&template.mark, &args) {
             return (&template.mark, args);
         }
     }
 }
 
 /// Whether the effect and the reply of a command are still defined with its odd argument or key.
-fn is_comparable(args: &[String]) -> bool {
+fn is_comparable(mark: &str, args: &[String]) -> bool {
     let at = |i: usize| args.get(i).map_or("", String::as_str);
     let has = |arg: &str| args.iter().any(|it| it == arg);
     let is_short_time = |i| at(i).parse().is_ok_and(|ms: u8| ms > 0);
     match at(0) {
         // Redis would run out of memory.
         "SRANDMEMBER" | "HRANDFIELD" | "ZRANDMEMBER" => !has("-9999999999"),
+        // SORT converts a sorted set in Redis, whose scans then have no order. So the order is
+        // compared only for one key, which is never sorted.
+        "SORT" | "SORT_RO" if at(1) == "zset:lex" => false,
+        "ZSCAN" if mark != "shape" && at(1) != "zset:lex" => false,
         // These would depend on chance, on the clock, or on the layout in memory.
         "SPOP" => args.len() > 2,
         "SORT" | "SORT_RO" if at(2) == "BY" => {
