@@ -16,8 +16,12 @@ fn fill(template: &str, value: &str) -> String {
     Vec::from_iter(template.split(['{', '}']).step_by(2)).join(value)
 }
 
+/// A text has details and advice behind its colon. The table leaves those to the remedy.
 fn table_row(row: &Row) -> String {
-    let text = fill(&[row.opening, row.rest].concat(), "…");
+    let mut text = fill(&[row.opening, row.rest].concat(), "…");
+    if let Some((finding, _)) = text.split_once(": ") {
+        text = format!("{finding}: …");
+    }
     format!("| `{}` | {} | {text} | {} |\n", row.code, row.level.name(), row.remedy)
 }
 
@@ -31,6 +35,20 @@ fn the_table_of_warnings_is_that_of_the_catalogue() {
         fs::write(root().join(PAGE), [before, TABLE_HEAD, &table].concat()).unwrap();
     } else {
         assert_eq!(recorded, table, "if this is intended, run `make docs`");
+    }
+}
+
+#[test]
+fn a_remedy_names_every_command_and_flag_that_its_text_advises() {
+    for row in CATALOGUE {
+        let text = fill(&[row.opening, row.rest].concat(), "");
+        let Some((_, advice)) = text.split_once(": ") else { continue };
+
+        let commands = advice.split('`').skip(1).step_by(2);
+        let flags = advice.split([' ', ',', '`']).filter(|word| word.starts_with("--"));
+        for name in commands.chain(flags).map(str::trim) {
+            assert!(row.remedy.contains(name), "the remedy of {} lacks `{name}`", row.code);
+        }
     }
 }
 

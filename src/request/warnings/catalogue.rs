@@ -1,7 +1,8 @@
 //! The catalogue: one row for each kind of warning. `make docs` copies it into the manual.
 //!
 //! A row has the kind, its code with the values that the text needs, and its level. The text follows
-//! in two parts, and then the remedy. The code is also the function that makes the warning.
+//! in two parts, and then the remedy. The code is also the function that makes the warning. The manual
+//! shows a text only up to its colon, so the remedy has to be complete by itself.
 //!
 //! The first part of a text is its *opening*, by which all versions recognise the kind. So a released
 //! code or opening never changes, while the second part and the remedy may. Each value in an opening
@@ -56,8 +57,8 @@ catalogue! {
         "the disk is too small"
         " for the next snapshot, without which the log fills it: free {missing_bytes} bytes, or \
          enlarge the volume"
-        => "Free at least these bytes, or enlarge the volume. Deleting keys helps too, until the disk \
-            is full. The node has already given up all that it can do without.";
+        => "Free at least the bytes that are named, or enlarge the volume. Deleting keys helps \
+            too, until the disk is full. The node has already given up all that it can do without.";
     NotVoting = not_voting(), Critical:
         "this node doesn't vote"
         " until a majority has confirmed that its disk has lost nothing: start the members that \
@@ -81,12 +82,13 @@ catalogue! {
     RepairsNearlyUsedUp = repairs_nearly_used_up(dir), Notice:
         "this node can repair itself only once more"
         ", because it keeps an old copy of its data: delete old-* in {dir} once you don't need it"
-        => "If the node has repaired itself, check its disk. Then delete the old copy.";
+        => "If the node has repaired itself, check its disk. Then delete the old copy, which is \
+            named old-*.";
     RepairsUsedUp = repairs_used_up(count, dir), Warning:
         "this node can't repair itself any more"
         ", because it keeps {count} old copies of its data: check the disk, and delete old-* in {dir}"
-        => "Check the disk, and delete the old copies. Until then, damage keeps the node from \
-            starting.";
+        => "Check the disk, and delete the old copies, which are named old-*. Until then, damage \
+            keeps the node from starting.";
 
     // The leader
     NoLeader = no_leader(detail), Warning:
@@ -107,13 +109,14 @@ catalogue! {
         => "Read the log of each such member, and start it again. If it runs, check its peer port.";
     MajorityDisksFull = majority_disks_full(), Warning:
         "too many members have a full disk" ": writes are refused until space is freed"
-        => "Free disk space on a majority of the voters.";
+        => "Free disk space on a majority of the voters. Until then, writes are refused.";
     MajorityDisksStale = majority_disks_stale(option, name), Warning:
         "so many disks have lost entries"
         " or conflict that no majority is left, and no node can be rebuilt: stop all nodes, \
          keep their data directories, and run `cached recover`{option} on {name}, which has the \
          latest entry"
-        => "Copy all data directories, and recover the cluster from the node that is named.";
+        => "Stop all nodes, copy their data directories, and run `cached recover` on the node that \
+            is named.";
     ReplacementBlocked = replacement_blocked(address, old, reason), Warning:
         "the node at {address} can't replace" " {old} yet: {reason}"
         => "Remove the obstacle that is named. The replacement then continues.";
@@ -126,12 +129,13 @@ catalogue! {
         "memory is {percent} % full"
         ", and writes are refused at the limit: delete keys, raise --max-memory-bytes, or let \
          any key be evicted"
-        => "Raise the limit, delete keys, or set a maxmemory-policy such as allkeys-lru.";
+        => "Raise --max-memory-bytes, delete keys, or set a maxmemory-policy such as allkeys-lru.";
     SessionsTakeMemory = sessions_take_memory(percent), Warning:
         "sessions take {percent} % of the memory limit"
         ", and no eviction frees that: let clients close properly and live longer, or raise the limit"
         => "Sessions keep their replies until their client closes, or for an hour after their last \
-            write. Update clients older than 0.7, which release none. The warning begins at 25 %.";
+            write. Close clients properly, reuse them, and update those older than 0.7, which \
+            release none. Otherwise raise the limit. The warning begins at 25 %.";
     MemoryLimitTooHigh =
         memory_limit_too_high(limit_bytes, needed_bytes, system_bytes, advice), Warning:
         "the memory limit is too high"
@@ -148,17 +152,18 @@ catalogue! {
         "this node's {setting} has no effect"
         ", because an earlier CONFIG SET prevails: it is {in_force}; run `CONFIG SET {setting} {given}`, \
          or correct the node's settings"
-        => "The cluster stores a CONFIG SET, and a restart doesn't undo it. Set the value that you want.";
+        => "The cluster stores a `CONFIG SET`, and a restart doesn't undo it. Set the value that \
+            you want.";
     MachineTooSmall = machine_too_small(name, limit_bytes, held_bytes), Warning:
         "the machine of {name} is too small"
         ": its limit is {limit_bytes} bytes, and the cluster holds {held_bytes}; give it more \
          memory, raise its --max-memory-bytes, or delete keys"
-        => "Give that member more memory, or shrink the data set.";
+        => "Give that member more memory, raise its --max-memory-bytes, or shrink the data set.";
     MachineLimitsMemory = machine_limits_memory(name, limit_bytes, maxmemory), Warning:
         "the machine of {name} limits"
         " the data set to {limit_bytes} bytes, although maxmemory is {maxmemory}: give it more \
          memory, or raise its --max-memory-bytes"
-        => "Give that member more memory, or lower maxmemory.";
+        => "Give that member more memory, raise its --max-memory-bytes, or lower maxmemory.";
 
     // Joining and bootstrapping
     NotJoined = not_joined(), Warning:
@@ -197,7 +202,7 @@ catalogue! {
         "this node is a read replica"
         " although it lacks --read-replica, which counts only at the first join: add the flag, \
          or make it a voter with `cachecli promote`"
-        => "Add --read-replica, or promote the node.";
+        => "Add --read-replica, or make the node a voter with `cachecli promote`.";
     ReadReplicaFlagIgnored = read_replica_flag_ignored(), Warning:
         "this node is not a read replica"
         " although it has --read-replica, which counts only at the first join: remove the flag, \
@@ -212,23 +217,24 @@ catalogue! {
         "this node was started with a password"
         " that the cluster's user {user} doesn't have, and only the cluster's passwords are \
          valid: correct requirepass, CACHED_PASSWORD or --password-file"
-        => "Give this node a current password of that user.";
+        => "Give this node a current password of that user, in requirepass, CACHED_PASSWORD or \
+            --password-file.";
     PasswordNotRequired = password_not_required(), Notice:
         "this node has a password that its cluster doesn't require"
         ", so clients without it are served: run `cachecli passwd`, and then the same with `--require`"
-        => "Require the password, or take it out of the node's settings. A restored cluster has the \
-            users of its backup.";
+        => "Run `cachecli passwd`, and then the same with `--require`, or take the password out of \
+            the node's settings. A restored cluster has the users of its backup.";
     PortOpen = port_open(addresses), Notice:
         "other machines reach the keys without a login"
         ", at {addresses}: enable authentication with `cachecli passwd`, or listen only on loopback"
-        => "Enable authentication, unless only trusted machines can connect. At the peer port, a \
-            caller gets all data by joining.";
+        => "Enable authentication with `cachecli passwd`, unless only trusted machines can \
+            connect. At the peer port, a caller gets all data by joining.";
     PeerLinksPlain = peer_links_plain(), Notice:
         "this node replicates in plain text"
         ", although it has a TLS certificate for clients: give all nodes --tls-ca and certificates \
          from `cachecli cert`"
-        => "Encrypt the links between the nodes, unless you trust their network. The TLS settings of \
-            a redis.conf concern only clients.";
+        => "Give all nodes --tls-ca and certificates from `cachecli cert`, unless you trust their \
+            network. The TLS settings of a redis.conf concern only clients.";
     KeysWithheld = keys_withheld(member, way_out), Critical:
         "keys are withheld"
         " by {member}, because its cluster doesn't require the password of its requirepass: {way_out}"
@@ -238,7 +244,8 @@ catalogue! {
         "the earlier requirepass of this node"
         " is still a password of the user {user}: once all clients and nodes have the new one, log in \
          with it, and run `cachecli passwd --retire`"
-        => "Give the new password to all clients and nodes, and then retire the others.";
+        => "Give the new password to all clients and nodes. Then log in with it, and run `cachecli \
+            passwd --retire`.";
     OldNodeKeyValid = old_node_key_valid(condition), Warning:
         "the old node key stays valid" " until {condition}"
         => "Start each member or shard that lacks the new key, free its disk, or remove it.";
@@ -257,7 +264,8 @@ catalogue! {
         "a CA for clients has expired"
         ", but this node still serves its clients ({names}): renew it, or remove it from the file of \
          --tls-client-ca"
-        => "Give these clients certificates of a valid CA, and remove the expired one from the file.";
+        => "Give these clients certificates of a valid CA, and remove the expired one from the \
+            file of --tls-client-ca.";
     CertificateFilesUnusable = certificate_files_unusable(name, reason), Warning:
         "{name} can't use its TLS certificate files"
         ", so repair them before its next start: {reason}"
@@ -274,18 +282,18 @@ catalogue! {
         "an import has lost its tool"
         ", and never finishes by itself: run `cachecli import` again, or accept the data as it is \
          with `cachecli import --finish`"
-        => "No step has arrived for 30 seconds. Act soon, because locks and other keys may not expire \
-            until the import ends.";
+        => "No step has arrived for 30 seconds. Run `cachecli import` again, or accept the data \
+            with `cachecli import --finish`. Until then, locks and other keys may not expire.";
     RedisDataChanged = redis_data_changed(files), Warning:
         "the data of Redis has changed"
         " since this node's first start or its last import, and a node doesn't load it by itself: \
          import it with `cachecli import --replace`, or move {files} away"
-        => "If Redis has the newer data, flush the cluster, and import its snapshot again. Otherwise \
-            move its files out of `dir`.";
+        => "If Redis has the newer data, flush the cluster, and run `cachecli import --replace` on \
+            its snapshot. Otherwise move its files out of `dir`.";
     EventsNeverSent = events_never_sent(letters), Warning:
         "notify-keyspace-events has the letters"
         " {letters}, whose events are never sent: subscribe to the events of whole keys instead"
-        => "Remove these letters with CONFIG SET.";
+        => "Remove these letters with CONFIG SET, and subscribe to the events of whole keys.";
     EventsNeedUpgrade = events_need_upgrade(), Warning:
         "a client has set notify-keyspace-events"
         ", but a cluster sends no events before format 3: set it again after cachecli upgrade"
@@ -295,17 +303,18 @@ catalogue! {
         " that ends in options of Redis, such as NX or EX, which the text protocol doesn't \
          have: start the nodes with --plain-lines redis, or with --plain-lines text if they are \
          a part of the value"
-        => "Choose the protocol of plain lines with --plain-lines. The warning lasts for an hour.";
+        => "Start the nodes with --plain-lines redis, or with --plain-lines text if the options \
+            are a part of the value. The warning lasts for an hour.";
     SaveIgnored = save_ignored(), Notice:
         "a client has sent SAVE or BGSAVE"
         ", which write no dump.rdb here: take backups with `cachecli backup`"
-        => "Change any job that copies dump.rdb, because that file is stale. The notice ends two \
-         days after the last such command, or at a restart.";
+        => "Use `cachecli backup` in any job that copies dump.rdb, because that file is stale. The \
+            notice ends two days after the last such command, or at a restart.";
 
     // Shards
     ShardNotAdded = shard_not_added(), Warning:
         "this shard isn't added" ": run `cachecli shards add`, or stop its nodes"
-        => "Add the shard to a cluster. Stop its nodes if it was removed.";
+        => "Run `cachecli shards add`. Stop the shard's nodes if it was removed.";
     ShardFlagMisplaced = shard_flag_misplaced(), Critical:
         "this node serves no keys because of --shard"
         ", as its cluster has keys and never had shards: remove the flag, and restart the node"
@@ -319,20 +328,22 @@ catalogue! {
         "the unlinked shard {cluster} calls"
         " this node from {address}, and may serve the same slots: name it in `cachecli shards \
          relink`, or stop it"
-        => "After a restore, relink all shards, also those that are younger than the backup. Stop a \
-         shard that was replaced or dropped. The warning ends 10 s after its last call.";
+        => "After a restore, name all shards in `cachecli shards relink`, also those that are \
+            younger than the backup. Stop a shard that was replaced or dropped. The warning ends \
+            10 s after its last call.";
     ShardRestored = shard_restored(), Warning:
         "this shard was restored" ": run `cachecli shards relink`"
-        => "Start all shards, and relink them.";
+        => "Start all shards, and run `cachecli shards relink`.";
     ShardDismissed = shard_dismissed(), Warning:
         "the other shards have replaced or dropped this one"
         ": stop its nodes, or run `cachecli shards relink` with it in place of its successor"
-        => "Stop this shard, unless it has the data that you need.";
+        => "Stop this shard. If it has the data that you need, run `cachecli shards relink` with \
+            it in place of its successor.";
     ShardOutdated = shard_outdated(), Warning:
         "another shard shows that this one was replaced"
         " or rolled back, so both may serve the same slots: stop its nodes, or run `cachecli \
          shards relink`"
-        => "Stop this shard if it was replaced, and otherwise relink the shards.";
+        => "Stop this shard if it was replaced, and otherwise run `cachecli shards relink`.";
     ShardRolledBack = shard_rolled_back(witness, effect), Warning:
         "shard {witness} has proved" " that this shard was rolled back to an old copy, {effect}"
         => "Run `cachecli shards relink`.";
@@ -343,15 +354,16 @@ catalogue! {
         "shard {name} doesn't answer"
         " this node, so its {count} slots are unavailable here: check its nodes, and the \
          network and the certificates between the shards"
-        => "Run `cachecli shards`, and start the nodes of that shard.";
+        => "Run `cachecli shards`. Start the nodes of that shard, or check the network and the \
+            certificates between the shards.";
     ShardSettingsDiffer = shard_settings_differ(name, settings), Warning:
         "shard {name} differs from" " this one in {settings}: use CONFIG SET in each shard"
-        => "Give these settings the same values in all shards.";
+        => "Give these settings the same values, with CONFIG SET in each shard.";
     MovesPaused = moves_paused(), Warning:
         "the moves are paused"
         ": run `cachecli shards resume`, but after a `relink --force`, first import the emptied slots"
-        => "Resume the moves, so that the slots get balanced. A later import of a lost shard would miss \
-            the slots that have moved on.";
+        => "Run `cachecli shards resume`. After a `relink --force`, first import the emptied \
+            slots, because a later import would miss those that have moved on.";
     MoveFailed = move_failed(source, target, reason), Warning:
         "slots can't move" " from {source} to {target}: {reason}"
         => "Remove the obstacle that is named. The move is retried.";
@@ -390,7 +402,8 @@ catalogue! {
         "{name} refuses this process"
         ", because another one with the same identity runs: stop one of them; a new node needs \
          an empty data directory and a name of its own"
-        => "A machine or its volume was cloned. Stop the clone.";
+        => "A machine or its volume was cloned. Stop the clone. A new node needs an empty data \
+            directory and a name of its own.";
     LinkSlow = link_slow(name), Warning:
         "{name} receives the leader's entries" " too slowly, or not at all: check the network"
         => "The link is full, or loses large packets. Check its bandwidth, the MTU and the \
