@@ -50,3 +50,56 @@ fn read<F: DiskFile>(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::faulty_disk::FaultyDisk;
+    use crate::format::Format;
+    use crate::fsm::{Action, Fsm, Limits, Proposal, SnapshotProgress};
+    use crate::raft::{ClusterId, EntryId, Membership, SnapshotMeta};
+    use crate::request::{Batch, Call, Command};
+    use crate::wal::SnapshotWriter;
+
+    const CLUSTER: ClusterId = ClusterId(1);
+
+    /// Writes a snapshot that has the block with its only key this many times.
+    fn write_snapshot(disk: &FaultyDisk, copies: usize) -> EntryId {
+        let command = Command::Call(Call::parse(0, &["HSET", "key", "field", "value"]).unwrap());
+        let action = Action::Run { batch: Batch::all(vec![command]), session: None };
+        let mut fsm = Fsm::new(Limits::default());
+        fsm.apply_format(1, Format::NEWEST, None);
+        fsm.apply(2, &Proposal { stamp_ms: 1, action });
+
+        let head = fsm.begin_snapshot();
+        let mut block = Vec::new();
+        while let SnapshotProgress::Piece(piece) = fsm.next_snapshot_piece(100) {
+            if piece.keys() > 0 {
+                piece.encode(&mut block);
+            }
+        }
+
+        let meta = SnapshotMeta { last: EntryId::new(1, 2), membership: Membership::default() };
+        let writer = SnapshotWriter::create(disk, CLUSTER, &meta, &head.encoded()).unwrap();
+        let mut writer = writer.in_format(head.format);
+        for _ in 0..copies {
+            writer.write_block(&block).unwrap();
+        }
+        writer.finish(meta.last.index).unwrap()
+    }
+
+    /// The reading thread is further on by the time at which the state refuses a block.
+    #[test]
+    fn a_refused_block_is_named_as_with_one_thread() {
+        let disk = FaultyDisk::default();
+        let last = write_snapshot(&disk, 4);
+        let error_with = |push_blocks| {
+            let mut reader = SnapshotReader::open(&disk, CLUSTER, last).unwrap();
+            snapshots::restore_with(&mut reader, push_blocks).err().unwrap().to_string()
+        };
+
+        let expected = error_with(snapshots::push_blocks);
+        assert!(expected.contains("a key appears twice"), "{expected}");
+        assert_eq!(error_with(push_blocks), expected);
+    }
+}
