@@ -114,8 +114,13 @@ fn repair(
 ) -> io::Result<()> {
     let dir = &settings.data_dir;
     let keys = KeyFile::load(dir)?.unwrap_or_default();
-    if !keys.ring.is_demanded || keys.addresses.is_empty() {
-        return Err(io::Error::other("it knows no other member, or its cluster is in format 1"));
+    if keys.addresses.is_empty() {
+        let reason =
+            "it knows no other member; if there is none, run `cached restore` with a backup";
+        return Err(io::Error::other(reason));
+    }
+    if !keys.ring.is_demanded {
+        return Err(io::Error::other("a repair needs cluster format 2"));
     }
     if set_aside::count_within(dir, &settings.extras.files)? >= MAX_OLD_COPIES {
         let reason = "it keeps the data of earlier repairs: check the disk, and delete old-…";

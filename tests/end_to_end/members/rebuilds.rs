@@ -194,6 +194,7 @@ fn a_damaged_single_node_waits_for_no_repair() {
     node.start();
     assert_eq!(node.wait_for_end().code(), Some(1));
     assert!(node.log().contains("it knows no other member"));
+    assert!(node.log().contains("run `cached restore` with a backup"));
 }
 
 /// Both machines have the same name and the same address, so only their identities differ.
