@@ -6,8 +6,8 @@ use bytes::Bytes;
 use raftcache::encoding::Reader;
 use raftcache::fsm::{Fsm, Limits, Restore};
 use raftcache::group::SnapshotInfo;
-use raftcache::group::{Input, SnapshotJob, SnapshotReport};
-use raftcache::raft::{EntryId, SnapshotMeta};
+use raftcache::group::{Input, SnapshotJob, SnapshotReport, Verdict};
+use raftcache::raft::{EntryId, NodeId, SnapshotMeta};
 
 /// The size of a chunk. It is small, so that a transfer takes many messages.
 const CHUNK_BYTES: usize = 1000;
@@ -27,8 +27,14 @@ pub struct Files {
     pub begun: usize,
     /// How many own snapshots were started.
     pub taken: usize,
+    /// The snapshot that is open for the transfer to each node.
+    pub sending: BTreeMap<NodeId, EntryId>,
     /// The number of snapshots whose checksums were verified.
     pub verified: usize,
+    /// Whether a verification finds a wrong checksum.
+    pub fails_verification: bool,
+    /// Whether an older snapshot was still open for a transfer at the last verification.
+    pub has_verified_beside_older: bool,
     /// The received snapshots that the node has had deleted.
     pub removed: Vec<EntryId>,
     /// How many files from a leader were completed.
@@ -125,13 +131,18 @@ impl Files {
                 None
             }
             SnapshotJob::Read { to, last, offset } => {
+                self.sending.insert(to, last);
                 Some(SnapshotReport::Read { to, last, offset, bytes: self.chunk(last, offset) })
             }
             SnapshotJob::ReadBackup { connection, last, offset } => {
                 let bytes = self.chunk(last, offset);
                 Some(SnapshotReport::BackupRead { connection, offset, bytes })
             }
-            SnapshotJob::Close(_) | SnapshotJob::CloseBackup(_) | SnapshotJob::Drop(_) => None,
+            SnapshotJob::Close(to) => {
+                self.sending.remove(&to);
+                None
+            }
+            SnapshotJob::CloseBackup(_) | SnapshotJob::Drop(_) => None,
             SnapshotJob::Load(_) if self.loads_slowly => {
                 Some(SnapshotReport::Loaded { pieces: Vec::new(), is_last: false })
             }
@@ -154,7 +165,10 @@ impl Files {
             }
             SnapshotJob::Verify(last) => {
                 self.verified += 1;
-                Some(SnapshotReport::Verified { last, verdict: raftcache::group::Verdict::Intact })
+                self.has_verified_beside_older = self.sending.values().any(|&open| open != last);
+                let verdict =
+                    if self.fails_verification { Verdict::Damaged } else { Verdict::Intact };
+                Some(SnapshotReport::Verified { last, verdict })
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use crate::agreement::restart_corrupted;
 use crate::cluster::{Cluster, id, remaining_node};
+use crate::files::Files;
 use crate::{error, get, is_stored, set, set_for, value};
 use raftcache::fsm::{Fsm, Limits, Restore};
 use raftcache::group::{DiskUsage, Input, SnapshotReport};
@@ -539,6 +540,53 @@ fn a_short_leader_gives_up_the_log_for_its_peers_before_its_older_snapshot() {
     assert_eq!(measure(1 << 20, 2 << 20, 1000), (true, false), "the history goes first");
     assert_eq!(measure(1 << 20, 0, 1000), (false, false));
     assert_eq!(measure(1 << 20, 0, 0), (false, true));
+}
+
+/// Makes a leader short of space while it sends its older snapshot, and returns its files afterwards.
+fn become_short_during_a_transfer(is_newest_damaged: bool) -> Files {
+    let mut cluster = crate::with_small_journals(3).upgrade();
+    let [leader, late, _] = cluster.roles();
+    cluster.cut(leader, late);
+    for _ in 0..300 {
+        cluster.call(leader, 1, set("k", "v"));
+    }
+    cluster.cut_links.clear();
+    cluster.run_until("a transfer", |cluster| !cluster.nodes[&leader].files.sending.is_empty());
+    cluster.loses_snapshot_messages = true;
+
+    let newest = |cluster: &Cluster| cluster.nodes[&leader].journal.snapshot.as_ref().unwrap().last;
+    let sent = cluster.nodes[&leader].files.sending[&late];
+    while newest(&cluster) == sent {
+        cluster.call(leader, 1, set("k", "v"));
+    }
+    cluster.run_ms(10);
+    assert_eq!(cluster.nodes[&leader].files.sending.get(&late), Some(&sent));
+
+    let mut usage = DiskUsage::default();
+    usage.free_bytes = Some(1 << 20);
+    usage.fallback_bytes = 1 << 20;
+    usage.segment_bytes = 1 << 20;
+    usage.newest_snapshot = Some(newest(&cluster));
+    cluster.nodes.get_mut(&leader).unwrap().files.fails_verification = is_newest_damaged;
+    cluster.input(leader, Input::DiskUsage(Box::new(usage)));
+    cluster.run_ms(10);
+    cluster.take_snapshot_files(leader)
+}
+
+/// The journal deletes the older snapshot right after the last verdict, and measures the disk. The space
+/// of a file that was still open would be missing, so the node would stop protecting its next snapshot.
+#[test]
+fn a_short_leader_closes_its_older_snapshot_before_that_is_deleted() {
+    let files = become_short_during_a_transfer(false);
+    assert!(files.verified > 0);
+    assert!(!files.has_verified_beside_older);
+}
+
+#[test]
+fn a_short_leader_keeps_sending_its_older_snapshot_if_the_newest_is_damaged() {
+    let files = become_short_during_a_transfer(true);
+    assert_eq!(files.verified, 1);
+    assert_eq!(files.sending.len(), 1);
 }
 
 /// The leader may offer a newer snapshot while the last chunk of an older one is being stored.

@@ -27,7 +27,7 @@ use bytes::Bytes;
 
 use super::backups::Backups;
 use super::download::Download;
-use super::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
+use super::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport, Verdict};
 use super::skip;
 use super::take::OwnSnapshots;
 use crate::fsm::{Fsm, Restore};
@@ -161,24 +161,38 @@ impl Snapshots {
             self.sending.values().any(|sending| !sending.has_arrived) || self.backups.are_reading();
         let has_more = self.own.continue_or_abandon(core, now.time, is_sending);
 
-        if core.out.gives_up_fallback.is_some() {
-            self.offer_newest_instead(core, now.time);
-        }
         self.repeat_offers_or_end_transfers(core, now.time);
         self.request_snapshot_and_chunks(core, now.time);
         has_more
     }
 
-    /// Ends the transfers of older snapshots, because the log after them is being deleted. A file that
-    /// is open would keep its disk space.
-    fn offer_newest_instead(&mut self, core: &mut Core, now: Time) {
-        let Some(newest) = self.own.newest else { return };
+    /// Lets a short node give up its fallback, once no transfer has an older snapshot open.
+    fn on_verified(&mut self, core: &mut Core, now: Time, last: EntryId, verdict: Verdict) {
+        if verdict == Verdict::Intact && self.own.disk.is_short() {
+            // If the journal deleted a file that is still open, its next measurement would miss that
+            // space. The worker runs its jobs in order, so a second verdict shows that it is closed.
+            let is_closing = self.offer_newest_instead(core, now);
+            if is_closing {
+                core.out.snapshots.push(SnapshotJob::Verify(last));
+                return;
+            }
+        }
+        self.own.on_verified(core, last, verdict);
+    }
+
+    /// Ends the transfers of older snapshots, because the log after them is about to be deleted.
+    /// Returns whether there was one.
+    fn offer_newest_instead(&mut self, core: &mut Core, now: Time) -> bool {
+        let Some(newest) = self.own.newest else { return false };
+        let mut has_ended = false;
         for (&node, sending) in &mut self.sending {
             if sending.snapshot != newest && !sending.has_arrived {
                 *sending = Sending::new(newest, sending.is_repair, now);
                 core.out.snapshots.push(SnapshotJob::Close(node));
+                has_ended = true;
             }
         }
+        has_ended
     }
 
     /// Decides whether a snapshot is quicker than applying this follower's backlog.
@@ -433,7 +447,7 @@ impl Snapshots {
             }
             SnapshotReport::Verifying(last) => core.out.snapshots.push(SnapshotJob::Verify(last)),
             SnapshotReport::Verified { last, verdict } => {
-                self.own.on_verified(core, last, verdict);
+                self.on_verified(core, now.time, last, verdict);
             }
             // If the snapshot was given up, its state may have been replaced already.
             SnapshotReport::Damaged(last) if self.own.is_taking(last) => {
