@@ -509,27 +509,39 @@ fn a_full_node_takes_no_snapshot_of_entries_that_it_has_not_stored() {
     assert_eq!(cluster.nodes[&full].files.taken, 1);
 }
 
-#[test]
-fn a_short_leader_gives_up_the_log_for_its_peers_before_its_older_snapshot() {
+/// A cluster, its leader, and a follower that is about to need the leader's snapshot.
+fn with_a_late_follower() -> (Cluster, NodeId, NodeId) {
     let mut cluster = crate::with_small_journals(3).upgrade();
     let [leader, late, _] = cluster.roles();
     cluster.cut(leader, late);
     for _ in 0..300 {
         cluster.call(leader, 1, set("k", "v"));
     }
-    cluster.loses_snapshot_messages = true;
     cluster.cut_links.clear();
+    (cluster, leader, late)
+}
+
+/// A measurement of a node's disk, on which a segment and the fallback take 1 MiB each.
+fn usage_with_fallback(cluster: &Cluster, node: NodeId, free_bytes: u64) -> DiskUsage {
+    let mut usage = DiskUsage::default();
+    usage.free_bytes = Some(free_bytes);
+    usage.fallback_bytes = 1 << 20;
+    usage.segment_bytes = 1 << 20;
+    usage.newest_snapshot = cluster.nodes[&node].journal.snapshot.as_ref().map(|it| it.last);
+    usage
+}
+
+#[test]
+fn a_short_leader_gives_up_the_log_for_its_peers_before_its_older_snapshot() {
+    let (mut cluster, leader, _) = with_a_late_follower();
+    cluster.loses_snapshot_messages = true;
     cluster.run_until("a pin", |cluster| cluster.nodes[&leader].pinned.is_some());
 
     // Returns whether the leader still pins its log, and whether it has verified its snapshot.
     let mut measure = |free_bytes, history_bytes, pinned_bytes| {
-        let mut usage = DiskUsage::default();
-        usage.free_bytes = Some(free_bytes);
+        let mut usage = usage_with_fallback(&cluster, leader, free_bytes);
         usage.history_bytes = history_bytes;
         usage.pinned_bytes = pinned_bytes;
-        usage.fallback_bytes = 1 << 20;
-        usage.segment_bytes = 1 << 20;
-        usage.newest_snapshot = cluster.nodes[&leader].journal.snapshot.as_ref().map(|it| it.last);
         cluster.input(leader, Input::DiskUsage(Box::new(usage)));
         cluster.run_ms(10);
 
@@ -544,13 +556,7 @@ fn a_short_leader_gives_up_the_log_for_its_peers_before_its_older_snapshot() {
 
 /// Makes a leader short of space while it sends its older snapshot, and returns its files afterwards.
 fn become_short_during_a_transfer(is_newest_damaged: bool) -> Files {
-    let mut cluster = crate::with_small_journals(3).upgrade();
-    let [leader, late, _] = cluster.roles();
-    cluster.cut(leader, late);
-    for _ in 0..300 {
-        cluster.call(leader, 1, set("k", "v"));
-    }
-    cluster.cut_links.clear();
+    let (mut cluster, leader, late) = with_a_late_follower();
     cluster.run_until("a transfer", |cluster| !cluster.nodes[&leader].files.sending.is_empty());
     cluster.loses_snapshot_messages = true;
 
@@ -562,11 +568,7 @@ fn become_short_during_a_transfer(is_newest_damaged: bool) -> Files {
     cluster.run_ms(10);
     assert_eq!(cluster.nodes[&leader].files.sending.get(&late), Some(&sent));
 
-    let mut usage = DiskUsage::default();
-    usage.free_bytes = Some(1 << 20);
-    usage.fallback_bytes = 1 << 20;
-    usage.segment_bytes = 1 << 20;
-    usage.newest_snapshot = Some(newest(&cluster));
+    let usage = usage_with_fallback(&cluster, leader, 1 << 20);
     cluster.nodes.get_mut(&leader).unwrap().files.fails_verification = is_newest_damaged;
     cluster.input(leader, Input::DiskUsage(Box::new(usage)));
     cluster.run_ms(10);
