@@ -139,7 +139,7 @@ fn matches_redis(args: &[Vec<u8>], ours: &Reply, theirs: &Reply, skew: Duration)
         ("TTL" | "EXPIRETIME", ..) => is_close(ours, theirs, tolerance_s),
         ("PTTL" | "PEXPIRETIME", ..) => is_close(ours, theirs, 1000 * tolerance_s),
         // A node refuses LCS for long values.
-        ("LCS", ..) => is_lcs_refused(ours),
+        ("LCS", ..) if is_lcs_refused(ours) => true,
         // An error can quote bytes that aren't text. Redis shows them up to the first zero, a node
         // shows U+FFFD.
         (_, Reply::Line(b'-', ours), Reply::Line(b'-', theirs)) => {
