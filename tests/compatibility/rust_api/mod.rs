@@ -63,8 +63,10 @@ mod added_in_0_5;
 mod added_in_0_6;
 mod binary;
 mod client;
+mod paths_of_0_7;
 mod request;
 mod server;
+mod without_server;
 
 /// Stands for a value of any type in code that is only compiled.
 fn any<T>() -> T {

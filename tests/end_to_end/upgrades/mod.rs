@@ -10,6 +10,7 @@ mod from_0_3;
 mod from_0_4;
 mod from_0_5;
 mod from_0_6;
+mod from_0_7;
 mod one_cluster;
 mod shards;
 mod verdicts;
