@@ -40,8 +40,8 @@
 //! ```
 //!
 //! A write gets its OK only in the last step, so no OK precedes a majority's sync. In a real node,
-//! [`router`] and [`group`] stand between the event loop and `raft` and `fsm`. They keep each
-//! connection's requests in order, forward writes to the leader, and enforce the limits.
+//! [`replica`] stands between the event loop and `raft` and `fsm`. It keeps each connection's
+//! requests in order, forwards writes to the leader, and enforces the limits.
 //!
 //! # Where to start
 //!
@@ -69,75 +69,42 @@
 //! A program that only needs the client sets `default-features = false`. That leaves out the feature
 //! `server`: the node, its interpreter for Lua, and both binaries.
 //!
-//! # The tiers
+//! # Folders
 //!
-//! ```text
-//! ┌────────────┬─────────────────────────────────────────────────────────┐
-//! │ 4. I/O     │ server  frontend  client  tls  command_line             │
-//! │            │ (own threads, sockets, clocks and files)                │
-//! ╞════════════╪═════════════════════════════════════════════════════════╡
-//! │ 3. node    │ router  group  shards  lifecycle  storage  protocol     │
-//! │            │ (join the engines, and decide what a node does)         │
-//! ├────────────┼─────────────────────────────────────────────────────────┤
-//! │ 2. engines │ raft  wal  fsm  lua                                     │
-//! │            │ (agree on entries, store and apply them, run scripts)   │
-//! ├────────────┼─────────────────────────────────────────────────────────┤
-//! │ 1. base    │ commands  acl  request  types  slots  collection        │
-//! │            │ format  units  encoding                                 │
-//! │            │ (define requests, values and their bytes)               │
-//! └────────────┴─────────────────────────────────────────────────────────┘
-//! ```
+//! A folder imports only folders that stand below it in this table. The pure ones get time,
+//! randomness and the disk as values. That lets the tests run whole clusters, faults included, from
+//! one seed, and repeat each run exactly.
 //!
-//! No module imports from a higher tier, and the tiers below the double line are pure. The helpers
-//! `os`, `address` and `mutants` stand beside the tiers, and `old_paths` only re-exports.
-//!
-//! [`server`] and [`frontend`] own threads, sockets, clocks and files. Everything up to [`storage`],
-//! except [`os`], is pure: time, randomness and the disk are passed in as values. That lets the tests run whole
-//! clusters, faults included, from one seed, and repeat each run exactly.
-//!
-//! # Modules, from the bottom up
-//!
-//! | module | job | may import |
+//! | folder | job | pure |
 //! |---|---|---|
-//! | [`encoding`] | reads and writes little-endian fields, with limits; all our formats use it | – |
-//! | [`units`] | reads durations and sizes as people write them, like `10s` and `512mb` | – |
-//! | [`format`](mod@format) | the cluster format, its features, and which versions read it; every module below may import it | `encoding` |
-//! | [`collection`] | sorted rows, the one structure behind all value types; `commands`, `fsm` and `protocol` import it too | `encoding` |
-//! | `slots` | the slot of a key, and the map that gives slots to shards | `encoding` |
-//! | `types` | what a call does to its keys: hashes, lists, sets, streams and the rest; each module that imports `request` may import it too | `collection` `slots` `encoding` |
-//! | [`request`] | what a client can ask, the replies, and their encoding | `types` `collection` `slots` `encoding` |
-//! | [`acl`] | users and their permissions; `fsm` and the modules that handle requests import it | `request` `encoding` |
-//! | `commands` | the one table of Redis' commands, and the session that turns a client's arguments into requests | `acl` `request` `units` `encoding` |
-//! | `lua` | the interpreter for scripts, in a sandbox | `commands` `acl` `request` `encoding`; `json.rs` also `os` |
-//! | [`raft`] | consensus: elections, replication, commits, membership, leases | `encoding` |
-//! | [`fsm`] | the data: applies commands, expires keys, counts memory, makes snapshots | `request` `encoding` |
-//! | [`os`] | everything that differs between Linux, macOS and Windows: files, clocks, sockets, signals and statistics | – |
-//! | [`wal`] | the files: the write-ahead log, called the journal, and snapshots | `raft` `encoding`; `disk.rs` also `os` |
-//! | [`group`] | what the cluster decides: `raft`, `fsm`, log time, snapshots, admission and eviction | `raft` `fsm` `lua` `commands` `request` `encoding` |
-//! | `shards` | several clusters as one: routing by slot, tunnels, and the coordinator of moves | `group` `fsm` `raft` `commands` `request` `collection` `encoding` |
-//! | [`router`] | which reply a client gets, and when: queued and forwarded requests, timeouts | `shards` `group` `raft` `request` |
-//! | [`protocol`] | a codec for each protocol of clients, and one for messages between nodes | `commands` `request` `encoding`; `peer` also `raft` `group` |
-//! | [`lifecycle`] | how a node starts, and when it creates, joins or leaves a cluster | `protocol` `router` `group` `wal` `raft` `request` `address` |
-//! | [`storage`] | the work of the disk threads: writes the journal and snapshots, opens them at startup | `raft` `fsm` `wal` `group` `request` `encoding` |
-//! | [`address`] | completes addresses whose host or port is unspecified | – |
-//! | [`command_line`] | the rules by which both binaries read their arguments and environment variables | `address` |
-//! | [`tls`] | certificates, their checks, and the encryption of a connection | – |
-//! | [`frontend`] | client connections and metrics | `protocol` `commands` `group` `request` `address` `tls` `os` |
-//! | [`server`] | the event loop, links between nodes, disk threads, flags | all |
-//! | [`client`] | an async client for the binary protocol | `request` `protocol` `tls` |
-//! | [`mutants`] | the names of the rules that `make mutants` breaks on purpose | – |
+//! | [`server`] | a node's threads, sockets and files: the event loop, clients, peers and flags | no |
+//! | [`client`] | the Rust client | no |
+//! | [`replica`] | what a node decides: routing, admission, snapshots, shards and how it starts | yes |
+//! | **[`protocol`]** | a codec for each protocol of clients, and the page at `/ui` | yes |
+//! | **[`wal`]** | the write-ahead log, whose files are called the journal, and the snapshot files | yes, but for `disk.rs` |
+//! | **[`raft`]** | consensus: elections, replication, commits, membership and leases | yes |
+//! | **[`fsm`]** | the data: applies commands, expires keys, counts memory, and makes snapshots | yes |
+//! | `lua` | the interpreter for scripts, in a sandbox | yes |
+//! | `commands` | the table of Redis' commands, and the session that turns arguments into requests | yes |
+//! | [`acl`] | users and their permissions | yes |
+//! | [`request`] | what a client can ask, the replies, and their encoding | yes |
+//! | `types` | keys, their slots, and their values: hashes, lists, sets, streams and the rest | yes |
+//! | [`tls`] | certificates, their checks, and the encryption of a connection | no |
+//! | [`os`] | everything that differs between Linux, macOS and Windows | no |
+//! | [`util`] | helpers that know no request: encodings, formats, units and addresses | mostly |
 //!
-//! `tests/repository/tidy.rs` checks these rules, and that the central folders have no import
-//! circles.
+//! `tests/repository/tidy.rs` checks these rules and finer ones, such as that `fsm` doesn't import
+//! `raft`. The folder `docs` has the manual.
 //!
-//! These parts are kept for released versions and their clients. Skip them on a first reading.
+//! Some parts are kept for released versions and their clients. Skip them on a first reading.
 //!
-//! | part | why it stays |
-//! |---|---|
-//! | `commands/known_scripts` | A cluster that is still in format 2 has no Lua, and its locks need the known scripts. New clusters use them too, for a digest whose source isn't stored. |
-//! | `request/operation.rs`, and its counterpart in `fsm` | INCREX is in old logs and in the Rust API in this form. New commands are calls. |
-//! | `server/config/extras.rs` | `ServerConfig` can't gain a field, so this carries the later flags into [`server::run`]. |
-//! | `old_paths.rs` | Public items that have moved keep their paths. |
+//! - `commands/known_scripts`: A cluster that is still in format 2 has no Lua, and its locks need the
+//!   known scripts. New clusters use them too, for a digest whose source isn't stored.
+//! - `request/operation.rs`, and its counterpart in `fsm`: INCREX is in old logs and in the Rust API
+//!   in this form. New commands are calls.
+//! - `server/config/extras.rs`: `ServerConfig` can't gain a field, so this carries the later flags
+//!   into [`server::run`].
+//! - `old_paths.rs`, and the re-exports of this file: Public items that have moved keep their paths.
 
 #![cfg_attr(not(feature = "server"), expect(dead_code, reason = "the server uses the rest"))]
 
@@ -162,58 +129,47 @@ mod templates;
 #[path = "../tests/support/tiers.rs"]
 mod tiers;
 
-// Tier 4 does the I/O.
+pub mod acl;
 pub mod client;
-#[cfg(feature = "server")]
-pub mod command_line;
-#[cfg(feature = "server")]
-pub mod frontend;
-#[cfg(feature = "server")]
-pub mod server;
-pub mod tls;
-
-// Tier 3 decides what a node does.
-#[cfg(feature = "server")]
-pub mod group;
-#[cfg(feature = "server")]
-pub mod lifecycle;
-pub mod protocol;
-#[cfg(feature = "server")]
-pub mod router;
-#[cfg(feature = "server")]
-mod shards;
-#[cfg(feature = "server")]
-pub mod storage;
-
-// Tier 2 has the engines.
+mod commands;
 #[cfg(feature = "server")]
 pub mod fsm;
 #[cfg(feature = "server")]
 mod lua;
 #[cfg(feature = "server")]
-pub mod raft;
-#[cfg(feature = "server")]
-pub mod wal;
-
-// Tier 1 defines requests, values and their bytes.
-pub mod acl;
-pub mod collection;
-mod commands;
-pub mod encoding;
-pub mod format;
-pub mod request;
-mod slots;
-mod types;
-pub mod units;
-
-// These stand beside the tiers.
-pub mod address;
-pub mod mutants;
-#[cfg(feature = "server")]
 mod old_paths;
 #[cfg(feature = "server")]
 pub mod os;
+pub mod protocol;
+#[cfg(feature = "server")]
+pub mod raft;
+#[cfg(feature = "server")]
+pub mod replica;
+pub mod request;
+#[cfg(feature = "server")]
+pub mod server;
+pub mod tls;
+mod types;
+pub mod util;
+#[cfg(feature = "server")]
+pub mod wal;
 
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub use lua::isolated::isolated_interpreter;
+
+// These are the paths of version 0.7 for modules with types that the promised API names.
+pub use types::collection;
+pub use util::{encoding, format};
+#[cfg(feature = "server")]
+pub use {replica::group, server::frontend};
+
+// These are its paths for internal modules.
+#[doc(hidden)]
+pub use util::{address, mutants, units};
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use {
+    replica::{lifecycle, router, storage},
+    util::command_line,
+};

@@ -3,19 +3,19 @@
 use std::path::absolute;
 use std::process::ExitCode;
 
-use raftcache::command_line;
 use raftcache::os;
 use raftcache::server::config::{EXIT_WITH_STDIN, variables};
 use raftcache::server::offline::CommandLine;
 use raftcache::server::system::allocator::Allocator;
 use raftcache::server::system::{logging, panics, platform};
 use raftcache::server::{Flags, Settings, run_with};
+use raftcache::util::command_line;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator::unstarted();
 
 fn main() -> ExitCode {
-    raftcache::mutants::read_choice();
+    raftcache::util::mutants::read_choice();
     let args: Vec<_> = std::env::args_os().collect();
     let CommandLine { command, flags } = CommandLine::read(&args).unwrap_or_else(|error| {
         // A misspelt variable may be the reason why a flag is missing.

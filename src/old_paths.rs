@@ -1,7 +1,8 @@
 //! The paths that public modules had in released versions. Programs that use them still compile.
 //!
 //! Our own code uses today's paths. A public item that moves gets a line here, and a public method
-//! that is renamed keeps its old name at the end of this file.
+//! that is renamed keeps its old name at the end of this file. Modules that stood at the top have
+//! their lines in `lib.rs`, because some are needed without the feature `server`.
 
 pub mod costs {
     pub use crate::fsm::speculative::preview;
@@ -55,18 +56,22 @@ pub mod fsm {
 }
 
 pub mod group {
-    pub use crate::group::capacity::{eviction, key_usage as usage};
-    pub use crate::group::integrity::state_check as agreement;
-    pub use crate::group::time::log_clock as clock;
+    pub use crate::replica::group::capacity::{eviction, key_usage as usage};
+    pub use crate::replica::group::integrity::state_check as agreement;
+    pub use crate::replica::group::time::log_clock as clock;
 }
 
 pub mod lifecycle {
     pub use crate::server::lifecycle::bootstrap as founding;
 }
 
+pub mod protocol {
+    pub use crate::replica::peer;
+}
+
 pub mod start {
-    use crate::group::Group;
-    use crate::lifecycle::decision::Holdings;
+    use crate::replica::group::Group;
+    use crate::replica::lifecycle::decision::Holdings;
     use crate::server::lifecycle::bootstrap::holdings;
 
     /// Whether this node is the only member of its cluster and no client has ever written there.
@@ -83,7 +88,7 @@ pub mod start {
 pub mod resp {
     use std::time::Duration;
 
-    use crate::group::Interpreter;
+    use crate::replica::group::Interpreter;
 
     /// The older name of [`Interpreter::new`].
     pub fn interpreter(clock: Option<fn() -> Duration>) -> Interpreter {
@@ -93,6 +98,7 @@ pub mod resp {
 
 pub mod server {
     pub use super::system::os;
+    pub use crate::server::client_io as front_ends;
     pub use crate::server::config::credentials;
     pub use crate::server::disk::{
         acknowledged_file as evidence_file, clock_file, discard, journal, key_file,
@@ -114,8 +120,8 @@ pub mod server {
 
     #[doc(hidden)]
     pub mod clients {
+        pub use crate::server::client_io::ports::ClientPorts;
         pub use crate::server::config::ClientFlags;
-        pub use crate::server::front_ends::ports::ClientPorts;
     }
 
     #[doc(hidden)]
@@ -133,30 +139,33 @@ pub mod system {
     }
 }
 
-impl crate::group::Group {
+impl crate::replica::group::Group {
     #[doc(hidden)]
-    pub fn evidence(&self) -> &crate::group::AcknowledgedIndexes {
+    pub fn evidence(&self) -> &crate::replica::group::AcknowledgedIndexes {
         self.acknowledged_indexes()
     }
 }
 
 impl crate::fsm::Fsm {
     #[doc(hidden)]
-    pub fn standing(&self) -> Option<&std::sync::Arc<crate::slots::ShardState>> {
+    pub fn standing(&self) -> Option<&std::sync::Arc<crate::types::slots::ShardState>> {
         self.shard_state()
     }
 }
 
 impl crate::request::shards::relink::Candidate {
     #[doc(hidden)]
-    pub fn standing(&self) -> crate::slots::ShardState {
+    pub fn standing(&self) -> crate::types::slots::ShardState {
         self.shard_state()
     }
 }
 
-impl crate::slots::ShardState {
+impl crate::types::slots::ShardState {
     #[doc(hidden)]
-    pub fn testimony_on(&self, other: crate::slots::ShardId) -> crate::slots::WitnessView {
+    pub fn testimony_on(
+        &self,
+        other: crate::types::slots::ShardId,
+    ) -> crate::types::slots::WitnessView {
         self.view_of(other)
     }
 }

@@ -3,7 +3,7 @@
 //! [`Users`] is a part of the replicated state. A request is authorised twice:
 //!
 //! 1. The front end checks it against the users that its node has applied
-//!    (`frontend/logins/gate.rs`). Before it refuses a request, or answers one itself, it makes
+//!    (`server/frontend/logins/gate.rs`). Before it refuses a request, or answers one itself, it makes
 //!    sure that these users are current.
 //! 2. The request then travels with a [`Claim`], and the group checks it against the state that
 //!    answers it: a read where it is served, anything else on the leader.

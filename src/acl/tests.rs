@@ -9,14 +9,14 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::encoding::{Reader, Wire};
-use crate::format::Format;
 use crate::fsm::{Action, Proposal};
 use crate::protocol::resp::find_declaration;
 use crate::request::glob::Pattern;
 use crate::request::security::{KeyAccess, LoginMode, PasswordHash, Rule};
 use crate::request::{Category, Command, Declaration, Many, Request, SecurityChange, Verb};
 use crate::tiers::few_or_all;
+use crate::util::encoding::{Reader, Wire};
+use crate::util::format::Format;
 
 const WORDS: &str = "on on off reset nopass resetpass >one >two <one ~* ~a* %R~a* %W~a* %R~* %W~* \
                      %W~?b ~[ab] ~a\\* resetkeys &* &news resetchannels +@all -@all +@read -@write \

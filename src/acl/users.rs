@@ -13,9 +13,9 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use super::user::{Denial, User};
-use crate::encoding::{Malformed, Reader, Wire, digest};
-use crate::format::{Feature, Format};
 use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash, Rule, SecurityChange};
+use crate::util::encoding::{Malformed, Reader, Wire, digest};
+use crate::util::format::{Feature, Format};
 
 const MAX_USERS: usize = 1024;
 const MAX_NAME_BYTES: usize = 256;

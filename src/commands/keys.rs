@@ -9,16 +9,16 @@ use super::plan::{
 };
 use super::reply::shape::ReplyShape;
 use super::reply::writer::Writer;
-use crate::collection::Kind;
-use crate::encoding::parse_i64;
-use crate::format::Feature;
 use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, parse_cursor};
 use crate::request::{
     Answer, Batch, Call, Command, Consistency, EvictionOrder, Expiry, Key, MAX_PARTS, Only,
     Request, Verb,
 };
 use crate::types::base::limit_errors::{TOO_MANY_KEYS_TO_LIST, TOO_MANY_KEYS_TO_SCAN};
+use crate::types::collection::Kind;
 use crate::types::{Args, Route, commands};
+use crate::util::encoding::parse_i64;
+use crate::util::format::Feature;
 
 /// Redis calls a string up to this length embedded.
 const EMBEDDED_BYTES: usize = 44;

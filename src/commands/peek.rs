@@ -3,10 +3,10 @@
 use super::plan::{Invocation, PlanResult, execute};
 use super::reply::shape::{self, ReplyShape};
 use super::reply::writer::Writer;
-use crate::format::Feature;
 use crate::request::command::offsets_between;
 use crate::request::syntax::{WRONG_TYPE, failed};
 use crate::request::{Answer, Command, Key};
+use crate::util::format::Feature;
 
 /// The first and the last position of a part, as GETRANGE takes them.
 #[derive(Clone, Copy)]

@@ -11,7 +11,6 @@ use super::reply::shape::{NO_VALID_REPLY, ReplyShape};
 use super::reply::writer::{Dialect, Writer};
 use super::state::{BeforeExec, Exec, State};
 use crate::acl::Denial;
-use crate::format::Format;
 use crate::request::call::pubsub::{Changes, request_for};
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::{
@@ -19,6 +18,7 @@ use crate::request::{
     Request, Status, Value, Verb, spare,
 };
 use crate::types::{Args, Definition, Facts, Flags};
+use crate::util::format::Format;
 
 /// The function that plans a command.
 pub type Planner = fn(&mut Invocation<'_>) -> PlanResult;

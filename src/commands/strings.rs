@@ -7,13 +7,13 @@ use super::plan::{Invocation, Plan, PlanResult, Spec, execute};
 use super::reply::lcs::{self, Lcs};
 use super::reply::shape::ReplyShape;
 use super::reply::writer::Writer;
-use crate::encoding::{digest, parse_i64};
 use crate::request::Condition::{Always, IfAbsent, IfPresent};
 use crate::request::decimal::Decimal;
 use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, wrong_arity};
 use crate::request::{Access, Answer, Command, Condition, Expiry, Failure, Key, Test, Verb};
 use crate::types::base::limit_errors::STRING_TOO_LONG;
 use crate::types::{Route, commands};
+use crate::util::encoding::{digest, parse_i64};
 
 commands! {
     static COMMANDS: [Spec];

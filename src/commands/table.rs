@@ -14,12 +14,12 @@ use super::plan::{Invocation, PlanResult, Spec, execute};
 use super::reply::shape::ReplyShape;
 use super::unknown::{unknown_command, unknown_subcommand};
 use super::{describe, keys, strings, transaction};
-use crate::format::Format;
 use crate::request::operation;
 use crate::request::syntax::{CommandError, SYNTAX, wrong_arity};
 use crate::request::{Category, Command, Declaration, Operation};
 use crate::types::base::limit_errors::TOO_MANY_COMMAND_NAMES;
 use crate::types::{self, Args, Definition, Facts, Flags, commands};
+use crate::util::format::Format;
 
 /// No name in the table is longer.
 const MAX_NAME_BYTES: usize = 40;

@@ -3,12 +3,12 @@
 use super::plan::Spec;
 use super::*;
 use crate::acl::{NATIVE_COMMANDS, Users};
-use crate::format::Format;
 use crate::protocol::Limits;
 use crate::protocol::node_context::NoNode;
 use crate::request::security::{Rule, Target};
 use crate::request::{Call, Category, SecurityChange};
 use crate::types::{self, Args, Flags};
+use crate::util::format::Format;
 
 /// Returns the name of a command, with `1` for each argument that it needs.
 fn shortest_call(command: &Declaration) -> Vec<&'static str> {

@@ -18,8 +18,6 @@ use super::execution::execute::{COMMAND_COST_BYTES, Execution, Progress};
 use super::execution::job::{Job, LongCall};
 use super::sessions::SessionDecision;
 use super::state::{Exchange, Fsm, MAX_EXPIRED_PER_ENTRY, Unfinished};
-use crate::encoding::Reader;
-use crate::format::{Format, Secret};
 use crate::request::bytes::decode_reply;
 use crate::request::event::Event;
 use crate::request::notification::Classes;
@@ -28,6 +26,8 @@ use crate::request::{
     Answer, Batch, Command, ErrorKind, Reply, SecurityChange, SessionStamp, SettingsChange,
     TOO_LARGE_TO_SEND,
 };
+use crate::util::encoding::Reader;
+use crate::util::format::{Format, Secret};
 
 impl Fsm {
     /// Applies a whole entry with a command. Panics if `index` isn't the next one.

@@ -12,7 +12,7 @@
 
 use super::entries::command::to_wall_ms;
 use super::state::Fsm;
-use crate::format::Feature;
+use crate::util::format::Feature;
 
 /// The numbers that are skipped if the clock is behind them, and so can't tell how many were lost.
 const MARGIN: u64 = 1 << 40;

@@ -46,10 +46,10 @@ use bytes::Bytes;
 
 use super::data::hash;
 use super::entries::limits::SessionLimits;
-use crate::format::{Feature, Format};
 use crate::request::released::BELOW_WINDOW;
 use crate::request::shards::dedup::{FIRST_DEDUP_TABLE, WriteId};
 use crate::request::{Reply, SessionStamp};
+use crate::util::format::{Feature, Format};
 
 pub(super) use moves::Summary;
 

@@ -52,11 +52,11 @@ use super::serial::most_entries_in;
 use super::sessions::Sessions;
 use super::state::{Fsm, contents_hash};
 use crate::acl::Users;
-use crate::encoding::{Malformed, Reader, Wire};
-use crate::format::{Feature, Format, Secret};
 use crate::request::security::DEFAULT_USER;
 use crate::request::{ElectionTimeout, SecurityChange};
 use crate::types::base::key::HIDDEN;
+use crate::util::encoding::{Malformed, Reader, Wire};
+use crate::util::format::{Feature, Format, Secret};
 
 /// Announces the offset in a head. The users, which may stand there instead, begin with 0 or 1.
 const HAS_OFFSET: u8 = 2;

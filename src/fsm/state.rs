@@ -11,12 +11,12 @@ use super::entries::memory::MemorySettings;
 use super::execution::execute::Progress;
 use super::sessions::Sessions;
 use crate::acl::Users;
-use crate::format::Format;
 use crate::request::event::Event;
 use crate::request::notification::Classes;
 use crate::request::tracking::Writer;
 use crate::request::{ElectionTimeout, Expected, Key, SessionStamp};
 use crate::types::hidden::import::Mode;
+use crate::util::format::Format;
 
 /// The maximum number of expired keys that an entry removes, and of idle sessions. All nodes must
 /// use the same number, so changing it means changing the format of the log.

@@ -23,13 +23,13 @@ use crate::commands::reply::shape::write_error;
 use crate::commands::reply::writer::{Dialect, Writer, value_of};
 use crate::commands::state::State;
 use crate::commands::{permissions, table};
-use crate::format::Format;
 use crate::request::Declaration;
 use crate::request::syntax::{CommandError, OUT_OF_MEMORY};
 use crate::request::{Answer, Batch, Call, Category, Command, Consistency, Reply, Request, Value};
 use crate::types::base::limit_errors::{self, REPLY_TOO_LARGE};
 use crate::types::hidden::scripts::NO_SCRIPT;
 use crate::types::{Args, Flags, Script};
+use crate::util::format::Format;
 
 /// Runs a client's command that needs Lua, such as EVAL, FCALL or SCRIPT LOAD. The commands of the
 /// script run on a virtual connection, which begins in the client's database.

@@ -13,7 +13,6 @@ use mlua::{BString, Error, RegistryKey, Result, Table};
 use super::host::{Host, Mode, Oom};
 use super::natives::sha1;
 use super::sandbox::{Sandbox, Source};
-use crate::format::Feature;
 use crate::request::syntax::{NOT_AN_INTEGER, OUT_OF_MEMORY};
 use crate::request::{Call, Value};
 use crate::types::base::limit_errors::{LIBRARIES_TOO_LARGE, SOURCE_TOO_LONG};
@@ -21,6 +20,7 @@ use crate::types::hidden::functions::{self, ALLOW_OOM, DESCRIBED, NO_WRITES, NOT
 use crate::types::hidden::scripts::{Digest, NO_SCRIPT, key_count, parse_digest};
 use crate::types::hidden::shebang;
 use crate::types::{Args, Flags, Script};
+use crate::util::format::Feature;
 
 /// The maximum length of a script source. It also keeps the lexer from overflowing
 /// (CVE-2025-46819).

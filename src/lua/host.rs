@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::format::Format;
 use crate::request::Value;
 use crate::types::Args;
+use crate::util::format::Format;
 
 /// The error with which a script ends without any effect. The script can't catch it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::Engine;
 use super::host::{Host, Mode, Stop};
-use crate::format::Format;
 use crate::request::{Call, Value};
 use crate::types::Args;
+use crate::util::format::Format;
 
 /// Returns a function that runs each EVAL in the same sandbox, for at most `max_ticks`. Its error is
 /// the reason why the script was stopped.

@@ -15,9 +15,9 @@ use mlua::{BorrowedBytes, Result, Table};
 use super::convert::{push_reply, to_args};
 use super::guard::{Guard, Guarded, NO_MEMORY, set_interval};
 use super::host::{Host, Mode, Stop};
-use crate::encoding::digest;
 use crate::request::Value;
 use crate::types::Args;
+use crate::util::encoding::digest;
 
 /// The limits of `redis.log` for one run of a script.
 const MAX_LOGGED_LINES: usize = 100;

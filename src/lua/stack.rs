@@ -19,8 +19,8 @@ use super::clock::ScriptClock;
 use super::host::Stop;
 use super::{Engine, calls};
 use crate::acl::{Calls, Claim, Denial, DisabledCommands, Users};
-use crate::format::Format;
 use crate::request::{Answer, Batch, Command, Declaration, Reply};
+use crate::util::format::Format;
 
 const STACK_BYTES: usize = 8 << 20;
 

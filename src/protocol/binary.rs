@@ -32,10 +32,10 @@ use super::calls::Caller;
 use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError};
 use crate::acl::Calls;
-use crate::encoding::Malformed;
 use crate::request::{
     Command, Condition, ErrorKind, Expected, Expiry, Key, Reply, Request, operation,
 };
+use crate::util::encoding::Malformed;
 
 /// The opcodes, by their names in the reference.
 mod op {

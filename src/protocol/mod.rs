@@ -1,4 +1,4 @@
-//! The protocols that clients and nodes speak, each as a pure codec.
+//! The protocols that clients speak, each as a pure codec.
 //!
 //! One port serves all protocols of clients. [`recognise`] finds out which one a connection speaks
 //! from its first bytes, and [`plain_lines`] tells the text protocol from Redis' inline commands.
@@ -10,7 +10,8 @@
 //! | [`resp`] | Redis' protocol, versions 2 and 3 | `src/docs/reference/redis-protocol.md` |
 //! | [`http`] | HTTP/1.0 and HTTP/1.1 | `src/docs/reference/http.md` |
 //! | [`text`] | a command per line | `src/docs/reference/text-protocol.md` |
-//! | [`peer`] | what nodes send to each other, on a port of its own | the module |
+//!
+//! `ui` has the page that HTTP serves at `/ui`. The protocol between nodes is in `replica/peer.rs`.
 //!
 //! The commands of Redis are in `commands`. The codec for RESP passes their arguments to a session
 //! of that module, and through [`calls`] so do the binary protocol and HTTP.
@@ -29,8 +30,6 @@
 pub mod binary;
 pub mod calls;
 pub mod http;
-#[cfg(feature = "server")]
-pub mod peer;
 pub mod plain_lines;
 pub mod resp;
 #[cfg(test)]
@@ -46,9 +45,12 @@ use crate::commands::Action;
 pub use crate::commands::context::limits::Limits;
 pub use crate::commands::context::protocol::Protocol;
 pub use crate::commands::context::{denial_log, node_context, slow_log};
-use crate::encoding::Malformed;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use crate::old_paths::protocol::*;
 use crate::request::shards::Slots;
 use crate::request::{Expected, Reply, Request};
+use crate::util::encoding::Malformed;
 use node_context::{NoNode, NodeContext};
 
 impl Limits {

@@ -8,7 +8,7 @@
 use super::resp::split_args;
 use super::text::MAX_LINE_BYTES;
 use super::{Protocol, is_request_line};
-use crate::encoding::parse_i64;
+use crate::util::encoding::parse_i64;
 
 /// The protocol of a connection that sends only lines that both protocols know.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -15,10 +15,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError, is_cross_protocol};
-use crate::encoding::Malformed;
 use crate::request::{
     Answer, Command, ErrorKind, Expiry, Failure, Key, Password, Reply, Request, Ttl,
 };
+use crate::util::encoding::Malformed;
 
 /// The longest line, without its `\n`.
 pub(super) const MAX_LINE_BYTES: usize = 64 << 10;

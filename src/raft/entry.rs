@@ -16,8 +16,8 @@ use std::fmt;
 use bytes::{BufMut, Bytes};
 
 use super::membership::Membership;
-use crate::encoding::{Malformed, Reader};
-use crate::format::{Feature, Format, Secret};
+use crate::util::encoding::{Malformed, Reader};
+use crate::util::format::{Feature, Format, Secret};
 
 const KIND_NOOP: u8 = 0;
 const KIND_COMMAND: u8 = 1;

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use super::entry::{Entry, EntryId, Index, Term, count_fitting};
-use crate::format::Format;
+use crate::util::format::Format;
 
 /// The queue of entries never shrinks below room for twice this many.
 const SHORT_LOG: usize = 1 << 10;

@@ -405,7 +405,7 @@ impl fmt::Display for Membership {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::encoding::Reader;
+    use crate::util::encoding::Reader;
 
     fn three() -> Membership {
         let mut membership = Membership::default();

@@ -19,7 +19,7 @@ use super::message::{Envelope, Message, ReadId};
 use super::progress::Progress;
 use super::ready::{Fault, Fetch, ProposeError, Ready};
 use super::time::Time;
-use crate::format::Format;
+use crate::util::format::Format;
 
 /// A node's current role, with the state that only this role needs.
 #[derive(Debug, Clone)]

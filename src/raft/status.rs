@@ -8,7 +8,7 @@ use super::progress::Progress;
 use super::raft::{Raft, Role};
 use super::ready::Fault;
 use super::time::Time;
-use crate::format::Format;
+use crate::util::format::Format;
 
 impl Raft {
     /// Whether this node leads, and can't commit more before a follower has acknowledged more.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::encoding::{Malformed, Reader, wire_enum, wire_structs};
+use crate::util::encoding::{Malformed, Reader, wire_enum, wire_structs};
 
 /// A step of a backup. The client waits for each reply before it takes the next step, except that up
 /// to 16 reads may be in flight.

@@ -2,8 +2,8 @@
 
 use super::command::{self, Command, Key};
 use super::many::Many;
-use crate::format::{Feature, Format};
 use crate::types::Flags;
+use crate::util::format::{Feature, Format};
 
 #[cfg(doc)]
 use super::Reply;

@@ -44,7 +44,7 @@
 //! little-endian, and a flag is a u8. Byte strings, texts and lists begin with their length, a u32.
 //! An optional field begins with a flag.
 //!
-//! The [cluster format](crate::format) says which numbers may be used. Old logs must stay readable,
+//! The [cluster format](crate::util::format) says which numbers may be used. Old logs must stay readable,
 //! so new numbers may be added, but a number never changes its meaning. Kinds 5 and 6 of a reply
 //! were members and status, which are no longer sent between nodes.
 //!
@@ -64,7 +64,9 @@ use super::{
     Batch, Command, Condition, Consistency, DATABASES, Expiry, Guard, Key, Only, Operation,
     RebuildReason, Request, SessionStamp, Test,
 };
-use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, wire_structs};
+use crate::util::encoding::{
+    Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, wire_structs,
+};
 
 /// The maximum length of a list, which is above the limits on batches. An item of one byte takes
 /// about a hundred bytes in memory, so without this limit a large message could exhaust it.

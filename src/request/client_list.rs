@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::encoding::{Malformed, Reader, wire_structs};
+use crate::util::encoding::{Malformed, Reader, wire_structs};
 
 /// The time by which each connection in a list delays the next list, so that describing and sending
 /// thousands of connections takes a small part of a node's time.

@@ -11,8 +11,8 @@ pub use super::condition::{Condition, Only, Test};
 pub use super::key::{DATABASES, Expiry, Key};
 use super::many::{Many, Verb};
 use super::operation::Operation;
-use crate::collection::Kind;
-use crate::format::Format;
+use crate::types::collection::Kind;
+use crate::util::format::Format;
 
 #[cfg(doc)]
 use super::Answer;

@@ -1,13 +1,13 @@
 //! The members of a cluster, with their roles, addresses and states. SENTINEL, CLUSTER, ROLE, INFO and
-//! the status all show this one list; `router/health/directory.rs` has the rules for the states.
+//! the status all show this one list; `replica/router/health/directory.rs` has the rules for the states.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use crate::encoding::{Malformed, Reader, wire_enum, wire_structs};
 #[cfg(feature = "server")]
 pub use crate::types::hidden::subscriptions::SWITCH_CHANNEL;
+use crate::util::encoding::{Malformed, Reader, wire_enum, wire_structs};
 
 /// The name under which clients ask for the cluster, unless `--sentinel-name` gives another.
 pub const DEFAULT_NAME: &str = "mymaster";

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::encoding::{Malformed, Reader, wire_enum, wire_structs};
+use crate::util::encoding::{Malformed, Reader, wire_enum, wire_structs};
 
 /// Which keys are evicted. The names are those of Redis' `maxmemory-policy`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Whether a node can serve clients, and how healthy its cluster is.
 
-use crate::encoding::{Malformed, Reader, wire_enum, wire_structs};
+use crate::util::encoding::{Malformed, Reader, wire_enum, wire_structs};
 
 /// Whether clients should use a node. PING tells it to load balancers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

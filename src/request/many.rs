@@ -18,7 +18,7 @@
 
 use bytes::Bytes;
 
-use crate::encoding::{Malformed, Reader, Wire, put_bytes, wire_enum, wire_structs};
+use crate::util::encoding::{Malformed, Reader, Wire, put_bytes, wire_enum, wire_structs};
 
 /// The maximum number of keys.
 pub const MAX_KEYS: usize = 1_000_000;
@@ -149,7 +149,7 @@ impl Many {
     }
 
     /// Returns the command with a stand-in for its list; see
-    /// [`encode_around`](crate::encoding::encode_around). It is only good for being encoded.
+    /// [`encode_around`](crate::util::encoding::encode_around). It is only good for being encoded.
     pub fn with_stand_in(&self, list: Bytes) -> Self {
         Self { list, ..*self }
     }

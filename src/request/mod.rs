@@ -91,11 +91,11 @@ pub use settings::{ElectionTimeout, SettingsChange};
 pub use status::{MemberInfo, RoleName, Status, Upgrade, Version};
 pub use value::Value;
 
-use crate::format::Format;
 pub(crate) use crate::types::base::key;
 pub use crate::types::base::{
     answer, decimal, declaration, event, glob, notification, syntax, value,
 };
+use crate::util::format::Format;
 
 /// Identifies a write of a session, so that a retry of the same write is recognized.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

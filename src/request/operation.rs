@@ -22,8 +22,8 @@ use super::declaration::{Access, Category};
 use super::key::{Expiry, Key};
 use super::syntax::{CommandError, wrong_arity};
 use super::value::Value;
-use crate::encoding::Malformed;
 use crate::types::base::limit_errors::REPLY_TOO_LARGE;
+use crate::util::encoding::Malformed;
 
 /// The error for a type and number that this version doesn't know.
 pub const UNKNOWN: Malformed = Malformed("unknown operation");

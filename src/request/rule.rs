@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::security::{MAX_PASSWORD_BYTES, PasswordHash};
 use super::{Access, Category, Declaration};
-use crate::encoding::{Malformed, Reader, Wire, put_bytes, wire_enum, wire_structs};
+use crate::util::encoding::{Malformed, Reader, Wire, put_bytes, wire_enum, wire_structs};
 
 /// The kinds of access that a pattern permits, or that a command needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use ring::digest::{SHA256, digest};
 use subtle::ConstantTimeEq;
 
 pub use super::rule::{KeyAccess, Rule, Target};
-use crate::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
+use crate::util::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
 
 /// The user of clients that name no other.
 pub const DEFAULT_USER: &str = "default";

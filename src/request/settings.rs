@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::MemoryChange;
-use crate::encoding::{Malformed, Reader, Wire, wire_options, wire_structs};
+use crate::util::encoding::{Malformed, Reader, Wire, wire_options, wire_structs};
 
 /// The minimum time for which a follower waits for a silent leader. All nodes of a cluster use the
 /// same value.

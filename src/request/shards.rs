@@ -14,15 +14,15 @@ pub use facts::{Details, Health, Overview, Settings, SlotSize, Survey};
 pub(crate) use place::Place;
 
 use super::{Answer, ErrorKind, Reply, Request, Value};
-use crate::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
-use crate::format::Format;
-pub use crate::slots::{
+pub use crate::types::slots::{
     Fence, Hold, MAX_SHARDS, Map, Marks, Move, Node, SLOTS, Shard, ShardId, ShardState, Slots,
     Stage, WitnessView, slot_of,
 };
+use crate::util::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
+use crate::util::format::Format;
 
 // Programs know these types by their first names too.
-pub use crate::slots::{Fence as Doubt, ShardState as Standing, WitnessView as Testimony};
+pub use crate::types::slots::{Fence as Doubt, ShardState as Standing, WitnessView as Testimony};
 
 /// The name of the first shard.
 pub const FIRST_NAME: &str = "first";

@@ -1,6 +1,6 @@
 //! What a node tells about itself and its cluster: members, roles, versions and its status.
 
-use crate::format::{Format, Program};
+use crate::util::format::{Format, Program};
 
 /// A member of the cluster, by the latest configuration in the answering node's log.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,12 +1,12 @@
 //! The server: the event loop, threads, clocks, files, and the links to other nodes.
 //!
 //! Begin here to see how a node runs. The server decides nothing about data: it hands requests and
-//! messages to the [`router`](crate::router) and carries out what it asks for.
+//! messages to the [`router`](crate::replica::router) and carries out what it asks for.
 //!
 //! # Threads
 //!
 //! One thread runs the event loop. It owns the router. On a small machine it also runs the
-//! [`frontend`](crate::frontend), which serves the clients, so a request needs no switch between
+//! [`frontend`], which serves the clients, so a request needs no switch between
 //! threads. With `--io-threads`, several front ends have a thread each. The links to other nodes
 //! stay on the thread of the event loop. Three more threads do work that would block it: one writes
 //! and fsyncs the journal (the write-ahead log), one reads and writes snapshot files, and one frees
@@ -20,11 +20,12 @@
 //!
 //! | folder | job |
 //! |---|---|
+//! | [`frontend`] | serves the connections of clients, and counts their requests |
 //! | [`system`] | calls the operating system: clocks, signals, memory, ports and the log |
 //! | [`config`] | turns flags and environment variables into settings |
 //! | [`queues`] | carries inputs from the other tasks and threads to the event loop |
 //! | [`disk`] | runs the disk threads, and keeps the small files of the data directory |
-//! | [`front_ends`] | opens the ports for clients, and runs the front ends |
+//! | [`client_io`] | opens the ports for clients, and runs the front ends |
 //! | [`peers`] | finds and authenticates the other nodes, and exchanges messages with them |
 //! | [`lifecycle`] | opens the data directory, and gets this node into a cluster: by bootstrapping, joining, a rebuild or a restore |
 //! | `demo` | is `cached demo`: it runs a cluster in child processes, and kills its leader |
@@ -34,12 +35,13 @@
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operate/members.md"))]
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/reference/node-health.md"))]
 
+pub mod client_io;
 pub mod config;
 mod demo;
 pub mod disk;
 mod error;
 pub mod event_loop;
-pub mod front_ends;
+pub mod frontend;
 pub mod lifecycle;
 pub mod offline;
 pub mod peers;
@@ -55,10 +57,10 @@ pub use crate::old_paths::server::*;
 pub use config::{Flags, ServerConfig, Settings};
 pub use error::StartError;
 
-use crate::format::{DEBUG_BUILD_WARNING, IS_DEBUG_BUILD};
+use crate::util::format::{DEBUG_BUILD_WARNING, IS_DEBUG_BUILD};
+use client_io::ports::ClientPorts;
 use event_loop::EventLoop;
 use event_loop::tasks::Runtime;
-use front_ends::ports::ClientPorts;
 
 /// Does what [`run_with`] does, with the settings that a [`ServerConfig`] has or was made from.
 pub fn run(config: ServerConfig) -> Result<(), StartError> {

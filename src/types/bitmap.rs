@@ -22,7 +22,7 @@ use super::base::key::GROWN_VALUE_BYTES;
 use super::base::reply::count;
 use super::base::syntax::SYNTAX;
 use super::base::value::Value;
-use crate::encoding::parse_i64;
+use crate::util::encoding::parse_i64;
 use bits::Bits;
 
 commands! {

@@ -1,5 +1,5 @@
 //! Blocking commands. Their functions never wait: they run the plain command, which may reply nil.
-//! The router then repeats them; see `router/blocking/waiters.rs`.
+//! The router then repeats them; see `replica/router/blocking/waiters.rs`.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::base::syntax::SYNTAX;
 use super::base::value::Value;
 use super::sorted_set::parse_score;
 use super::{Call, find};
-use crate::collection::Kind::{self, List, SortedSet};
+use crate::types::collection::Kind::{self, List, SortedSet};
 
 commands! {
     static COMMANDS: [Definition];

@@ -16,8 +16,8 @@ use super::base::notices;
 use super::base::syntax::{CommandError, wrong_arity};
 use super::base::value::Value;
 use super::find;
-use crate::encoding::{Malformed, Reader, Wire};
-use crate::format::Format;
+use crate::util::encoding::{Malformed, Reader, Wire};
+use crate::util::format::Format;
 
 /// The maximum number of keys of a call. A part of the log's format.
 const MAX_KEYS: usize = 10_000;

@@ -3,7 +3,7 @@
 use super::base::answer::Encoding;
 use super::base::members;
 use super::{hash, set};
-use crate::collection::{Kind, MEMBERS, Rows};
+use crate::types::collection::{Kind, MEMBERS, Rows};
 
 /// The encoding that Redis would choose for a collection of this size, with its default settings.
 pub fn encoding_of(kind: Kind, rows: &Rows) -> Encoding {

@@ -14,8 +14,8 @@ use super::base::facts::commands;
 use super::base::syntax::SYNTAX;
 use super::base::value::Value;
 use super::sorted_set::{self, Add, NOT_A_FLOAT, Order, Score, parse_score, rank, score_of};
-use crate::collection::Kind::SortedSet;
-use crate::collection::Rows;
+use crate::types::collection::Kind::SortedSet;
+use crate::types::collection::Rows;
 use earth::{Point, Shape};
 
 commands! {

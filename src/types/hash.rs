@@ -31,9 +31,9 @@ use super::base::members::{Page, random_count, random_positions};
 use super::base::reply::{count, ok};
 use super::base::syntax::wrong_arity;
 use super::base::value::Value;
-use crate::collection::Kind::Hash;
-use crate::collection::Name;
-use crate::encoding::parse_i64;
+use crate::types::collection::Kind::Hash;
+use crate::types::collection::Name;
+use crate::util::encoding::parse_i64;
 use expiry::{EX, EXAT, PX, PXAT, has_absolute_option, hexpire, httl};
 use field::{edit_to_add, find, live_len, put, remove, serial, spend_values};
 

@@ -21,7 +21,7 @@ use super::base::facts::commands;
 use super::base::reply::{count, ok};
 use super::base::syntax::WRONG_TYPE;
 use super::base::value::Value;
-use crate::collection::{Kind, joined_len};
+use crate::types::collection::{Kind, joined_len};
 
 commands! {
     static COMMANDS: [Definition];

@@ -18,8 +18,8 @@ use super::base::members::signed_count;
 use super::base::reply::{count, ok};
 use super::base::syntax::{SYNTAX, wrong_arity};
 use super::base::value::Value;
-use crate::collection::Kind::List;
-use crate::collection::{Name, Row, Rows};
+use crate::types::collection::Kind::List;
+use crate::types::collection::{Name, Row, Rows};
 use End::{Left, Right};
 
 commands! {

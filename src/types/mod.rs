@@ -13,6 +13,8 @@
 //! | `rdb` | DUMP, RESTORE, and the files of Redis |
 //! | `hidden` | what the hidden database holds: scripts, functions, subscriptions and more |
 //! | `base` | what all of them are made of: keys, values, arguments, and the form of a row |
+//! | `collection` | sorted rows, the one structure behind all value types; it imports no other part |
+//! | `slots` | the slot of a key, and the map that gives slots to shards; it imports no other part |
 //! | `call`, `encodings` | one call and its encoding; the reply to OBJECT ENCODING |
 //!
 //! The commands on strings and on whole keys are older than calls. They are planned in
@@ -22,6 +24,7 @@ pub mod base;
 mod bitmap;
 mod blocking;
 mod call;
+pub mod collection;
 mod encodings;
 mod geo;
 mod hash;
@@ -30,6 +33,7 @@ mod hyperloglog;
 mod list;
 pub mod rdb;
 mod set;
+pub mod slots;
 mod sort;
 mod sorted_set;
 mod stream;

@@ -13,10 +13,10 @@ use super::base::members::reach_of_random_choice;
 use super::base::members::{Page, random_rows, signed_count};
 use super::base::reply::count;
 use super::base::syntax::SYNTAX;
-use crate::collection::Kind::Set;
-use crate::collection::{Name, Row, Rows};
-use crate::encoding::parse_i64;
-use crate::format::Feature;
+use crate::types::collection::Kind::Set;
+use crate::types::collection::{Name, Row, Rows};
+use crate::util::encoding::parse_i64;
+use crate::util::format::Feature;
 
 commands! {
     static COMMANDS: [Definition];

@@ -13,7 +13,7 @@ use super::base::reply::count;
 use super::base::syntax::{SYNTAX, WRONG_TYPE};
 use super::sorted_set::{self, Order, parse_score};
 use super::{hash, list, set};
-use crate::collection::{Kind, Rows, joined, joined_len};
+use crate::types::collection::{Kind, Rows, joined, joined_len};
 
 commands! {
     static COMMANDS: [Definition];

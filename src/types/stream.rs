@@ -35,9 +35,9 @@ use super::base::facts::commands;
 use super::base::reply::{count, ok};
 use super::base::syntax::{SYNTAX, wrong_arity};
 use super::base::value::Value;
-use crate::collection::Kind::Stream;
-use crate::collection::Rows;
-use crate::format::{Feature, Format};
+use crate::types::collection::Kind::Stream;
+use crate::types::collection::Rows;
+use crate::util::format::{Feature, Format};
 use removal::{Policy, Removal};
 
 commands! {

@@ -8,10 +8,10 @@ use rand::{SeedableRng, rngs::SmallRng};
 use super::base::event::Events;
 use super::base::value::Value;
 use super::*;
-use crate::collection::{DEADLINES, Rows};
-use crate::encoding::{Reader, Wire};
-use crate::format::Format;
 use crate::templates;
+use crate::types::collection::{DEADLINES, Rows};
+use crate::util::encoding::{Reader, Wire};
+use crate::util::format::Format;
 
 /// The keys of one database.
 #[derive(Clone)]

@@ -26,9 +26,9 @@ use super::mark::Mark;
 use super::record::{Batch, HEADER_BYTES, Kind, SECTOR_BYTES, round_up};
 use super::segment::{self, DATA_START, Header, Spare};
 use super::{Identity, Wal, snapshot_file};
-use crate::format::Format;
 use crate::raft::entry::encode_id;
 use crate::raft::{DiskWrite, EntryId, HardState, NodeId, Payload, Term, WriteSeq};
+use crate::util::format::Format;
 
 /// An upper bound for the payload of a record that is not an entry.
 const SMALL_PAYLOAD_BYTES: usize = 64;

@@ -20,9 +20,9 @@ use std::collections::VecDeque;
 
 use bytes::BufMut;
 
-use crate::encoding::{Malformed, Reader};
 use crate::raft::entry::{decode_id, encode_id};
 use crate::raft::{EntryId, HardState, Index, Term};
+use crate::util::encoding::{Malformed, Reader};
 
 /// The snapshots that are kept, identified by their last entries.
 ///

@@ -3,8 +3,8 @@
 
 use std::io;
 
-use crate::format::{Format, VERSION};
 use crate::raft::{EntryId, Index};
+use crate::util::format::{Format, VERSION};
 
 /// The command that rebuilds a node whose disk has lost data. Its peers have all of it.
 pub const REBUILD: &str = "cached --rebuild --join ADDRESS_OF_A_MEMBER";

@@ -39,9 +39,9 @@ use bytes::{BufMut, Bytes};
 
 use super::disk::{Disk, DiskFile};
 use super::error::{Context, Result, WalError};
-use crate::encoding::{Malformed, Reader, put_bytes};
-use crate::format::{Feature, Format};
 use crate::raft::{ClusterId, NodeId};
+use crate::util::encoding::{Malformed, Reader, put_bytes};
+use crate::util::format::{Feature, Format};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"RAFTNODE");
 const TEMPORARY: &str = "identity.tmp";

@@ -18,9 +18,9 @@ use super::error::{Context, Result, WalError};
 use super::mark::Mark;
 use super::record::{Kind, Position, Record, SECTOR_BYTES, SealedBatch};
 use super::segment::{DATA_START, Header};
-use crate::encoding::{Malformed, Reader};
 use crate::raft::entry::decode_id;
 use crate::raft::{Entry, EntryId, Index};
+use crate::util::encoding::{Malformed, Reader};
 
 /// No node makes a larger segment: 1 GiB, or the room for one large batch.
 const MAX_SEGMENT_BYTES: u64 = 4 << 30;

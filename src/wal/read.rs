@@ -9,8 +9,8 @@ use super::disk::{Disk, DiskFile};
 use super::error::{Context, Result, WalError};
 use super::record::{Kind, Record};
 use super::segment;
-use crate::encoding::{Arena, Reader};
 use crate::raft::{Entry, EntryId, Index};
+use crate::util::encoding::{Arena, Reader};
 
 impl<D: Disk> Wal<D> {
     /// The id of the entry at an index. `None` if neither the log nor a kept snapshot knows it.

@@ -40,8 +40,8 @@ use std::ops::Range;
 use byteorder::{ByteOrder, LittleEndian};
 use bytes::Bytes;
 
-use crate::encoding::{Malformed, Reader};
 use crate::raft::HardState;
+use crate::util::encoding::{Malformed, Reader};
 
 /// Batches start at multiples of this, so that a write never touches a physical sector with synced
 /// data. Without this, a power cut during a write could destroy an entry that was acknowledged long

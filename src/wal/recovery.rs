@@ -69,9 +69,9 @@ use super::record::{Kind, Position, Record, SealedBatch};
 use super::segment::{self, DATA_START, Header, Segment};
 use super::snapshot_file::{self, SnapshotReader};
 use super::window::Window;
-use crate::encoding::{Malformed, Reader};
 use crate::raft::entry::decode_id;
 use crate::raft::{Entry, EntryId, Index, SnapshotMeta};
+use crate::util::encoding::{Malformed, Reader};
 
 /// The result of a recovery, from which [`super::Wal`] is built.
 pub struct Recovery<F, S> {

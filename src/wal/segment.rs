@@ -50,9 +50,9 @@ use super::contents::KeptSnapshots;
 use super::disk::{Disk, DiskFile};
 use super::error::{Context, Result, WalError};
 use super::record::{Position, SECTOR_BYTES, SegmentTag};
-use crate::encoding::{Malformed, Reader};
 use crate::raft::entry::{decode_id, encode_id};
 use crate::raft::{ClusterId, EntryId, HardState, NodeId};
+use crate::util::encoding::{Malformed, Reader};
 
 /// The offset at which the first batch starts.
 pub const DATA_START: u64 = 3 * SECTOR_BYTES as u64;

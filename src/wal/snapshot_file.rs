@@ -46,9 +46,9 @@ use super::disk::{Disk, DiskFile};
 use super::error::{Context, Result, WalError};
 use super::stream::UNKNOWN_SIZE;
 use super::temporary_file::TemporaryFile;
-use crate::encoding::{Malformed, Reader, put_bytes};
-use crate::format::{Feature, Format};
 use crate::raft::{ClusterId, EntryId, Index, SnapshotMeta};
+use crate::util::encoding::{Malformed, Reader, put_bytes};
+use crate::util::format::{Feature, Format};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"RAFTSNAP");
 const VERSION: u32 = 1;

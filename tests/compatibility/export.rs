@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Output;
 
-use raftcache::format::Format;
+use raftcache::util::format::Format;
 use serde_json::Value;
 
 use crate::differential::{REDIS_8, Redis, Release, VALKEY_9, ask, elements, follower};

@@ -12,7 +12,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use raftcache::format::Format;
+use raftcache::util::format::Format;
 
 use crate::differential::{REDIS_8, Redis, VALKEY_9, ask, elements};
 use crate::support::processes::{Cluster, cachecli_command, cached, eventually};

@@ -103,7 +103,7 @@ pub fn hooked_files(root: &Path) -> Result<BTreeMap<PathBuf, String>, String> {
         let mut text = apply(&read(&file)?, &replacements)?;
         if replacements.iter().any(|replacement| replacement.hooked_text.contains("Mutant::")) {
             let library = if file.starts_with("src") { "crate" } else { "raftcache" };
-            text += &format!("\nuse {library}::mutants::{{self, Mutant}};\n");
+            text += &format!("\nuse {library}::util::mutants::{{self, Mutant}};\n");
         }
         hooked.insert(file, text);
     }

@@ -3,8 +3,8 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
-use raftcache::format::{DEBUG_BUILD_WARNING, Format};
 use raftcache::request::ErrorKind;
+use raftcache::util::format::{DEBUG_BUILD_WARNING, Format};
 
 use crate::fake_node::{Fake, Mode, cluster};
 use crate::ports::unused_address;
@@ -508,7 +508,7 @@ fn another_server_at_the_address_is_recognised() {
     };
     says(&stranger(b"-ERR unknown command\r\n"), "is a Redis server");
     // A port for nodes closes the connection. In version 0.1, it gives no reason.
-    for reply in [raftcache::protocol::peer::NOT_FOR_CLIENTS, ""] {
+    for reply in [raftcache::replica::peer::NOT_FOR_CLIENTS, ""] {
         says(&stranger(reply.as_bytes()), "use the one for clients (--listen)");
     }
     says(&stranger(b"-ERR go \x1b[2Jaway\r\nmore"), "it answers \"ERR go \\x1b[2Jaway\"");

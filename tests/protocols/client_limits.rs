@@ -10,9 +10,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::frontend::{ClientLimits, Frontend, Host, Output, TcpSockets};
-use raftcache::group::{Input, Ticket};
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{Answer, Item, Reply, Request};
+use raftcache::server::frontend::{ClientLimits, Frontend, Host, Output, TcpSockets};
 use raftcache::server::system::listen::listen;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

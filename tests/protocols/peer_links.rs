@@ -11,24 +11,24 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use raftcache::format::{Format, Program};
-use raftcache::frontend::Durations;
-use raftcache::group::{
-    Input, KeyRing, LeaderReply, NodeKey, Peer, PeerMessage, Probe, Run, RunVerdict,
-};
-use raftcache::protocol::peer::{
-    Endpoints, Hello, LinkClass, Refusal, Welcome, decode_frame, encode_frame,
-};
 use raftcache::raft::message::Append;
 use raftcache::raft::{ClusterId, Entry, EntryId, Envelope, Index, Message, NodeId, Payload, Term};
+use raftcache::replica::group::{
+    Input, KeyRing, LeaderReply, NodeKey, Peer, PeerMessage, Probe, Run, RunVerdict,
+};
+use raftcache::replica::peer::{
+    Endpoints, Hello, LinkClass, Refusal, Welcome, decode_frame, encode_frame,
+};
 use raftcache::request::{Answer, ErrorKind, Item, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 use raftcache::server::config::PeerLimits;
 use raftcache::server::disk::journal::{Journal, Unjoined};
+use raftcache::server::frontend::Durations;
 use raftcache::server::peers::auth::access::Access;
 use raftcache::server::peers::auth::handshake::Stream;
 use raftcache::server::peers::sockets::Sockets;
 use raftcache::server::peers::{Peers, incoming};
 use raftcache::server::queues::inbox::Inbox;
+use raftcache::util::format::{Format, Program};
 use raftcache::wal::{Identity, StdDisk};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};

@@ -4,9 +4,9 @@
 use crate::cluster::{Cluster, id, remaining_node};
 use crate::{all_agree, error, get, is_stored, set, value, with_journals_of, with_small_journals};
 use raftcache::fsm::{Action, Proposal};
-use raftcache::group::integrity::state_check::SAMPLE_EVERY;
-use raftcache::group::{Input, PeerMessage, StateMessage};
 use raftcache::raft::{Index, NodeId, Payload, Recovered};
+use raftcache::replica::group::integrity::state_check::SAMPLE_EVERY;
+use raftcache::replica::group::{Input, PeerMessage, StateMessage};
 use raftcache::request::{Command, ErrorKind, Request};
 
 /// Writes until every node has kept the hash of its state once more.

@@ -1,11 +1,11 @@
 //! A snapshot on a slow disk finishes while clients change the data much faster.
 
-use raftcache::format::Format;
-use raftcache::group::{Input, SnapshotJob};
 use raftcache::raft::NodeId;
+use raftcache::replica::group::{Input, SnapshotJob};
 use raftcache::request::{
     BackupStep, Command, ErrorKind, EvictionPolicy, MemoryLimit, Reply, Request,
 };
+use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::{all_agree, error, get, is_stored, set, value};

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use raftcache::group::Input;
 use raftcache::raft::NodeId;
+use raftcache::replica::group::Input;
 use raftcache::request::{Answer, ErrorKind, Reply, Request};
 
 use crate::cluster::{Cluster, id, remaining_node};

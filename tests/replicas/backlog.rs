@@ -1,11 +1,11 @@
 //! The leader holds writes back while it has many entries to apply, and admits the writes of its
 //! clients fairly.
 
-use raftcache::format::Format;
 use raftcache::raft::NodeId;
 use raftcache::request::{
     Answer, Call, Command, ErrorKind, Expiry, MemoryChange, Reply, Request, Value,
 };
+use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::collections::{call, fill};

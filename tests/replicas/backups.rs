@@ -1,8 +1,8 @@
 //! A backup holds every write that was acknowledged before it began, whichever node serves it.
 
 use raftcache::fsm::Fsm;
-use raftcache::group::Input;
 use raftcache::raft::NodeId;
+use raftcache::replica::group::Input;
 use raftcache::request::{BackupStep, ErrorKind, Key, Reply, Request};
 
 use crate::cluster::Cluster;

@@ -1,14 +1,14 @@
 //! Blocking commands: which waiter gets an element, and what ends a wait.
 
 use raftcache::acl::{Calls, Claim};
-use raftcache::format::Format;
-use raftcache::group::{Input, Ticket};
 use raftcache::raft::NodeId;
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::call::Unblock;
 use raftcache::request::security::{Rule, SecurityChange};
 use raftcache::request::{
     Answer, Batch, Call, Command, Consistency, ErrorKind, Reply, Request, Value,
 };
+use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::read_replicas::add_read_replica;

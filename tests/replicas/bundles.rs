@@ -1,12 +1,12 @@
 //! Pipelined writes of a Redis client share an entry, and each has the outcome that it would have alone.
 
 use raftcache::acl::{Calls, Claim};
-use raftcache::format::Format;
-use raftcache::group::{Input, Ticket};
 use raftcache::protocol::resp::find_declaration;
 use raftcache::raft::NodeId;
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::security::{KeyAccess, Rule, SecurityChange};
 use raftcache::request::{Answer, Call, Command, ErrorKind, EvictionPolicy, Key, Reply, Request};
+use raftcache::util::format::Format;
 
 use crate::cluster::{Cluster, id};
 use crate::{error, get, increment, is_stored, set, value};

@@ -1,10 +1,10 @@
 //! No write takes the data set beyond its ceiling, and a full cache can still be used and emptied.
 
-use raftcache::format::Format;
 use raftcache::request::{
     Answer, Batch, Call, Command, Condition, Consistency, ErrorKind, EvictionPolicy, Expiry, Guard,
     Key, MemoryChange, MemoryLimit, Reply, Request, SessionStamp, Value,
 };
+use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::collections::{call, fill};

@@ -15,8 +15,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use raftcache::group::Ticket;
 use raftcache::raft::{NodeId, ReadMode, Recovered};
+use raftcache::replica::group::Ticket;
 use raftcache::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, Reply, Request,
     SessionStamp,

@@ -1,8 +1,8 @@
 //! Wrong wall clocks change no TTL. Soon after the clocks are corrected, absolute expiry times are
 //! correct again too.
 
-use raftcache::group::Input;
 use raftcache::raft::NodeId;
+use raftcache::replica::group::Input;
 use raftcache::request::{Answer, Command, Expiry, Key, Operation, Reply, Request, Ttl, Value};
 use raftcache::server::start::is_pristine;
 

@@ -7,19 +7,19 @@ use std::time::Duration;
 use crate::files::Files;
 use crate::old_version::{is_too_new, release};
 use raftcache::acl::Claim;
-use raftcache::format::{Format, Program, Secret};
 use raftcache::fsm::{Fsm, Limits};
-use raftcache::group::{
-    AcknowledgedIndexes, ClockNote, Config, Effects, Group, Input, Now, Peer, PeerMessage, Probe,
-    Run, RunEvent, Ticket, Work,
-};
 use raftcache::raft::{
     self, ClusterId, DiskWrite, Entry, EntryId, HardState, Index, Member, Membership, NodeId,
     Payload, Raft, ReadMode, Recovered, Role, Term, Time,
 };
+use raftcache::replica::group::{
+    AcknowledgedIndexes, ClockNote, Config, Effects, Group, Input, Now, Peer, PeerMessage, Probe,
+    Run, RunEvent, Ticket, Work,
+};
+use raftcache::replica::router::{Invariants, Router};
 use raftcache::request::security::PasswordHash;
 use raftcache::request::{MemoryLimit, Reply, Request};
-use raftcache::router::{Invariants, Router};
+use raftcache::util::format::{Format, Program, Secret};
 
 /// The wall clocks at time 0, in milliseconds since 1970.
 pub const WALL_MS: u64 = 1_700_000_000_000;
@@ -278,7 +278,7 @@ impl Cluster {
             clock_note: self.clock_notes.get(&id(number)).copied(),
             boot: self.boot,
             built_ms: WALL_MS - 100 * 24 * 3600 * 1000,
-            interpreter: Some(raftcache::group::Interpreter::new(None)),
+            interpreter: Some(raftcache::replica::group::Interpreter::new(None)),
             ..Config::new(format!("node{number}"), 0)
         };
         let last = journal.snapshot.as_ref().map(|meta| meta.last);

@@ -1,15 +1,15 @@
 //! The cluster port: when a follower redirects to the leader, and what its reads see after READONLY.
 
 use raftcache::acl::{Calls, Claim};
-use raftcache::format::Format;
-use raftcache::group::{Input, Ticket};
 use raftcache::protocol::resp::find_declaration;
 use raftcache::raft::NodeId;
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::call::pubsub::{TopicKind, request_for};
 use raftcache::request::shards::slot_of;
 use raftcache::request::{
     Answer, Batch, Call, Command, Consistency, ErrorKind, Guard, Key, Reply, Request,
 };
+use raftcache::util::format::Format;
 
 use crate::blocking::send_with_ticket;
 use crate::cluster::{Cluster, id};

@@ -1,9 +1,9 @@
 //! Collections at the memory limit, and long calls while their workers are held up.
 
-use raftcache::format::Format;
 use raftcache::request::{
     Answer, Call, Command, ErrorKind, EvictionPolicy, Key, MemoryLimit, Reply, Request, Value,
 };
+use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::{all_agree, error, get, set};

@@ -1,12 +1,12 @@
 //! What the one queue of a connection guarantees: backpressure instead of refusals, no holes in a
 //! pipeline, no overtaking, and a true answer after an unknown outcome.
 
-use raftcache::format::Format;
-use raftcache::group::{Input, Ticket};
 use raftcache::raft::{NodeId, ReadMode};
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{
     Answer, Call, Command, Condition, ErrorKind, Expiry, Key, Reply, Request, Value,
 };
+use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::collections::{call, fill};

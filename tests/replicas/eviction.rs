@@ -1,11 +1,11 @@
 //! Eviction: when memory is full, the same keys are deleted on every node.
 
-use raftcache::format::Format;
-use raftcache::group::{Input, Ticket};
 use raftcache::raft::NodeId;
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{
     Command, ErrorKind, EvictionPolicy, Expiry, Key, MemoryLimit, Reply, Request,
 };
+use raftcache::util::format::Format;
 
 use crate::cluster::{Cluster, id};
 use crate::{error, get, is_stored, set, set_for, value};

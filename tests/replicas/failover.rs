@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raftcache::group::{Input, PeerMessage};
 use raftcache::raft::{Message, NodeId};
+use raftcache::replica::group::{Input, PeerMessage};
 use raftcache::request::{ElectionTimeout, ErrorKind, Reply, Request, SettingsChange};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raftcache::group::{Forward, Input, PeerMessage, Ticket};
 use raftcache::raft::{NodeId, ReadMode, Recovered, Term};
+use raftcache::replica::group::{Forward, Input, PeerMessage, Ticket};
+use raftcache::replica::router::Router;
 use raftcache::request::{Answer, Command, Condition, ErrorKind, Expiry, Key, Reply, Request, Ttl};
-use raftcache::router::Router;
 
 use crate::cluster::{Cluster, id};
 use crate::{error, get, increment, is_stored, set, set_for, stale, value, with_small_journals};

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use raftcache::encoding::Reader;
 use raftcache::fsm::{Fsm, Limits, Restore};
-use raftcache::group::SnapshotInfo;
-use raftcache::group::{Input, SnapshotJob, SnapshotReport, Verdict};
 use raftcache::raft::{EntryId, NodeId, SnapshotMeta};
+use raftcache::replica::group::SnapshotInfo;
+use raftcache::replica::group::{Input, SnapshotJob, SnapshotReport, Verdict};
+use raftcache::util::encoding::Reader;
 
 /// The size of a chunk. It is small, so that a transfer takes many messages.
 const CHUNK_BYTES: usize = 1000;

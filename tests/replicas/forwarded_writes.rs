@@ -1,7 +1,7 @@
 //! A follower learns the outcome of its forwarded writes from its own log.
 
-use raftcache::group::{Input, Ticket};
 use raftcache::raft::NodeId;
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{Answer, Command, ErrorKind, Key, Reply, Request};
 
 use crate::cluster::Cluster;
@@ -146,7 +146,7 @@ fn the_entry_of_an_earlier_process_instance_answers_no_request() {
     let [leader, follower, _] = cluster.roles();
     let restart = |cluster: &mut Cluster, run| {
         // Both processes start in the same millisecond, so they generate the same ids.
-        cluster.next_instance = Some(raftcache::group::Run(run));
+        cluster.next_instance = Some(raftcache::replica::group::Run(run));
         cluster.restart(follower);
     };
     let begun_ms = cluster.now_ms;

@@ -5,8 +5,8 @@ use crate::cluster::{Cluster, id, remaining_node};
 use crate::files::Files;
 use crate::{error, get, is_stored, set, set_for, value};
 use raftcache::fsm::{Fsm, Limits, Restore};
-use raftcache::group::{DiskUsage, Input, SnapshotReport};
 use raftcache::raft::{EntryId, NodeId, Payload, SnapshotMeta, WriteSeq};
+use raftcache::replica::group::{DiskUsage, Input, SnapshotReport};
 use raftcache::request::{ErrorKind, Expiry, Reply, Request};
 
 fn fill(cluster: &mut Cluster, node: u128, room_bytes: u64) {

@@ -1,8 +1,8 @@
 //! What a node tells balancers and operators: whether it can serve, which members are silent, and
 //! how full its memory is.
 
-use raftcache::group::{Input, PeerMessage};
 use raftcache::raft::NodeId;
+use raftcache::replica::group::{Input, PeerMessage};
 use raftcache::request::{
     Answer, Availability, EvictionPolicy, Health, Key, MemoryLimit, Problem, Reply, Request,
     Severity,

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use raftcache::format::Format;
-use raftcache::group::{Config, DiskUsage, Input};
 use raftcache::raft::NodeId;
+use raftcache::replica::group::{Config, DiskUsage, Input};
 use raftcache::request::{Availability, ErrorKind, Reply};
+use raftcache::util::format::Format;
 
 use crate::cluster::{Cluster, id};
 use crate::collections::call;

@@ -1,7 +1,7 @@
 //! Reads that the leader serves without waiting for a turn, and reads that have to wait.
 
-use raftcache::group::ReadPermit;
 use raftcache::raft::{NodeId, ReadMode};
+use raftcache::replica::group::ReadPermit;
 use raftcache::request::{Expiry, Request};
 
 use crate::cluster::{Cluster, id};

@@ -1,8 +1,8 @@
 //! Entries that take several turns. Here a turn takes a millisecond and executes one command.
 
 use raftcache::fsm::Fsm;
-use raftcache::group::{Input, PeerMessage, StateMessage};
 use raftcache::raft::{Index, NodeId};
+use raftcache::replica::group::{Input, PeerMessage, StateMessage};
 use raftcache::request::{
     Answer, Command, Condition, ErrorKind, EvictionPolicy, Expiry, Key, Many, MemoryLimit, Reply,
     Request, Verb,

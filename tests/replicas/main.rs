@@ -60,14 +60,14 @@ mod wrong_disks;
 
 use bytes::Bytes;
 use cluster::{CLUSTER, Cluster, id};
-use raftcache::format::Program;
 use raftcache::fsm::MAX_EXPIRED_PER_ENTRY;
-use raftcache::group::{Input, Peer};
 use raftcache::raft::{ReadMode, Recovered};
+use raftcache::replica::group::{Input, Peer};
 use raftcache::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, Reply, Request,
     Ttl,
 };
+use raftcache::util::format::Program;
 
 fn set(key: &str, value: &str) -> Request {
     set_for(key, value, Expiry::Never)

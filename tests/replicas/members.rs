@@ -1,9 +1,9 @@
 //! Members join and leave while nodes fail and clients write.
 
-use raftcache::format::{Format, Program};
-use raftcache::group::{Peer, Ticket};
 use raftcache::raft::{NodeId, Recovered};
+use raftcache::replica::group::{Peer, Ticket};
 use raftcache::request::{ErrorKind, Reply, Request};
+use raftcache::util::format::{Format, Program};
 
 use crate::cluster::{CLUSTER, Cluster, id};
 use crate::tiers::few_or_all;

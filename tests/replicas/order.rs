@@ -1,8 +1,8 @@
 //! The requests of one connection take effect in order, even if the leader changes while some of
 //! them are in flight.
 
-use raftcache::group::Input;
 use raftcache::raft::NodeId;
+use raftcache::replica::group::Input;
 use raftcache::request::{Command, ErrorKind, Expiry, Key, Reply, Request};
 
 use crate::cluster::{Cluster, id};

@@ -1,10 +1,10 @@
 //! Subscribers while nodes fail, fall behind or lose their majority.
 
-use raftcache::format::Format;
-use raftcache::group::Input;
 use raftcache::raft::NodeId;
+use raftcache::replica::group::Input;
 use raftcache::request::call::pubsub::{TopicKind, request_for};
 use raftcache::request::{Answer, Call, Command, ErrorKind, Reply, Request, Value};
+use raftcache::util::format::Format;
 
 use crate::cluster::{Cluster, id};
 use crate::tiers::few_or_all;

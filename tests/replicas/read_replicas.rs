@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use raftcache::acl::Claim;
-use raftcache::format::Format;
-use raftcache::group::Input;
 use raftcache::raft::{Membership, NodeId, Role};
+use raftcache::replica::group::Input;
 use raftcache::request::{Answer, ErrorKind, RebuildReason, Reply, Request};
+use raftcache::util::format::Format;
 
 use crate::agreement::{restart_corrupted, write_until_next_sample};
 use crate::cluster::{Cluster, id};

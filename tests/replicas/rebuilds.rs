@@ -1,8 +1,8 @@
 //! A leader lets a node set its data aside only while the cluster doesn't need that data.
 
-use raftcache::format::Format;
 use raftcache::raft::NodeId;
 use raftcache::request::{RebuildReason, Reply, Request};
+use raftcache::util::format::Format;
 
 use crate::cluster::{id, remaining_node};
 use crate::members::{assert_refused, leave, with_format};

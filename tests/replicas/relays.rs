@@ -1,7 +1,7 @@
 //! A follower that has lost only its link to the leader sends requests by way of the third node.
 
-use raftcache::group::{Input, PeerMessage};
 use raftcache::raft::NodeId;
+use raftcache::replica::group::{Input, PeerMessage};
 use raftcache::request::{Availability, ErrorKind};
 
 use crate::cluster::Cluster;

@@ -17,19 +17,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use bytes::Bytes;
-use raftcache::format::{Format, Program};
-use raftcache::group::{Config, Group, Input, Now, Run, RunEvent, Ticket, Tunnel, TunnelEnd};
 use raftcache::protocol::resp::interpreter;
 use raftcache::raft::{self, ClusterId, Member, NodeId, Raft, Time};
+use raftcache::replica::group::{
+    Config, Group, Input, Now, Run, RunEvent, Ticket, Tunnel, TunnelEnd,
+};
+use raftcache::replica::router::Router;
+use raftcache::replica::storage::backup::{self, InitialMember, SEED};
+use raftcache::replica::storage::{self, JournalFeed, JournalWorker};
 use raftcache::request::shards::{Map, SLOTS};
 use raftcache::request::{
     Answer, Batch, Call, Command, Consistency, Key, Reply, Request, SessionStamp, Ttl, Upgrade,
 };
-use raftcache::router::Router;
 use raftcache::server::disk::{acknowledged_file, clock_file};
 use raftcache::server::peer_auth::key_file::KeyFile;
-use raftcache::storage::backup::{self, InitialMember, SEED};
-use raftcache::storage::{self, JournalFeed, JournalWorker};
+use raftcache::util::format::{Format, Program};
 use raftcache::wal::{self, Disk, Identity, SnapshotReader, StdDisk};
 use tempfile::TempDir;
 

@@ -1,9 +1,9 @@
 //! Removing a member never costs the cluster its majority. The removal is permanent, and the
 //! removed node learns of it.
 
-use raftcache::format::Format;
 use raftcache::raft::{Change, Entry, EntryId, Payload};
 use raftcache::request::{Reply, Request};
+use raftcache::util::format::Format;
 
 use crate::cluster::{Cluster, id, remaining_node};
 use crate::members::{assert_refused, join, leave, with_format};

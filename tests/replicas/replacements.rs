@@ -1,10 +1,10 @@
 //! A new node takes the place of a member: by its name or address, with `--rebuild`, or on request.
 
 use raftcache::acl::Claim;
-use raftcache::format::Format;
-use raftcache::group::{Input, Ticket};
 use raftcache::raft::{Membership, NodeId, Payload};
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{Reply, Request};
+use raftcache::util::format::Format;
 
 use crate::cluster::{Cluster, id, remaining_node};
 use crate::members::{assert_refused, is_voter, join, leave, with_format};

@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 
 use raftcache::acl::{Calls, Claim};
-use raftcache::format::Format;
-use raftcache::group::{Input, Ticket};
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::call::Unblock;
 use raftcache::request::{
     Answer, Batch, Call, Command, Condition, Consistency, EvictionPolicy, Expiry, Guard, Key, Many,
     MemoryLimit, Reply, Request, Value, Verb,
 };
+use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 

@@ -1,10 +1,10 @@
 //! The nodes as sentinels: they agree on the master, and tell their subscribers of each change.
 
-use raftcache::format::Format;
-use raftcache::group::{Input, PeerMessage};
 use raftcache::raft::{Index, NodeId};
+use raftcache::replica::group::{Input, PeerMessage};
 use raftcache::request::call::pubsub::{TopicKind, request_for};
 use raftcache::request::{Availability, Reply, Request};
+use raftcache::util::format::Format;
 
 use crate::cluster::{Cluster, id, remaining_node};
 use crate::read_replicas::add_read_replica;

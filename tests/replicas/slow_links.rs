@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use raftcache::fsm::{Fsm, Limits};
-use raftcache::group::{Config, Group, Input, Now, PeerMessage, SnapshotMessage};
 use raftcache::raft::message::Heartbeat;
 use raftcache::raft::{
     self, EntryId, Envelope, Index, Message, NodeId, Raft, Recovered, Term, Time,
 };
-use raftcache::router::Router;
+use raftcache::replica::group::{Config, Group, Input, Now, PeerMessage, SnapshotMessage};
+use raftcache::replica::router::Router;
 
 /// If a chunk were requested again every second, the link would carry one more copy each time.
 #[test]

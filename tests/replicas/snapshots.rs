@@ -1,10 +1,10 @@
 //! A snapshot is checked as it is written, and loaded only after the old keys are dropped.
 
 use raftcache::fsm::{Action, Fsm, Limits, Proposal, SnapshotProgress};
-use raftcache::group::{SnapshotJob, SnapshotReport};
 use raftcache::raft::{EntryId, Membership, SnapshotMeta};
+use raftcache::replica::group::{SnapshotJob, SnapshotReport};
+use raftcache::replica::storage::SnapshotWorker;
 use raftcache::request::{Availability, BackupStep, Batch, Command, ErrorKind, Key, Request};
-use raftcache::storage::SnapshotWorker;
 use raftcache::wal::{Disk, StdDisk};
 
 use crate::cluster::{CLUSTER, Cluster};

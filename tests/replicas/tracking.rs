@@ -1,7 +1,7 @@
 //! The order of invalidations and replies at a follower.
 
-use raftcache::group::{Input, Ticket};
 use raftcache::raft::NodeId;
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::tracking::{Mode, Note};
 
 use crate::blocking::send_with_ticket;

@@ -1,10 +1,10 @@
 //! A transaction or a script that exceeds a limit has no effect, and no other is refused.
 
-use raftcache::format::Format;
 use raftcache::request::{
     Answer, Batch, Call, Command, Condition, Consistency, ErrorKind, EvictionPolicy, Expiry, Key,
     MemoryLimit, Reply, Request, SessionStamp, Test, Value,
 };
+use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::{all_agree, error, get, set, together, value};

@@ -1,7 +1,7 @@
 //! The work of a turn is limited, so that a node answers heartbeats in time.
 
-use raftcache::group::Ticket;
 use raftcache::raft::{NodeId, ReadMode};
+use raftcache::replica::group::Ticket;
 use raftcache::request::{Answer, Command, Condition, Expiry, Key, Reply, Request};
 
 use crate::cluster::Cluster;

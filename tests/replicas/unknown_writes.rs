@@ -1,8 +1,8 @@
 //! Every request that names the key of a write with an unknown outcome tells the truth about it.
 
-use raftcache::format::Format;
-use raftcache::group::PeerMessage;
+use raftcache::replica::group::PeerMessage;
 use raftcache::request::{Call, Command, ErrorKind, Reply, Request};
+use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::error;

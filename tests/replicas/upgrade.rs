@@ -1,12 +1,12 @@
 //! Clusters of two versions, and raising their format. Most of them start with format 1.
 
-use raftcache::format::Format;
-use raftcache::group::Input;
 use raftcache::raft::NodeId;
+use raftcache::replica::group::Input;
 use raftcache::request::{
     Answer, Batch, Command, Consistency, ErrorKind, Key, Many, Operation, Reply, Request,
     SessionStamp, Upgrade, Value, Verb,
 };
+use raftcache::util::format::Format;
 
 use crate::cluster::{Cluster, id, remaining_node};
 use crate::members::{assert_refused, join, with_format};

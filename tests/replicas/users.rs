@@ -1,14 +1,14 @@
 //! A request is authorised against the users in the state from which it is answered.
 
 use raftcache::acl::{Claim, Login};
-use raftcache::format::Format;
 use raftcache::fsm::{Action, Fsm, Limits, Proposal};
-use raftcache::group::{Input, Ticket};
 use raftcache::raft::{EntryId, Membership, NodeId, ReadMode, SnapshotMeta};
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::security::Rule;
 use raftcache::request::{
     Batch, Command, ErrorKind, Key, Reply, Request, SecurityChange, SessionStamp,
 };
+use raftcache::util::format::Format;
 use raftcache::wal::StdDisk;
 use raftcache::wal::snapshot_file::{SnapshotReader, SnapshotWriter};
 

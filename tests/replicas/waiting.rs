@@ -1,10 +1,10 @@
 //! What becomes of requests that wait for a busy leader. Here the workers are stuck for as long as
 //! a test likes, so a long entry or a script can represent any backlog.
 
-use raftcache::format::Format;
-use raftcache::group::{Input, PeerMessage, StateMessage, Ticket};
 use raftcache::raft::{Index, NodeId};
+use raftcache::replica::group::{Input, PeerMessage, StateMessage, Ticket};
 use raftcache::request::{Answer, Call, Command, ErrorKind, Reply, Request};
+use raftcache::util::format::Format;
 
 use crate::blocking::{send_with_ticket, show};
 use crate::cluster::Cluster;

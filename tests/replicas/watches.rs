@@ -1,9 +1,9 @@
 //! WATCH on an absent key: which entries make EXEC fail, and which don't.
 
 use raftcache::acl::{Calls, Claim};
-use raftcache::group::{Input, Ticket};
 use raftcache::protocol::resp::find_declaration;
 use raftcache::raft::NodeId;
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{
     Answer, Batch, Command, Condition, Consistency, Expiry, Guard, Key, Reply, Request,
 };

@@ -1,9 +1,9 @@
 //! Pipelines with large replies, which wait for their client.
 
-use raftcache::format::Format;
-use raftcache::group::{Input, Ticket};
 use raftcache::raft::NodeId;
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{Call, Command, ErrorKind, Expiry, Key, Reply, Request};
+use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::{error, get, increment, set, together, value};

@@ -1,11 +1,11 @@
 //! Writes that change nothing get no entry, and are linearizable all the same.
 
-use raftcache::format::Format;
 use raftcache::raft::{NodeId, ReadMode};
 use raftcache::request::call::pubsub::{TopicKind, request_for};
 use raftcache::request::{
     Answer, Call, Command, Condition, ErrorKind, Expiry, Key, Reply, Request, Value,
 };
+use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::{error, get, is_stored, set, set_for, value};

@@ -1,11 +1,11 @@
 //! A node notices a disk that has lost entries, and only one process with an identity counts.
 
-use raftcache::format::Format;
-use raftcache::group::{
+use raftcache::raft::{NodeId, Recovered};
+use raftcache::replica::group::{
     AcknowledgedIndexes, Input, PeerMessage, Report, Run, RunEvent, RunVerdict,
 };
-use raftcache::raft::{NodeId, Recovered};
 use raftcache::request::{Reply, Request};
+use raftcache::util::format::Format;
 
 use crate::cluster::{Cluster, id, remaining_node};
 use crate::members::{leave, with_format};

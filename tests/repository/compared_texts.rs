@@ -8,11 +8,11 @@
 //! string literals of the file that produces them. If a text moves, change its file in the table. In
 //! the tables, `{}` stands for a placeholder with any name.
 
-use raftcache::format::Format;
-use raftcache::protocol::peer::{JOIN_QUESTION, NOT_FOR_CLIENTS};
+use raftcache::replica::peer::{JOIN_QUESTION, NOT_FOR_CLIENTS};
 use raftcache::request::security::LoginMode;
 use raftcache::request::shards::{CROSSSLOT, ELSEWHERE, FIRST_NAME, UNREACHABLE};
 use raftcache::request::{Availability, ErrorKind, EvictionPolicy, RoleName};
+use raftcache::util::format::Format;
 
 use self::Literal::{Contains, Is, StartsWith};
 use crate::docs::read;
@@ -83,14 +83,14 @@ const COMPARISONS: &[Comparison] = &[
     Comparison {
         reason: "both ends of a connection between nodes derive their proofs and keys from this label",
         texts: &[
-            (Is("raftcache handshake"), "src/protocol/peer/channel.rs"),
-            (Is("node key"), "src/protocol/peer/channel.rs"),
-            (Is("next binding"), "src/protocol/peer/channel.rs"),
-            (Is("confirmation"), "src/protocol/peer/channel.rs"),
-            (Is("cipher"), "src/protocol/peer/channel.rs"),
-            (Is("tunnel"), "src/protocol/peer/channel.rs"),
+            (Is("raftcache handshake"), "src/replica/peer/channel.rs"),
+            (Is("node key"), "src/replica/peer/channel.rs"),
+            (Is("next binding"), "src/replica/peer/channel.rs"),
+            (Is("confirmation"), "src/replica/peer/channel.rs"),
+            (Is("cipher"), "src/replica/peer/channel.rs"),
+            (Is("tunnel"), "src/replica/peer/channel.rs"),
             (Is("admission"), "src/server/peers/auth/enrol.rs"),
-            (Is("shard"), "src/group/auth/key_ring.rs"),
+            (Is("shard"), "src/replica/group/auth/key_ring.rs"),
         ],
     },
     Comparison {
@@ -102,9 +102,9 @@ const COMPARISONS: &[Comparison] = &[
         texts: &[
             (StartsWith("MOVED {} {}"), "src/request/shards/moved.rs"),
             (StartsWith("READONLY "), "src/fsm/entries/import_step.rs"),
-            (StartsWith("OOM "), "src/group/admission/prepare.rs"),
-            (StartsWith("OOM "), "src/group/speculation/limits.rs"),
-            (StartsWith("CROSSSLOT "), "src/group/speculation/limits.rs"),
+            (StartsWith("OOM "), "src/replica/group/admission/prepare.rs"),
+            (StartsWith("OOM "), "src/replica/group/speculation/limits.rs"),
+            (StartsWith("CROSSSLOT "), "src/replica/group/speculation/limits.rs"),
         ],
     },
     Comparison {
@@ -169,9 +169,9 @@ const COMPARISONS: &[Comparison] = &[
     Comparison {
         reason: "the warning about a call of another cluster is recognised by this beginning",
         texts: &[
-            (StartsWith("the member {:?}"), "src/lifecycle/calls.rs"),
-            (StartsWith("the node {:?}"), "src/lifecycle/calls.rs"),
-            (StartsWith("the restored node {:?}"), "src/lifecycle/calls.rs"),
+            (StartsWith("the member {:?}"), "src/replica/lifecycle/calls.rs"),
+            (StartsWith("the node {:?}"), "src/replica/lifecycle/calls.rs"),
+            (StartsWith("the restored node {:?}"), "src/replica/lifecycle/calls.rs"),
         ],
     },
     Comparison {
@@ -190,7 +190,7 @@ const COMPARISONS: &[Comparison] = &[
             (Is("text"), "src/commands/context/protocol.rs"),
             (Is("status"), "src/request/mod.rs"),
             (Is("shards"), "src/request/mod.rs"),
-            (Is("other"), "src/frontend/reports/counting.rs"),
+            (Is("other"), "src/server/frontend/reports/counting.rs"),
         ],
     },
 ];

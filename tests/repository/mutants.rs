@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use raftcache::mutants::{ALL, Mutant};
+use raftcache::util::mutants::{ALL, Mutant};
 
 use crate::docs::root;
 
@@ -22,7 +22,9 @@ fn names(text: &str, mutant: Mutant) -> bool {
 #[test]
 fn each_true_text_occurs_once_and_each_mutant_of_the_product_has_a_hook() {
     let mut hooked = patch::hooked_files(root()).unwrap_or_else(|reason| panic!("{reason}"));
-    hooked.remove(Path::new("src/mutants.rs")).expect("the copy has to know that it has hooks");
+    hooked
+        .remove(Path::new("src/util/mutants.rs"))
+        .expect("the copy has to know that it has hooks");
     for &mutant in ALL {
         let has_hook = hooked.values().any(|text| names(text, mutant));
         assert_eq!(has_hook, mutant.needs_hook(), "{}", mutant.name());

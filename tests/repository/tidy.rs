@@ -11,12 +11,10 @@ use std::path::{Path, PathBuf};
 use crate::docs::root;
 
 /// Layers that must be functions of their inputs.
-const PURE: [&str; 20] = [
-    "src/encoding.rs",
-    "src/units.rs",
-    "src/format.rs",
-    "src/collection",
-    "src/slots",
+const PURE: [&str; 14] = [
+    "src/util/encoding.rs",
+    "src/util/units.rs",
+    "src/util/format.rs",
     "src/types",
     "src/request",
     "src/acl",
@@ -25,12 +23,8 @@ const PURE: [&str; 20] = [
     "src/raft",
     "src/fsm",
     "src/wal",
-    "src/group",
-    "src/shards",
-    "src/router",
     "src/protocol",
-    "src/lifecycle",
-    "src/storage",
+    "src/replica",
     "tests/support/faulty_disk.rs",
 ];
 
@@ -53,14 +47,21 @@ const FORBIDDEN: [(&str, &str); 12] = [
     ("RandomState", "hash with fixed keys, so that runs repeat"),
 ];
 
-/// For each layer, the modules that it may import.
-const LAYERS: [(&str, &str); 21] = [
+/// For each layer, the modules that it may import. A file belongs to the innermost layer that
+/// contains it. An imported layer doesn't include the layers within it, and each goes by the last
+/// part of its path.
+const LAYERS: [(&str, &str); 28] = [
     ("os", ""),
-    ("mutants.rs", ""),
-    ("encoding.rs", ""),
-    ("format.rs", "encoding"),
-    ("collection", "encoding"),
-    ("slots", "encoding"),
+    ("util", ""),
+    ("util/units", ""),
+    ("util/address", ""),
+    ("util/command_line", "address"),
+    ("util/mutants", ""),
+    ("util/encoding", ""),
+    ("util/format", "encoding"),
+    ("tls", "os"),
+    ("types/collection", "encoding"),
+    ("types/slots", "encoding"),
     ("types", "encoding format collection slots"),
     ("request", "encoding format collection slots types"),
     ("acl", "encoding types request format"),
@@ -69,23 +70,33 @@ const LAYERS: [(&str, &str); 21] = [
     ("raft", "encoding format"),
     ("fsm", "encoding format collection types request acl old_paths"),
     ("wal", "encoding format raft"),
-    ("group", "encoding format types request acl commands lua raft fsm old_paths"),
-    ("shards", "encoding format collection types request acl commands raft fsm group"),
-    ("router", "format types request acl raft group shards"),
     ("protocol", "encoding format units collection types request acl commands old_paths"),
-    ("lifecycle", "address request raft wal group router protocol"),
-    ("storage", "encoding format types request raft fsm wal group"),
-    ("frontend", "address format types request acl commands group protocol tls os"),
+    ("client", "address format request protocol tls"),
+    ("replica/group", "encoding format types request acl commands lua raft fsm old_paths"),
+    ("replica/shards", "encoding format collection types request acl commands raft fsm group"),
+    ("replica/router", "format types request acl raft group shards"),
+    ("replica/peer", "encoding format types request acl protocol raft group"),
+    ("replica/lifecycle", "address request raft wal group router protocol peer"),
+    ("replica/storage", "encoding format types request raft fsm wal group"),
+    ("server/frontend", "address format types request acl commands group protocol peer tls os"),
 ];
 
 /// The folders whose parts may import each other in no circle. [`part_of`] says what a part is.
-const WITHOUT_CIRCLES: [&str; 8] =
-    ["fsm", "shards", "group", "router", "frontend", "server", "commands", "lua/libraries"];
+const WITHOUT_CIRCLES: [&str; 8] = [
+    "fsm",
+    "replica/shards",
+    "replica/group",
+    "replica/router",
+    "server/frontend",
+    "server",
+    "commands",
+    "lua/libraries",
+];
 
 /// Files that only add methods to the type of another file, and so count as a part of that one.
 const CONTINUATIONS: [(&str, &str); 2] = [
-    ("frontend/pipeline/delays", "frontend/pipeline/pipeline"),
-    ("frontend/pipeline/pauses", "frontend/pipeline/pipeline"),
+    ("server/frontend/pipeline/delays", "server/frontend/pipeline/pipeline"),
+    ("server/frontend/pipeline/pauses", "server/frontend/pipeline/pipeline"),
 ];
 
 /// Returns all Rust files of the project.
@@ -213,25 +224,56 @@ fn product_code(path: &str) -> impl Iterator<Item = (String, String)> {
     files.map(move |file| (short(&file), text(&file))).filter(|(file, _)| !file.contains("/tests"))
 }
 
+/// Returns the name of the innermost layer that contains an item, or else that of its top folder.
+fn layer_of(item: &str) -> &str {
+    let layers = LAYERS.iter().map(|&(layer, _)| layer).filter(|layer| is_within(item, layer));
+    match layers.max_by_key(|layer| layer.len()) {
+        Some(layer) => layer.rsplit('/').next().unwrap(),
+        None => item.split('/').next().unwrap(),
+    }
+}
+
+/// Returns the imports in the code of a file that its layer doesn't allow.
+fn wrong_imports(file: &str, code: &str) -> Vec<String> {
+    let own = layer_of(module_of(file));
+    let Some((_, below)) = LAYERS.iter().find(|(layer, _)| layer_of(layer) == own) else {
+        return Vec::new();
+    };
+
+    // The real disk isn't pure, and JSON gets its numbers from the system's C library.
+    let needs_system = ["src/wal/disk.rs", "src/lua/libraries/json.rs"].contains(&file);
+    let is_allowed = |layer: &str| {
+        layer == own
+            || below.split(' ').any(|name| name == layer)
+            || (needs_system && layer == "os")
+    };
+    imports(file, code).into_iter().filter(|item| !is_allowed(layer_of(item))).collect()
+}
+
 #[test]
 fn layers_import_only_what_lies_below() {
     let mut wrong = Vec::new();
-    for (layer, below) in LAYERS {
-        for (file, code) in product_code(layer) {
-            // The codec for messages between nodes has to know those messages.
-            let more = if file.starts_with("src/protocol/peer") { "raft group" } else { "" };
-            // The real disk isn't pure, and JSON gets its numbers from the system's C library.
-            let needs_system = ["src/wal/disk.rs", "src/lua/libraries/json.rs"].contains(&&*file);
-            let more = if needs_system { "os" } else { more };
-            let allowed = format!("{} {below} {more}", layer.trim_end_matches(".rs"));
-            for name in imports(&file, &code) {
-                if !allowed.split_whitespace().any(|module| Path::new(&name).starts_with(module)) {
-                    wrong.push(format!("{file} must not import `{name}`; see src/lib.rs"));
-                }
-            }
+    for (file, code) in product_code("") {
+        for item in wrong_imports(&file, &code) {
+            wrong.push(format!("{file} must not import `{item}`; see src/lib.rs"));
         }
     }
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
+#[test]
+fn wrong_imports_are_found() {
+    for (file, allowed, forbidden) in [
+        ("server/frontend/mod.rs", "crate::replica::group::Input", "super::config::Flags"),
+        ("server/frontend/net/mod.rs", "super::host", "crate::replica::router::Router"),
+        ("replica/group/core.rs", "crate::raft::Raft", "crate::replica::router::Router"),
+        ("replica/group/mod.rs", "crate::types::Call", "crate::types::collection::Rows"),
+        ("replica/router/turn.rs", "crate::util::format::Format", "crate::util::units"),
+        ("types/slots/map.rs", "crate::util::encoding::Wire", "crate::types::Call"),
+    ] {
+        let count = |import| wrong_imports(&format!("src/{file}"), &format!("use {import};")).len();
+        assert_eq!([count(allowed), count(forbidden)], [0, 1], "{file}");
+    }
 }
 
 /// For each part of a folder, the other parts that it imports.
@@ -239,15 +281,17 @@ type ImportGraph<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 /// Returns the part that defines an item, or `None` if the item is in none of these files.
 ///
-/// Each file is a part, and `x.rs` includes the files in `x/`. In `server`, each subfolder is one
-/// part.
+/// Each file is a part, and `x.rs` includes the files in `x/`. Among the files of all of
+/// `server`, each of its subfolders is one part.
 fn part_of<'a>(files: &'a [(String, String)], item: &str) -> Option<&'a str> {
     let names = files.iter().map(|(file, _)| file.as_str());
     let mut enclosing = Vec::from_iter(names.filter(|file| is_within(item, module_of(file))));
     enclosing.sort_by_key(|file| module_of(file).len());
 
-    let is_whole =
-        |file: &&&str| !file.ends_with("/mod.rs") || module_of(file).starts_with("server/");
+    let is_all_of_server = files.iter().any(|(file, _)| module_of(file) == "server");
+    let is_whole = |file: &&&str| {
+        !file.ends_with("/mod.rs") || (is_all_of_server && module_of(file) != "server")
+    };
     let module = module_of(enclosing.iter().find(is_whole).or(enclosing.last())?);
     let continued = CONTINUATIONS.into_iter().find(|&(continuation, _)| continuation == module);
     Some(continued.map_or(module, |(_, main)| main))
@@ -345,6 +389,52 @@ fn circles_are_found() {
     for import in ["use super::ReExported;", "use super::*;"] {
         assert_eq!(circle_with("a/high.rs", import).unwrap(), "a -> a/high -> a");
     }
+}
+
+#[test]
+fn a_circle_within_the_front_end_is_found() {
+    let files = [
+        ("src/server/frontend/mod.rs", ""),
+        ("src/server/frontend/client.rs", "use super::host::Host;"),
+        ("src/server/frontend/host.rs", "use crate::server::frontend::client::Client;"),
+    ];
+    let circle = shortest_circle(&files.map(|(file, code)| (file.to_owned(), code.to_owned())));
+    assert!(circle.unwrap().contains("client -> server/frontend/host"));
+}
+
+/// The modules that have moved since version 0.7, by the paths that only users' programs need.
+const OLD_PATHS: [&str; 14] = [
+    "address",
+    "collection",
+    "command_line",
+    "encoding",
+    "format",
+    "frontend",
+    "group",
+    "lifecycle",
+    "mutants",
+    "protocol/peer",
+    "router",
+    "server/front_ends",
+    "storage",
+    "units",
+];
+
+#[test]
+fn our_own_code_uses_no_old_path() {
+    let mut wrong = Vec::new();
+    for file in all_sources().filter(|file| !short(file).contains("/rust_api/")) {
+        let name = short(&file);
+        let library = if name.starts_with("src/") { "crate::" } else { "raftcache::" };
+        let text = fs::read_to_string(&file).unwrap();
+        for mut rest in text.match_indices(library).map(|(at, _)| &text[at + library.len()..]) {
+            let is_old = |path: &String| OLD_PATHS.iter().any(|old| is_within(path, old));
+            for path in take_paths(&mut rest).into_iter().filter(is_old) {
+                wrong.push(format!("{name}: `{path}` has moved; see src/lib.rs"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
 }
 
 /// The ways in which code looks at the name of a command, or at its group.
@@ -499,11 +589,13 @@ fn code_asks_for_a_feature_and_not_for_the_number_of_a_format() {
     let mut wrong = Vec::new();
     for file in ["src", "tools/cachecli"].into_iter().flat_map(sources) {
         let name = short(&file);
-        if name == "src/format.rs" || name.contains("/tests") {
+        if name == "src/util/format.rs" || name.contains("/tests") {
             continue;
         }
         for (line, _) in code(&file).iter().filter(|(_, text)| compares_format(text)) {
-            wrong.push(format!("{name}:{line}: ask `format.has(Feature::…)`; see src/format.rs"));
+            wrong.push(format!(
+                "{name}:{line}: ask `format.has(Feature::…)`; see src/util/format.rs"
+            ));
         }
     }
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
@@ -513,7 +605,7 @@ fn code_asks_for_a_feature_and_not_for_the_number_of_a_format() {
 fn comparisons_of_formats_are_found() {
     for line in [
         "if core.latest_format() >= Format::V2 {",
-        "crate::format::Format::V4 > format",
+        "crate::util::format::Format::V4 > format",
         "raft.format() >= Some(Format::V2)",
         "(Format::V2..Format::V5).contains(&format)",
         "program.explain_too_old(name, Format::V2)",
@@ -569,7 +661,7 @@ fn only_run_reads_the_global_map_of_settings() {
 fn the_product_has_only_the_true_rules() {
     let mut wrong = Vec::new();
     let files = ["src", "tools/cachecli"].into_iter().flat_map(sources);
-    for file in files.filter(|file| !short(file).starts_with("src/mutants")) {
+    for file in files.filter(|file| !short(file).starts_with("src/util/mutants")) {
         for (line, _) in code(&file).iter().filter(|(_, text)| text.contains("Mutant")) {
             wrong.push(format!("{}:{line}: write the hook in tests/mutants", short(&file)));
         }

@@ -7,9 +7,9 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftcache::group::{PeerMessage, SnapshotMessage, Ticket};
 use raftcache::raft::message::AppendResponse;
 use raftcache::raft::{EntryId, Index, Message, NodeId, Term};
+use raftcache::replica::group::{PeerMessage, SnapshotMessage, Ticket};
 use raftcache::request::{Batch, Command, Expiry, Key, Reply};
 use rand::RngExt;
 

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use raftcache::acl::Claim;
 use raftcache::fsm::{self, Origin, Proposal};
-use raftcache::group::{Input, PeerMessage, Ticket};
 use raftcache::raft::{Entry, Payload};
+use raftcache::replica::group::{Input, PeerMessage, Ticket};
 use raftcache::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, Reply, Request,
     SessionStamp,

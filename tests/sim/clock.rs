@@ -1,8 +1,8 @@
 //! The clocks of a machine. They drift, jump and stop within the limits of the plan.
 
-use raftcache::group::Now;
-use raftcache::mutants::{self, Mutant};
 use raftcache::raft::Time;
+use raftcache::replica::group::Now;
+use raftcache::util::mutants::{self, Mutant};
 
 /// The time at which wall clocks begin, in milliseconds since 1970.
 const WALL_MS: u64 = 1_700_000_000_000;

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use raftcache::format::Format;
-use raftcache::frontend::{
+use raftcache::replica::group::{Input, Ticket};
+use raftcache::request::{self, Answer, Reply, Value};
+use raftcache::server::frontend::{
     ClientLimits, Frontend, Host, LISTENERS, NumberedSocket, Output, Readiness, Socket, Sockets,
     Wake,
 };
-use raftcache::group::{Input, Ticket};
-use raftcache::request::{self, Answer, Reply, Value};
+use raftcache::util::format::Format;
 use rand::RngExt;
 
 use super::plan::{MS, SECOND};

@@ -2,10 +2,10 @@
 //! a list. So the checkers notice a stale or torn read, and an element that is lost or doubled.
 
 use raftcache::acl::{Calls, Claim};
-use raftcache::format::Format;
-use raftcache::group::{Input, Ticket};
 use raftcache::protocol::resp::find_declaration;
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{Answer, Batch, Call, Command, Consistency, Item, Request, Value};
+use raftcache::util::format::Format;
 use rand::{SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 
 use super::templates;

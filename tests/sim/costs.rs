@@ -4,8 +4,8 @@
 
 use std::collections::VecDeque;
 
-use raftcache::group::{Input, Work};
 use raftcache::raft::Index;
+use raftcache::replica::group::{Input, Work};
 
 use super::world::{Event, World};
 

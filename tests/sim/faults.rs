@@ -1,7 +1,7 @@
 //! Single faults, and how they are healed.
 
-use raftcache::group::Ticket;
-use raftcache::protocol::peer::LinkClass;
+use raftcache::replica::group::Ticket;
+use raftcache::replica::peer::LinkClass;
 use raftcache::request::{ElectionTimeout, Request, SettingsChange};
 use rand::RngExt;
 

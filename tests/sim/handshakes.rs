@@ -2,9 +2,9 @@
 //! handshake of its connection would be. The number of a process serves as the id of that process
 //! instance.
 
-use raftcache::format::{Format, Program};
-use raftcache::group::{Input, Run, RunEvent, RunVerdict};
 use raftcache::raft::NodeId;
+use raftcache::replica::group::{Input, Run, RunEvent, RunVerdict};
+use raftcache::util::format::{Format, Program};
 
 use super::node::Process;
 use super::plan::SECOND;

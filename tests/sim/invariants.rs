@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftcache::group::{Input, PeerMessage, SnapshotReport};
 use raftcache::raft::{DiskWrite, Entry, Message, NodeId};
+use raftcache::replica::group::{Input, PeerMessage, SnapshotReport};
 use raftcache::wal::Disk;
 
 use super::late_log::LateLog;

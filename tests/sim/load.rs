@@ -7,11 +7,11 @@
 //! | overload without faults | Also, no outcome is unknown, so no job is lost. |
 //! | full cache | No node's data set grows beyond the ceiling. The cluster takes writes in the end. |
 
-use raftcache::format::Format;
-use raftcache::group::{Config, Ticket};
+use raftcache::replica::group::{Config, Ticket};
 use raftcache::request::{
     Batch, Command, Condition, ErrorKind, EvictionPolicy, Expiry, Key, MemoryLimit, Reply,
 };
+use raftcache::util::format::Format;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, seq::IndexedRandom};
 

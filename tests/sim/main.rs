@@ -93,8 +93,8 @@ use checkers::{exactly_once, linearizability, stale, ttl};
 use faulty_disk::Crash;
 use node::{Machine, StateFault};
 use plan::SECOND;
-use raftcache::format::Feature;
 use raftcache::raft::Index;
+use raftcache::util::format::Feature;
 use raftcache::wal::Disk;
 use world::{Event, World};
 

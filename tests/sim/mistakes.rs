@@ -1,8 +1,8 @@
 //! Mistakes of operators: the same name for two machines, and a removal while a disk hangs.
 
-use raftcache::format::Format;
 use raftcache::raft::NodeId;
 use raftcache::request::Request;
+use raftcache::util::format::Format;
 use rand::RngExt;
 
 use super::plan::{MS, SECOND};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 
-use raftcache::mutants::{ALL, Mutant, choose};
+use raftcache::util::mutants::{ALL, Mutant, choose};
 use serde_json::Value;
 
 use super::plan::{SHARD_SEEDS, UNLISTED_SEEDS};

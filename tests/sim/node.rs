@@ -3,17 +3,17 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use raftcache::format::{Format, Program, Secret};
 use raftcache::fsm::{Fsm, Limits};
-use raftcache::group::{
+use raftcache::raft::{self, ClusterId, Member, NodeId, Raft, Recovered};
+use raftcache::replica::group::{
     self, AcknowledgedIndexes, CanWait, ClockNote, Group, Input, Now, Peer, Run, SnapshotJob,
 };
-use raftcache::protocol::peer::LinkClass;
-use raftcache::raft::{self, ClusterId, Member, NodeId, Raft, Recovered};
-use raftcache::router::{self, Router};
-use raftcache::storage::{
+use raftcache::replica::peer::LinkClass;
+use raftcache::replica::router::{self, Router};
+use raftcache::replica::storage::{
     self, Founding, JournalFeed, JournalJob, JournalWorker, Opened, SnapshotConfig, SnapshotWorker,
 };
+use raftcache::util::format::{Format, Program, Secret};
 use raftcache::wal::{self, Identity, Wal, WalError};
 
 use super::clock::Clock;
@@ -357,7 +357,7 @@ fn group_config(
         // The defaults are longer than a whole run.
         lost_after: std::time::Duration::from_secs(2),
         longest_snapshot_refusal: std::time::Duration::from_secs(8),
-        interpreter: Some(raftcache::group::Interpreter::new(None)),
+        interpreter: Some(raftcache::replica::group::Interpreter::new(None)),
         ..group::Config::new(machine.name.clone(), 1 << 30)
     };
     if plan.has_bulk_load {

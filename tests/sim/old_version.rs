@@ -1,10 +1,10 @@
 //! What earlier releases can't decode. Simulated old nodes run today's code, so the network has to
 //! keep such messages from them.
 
-use raftcache::format::{Format, Program};
-use raftcache::group::PeerMessage;
 use raftcache::raft::{Envelope, Message, Payload};
+use raftcache::replica::group::PeerMessage;
 use raftcache::request::{Reply, Request};
+use raftcache::util::format::{Format, Program};
 
 /// The release that has added a format.
 pub fn release(reads: Format) -> Program {

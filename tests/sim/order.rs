@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 
 use raftcache::fsm::{Action, Proposal};
-use raftcache::group::{Effects, Input, PeerMessage, Ticket};
 use raftcache::raft::{Entry, Message, Payload};
+use raftcache::replica::group::{Effects, Input, PeerMessage, Ticket};
 use raftcache::request::{Answer, Batch, Command, ErrorKind, Key, Reply, Request};
 use rand::RngExt;
 

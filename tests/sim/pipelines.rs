@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use raftcache::group::Ticket;
+use raftcache::replica::group::Ticket;
 use raftcache::request::{Answer, Batch, Command, ErrorKind, Key, Reply, Value};
 use rand::RngExt;
 

@@ -1,9 +1,9 @@
 //! The plan, which holds the random choices that are made once per seed. Each seed has its own set
 //! of faults with its own rates, because faults that always happen together hide each other.
 
-use raftcache::format::{Feature, Format};
 use raftcache::raft::ReadMode;
 use raftcache::request::shards::{SLOTS, slot_of};
+use raftcache::util::format::{Feature, Format};
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftcache::group::{Input, Ticket};
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::call::Unblock;
 use raftcache::request::{Answer, Batch, ErrorKind, Reply, Value};
 use rand::{RngExt, seq::IndexedRandom};

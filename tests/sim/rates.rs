@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use raftcache::group::{ARRIVAL_BYTES, Input};
-use raftcache::protocol::peer::LinkClass;
+use raftcache::replica::group::{ARRIVAL_BYTES, Input};
+use raftcache::replica::peer::LinkClass;
 
 use super::plan::{MS, SECOND};
 use super::world::{Event, World};

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use raftcache::group::{Input, PeerMessage, SnapshotReport};
 use raftcache::raft::{Envelope, Index, Membership, Message, NodeId};
+use raftcache::replica::group::{Input, PeerMessage, SnapshotReport};
 use rand::RngExt;
 use rand::seq::SliceRandom;
 

@@ -10,7 +10,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use raftcache::group::{Input, Ticket};
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::Reply;
 use raftcache::request::shards::{
     Change, FIRST_NAME, Map, Order, Report, Shard, ShardState, Stage, result_of,

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftcache::acl::{Calls, Claim};
-use raftcache::group::{Input, Ticket};
 use raftcache::protocol::resp::find_declaration;
+use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{Answer, Batch, Command, Consistency, ErrorKind, Key, Reply, Request};
 use rand::RngExt;
 use rand::seq::IteratorRandom;

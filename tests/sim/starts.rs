@@ -4,7 +4,7 @@
 //! of the older starts. None of this uses random numbers, so a new format changes no other part of a
 //! plan.
 
-use raftcache::format::Format;
+use raftcache::util::format::Format;
 
 use super::plan::{SHARD_SEEDS, UNLISTED_SEEDS};
 

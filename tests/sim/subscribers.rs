@@ -9,8 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftcache::group::{Effects, Input, Ticket};
 use raftcache::raft::Time;
+use raftcache::replica::group::{Effects, Input, Ticket};
 use raftcache::request::call::pubsub::{TopicKind, request_for};
 use raftcache::request::{
     Answer, Availability, Batch, Call, Command, Consistency, Reply, Request, Value,

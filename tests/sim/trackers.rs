@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use raftcache::group::{Effects, Input, Ticket};
+use raftcache::replica::group::{Effects, Input, Ticket};
 use raftcache::request::tracking::{Mode, Note};
 use raftcache::request::{Batch, Call, Command, Reply};
 use rand::RngExt;

@@ -1,7 +1,7 @@
 //! Transactions that exceed a limit if a set exists, which pending writes create and delete. Each also
 //! increments a counter of the pipelines, so a refused one that has had an effect is noticed.
 
-use raftcache::group::Ticket;
+use raftcache::replica::group::Ticket;
 use raftcache::request::{Answer, Batch, Command, Failure, Key, Reply, Value};
 
 use super::collections::{call, input_for};

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
-use raftcache::format::Format;
-use raftcache::group::{Input, Tunnel, TunnelEnd};
-use raftcache::protocol::peer::{decode_tunnel, encode_tunnel};
+use raftcache::replica::group::{Input, Tunnel, TunnelEnd};
+use raftcache::replica::peer::{decode_tunnel, encode_tunnel};
 use raftcache::request::shards::{Change, Order, ShardId};
 use raftcache::request::{Command, Request};
+use raftcache::util::format::Format;
 use rand::RngExt;
 
 use super::plan::{MS, SECOND};

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftcache::group::{Ticket, Tunnel};
+use raftcache::replica::group::{Ticket, Tunnel};
 use raftcache::request::{Answer, Batch, Call, Command, ErrorKind, Key, Reply, Request, Value};
 use rand::RngExt;
 

@@ -5,10 +5,10 @@
 //! never finds anything on its disk that the real one couldn't read;
 //! `tests/end_to_end/upgrades/mod.rs` runs that one.
 
-use raftcache::format::{Format, Program};
-use raftcache::group::{Effects, SnapshotJob};
 use raftcache::raft::Payload;
+use raftcache::replica::group::{Effects, SnapshotJob};
 use raftcache::request::Request;
+use raftcache::util::format::{Format, Program};
 use raftcache::wal::Identity;
 use rand::RngExt;
 

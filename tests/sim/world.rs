@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::iter;
 use std::mem::swap;
 
-use raftcache::protocol::peer::LinkClass;
 use raftcache::raft::NodeId;
+use raftcache::replica::peer::LinkClass;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 

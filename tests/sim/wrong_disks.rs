@@ -5,9 +5,9 @@
 //! stale. So it must be noticed before it takes part. The operator makes one such mistake at a
 //! time.
 
-use raftcache::format::Format;
-use raftcache::group::{AcknowledgedIndexes, PeerMessage};
 use raftcache::raft::{EntryId, NodeId, Term};
+use raftcache::replica::group::{AcknowledgedIndexes, PeerMessage};
+use raftcache::util::format::Format;
 
 use super::faulty_disk::{Crash, FaultyDisk};
 use super::node::Machine;

@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ::bytes::BytesMut;
-use raftcache::format::{Format, Program};
 use raftcache::fsm::{self, Action, Fsm, Proposal};
 use raftcache::protocol::binary::BinaryCodec;
 use raftcache::protocol::{Codec, Decoded};
 use raftcache::request::*;
+use raftcache::util::format::{Format, Program};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;

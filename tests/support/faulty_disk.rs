@@ -29,7 +29,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use raftcache::mutants::{self, Mutant};
+use raftcache::util::mutants::{self, Mutant};
 use raftcache::wal::{Disk, DiskFile};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};

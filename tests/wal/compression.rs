@@ -1,8 +1,8 @@
 //! The compressed blocks of snapshots.
 
-use raftcache::format::Format;
 use raftcache::raft::{ClusterId, EntryId, Membership, SnapshotMeta};
-use raftcache::storage::backup;
+use raftcache::replica::storage::backup;
+use raftcache::util::format::Format;
 use raftcache::wal::disk::StdDisk;
 use raftcache::wal::snapshot_file::{BLOCK_LIMIT_BYTES, SnapshotWriter};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};

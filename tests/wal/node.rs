@@ -2,14 +2,14 @@
 
 use std::collections::VecDeque;
 
-use raftcache::format::{Format, Secret};
-use raftcache::group::{self, Group, Input, Now, SnapshotJob, Ticket};
 use raftcache::raft::{self, ClusterId, Member, NodeId, Raft, Time};
-use raftcache::request::{Answer, Command, Key, Reply, Request, Status};
-use raftcache::router::Router;
-use raftcache::storage::{
+use raftcache::replica::group::{self, Group, Input, Now, SnapshotJob, Ticket};
+use raftcache::replica::router::Router;
+use raftcache::replica::storage::{
     self, Founding, JournalFeed, JournalJob, JournalWorker, SnapshotConfig, SnapshotWorker,
 };
+use raftcache::request::{Answer, Command, Key, Reply, Request, Status};
+use raftcache::util::format::{Format, Secret};
 use raftcache::wal::{self, Disk, Identity, snapshot_file};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};

@@ -8,8 +8,8 @@ use std::io;
 
 use raftcache::fsm::{Action, Fsm, Limits, Proposal, SnapshotProgress};
 use raftcache::raft::*;
+use raftcache::replica::storage::history::{History, Moment, RewindError, is_part_of_history};
 use raftcache::request::{Batch, Command, Key};
-use raftcache::storage::history::{History, Moment, RewindError, is_part_of_history};
 use raftcache::wal::{Config, Disk, DiskFile, SnapshotWriter, Wal};
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};

@@ -1,13 +1,13 @@
 //! A start keeps only the end of a long log in memory, but knows at once what the whole log decides.
 
-use raftcache::format::Format;
 use raftcache::fsm::{Action, Proposal};
 use raftcache::raft::{
     DiskWrite, Entry, EntryId, HardState, Index, Membership, NodeId, Payload, Term, WriteSeq,
 };
+use raftcache::replica::storage::backup;
 use raftcache::request::security::{LoginMode, PasswordHash};
 use raftcache::request::{Batch, Command, SecurityChange};
-use raftcache::storage::backup;
+use raftcache::util::format::Format;
 use raftcache::wal::Wal;
 
 use crate::faulty_disk::FaultyDisk;

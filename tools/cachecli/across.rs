@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use raftcache::client::{Client, Error};
-use raftcache::format::Feature;
 use raftcache::request::released::Reason;
 use raftcache::request::shards::{Shard, ShardId, slot_of};
 use raftcache::request::{Answer, Batch, Command, Consistency, MemberInfo, Reply, Request, Value};
+use raftcache::util::format::Feature;
 
 use crate::args::Options;
 use crate::commands::Session;

@@ -1,9 +1,9 @@
 //! What the parts of an address mean to `cachecli`. A scheme may ask for TLS, a database counts as
 //! `--db`, and a login is refused, because other users can see the arguments of a process.
 
-use raftcache::address::{CLIENT_PORT, Url, UrlError};
-use raftcache::command_line;
 use raftcache::request::DATABASES;
+use raftcache::util::address::{CLIENT_PORT, Url, UrlError};
+use raftcache::util::command_line;
 
 use crate::args::Options;
 

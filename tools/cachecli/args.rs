@@ -10,11 +10,11 @@ use clap::{
     Arg, ArgMatches, Args as Group, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
 };
 use raftcache::client::Trust;
-use raftcache::command_line;
-use raftcache::format::LONG_VERSION;
 use raftcache::request::operation;
 use raftcache::server::config::variables;
-use raftcache::units::{self, duration};
+use raftcache::util::command_line;
+use raftcache::util::format::LONG_VERSION;
+use raftcache::util::units::{self, duration};
 
 use crate::addresses::{self, Endpoint, List, list, node};
 use crate::backup::Backup;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftcache::os::{self, Lock, Readers};
+use raftcache::replica::storage::{self, backup};
 use raftcache::request::call::export::{Dialect, Writer};
 use raftcache::request::shards::FIRST_NAME;
-use raftcache::storage::{self, backup};
 
 use crate::args::{Options, Output};
 use crate::commands::{Failure, Outcome};

@@ -9,11 +9,11 @@ use bytes::BytesMut;
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use raftcache::client::{Error, dialled};
-use raftcache::format::{DEBUG_BUILD_WARNING, IS_DEBUG_BUILD};
 use raftcache::os;
 use raftcache::protocol::{Limits, binary::encode_request};
 use raftcache::request::{Command, ErrorKind, Key, Request};
 use raftcache::tls::Session;
+use raftcache::util::format::{DEBUG_BUILD_WARNING, IS_DEBUG_BUILD};
 use serde_json::{Value, json};
 
 use crate::args::{Bench, Options, Protocol};

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use raftcache::client::Error;
-use raftcache::format::Feature;
 use raftcache::request::warnings::{Kind, Level, Warning};
 use raftcache::request::{
     MemberInfo, Problem, Reply, Request, RoleName, Severity, Status, spare_voters,
 };
+use raftcache::util::format::Feature;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

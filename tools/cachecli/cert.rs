@@ -5,9 +5,9 @@ use std::io::{self, Write};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use raftcache::command_line::split_list;
 use raftcache::os::{self, Readers};
 use raftcache::tls::{Authority, Holder, Issued, SavedCertificate};
+use raftcache::util::command_line::split_list;
 use rustls::pki_types::ServerName;
 use serde_json::json;
 

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache::client::{Client, Error, SetOutcome, TlsError};
-use raftcache::format::Feature;
 use raftcache::protocol::calls::declaration_of;
 use raftcache::raft::Membership;
 use raftcache::request::security::SecurityChange;
 use raftcache::request::{
     self, Answer, Condition, Consistency, ErrorKind, Expiry, Key, Operation, Ttl,
 };
+use raftcache::util::format::Feature;
 use serde_json::{Value, json};
 
 use crate::args::{Command, Options, Output, TlsPolicy, Words};

@@ -50,9 +50,9 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use raftcache::client::{Client, Error};
-use raftcache::format::Feature;
 use raftcache::request::call::ImportMode;
 use raftcache::request::shards::{Map, Shard};
+use raftcache::util::format::Feature;
 use serde_json::json;
 
 use crate::across;

@@ -13,7 +13,8 @@ use clap::error::ErrorKind;
 use raftcache::client::Error;
 use raftcache::os;
 use raftcache::protocol::Limits;
-use raftcache::{command_line, request};
+use raftcache::request;
+use raftcache::util::command_line;
 
 use crate::args::{Command, Line, with_tip};
 use crate::commands::Failure;

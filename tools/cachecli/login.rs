@@ -6,8 +6,8 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use raftcache::command_line::variable;
 use raftcache::request::security::{DEFAULT_USER, MAX_PASSWORD_BYTES, Password};
+use raftcache::util::command_line::variable;
 
 use crate::commands::Failure;
 

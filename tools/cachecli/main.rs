@@ -48,7 +48,7 @@ use args::Args;
 
 fn main() -> ExitCode {
     panics::abort_process();
-    raftcache::mutants::read_choice();
+    raftcache::util::mutants::read_choice();
     env_logger::init();
 
     let mut args = Args::read().unwrap_or_else(|error| args::with_tip(error).exit());

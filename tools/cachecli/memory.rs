@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raftcache::format::{Feature, Format};
 use raftcache::request::EvictionPolicy;
+use raftcache::util::format::{Feature, Format};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

@@ -8,7 +8,7 @@ use raftcache::client::Error;
 use raftcache::request::security::{
     DEFAULT_USER, LoginMode, Password, PasswordHash, Rule, SecurityChange,
 };
-use raftcache::units::duration;
+use raftcache::util::units::duration;
 use serde_json::json;
 use tokio::task::JoinSet;
 

@@ -6,10 +6,10 @@ mod state_lines;
 use std::io::{BufRead, IsTerminal, Read};
 use std::path::PathBuf;
 
-use raftcache::command_line::variable;
 use raftcache::protocol::Limits;
 use raftcache::protocol::calls::{declaration_of, needs_resp};
 use raftcache::request::{Category, DATABASES};
+use raftcache::util::command_line::variable;
 use rustyline::DefaultEditor;
 use rustyline::error::ReadlineError;
 use tokio::runtime::Runtime;

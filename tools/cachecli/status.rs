@@ -20,12 +20,12 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use raftcache::client::{Client, Error};
-use raftcache::format::{Feature, Program};
 use raftcache::request::guards::Guards;
 use raftcache::request::released::Reason;
 use raftcache::request::shards::Shard;
 use raftcache::request::warnings::{self, Kind, Level, Warning};
 use raftcache::request::{ErrorKind, EvictionPolicy, MemberInfo, Security, Status, Version};
+use raftcache::util::format::{Feature, Program};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use raftcache::client::Trust;
-use raftcache::command_line::variable;
+use raftcache::util::command_line::variable;
 
 use crate::args::Options;
 use crate::commands::Failure;

@@ -1,10 +1,10 @@
 //! `upgrade`, and finding out which version a node runs.
 
 use raftcache::client::{Client, Error};
-use raftcache::format::{Feature, Format, Program};
 use raftcache::request::released::Reason;
 use raftcache::request::shards::Shard;
 use raftcache::request::{ErrorKind, Upgrade, Version};
+use raftcache::util::format::{Feature, Format, Program};
 use serde_json::json;
 
 use crate::across;

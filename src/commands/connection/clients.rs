@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use crate::commands::context::node_context::{Buffers, ClientDescription, ClientInfo, Pause};
 use crate::commands::plan::{Invocation, PlanResult, Spec};
-use crate::encoding::parse_i64;
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::types::Unblock;
 use crate::types::commands;
+use crate::util::encoding::parse_i64;
 
 commands! {
     static COMMANDS: [Spec];

@@ -7,12 +7,12 @@ use crate::commands::context::node_context::LoginScope;
 use crate::commands::plan::{Invocation, Plan, PlanResult, Spec};
 use crate::commands::reply::writer::Dialect;
 use crate::commands::state::{Port, REDIS_VERSION, ReplyMode};
-use crate::encoding::parse_i64;
 use crate::request::Consistency;
 use crate::request::security::DEFAULT_USER;
 use crate::request::syntax::{CommandError, SYNTAX, wrong_arity};
 use crate::types::base::limit_errors::NAME_TOO_LONG;
 use crate::types::{Args, commands};
+use crate::util::encoding::parse_i64;
 
 commands! {
     static COMMANDS: [Spec];

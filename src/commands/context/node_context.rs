@@ -16,7 +16,6 @@ use super::denial_log::LoggedDenial;
 use super::slow_log::{LatencySettings, SlowLog};
 pub use super::statistics::{CommandEvent, CommandStatistics, PERCENTILES};
 use crate::acl::{Denial, User, Users};
-use crate::format::Format;
 use crate::request::Declaration;
 use crate::request::client_list::ClientList;
 use crate::request::directory::Directory;
@@ -28,6 +27,7 @@ use crate::request::tracking::{Note, Tracked};
 use crate::request::warnings::Warning;
 use crate::request::{Availability, DATABASES, Health, MemoryLimit, Status};
 use crate::types::Unblock;
+use crate::util::format::Format;
 
 /// The maximum number of connections of a node that have sent MONITOR.
 pub(crate) const MAX_MONITORS: usize = 8;

@@ -4,9 +4,9 @@ use super::sources::LoadedSources;
 use crate::acl::command_like;
 use crate::commands::plan::{Invocation, Plan, PlanResult};
 use crate::commands::reply::shape;
-use crate::format::Feature;
 use crate::request::{Answer, Command, Value};
 use crate::types::hidden::scripts::{NO_SCRIPT, key_count};
+use crate::util::format::Feature;
 
 /// Plans a command about scripts without Lua. Returns `None` if the caller has to plan it in the
 /// usual way: if the cluster has Lua, or if the script or the command has no emulation here.

@@ -7,9 +7,9 @@
 use bytes::Bytes;
 
 use super::reply::{Call, Part, ReplyRule, Returns};
-use crate::encoding::parse_i64;
 use crate::request::syntax::{CommandError, NOT_AN_INTEGER, SYNTAX, TimeUnit};
 use crate::request::{Command, Condition, Expiry, Key, Only, Test};
+use crate::util::encoding::parse_i64;
 
 /// The commands that replace a script, and the rule that makes the reply of their answers.
 pub type Translation = Result<(Vec<Command>, ReplyRule), CommandError>;

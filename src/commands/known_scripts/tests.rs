@@ -436,7 +436,10 @@ fn unknown_scripts_need_format_3() {
     let long = format!("{}{}", INCREMENT, " ".repeat(MAX_SOURCE_BYTES));
     for text in ["return 1", &long] {
         for args in [["EVAL", text, "0"], ["SCRIPT", "LOAD", text]] {
-            assert_eq!(Client::new().commands_of(&args)[0].format(), crate::format::Format::V3);
+            assert_eq!(
+                Client::new().commands_of(&args)[0].format(),
+                crate::util::format::Format::V3
+            );
         }
     }
 

@@ -10,13 +10,13 @@ use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec};
 use crate::commands::reply::shape::ReplyShape;
 use crate::commands::reply::writer::Writer;
 use crate::commands::unknown::is_only_in_redis;
-use crate::format::Format;
 use crate::request::Declaration;
 use crate::request::security::{Rule, Target};
 use crate::request::syntax::{CommandError, wrong_arity};
 use crate::request::{Category, Request, SecurityChange, Value};
 use crate::types::Args;
 use crate::types::commands;
+use crate::util::format::Format;
 
 commands! {
     static COMMANDS: [Spec];

@@ -12,13 +12,13 @@ use crate::commands::context::node_context::Judgement;
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec, mismatch};
 use crate::commands::reply::shape::ReplyShape;
 use crate::commands::reply::writer::Writer;
-use crate::encoding::Wire;
-use crate::format::{Feature, Format};
 use crate::request::directory::{MemberState, Vitals, host_and_port, long_id};
 use crate::request::shards::{Node, Order, Overview, SLOTS, Shard, ShardId, result_of, slot_of};
 use crate::request::syntax::SYNTAX;
 use crate::request::{Answer, BackupStep, Request};
 use crate::types::commands;
+use crate::util::encoding::Wire;
+use crate::util::format::{Feature, Format};
 
 commands! {
     static COMMANDS: [Spec];

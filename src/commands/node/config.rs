@@ -12,8 +12,6 @@ use crate::acl::Calls;
 use crate::commands::context::node_context::{ClientSettings, NodeContext, PERCENTILES};
 use crate::commands::context::slow_log::LatencySettings;
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec, batch_request};
-use crate::encoding::parse_i64;
-use crate::format::Feature;
 use crate::request::event::MAX_PUSHED_BYTES;
 use crate::request::notification::{ALL_SHARDS, Classes, SETTING};
 use crate::request::syntax::{CommandError, SYNTAX};
@@ -25,7 +23,9 @@ use crate::request::{
 };
 use crate::types::hidden::notifications::{set_all_shards, set_classes};
 use crate::types::{Route, commands};
-use crate::units;
+use crate::util::encoding::parse_i64;
+use crate::util::format::Feature;
+use crate::util::units;
 
 commands! {
     static COMMANDS: [Spec];

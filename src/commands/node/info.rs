@@ -171,7 +171,7 @@ fn server(Facts { node, status, port, .. }: &Facts<'_>, text: &mut String) {
         ("redis_version", &REDIS_VERSION),
         ("redis_mode", &port.mode()),
         ("raftcache_version", &env!("CARGO_PKG_VERSION")),
-        ("raftcache_debug_build", &u8::from(crate::format::IS_DEBUG_BUILD)),
+        ("raftcache_debug_build", &u8::from(crate::util::format::IS_DEBUG_BUILD)),
         ("os", &std::env::consts::OS),
         ("arch_bits", &usize::BITS),
         ("process_id", &node.process_id),

@@ -15,11 +15,11 @@ use crate::commands::context::node_context::{Judgement, NodeContext};
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec};
 use crate::commands::reply::writer::{Dialect, Writer};
 use crate::commands::state::{Port, State};
-use crate::format::Feature;
 use crate::request::directory::{Directory, Listed, host_and_port, long_id};
 use crate::request::syntax::CommandError;
 use crate::request::{Availability, Category, ErrorKind, Reply, Request};
 use crate::types::{Flags, commands};
+use crate::util::format::Feature;
 
 commands! {
     static COMMANDS: [Spec];

@@ -10,9 +10,9 @@ use crate::commands::context::node_context::MAX_MONITORS;
 use crate::commands::context::slow_log::{LatencyEvent, SlowRequest};
 use crate::commands::pending_commands::shown_args;
 use crate::commands::plan::{Invocation, Plan, PlanResult, Spec};
-use crate::encoding::parse_i64;
 use crate::request::Category;
 use crate::types::commands;
+use crate::util::encoding::parse_i64;
 
 commands! {
     static COMMANDS: [Spec];

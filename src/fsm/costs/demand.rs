@@ -12,13 +12,13 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use super::sizes::{Size, Sizes};
-use crate::format::Format;
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::limits::Limits;
 use crate::request::answer::ANSWER_BYTES;
 use crate::request::{Command, Condition, Key};
 use crate::types::Budget;
 use crate::types::base::data::ROW_BYTES;
+use crate::util::format::Format;
 
 /// A step counts as this much work, and so do this many bytes that a call copies or compares.
 pub(super) const STEP: u64 = ROW_BYTES as u64;

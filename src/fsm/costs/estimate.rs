@@ -3,9 +3,9 @@
 
 use super::demand::{Demand, Keys};
 use super::sizes::Sizes;
-use crate::format::Format;
 use crate::fsm::data::store::Store;
 use crate::request::Batch;
+use crate::util::format::Format;
 
 /// How many bytes of existing values a batch copies or changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -11,13 +11,13 @@ use std::collections::VecDeque;
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 
-use crate::collection::{Kind, Rows};
-use crate::encoding::digest;
 use crate::fsm::data::form::Form;
 use crate::fsm::data::item::Item;
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
 use crate::request::Key;
+use crate::types::collection::{Kind, Rows};
+use crate::util::encoding::digest;
 
 /// No bound for a key or a command is higher, so that sums of bounds can't overflow.
 pub const MAX_BYTES: u64 = 1 << 40;

@@ -8,7 +8,6 @@ use super::calls::growth_by_args;
 use super::demand::{Demand, Keys, SHORT_REPLY_BYTES};
 use super::forecast::{Forecast, Growth, Measuring, Reserve, Sum};
 use super::sizes::{ANY_KEY, Addition, Bound, Change, SMALL_BYTES, Size, Sizes};
-use crate::format::{Feature, Format};
 use crate::fsm::data::item::{DEADLINE_BYTES, OVERHEAD_BYTES};
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::command::{DECIMAL_BYTES, INTEGER_BYTES};
@@ -19,6 +18,7 @@ use crate::fsm::state::Fsm;
 use crate::request::answer::ANSWER_BYTES;
 use crate::request::{Command, DATABASES, Expiry, Key, Verb};
 use crate::types::base::args::most_positions;
+use crate::util::format::{Feature, Format};
 
 /// The memory that a command without nested ones adds, as if all of its keys were new.
 pub(super) fn growth_of(command: &Command) -> u64 {

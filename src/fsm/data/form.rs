@@ -12,7 +12,7 @@
 
 use std::borrow::Cow;
 
-use crate::collection::{DEADLINES, Kind, Rows, Totals};
+use crate::types::collection::{DEADLINES, Kind, Rows, Totals};
 
 const PAIR_BYTES: usize = 16;
 

@@ -36,8 +36,8 @@ use super::heap::{COMPACTION_STEPS_PER_WRITE, CompactionStep, Heap, Location};
 use super::item::{Item, NewItem};
 use super::key_hash::{KeyHash, SLOTS};
 use super::prefetched::Prefetched;
-use crate::collection::Rows;
 use crate::request::shards::SlotSize;
+use crate::types::collection::Rows;
 
 /// A leaf is split when the average number of items per leaf exceeds this.
 pub const LEAF_KEYS: usize = 64;
@@ -377,10 +377,10 @@ mod tests {
     use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
     use super::*;
-    use crate::format::Secret;
     use crate::fsm::data::item::NEVER;
     use crate::fsm::data::key_hash::slot_of;
     use crate::request::expected::Expected;
+    use crate::util::format::Secret;
 
     fn hasher() -> Hasher {
         Hasher::new(Some(Secret(7)))

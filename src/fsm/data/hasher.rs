@@ -10,7 +10,7 @@ use siphasher::sip128;
 use super::hash;
 use super::item::{Item, name_hash};
 use super::key_hash::KeyHash;
-use crate::format::Secret;
+use crate::util::format::Secret;
 
 /// The hash functions of a cluster.
 #[derive(Debug, Clone, Copy, Default)]

@@ -22,7 +22,7 @@ mod holes;
 use std::sync::Arc;
 
 use super::item::{Item, LARGE_BYTES, NewItem, mark_removed, set_deadline};
-use crate::collection::{Garbage, Relocation, Rows};
+use crate::types::collection::{Garbage, Relocation, Rows};
 use holes::{Hole, Holes};
 
 /// The maximum size of a block. `cached` makes the allocator get blocks of this size directly from

@@ -21,7 +21,7 @@ use bytes::Bytes;
 
 use super::form::{Form, last_pair};
 use super::hash;
-use crate::collection::{Kind, Rows, joined, joined_len};
+use crate::types::collection::{Kind, Rows, joined, joined_len};
 use crate::types::{Content, Object};
 
 /// The expiry time of a key that doesn't expire. A key is absent when its expiry time is not later

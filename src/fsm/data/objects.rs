@@ -3,8 +3,8 @@
 use super::form::Form;
 use super::item::{NEVER, NewItem};
 use super::store::{Place, Store};
-use crate::collection::{Name, Rows};
 use crate::request::Key;
+use crate::types::collection::{Name, Rows};
 use crate::types::{Content, Object};
 
 impl Store {

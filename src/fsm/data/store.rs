@@ -30,7 +30,6 @@ use super::item::{Item, NEVER, NewItem};
 use super::key_hash::KeyHash;
 use super::lookups::Lookups;
 use super::walk::{Piece, Walk};
-use crate::format::Format;
 use crate::request::event::{Event, Events};
 use crate::request::notification::{ALL_SHARDS, Classes, SETTING};
 use crate::request::shards::{ShardState, SlotSize};
@@ -39,6 +38,7 @@ use crate::request::{DATABASES, Expected, Key, max_answer_bytes};
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::backups;
 use crate::types::hidden::import::Mode;
+use crate::util::format::Format;
 pub(crate) use defragment::DefragCursor;
 
 /// A database with at most this many keys is cleared key by key. This takes no longer than writing

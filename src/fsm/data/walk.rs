@@ -26,8 +26,8 @@ use bytes::BufMut;
 use super::database::Database;
 use super::hash_table::Cursor;
 use super::item::Item;
-use crate::collection::Rows;
 use crate::request::shards::{Slots, slot_of};
+use crate::types::collection::Rows;
 
 /// A piece is full when its items count this much memory. This limits the time to encode it.
 const PIECE_BYTES: u64 = 1 << 20;

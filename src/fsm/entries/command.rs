@@ -32,11 +32,11 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::memory::MemorySettings;
 use super::origin::Origin;
-use crate::encoding::{Malformed, Reader, Wire};
 use crate::request::bytes::{CALL, decode_batch, decode_stamp, encode_batch, encode_stamp};
 use crate::request::shards::Change;
 use crate::request::{Batch, SecurityChange, SessionStamp, SettingsChange};
 pub use crate::types::base::key::{MAX_TIME_MS, to_log_ms, to_wall_ms};
+use crate::util::encoding::{Malformed, Reader, Wire};
 
 const VERSION: u8 = 1;
 

@@ -5,8 +5,8 @@
 //! values   | 0, or 1 and maxmemory u64 | policy u8 |      and the same for the flags
 //! ```
 
-use crate::encoding::{Malformed, Reader, WireEnum, wire_structs};
 use crate::request::{MemoryLimit, MemoryValues};
+use crate::util::encoding::{Malformed, Reader, WireEnum, wire_structs};
 
 /// The memory settings of the cluster, and what they were derived from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

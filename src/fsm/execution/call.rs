@@ -11,8 +11,6 @@
 use super::execute::{COMMAND_COST_BYTES, Execution};
 use super::job::{BitmapRead, Job, LongCall, Opened, steps_of};
 use super::view::View;
-use crate::collection::CHUNK_BYTES;
-use crate::format::Format;
 use crate::fsm::data::hash;
 use crate::fsm::data::item::Item;
 use crate::fsm::data::store::Place;
@@ -20,7 +18,9 @@ use crate::request::event::Events;
 use crate::request::{
     Answer, Batch, Call, Command, ErrorKind, Failure, Reply, Value, max_answer_bytes, spare,
 };
+use crate::types::collection::CHUNK_BYTES;
 use crate::types::{Budget, Context, Slot};
+use crate::util::format::Format;
 
 /// Work on a row takes about as long as copying this many bytes.
 pub const ROW_COST_BYTES: usize = 100;

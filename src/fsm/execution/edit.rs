@@ -5,13 +5,13 @@
 use std::borrow::Cow;
 
 use super::execute::{Execution, Source};
-use crate::collection::{Kind, Rows, overwrite};
-use crate::format::Feature;
 use crate::fsm::data::item::{Item, NEVER};
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
 use crate::request::decimal::Decimal;
 use crate::request::{Answer, Failure, Item as ItemAnswer, Key, Only};
+use crate::types::collection::{Kind, Rows, overwrite};
 use crate::types::{Content, Object};
+use crate::util::format::Feature;
 
 /// From format 4 on, a longer string is split into chunks when a part of it changes. Otherwise each
 /// change would copy and hash all of it. A part of the format.

@@ -11,8 +11,6 @@
 use super::answer_size::answers_fit;
 use super::job::LongCall;
 use super::view::{Beneath, View};
-use crate::encoding::parse_i64;
-use crate::format::{Feature, Format};
 use crate::fsm::data::item::{NEVER, NewItem};
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::limits::ENTRY_WORK_BYTES;
@@ -23,6 +21,8 @@ use crate::request::{
     Reply, TOO_LARGE_TO_SEND, Test, Verb, max_answer_bytes,
 };
 use crate::types::Budget;
+use crate::util::encoding::parse_i64;
+use crate::util::format::{Feature, Format};
 
 /// Executing a command takes about as long as copying this many bytes.
 pub const COMMAND_COST_BYTES: usize = 256;

@@ -9,12 +9,12 @@
 //! leader keeps it out of the log.
 
 use super::execute::Execution;
-use crate::format::Feature;
 use crate::fsm::data::item::{NEVER, NewItem};
 use crate::fsm::entries::import_step::step_of;
 use crate::request::{Answer, Batch, Command, Value};
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::import::{KEY, State, follows};
+use crate::util::format::Feature;
 
 impl Execution<'_> {
     /// Whether a batch isn't a step of an import, or is the one that comes next.

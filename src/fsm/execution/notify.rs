@@ -4,9 +4,9 @@
 //! recognised by its shape: a `Chain` that deletes the key whose version it tests.
 
 use super::execute::Execution;
-use crate::collection::Kind;
 use crate::fsm::data::item::Item;
 use crate::request::Key;
+use crate::types::collection::Kind;
 
 impl Execution<'_> {
     /// The type of a live key. It is looked up only if notifications need it.

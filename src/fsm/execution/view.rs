@@ -7,9 +7,6 @@ use std::ops::Range;
 
 pub(in crate::fsm) use beneath::{Beneath, Use, Uses};
 
-use crate::collection::{Kind, joined, joined_part};
-use crate::encoding::digest;
-use crate::format::Format;
 use crate::fsm::data::form::Form;
 use crate::fsm::data::item::{Item, NEVER};
 use crate::fsm::data::store::Store;
@@ -21,7 +18,10 @@ use crate::request::{
     Answer, Collection, Command, Condition, Expiry, Failure, Guard, Item as ItemAnswer, Key, Test,
     Ttl, max_answer_bytes, spare,
 };
+use crate::types::collection::{Kind, joined, joined_part};
 use crate::types::{Content, encoding_of};
+use crate::util::encoding::digest;
+use crate::util::format::Format;
 
 /// The store at one log time, as reads see it.
 pub struct View<'a> {

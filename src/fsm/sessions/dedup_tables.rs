@@ -6,10 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Session, SessionDecision, Sessions};
-use crate::format::Format;
 use crate::fsm::entries::limits::SessionLimits;
 use crate::request::SessionStamp;
 use crate::request::shards::dedup::{FIRST_DEDUP_TABLE, SealedTable, WriteId};
+use crate::util::format::Format;
 
 /// All deduplication tables count as sessions of the user with this id, so they never evict a
 /// client's session.
@@ -88,9 +88,9 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::encoding::Reader;
     use crate::request::shards::dedup::WINDOW;
     use crate::request::{Answer, Reply};
+    use crate::util::encoding::Reader;
 
     const TABLE: u64 = FIRST_DEDUP_TABLE + 5;
     const LIMITS: &SessionLimits = &SessionLimits::FORMAT;

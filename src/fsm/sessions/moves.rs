@@ -7,10 +7,10 @@
 use std::sync::Arc;
 
 use super::{Session, Sessions, dedup_tables};
-use crate::encoding::{Malformed, Reader, wire_structs};
-use crate::format::Format;
 use crate::fsm::entries::limits::SessionLimits;
 use crate::request::shards::dedup::FIRST_DEDUP_TABLE;
+use crate::util::encoding::{Malformed, Reader, wire_structs};
+use crate::util::format::Format;
 
 /// A session without its replies.
 #[derive(Debug)]

@@ -7,9 +7,9 @@
 
 use bytes::Bytes;
 
-use crate::encoding::{Malformed, Reader};
 use crate::request::bytes::{decode_reply, encode_reply};
 use crate::request::{Answer, Reply};
+use crate::util::encoding::{Malformed, Reader};
 
 const VERSION: u8 = 1;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 
 use super::{Session, Sessions, dedup_tables, reply};
-use crate::encoding::{Malformed, Reader, Wire, put_bytes};
 use crate::request::shards::dedup::FIRST_DEDUP_TABLE;
+use crate::util::encoding::{Malformed, Reader, Wire, put_bytes};
 
 impl Sessions {
     /// Appends `count u32 | (session u64, user u64) …`, without the sessions of `default`.

@@ -12,14 +12,14 @@
 
 use super::moves::each_row;
 use crate::acl::{User, Users};
-use crate::collection::{Kind, Rows};
-use crate::encoding::{Reader, Wire};
-use crate::format::Secret;
 use crate::request::SecurityChange;
 use crate::request::security::{DEFAULT_USER, LoginMode, Rule};
 use crate::request::shards::Change;
 use crate::types::Content;
+use crate::types::collection::{Kind, Rows};
 use crate::types::hidden::functions;
+use crate::util::encoding::{Reader, Wire};
+use crate::util::format::Secret;
 
 /// The users and functions of a shard.
 #[derive(Debug, Clone)]

@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::collection::Rows;
-use crate::encoding::{Wire, digest};
-use crate::format::Feature;
 use crate::fsm::data::item::Item;
 use crate::fsm::state::Fsm;
 use crate::request::Key;
 use crate::request::shards::{ShardState, SlotSize};
 use crate::types::base::key::HIDDEN;
+use crate::types::collection::Rows;
 use crate::types::hidden::sources::ScriptSources;
 use crate::types::hidden::{functions, scripts};
 use crate::types::{Content, Object};
+use crate::util::encoding::{Wire, digest};
+use crate::util::format::Feature;
 
 /// The hidden key with the highest id of a session that has ended in this shard.
 pub(super) const HORIZON: &str = "horizon";

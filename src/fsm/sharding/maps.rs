@@ -6,15 +6,15 @@
 //! the slots in question.
 
 use super::hidden::{HORIZON, hidden};
-use crate::collection::Kind;
-use crate::format::{Feature, Format};
 use crate::fsm::sessions::Sessions;
 use crate::fsm::state::Fsm;
 use crate::request::event::Event;
 use crate::request::shards::{FIRST_NAME, Map, Marks, Shard, ShardId, ShardState, Slots, Stage};
 use crate::types::Content;
 use crate::types::base::key::HIDDEN;
+use crate::types::collection::Kind;
 use crate::types::hidden::outbox::{OUTBOX, RELAYED, empty_outbox};
+use crate::util::format::{Feature, Format};
 
 /// The reason why a change had no effect.
 pub(super) type Refusal = &'static str;

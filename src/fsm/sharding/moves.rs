@@ -14,9 +14,6 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::hidden::hidden;
-use crate::collection::{Kind, Row, Rows};
-use crate::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
-use crate::format::Feature;
 use crate::fsm::data::item::Item;
 use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::fsm::sessions::Summary;
@@ -24,7 +21,10 @@ use crate::fsm::state::Fsm;
 use crate::request::Key;
 use crate::request::shards::{SLOTS, ShardState, Slots, slot_of};
 use crate::types::base::key::{HIDDEN, MAX_TIME_MS};
+use crate::types::collection::{Kind, Row, Rows};
 use crate::types::{Content, Object, put_shifted};
+use crate::util::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
+use crate::util::format::Feature;
 
 /// A piece is full at this size. Each record counts for some bytes besides its content.
 const PIECE_BYTES: usize = 512 << 10;

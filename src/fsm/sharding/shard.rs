@@ -10,9 +10,6 @@ use super::hidden::hidden;
 use super::maps::Refusal;
 use super::moves;
 use crate::acl::Users;
-use crate::collection::{Kind, Rows};
-use crate::encoding::{Malformed, Reader, Wire, digest};
-use crate::format::Secret;
 use crate::fsm::data::hasher::Hasher;
 use crate::fsm::entries::import_step::step_of;
 use crate::fsm::state::Fsm;
@@ -22,8 +19,11 @@ use crate::request::shards::{
 use crate::request::{Batch, Command, ErrorKind, Reply};
 use crate::types::Content;
 use crate::types::base::key::HIDDEN;
+use crate::types::collection::{Kind, Rows};
 use crate::types::hidden::functions;
 use crate::types::hidden::outbox::is_slots_query;
+use crate::util::encoding::{Malformed, Reader, Wire, digest};
+use crate::util::format::Secret;
 
 /// The hidden key with the cluster ports of the nodes that have last named one.
 const PORTS: &str = "ports";

@@ -6,8 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::SnapshotHead;
-use crate::collection::{self, Row, Rows};
-use crate::encoding::{Malformed, Reader};
 use crate::fsm::data::database::Totals;
 use crate::fsm::data::form::Form;
 use crate::fsm::data::hasher::Hasher;
@@ -17,6 +15,8 @@ use crate::fsm::entries::command::MAX_TIME_MS;
 use crate::fsm::entries::limits::Limits;
 use crate::fsm::state::Fsm;
 use crate::types::base::key::HIDDEN;
+use crate::types::collection::{self, Row, Rows};
+use crate::util::encoding::{Malformed, Reader};
 
 /// Each item has a database, an expiry time, a version, and the lengths of its name and its value.
 const LEAST_ITEM_BYTES: usize = 1 + 8 + 8 + 4 + 4;

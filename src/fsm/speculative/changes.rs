@@ -1,11 +1,11 @@
 //! What a script or a dry run has done to the speculative state ([`super::preview`]), and the
 //! commands for its entry.
 
-use crate::format::{Feature, Format};
 use crate::fsm::costs::forecast::{Basis, Cost, Growth, Reserve};
 use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::request::many::Packer;
 use crate::request::{Answer, Batch, Command, Key, Reply, Verb};
+use crate::util::format::{Feature, Format};
 
 /// The most that a script which drains a queue may add besides its jobs.
 const MAX_NOTES_BYTES: i64 = 4096;

@@ -2,8 +2,8 @@
 
 use super::edit::{add, failed, get_with_expiry, run_without_effect};
 use super::*;
-use crate::encoding::digest;
 use crate::request::{Failure, Only, Test, Ttl};
+use crate::util::encoding::digest;
 
 const ALL_CONDITIONS: [Only; 5] =
     [Only::IfNone, Only::IfAny, Only::IfLater, Only::IfEarlier, Only::IfAnyAndEarlier];

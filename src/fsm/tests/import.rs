@@ -2,11 +2,11 @@
 
 use super::calls::{call, node, shown};
 use super::*;
-use crate::format::{Format, Secret};
 use crate::fsm::entries::import_step::is_kept_out;
 use crate::request::{Call, Ttl, Value};
 use crate::types::hidden::import::Mode;
 use crate::types::tests::show;
+use crate::util::format::{Format, Secret};
 
 const NOW: u64 = 1_800_000_000_000;
 

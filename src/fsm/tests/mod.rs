@@ -25,11 +25,11 @@ mod without_effect;
 use bytes::Bytes;
 
 use super::*;
-use crate::format::{Format, Secret};
 use crate::fsm::execution::execute::Execution;
 use crate::request::{
     Answer, Batch, Command, Condition, ErrorKind, Expiry, Failure, Item, Key, Reply, SessionStamp,
 };
+use crate::util::format::{Format, Secret};
 
 /// A state machine and its log.
 struct Node {

@@ -9,7 +9,6 @@ use super::{
     ALL_DATABASES, FrameResult, MAX_ARGS, MAX_CHANGE_BYTES, MAX_LEFT_OUT, ReplyFormat,
     has_consistency, op,
 };
-use crate::encoding::{Malformed, Reader, Wire};
 use crate::protocol::calls::{Effect, Standalone};
 use crate::protocol::{Decoded, Limits, ProtocolError};
 use crate::request::security::{MAX_PASSWORD_BYTES, Password};
@@ -17,6 +16,7 @@ use crate::request::{
     Batch, Call, Command, Condition, Consistency, DATABASES, ErrorKind, Expiry, Guard, Key,
     Operation, Reply, Request, SessionStamp, operation,
 };
+use crate::util::encoding::{Malformed, Reader, Wire};
 
 /// The smallest encodings of a command (CLEAR), a guard, a key, and a pair of MSET. No count can be
 /// larger than what the rest of the frame has room for.

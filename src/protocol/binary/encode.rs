@@ -9,11 +9,11 @@ use super::{
     ALL_DATABASES, MAX_ARGS, MAX_CHANGE_BYTES, MAX_LEFT_OUT, has_consistency, op,
     reply::{Awaited, Form},
 };
-use crate::encoding::{Wire, put_bytes};
 use crate::protocol::calls::Standalone;
 use crate::protocol::{Limits, ProtocolError};
 use crate::request::security::MAX_PASSWORD_BYTES;
 use crate::request::{Batch, Command, Condition, Consistency, Expiry, Key, Request};
+use crate::util::encoding::{Wire, put_bytes};
 
 /// Appends a request in the extended form. Returns what is needed to decode its reply. After an
 /// error, nothing has been appended.

@@ -5,9 +5,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::encoding::{Malformed, Reader, put_bytes};
-use crate::format::{Format, Program};
 use crate::request::{MemberInfo, RoleName, Status, Version};
+use crate::util::encoding::{Malformed, Reader, put_bytes};
+use crate::util::format::{Format, Program};
 
 const VERSION: u8 = 1;
 const VOTER: u8 = 1;

@@ -6,14 +6,14 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::{info, status};
-use crate::encoding::{Malformed, Reader, Wire, put_bytes};
-use crate::format::Format;
 use crate::protocol::{Decoded, Limits, ProtocolError};
 use crate::request::value::Token;
 use crate::request::{
     Answer, BackupStep, Command, ErrorKind, Failure, Item, Reply, Request, TOO_LARGE_TO_SEND, Ttl,
     Upgrade, Value,
 };
+use crate::util::encoding::{Malformed, Reader, Wire, put_bytes};
+use crate::util::format::Format;
 
 /// The reply to TTL for a key without an expiry time.
 const NO_EXPIRY: i64 = -1;

@@ -563,7 +563,7 @@ fn later_versions_can_extend_members_and_status() {
     let mut record = member[9..].to_vec();
     record.push(1);
     let mut grown = BytesMut::from(&[1, 1, 0, 0, 0][..]);
-    crate::encoding::put_bytes(&mut grown, &record);
+    crate::util::encoding::put_bytes(&mut grown, &record);
     assert_eq!(info::members(grown.freeze()), Ok(members()[..1].to_vec()));
 
     let known = [MemberInfo { durable: Some(9), ..members().remove(0) }];
@@ -828,7 +828,7 @@ proptest! {
         at in any::<prop::sample::Index>(),
         byte in prop_oneof![0..10u8, any::<u8>()],
     ) {
-        use crate::encoding::{Reader, Wire};
+        use crate::util::encoding::{Reader, Wire};
         let mut damaged = Vec::new();
         value.encode(&mut damaged);
         *at.get_mut(&mut damaged) = byte;
@@ -867,8 +867,8 @@ fn print_golden() {
 
 #[test]
 fn version_and_upgrade_have_the_bytes_of_the_reference() {
-    use crate::format::{Format, Program};
     use crate::request::{Upgrade, Version};
+    use crate::util::format::{Format, Program};
     let program = Program { version: "0.2.0".to_owned(), reads: Format::V2 };
     let version = Reply::Version(Box::new(Version { program, format: Format::V1 }));
     let upgrade = Reply::Upgrade(Upgrade { from: Format::V1, to: Format::V2 });

@@ -8,12 +8,12 @@ use serde::de::{Error as _, MapAccess, Visitor};
 use serde_json::{Value, json};
 
 use crate::commands::table;
-use crate::format::{Format, VERSION};
 use crate::request::directory::Directory;
 use crate::request::shards::{Move, Overview, Shard, Stage};
 use crate::request::value::Token;
 use crate::request::{self, Declaration, Health, MemberInfo, Security, Status, operation};
 use crate::types::Flags;
+use crate::util::format::{Format, VERSION};
 
 /// Reads an object whose values are strings. More than `limit` pairs are an error.
 pub fn pairs(body: &[u8], limit: usize) -> Result<Vec<(String, String)>, serde_json::Error> {

@@ -1,4 +1,4 @@
-//! The page at `/ui`: the files of `src/ui` as one document.
+//! The page at `/ui`: the files of `src/protocol/ui` as one document.
 //!
 //! The document holds no data, so it needs no login. Its policy names the script and the style by
 //! their hashes. A policy that allowed `'self'` would also allow any value below `/v1/keys`.
@@ -11,11 +11,11 @@ use ring::digest::{SHA256, digest};
 
 use super::response::Response;
 
-const STYLE: &str = include_str!("../../ui/page.css");
-const SCRIPT: &str = include_str!("../../ui/page.js");
+const STYLE: &str = include_str!("../ui/page.css");
+const SCRIPT: &str = include_str!("../ui/page.js");
 
 pub static PAGE: LazyLock<Response> = LazyLock::new(|| {
-    let document = include_str!("../../ui/page.html")
+    let document = include_str!("../ui/page.html")
         .replace("</style>", &format!("{STYLE}</style>"))
         .replace("</script>", &format!("{SCRIPT}</script>"));
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 
 use super::response::{Response, bad_request};
-use crate::units;
+use crate::util::units;
 
 /// Decodes percent-encoded bytes.
 pub fn percent_decoded(text: &str) -> Result<Bytes, Response> {

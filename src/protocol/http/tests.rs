@@ -423,7 +423,7 @@ fn status_is_a_json_document() {
         "cluster": "0000000000000000000000000000000a",
         "node": "00000000000000000000000000000002",
         "version": env!("CARGO_PKG_VERSION"),
-        "max_format": crate::format::Format::NEWEST.0,
+        "max_format": crate::util::format::Format::NEWEST.0,
         "cluster_format": 1,
         "term": 3,
         "last_index": 9,

@@ -13,10 +13,10 @@
 use bytes::{Bytes, BytesMut};
 
 use crate::commands::{Input, table};
-use crate::encoding::parse_i64;
 use crate::protocol::{Limits, ProtocolError, is_cross_protocol};
 use crate::request::{FORMAT_1_PARTS, Packer};
 use crate::types::{Args, Span, Spans};
+use crate::util::encoding::parse_i64;
 
 /// The longest line, as in Redis.
 const MAX_LINE_BYTES: usize = 64 << 10;

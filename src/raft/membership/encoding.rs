@@ -3,8 +3,8 @@
 use bytes::BufMut;
 
 use super::{Member, Membership, Replacement, remember};
-use crate::encoding::{Malformed, Reader, put_bytes};
 use crate::raft::entry::NodeId;
+use crate::util::encoding::{Malformed, Reader, put_bytes};
 
 /// This bit in the encoded number of members says that replacements and removed nodes follow.
 const HAS_RECORDS: u32 = 1 << 31;

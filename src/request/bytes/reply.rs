@@ -3,9 +3,9 @@
 use bytes::BufMut;
 
 use super::{decode_list, decode_nested_lists};
-use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum};
-use crate::format::Format;
 use crate::request::{Answer, Collection, Encoding, ErrorKind, Failure, Item, Reply, Ttl, Upgrade};
+use crate::util::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum};
+use crate::util::format::Format;
 
 /// Appends a reply.
 pub fn encode_reply(buffer: &mut Vec<u8>, reply: &Reply) {

@@ -4,13 +4,13 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::encoding::{Malformed, Reader, Wire};
-use crate::format::Format;
 use crate::request::answer::Failure;
 use crate::request::declaration::Declaration;
 use crate::request::syntax::CommandError;
 use crate::request::value::Value;
 use crate::types::base::key::Expiry;
+use crate::util::encoding::{Malformed, Reader, Wire};
+use crate::util::format::Format;
 
 /// The type of the values that an operation works on. The numbers are a part of the log's format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

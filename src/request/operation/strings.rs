@@ -5,13 +5,13 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 
 use super::definition::{Definition, Functions, Scope, ValueType};
-use crate::encoding::{Malformed, Reader, Wire, parse_i64, wire_enum};
-use crate::format::Format;
 use crate::request::decimal::{self, Decimal};
 use crate::request::declaration::{Access, Category, Declaration};
 use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, failed};
 use crate::request::value::Value;
 use crate::types::base::key::Expiry;
+use crate::util::encoding::{Malformed, Reader, Wire, parse_i64, wire_enum};
+use crate::util::format::Format;
 
 pub(super) static DEFINITIONS: &[Definition] = &[
     // INCREX is that of Redis 8.8.

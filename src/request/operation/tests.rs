@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::encoding::{Reader, Wire};
-use crate::format::Format;
 use crate::request::{Answer, Command};
+use crate::util::encoding::{Reader, Wire};
+use crate::util::format::Format;
 
 fn parse(line: &'static str) -> Operation {
     Operation::parse(2, &line.split(' ').map(Bytes::from).collect::<Vec<_>>()).unwrap()

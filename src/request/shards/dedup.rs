@@ -14,9 +14,9 @@
 
 use bytes::Bytes;
 
-use crate::encoding::{Malformed, Reader, wire_structs};
 use crate::request::SessionStamp;
 pub(crate) use crate::request::released::TABLE_ENDED;
+use crate::util::encoding::{Malformed, Reader, wire_structs};
 
 /// The ids of deduplication tables begin here. Those of other sessions are serial numbers of
 /// entries, which stay far below.

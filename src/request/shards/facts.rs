@@ -1,8 +1,8 @@
 //! What a node tells about its shard and about the others, beyond the report of format 3.
 
-use crate::encoding::{Malformed, Reader, Wire, wire_options, wire_structs};
-use crate::format::Format;
-use crate::slots::{Map, ShardId, Slots, WitnessView};
+use crate::types::slots::{Map, ShardId, Slots, WitnessView};
+use crate::util::encoding::{Malformed, Reader, Wire, wire_options, wire_structs};
+use crate::util::format::Format;
 
 /// The size of a slot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -1,9 +1,9 @@
 //! The place of a command in a cluster with shards.
 
 use crate::request::{Batch, Command};
-use crate::slots::slot_of;
 use crate::types::Route;
 use crate::types::base::key::HIDDEN;
+use crate::types::slots::slot_of;
 
 /// The data that a command needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

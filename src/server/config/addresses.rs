@@ -1,8 +1,8 @@
 //! Checks that the addresses in flags have the parts that each flag needs, and no others.
 
-use crate::address::{CLIENT_PORT, Url, has_password};
-use crate::command_line::split_list;
 use crate::raft::Membership;
+use crate::util::address::{CLIENT_PORT, Url, has_password};
+use crate::util::command_line::split_list;
 
 /// Returns the addresses to listen on, and the one that is announced to others.
 pub fn listen_and_advertise(

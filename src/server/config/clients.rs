@@ -8,10 +8,10 @@ use super::addresses::parse_address;
 use super::history::HistoryFlags;
 use super::redis::LikeRedis;
 use super::site::SiteFlags;
-use crate::address;
-use crate::frontend::ClientLimits;
 use crate::protocol::plain_lines::PlainLines;
 use crate::request::directory::{DEFAULT_NAME, host_and_port};
+use crate::server::frontend::ClientLimits;
+use crate::util::address;
 
 /// The flags for the connections of clients.
 #[derive(Debug, Clone, Args)]

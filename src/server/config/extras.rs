@@ -37,7 +37,7 @@ mod tests {
     use clap::{Arg, CommandFactory, Parser};
 
     use super::*;
-    use crate::group::Run;
+    use crate::replica::group::Run;
     use crate::server::config::Flags;
     use crate::tls::Authority;
 

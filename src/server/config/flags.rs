@@ -9,10 +9,10 @@ use clap::{Arg, CommandFactory, Parser, ValueEnum};
 use super::clients::ClientFlags;
 use super::credentials::CredentialFlags;
 use super::variables;
-use crate::format::LONG_VERSION;
 use crate::request::{EvictionPolicy, SMALLEST_MEMORY_BYTES};
 use crate::tls::TlsFlags;
-use crate::{command_line, units};
+use crate::util::format::LONG_VERSION;
+use crate::util::{command_line, units};
 
 const ENVIRONMENT: &str = "\
 Each flag can also be set by the environment variable that is named beside it. The

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use clap::Args;
 
+use crate::replica::storage::history::retention::Limits;
 use crate::request::warnings::{self, Warning};
-use crate::storage::history::retention::Limits;
-use crate::units;
+use crate::util::units;
 
 const DEFAULT_BYTES: &str = "8gb";
 

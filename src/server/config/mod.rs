@@ -24,11 +24,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::system::{memory, platform};
-use crate::frontend::ClientLimits;
-use crate::group::Run;
 use crate::protocol::http::HttpSettings;
 use crate::raft::{Membership, ReadMode};
+use crate::replica::group::Run;
 use crate::request::MemoryLimit;
+use crate::server::frontend::ClientLimits;
 use crate::tls::{OtherFiles, Tls};
 use addresses::{
     elements, listen_and_advertise, parse_addresses, parse_join_address, refuse_password,

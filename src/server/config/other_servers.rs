@@ -7,7 +7,7 @@ use std::ffi::OsString;
 
 use clap::error::ErrorKind;
 
-use crate::address::{has_password, port_of};
+use crate::util::address::{has_password, port_of};
 
 /// The distance of our port for clients from that of Cashe, in the line that is proposed.
 const CASHE_OFFSET: u16 = 2000;

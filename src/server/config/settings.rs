@@ -11,13 +11,13 @@ use std::path::PathBuf;
 use super::redis::{Binding, LikeRedis, data};
 use super::{Flags, ServerConfig, mistakes};
 use crate::acl::DisabledCommands;
-use crate::address;
 use crate::commands::Changeable;
+use crate::replica::storage::history::retention::Limits;
 use crate::request::guards::Guards;
 use crate::request::shards::FIRST_NAME;
 use crate::request::warnings::Warning;
-use crate::storage::history::retention::Limits;
 use crate::tls::Tls;
+use crate::util::address;
 
 /// All settings of a node, for [`run_with`](crate::server::run_with). They are made from [`Flags`], and
 /// later releases may add to them. This dereferences to a [`ServerConfig`], whose fields a program can

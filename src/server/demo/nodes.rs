@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use crate::address::with_brackets;
 use crate::client::Client;
 use crate::os::{self, Lock};
 use crate::request::{RoleName, Status};
 use crate::server::config::EXIT_WITH_STDIN;
 use crate::server::system::platform;
+use crate::util::address::with_brackets;
 use crate::wal::StdDisk;
 
 /// The first of the ports is in this range. All systems assign only higher ports by themselves, so

@@ -19,10 +19,10 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::encoding::{Reader, Wire};
-use crate::group::AcknowledgedIndexes;
-use crate::router::Router;
-use crate::storage::backup::SEED;
+use crate::replica::group::AcknowledgedIndexes;
+use crate::replica::router::Router;
+use crate::replica::storage::backup::SEED;
+use crate::util::encoding::{Reader, Wire};
 use crate::wal::{Disk, DiskFile, StdDisk};
 
 #[doc(hidden)]
@@ -130,8 +130,8 @@ impl AcknowledgedFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::group::{Acknowledged, Run};
     use crate::raft::{EntryId, NodeId};
+    use crate::replica::group::{Acknowledged, Run};
 
     fn largest(index: u64) -> AcknowledgedIndexes {
         let acknowledged = Acknowledged { entry: EntryId::new(2, index), run: Run(3) };

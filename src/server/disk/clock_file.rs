@@ -17,12 +17,12 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::encoding::{Reader, Wire};
-use crate::group::{ClockNote, Input};
 use crate::os;
-use crate::router::Router;
+use crate::replica::group::{ClockNote, Input};
+use crate::replica::router::Router;
 use crate::server::queues::inbox::Inbox;
 use crate::server::system::platform;
+use crate::util::encoding::{Reader, Wire};
 use crate::wal::{Disk, DiskFile, StdDisk};
 
 /// The name of the file.

@@ -1,7 +1,7 @@
 //! Keeps the segments and snapshots that the journal has retired, in the subfolder `history`.
 //!
 //! A retired file is only renamed, which costs the journal no more than deleting it. A thread of its
-//! own deletes what the [plan](crate::storage::history::retention) doesn't keep. No failure here
+//! own deletes what the [plan](crate::replica::storage::history::retention) doesn't keep. No failure here
 //! reaches the journal: a file that can't be kept is deleted as usual.
 //!
 //! A *gap* is an index up to which a snapshot has replaced the log, so that the history lacks the
@@ -27,15 +27,17 @@ use parking_lot::Mutex;
 
 use super::discard;
 use super::folder::PlainFile;
-use crate::frontend::Shared;
 use crate::os;
 use crate::raft::Index;
+use crate::replica::router::Router;
+use crate::replica::storage::backup::head_of;
+use crate::replica::storage::history::FOLDER;
+use crate::replica::storage::history::retention::{
+    self, Inventory, Limits, Plan, Segment, Snapshot,
+};
 use crate::request::warnings::{self, Warning};
-use crate::router::Router;
+use crate::server::frontend::Shared;
 use crate::server::system::platform;
-use crate::storage::backup::head_of;
-use crate::storage::history::FOLDER;
-use crate::storage::history::retention::{self, Inventory, Limits, Plan, Segment, Snapshot};
 use crate::wal::archive::Archive;
 use crate::wal::segment::{self, Header};
 use crate::wal::{SnapshotReader, StdDisk, snapshot_file};

@@ -14,10 +14,10 @@ use std::thread::{Builder, JoinHandle};
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::workers::{DiskThread, run_snapshot_jobs};
-use crate::group::{Input, SnapshotJob, Work};
 use crate::raft::ClusterId;
+use crate::replica::group::{Input, SnapshotJob, Work};
+use crate::replica::storage::{self, JournalJob, JournalWorker, SnapshotWorker};
 use crate::server::queues::disk_reports::Reports;
-use crate::storage::{self, JournalJob, JournalWorker, SnapshotWorker};
 use crate::wal::{self, Identity, StdDisk, Wal, WalError};
 
 /// A data directory whose node hasn't joined a cluster yet.
@@ -167,13 +167,13 @@ impl Journal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frontend::Durations;
     use crate::fsm::{Fsm, Limits};
-    use crate::group::Input;
     use crate::raft::{
         DiskWrite, Entry, EntryId, HardState, Index, Membership, NodeId, Payload, SnapshotMeta,
         Term, WriteSeq,
     };
+    use crate::replica::group::Input;
+    use crate::server::frontend::Durations;
     use crate::wal::{Disk, snapshot_file};
 
     fn start() -> (tempfile::TempDir, StdDisk, Journal, Reports) {

@@ -12,9 +12,9 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
-use crate::encoding::{Malformed, Reader, Wire, wire_structs};
-use crate::group::KeyRing;
+use crate::replica::group::KeyRing;
 use crate::server::disk::small_file;
+use crate::util::encoding::{Malformed, Reader, Wire, wire_structs};
 use crate::wal::StdDisk;
 
 /// The name of the file.

@@ -2,7 +2,7 @@
 //! small files.
 //!
 //! This folder may block on files, and touches no socket. Its threads report to the event loop
-//! through a queue. The contents of the journal and of snapshots are left to [`crate::storage`].
+//! through a queue. The contents of the journal and of snapshots are left to [`crate::replica::storage`].
 
 pub mod acknowledged_file;
 pub mod clock_file;

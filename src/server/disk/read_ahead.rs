@@ -9,7 +9,7 @@ use std::thread;
 use crate::fsm::Restore;
 use crate::fsm::data::hasher::Hasher;
 use crate::fsm::snapshot::HashedPiece;
-use crate::storage::snapshots;
+use crate::replica::storage::snapshots;
 use crate::wal::{DiskFile, SnapshotReader, WalError};
 
 /// Gives the rest of a snapshot's blocks to the state. At most two of them are in memory.
@@ -55,10 +55,10 @@ fn read<F: DiskFile>(
 mod tests {
     use super::*;
     use crate::faulty_disk::FaultyDisk;
-    use crate::format::Format;
     use crate::fsm::{Action, Fsm, Limits, Proposal, SnapshotProgress};
     use crate::raft::{ClusterId, EntryId, Membership, SnapshotMeta};
     use crate::request::{Batch, Call, Command};
+    use crate::util::format::Format;
     use crate::wal::SnapshotWriter;
 
     const CLUSTER: ClusterId = ClusterId(1);

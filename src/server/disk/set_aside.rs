@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use super::key_file::{self, KeyFile};
 use super::permissions;
 use crate::os;
-use crate::storage::backup::SEED;
+use crate::replica::storage::backup::SEED;
 use crate::wal::{Identity, StdDisk};
 
 /// Files that are set aside within the data directory go to a folder whose name begins like this.

@@ -14,8 +14,8 @@ use std::{fs, io};
 
 use super::small_file;
 use crate::acl::requirepass::{Recorded, SaltedPassword};
-use crate::encoding::{Malformed, Reader, Wire};
 use crate::request::security::PasswordHash;
+use crate::util::encoding::{Malformed, Reader, Wire};
 
 /// The name of the file.
 pub const NAME: &str = "redis-start";

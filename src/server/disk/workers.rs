@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::histogram::Histogram;
 
-use crate::group::{Input, SnapshotJob};
 use crate::os;
+use crate::replica::group::{Input, SnapshotJob};
+use crate::replica::storage::{Gathering, JournalJob, JournalWorker, SnapshotWorker};
 use crate::server::queues::disk_reports::Reports;
-use crate::storage::{Gathering, JournalJob, JournalWorker, SnapshotWorker};
 use crate::wal::{StdDisk, WalError};
 
 /// The time after which the disk is measured again, because other programs may have changed it.

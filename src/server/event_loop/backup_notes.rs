@@ -4,11 +4,11 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::format::Feature;
+use crate::replica::router::Router;
 use crate::request::{Command, Reply, Request};
-use crate::router::Router;
 use crate::server::queues::own_requests::OwnRequests;
 use crate::types::hidden::backups;
+use crate::util::format::Feature;
 
 /// The time between two looks at the node's backups, and between two attempts.
 const INTERVAL: Duration = Duration::from_millis(250);

@@ -1,10 +1,10 @@
-//! The event loop's part in the node's [lifecycle](crate::lifecycle).
+//! The event loop's part in the node's [lifecycle](crate::replica::lifecycle).
 
 use std::io;
 
 use super::EventLoop;
-use crate::group::{Input, Ticket};
 use crate::os;
+use crate::replica::group::{Input, Ticket};
 use crate::request::{Reply, Request};
 use crate::server::error::StartError;
 use crate::server::lifecycle::directory;

@@ -8,9 +8,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::fsm::Fsm;
-use crate::group::Input;
 use crate::os;
-use crate::router::Router;
+use crate::replica::group::Input;
+use crate::replica::router::Router;
 use crate::server::queues::inbox::Inbox;
 
 const INTERVAL: Duration = Duration::from_secs(1);

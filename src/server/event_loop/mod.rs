@@ -27,7 +27,7 @@
 //! With one front end:
 //!
 //! 1. The poll reports the client's socket, and the event loop lets the front end run a round.
-//! 2. `frontend/net/connection.rs` reads from the socket. In `frontend/pipeline/pipeline.rs`, the codec of the
+//! 2. `server/frontend/net/connection.rs` reads from the socket. In `server/frontend/pipeline/pipeline.rs`, the codec of the
 //!    client's protocol decodes a [`Request`](crate::request::Request).
 //! 3. If this node leads, its lease is valid, and no earlier request of the client is pending, it
 //!    answers a read at once. Any other request goes into the front end's queue of inputs, with a
@@ -57,11 +57,11 @@ use std::time::Duration;
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::Instant;
 
+use super::client_io::FrontEnds;
 use super::config::Settings;
 use super::disk::acknowledged_file::AcknowledgedFile;
 use super::disk::journal::Journal;
 use super::error::StartError;
-use super::front_ends::FrontEnds;
 use super::lifecycle::driver::Driver;
 use super::lifecycle::handle::Handle;
 use super::peers::{Peers, tunnels};
@@ -72,11 +72,11 @@ use super::queues::own_requests::OwnRequests;
 use super::system::platform;
 use crate::acl::Users;
 use crate::acl::requirepass::Verdict;
-use crate::frontend::{Output, Shared};
-use crate::group::{Effects, Group, Input};
 use crate::os;
-use crate::router::Router;
-use crate::storage::JournalFeed;
+use crate::replica::group::{Effects, Group, Input};
+use crate::replica::router::Router;
+use crate::replica::storage::JournalFeed;
+use crate::server::frontend::{Output, Shared};
 use tasks::Tasks;
 use turn_timer::TurnTimer;
 

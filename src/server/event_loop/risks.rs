@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::frontend::Shared;
-use crate::group::Group;
+use crate::replica::group::Group;
+use crate::replica::router::Router;
 use crate::request::security::LoginMode;
 use crate::request::warnings::{self, Level, Warning};
-use crate::router::Router;
 use crate::server::config::Settings;
 use crate::server::disk::set_aside;
+use crate::server::frontend::Shared;
 use crate::server::lifecycle::handle::is_only_member;
 use crate::server::lifecycle::rebuild::MAX_OLD_COPIES;
 use crate::tls::{Remaining, Tls, WARNING_DAYS};

@@ -1,6 +1,6 @@
 //! Reads what a data directory holds for the plan of a start, and changes its marker files.
 //!
-//! `lifecycle/plan.rs` says what the markers mean.
+//! `replica/lifecycle/plan.rs` says what the markers mean.
 
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -9,14 +9,14 @@ use std::{fs, io};
 
 use tokio::time::sleep;
 
-use crate::lifecycle::machine::Restart;
-use crate::lifecycle::plan::{Cleanup, Contents, Directory};
 use crate::os;
+use crate::replica::lifecycle::machine::Restart;
+use crate::replica::lifecycle::plan::{Cleanup, Contents, Directory};
+use crate::replica::storage::backup::{SEED, UNFINISHED_SEED};
 use crate::server::config::{ServerConfig, Settings};
 use crate::server::disk::set_aside::{self, INVITED, LEAVING, REBUILT, own_names, unexpected_file};
 use crate::server::disk::{acknowledged_file, rebuilt, small_file};
 use crate::server::peers::Peers;
-use crate::storage::backup::{SEED, UNFINISHED_SEED};
 use crate::wal::{Disk, Identity, StdDisk};
 
 /// The pause between two looks at whether an invited node is a member.

@@ -11,11 +11,12 @@ use std::path::Path;
 use ring::digest::{SHA256, digest};
 
 use super::start::{first_member, group_config, new_identity};
-use crate::encoding::Wire;
-use crate::group::{KeyChange, KeyRing};
-use crate::lifecycle::decision::Restored;
 use crate::os;
 use crate::raft::{ClusterId, Membership, NodeId};
+use crate::replica::group::{KeyChange, KeyRing};
+use crate::replica::lifecycle::decision::Restored;
+use crate::replica::storage::backup::{self, InitialMember, SEED};
+use crate::replica::storage::{self, Opened};
 use crate::request::security::LoginMode;
 use crate::server::config::{ServerConfig, Settings};
 use crate::server::disk::journal::wal_config;
@@ -24,8 +25,7 @@ use crate::server::disk::set_aside::{self, HELD, REBUILT, may_remain, own_names,
 use crate::server::disk::{read_progress, rebuilt};
 use crate::server::error::StartError;
 use crate::server::system::platform;
-use crate::storage::backup::{self, InitialMember, SEED};
-use crate::storage::{self, Opened};
+use crate::util::encoding::Wire;
 use crate::wal::{self, Disk, Identity, SnapshotReader, StdDisk, WalError};
 
 /// The header of a seed.

@@ -3,11 +3,11 @@
 use std::cell::{RefCell, RefMut};
 use std::time::Duration;
 
-use crate::group::Group;
-use crate::lifecycle::calls::LISTEN_FOR;
-use crate::lifecycle::decision::Holdings;
-use crate::lifecycle::facts::Facts;
-use crate::lifecycle::machine::{Beginning, Lifecycle};
+use crate::replica::group::Group;
+use crate::replica::lifecycle::calls::LISTEN_FOR;
+use crate::replica::lifecycle::decision::Holdings;
+use crate::replica::lifecycle::facts::Facts;
+use crate::replica::lifecycle::machine::{Beginning, Lifecycle};
 use crate::server::system::platform;
 
 /// The variable by which a test spares a node the time for which it listens. Only a build with debug

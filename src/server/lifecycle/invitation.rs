@@ -22,11 +22,9 @@ use tokio::time::{Instant, sleep};
 use super::handle::Handle;
 #[doc(hidden)]
 pub use super::handle::Handle as Shared;
-use crate::address;
-use crate::format::Feature;
-use crate::group::Peer;
-use crate::lifecycle::machine::{Invitation, UNPROVED};
-use crate::protocol::peer::{Hello, Intent, LinkClass, Step};
+use crate::replica::group::Peer;
+use crate::replica::lifecycle::machine::{Invitation, UNPROVED};
+use crate::replica::peer::{Hello, Intent, LinkClass, Step};
 use crate::request::released::{self, Reason};
 use crate::server::config::addresses::parse_join_address;
 use crate::server::peers::Peers;
@@ -35,6 +33,8 @@ use crate::server::peers::auth::access::Access;
 use crate::server::peers::auth::enrol::{check_caller, log_in, wait_for_turn};
 use crate::server::peers::auth::handshake::{Conversation, denied, out_of_turn};
 use crate::server::peers::dial::{DialError, Opened, explain_failure, open};
+use crate::util::address;
+use crate::util::format::Feature;
 
 /// Maximum time that a leader waits for a node that has agreed. It covers the slowest stop.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);

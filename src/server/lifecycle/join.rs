@@ -29,11 +29,10 @@ use tokio::time::{sleep, timeout};
 
 use super::rebuild_approval::has_left;
 use super::shard_name::{self, Found};
-use crate::address;
 use crate::client::Client;
-use crate::group::{KeyRing, Peer};
-use crate::protocol::peer::{Hello, Intent, JOIN_QUESTION, LinkClass, NOT_FOR_CLIENTS, Step};
 use crate::raft::Raft;
+use crate::replica::group::{KeyRing, Peer};
+use crate::replica::peer::{Hello, Intent, JOIN_QUESTION, LinkClass, NOT_FOR_CLIENTS, Step};
 use crate::request::Status;
 use crate::request::released::{self, Reason};
 use crate::server::peers::auth::accept::NOT_A_MEMBER;
@@ -42,6 +41,7 @@ use crate::server::peers::auth::enrol;
 use crate::server::peers::auth::handshake::{denied, out_of_turn, within};
 use crate::server::peers::dial::{Opened, explain_failure, open};
 use crate::server::peers::names;
+use crate::util::address;
 
 const FIRST_WAIT: Duration = Duration::from_millis(300);
 const LONGEST_WAIT: Duration = Duration::from_secs(2);
@@ -369,8 +369,8 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::format::Program;
     use crate::raft::{ClusterId, NodeId};
+    use crate::util::format::Program;
 
     fn run(test: impl Future<Output = ()>) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

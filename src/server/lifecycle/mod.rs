@@ -1,6 +1,6 @@
 //! Gets this node into a cluster: by bootstrapping one, by joining, by a rebuild, or from a backup.
 //!
-//! The pure [`lifecycle`](crate::lifecycle) decides, and this folder does its I/O. It talks to other
+//! The pure [`lifecycle`](crate::replica::lifecycle) decides, and this folder does its I/O. It talks to other
 //! nodes outside of consensus, because the node may have no log yet. It may set the data directory
 //! aside, but only a leader's group changes the members.
 //!

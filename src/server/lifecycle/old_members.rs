@@ -13,16 +13,16 @@ use tokio::net::TcpStream;
 use tokio::task::{JoinSet, LocalSet};
 
 use crate::client::Client;
-use crate::format::Program;
-use crate::group::Peer;
-use crate::lifecycle::decision::Answer;
-use crate::protocol::peer::{Hello, Intent, JoinState, LinkClass, Stage, Step};
 use crate::raft::{ClusterId, EntryId, Member, Membership, NodeId};
+use crate::replica::group::Peer;
+use crate::replica::lifecycle::decision::Answer;
+use crate::replica::peer::{Hello, Intent, JoinState, LinkClass, Stage, Step};
 use crate::request::Status;
 use crate::server::peers::auth::access::Access;
 use crate::server::peers::auth::handshake::within;
 use crate::server::peers::dial::open;
 use crate::server::system::platform;
+use crate::util::format::Program;
 
 /// The time after which a member counts as gone.
 const PATIENCE: Duration = Duration::from_secs(2);

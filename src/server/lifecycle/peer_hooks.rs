@@ -7,14 +7,14 @@ use std::rc::Rc;
 use super::bootstrap::questions;
 use super::handle::Handle;
 use super::{invitation, rebuild_approval};
-use crate::address;
-use crate::group::Peer;
-use crate::lifecycle::calls::{Call, CallKind};
-use crate::protocol::peer::{Hello, Intent};
 use crate::raft::ClusterId;
+use crate::replica::group::Peer;
+use crate::replica::lifecycle::calls::{Call, CallKind};
+use crate::replica::peer::{Hello, Intent};
 use crate::server::peers::Peers;
 use crate::server::peers::auth::handshake::{Conversation, out_of_turn};
 use crate::server::peers::hooks::{Caller, Lifecycle, LocalFuture};
+use crate::util::address;
 
 /// The [`Lifecycle`] of a running node.
 pub(crate) struct PeerHooks(pub Rc<Handle>);

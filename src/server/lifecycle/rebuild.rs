@@ -13,12 +13,11 @@ pub use super::directory::mark_rebuilt as mark;
 use super::handle::Handle;
 use super::start::{self, Started};
 use super::{directory, rebuild_approval};
-use crate::format::Program;
-use crate::group::Peer;
-use crate::lifecycle::machine::Restart;
-use crate::lifecycle::plan::{Course, Defect, plan_rebuild, plan_start};
 use crate::os;
 use crate::raft::NodeId;
+use crate::replica::group::Peer;
+use crate::replica::lifecycle::machine::Restart;
+use crate::replica::lifecycle::plan::{Course, Defect, plan_rebuild, plan_start};
 use crate::request::RebuildReason;
 use crate::server::config::Settings;
 use crate::server::disk::key_file::KeyFile;
@@ -27,6 +26,7 @@ use crate::server::error::StartError;
 use crate::server::peers::Peers;
 use crate::server::peers::auth::access::Access;
 use crate::server::system::platform;
+use crate::util::format::Program;
 use crate::wal::{Identity, StdDisk, WalError};
 
 #[doc(hidden)]

@@ -10,12 +10,10 @@ use tokio::task::spawn_blocking;
 
 use super::join::{PROBE_TIMEOUT, find_peer_address};
 use super::old_members;
-use crate::address::is_known_as;
 use crate::client::Client;
-use crate::format::Feature;
-use crate::group::Peer;
-use crate::protocol::peer::{Hello, Intent, LinkClass, Step};
 use crate::raft::{ClusterId, Member};
+use crate::replica::group::Peer;
+use crate::replica::peer::{Hello, Intent, LinkClass, Step};
 use crate::request::{ErrorKind, MemberInfo, RebuildReason, Reply, Request};
 use crate::server::disk::rebuilt;
 use crate::server::disk::set_aside::ROLE;
@@ -25,6 +23,8 @@ use crate::server::peers::auth::enrol::{check_caller, log_in};
 use crate::server::peers::auth::handshake::{Conversation, denied, out_of_turn, within};
 use crate::server::peers::dial::{Opened, explain_failure, open};
 use crate::server::peers::names;
+use crate::util::address::is_known_as;
+use crate::util::format::Feature;
 
 /// Maximum time to wait for one step. The leader may need its request timeout.
 const PATIENCE: Duration = Duration::from_secs(10);

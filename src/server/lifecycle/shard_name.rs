@@ -9,11 +9,11 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::client::{Client, Error};
-use crate::encoding::Wire;
 use crate::request::shards::relink::Candidate;
 use crate::request::shards::{FIRST_NAME, Order, Report};
 use crate::request::{ErrorKind, Value};
 use crate::server::peers::auth::access::Access;
+use crate::util::encoding::Wire;
 
 /// Maximum time to wait for the report. The client itself waits longer, so that this ends first.
 const PATIENCE: Duration = Duration::from_secs(5);

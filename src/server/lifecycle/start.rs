@@ -7,18 +7,19 @@ use std::sync::Arc;
 use super::directory;
 use super::from_backup::Seed;
 pub use super::handle::is_only_member;
-use crate::address;
-use crate::format::{Feature, Format, Program, Secret};
 use crate::fsm::{Fsm, Limits};
-use crate::group::{self, Group, KeyChange, KeyRing, Peer};
-use crate::lifecycle::machine::Beginning;
-use crate::lifecycle::plan::{
-    Contents, Course, Directory, Plan, Refusal, StartFlags, Way, plan_start,
-};
 #[doc(hidden)]
 pub use crate::old_paths::start::*;
 use crate::os;
 use crate::raft::{self, ClusterId, Member, Membership, NodeId, Raft, Recovered};
+use crate::replica::group::{self, Group, KeyChange, KeyRing, Peer};
+use crate::replica::lifecycle::machine::Beginning;
+use crate::replica::lifecycle::plan::{
+    Contents, Course, Directory, Plan, Refusal, StartFlags, Way, plan_start,
+};
+use crate::replica::storage;
+use crate::replica::storage::backup::{SEED, UNFINISHED_SEED};
+use crate::replica::storage::open::open_with_reader;
 use crate::request::security::{LoginMode, PasswordHash};
 use crate::server::config::credentials::Credentials;
 use crate::server::config::{ServerConfig, Settings};
@@ -30,9 +31,8 @@ use crate::server::disk::set_aside::keys_set_aside;
 use crate::server::disk::{acknowledged_file, clock_file, permissions, read_ahead, read_progress};
 use crate::server::error::StartError;
 use crate::server::system::{memory, platform};
-use crate::storage;
-use crate::storage::backup::{SEED, UNFINISHED_SEED};
-use crate::storage::open::open_with_reader;
+use crate::util::address;
+use crate::util::format::{Feature, Format, Program, Secret};
 use crate::wal::{Identity, StdDisk, SystemCalls, Wal, WalError};
 
 /// The parts that a node starts with.
@@ -301,7 +301,9 @@ pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> g
         evidence: acknowledged_file::load_own(&settings.data_dir).1,
         boot: os::boot_id(),
         built_ms: env!("RAFTCACHE_BUILT_MS").parse().expect("the build script has set a number"),
-        interpreter: Some(crate::group::Interpreter::new(Some(crate::server::system::uptime))),
+        interpreter: Some(crate::replica::group::Interpreter::new(Some(
+            crate::server::system::uptime,
+        ))),
         planted_panic: crate::server::system::panics::planted(),
         ..defaults
     }

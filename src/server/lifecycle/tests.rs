@@ -6,8 +6,8 @@ use std::path::Path;
 
 use clap::Parser;
 
-use crate::format::Format;
 use crate::raft::{ClusterId, EntryId, Member, Membership, NodeId};
+use crate::replica::storage;
 use crate::server::Flags;
 use crate::server::StartError;
 use crate::server::config::Settings;
@@ -18,7 +18,7 @@ use crate::server::disk::set_aside::{self, names_in};
 use crate::server::lifecycle::handle::holdings;
 use crate::server::lifecycle::start::{Started, found, open, restored_identity, stored_identity};
 use crate::server::lifecycle::{from_backup, rebuild};
-use crate::storage;
+use crate::util::format::Format;
 use crate::wal::{Identity, StdDisk, WalError};
 
 fn config(dir: &Path, args: &[&str]) -> Settings {

@@ -9,10 +9,10 @@ use clap::Parser;
 
 use super::past::{self, parse_time, show_change, show_place, show_time};
 use crate::protocol::calls::declaration_of;
+use crate::replica::storage::history::changes::{changes_of, stored_name};
+use crate::replica::storage::history::{Dated, explain};
 use crate::request::glob::Pattern;
 use crate::request::{Category, Key};
-use crate::storage::history::changes::{changes_of, stored_name};
-use crate::storage::history::{Dated, explain};
 
 /// List the writes that a data directory still has.
 ///

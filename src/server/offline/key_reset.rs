@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Parser;
 
 use super::password_reset::lock_member;
-use crate::group::{KeyChange, KeyRing};
+use crate::replica::group::{KeyChange, KeyRing};
 use crate::server::disk::key_file::{self, KeyFile};
 use crate::server::disk::small_file;
 use crate::server::system::platform;

@@ -19,7 +19,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 
 use super::config::{Flags, other_servers, redis};
 use super::demo::Demo;
-use crate::command_line;
+use crate::util::command_line;
 
 /// Shown when an argument is unknown, for example in `cached start` or `cached --config FILE`.
 const USAGE_TIP: &str = "cached starts a node if it gets only flags. Each is also an environment \

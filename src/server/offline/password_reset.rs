@@ -18,17 +18,17 @@ use std::time::Duration;
 use clap::Parser;
 
 use super::past;
-use crate::encoding::{Reader, Wire};
-use crate::format::Feature;
 use crate::os::{self, User};
 use crate::raft::ClusterId;
+use crate::replica::storage::backup::SEED;
+use crate::replica::storage::history::Moment;
 use crate::request::shards::ShardState;
 use crate::request::{ErrorKind, Password, Reply, Request, SecurityChange};
 use crate::server::config::credentials::{CredentialFlags, Credentials};
 use crate::server::disk::small_file;
 use crate::server::queues::own_requests::OwnRequests;
-use crate::storage::backup::SEED;
-use crate::storage::history::Moment;
+use crate::util::encoding::{Reader, Wire};
+use crate::util::format::Feature;
 use crate::wal::{Identity, StdDisk};
 
 /// The name of the command, and of its note.

@@ -8,12 +8,12 @@ use jiff::Timestamp;
 
 use crate::os;
 use crate::raft::{ClusterId, Index};
+use crate::replica::storage::history::changes::Change;
+use crate::replica::storage::history::{FOLDER, History, Reach, explain, is_part_of_history};
 use crate::request::Key;
 use crate::server::disk::folder::{Folder, PlainFile};
 use crate::server::system::platform;
-use crate::storage::history::changes::Change;
-use crate::storage::history::{FOLDER, History, Reach, explain, is_part_of_history};
-use crate::units;
+use crate::util::units;
 use crate::wal::past::End;
 use crate::wal::{Disk, Identity};
 

@@ -16,15 +16,15 @@ use clap::Parser;
 
 use crate::acl::Users;
 use crate::fsm::Fsm;
-use crate::group::{Acknowledged, AcknowledgedIndexes};
 use crate::os;
 use crate::raft::{EntryId, Membership, NodeId, Payload, Term};
+use crate::replica::group::{Acknowledged, AcknowledgedIndexes};
+use crate::replica::storage::backup::{self, SEED, UNFINISHED_SEED};
 use crate::request::security::LoginMode;
 use crate::server::config::Flags;
 use crate::server::disk::acknowledged_file;
 use crate::server::disk::set_aside::{own_names, unexpected_file};
 use crate::server::lifecycle::{from_backup, old_members};
-use crate::storage::backup::{self, SEED, UNFINISHED_SEED};
 use crate::wal::{self, Identity, StdDisk, Wal};
 
 /// Prepare a new cluster with the data of a backup.

@@ -9,10 +9,10 @@ use super::past::{self, parse_time, show_change, show_place, show_time};
 use super::progress::{self, Stage};
 use crate::os;
 use crate::raft::Index;
+use crate::replica::storage::history::changes::Change;
+use crate::replica::storage::history::{Moment, RewindError, explain};
 use crate::server::disk::folder::Folder;
 use crate::server::system::memory;
-use crate::storage::history::changes::Change;
-use crate::storage::history::{Moment, RewindError, explain};
 
 /// The memory that stays free for a node beside this command: this part of all, up to 1 GiB.
 const SPARE_DIVISOR: u64 = 16;

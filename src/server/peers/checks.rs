@@ -17,13 +17,13 @@ use tokio::time::{Instant, sleep};
 
 use super::dial::{TlsProblem, dial_member};
 use super::{Peers, names};
-use crate::group::{Peer, Run};
 use crate::os;
-use crate::protocol::peer::LinkClass;
 use crate::raft::{Index, NodeId};
+use crate::replica::group::{Peer, Run};
+use crate::replica::peer::LinkClass;
+use crate::replica::router::{Router, STALLED_AFTER, stalled};
 use crate::request::warnings::{self, Warning};
 use crate::request::{Problem, Severity};
-use crate::router::{Router, STALLED_AFTER, stalled};
 use crate::server::system::platform;
 use crate::tls::Tls;
 

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Peers;
-use crate::format::Feature;
-use crate::frontend::Shared;
-use crate::group::{Group, PeerMessage};
 use crate::raft::NodeId;
+use crate::replica::group::{Group, PeerMessage};
+use crate::replica::router::Router;
 use crate::request::client_list::{ClientList, PAUSE_PER_CLIENT};
-use crate::router::Router;
+use crate::server::frontend::Shared;
+use crate::util::format::Feature;
 
 /// The time between two looks for a change, if the list is empty.
 const PAUSE: Duration = Duration::from_millis(200);

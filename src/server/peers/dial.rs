@@ -14,13 +14,13 @@ use super::auth::access::Access;
 use super::auth::handshake::{Conversation, Stream, aside, denied, out_of_turn, within};
 use super::names;
 use crate::client::sockets;
-use crate::format::{Feature, Program};
-use crate::group::Peer;
 use crate::os;
-use crate::protocol::peer::{Hello, Intent, Refusal, Side, Step, Welcome};
 use crate::raft::NodeId;
+use crate::replica::group::Peer;
+use crate::replica::peer::{Hello, Intent, Refusal, Side, Step, Welcome};
 use crate::request::released::{self, Reason, TLS_FAILED};
 use crate::tls;
+use crate::util::format::{Feature, Program};
 
 /// The system checks a connection that was idle for this time, and repeats the check at this
 /// interval (TCP keep-alive).

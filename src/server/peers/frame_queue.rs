@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes};
 
-use crate::protocol::peer::LargeFrame;
+use crate::replica::peer::LargeFrame;
 
 /// An empty buffer keeps this much of its memory, which is what Raft may have in flight. Fresh pages
 /// for each turn would cost more than the copy.
@@ -109,10 +109,10 @@ impl FrameQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::group::PeerMessage;
-    use crate::protocol::peer::{Endpoints, LARGE_FRAME_BYTES, encode_frame};
     use crate::raft::message::Append;
     use crate::raft::{ClusterId, Entry, EntryId, Envelope, Index, Message, NodeId, Payload, Term};
+    use crate::replica::group::PeerMessage;
+    use crate::replica::peer::{Endpoints, LARGE_FRAME_BYTES, encode_frame};
 
     fn append(bytes: usize) -> PeerMessage {
         let payload = Payload::Command((0..bytes).map(|i| (i % 251) as u8).collect());

@@ -9,9 +9,9 @@ use std::pin::Pin;
 
 use super::Peers;
 use super::auth::handshake::{Conversation, out_of_turn};
-use crate::group::Peer;
-use crate::protocol::peer::{Hello, Intent};
 use crate::raft::ClusterId;
+use crate::replica::group::Peer;
+use crate::replica::peer::{Hello, Intent};
 
 /// A future on the event loop's thread. It is boxed so that [`Lifecycle`] can be a trait object.
 pub(crate) type LocalFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;

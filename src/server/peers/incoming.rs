@@ -29,14 +29,14 @@ use super::dial::configure_socket;
 use super::frame_queue::PIECE_BYTES;
 use super::sockets::{Progress, Received, Socket};
 use super::{Peers, tunnels};
-use crate::format::{Feature, Program};
-use crate::group::{ARRIVAL_BYTES, Input, KeyRing, PeerMessage};
-use crate::protocol::peer::{
+use crate::raft::NodeId;
+use crate::replica::group::{ARRIVAL_BYTES, Input, KeyRing, PeerMessage};
+use crate::replica::peer::{
     Binding, Endpoints, FRAME_HEAD_BYTES, FrameDecoder, Hello, Intent, LinkClass, PeerError, Proof,
     Refusal, Side, Step, Welcome,
 };
-use crate::raft::NodeId;
 use crate::server::system::listen;
+use crate::util::format::{Feature, Program};
 
 /// Minimum space in the buffer for each read from the socket.
 const READ_BYTES: usize = 64 << 10;

@@ -31,9 +31,9 @@ use super::Peers;
 use super::auth::handshake::Conversation;
 use super::frame_queue::FrameQueue;
 use super::sockets::Encryption;
-use crate::group::{Input, NodeKey, PeerMessage, Run};
-use crate::protocol::peer::{Binding, Endpoints, LargeFrame, LinkClass, Side, encode_frame};
 use crate::raft::NodeId;
+use crate::replica::group::{Input, NodeKey, PeerMessage, Run};
+use crate::replica::peer::{Binding, Endpoints, LargeFrame, LinkClass, Side, encode_frame};
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND};
 
 /// The link to one node for one class of frames.

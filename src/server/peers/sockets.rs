@@ -16,7 +16,9 @@ use tokio::sync::{Notify, oneshot};
 use tokio_rustls::TlsStream;
 
 use super::auth::handshake::Stream;
-use crate::frontend::{FIRST_PEER_TOKEN, Readiness, is_still_readable, receive, unless_blocked};
+use crate::server::frontend::{
+    FIRST_PEER_TOKEN, Readiness, is_still_readable, receive, unless_blocked,
+};
 use crate::tls::Session;
 
 /// Bytes that are encrypted or decrypted at a time.

@@ -28,15 +28,15 @@ use tokio::time::sleep;
 use super::auth::handshake::{Conversation, aside, denied, out_of_turn};
 use super::sockets::{Progress, Received, Socket};
 use super::{Peers, dial};
-use crate::address;
-use crate::encoding::Wire;
-use crate::format::Feature;
-use crate::group::{Input, Tunnel, TunnelEnd};
-use crate::lifecycle::unlinked_shards::{Links, UnlinkedShards};
-use crate::protocol::peer::{Hello, Intent, LinkClass, Side, Step, decode_tunnel, encode_tunnel};
+use crate::replica::group::{Input, Tunnel, TunnelEnd};
+use crate::replica::lifecycle::unlinked_shards::{Links, UnlinkedShards};
+use crate::replica::peer::{Hello, Intent, LinkClass, Side, Step, decode_tunnel, encode_tunnel};
 use crate::request::shards::{ShardId, ShardState, WitnessView};
 use crate::request::warnings::Warning;
 use crate::server::system::platform;
+use crate::util::address;
+use crate::util::encoding::Wire;
+use crate::util::format::Feature;
 
 /// The maximum number of tunnels of a node.
 const MAX_TUNNELS: usize = 1024;

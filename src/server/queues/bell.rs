@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use crate::frontend::Wake;
+use crate::server::frontend::Wake;
 
 const AWAKE: u8 = 0;
 const SLEEPING: u8 = 1;

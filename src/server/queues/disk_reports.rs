@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::bell::Bell;
-use crate::group::{CanWait, Input};
+use crate::replica::group::{CanWait, Input};
 use crate::wal::WalError;
 
 /// An input for the group, or an error. After an error, the disk can't be relied on any more, so

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell, RefMut};
 
 use tokio::sync::Notify;
 
-use crate::group::{CanWait, Input};
+use crate::replica::group::{CanWait, Input};
 
 /// A queue from the tasks of the event loop's thread to the event loop.
 #[derive(Default)]

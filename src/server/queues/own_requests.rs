@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::inbox::Inbox;
 use crate::acl::Claim;
-use crate::group::{Input, Ticket};
+use crate::replica::group::{Input, Ticket};
 use crate::request::{Reply, Request};
 
 /// The requests that wait for their replies.

@@ -8,10 +8,10 @@ use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
-use crate::address;
-use crate::frontend::ACCEPT_RETRY_DELAY;
 use crate::os;
 use crate::server::error::StartError;
+use crate::server::frontend::ACCEPT_RETRY_DELAY;
+use crate::util::address;
 
 /// Number of connections that the system may queue until they are accepted, unless its own limit is
 /// lower. With the usual 128, some of a thousand clients that start together would wait a second

@@ -3,8 +3,8 @@
 use std::sync::LazyLock;
 
 use super::platform;
-use crate::group::capacity::headroom::{self, Headroom};
 use crate::os;
+use crate::replica::group::capacity::headroom::{self, Headroom};
 
 /// The buffers of all clients together may always take this much, so that the largest request passes.
 const SMALLEST_BUFFERS_BYTES: u64 = 64 << 20;

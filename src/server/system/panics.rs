@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 
 use super::logging;
-use crate::group::requests::applying::Applying;
+use crate::replica::group::requests::applying::Applying;
 use crate::request::Key;
 
 /// The variable with the name of a planted panic. Only a build with debug assertions reads it.

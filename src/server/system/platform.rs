@@ -9,9 +9,9 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 
 use crate::fsm::data::heap::BLOCK_BYTES;
-use crate::group::Now;
 use crate::os;
 use crate::raft::{ReadMode, Time};
+use crate::replica::group::Now;
 use crate::wal::SystemCalls;
 
 /// Reads the monotonic clock and the wall clock.

@@ -23,10 +23,10 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::memory;
-use crate::frontend::Shared;
 use crate::fsm::data::store::DefragCursor;
 use crate::os;
-use crate::router::Router;
+use crate::replica::router::Router;
+use crate::server::frontend::Shared;
 
 /// Memory that a node needs besides 5/4 of its data set: for the log, for buffers, and for free
 /// space within the data set. Only a node that occupies more tries to return memory.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::value::Value;
-use crate::collection::Kind;
+use crate::types::collection::Kind;
 
 /// The size that an answer counts for besides its content. A part of the log's format.
 pub(crate) const ANSWER_BYTES: usize = 48;

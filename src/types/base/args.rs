@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use super::data::Outcome;
 use super::syntax::{CommandError, NOT_AN_INTEGER, SYNTAX};
-use crate::encoding::{Malformed, Reader, Wire, parse_i64, put_bytes};
+use crate::util::encoding::{Malformed, Reader, Wire, parse_i64, put_bytes};
 
 const LENGTH_BYTES: usize = 4;
 

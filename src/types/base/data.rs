@@ -15,9 +15,9 @@ use super::limit_errors::{TOO_MANY_ELEMENTS, TOO_MANY_STEPS};
 use super::notification::Classes;
 use super::syntax::{CommandError, SYNTAX, WRONG_TYPE};
 use super::value::Value;
-use crate::collection::{Kind, Rows, joined};
-use crate::encoding::digest;
-use crate::format::Format;
+use crate::types::collection::{Kind, Rows, joined};
+use crate::util::encoding::digest;
+use crate::util::format::Format;
 
 /// The result of a command, or of a step that can end it.
 pub type Outcome<T = Value> = Result<T, CommandError>;

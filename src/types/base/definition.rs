@@ -5,7 +5,7 @@ use std::ops::Deref;
 use super::args::Args;
 use super::data::{Data, Outcome};
 use super::facts::{Facts, Flags};
-use crate::format::Format;
+use crate::util::format::Format;
 
 /// Says that a call may visit all rows of its keys.
 pub const ALL_ROWS: fn(&Args) -> usize = |_| usize::MAX;

@@ -7,7 +7,7 @@ use std::ops::Deref;
 
 use super::args::Args;
 use super::declaration::{Declaration, KeySpec};
-use crate::format::Format;
+use crate::util::format::Format;
 
 /// Declares the commands of a file. The rows are of the type `Definition` for calls, and `Spec` for
 /// the commands that are planned in `commands`.

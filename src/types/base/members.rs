@@ -9,7 +9,7 @@ use super::glob::Pattern;
 use super::limit_errors::SCAN_PATTERN_TOO_LONG;
 use super::syntax::{SYNTAX, parse_cursor};
 use super::value::Value;
-use crate::collection::{Kind, MEMBERS, Name, Row, Rows};
+use crate::types::collection::{Kind, MEMBERS, Name, Row, Rows};
 
 /// Up to this many members, Redis keeps a collection in a compact form. Users' programs rely on
 /// what follows from that: one scan returns all members, and they have an order.

@@ -7,7 +7,7 @@ use super::data::Data;
 use super::declaration::Access;
 use super::definition::Definition;
 use super::key::Key;
-use crate::collection::Kind;
+use crate::types::collection::Kind;
 
 fn class_of(kind: Kind) -> char {
     match kind {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::event::{Event, Events};
 use super::key::{HIDDEN, Key};
-use crate::collection::Kind;
+use crate::types::collection::Kind;
 
 /// The name of the setting, and of its key.
 pub const SETTING: &str = "notify-keyspace-events";

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::answer::Failure;
 use super::key::Expiry;
 use super::limit_errors::{STRING_TOO_LONG, TOO_MUCH_COPIED};
-use crate::encoding::parse_i64;
+use crate::util::encoding::parse_i64;
 
 /// Why a command had no effect: the text of its error reply, which begins with a code word.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

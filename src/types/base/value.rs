@@ -17,7 +17,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::encoding::{Malformed, Reader, Wire};
+use crate::util::encoding::{Malformed, Reader, Wire};
 
 /// The maximum number of levels in a value. Without it, damaged input could overflow the stack.
 pub(crate) const MAX_LEVELS: usize = 16;

@@ -6,11 +6,11 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::search::Piece;
-use crate::collection::{CHUNK_BYTES, Kind, Rows, chunk_name, joined_len};
 use crate::types::base::answer::Failure;
 use crate::types::base::data::{Content, Data, Outcome};
 use crate::types::base::key::GROWN_VALUE_BYTES;
 use crate::types::base::syntax::{WRONG_TYPE, failed};
+use crate::types::collection::{CHUNK_BYTES, Kind, Rows, chunk_name, joined_len};
 
 /// A longer string is split into chunks when a bit changes. A part of the format.
 const WHOLE_BYTES: usize = 4 * CHUNK_BYTES;

@@ -1,12 +1,12 @@
 //! BITOP, which combines strings bit by bit. Shorter ones are padded with zeros.
 
 use super::bits::Bits;
-use crate::collection::CHUNK_BYTES;
-use crate::format::{Feature, Format};
 use crate::types::base::args::Args;
 use crate::types::base::data::{Content, Data, Object, Outcome};
 use crate::types::base::reply::count;
 use crate::types::base::syntax::SYNTAX;
+use crate::types::collection::CHUNK_BYTES;
+use crate::util::format::{Feature, Format};
 
 /// The rule for the bits that are 1 in the result.
 #[derive(Clone, Copy)]

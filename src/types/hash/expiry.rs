@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::field::{Field, edit_to_add, find, put, remove, spend_values, value};
-use crate::collection::Kind::Hash;
 use crate::types::base::answer::Failure;
 use crate::types::base::args::Args;
 use crate::types::base::data::{Data, Outcome};
@@ -12,6 +11,7 @@ use crate::types::base::key::Expiry;
 use crate::types::base::reply::count;
 use crate::types::base::syntax::{TimeUnit, failed, wrong_arity};
 use crate::types::base::value::Value;
+use crate::types::collection::Kind::Hash;
 
 pub const EX: TimeUnit = TimeUnit { unit_ms: 1000, absolute: false };
 pub const PX: TimeUnit = TimeUnit { unit_ms: 1, absolute: false };

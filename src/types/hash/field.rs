@@ -2,11 +2,11 @@
 
 use smallvec::SmallVec;
 
-use crate::collection::Kind::Hash;
-use crate::collection::{DEADLINES, MEMBERS, Name, Row, Rows, put_varint, take_varint};
 use crate::types::base::answer::Encoding;
 use crate::types::base::data::{Data, Outcome};
 use crate::types::base::members::{SMALL, is_short};
+use crate::types::collection::Kind::Hash;
+use crate::types::collection::{DEADLINES, MEMBERS, Name, Row, Rows, put_varint, take_varint};
 
 /// A field of a hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,6 +1,5 @@
 //! The time of the cluster's last backup, which every node shows, even after a restart.
 
-use crate::format::Format;
 use crate::types::Call;
 use crate::types::base::args::Args;
 use crate::types::base::data::{Content, Data, Outcome};
@@ -8,6 +7,7 @@ use crate::types::base::definition::Code::Change;
 use crate::types::base::definition::Definition;
 use crate::types::base::facts::commands;
 use crate::types::base::reply::ok;
+use crate::util::format::Format;
 
 commands! {
     static COMMANDS: [Definition];

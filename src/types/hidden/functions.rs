@@ -10,7 +10,6 @@
 //! | `OWNERS` | function in lower case | SHA-1 of the source in hexadecimal, library |
 
 use super::scripts::{self, Digest, kill};
-use crate::collection::{Iter, Kind, Name, Row, Rows};
 use crate::types::Call;
 use crate::types::base::args::Args;
 use crate::types::base::data::{Content, Data, Outcome};
@@ -22,6 +21,7 @@ use crate::types::base::limit_errors::LIBRARIES_TOO_LARGE;
 use crate::types::base::reply::{count, ok};
 use crate::types::base::syntax::SYNTAX;
 use crate::types::base::value::Value;
+use crate::types::collection::{Iter, Kind, Name, Row, Rows};
 #[cfg(feature = "server")]
 pub use crate::types::rdb::libraries::from_payload;
 use crate::types::rdb::libraries::to_payload;

@@ -1,6 +1,5 @@
 //! The settings for keyspace notifications. CONFIG SET changes them with these calls.
 
-use crate::format::Format;
 use crate::types::Call;
 use crate::types::base::args::Args;
 use crate::types::base::data::{Content, Data, Outcome};
@@ -9,6 +8,7 @@ use crate::types::base::definition::Definition;
 use crate::types::base::facts::commands;
 use crate::types::base::notification::{ALL_SHARDS, Classes, SETTING};
 use crate::types::base::reply::ok;
+use crate::util::format::Format;
 
 commands! {
     static COMMANDS: [Definition];

@@ -14,9 +14,6 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::collection::{Kind, Name, Rows};
-use crate::encoding::Wire;
-use crate::slots::ShardState;
 use crate::types::Call;
 use crate::types::base::args::Args;
 use crate::types::base::data::{Content, Data, Outcome};
@@ -28,6 +25,9 @@ use crate::types::base::limit_errors::OUTBOX_FULL;
 use crate::types::base::reply::{count, ok};
 use crate::types::base::syntax::SYNTAX;
 use crate::types::base::value::Value;
+use crate::types::collection::{Kind, Name, Rows};
+use crate::types::slots::ShardState;
+use crate::util::encoding::Wire;
 
 commands! {
     static COMMANDS: [Definition];

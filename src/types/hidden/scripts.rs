@@ -5,8 +5,6 @@
 //! | `SOURCES` | SHA-1 in hexadecimal | source |
 //! | `EVICTABLE` | serial, SHA-1 of a source that only EVAL has stored | its memory, varint |
 
-use crate::collection::{Kind, Name, Row, Rows, put_varint, take_varint};
-use crate::format::Format;
 use crate::types::Call;
 use crate::types::base::args::Args;
 use crate::types::base::data::{Data, Outcome};
@@ -16,7 +14,9 @@ use crate::types::base::facts::{Route, commands};
 use crate::types::base::limit_errors::SCRIPTS_TOO_LARGE;
 use crate::types::base::reply::{count, ok};
 use crate::types::base::value::Value;
+use crate::types::collection::{Kind, Name, Row, Rows, put_varint, take_varint};
 use crate::types::sorted_set::Score;
+use crate::util::format::Format;
 
 commands! {
     static COMMANDS: [Definition];

@@ -4,7 +4,7 @@ use std::iter::once;
 
 use super::functions::{self, NO_WRITES};
 use super::{scripts, shebang};
-use crate::collection::Rows;
+use crate::types::collection::Rows;
 use crate::types::{Args, Call, Script};
 
 /// A copy of the stored scripts and libraries of one node. It may be out of date.

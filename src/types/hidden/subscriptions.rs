@@ -16,8 +16,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::outbox::{OUTBOX, post};
-use crate::collection::{Kind, Name, Rows};
-use crate::encoding::{Malformed, Reader, Wire, wire_structs};
 use crate::types::Call;
 use crate::types::base::args::Args;
 use crate::types::base::data::{Content, Data, Object, Outcome};
@@ -32,6 +30,8 @@ use crate::types::base::key::{HIDDEN, Key};
 use crate::types::base::limit_errors::{CHANNEL_PATTERN_TOO_LONG, CHANNEL_TOO_LONG};
 use crate::types::base::reply::{count, ok};
 use crate::types::base::syntax::SYNTAX;
+use crate::types::collection::{Kind, Name, Rows};
+use crate::util::encoding::{Malformed, Reader, Wire, wire_structs};
 
 commands! {
     static COMMANDS: [Definition];

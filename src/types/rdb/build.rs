@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{DAMAGED, Data, Outcome, Part, Sink, ensure, open};
-use crate::collection::{Kind, Name, Rows};
+use crate::types::collection::{Kind, Name, Rows};
 use crate::types::stream::{Consumer, Entry, Group, Id, Pending, Progress};
 use crate::types::{Content, hash, list, set, sorted_set};
 

@@ -11,10 +11,10 @@
 
 use super::file::{DATABASE, END, EXPIRY_MS};
 use super::{CHECKSUM, code, libraries, write};
-use crate::collection::Kind;
 use crate::types::base::data::{Budget, Content, Context, Data, Object};
 use crate::types::base::event::Events;
 use crate::types::base::key::HIDDEN;
+use crate::types::collection::Kind;
 use crate::types::hash;
 use crate::types::hidden::functions;
 

@@ -19,7 +19,7 @@ use crc::{Digest, Table};
 use super::read::{Decoder, Part, Sink};
 use super::{CHECKSUM, DAMAGED, Outcome, REDIS_8_8, TOO_LARGE, VALKEY_9};
 use super::{build, code, ensure, memory_limit, open_intact, seal};
-use crate::slots::slot_of;
+use crate::types::slots::slot_of;
 use parts::Parts;
 use version_15::{COMPACT_HASHES, HAS_COMPACT, HASH_TEMPLATE, REDIS_8_10};
 

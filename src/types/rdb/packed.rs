@@ -12,7 +12,7 @@
 use std::borrow::Cow;
 
 use super::{DAMAGED, MAX_STRING_BYTES, Outcome, TOO_LARGE, ensure};
-use crate::encoding::parse_i64;
+use crate::util::encoding::parse_i64;
 
 const END: u8 = 0xff;
 

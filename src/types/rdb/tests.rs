@@ -5,9 +5,9 @@ use std::time::Instant;
 use super::code::*;
 use super::packed::Listpack;
 use super::*;
-use crate::encoding::digest;
 use crate::types::tests::{Keys, show};
 use crate::types::{Call, Content};
+use crate::util::encoding::digest;
 
 fn restore(keys: &mut Keys, payload: &[u8]) -> String {
     show(&keys.call(&Call::parse(0, &[b"RESTORE", &b"k"[..], b"0", payload, b"REPLACE"]).unwrap()))

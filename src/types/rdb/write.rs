@@ -6,7 +6,7 @@ use bytes::BufMut;
 use super::export::Dialect;
 use super::packed::Listpack;
 use super::{Data, MAX_EXPIRY_MS, Outcome, SAME_FIELDS, code};
-use crate::collection::{Kind, Rows, joined};
+use crate::types::collection::{Kind, Rows, joined};
 use crate::types::stream::{BLOCK_BYTES, BLOCK_ENTRIES, Counters, Entry, Group, Id};
 use crate::types::{Content, hash, set, sorted_set};
 

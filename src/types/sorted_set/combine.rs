@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use super::{Entry, collect, ordered, parse_score, reply, score};
-use crate::collection::{Iter, Kind, MEMBERS, Row, Rows};
-use crate::format::{Feature, Format};
 use crate::types::base::args::Args;
 use crate::types::base::data::{Data, Outcome};
 use crate::types::base::reply::count;
 use crate::types::base::syntax::SYNTAX;
+use crate::types::collection::{Iter, Kind, MEMBERS, Row, Rows};
+use crate::util::format::{Feature, Format};
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Operator {

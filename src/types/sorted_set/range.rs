@@ -5,12 +5,12 @@ use std::ops::Range;
 use super::Order::{self, Ascending, Descending};
 use super::score::parse_bound;
 use super::{Entry, collect, len, rank, remove_ranks, reply, slice, store};
-use crate::collection::Kind::SortedSet;
-use crate::collection::Rows;
 use crate::types::base::args::{Args, positions};
 use crate::types::base::data::{Data, Outcome};
 use crate::types::base::reply::count;
 use crate::types::base::syntax::SYNTAX;
+use crate::types::collection::Kind::SortedSet;
+use crate::types::collection::Rows;
 
 /// What the bounds of a range are.
 #[derive(Clone, Copy, PartialEq)]

@@ -1,8 +1,8 @@
 //! Tests of scores, and of sorted sets that are trees.
 
 use super::*;
-use crate::encoding::digest;
 use crate::types::tests::Keys;
+use crate::util::encoding::digest;
 
 #[test]
 fn scores_print_as_in_redis() {

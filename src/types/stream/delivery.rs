@@ -5,13 +5,13 @@ use std::ops::Range;
 
 use super::info::idle_ms;
 use super::*;
-use crate::format::Feature;
 use crate::types::Reach;
 use crate::types::base::definition::{ALL_ROWS, Blocking};
 use crate::types::base::reply::Element;
 use crate::types::base::syntax::CommandError;
 use crate::types::base::value::Token;
 use crate::types::blocking::check_timeout;
+use crate::util::format::Feature;
 
 /// The arguments of XREAD and XREADGROUP.
 struct Read {

@@ -3,10 +3,10 @@
 use std::ops::{Bound, Range, RangeBounds};
 
 use super::Id;
-use crate::collection::{Name, Row, Rows, put_varint, take_varint};
 use crate::types::base::data::{Data, Outcome};
 use crate::types::base::reply::Element;
 use crate::types::base::value::Token;
+use crate::types::collection::{Name, Row, Rows, put_varint, take_varint};
 
 const COUNTERS: Name = Name::new(0, 0, &[]);
 const GROUPS: u8 = 1;

@@ -1,7 +1,7 @@
 //! Tests of streams that need a clock or many entries.
 
-use crate::collection::Kind;
 use crate::types::base::event::Events;
+use crate::types::collection::Kind;
 use crate::types::tests::{Keys, show};
 use crate::types::{Budget, Call, Content};
 

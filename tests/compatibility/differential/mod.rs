@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use stream::Stream;
 
-use raftcache::format::Format;
+use raftcache::util::format::Format;
 
 use crate::support::processes::{
     Cluster, cachecli_command, eventually, has_many_loopback_addresses,

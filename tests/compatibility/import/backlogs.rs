@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use raftcache::format::Format;
+use raftcache::util::format::Format;
 
 use super::{Import, import, server, url, wait_for};
 use crate::differential::values::{exact, pipeline};

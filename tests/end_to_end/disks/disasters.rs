@@ -9,8 +9,8 @@ use std::path::Path;
 use bytes::{Bytes, BytesMut};
 use raftcache::protocol::binary::BinaryCodec;
 use raftcache::protocol::{Codec, Decoded};
+use raftcache::replica::storage::backup;
 use raftcache::request::{BackupChunk, BackupStep, Consistency, ErrorKind, Reply, Request};
-use raftcache::storage::backup;
 use raftcache::wal::{SnapshotWriter, StdDisk};
 
 use crate::support::processes::churn::noise;

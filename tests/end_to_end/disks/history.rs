@@ -3,8 +3,8 @@
 use std::fs::{self, File};
 use std::path::Path;
 
+use raftcache::replica::storage::{self, backup};
 use raftcache::request::{Consistency, Key};
-use raftcache::storage::{self, backup};
 use raftcache::wal::{Disk, SnapshotReader, StdDisk};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 

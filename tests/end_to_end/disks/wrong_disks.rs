@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use raftcache::format::Format;
 use raftcache::server::disk::acknowledged_file;
+use raftcache::util::format::Format;
 
 use super::disasters::shell;
 use crate::support::processes::{Cluster, Node, contents, eventually};

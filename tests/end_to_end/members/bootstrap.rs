@@ -3,15 +3,15 @@
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::{fs, io, thread};
 
-use raftcache::format::{Format, Program};
-use raftcache::group::{KeyRing, NodeKey, Peer};
-use raftcache::protocol::peer::{Hello, Intent, LinkClass, Step};
 use raftcache::raft::{ClusterId, NodeId};
+use raftcache::replica::group::{KeyRing, NodeKey, Peer};
+use raftcache::replica::peer::{Hello, Intent, LinkClass, Step};
 use raftcache::request::{Password, Reply, Request, SecurityChange, Status};
 use raftcache::server::disk::key_file::KeyFile;
 use raftcache::server::peers::auth::access::Access;
 use raftcache::server::peers::auth::enrol::log_in;
 use raftcache::server::peers::dial::open;
+use raftcache::util::format::{Format, Program};
 use raftcache::wal::{Identity, StdDisk};
 
 use crate::support::processes::{Cluster, Node, PATIENCE, cachecli_command, eventually};

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use raftcache::format::Format;
+use raftcache::util::format::Format;
 
 use crate::disks::disasters::shell;
 use crate::support::processes::{Cluster, Node, cached, disk, eventually};

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 
 use raftcache::client::Trust;
 use raftcache::protocol::binary::encode_request;
-use raftcache::protocol::peer::JOIN_QUESTION;
+use raftcache::replica::peer::JOIN_QUESTION;
 use raftcache::request::{Command, Key, Request, SecurityChange};
 use raftcache::server::disk::key_file::KeyFile;
 

@@ -5,15 +5,15 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::rc::Rc;
 
-use raftcache::format::Program;
-use raftcache::group::{KeyRing, NodeKey, Peer};
-use raftcache::protocol::peer::{Hello, Intent, LinkClass, NOT_FOR_CLIENTS, Step};
 use raftcache::raft::{ClusterId, NodeId};
+use raftcache::replica::group::{KeyRing, NodeKey, Peer};
+use raftcache::replica::peer::{Hello, Intent, LinkClass, NOT_FOR_CLIENTS, Step};
 use raftcache::request::security::{PasswordHash, Rule};
 use raftcache::request::{Password, Reply, Request, SecurityChange, Status};
 use raftcache::server::disk::key_file::KeyFile;
 use raftcache::server::peers::auth::access::Access;
 use raftcache::server::peers::dial::{dial, open};
+use raftcache::util::format::Program;
 use spake2::{Ed25519Group, Identity, Spake2};
 use tokio::task::LocalSet;
 

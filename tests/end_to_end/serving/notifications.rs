@@ -1,6 +1,6 @@
 //! The setting for keyspace notifications, and the events that no command causes.
 
-use raftcache::format::Format;
+use raftcache::util::format::Format;
 
 use crate::support::processes::Cluster;
 use crate::support::resp_client::RespClient;

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raftcache::client::Error;
-use raftcache::encoding::Wire;
 use raftcache::os;
 use raftcache::request::{Condition, Consistency, ErrorKind, Expiry, Key, Ttl};
 use raftcache::server::disk::clock_file;
+use raftcache::util::encoding::Wire;
 
 use crate::support::processes::load::Load;
 use crate::support::processes::{Cluster, User, eventually};

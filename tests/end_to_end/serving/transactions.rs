@@ -1,6 +1,6 @@
 //! Transactions of Redis' clients: their limits, and the commands that need more than their batch.
 
-use raftcache::format::Format;
+use raftcache::util::format::Format;
 
 use crate::support::processes::{Cluster, eventually};
 use crate::support::resp_client::{Reply, RespClient};

@@ -14,9 +14,9 @@ mod resize_disasters;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
-use raftcache::encoding::Wire;
 use raftcache::request::Value;
 use raftcache::request::shards::{Map, Order, Report};
+use raftcache::util::encoding::Wire;
 
 use crate::support::processes::{Cluster, Node, User, cachecli_command, eventually};
 use crate::support::resp_client::RespClient;

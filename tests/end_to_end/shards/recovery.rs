@@ -5,10 +5,10 @@ use std::thread;
 use std::time::Duration;
 
 use raftcache::client::Error;
-use raftcache::encoding::Wire;
 use raftcache::request::ErrorKind;
 use raftcache::request::shards::Order;
 use raftcache::request::shards::relink::Candidate;
+use raftcache::util::encoding::Wire;
 
 use super::lost_disks::lose_disk;
 use super::operating::seeded;

@@ -20,9 +20,9 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raftcache::format::{Format, VERSION};
 use raftcache::raft::NodeId;
 use raftcache::request::Consistency;
+use raftcache::util::format::{Format, VERSION};
 use raftcache::wal::{Identity, StdDisk};
 use serde_json::Value;
 

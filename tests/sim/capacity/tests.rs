@@ -1,8 +1,8 @@
 //! Single faults of slow links and disks.
 
-use raftcache::format::Format;
-use raftcache::protocol::peer::LinkClass;
+use raftcache::replica::peer::LinkClass;
 use raftcache::request::Request;
+use raftcache::util::format::Format;
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 

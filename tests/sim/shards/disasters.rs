@@ -5,12 +5,12 @@
 //! Slots move in between. The shard loses its own later writes, but no other shard may lose any, and
 //! no client may get an old value of a slot that has left the shard.
 
-use raftcache::group::AcknowledgedIndexes;
 use raftcache::raft::{ClusterId, NodeId};
+use raftcache::replica::group::AcknowledgedIndexes;
+use raftcache::replica::storage::backup::{self, InitialMember, SEED};
 use raftcache::request::shards::relink::{Candidate, find_strangers, renewed};
 use raftcache::request::shards::{Details, SLOTS, ShardId, Slots, slot_of};
 use raftcache::request::{Answer, Command, Item, Key, Request};
-use raftcache::storage::backup::{self, InitialMember, SEED};
 use raftcache::wal::{Disk, Identity, SnapshotReader};
 use rand::seq::IteratorRandom;
 

@@ -1,10 +1,10 @@
 //! What a client can know about its write when it crosses shards: by a read after UNKNOWN, and by
 //! its session.
 
-use raftcache::format::Format;
 use raftcache::request::{
     Answer, Batch, Call, Command, Consistency, ErrorKind, Key, Request, SessionStamp, Value,
 };
+use raftcache::util::format::Format;
 
 use super::tests::key_in_last_slot;
 use super::*;

@@ -1,10 +1,10 @@
 //! Races that seeds seldom find, and the cost of a request with many shards.
 
 use raftcache::acl::Claim;
-use raftcache::encoding::Wire;
-use raftcache::format::Format;
 use raftcache::request::shards::{HOLD_MS, Move, SLOTS, slot_of};
 use raftcache::request::{Answer, Command, Condition, ErrorKind, Expiry, Key, Request};
+use raftcache::util::encoding::Wire;
+use raftcache::util::format::Format;
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 

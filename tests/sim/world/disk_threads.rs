@@ -3,7 +3,7 @@
 
 use std::mem::take;
 
-use raftcache::group::Input;
+use raftcache::replica::group::Input;
 use raftcache::wal::WalError;
 
 use super::World;

@@ -2,8 +2,8 @@
 
 use std::cmp::Reverse;
 
-use raftcache::group::{Input, Probe, Ticket, Tunnel, Work};
 use raftcache::raft::NodeId;
+use raftcache::replica::group::{Input, Probe, Ticket, Tunnel, Work};
 use raftcache::request::{Reply, Request};
 
 use super::World;

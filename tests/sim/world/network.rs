@@ -2,10 +2,10 @@
 //! or damaged.
 
 use bytes::BytesMut;
-use raftcache::format::Format;
-use raftcache::group::{Input, PeerMessage, Probe};
-use raftcache::protocol::peer::{Endpoints, LinkClass, decode_frame, encode_frame};
 use raftcache::raft::{ClusterId, NodeId};
+use raftcache::replica::group::{Input, PeerMessage, Probe};
+use raftcache::replica::peer::{Endpoints, LinkClass, decode_frame, encode_frame};
+use raftcache::util::format::Format;
 use rand::RngExt;
 
 use super::World;

@@ -1,6 +1,6 @@
 //! Takes a request to its node, and the reply back to the client that waits for it.
 
-use raftcache::group::{Input, ReadPermit, Ticket};
+use raftcache::replica::group::{Input, ReadPermit, Ticket};
 use raftcache::request::{Reply, Request};
 use rand::RngExt;
 

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::mem::take;
 
-use raftcache::group::{CanWait, Effects, Input, PeerMessage, Ticket};
-use raftcache::mutants::{self, Mutant};
 use raftcache::raft::{Index, NodeId};
+use raftcache::replica::group::{CanWait, Effects, Input, PeerMessage, Ticket};
 use raftcache::request::{ErrorKind, Reply};
+use raftcache::util::mutants::{self, Mutant};
 use rand::RngExt;
 
 use super::World;

@@ -27,11 +27,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raftcache::client::{Client, Error};
-use raftcache::format::{Format, Secret};
 use raftcache::os;
 use raftcache::raft::{ClusterId, Member, NodeId};
+use raftcache::replica::storage::{self, Founding};
 use raftcache::request::{Key, MemberInfo, RoleName, Status};
-use raftcache::storage::{self, Founding};
+use raftcache::util::format::{Format, Secret};
 use raftcache::wal::{self, Identity, StdDisk};
 use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;

@@ -15,9 +15,9 @@ use bytes::{Buf, Bytes};
 use indicatif::{ProgressBar, ProgressStyle};
 use raftcache::client::{Client, Error};
 use raftcache::fsm::snapshot::{Export, ExportError};
+use raftcache::replica::storage::backup;
 use raftcache::request::call::export::Writer;
 use raftcache::request::{BackupChunk, BackupStep, Reply};
-use raftcache::storage::backup;
 use raftcache::wal::WalError;
 use tokio::runtime::Runtime;
 

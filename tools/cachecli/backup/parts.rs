@@ -5,9 +5,9 @@
 //! fit.
 
 use jiff::Timestamp;
+use raftcache::replica::storage::backup;
 use raftcache::request::call::export::Writer;
 use raftcache::request::shards::{FIRST_NAME, Shard, ShardState};
-use raftcache::storage::backup;
 use raftcache::wal::{DiskFile, SnapshotReader, WalError};
 use serde_json::{Value, json};
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use raftcache::client::{Client, Error};
-use raftcache::group::TransferWindow;
+use raftcache::replica::group::TransferWindow;
 use raftcache::request::{BackupChunk, BackupStep, ErrorKind, Reply, Request};
 
 /// A read whose reply the caller hasn't taken.

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use flate2::bufread::MultiGzDecoder;
 use indicatif::ProgressBar;
 use raftcache::fsm::snapshot::Export;
+use raftcache::replica::storage::backup::{self, Backup};
 use raftcache::request::call::export::{Dialect, Writer};
 use raftcache::request::call::rdb::{Converter, Key, Partial, Product, Record};
 use raftcache::request::shards::ShardState;
-use raftcache::storage::backup::{self, Backup};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::selection::Share;

@@ -9,9 +9,9 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use percent_encoding::percent_decode_str;
-use raftcache::address::{Scheme, Url};
 use raftcache::client::{Error, Trust, dialled};
-use raftcache::command_line;
+use raftcache::util::address::{Scheme, Url};
+use raftcache::util::command_line;
 
 use super::link::{Link, Reply, joined};
 use super::nodes::Node;

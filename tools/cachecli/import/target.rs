@@ -10,7 +10,7 @@ use std::io;
 use std::time::Instant;
 
 use raftcache::client::{Error, dialled};
-use raftcache::group::TransferWindow;
+use raftcache::replica::group::TransferWindow;
 
 use super::examine::warn;
 use super::link::{Link, Reply};

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use raftcache::client::{Client, Error};
-use raftcache::encoding::Wire;
 use raftcache::request::shards::{Details, Map, Order, Overview, Shard, ShardId};
 use raftcache::request::warnings::{Kind, Warning};
 use raftcache::request::{ErrorKind, Value};
+use raftcache::util::encoding::Wire;
 use tokio::time::sleep;
 
 use crate::args::Options;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use raftcache::client::Client;
-use raftcache::format::Feature;
 use raftcache::request::{MemberInfo, Version};
+use raftcache::util::format::Feature;
 
 use super::Node;
 use crate::commands::Session;

@@ -1,9 +1,9 @@
 //! Turns the answers of the nodes into the rows, the JSON and the warnings of `status`.
 
 use jiff::Timestamp;
-use raftcache::format::Feature;
 use raftcache::request::Security;
 use raftcache::request::warnings::Warning;
+use raftcache::util::format::Feature;
 use serde_json::{Value, json};
 
 use super::{Node, guards, member_json};

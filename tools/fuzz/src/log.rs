@@ -6,14 +6,14 @@
 //! `record.rs` and `mark.rs` in `src/wal` describe it.
 
 use bytes::{BufMut, Bytes};
-use raftcache::encoding::Reader;
-use raftcache::format::{Format, Secret};
 use raftcache::fsm::{Action, Proposal};
 use raftcache::raft::entry::encode_id;
 use raftcache::raft::{
     ClusterId, Entry, EntryId, HardState, Index, NodeId, Payload, Recovered, SnapshotMeta, Term,
 };
 use raftcache::request::Request;
+use raftcache::util::encoding::Reader;
+use raftcache::util::format::{Format, Secret};
 use raftcache::wal::{Config, KeptSnapshots, SECTOR_BYTES, SnapshotWriter, Wal, WalError};
 
 use crate::disk::MemoryDisk;

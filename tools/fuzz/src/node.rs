@@ -2,11 +2,11 @@
 //! executed, because most commands parse their arguments only then.
 
 use bytes::BytesMut;
-use raftcache::format::{Format, Secret};
 use raftcache::fsm::{self, Action, Fsm, Proposal};
 use raftcache::protocol::resp::RespCodec;
 use raftcache::protocol::{Codec, Decoded, Limits};
 use raftcache::request::{Answer, Batch, Call, Command, ErrorKind, Reply, Request, Value};
+use raftcache::util::format::{Format, Secret};
 
 /// The log time of all entries.
 pub const NOW_MS: u64 = 1_000_000;

@@ -4,15 +4,15 @@
 //! The first byte of an input chooses the decoder. The rest is a body without length and checksum.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use raftcache::encoding::Wire;
-use raftcache::format::Program;
-use raftcache::group::{KeyRing, SharedPush, Ticket, Tunnel};
-use raftcache::protocol::peer::{
+use raftcache::raft::{ClusterId, NodeId};
+use raftcache::replica::group::{KeyRing, SharedPush, Ticket, Tunnel};
+use raftcache::replica::peer::{
     Endpoints, FRAME_HEAD_BYTES, FrameDecoder, Hello, Intent, PeerError, Step, Welcome,
     decode_frame, decode_tunnel, encode_frame, encode_tunnel,
 };
-use raftcache::raft::{ClusterId, NodeId};
 use raftcache::request::shards::{Change, Map, SLOTS, Shard, Slots};
+use raftcache::util::encoding::Wire;
+use raftcache::util::format::Program;
 
 use crate::input::{assert_stable, crc, from_hex, tagged};
 use crate::samples;
@@ -128,8 +128,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
 
 fn golden_seeds() -> Vec<Vec<u8>> {
     const GOLDEN: &str = concat!(
-        include_str!("../../../src/protocol/peer_golden.txt"),
-        include_str!("../../../src/protocol/peer_golden_2.txt"),
+        include_str!("../../../src/replica/peer_golden.txt"),
+        include_str!("../../../src/replica/peer_golden_2.txt"),
     );
     let mut seeds = Vec::new();
     for bytes in GOLDEN.lines().filter_map(|line| from_hex(line.rsplit_once(": ")?.1)) {

@@ -5,9 +5,9 @@
 
 use std::io::Read;
 
-use raftcache::encoding::digest;
 use raftcache::request::Value;
 use raftcache::request::call::rdb::{Converter, Key, Product, Record, libraries_in};
+use raftcache::util::encoding::digest;
 
 use crate::input::tagged;
 use crate::node::{NOW_MS, Node};

@@ -6,10 +6,10 @@
 //! restore compares that only after it has decoded and stored every item.
 
 use bytes::{BufMut, Bytes};
-use raftcache::encoding::put_bytes;
 use raftcache::fsm::snapshot::Check;
 use raftcache::fsm::{Fsm, Limits, Restore, SnapshotHead, SnapshotProgress};
 use raftcache::raft::{EntryId, SnapshotMeta};
+use raftcache::util::encoding::put_bytes;
 use raftcache::wal::SnapshotReader;
 
 use crate::disk::MemoryFile;

@@ -10,8 +10,8 @@
 )]
 
 use super::{Item, KeyHash, Leaf, Slots};
-use crate::collection::CACHE_LINE_BYTES;
 use crate::request::expected::{Expected, Few};
+use crate::types::collection::CACHE_LINE_BYTES;
 
 /// Most entries are within this distance of their likely position.
 const NEARBY_ENTRIES: usize = 4;

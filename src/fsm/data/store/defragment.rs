@@ -1,8 +1,8 @@
 //! A pass over all databases that moves their large items and trees; see [`Relocation`].
 
 use super::Store;
-use crate::collection::Relocation;
 use crate::fsm::data::heap::LargeCursor;
+use crate::types::collection::Relocation;
 
 /// The position of a pass. Writes never make it invalid, but the pass may miss what they change.
 #[derive(Debug, Default)]
@@ -32,10 +32,10 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::collection::{Kind, Name, Rows};
     use crate::fsm::data::form::Form;
     use crate::fsm::data::item::{NEVER, NewItem};
     use crate::request::Key;
+    use crate::types::collection::{Kind, Name, Rows};
 
     const BUDGET_BYTES: usize = 20_000;
     const ROW_BYTES: usize = 900;

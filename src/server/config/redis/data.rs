@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use super::directive::Directives;
-use crate::storage::backup::SEED;
+use crate::replica::storage::backup::SEED;
 use crate::wal::Identity;
 
 /// The name of the data directory below Redis' `dir`.

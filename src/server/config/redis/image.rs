@@ -4,8 +4,8 @@ use std::fmt::Write;
 use std::path::Path;
 
 use super::directive::Directives;
-use crate::command_line::variable;
 use crate::server::config::Flags;
+use crate::util::command_line::variable;
 
 /// Set for every node of the image.
 const IN_IMAGE: &str = "RAFTCACHE_IN_IMAGE";

@@ -5,8 +5,8 @@ use clap::CommandFactory;
 use super::arguments::Arguments;
 use super::own_flags::Translation;
 use super::{access, check_all, files, ports, required_password, tunables};
-use crate::command_line;
 use crate::server::config::Flags;
+use crate::util::command_line;
 
 /// Translates the content of a file into flags, and returns the warnings. It refuses `include`.
 pub fn check_isolated(content: &[u8]) -> Result<Vec<String>, String> {

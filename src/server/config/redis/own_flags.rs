@@ -8,10 +8,10 @@ use clap::{Arg, Command};
 use super::arguments::{Arguments, own_flag};
 use super::directive::{Directive, Directives, shown};
 use super::{data, ports};
-use crate::command_line;
 use crate::commands::LOG_LEVELS;
 use crate::request::{DATABASES, EvictionPolicy, SMALLEST_MEMORY_BYTES};
-use crate::units;
+use crate::util::command_line;
+use crate::util::units;
 
 /// Makes the value of a flag of a directive. `None` stands for the default of the flag.
 type Convert = fn(&Directive) -> Result<Option<String>, String>;

@@ -4,10 +4,10 @@ use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs};
 
 use super::directive::{Directive, Directives, SECRETS, shown};
 use super::own_flags::Translation;
-use crate::address::{Url, has_password, port_of, with_brackets};
 use crate::server::config::Flags;
 use crate::server::config::addresses::{elements, parse_addresses, parse_join_address};
 use crate::server::system::listen::is_local;
+use crate::util::address::{Url, has_password, port_of, with_brackets};
 
 const DEFAULT_PORT: u16 = 6379;
 

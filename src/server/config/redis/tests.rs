@@ -9,8 +9,8 @@ use tempfile::TempDir;
 use super::table::{self, TABLE, Treatment};
 use super::*;
 use crate::protocol::plain_lines::PlainLines;
+use crate::replica::storage::backup::SEED;
 use crate::server::config::Settings;
-use crate::storage::backup::SEED;
 
 /// A directory with a `redis.conf`. `DIR` stands for its path in that file and in the arguments.
 struct Site(TempDir);

@@ -19,7 +19,7 @@
 //! cluster. The first one can never commit an entry then: all its other voters have replaced its
 //! key, and it would need a leader to admit them again.
 //!
-//! `lifecycle/machine.rs` has all conditions of a bootstrap.
+//! `replica/lifecycle/machine.rs` has all conditions of a bootstrap.
 //!
 //! | file | what it does |
 //! |---|---|
@@ -32,4 +32,4 @@ pub mod questions;
 #[doc(hidden)]
 pub use super::{driver::Driver as Founder, handle::Handle as Shared, handle::holdings};
 #[doc(hidden)]
-pub use crate::lifecycle::decision;
+pub use crate::replica::lifecycle::decision;

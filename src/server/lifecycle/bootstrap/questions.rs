@@ -9,11 +9,10 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::format::Feature;
-use crate::group::KeyRing;
-use crate::lifecycle::decision::{Answer, Failure};
-use crate::protocol::peer::{Hello, Intent, JoinState, LinkClass, Stage, Step};
 use crate::raft::{Member, Membership, NodeId};
+use crate::replica::group::KeyRing;
+use crate::replica::lifecycle::decision::{Answer, Failure};
+use crate::replica::peer::{Hello, Intent, JoinState, LinkClass, Stage, Step};
 use crate::server::lifecycle::handle::Handle;
 use crate::server::lifecycle::join::{PROBE_TIMEOUT, find_peer_address, first_release_status};
 use crate::server::lifecycle::old_members;
@@ -22,6 +21,7 @@ use crate::server::peers::auth::enrol::{check_caller, log_in};
 use crate::server::peers::auth::handshake::{Conversation, denied, out_of_turn, within};
 use crate::server::peers::dial::{Opened, explain_failure, open};
 use crate::server::peers::names;
+use crate::util::format::Feature;
 
 /// The number of connections to each port for clients. A load balancer shows itself by passing them
 /// to different nodes.

@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use crate::lifecycle::calls::{CALL_INTERVAL, CallKind};
-use crate::protocol::peer::{Hello, Intent, LinkClass};
 use crate::raft::{Membership, NodeId};
+use crate::replica::lifecycle::calls::{CALL_INTERVAL, CallKind};
+use crate::replica::peer::{Hello, Intent, LinkClass};
 use crate::server::lifecycle::handle::Handle;
 use crate::server::lifecycle::join::find_peer_address;
 use crate::server::peers::auth::access::Access;

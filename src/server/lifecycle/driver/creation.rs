@@ -5,16 +5,16 @@ use std::io;
 use tokio::task::spawn_blocking;
 
 use super::Driver;
-use crate::format::{Feature, Format};
-use crate::group::{Group, Input, KeyReport, KeyRing, Now};
-use crate::lifecycle::decision::Restored;
 use crate::os;
 use crate::raft::{ClusterId, Membership};
-use crate::router::Router;
+use crate::replica::group::{Group, Input, KeyReport, KeyRing, Now};
+use crate::replica::lifecycle::decision::Restored;
+use crate::replica::router::Router;
 use crate::server::lifecycle::bootstrap::questions::offer;
 use crate::server::lifecycle::{from_backup, start};
 use crate::server::peers::dial::explain_failure;
 use crate::server::system::platform;
+use crate::util::format::{Feature, Format};
 
 /// A new cluster whose key all its voters have stored.
 pub(super) struct Offered {

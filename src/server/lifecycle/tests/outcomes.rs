@@ -9,8 +9,9 @@ use std::path::Path;
 
 use clap::Parser;
 
-use crate::group::AcknowledgedIndexes;
 use crate::raft::ClusterId;
+use crate::replica::group::AcknowledgedIndexes;
+use crate::replica::storage::backup::{self, SEED, UNFINISHED_SEED};
 use crate::server::Flags;
 use crate::server::config::Settings;
 use crate::server::disk::acknowledged_file::AcknowledgedFile;
@@ -18,7 +19,6 @@ use crate::server::disk::key_file;
 use crate::server::disk::set_aside::{INVITED, LEAVING, REBUILT, ROLE, names_in};
 use crate::server::lifecycle::rebuild;
 use crate::server::lifecycle::start::{self, Started};
-use crate::storage::backup::{self, SEED, UNFINISHED_SEED};
 use crate::wal::{self, Identity};
 
 /// The description of some contents, and the function that writes them to an empty directory.

@@ -11,17 +11,18 @@ use tokio_rustls::TlsAcceptor;
 
 use super::enrol;
 use super::handshake::{Conversation, Stream, aside, denied, out_of_turn, within};
-use crate::format::Feature;
-use crate::group::explain_read_replica_format;
-use crate::protocol::peer::{
+use crate::protocol::{Protocol, Recognition, http, recognise};
+use crate::replica::group::explain_read_replica_format;
+use crate::replica::peer::{
     Hello, Intent, NOT_FOR_CLIENTS, PeerError, Proof, Refusal, Side, Step, Welcome,
 };
-use crate::protocol::{Protocol, Recognition, http, recognise};
 pub use crate::request::released::{NO_COMMON_KEY, NOT_A_MEMBER};
 use crate::request::{Reply, Request};
 use crate::server::peers::Peers;
 use crate::server::peers::hooks::Caller;
-use crate::{address, tls};
+use crate::tls;
+use crate::util::address;
+use crate::util::format::Feature;
 
 /// A new key is confirmed only after this time, in which this node's links prove it to the other
 /// members. A link whose proof comes after the old key is dropped has to connect again.

@@ -8,10 +8,9 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::{spawn_blocking, spawn_local};
 
 use crate::acl::Users;
-use crate::format::Feature;
-use crate::group::{Group, Input, KeyReport, KeyRing};
-use crate::protocol::peer::{Hello, trusts_unproved};
 use crate::raft::{ClusterId, EntryId};
+use crate::replica::group::{Group, Input, KeyReport, KeyRing};
+use crate::replica::peer::{Hello, trusts_unproved};
 use crate::request::security::PasswordHash;
 use crate::server::config::Settings;
 use crate::server::config::credentials::Credentials;
@@ -19,6 +18,7 @@ use crate::server::disk::key_file::KeyFile;
 use crate::server::queues::inbox::Inbox;
 use crate::server::queues::own_requests::OwnRequests;
 use crate::tls::Tls;
+use crate::util::format::Feature;
 use crate::wal::StdDisk;
 
 /// The secrets of a node. The default has none, and keeps any that it gets only in memory.
@@ -236,22 +236,22 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::format::Program;
-    use crate::frontend::Durations;
-    use crate::group::{NodeKey, Peer, Ticket};
-    use crate::lifecycle::machine::Beginning;
-    use crate::lifecycle::plan::Way;
-    use crate::protocol::peer::{Intent, LinkClass, Step};
     use crate::raft::NodeId;
+    use crate::replica::group::{NodeKey, Peer, Ticket};
+    use crate::replica::lifecycle::machine::Beginning;
+    use crate::replica::lifecycle::plan::Way;
+    use crate::replica::peer::{Intent, LinkClass, Step};
     use crate::request::Reply;
     use crate::request::security::SecurityChange;
     use crate::server::config::PeerLimits;
     use crate::server::disk::journal::Journal;
+    use crate::server::frontend::Durations;
     use crate::server::lifecycle::handle::Handle;
     use crate::server::lifecycle::peer_hooks::PeerHooks;
     use crate::server::peers::auth::enrol;
     use crate::server::peers::{Peers, dial, incoming};
     use crate::tiers::few_or_all;
+    use crate::util::format::Program;
 
     fn ring(byte: u8) -> KeyRing {
         let keys = vec![NodeKey([byte; 32])];

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::access::Access;
 use super::handshake::{Conversation, aside, out_of_turn};
-use crate::protocol::peer::{Binding, Proof, Step};
+use crate::replica::peer::{Binding, Proof, Step};
 use crate::request::security::{DEFAULT_USER, PasswordHash};
 use crate::server::system::platform;
 

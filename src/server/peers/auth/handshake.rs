@@ -18,8 +18,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
-use crate::encoding::Wire;
-use crate::protocol::peer::{Binding, Channel, Hello, PeerError, Side, Step, Welcome};
+use crate::replica::peer::{Binding, Channel, Hello, PeerError, Side, Step, Welcome};
+use crate::util::encoding::Wire;
 
 /// The longest reason of another node that is shown.
 const REASON_CHARS: usize = 600;

@@ -10,7 +10,7 @@ mod states;
 
 use std::collections::BTreeMap;
 
-use raftcache::address::port_of;
+use raftcache::util::address::port_of;
 
 use crate::support::processes::{Cluster, eventually};
 use crate::support::resp_client::{Reply, RespClient};

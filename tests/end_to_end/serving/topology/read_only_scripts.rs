@@ -1,6 +1,6 @@
 //! Scripts and functions with `no-writes` count as reads after READONLY, and during a pause of writes.
 
-use raftcache::format::Format;
+use raftcache::util::format::Format;
 
 use super::{Nodes, plain, say};
 use crate::support::processes::{Cluster, eventually};

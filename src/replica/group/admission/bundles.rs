@@ -1,0 +1,76 @@
+//! Decides whether small writes of a pipeline may stay together as one bundle.
+//!
+//! A bundle is refused or applied as a whole, but each of its writes has to get the outcome that it
+//! would have alone. So a node splits a bundle of its own clients if the outcomes might differ. It
+//! does that while the bundle is in its queue, where it has had no effect.
+//!
+//! The leader can't split a forwarded bundle, because the follower expects one entry and one reply.
+//! So a bundle is forwarded only if none of its writes can be refused for its memory or its slot.
+
+use super::memory::Verdict;
+use crate::raft::NodeId;
+use crate::replica::group::capacity::victims;
+use crate::replica::group::core::Core;
+use crate::replica::group::group::Group;
+use crate::replica::group::requests::pending::{NotTaken, PendingRequest, Stage, batch_of};
+use crate::replica::group::requests::ticket::Ticket;
+
+/// With less room for keys, eviction may fail to make room for several small writes at once.
+const LEAST_EVICTABLE_BYTES: u64 = 8 << 20;
+
+impl Group {
+    /// Whether this node leads, and a bundle of its own clients has a chance to stay whole.
+    pub(crate) fn may_append_bundle(&self) -> bool {
+        self.core.leads && are_slots_settled(&self.core)
+    }
+
+    /// Whether any leader could take a bundle whole.
+    pub(crate) fn may_forward_bundle(&self, ticket: Ticket) -> bool {
+        !ticket.is_numbered_by_shards() && has_memory_for_small_writes(&self.core)
+    }
+
+    /// Checks that a bundle of an own client can go to the node that executes it.
+    pub(super) fn check_bundle(&self, pending: &PendingRequest, executor: NodeId) -> Stage {
+        let stays_whole = if executor == self.core.raft.id() {
+            will_serve_slots(&self.core, pending)
+        } else {
+            self.may_forward_bundle(pending.ticket)
+        };
+        if stays_whole { Ok(()) } else { Err(NotTaken::Split) }
+    }
+}
+
+/// Checks that the verdict on a bundle would also be that on each of its writes.
+pub(super) fn check_verdict(core: &Core, verdict: Verdict) -> Stage {
+    match verdict {
+        Verdict::Admit | Verdict::WaitForWork => Ok(()),
+        Verdict::WaitForMemory if has_memory_for_small_writes(core) => Ok(()),
+        Verdict::WaitForMemory | Verdict::Try | Verdict::Refuse => Err(NotTaken::Split),
+    }
+}
+
+/// Whether no small write will be refused for lack of memory, whatever is pending. That is so far
+/// below the limit, and in a cache that can evict any key.
+fn has_memory_for_small_writes(core: &Core) -> bool {
+    let Core { fsm, config, .. } = core;
+    let can_always_evict = victims::is_allowed(core)
+        && !config.memory.eviction.is_volatile()
+        && fsm.sessions_bytes() + LEAST_EVICTABLE_BYTES <= config.memory.bytes;
+    can_always_evict || fsm.fits(2 * config.max_pending_bytes as u64, 0, config.memory.bytes)
+}
+
+/// Whether this shard will serve all slots of a bundle when the next entry is applied.
+///
+/// Otherwise one slot would make the entry refuse the writes on all others. Those couldn't be
+/// repeated, because later writes of their keys may be in the log by then.
+fn will_serve_slots(core: &Core, pending: &PendingRequest) -> bool {
+    let is_refused = batch_of(&pending.request).is_some_and(|batch| core.fsm.refuses(batch));
+    are_slots_settled(core) && !is_refused
+}
+
+/// Whether no slot is moving, and no unapplied entry can change the slots that this shard serves.
+fn are_slots_settled(core: &Core) -> bool {
+    let has_unapplied_change =
+        core.applied.term < core.raft.term() || core.applied < core.last_slot_change;
+    !has_unapplied_change && core.fsm.shard_state().is_none_or(|own| own.map.open_move().is_none())
+}

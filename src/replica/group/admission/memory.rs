@@ -1,0 +1,182 @@
+//! Whether there is room for a write: in memory, in the leader's backlog, and on the disks.
+//!
+//! The leader checks the [`Cost`] of the write together with its backlog. A write waits only for
+//! what will happen without it: entries are applied, keys expire, or keys are evicted.
+//!
+//! The memory of a victim counts as free only when its eviction is applied, because a victim that
+//! is written meanwhile stays.
+//!
+//! | rule | reason |
+//! |---|---|
+//! | A write's likely growth is checked against the limit, and its true upper bound against the ceiling. | The bound is often far too high to refuse a write or to evict keys for it. |
+//! | What a write copies, or pads with zeros, counts only in its bound. | Its source may be gone by then, and the string may be long already. |
+//! | A write whose bound doesn't fit gets a dry run. | Its true growth is then known. |
+//! | Behind a write that waits for memory, all writes that add data wait too. | They would take the memory that is freed for it. |
+
+use crate::fsm::Growth;
+use crate::fsm::costs::forecast::{Basis, Cost, Reserve};
+use crate::raft::ProposeError;
+use crate::replica::group::capacity::victims;
+use crate::replica::group::core::Core;
+use crate::replica::group::requests::pending::NO_LEADER;
+use crate::replica::group::time::log_clock::Now;
+use crate::request::ErrorKind;
+
+const DISK_FULL: &str = "disk full, not applied: free disk space on the nodes (reads still work)";
+
+/// The reason for refusing a write for which there is no memory.
+pub const OUT_OF_MEMORY: &str =
+    "out of memory, not applied: delete keys or raise --max-memory-bytes";
+
+/// About the size of the largest entry.
+const MAX_ENTRY_BYTES: u64 = 32 << 20;
+
+/// The error for a write that is not admitted.
+type Refusal = (ErrorKind, &'static str);
+
+/// The leader's decision on a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// It may be proposed.
+    Admit,
+    /// It waits until the backlog is smaller, or until a snapshot has freed memory or disk space.
+    WaitForWork,
+    /// It waits until memory is freed, or until the pending writes have shown their true size.
+    WaitForMemory,
+    /// Its bounds don't fit into memory or the limits, but it may fit. It needs a dry run first.
+    Try,
+    /// There is no memory for it.
+    Refuse,
+}
+
+/// Decides whether the next write is admitted.
+pub fn check_write(core: &Core, now: Now, cost: Cost) -> Verdict {
+    let is_busy = cost.work_bytes > 0
+        && (core.backlog().is_full_for(cost.work_bytes)
+            || core.snapshot_holds_write()
+            || core.raft.holds_commands()
+            || core.backlog().is_overdue(&core.config, core.raft.commit(), now.time));
+    if is_busy {
+        return Verdict::WaitForWork;
+    }
+
+    match check_memory(core, cost) {
+        Verdict::Admit if cost.may_exceed_limit => Verdict::Try,
+        verdict => verdict,
+    }
+}
+
+/// Checks whether there is enough memory for the next write.
+///
+/// `basis` says what the estimate of its growth was derived from, and so whether a dry run
+/// ([`Verdict::Try`]) could improve it. `reserve` says how far above the limit the write may go.
+pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> Verdict {
+    let Growth { likely_bytes, max_bytes } = growth;
+    if max_bytes == 0 {
+        return Verdict::Admit;
+    }
+    // Without this rule, small writes would take the memory that is freed for a large one.
+    if core.backlog().wanted_bytes.is_some() && reserve < Reserve::Whole {
+        return Verdict::WaitForMemory;
+    }
+
+    let limit_bytes = core.config.memory.bytes;
+    let used_bytes = core.fsm.memory_bytes();
+    let pending = core.backlog().growth();
+    let worst_total_bytes = used_bytes + pending.max_bytes + max_bytes;
+    if worst_total_bytes <= limit_bytes {
+        return Verdict::Admit;
+    }
+
+    // Eviction takes time, so with it the data set may be somewhat above the limit before writes
+    // have to wait.
+    let can_evict = victims::can_evict(core);
+    let soft_limit_bytes =
+        if can_evict { core.ceiling().eviction_bytes(&core.config) } else { limit_bytes };
+    // No key is evicted for a write that wouldn't fit even into an empty data set.
+    let is_too_large = core.fsm.sessions_bytes() + likely_bytes > limit_bytes;
+
+    // First the likely growth has to fit, unless the write may use the reserve.
+    if reserve == Reserve::None && likely_bytes > 0 {
+        if is_too_large {
+            return Verdict::Refuse;
+        }
+        if can_evict && used_bytes + pending.max_bytes > soft_limit_bytes {
+            return Verdict::WaitForMemory;
+        }
+        let likely_total_bytes = used_bytes + pending.likely_bytes + likely_bytes;
+        if !can_evict && likely_total_bytes > limit_bytes {
+            // The pending writes may only overwrite keys, or store some that the policy can evict.
+            let may_help = used_bytes + likely_bytes <= limit_bytes || victims::is_allowed(core);
+            let awaits_writes = may_help && core.backlog().adds_data();
+            return wait_or_refuse(awaits_writes || victims::is_any_due(core));
+        }
+        // The likely total leaves out the results that pending writes will store. Their true size
+        // is known once they are applied.
+        if !can_evict && likely_total_bytes + core.backlog().result_bytes() > limit_bytes {
+            return Verdict::WaitForMemory;
+        }
+    }
+
+    // A write that stores a result computed from other keys has only an upper bound, so the checks
+    // above say nothing about it.
+    if basis == Basis::Sources && worst_total_bytes > soft_limit_bytes {
+        return Verdict::Try;
+    }
+
+    // Then the upper bound has to fit below the ceiling. If it wouldn't even without the pending
+    // writes, a dry run may find a lower one.
+    let ceiling_bytes = core.ceiling().bytes_for(&core.config, reserve, can_evict);
+    if worst_total_bytes <= ceiling_bytes {
+        return Verdict::Admit;
+    }
+    let can_improve_estimate = basis != Basis::Final;
+    if can_improve_estimate && used_bytes + max_bytes > ceiling_bytes {
+        return Verdict::Try;
+    }
+
+    // Keys are evicted for the likely growth only, so the rest has to fit above the limit.
+    let unsure_bytes = max_bytes.saturating_sub(likely_bytes);
+    let fits_after_evictions =
+        can_evict && !is_too_large && unsure_bytes <= ceiling_bytes - limit_bytes;
+    let fits_after_backlog = used_bytes + max_bytes <= ceiling_bytes;
+    wait_or_refuse(fits_after_evictions || fits_after_backlog || victims::is_any_due(core))
+}
+
+fn wait_or_refuse(may_fit_later: bool) -> Verdict {
+    if may_fit_later { Verdict::WaitForMemory } else { Verdict::Refuse }
+}
+
+/// Checks that a majority has disk space for writes.
+pub fn check_disks(core: &Core, now: Now) -> Result<(), Refusal> {
+    if core.leads && !core.raft.majority_has_room(now.time) {
+        return Err((ErrorKind::DiskFull, DISK_FULL));
+    }
+    Ok(())
+}
+
+/// Checks that the log has room for the entry of a write, on the disks and in memory.
+pub fn check_log(core: &Core, now: Now, growth_bytes: u64) -> Result<(), Refusal> {
+    check_disks(core, now)?;
+    // A write takes about as many bytes in the log as it adds to the data set, but no more than a
+    // batch may have.
+    let unapplied_bytes = core.writes.entry_bytes() + growth_bytes.min(MAX_ENTRY_BYTES) as usize;
+    if unapplied_bytes > core.config.max_pending_bytes && !core.writes.is_empty() {
+        return Err((ErrorKind::Busy, "too many pending writes, not applied: retry later"));
+    }
+    Ok(())
+}
+
+/// The error that a client gets when its write could not be proposed.
+pub fn explain(error: ProposeError) -> Refusal {
+    match error {
+        ProposeError::NotLeader | ProposeError::Transferring => (ErrorKind::NoLeader, NO_LEADER),
+        ProposeError::DiskFull => (ErrorKind::DiskFull, DISK_FULL),
+        ProposeError::DiskLags => {
+            (ErrorKind::DiskFull, "the leader's disk is too slow, not applied: retry later")
+        }
+        ProposeError::LogFull => {
+            (ErrorKind::Busy, "the followers are too slow, not applied: retry later")
+        }
+    }
+}

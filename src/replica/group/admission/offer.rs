@@ -1,0 +1,102 @@
+//! The one question that the router asks about a request: can it proceed now, and where?
+
+use super::route::Position;
+use crate::fsm::Origin;
+use crate::replica::group::group::Group;
+use crate::replica::group::requests::pending::{
+    NotTaken, PendingRequest, Stage, Wait, is_logged_write,
+};
+use crate::replica::group::requests::ticket::Ticket;
+use crate::replica::group::time::log_clock::Now;
+use crate::request::Request;
+
+/// The questions that the router answers only when a stage asks them.
+pub trait Caller {
+    /// What the entry has to name, if another node has forwarded the request.
+    fn origin(&self, ticket: Ticket) -> Option<Origin>;
+
+    /// Whether this node has yet to see the effect of a write that it has forwarded, with this id
+    /// or a lower one. If so, the router tries to settle that write.
+    fn awaits_forward(&mut self, now: Now, id: u64) -> bool;
+
+    /// Whether the request is a blocking pop whose element is due to an older waiter.
+    fn has_older_waiter(&mut self, group: &Group, now: Now, pending: &PendingRequest) -> bool;
+}
+
+impl Group {
+    /// Takes the next request of a connection through the stages of admission. If it passes them,
+    /// the group takes it out of `pending`, and will end it with an output. An `Err` need not be a
+    /// failure: the request may have to wait, be forwarded or be split, or it has its reply
+    /// already.
+    #[inline]
+    pub(crate) fn offer(
+        &mut self,
+        now: Now,
+        pending: &mut PendingRequest,
+        position: &Position,
+        caller: &mut impl Caller,
+    ) -> Stage {
+        // Only the log can put a write behind forwarded requests of its connection. And a node that
+        // needs a relay gets no read index.
+        if position.follows_forward || position.is_relayed {
+            pending.shortcut = None;
+        }
+        let executor = self.route(pending, position)?;
+        if position.is_own_bundle {
+            self.check_bundle(pending, executor)?;
+        }
+
+        // Any node can answer a write that changes nothing, so this precedes forwarding.
+        if pending.shortcut.is_some() {
+            self.try_shortcut(now, pending, position.older, |id| caller.awaits_forward(now, id))?;
+        }
+        if executor != self.core.raft.id() {
+            return Err(NotTaken::Forward);
+        }
+        if caller.has_older_waiter(self, now, pending) {
+            return Err(Wait::OlderWaiter.into());
+        }
+
+        // An admission holds only for the present end of the log, so the entry follows at once.
+        let admission = match self.prepare(now, pending, position) {
+            Err(NotTaken::Answered(reply)) => {
+                // Instead of getting OOM, the write waits if an earlier write of its connection may
+                // be about to free memory.
+                self.put_off_oom(pending, &reply)?;
+                return Err(reply.into());
+            }
+            other => other?,
+        };
+        let origin = caller.origin(pending.ticket);
+        self.propose(now, pending.take(), origin, admission);
+        Ok(())
+    }
+
+    /// Whether a queued request holds back other writes, for its scripts or its dry run.
+    pub(crate) fn is_running(&self, ticket: Ticket) -> bool {
+        self.core.log_holder() == Some(ticket)
+    }
+
+    /// Whether a request is a write that can't proceed in this turn, because of other requests'
+    /// scripts.
+    pub(crate) fn waits_for_scripts(&self, pending: &PendingRequest) -> bool {
+        let has_to_wait = match self.core.log_holder() {
+            Some(holder) => holder != pending.ticket,
+            None => self.speculation.is_turn_full(),
+        };
+        // A long list of keys has to be offered in every turn, or its draft is given up.
+        let has_draft =
+            matches!(&pending.request, Request::Run { batch, .. } if batch.many().is_some());
+        has_to_wait && self.core.leads && is_logged_write(&pending.request) && !has_draft
+    }
+
+    /// Notes that the router is about to try all queued requests again, in their order.
+    pub(crate) fn begin_retries(&mut self) {
+        self.core.forget_wanted_memory();
+    }
+
+    /// Whether the queued requests have to wait for the next turn, because scripts took this one.
+    pub(crate) fn is_turn_full(&self) -> bool {
+        self.speculation.is_turn_full()
+    }
+}

@@ -1,0 +1,315 @@
+//! Admits a write: by its estimate, or after its scripts or its dry run have shown its true cost.
+
+use super::estimate::{cost_before_scripts, estimate};
+use super::memory::{OUT_OF_MEMORY, Verdict, check_disks, check_memory, check_write};
+use super::route::Position;
+use super::{bundles, transactions};
+use crate::fsm::Proposal;
+use crate::fsm::costs::forecast::{Basis, Cost, Measuring};
+use crate::fsm::costs::growth::argument_bytes;
+use crate::fsm::entries::import_step::{READ_ONLY, is_kept_out, is_read_only_step};
+use crate::replica::group::core::Core;
+use crate::replica::group::group::Group;
+use crate::replica::group::members::upgrade::explain_format;
+use crate::replica::group::requests::pending::{
+    NotTaken, PendingRequest, Stage, Wait, batch_of, is_logged_write,
+};
+use crate::replica::group::speculation::dry_run::Tried;
+use crate::replica::group::speculation::scripts::out_of_memory;
+use crate::replica::group::time::log_clock::Now;
+use crate::request::shards::dedup::TABLE_ENDED;
+use crate::request::{Batch, ErrorKind, Reply, Request};
+use crate::util::format::Feature;
+
+/// This text begins with `OOM`, so clients of Redis get it in place of their usual one.
+const TOO_LONG_TO_TRY: &str = "OOM the result may not fit, and measuring it takes too long, \
+    not applied: raise --max-memory-bytes or --request-timeout-ms";
+
+/// The way in which a write was admitted, and its cost.
+pub enum Admission {
+    /// Its estimate was enough.
+    Estimated(Cost),
+    /// It has had a dry run, and still holds back other writes.
+    Tried { cost: Cost, stamp_ms: u64 },
+    /// Its scripts have made this proposal. It still holds back other writes.
+    Scripted { cost: Cost, proposal: Box<Proposal> },
+}
+
+impl Group {
+    /// Admits a request that this node executes. It is called again each time that a waiting
+    /// request is retried, and then continues that request's scripts or dry run, if they have
+    /// begun.
+    pub(super) fn prepare(
+        &mut self,
+        now: Now,
+        pending: &mut PendingRequest,
+        position: &Position,
+    ) -> Stage<Admission> {
+        if !is_logged_write(&pending.request) {
+            return Ok(Admission::Estimated(Cost::NOTHING));
+        }
+        // A long list of keys is copied into its future entry over several turns.
+        if let Some(many) = batch_of(&pending.request).and_then(Batch::many)
+            && self.core.draft.prepare(many.list())
+        {
+            return Err(Wait::LargeEntry.into());
+        }
+        if self.core.log_holder().is_some_and(|holder| holder != pending.ticket) {
+            return Err(Wait::Script.into());
+        }
+
+        self.speculation.follow_term(&mut self.core);
+        // Only this request itself can be the log holder here.
+        if self.core.is_log_held() {
+            return self.continue_speculation(now, pending);
+        }
+
+        check_seal(&self.core, pending)?;
+        check_import(&self.core, pending)?;
+        // Without this, its scripts or its dry run would be repeated in each turn of the wait.
+        if pending.awaits_removals {
+            self.await_own_removals(pending)?;
+        }
+        check_last_cost(&mut self.core, now, pending, position)?;
+
+        if batch_of(&pending.request).is_some_and(Batch::has_script) {
+            self.admit_scripts(now, pending)
+        } else {
+            self.admit_by_estimate(now, pending, position)
+        }
+    }
+
+    /// Admits a write without scripts, or begins its dry run.
+    fn admit_by_estimate(
+        &mut self,
+        now: Now,
+        pending: &mut PendingRequest,
+        position: &Position,
+    ) -> Stage<Admission> {
+        let core = &mut self.core;
+        let mut cost = estimate(core, pending);
+        let mut verdict = verdict_or_split(core, now, cost, position)?;
+        if verdict == Verdict::Admit {
+            return Ok(Admission::Estimated(cost));
+        }
+
+        check_before_waiting(core, now, pending)?;
+        if verdict == Verdict::Try {
+            if let Some(batch) = batch_of(&pending.request) {
+                self.speculation.begin_dry_run(core, pending.ticket, batch, cost)?;
+                return self.continue_speculation(now, pending);
+            }
+            cost.basis = Basis::Final;
+            verdict = check_memory(core, cost);
+        }
+        enforce(core, pending, verdict, cost)?;
+        Ok(Admission::Estimated(cost))
+    }
+
+    /// Begins the scripts of a batch, if a short write could proceed.
+    fn admit_scripts(&mut self, now: Now, pending: &mut PendingRequest) -> Stage<Admission> {
+        let core = &mut self.core;
+        check_before_waiting(core, now, pending)?;
+
+        // In a full cache, a script may still read and remove. Its own commands are refused one by
+        // one.
+        let cost = cost_before_scripts(batch_in(pending));
+        let verdict = check_write(core, now, cost);
+        let is_full = verdict == Verdict::Refuse;
+        if is_full {
+            self.await_own_removals(pending)?;
+        }
+
+        let core = &mut self.core;
+        if !is_full || argument_bytes(batch_in(pending)) > 0 {
+            enforce(core, pending, verdict, cost)?;
+        }
+
+        self.speculation.begin_scripts(core, now, pending, batch_in(pending), is_full)?;
+        self.continue_speculation(now, pending)
+    }
+
+    /// Continues the batch of the log holder, and decides on its admission when it has finished.
+    fn continue_speculation(&mut self, now: Now, pending: &mut PendingRequest) -> Stage<Admission> {
+        let admission = if self.speculation.is_dry_run() {
+            self.admit_after_dry_run(now, pending)
+        } else {
+            self.admit_after_scripts(now, pending)
+        };
+
+        // Any other batch has had no effect, so it can run again after a wait.
+        let holds_log = matches!(
+            admission,
+            Ok(Admission::Tried { .. } | Admission::Scripted { .. })
+                | Err(NotTaken::Wait(Wait::Script))
+        );
+        if !holds_log {
+            self.speculation.abandon(&mut self.core);
+        }
+        admission
+    }
+
+    /// Continues the dry run of a batch, and admits the batch by its measured cost. If the dry run
+    /// is given up, the estimate decides.
+    fn admit_after_dry_run(&mut self, now: Now, pending: &mut PendingRequest) -> Stage<Admission> {
+        let core = &mut self.core;
+        let Request::Run { batch, session, .. } = &pending.request else {
+            unreachable!("only a batch gets a dry run")
+        };
+        let tried = self.speculation.continue_dry_run(core, now, batch, *session);
+        let tried = tried.ok_or(Wait::Script)?;
+        // The result isn't needed. The call records which keys the batch enlarges, for later
+        // estimates.
+        core.estimate_cost(batch, Measuring::NEVER);
+
+        match tried {
+            Tried::Measured { cost, reply, stamp_ms } => {
+                if transactions::is_transaction(batch, &pending.claim.calls) {
+                    transactions::check_reply(core, &pending.claim.calls, &reply)?;
+                }
+                enforce(core, pending, check_memory(core, cost), cost)?;
+                Ok(Admission::Tried { cost, stamp_ms })
+            }
+            Tried::Skipped => Ok(Admission::Estimated(Cost::NOTHING)),
+            Tried::GivenUp(cost) if cost.may_exceed_limit => {
+                Err(transactions::too_long_to_check().into())
+            }
+            Tried::GivenUp(cost) => {
+                let verdict = check_memory(core, cost);
+                if verdict == Verdict::Refuse {
+                    return Err(NotTaken::error(ErrorKind::OutOfMemory, TOO_LONG_TO_TRY));
+                }
+                enforce(core, pending, verdict, cost)?;
+                Ok(Admission::Estimated(cost))
+            }
+            Tried::TooLarge => Err(NotTaken::error(ErrorKind::OutOfMemory, OUT_OF_MEMORY)),
+        }
+    }
+
+    fn admit_after_scripts(&mut self, now: Now, pending: &mut PendingRequest) -> Stage<Admission> {
+        let batch = batch_in(pending);
+        let mut reply = self.speculation.continue_scripts(&mut self.core, now, pending, batch)?;
+        // A script stops at a limit by itself, but the other commands of its transaction don't.
+        if batch.commands.len() > 1 {
+            transactions::check_reply(&self.core, &pending.claim.calls, &reply)?;
+        }
+        if self.speculation.needs_no_entry(batch) {
+            reply = self.try_shortcut_after_scripts(now, pending, reply)?;
+        }
+
+        let core = &mut self.core;
+        let (proposal, cost) = self.speculation.proposal(core, batch_in(pending), &reply)?;
+        let verdict = check_after_scripts(core, cost);
+        if verdict == Verdict::Refuse {
+            return Err(out_of_memory(batch_in(pending)).into());
+        }
+        enforce(core, pending, verdict, cost)?;
+        Ok(Admission::Scripted { cost, proposal: Box::new(proposal) })
+    }
+}
+
+fn batch_in(pending: &PendingRequest) -> &Batch {
+    batch_of(&pending.request).expect("only a batch has scripts")
+}
+
+/// Refuses a write whose claim names a sealed table. Its entry won't name the table, so every seal
+/// before it has to be applied. Those of earlier terms are.
+fn check_seal(core: &Core, pending: &PendingRequest) -> Stage {
+    let Some(table) = pending.claim.dedup_table else { return Ok(()) };
+    if core.applied < core.last_seal {
+        return Err(Wait::Seal.into());
+    }
+    if !core.fsm.is_dedup_table_open(table.get()) {
+        return Err(NotTaken::error(ErrorKind::SessionExpired, TABLE_ENDED));
+    }
+    Ok(())
+}
+
+/// Refuses a write during an import that keeps out the writes of clients.
+fn check_import(core: &Core, pending: &PendingRequest) -> Stage {
+    let Some(reason) = refusal_for_import(core, &pending.request) else { return Ok(()) };
+    pending.claim.check(core.users(), &pending.request).map_err(Reply::from)?;
+    Err(NotTaken::error(ErrorKind::Refused, reason))
+}
+
+fn refusal_for_import(core: &Core, request: &Request) -> Option<String> {
+    let Request::Run { batch, session, .. } = request else { return None };
+    // The empty write that settles an unknown outcome has to pass at any time.
+    if batch.many().is_some_and(|many| many.count() == 0) {
+        return None;
+    }
+
+    // A leader of an older version wouldn't keep them out.
+    if !core.fsm.format().has(Feature::ImportGuard) {
+        return is_read_only_step(batch)
+            .then(|| explain_format(core, Feature::ImportGuard.first_format()));
+    }
+
+    // A retry only gets the reply to a write that has had its effect.
+    let is_retry = || session.is_some_and(|stamp| core.fsm.is_retry(stamp));
+    (is_kept_out(core.fsm.import_mode(), batch) && !is_retry()).then(|| READ_ONLY.to_owned())
+}
+
+/// Lets a write wait on if its last cost still doesn't fit. That spares a new estimate or dry run in
+/// each turn of the wait.
+fn check_last_cost(
+    core: &mut Core,
+    now: Now,
+    pending: &PendingRequest,
+    position: &Position,
+) -> Stage {
+    let Some(&cost) = pending.cost.as_deref() else { return Ok(()) };
+    let verdict = verdict_or_split(core, now, cost, position)?;
+    match reason_to_wait(core, verdict, cost) {
+        Some(reason) => Err(reason.into()),
+        None => Ok(()),
+    }
+}
+
+/// Returns the verdict on a write, unless that is a bundle whose writes each need their own.
+fn verdict_or_split(core: &Core, now: Now, cost: Cost, position: &Position) -> Stage<Verdict> {
+    let verdict = check_write(core, now, cost);
+    if position.is_own_bundle {
+        bundles::check_verdict(core, verdict)?;
+    }
+    Ok(verdict)
+}
+
+/// Ends a write that will be refused anyway. It must neither wait nor make the leader evict keys.
+fn check_before_waiting(core: &Core, now: Now, pending: &PendingRequest) -> Stage {
+    pending.claim.check(core.users(), &pending.request).map_err(Reply::from)?;
+    check_disks(core, now).map_err(|(kind, reason)| NotTaken::error(kind, reason))
+}
+
+/// Decides whether to admit a batch whose scripts have run. It began as a short write, and may have
+/// become a long one.
+fn check_after_scripts(core: &Core, cost: Cost) -> Verdict {
+    if core.backlog().is_long(cost.work_bytes) && core.backlog().is_full_for(cost.work_bytes) {
+        return Verdict::WaitForWork;
+    }
+    check_memory(core, cost)
+}
+
+/// Carries out the last verdict on a write.
+fn enforce(core: &mut Core, pending: &mut PendingRequest, verdict: Verdict, cost: Cost) -> Stage {
+    if let Some(reason) = reason_to_wait(core, verdict, cost) {
+        pending.cost = Some(Box::new(cost));
+        return Err(reason.into());
+    }
+    if verdict != Verdict::Admit {
+        return Err(NotTaken::error(ErrorKind::OutOfMemory, OUT_OF_MEMORY));
+    }
+    Ok(())
+}
+
+/// The reason for which a verdict makes its write wait, if it does.
+fn reason_to_wait(core: &mut Core, verdict: Verdict, cost: Cost) -> Option<Wait> {
+    match verdict {
+        Verdict::WaitForWork => Some(Wait::Backlog),
+        Verdict::WaitForMemory => {
+            core.want_memory(cost.growth.likely_bytes);
+            Some(Wait::Memory)
+        }
+        Verdict::Admit | Verdict::Try | Verdict::Refuse => None,
+    }
+}

@@ -1,0 +1,253 @@
+//! Appends an admitted write to the log, or starts a request that needs no entry.
+
+use super::memory::{check_log, explain};
+use super::own_removals::may_remove;
+use super::prepare::Admission;
+use crate::acl::{Calls, Claim};
+use crate::fsm::costs::forecast::Cost;
+use crate::fsm::speculative::preview::dry_run;
+use crate::fsm::{Action, Origin, Proposal};
+use crate::raft::{EntryId, Time};
+use crate::replica::group::capacity::victims;
+use crate::replica::group::group::Group;
+use crate::replica::group::requests::pending::{PendingRequest, batch_of, reads_of};
+use crate::replica::group::requests::ticket::Ticket;
+use crate::replica::group::requests::writes::{Original, PendingWrite};
+use crate::replica::group::time::log_clock::Now;
+use crate::request::shards::dedup::WriteId;
+use crate::request::shards::{Change, Order};
+use crate::request::{Batch, Command, ErrorKind, Reply, Request, max_answer_bytes};
+use crate::util::format::Format;
+
+/// A write that is admitted.
+struct Write {
+    ticket: Ticket,
+    deadline: Time,
+    /// The node that has forwarded it, if any.
+    origin: Option<Origin>,
+    cost: Cost,
+    /// The claim of its client, if this node would have to repeat the write.
+    claim: Option<Claim>,
+    /// The claim of its client, if its entry reads keys.
+    reader: Option<Box<Claim>>,
+    /// Its request, if that has scripts.
+    scripts: Option<Box<Request>>,
+    /// Whether its commands are separate writes of a pipeline.
+    is_bundle: bool,
+}
+
+impl Write {
+    fn of(pending: &PendingRequest, origin: Option<Origin>, cost: Cost) -> Self {
+        let &PendingRequest { ticket, deadline, .. } = pending;
+        let claim = ticket.source().is_own_client().then(|| pending.claim.clone());
+        let is_bundle = pending.claim.calls.is_bundle();
+        Self { ticket, deadline, origin, cost, claim, reader: None, scripts: None, is_bundle }
+    }
+}
+
+impl Group {
+    /// Starts to execute a request that was just admitted. It ends with an output. The entry of
+    /// a write names its `origin`.
+    pub(super) fn propose(
+        &mut self,
+        now: Now,
+        pending: PendingRequest,
+        origin: Option<Origin>,
+        admission: Admission,
+    ) {
+        match admission {
+            Admission::Estimated(cost) => {
+                self.start(now, pending, origin, cost, None);
+            }
+            Admission::Tried { cost, stamp_ms } => {
+                // The write of a session may be a retry, which has no effect.
+                let is_certain = matches!(&pending.request, Request::Run { batch, session: None, .. }
+                    if dry_run::runs_as_tried(&self.core.fsm, batch));
+                let entry = self.start(now, pending, origin, cost, Some(stamp_ms));
+                self.speculation.finish(&mut self.core, entry, is_certain);
+            }
+            Admission::Scripted { cost, proposal } => {
+                self.propose_scripted(now, pending, origin, cost, *proposal);
+            }
+        }
+    }
+
+    /// Starts a request without scripts. A write has this cost, and gets `stamp_ms` if it has had a
+    /// dry run. Returns the entry, if the request has one now.
+    fn start(
+        &mut self,
+        now: Now,
+        pending: PendingRequest,
+        origin: Option<Origin>,
+        cost: Cost,
+        stamp_ms: Option<u64>,
+    ) -> Option<EntryId> {
+        let mut write = Write::of(&pending, origin, cost);
+        let writes_and_reads =
+            |batch: &Batch| batch.is_write() && batch.commands.iter().any(Command::has_read_key);
+        if batch_of(&pending.request).is_some_and(writes_and_reads) {
+            write.reader = Some(Box::new(pending.claim.clone()));
+        }
+
+        let action = self.start_unless_write(now, pending)?;
+        if let Err((kind, reason)) = check_log(&self.core, now, cost.growth.likely_bytes) {
+            self.core.refuse(write.ticket, kind, reason);
+            return None;
+        }
+
+        victims::choose_for_write(&mut self.core, now, cost.growth.likely_bytes);
+        let stamp_ms = stamp_ms.unwrap_or_else(|| self.core.log_time_ms(now));
+        self.append_write(now, write, Proposal { stamp_ms, action })
+    }
+
+    /// Checks a request. Returns its action if it needs an entry, and otherwise starts or ends it.
+    fn start_unless_write(&mut self, now: Now, pending: PendingRequest) -> Option<Action> {
+        let PendingRequest { ticket, deadline, .. } = pending;
+        let user = pending.claim.login.user;
+        // The permissions for a read are checked when it is served.
+        let is_read = reads_of(&pending.request).is_some();
+        if !is_read && let Err(denial) = pending.claim.check(self.core.users(), &pending.request) {
+            self.core.reply(ticket, denial.into());
+            return None;
+        }
+
+        match pending.request {
+            Request::Run { batch, consistency, .. } if is_read => {
+                self.queues.start_read(
+                    &mut self.core,
+                    ticket,
+                    batch,
+                    pending.claim,
+                    consistency,
+                    deadline,
+                );
+            }
+            // Once the cluster has users, only the user who has opened a session may write in it.
+            Request::Run { session: Some(stamp), .. }
+                if !self.core.users().is_initial()
+                    // A deduplication table serves all users of a node. No client knows its random
+                    // id.
+                    && WriteId::of(stamp).is_none()
+                    && self.core.fsm.owner_of_session(stamp.session) != Some(user) =>
+            {
+                let reason = "the session is unknown, has expired, or is another user's";
+                self.core.refuse(ticket, ErrorKind::SessionExpired, reason);
+            }
+            Request::Run { batch, session, .. } => {
+                // For a long list of reads, the state machine checks the size of the reply only
+                // against the limit of RESP. So the limit of the other protocols, whose requests
+                // have `Calls::Implied`, is checked here. A transaction was checked before.
+                if batch.many().is_some()
+                    && pending.claim.calls == Calls::Implied
+                    && !session.is_some_and(|stamp| self.core.fsm.is_retry(stamp))
+                    && let Err(error) =
+                        self.core.fsm.check_answers(&batch, max_answer_bytes(Format::V1))
+                {
+                    self.core.reply(ticket, error);
+                    return None;
+                }
+
+                match self.wall_clocks.check_absolute_expiry(&self.core, now, &batch, session) {
+                    Ok(()) => return Some(Action::Run { batch, session }),
+                    Err(reason) => self.core.refuse(ticket, ErrorKind::Refused, &reason),
+                }
+            }
+            Request::Usage(key) => {
+                let reply = self.usage(now, &key);
+                self.core.reply(ticket, reply);
+            }
+            Request::Backup(step) => {
+                self.snapshots.backups.submit(&mut self.core, now, step, pending)
+            }
+            Request::OpenSession => return Some(Action::OpenSession(user)),
+            Request::Secure(change) => {
+                let is_of_client = pending.claim.calls != Calls::Exempt;
+                let author = self.core.users().get(user).filter(|_| is_of_client);
+                let by = author.map(|author| author.name.clone());
+                return Some(Action::Secure { change, by });
+            }
+            // Until the cluster has replicated settings, each node has its own.
+            Request::Configure(change) if self.core.fsm.memory_settings().is_none() => {
+                self.memory.change_own(&mut self.core, change.memory);
+                self.core.reply(ticket, Reply::Done);
+            }
+            Request::Configure(change) => return Some(Action::Configure(change)),
+            Request::Shards(order) => match *order {
+                Order::Change(change) => return Some(Action::Shard(Box::new(change))),
+                _ => self.core.refuse(ticket, ErrorKind::Invalid, "every node answers that itself"),
+            },
+            _ => self.tasks.start(&self.core, now.time, pending),
+        }
+        None
+    }
+
+    /// Appends the entry of the batch with scripts that has just finished. No key is evicted for
+    /// it now, because a script may have read that key.
+    fn propose_scripted(
+        &mut self,
+        now: Now,
+        pending: PendingRequest,
+        origin: Option<Origin>,
+        cost: Cost,
+        proposal: Proposal,
+    ) {
+        let Action::Scripted { batch, .. } = &proposal.action else {
+            unreachable!("scripts propose nothing else")
+        };
+        let is_certain = batch.guards.is_empty();
+        let mut write = Write::of(&pending, origin, cost);
+        write.scripts = Some(Box::new(pending.request));
+
+        let entry = match self.wall_clocks.check_absolute_expiry(&self.core, now, batch, None) {
+            Ok(()) => self.append_write(now, write, proposal),
+            Err(reason) => {
+                self.core.refuse(write.ticket, ErrorKind::Refused, &reason);
+                None
+            }
+        };
+        self.speculation.finish(&mut self.core, entry, is_certain);
+    }
+
+    /// Appends a write to the log. The client gets its reply when the entry is applied, or now if
+    /// no entry is returned.
+    fn append_write(&mut self, now: Now, write: Write, proposal: Proposal) -> Option<EntryId> {
+        let Self { core, queues, .. } = self;
+        let Write { ticket, deadline, origin, cost, claim, reader, scripts, is_bundle } = write;
+        let seals_dedup_tables = matches!(&proposal.action, Action::Shard(change)
+            if matches!(&**change, Change::Receipts(_, sealed) if !sealed.is_empty()));
+        let changes_slots = matches!(&proposal.action, Action::Shard(change)
+            if matches!(**change, Change::Link { .. } | Change::Map(..) | Change::Doubt(_)));
+        let is_removal = may_remove(&proposal.action);
+
+        let (entry, command) = match core.append(origin, proposal, is_bundle).map_err(explain) {
+            Ok(appended) => appended,
+            Err((kind, reason)) => {
+                core.refuse(ticket, kind, reason);
+                return None;
+            }
+        };
+
+        if seals_dedup_tables {
+            core.last_seal = entry;
+        }
+        if changes_slots {
+            core.last_slot_change = entry;
+        }
+        core.add_to_backlog(entry.index, now.time, cost);
+
+        let queue = queues.open(ticket);
+        queue.last_write = entry;
+        if is_removal {
+            queue.last_removal = entry;
+        }
+        queues.last_appended = entry;
+
+        // If another leader replaces the entry, this node has to repeat the write of its own
+        // client. Only such a write has a `claim`, and keeps its original request.
+        let entry_bytes = command.len();
+        let original = scripts.map_or(Original::Entry(command), Original::Scripts);
+        let original = claim.map(|claim| (original, claim));
+        core.writes.insert(entry, PendingWrite { ticket, deadline, entry_bytes, original, reader });
+        Some(entry)
+    }
+}

@@ -1,0 +1,196 @@
+//! The node keys that one node holds, and the rules by which they change.
+//!
+//! Any two members must always share a key, or they could never connect again. Three rules make
+//! sure of that:
+//!
+//! 1. Only a leader changes a ring. It stamps the ring with its term and stores it before it hands
+//!    it out.
+//! 2. A node replaces its ring only with one with a higher stamp.
+//! 3. A leader drops the old key only when all members have stored the new one, in a ring of its
+//!    own term. So every later leader had the new key before it stamped a ring, and passes it on.
+
+use std::fmt;
+
+use ring::hmac;
+use ring::signature::{Ed25519KeyPair, KeyPair};
+
+use crate::util::encoding::{Malformed, Reader, Wire, wire_structs};
+
+/// The term of the leader that made a ring, and the number of the change in that term.
+pub type Stamp = (u64, u64);
+
+/// The secret that members prove to each other. `Debug` doesn't show it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct NodeKey(pub [u8; 32]);
+
+impl NodeKey {
+    /// The key with which a node signs for its shard. The map has only its public half, so neither
+    /// a map nor a backup admits a node.
+    pub(crate) fn signer(&self) -> Ed25519KeyPair {
+        let seed = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), b"shard");
+        Ed25519KeyPair::from_seed_unchecked(seed.as_ref()).expect("the seed has 32 bytes")
+    }
+}
+
+impl fmt::Debug for NodeKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("NodeKey(…)")
+    }
+}
+
+/// The keys of a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KeyRing {
+    /// The id of the cluster, or 0 while a newcomer knows none.
+    pub cluster: u128,
+    /// Orders the rings of a cluster.
+    pub stamp: Stamp,
+    /// The key in use, and during a change the new one. Empty before an upgrade.
+    pub keys: Vec<NodeKey>,
+    /// The [epoch](crate::acl::Users::key_epoch) for which the last key was generated.
+    pub epoch: u64,
+    /// Whether format 2 is known to be committed, so that other nodes have to prove knowledge of a
+    /// key.
+    pub is_demanded: bool,
+    /// Whether the cluster had authentication when this was last known. It is used by a node that
+    /// has no users yet.
+    pub is_closed: bool,
+}
+
+/// A leader's change to its ring.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyChange {
+    /// Generates a new key for this epoch, and adds it.
+    Draw(u64),
+    /// Changes only the stamp, so that members refuse the rings of earlier leaders.
+    Restamp,
+    /// Drops the old key.
+    Retire,
+}
+
+impl KeyRing {
+    /// The keys by which other shards know this one.
+    pub(crate) fn public_keys(&self) -> Vec<bytes::Bytes> {
+        self.keys.iter().map(|key| key.signer().public_key().as_ref().to_vec().into()).collect()
+    }
+
+    /// Whether the ring has a new key beside the old one.
+    pub fn is_changing(&self) -> bool {
+        self.keys.len() > 1
+    }
+
+    /// The next change for the leader of `term`. `others` has the stamp that each other member has
+    /// confirmed. A further key waits for the end of a change, because the old one is valid until
+    /// then anyway.
+    pub fn next_change(
+        &self,
+        term: u64,
+        epoch: u64,
+        others: &[Option<Stamp>],
+    ) -> Option<KeyChange> {
+        // A leader must not change the ring of a later leader.
+        let (ring_term, _) = self.stamp;
+        if ring_term > term {
+            return None;
+        }
+        if self.keys.is_empty() || (!self.is_changing() && self.epoch != epoch) {
+            return Some(KeyChange::Draw(epoch));
+        }
+
+        // The old key may be dropped only from a ring of this term. And a member with a higher
+        // stamp would refuse this ring.
+        let is_overtaken = others.iter().any(|&other| other > Some(self.stamp));
+        if ring_term < term && (self.is_changing() || !self.is_demanded || is_overtaken) {
+            return Some(KeyChange::Restamp);
+        }
+
+        let is_confirmed = others.iter().all(|&other| other == Some(self.stamp));
+        (self.is_changing() && is_confirmed).then_some(KeyChange::Retire)
+    }
+
+    /// Makes a change as the leader of `term`. `random` becomes the new key, if the change adds
+    /// one.
+    pub fn change(&mut self, change: KeyChange, term: u64, random: [u8; 32]) {
+        let (ring_term, last_number) = self.stamp;
+        let number = if ring_term == term { last_number.saturating_add(1) } else { 1 };
+        self.stamp = (term, number);
+
+        match change {
+            KeyChange::Draw(epoch) => {
+                self.keys.push(NodeKey(random));
+                self.epoch = epoch;
+            }
+            KeyChange::Restamp => {}
+            KeyChange::Retire => drop(self.keys.remove(0)),
+        }
+    }
+
+    /// Takes what is newer in the ring of a trusted node. Only a newcomer may be given the ring of
+    /// another cluster.
+    pub fn adopt(&mut self, mut other: Self) {
+        // A leader that has missed the end of a change must not bring the old key back.
+        if other.is_changing() && other.keys.last() == self.keys.first() {
+            other.keys.remove(0);
+        }
+
+        let is_same_cluster = self.cluster == other.cluster;
+        let is_demanded = other.is_demanded || (is_same_cluster && self.is_demanded);
+        if !is_same_cluster || other.stamp >= self.stamp {
+            *self = other;
+        }
+        self.is_demanded = is_demanded;
+    }
+}
+
+impl Wire for [u8; 32] {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        buffer.extend_from_slice(self);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        Ok(reader.take(32)?[..].try_into().expect("32 bytes were taken"))
+    }
+}
+
+impl Wire for NodeKey {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        self.0.encode(buffer);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        Wire::decode(reader).map(Self)
+    }
+}
+
+fn decode_keys(reader: &mut Reader) -> Result<Vec<NodeKey>, Malformed> {
+    let keys = Vec::decode(reader)?;
+    if keys.len() > 2 { Err(Malformed("more than two node keys")) } else { Ok(keys) }
+}
+
+wire_structs! { KeyRing { cluster, stamp, keys = decode_keys, epoch, is_demanded, is_closed } }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ring(stamp: Stamp, keys: &[u8]) -> KeyRing {
+        let keys = keys.iter().map(|&byte| NodeKey([byte; 32])).collect();
+        KeyRing { stamp, keys, ..KeyRing::default() }
+    }
+
+    #[test]
+    fn a_retired_key_does_not_come_back() {
+        for mut own in [ring((1, 2), &[2]), ring((1, 3), &[2, 3])] {
+            own.adopt(ring((2, 1), &[1, 2]));
+            assert_eq!(own, ring((2, 1), &[2]));
+        }
+    }
+
+    #[test]
+    fn each_term_counts_its_own_changes() {
+        let mut own = ring((1, u64::MAX), &[1]);
+        own.change(KeyChange::Draw(0), 2, [2; 32]);
+        own.change(KeyChange::Retire, 2, [0; 32]);
+        assert_eq!(own, ring((2, 2), &[2]));
+    }
+}

@@ -1,0 +1,643 @@
+//! Eviction: which keys are deleted when the data set has reached its memory limit.
+//!
+//! The leader chooses the victims and proposes an entry that deletes them. A key that was written
+//! since it was chosen is *spared*, but only once while memory is lacking. Otherwise a busy key
+//! could never be evicted. Because the log decides, all nodes keep the same keys, although each has
+//! seen other clients.
+//!
+//! As in Redis, the choice is approximate. A *sample* is a few hundred keys from random leaves of the
+//! hash table, which keeps the [`Usage`] of each key beside its entry. The worst sixteenth of a sample
+//! become victims. So only the items of victims are read.
+//!
+//! Each node only sees the reads that it serves. So from format 2 on, followers send the hashes of
+//! the keys that were read there to the leader. Under a heavy load they send only a sample.
+
+use std::collections::{BTreeSet, BinaryHeap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use foldhash::fast::FixedState;
+use hashbrown::HashSet;
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{RngExt, SeedableRng};
+
+use super::key_usage::Usage;
+use crate::fsm::Fsm;
+use crate::fsm::data::hash_table::Sampled;
+use crate::fsm::data::item::{Item, NEVER};
+use crate::raft::{EntryId, Time};
+use crate::request::shards::slot_of;
+use crate::request::{
+    Answer, Batch, Command, Condition, EvictionOrder, EvictionPolicy, Expiry, Key, Only, Reply,
+    Test,
+};
+use crate::util::format::Feature;
+
+/// The number of keys in a sample, and how many of them there are for each victim. Redis samples
+/// five.
+const SAMPLE_KEYS: usize = 512;
+const KEYS_PER_VICTIM: usize = 16;
+
+/// The size of a sample, and the keys per victim, if only keys with an expiry time are sampled.
+/// Such keys are sampled one by one, which takes longer.
+const VOLATILE_SAMPLE_KEYS: usize = 128;
+const VOLATILE_KEYS_PER_VICTIM: usize = 8;
+
+/// The search for a victim fails after this many samples.
+const MAX_SAMPLES: usize = 2;
+
+/// The largest number of keys that one entry deletes, and of victims that a turn chooses besides
+/// those for writes. Deleting them takes some milliseconds.
+pub const MAX_VICTIMS_PER_ENTRY: usize = 512;
+
+/// An entry has no more victims when their names reach this length. An entry contains each name
+/// twice, and has to fit into a frame between nodes.
+const MAX_NAMES_BYTES_PER_ENTRY: usize = 256 << 10;
+
+/// The largest number of entries with victims that are proposed and not applied yet.
+const MAX_ENTRIES_IN_FLIGHT: usize = 64;
+
+/// The largest number of spared keys that are remembered.
+const MAX_SPARED: usize = 1 << 16;
+
+/// The largest number of keys that are remembered from the messages of followers before format 5.
+const MAX_READ_ELSEWHERE: usize = 1 << 16;
+
+/// The shortest time between two messages in which a follower names the keys that were read.
+const READS_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The largest number of keys in such a message.
+pub const MAX_READ_KEYS: usize = 4096;
+
+/// A key of a sample.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    /// The key with the highest score is evicted first.
+    score: u64,
+    db: u8,
+    sampled: Sampled,
+}
+
+/// A key that was chosen.
+#[derive(Debug, Clone)]
+struct Victim {
+    key: Key,
+    hash: u64,
+    version: u64,
+    memory_bytes: u64,
+    has_expiry_time: bool,
+}
+
+/// The victims of an entry that is not applied yet.
+#[derive(Debug)]
+struct ProposedVictims {
+    entry: EntryId,
+    hashes: Vec<u64>,
+    bytes: u64,
+}
+
+/// Chooses victims, and knows those that are not deleted yet.
+#[derive(Debug)]
+pub struct Evictions {
+    policy: EvictionPolicy,
+    /// Since when uses are noted although the policy doesn't need them, because a client has asked.
+    asked_at: Option<Time>,
+    /// The hashes of keys that were read here and that the leader hasn't been told of.
+    read_keys: Vec<u64>,
+    /// The time from which it may be told again.
+    read_keys_due_at: Time,
+    rng: Xoshiro256PlusPlus,
+    /// The hashes of keys that followers have read, before format 5. Such a hash doesn't lead to its
+    /// key, so the use is noted only when the key would be chosen.
+    read_elsewhere: HashSet<u64, FixedState>,
+    /// The rest of the last sample, and the number of victims that it may still give.
+    sample: BinaryHeap<Candidate>,
+    victims_left: usize,
+    /// Victims that are not proposed yet, and the length of their names together.
+    chosen: Vec<Victim>,
+    names_bytes: usize,
+    /// The last applied entry when no victim was found or none could be proposed. Another attempt
+    /// makes sense only when more is applied.
+    pub no_victims_at: Option<EntryId>,
+    in_flight: VecDeque<ProposedVictims>,
+    /// The hashes of all victims that are not deleted yet.
+    victim_hashes: HashSet<u64, FixedState>,
+    /// The hashes of the keys that were spared since memory last sufficed.
+    spared: BTreeSet<u64>,
+    /// The memory that the victims take.
+    pub victim_bytes: u64,
+    /// Number of keys that were deleted because this node chose them.
+    pub evicted: u64,
+}
+
+/// The hash of a key. Keys with the same name in two databases are different.
+fn hash_of(fsm: &Fsm, db: u8, name: &[u8]) -> u64 {
+    (fsm.name_hash(name) ^ u64::from(db)).wrapping_mul(0xd6e8_feb8_6659_fd93)
+}
+
+impl Evictions {
+    /// Creates the state for a policy.
+    pub fn new(policy: EvictionPolicy, seed: u64) -> Self {
+        Self {
+            policy,
+            asked_at: None,
+            read_keys: Vec::new(),
+            read_keys_due_at: Time::ZERO,
+            rng: Xoshiro256PlusPlus::seed_from_u64(seed),
+            read_elsewhere: HashSet::default(),
+            sample: BinaryHeap::new(),
+            victims_left: 0,
+            chosen: Vec::new(),
+            names_bytes: 0,
+            no_victims_at: None,
+            in_flight: VecDeque::new(),
+            victim_hashes: HashSet::default(),
+            spared: BTreeSet::new(),
+            victim_bytes: 0,
+            evicted: 0,
+        }
+    }
+
+    /// Changes the policy.
+    pub fn set_policy(&mut self, policy: EvictionPolicy) {
+        self.policy = policy;
+        self.sample.clear();
+        // The old policy may have found no victim where the new one does.
+        self.no_victims_at = None;
+        if !self.is_by_usage() {
+            self.asked_at = None;
+        }
+    }
+
+    fn is_by_usage(&self) -> bool {
+        matches!(self.policy.order(), Some(EvictionOrder::Lru | EvictionOrder::Lfu))
+    }
+
+    /// Whether the chosen victims fill an entry.
+    pub fn is_full(&self) -> bool {
+        self.chosen.len() >= MAX_VICTIMS_PER_ENTRY || self.names_bytes >= MAX_NAMES_BYTES_PER_ENTRY
+    }
+
+    /// Whether there are victims that are not proposed yet.
+    pub(in crate::replica::group) fn has_chosen(&self) -> bool {
+        !self.chosen.is_empty()
+    }
+
+    /// Notes that no memory is lacking, so that each key may be spared again.
+    pub(in crate::replica::group) fn forget_spared(&mut self) {
+        if !self.spared.is_empty() {
+            self.spared.clear();
+        }
+    }
+
+    /// Whether another entry with victims may be proposed.
+    pub fn can_propose(&self) -> bool {
+        self.in_flight.len() < MAX_ENTRIES_IN_FLIGHT
+    }
+
+    /// Notes that the writes among these commands have used their keys, as far as those exist.
+    pub fn note_writes(&mut self, commands: &[Command], fsm: &mut Fsm, now: Time) {
+        if !self.notes_use() {
+            return;
+        }
+        for command in commands.iter().filter(|command| command.changes_keys()) {
+            command.each_key(&mut |key| self.note_use_of(key, fsm, now));
+        }
+    }
+
+    /// Whether the policy or a client needs to know when keys are used.
+    #[inline]
+    pub fn notes_use(&self) -> bool {
+        self.is_by_usage() || self.asked_at.is_some()
+    }
+
+    /// Notes that a key was used, if it exists.
+    pub fn note_use_of(&mut self, key: &Key, fsm: &mut Fsm, now: Time) {
+        if let Some(bits) = fsm.usage_mut(key) {
+            *bits = Usage(*bits).after_use(now, self.rng.random()).0;
+        }
+    }
+
+    /// Keeps a key that was used on a follower for its leader, if it exists.
+    pub fn keep_for_leader(&mut self, key: &Key, fsm: &Fsm) {
+        if self.is_by_usage()
+            && self.read_keys.len() < MAX_READ_KEYS
+            && let Some(hint) = fsm.store().hint_for(key)
+        {
+            let has_slots = fsm.format().has(Feature::ReadHintsWithSlots);
+            self.read_keys.push(if has_slots { hint } else { hash_of(fsm, key.db, &key.name) });
+        }
+    }
+
+    /// Takes the hashes of these keys, if there are any and the leader is to be told now.
+    pub fn take_read_keys(&mut self, now: Time) -> Option<Vec<u64>> {
+        if self.read_keys.is_empty() || now < self.read_keys_due_at {
+            return None;
+        }
+        self.read_keys_due_at = now + READS_INTERVAL;
+        Some(std::mem::take(&mut self.read_keys))
+    }
+
+    /// Notes that the keys with these hashes were read on a follower.
+    pub fn note_read_keys(&mut self, hashes: &[u64], fsm: &mut Fsm, now: Time) {
+        if !self.is_by_usage() {
+            return;
+        }
+
+        if !fsm.format().has(Feature::ReadHintsWithSlots) {
+            if self.read_elsewhere.len() >= MAX_READ_ELSEWHERE {
+                self.read_elsewhere.clear();
+            }
+            self.read_elsewhere.extend(hashes);
+            return;
+        }
+
+        for &hint in hashes {
+            if let Some(bits) = fsm.hinted_usage_mut(hint) {
+                *bits = Usage(*bits).after_use(now, self.rng.random()).0;
+            }
+        }
+    }
+
+    /// For how many seconds a key has not been used, and how often it is used, on a logarithmic
+    /// scale from 0 to 255. Noting uses costs time and memory, so under a policy that doesn't need
+    /// them it begins only with the first question.
+    pub fn usage_of(&mut self, key: &Key, fsm: &Fsm, now: Time) -> [u32; 2] {
+        let usage = Usage(fsm.store().usage(key).unwrap_or(0));
+        let mut idle_s = usage.idle(now) / 4;
+        if !self.is_by_usage() {
+            let asked_at = *self.asked_at.get_or_insert(now);
+            let known_s = now.since(asked_at).as_secs();
+            idle_s = idle_s.min(u32::try_from(known_s).unwrap_or(u32::MAX));
+        }
+        [idle_s, usage.frequency(now).into()]
+    }
+
+    /// Chooses another victim. Returns false if none was found.
+    pub fn choose_victim(&mut self, fsm: &mut Fsm, now: Time) -> bool {
+        let mut samples = 0;
+        loop {
+            if self.victims_left == 0 || self.sample.is_empty() {
+                if samples == MAX_SAMPLES {
+                    return false;
+                }
+                samples += 1;
+                self.take_sample(fsm, now);
+            }
+
+            let Some(candidate) = self.sample.pop() else { continue };
+            let Some(victim) = self.victim_for(candidate, fsm) else { continue };
+            // Followers may have read all keys, so the last sample gives a victim anyway.
+            let was_read_elsewhere = self.read_elsewhere.remove(&victim.hash);
+            if was_read_elsewhere && samples < MAX_SAMPLES {
+                self.note_use_of(&victim.key, fsm, now);
+                continue;
+            }
+
+            self.victims_left -= 1;
+            self.victim_hashes.insert(victim.hash);
+            self.victim_bytes += victim.memory_bytes;
+            self.names_bytes += victim.key.name.len();
+            self.chosen.push(victim);
+            return true;
+        }
+    }
+
+    /// Replaces the sample with a new one.
+    fn take_sample(&mut self, fsm: &Fsm, now: Time) {
+        let is_volatile = self.policy.is_volatile();
+        let (most_keys, keys_per_victim) = match is_volatile {
+            true => (VOLATILE_SAMPLE_KEYS, VOLATILE_KEYS_PER_VICTIM),
+            false => (SAMPLE_KEYS, KEYS_PER_VICTIM),
+        };
+        // A larger sample of a small data set would only have the same keys more often.
+        let wanted_keys = most_keys.min(keys_per_victim + fsm.keys() as usize);
+
+        let mut candidates = std::mem::take(&mut self.sample).into_vec();
+        candidates.clear();
+        while candidates.len() < wanted_keys {
+            let count_before = candidates.len();
+            fsm.store().sample(self.rng.random(), is_volatile, |db, sampled, deadline_ms| {
+                let score = self.score(Usage(sampled.usage), deadline_ms, now);
+                candidates.push(Candidate { score, db, sampled });
+            });
+            if candidates.len() == count_before {
+                break;
+            }
+        }
+
+        self.victims_left = candidates.len().div_ceil(keys_per_victim);
+        self.sample = candidates.into();
+    }
+
+    fn score(&mut self, usage: Usage, deadline_ms: u64, now: Time) -> u64 {
+        let rank = match self.policy.order() {
+            Some(EvictionOrder::Lru) => u64::from(usage.idle(now)),
+            // Of the keys that are used equally often, the one unused for longest goes first.
+            Some(EvictionOrder::Lfu) => {
+                u64::from(u8::MAX - usage.frequency(now)) << 32 | u64::from(usage.idle(now))
+            }
+            Some(EvictionOrder::Ttl) => return u64::MAX - deadline_ms,
+            Some(EvictionOrder::Random) | None => 0,
+        };
+        // Chance decides between equals. Otherwise the highest database and slot would lose first.
+        rank << 16 | u64::from(self.rng.random::<u16>())
+    }
+
+    /// Reads the item of a candidate. Returns it as a victim, unless it has been used since the sample
+    /// or must not be evicted now.
+    fn victim_for(&self, candidate: Candidate, fsm: &Fsm) -> Option<Victim> {
+        let Candidate { db, sampled, .. } = candidate;
+        for item in fsm.store().unused_since(db, sampled) {
+            let hash = hash_of(fsm, db, item.name());
+            if self.may_evict(candidate, item, fsm) && !self.victim_hashes.contains(&hash) {
+                return Some(Victim {
+                    key: Key { db, name: Bytes::copy_from_slice(item.name()) },
+                    hash,
+                    version: item.version(),
+                    memory_bytes: item.memory_bytes(),
+                    has_expiry_time: item.deadline_ms() != NEVER,
+                });
+            }
+        }
+        None
+    }
+
+    fn may_evict(&self, Candidate { score, db, .. }: Candidate, item: Item, fsm: &Fsm) -> bool {
+        // Expired keys are deleted anyway.
+        if !item.is_live(fsm.log_time_ms()) {
+            return false;
+        }
+        // An entry that is applied in part may write its keys again, with the same version. The
+        // eviction wouldn't notice that, and could delete a key that no longer has an expiry time.
+        if item.version() > fsm.version_at(fsm.applied()) {
+            return false;
+        }
+        // One key of a slot that is moving would make the shard refuse all victims of the entry.
+        if db == 0 && fsm.shard_state().is_some_and(|own| !own.serves(slot_of(item.name()))) {
+            return false;
+        }
+        // Since the sample, the key's expiry time may have been removed or postponed.
+        if self.policy.order() == Some(EvictionOrder::Ttl) && u64::MAX - item.end_ms() < score {
+            return false;
+        }
+        !self.policy.is_volatile() || item.end_ms() != NEVER
+    }
+
+    /// The batch that deletes the chosen victims, if there are any.
+    pub fn batch(&self) -> Option<Batch> {
+        let commands: Vec<Command> =
+            self.chosen.iter().map(|victim| self.eviction_of(victim)).collect();
+        (!commands.is_empty()).then_some(Batch::all(commands))
+    }
+
+    /// The command that evicts a victim. The state machine knows an eviction by its shape.
+    fn eviction_of(&self, victim: &Victim) -> Command {
+        let key = victim.key.clone();
+        let is_volatile = self.policy.is_volatile();
+        let was_spared = self.spared.contains(&victim.hash);
+        let (condition, removal) = if was_spared && !is_volatile {
+            (Condition::Always, Command::Delete(key.clone()))
+        } else if was_spared && victim.has_expiry_time {
+            // A pending write may remove the expiry time, and the key then has to stay.
+            let only = Only::IfAny;
+            let removal =
+                Command::ExpireOnly { key: key.clone(), expiry: Expiry::AfterMs(0), only };
+            (Condition::Always, removal)
+        } else {
+            (Condition::IfVersion(victim.version), Command::Delete(key.clone()))
+        };
+        Command::Chain { tests: vec![Test { key, condition }], then: vec![removal] }
+    }
+
+    /// Notes that the chosen victims are in this entry, or that it could not be proposed.
+    pub fn on_proposed(&mut self, entry: Option<EntryId>) {
+        let chosen = std::mem::take(&mut self.chosen);
+        self.names_bytes = 0;
+        let hashes: Vec<u64> = chosen.iter().map(|victim| victim.hash).collect();
+        let bytes = chosen.iter().map(|victim| victim.memory_bytes).sum();
+        match entry {
+            Some(entry) => self.in_flight.push_back(ProposedVictims { entry, hashes, bytes }),
+            None => self.forget_victims(&hashes, bytes),
+        }
+    }
+
+    /// Notes that an entry is applied, with this reply.
+    pub fn on_applied(&mut self, entry: EntryId, reply: &Reply) {
+        if let Some(proposed) = self.in_flight.front().filter(|proposed| proposed.entry == entry)
+            && let Reply::Answers(answers) = reply
+        {
+            if self.spared.len() >= MAX_SPARED {
+                self.spared.clear();
+            }
+            for (&hash, answer) in proposed.hashes.iter().zip(answers) {
+                let is_deleted = matches!(answer, Answer::Nested(Some(steps))
+                    if steps[..] == [Answer::Integer(1)]);
+                if is_deleted {
+                    self.evicted += 1;
+                    self.spared.remove(&hash);
+                } else {
+                    self.spared.insert(hash);
+                }
+            }
+        }
+
+        self.on_skipped(entry);
+    }
+
+    /// Notes that everything up to this entry is applied. Victims in entries up to there are
+    /// deleted. Victims in later entries of an earlier term will not be, because those entries are
+    /// replaced.
+    pub fn on_skipped(&mut self, entry: EntryId) {
+        let is_over = |proposed: &mut ProposedVictims| {
+            proposed.entry.index <= entry.index || proposed.entry.term < entry.term
+        };
+        while let Some(proposed) = self.in_flight.pop_front_if(is_over) {
+            self.forget_victims(&proposed.hashes, proposed.bytes);
+        }
+    }
+
+    fn forget_victims(&mut self, hashes: &[u64], bytes: u64) {
+        self.victim_bytes -= bytes;
+        for hash in hashes {
+            self.victim_hashes.remove(hash);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fsm::{Action, Limits, Proposal};
+
+    /// A cache as applications use it: a missing key is computed and stored.
+    struct Cache {
+        fsm: Fsm,
+        evictions: Evictions,
+        limit_bytes: u64,
+    }
+
+    impl Cache {
+        fn apply(&mut self, batch: Batch) -> (EntryId, Reply) {
+            let index = self.fsm.applied() + 1;
+            let action = Action::Run { batch, session: None };
+            let reply = self.fsm.apply(index, &Proposal { stamp_ms: 1, action });
+            (EntryId::new(1, index), reply)
+        }
+
+        /// Returns whether the key was found.
+        fn look_up(&mut self, name: &Bytes, now: Time) -> bool {
+            let key = Key::new(name.clone());
+            let get = Batch::of(Command::Get(key.clone()));
+            get.commands[0]
+                .each_key(&mut |key| self.evictions.note_use_of(key, &mut self.fsm, now));
+            if self.fsm.find(&key).is_some() {
+                return true;
+            }
+
+            let value = Bytes::from_static(&[7; 100]);
+            let set =
+                Command::Set { key, value, expiry: Expiry::Never, condition: Condition::Always };
+            let set = Batch::of(set);
+            self.apply(set.clone());
+            self.evictions.note_writes(&set.commands, &mut self.fsm, now);
+
+            while self.fsm.memory_bytes() - self.evictions.victim_bytes > self.limit_bytes {
+                assert!(self.evictions.choose_victim(&mut self.fsm, now));
+            }
+            if let Some(batch) = self.evictions.batch() {
+                let (entry, reply) = self.apply(batch);
+                self.evictions.on_proposed(Some(entry));
+                self.evictions.on_applied(entry, &reply);
+            }
+            false
+        }
+    }
+
+    /// An exact LRU order of all keys, to compare with.
+    #[derive(Default)]
+    struct Exact {
+        order: VecDeque<u32>,
+    }
+
+    impl Exact {
+        fn look_up(&mut self, key: u32, room: usize) -> bool {
+            let found = self.order.iter().rposition(|&other| other == key);
+            if let Some(position) = found {
+                self.order.remove(position);
+            }
+            self.order.push_back(key);
+            if self.order.len() > room {
+                self.order.pop_front();
+            }
+            found.is_some()
+        }
+    }
+
+    /// Chooses a random key by Zipf's law: the probability of the key of rank k is proportional to
+    /// 1/k.
+    fn skewed(rng: &mut Xoshiro256PlusPlus, sums: &[f64]) -> u32 {
+        let at = rng.random::<f64>() * sums[sums.len() - 1];
+        u32::try_from(sums.partition_point(|&sum| sum < at)).unwrap()
+    }
+
+    /// Measures how many of a thousand look-ups find their key, with an exact order and with each
+    /// policy.
+    #[test]
+    #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+    fn policies_find_as_many_keys_as_an_exact_lru_order() {
+        compare_with_exact_order(|rank| format!("key{rank:05}"));
+    }
+
+    /// Keys with one hash tag are neighbours, so a leaf may have only busy keys, or only idle ones.
+    #[test]
+    #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+    fn hash_tags_lower_no_hit_rate() {
+        compare_with_exact_order(|rank| format!("{{{:02}}}{:04}", rank / 500, rank % 500));
+    }
+
+    /// `name_of` gives the key of each rank a name of eight bytes.
+    fn compare_with_exact_order(name_of: fn(usize) -> String) {
+        const KEYS: usize = 10_000;
+        const ROOM: usize = 1000;
+        let mut sums = Vec::new();
+        let mut sum = 0.0;
+        for rank in 1..=KEYS {
+            sum += 1.0 / rank as f64;
+            sums.push(sum);
+        }
+        let names: Vec<Bytes> = (0..KEYS).map(|i| name_of(i).into()).collect();
+
+        let cache = |policy| Cache {
+            fsm: Fsm::new(Limits::default()),
+            evictions: Evictions::new(policy, 1),
+            limit_bytes: ROOM as u64 * (72 + 8 + 100),
+        };
+        let policies =
+            [EvictionPolicy::AllKeysLru, EvictionPolicy::AllKeysLfu, EvictionPolicy::AllKeysRandom];
+        let mut caches = policies.map(cache);
+
+        let mut exact = Exact::default();
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(7);
+        let mut found = [0; 4];
+        for step in 0..100_000 {
+            let key = skewed(&mut rng, &sums);
+            let now = Time::from_millis(step * 10);
+            let is_counted = usize::from(step >= 20_000);
+            found[3] += is_counted * usize::from(exact.look_up(key, ROOM));
+            for (cache, found) in caches.iter_mut().zip(&mut found) {
+                *found += is_counted * usize::from(cache.look_up(&names[key as usize], now));
+            }
+        }
+
+        let [lru, lfu, random, exact] = found.map(|found| found / 80);
+        println!(
+            "found of 1000 look-ups: exact order {exact}, lru {lru}, lfu {lfu}, random {random}"
+        );
+        assert!(lru + 10 >= exact, "exact order {exact}, lru {lru}");
+        assert!(lfu > lru && random + 30 < lru, "lru {lru}, lfu {lfu}, random {random}");
+        assert!(caches.iter().all(|cache| cache.fsm.keys() == ROOM as u64));
+        assert!(caches.iter().all(|cache| cache.evictions.evicted > 10_000));
+    }
+
+    #[test]
+    #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+    fn a_victim_is_found_although_followers_of_an_old_format_have_read_every_key() {
+        let mut cache = Cache {
+            fsm: Fsm::new(Limits::default()),
+            evictions: Evictions::new(EvictionPolicy::AllKeysLru, 1),
+            limit_bytes: u64::MAX,
+        };
+        let names = Vec::from_iter((0..50_000).map(|i| Bytes::from(i.to_string())));
+        for name in &names {
+            cache.look_up(name, Time::ZERO);
+        }
+        let hashes = Vec::from_iter(names.iter().map(|name| hash_of(&cache.fsm, 0, name)));
+
+        for _ in 0..20 {
+            cache.evictions.note_read_keys(&hashes, &mut cache.fsm, Time::ZERO);
+            assert!(cache.evictions.choose_victim(&mut cache.fsm, Time::ZERO));
+        }
+    }
+
+    /// An entry with 512 names of 64 KiB, each of them twice, would be larger than a frame between
+    /// nodes. No follower would ever get it, and nothing could be committed any more.
+    #[test]
+    fn an_entry_that_deletes_victims_fits_into_a_frame() {
+        let mut cache = Cache {
+            fsm: Fsm::new(Limits::default()),
+            evictions: Evictions::new(EvictionPolicy::AllKeysRandom, 1),
+            limit_bytes: u64::MAX,
+        };
+        for i in 0..100_u8 {
+            let name = Bytes::from(vec![i; 60_000]);
+            cache.look_up(&name, Time::ZERO);
+        }
+
+        while !cache.evictions.is_full() {
+            assert!(cache.evictions.choose_victim(&mut cache.fsm, Time::ZERO));
+        }
+        let batch = cache.evictions.batch().expect("victims were chosen");
+        assert!(batch.size_bytes() < 1 << 20, "{} bytes", batch.size_bytes());
+    }
+}

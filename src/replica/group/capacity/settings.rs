@@ -1,0 +1,298 @@
+//! Keeps the cluster's memory settings in step with the flags and the machines of its members.
+//!
+//! From format 2 on, the settings are a part of the state, so every leader evicts and refuses by
+//! the same ones. Each member reports its flags and its machine's limit to the leader. The leader
+//! proposes an entry only in these cases:
+//!
+//! - The cluster has no settings yet. It takes over the leader's.
+//! - All members have the same new value for a flag.
+//! - The limit of the smallest machine has changed. A machine that is too small for the present
+//!   data set doesn't count, because adding or shrinking a machine must never evict keys.
+//!
+//! Read replicas don't count for any of this. One whose machine is too small stops serving; see
+//! `outgrown`.
+//!
+//! The state also holds the flags that were last adopted, so that a restart doesn't undo a CONFIG
+//! SET.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::fsm::{Action, MemorySettings};
+use crate::raft::{EntryId, NodeId, Term, Time};
+use crate::replica::group::core::Core;
+use crate::replica::group::messages::{MemoryReport, Peer, PeerMessage};
+use crate::replica::group::requests::pending::{Step, refused};
+use crate::replica::group::time::log_clock::Now;
+use crate::request::warnings::{self, Warning};
+use crate::request::{MemoryChange, MemoryValues};
+use crate::util::format::Feature;
+
+/// The time between two reports of a follower, and between two checks of the leader.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// What this node knows about the flags and the machines of the members.
+#[derive(Debug)]
+pub struct Memory {
+    own: MemoryReport,
+    /// This node's flags, with the changes that CONFIG SET has made in format 1.
+    own_values: MemoryValues,
+    /// The reports of connected members. Only a leader has any.
+    reports: BTreeMap<NodeId, MemoryReport>,
+    /// The entry by which this node has last proposed settings.
+    pub proposed: EntryId,
+    /// The term of the last report or check.
+    last_term: Term,
+    /// The time of the next report or check in that term.
+    next_at: Time,
+}
+
+impl Memory {
+    /// Reads this node's flags. The replicated settings must not have replaced them yet.
+    pub fn new(core: &Core) -> Self {
+        let config = &core.config;
+        let bytes = config.default_memory_bytes.is_none().then_some(config.memory.bytes);
+        let flags = MemoryValues { bytes, eviction: config.memory.eviction };
+        Self {
+            own: MemoryReport { flags, machine_bytes: config.machine_limit_bytes },
+            own_values: flags,
+            reports: BTreeMap::new(),
+            proposed: EntryId::ZERO,
+            last_term: Term(0),
+            next_at: Time::ZERO,
+        }
+    }
+
+    /// Changes the settings of this node alone, unless the cluster has its own.
+    pub fn change_own(&mut self, core: &mut Core, change: MemoryChange) {
+        if core.fsm.memory_settings().is_some() {
+            return;
+        }
+
+        self.own_values = self.own_values.changed(change);
+        // A change of the policy alone leaves the default limit in force.
+        if let Some(bytes) = change.bytes {
+            core.config.default_memory_bytes = None;
+            core.config.memory.bytes = bytes;
+        }
+        core.set_eviction_policy(self.own_values.eviction);
+    }
+
+    /// Notes the report of a member. A new one is checked in this turn.
+    pub fn on_report(&mut self, core: &Core, from: NodeId, report: MemoryReport) {
+        if !core.leads || !core.raft.membership().contains(from) {
+            return;
+        }
+
+        let previous = self.reports.insert(from, report);
+        if previous != Some(report) {
+            self.next_at = Time::ZERO;
+        }
+    }
+
+    /// Forgets the report of a node that has disconnected. It may come back with other flags.
+    pub fn forget(&mut self, node: NodeId) {
+        self.reports.remove(&node);
+    }
+
+    /// As a follower, sends this node's report. As the leader, proposes settings that have changed.
+    pub fn report_or_propose_settings(&mut self, core: &mut Core, now: Now) {
+        let is_due = self.last_term != core.raft.term() || self.next_at <= now.time;
+        // The first settings follow the entry of an upgrade at once, so that they are those of the
+        // leader that was asked for it.
+        let format = || if core.leads { core.latest_format() } else { core.fsm.format() };
+        if !is_due
+            || !format().has(Feature::ClusterSettings)
+            || !core.is_current()
+            || core.fault.is_some()
+        {
+            return;
+        }
+
+        if core.leads {
+            // The new settings are computed from the applied ones, so only one entry is in flight.
+            if self.proposed > core.applied {
+                return;
+            }
+            if let Some(settings) = self.new_settings(core) {
+                let Some(entry) = core.propose(now, Action::UpdateMemory(settings)) else { return };
+                self.proposed = entry;
+            }
+        } else {
+            self.reports.clear();
+            if let Some(leader) = core.raft.leader() {
+                core.send(leader, PeerMessage::Memory(self.own));
+            }
+        }
+
+        self.last_term = core.raft.term();
+        self.next_at = now.time + INTERVAL;
+    }
+
+    fn report_of(&self, core: &Core, node: NodeId) -> Option<MemoryReport> {
+        if node == core.raft.id() { Some(self.own) } else { self.reports.get(&node).copied() }
+    }
+
+    /// The settings that the cluster should have, if it has others or none.
+    fn new_settings(&self, core: &Core) -> Option<MemorySettings> {
+        let old = core.fsm.memory_settings();
+        let first = MemorySettings {
+            values: self.own_values,
+            flags: self.own.flags,
+            machine_bytes: self.own.machine_bytes.max(core.config.memory.bytes),
+        };
+
+        let members = core.raft.membership().iter().map(|(node, _)| node);
+        let counted = members.filter(|&node| counts_for_settings(core, node));
+        let reports: Vec<_> = counted.map(|node| self.report_of(core, node)).collect();
+        let new = by_reports(old.unwrap_or(first), &reports, held_bytes(core));
+        (old != Some(new)).then_some(new)
+    }
+
+    /// Holds back the promotion of a read replica until it has reported its memory, and refuses it if
+    /// that is too small.
+    pub fn check_promotion(&self, core: &Core, node: NodeId) -> Option<Step> {
+        let Some(report) = self.report_of(core, node) else { return Some(Step::Wait) };
+        explain_much_too_small(core, &core.raft.name_of(node), report.machine_bytes).map(refused)
+    }
+
+    /// Names the members whose flags have no effect, and those whose machines are too small. A
+    /// follower knows only its own report.
+    pub fn warnings(&self, core: &Core) -> Vec<Warning> {
+        let Some(settings) = core.fsm.memory_settings() else { return Vec::new() };
+        let mut warnings = Vec::new();
+        for (node, member) in core.raft.membership().iter() {
+            let Some(report) = self.report_of(core, node) else { continue };
+            if !counts_for_settings(core, node) {
+                // A read replica that is too small says so itself.
+                continue;
+            }
+
+            let name = &member.name;
+            if report.flags != settings.flags {
+                warnings.push(warnings::memory_flags_differ(name, report.flags, settings.flags));
+            }
+            if let Some(reason) = explain_too_small(core, name, report.machine_bytes) {
+                warnings.push(reason);
+            } else if let Some(bytes) = settings.values.bytes
+                && report.machine_bytes == settings.machine_bytes
+                && report.machine_bytes < bytes
+            {
+                warnings.push(warnings::machine_limits_memory(name, report.machine_bytes, bytes));
+            }
+        }
+
+        warnings.sort();
+        warnings
+    }
+}
+
+fn counts_for_settings(core: &Core, node: NodeId) -> bool {
+    !core.raft.membership().is_read_replica(node)
+}
+
+/// Says why a node can't become a member, if its machine is too small for the data set. A node that
+/// is rebuilt has given up its copy already, so it is let back in.
+pub fn check_newcomer(core: &Core, peer: &Peer) -> Option<String> {
+    let bytes = peer.machine_limit_bytes.filter(|_| !peer.rebuild)?;
+    explain_much_too_small(core, &peer.name, bytes)
+}
+
+/// Machines of one type differ a little, and a full cache must be able to use any of them.
+pub(super) fn with_tolerance(machine_bytes: u64) -> u64 {
+    machine_bytes.saturating_add(machine_bytes / 32)
+}
+
+/// Says what to do if a machine is too small for the data set even with the tolerance.
+fn explain_much_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<String> {
+    explain_too_small(core, name, with_tolerance(machine_bytes))?;
+    explain_too_small(core, name, machine_bytes).map(String::from)
+}
+
+/// Says what to do if the limit of a machine is too small for the data set.
+pub fn explain_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<Warning> {
+    let held_bytes = held_bytes(core);
+    let is_too_small = core.fsm.memory_settings()?.is_too_small(machine_bytes, held_bytes);
+    is_too_small.then(|| warnings::machine_too_small(name, machine_bytes, held_bytes))
+}
+
+/// The size of the data set once the pending writes are applied.
+pub(super) fn held_bytes(core: &Core) -> u64 {
+    core.fsm.memory_bytes().saturating_add(core.backlog().growth().likely_bytes)
+}
+
+/// Updates the flags and the machine's limit by the reports of all members. A report is `None` if
+/// it isn't known.
+fn by_reports(
+    old: MemorySettings,
+    reports: &[Option<MemoryReport>],
+    held_bytes: u64,
+) -> MemorySettings {
+    // A machine that is too small or unknown keeps the limit from rising, so that it doesn't run
+    // out of memory.
+    let limit_of = |report: &Option<MemoryReport>| match report {
+        Some(report) if !old.is_too_small(report.machine_bytes, held_bytes) => report.machine_bytes,
+        _ => old.machine_bytes,
+    };
+    let machine_bytes = reports.iter().map(limit_of).min().unwrap_or(old.machine_bytes);
+
+    // A flag changes only if all members are known to have the same value.
+    let Some(reports) = reports.iter().copied().collect::<Option<Vec<_>>>() else {
+        return MemorySettings { machine_bytes, ..old };
+    };
+    let bytes = common(reports.iter().map(|report| report.flags.bytes));
+    let eviction = common(reports.iter().map(|report| report.flags.eviction));
+    let flags = MemoryValues {
+        bytes: bytes.unwrap_or(old.flags.bytes),
+        eviction: eviction.unwrap_or(old.flags.eviction),
+    };
+    MemorySettings { flags, machine_bytes, ..old }
+}
+
+/// The value that all have, if they have the same.
+fn common<T: PartialEq>(mut values: impl Iterator<Item = T>) -> Option<T> {
+    let first = values.next()?;
+    let are_equal = values.all(|value| value == first);
+    are_equal.then_some(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::EvictionPolicy::{AllKeysLru, NoEviction};
+
+    const FLAGS: MemoryValues = MemoryValues { bytes: None, eviction: NoEviction };
+    const OLD: MemorySettings = MemorySettings { values: FLAGS, flags: FLAGS, machine_bytes: 100 };
+
+    #[test]
+    fn the_smallest_machine_counts_unless_the_cluster_holds_more() {
+        for (machines, held_bytes, expected, why) in [
+            ([Some(100), Some(50), None], 49, 50, "a smaller machine lowers the limit"),
+            ([Some(100), Some(50), Some(100)], 50, 100, "it would evict or refuse"),
+            ([Some(100), Some(50), Some(80)], 60, 80, "the next larger one counts"),
+            ([Some(200), Some(100), Some(200)], 110, 100, "eviction is in progress"),
+            ([Some(200), None, Some(200)], 0, 100, "the smallest machine may be down"),
+            ([Some(200), Some(300), Some(200)], 0, 200, "all machines have grown"),
+            ([Some(99), Some(400), Some(400)], 100, 100, "the smallest machine has shrunk"),
+            ([Some(50), Some(50), Some(50)], 60, 100, "all machines are too small"),
+        ] {
+            let report = |machine_bytes| MemoryReport { flags: FLAGS, machine_bytes };
+            let new = by_reports(OLD, &machines.map(|bytes| bytes.map(report)), held_bytes);
+            assert_eq!(new, MemorySettings { machine_bytes: expected, ..OLD }, "{why}");
+        }
+    }
+
+    #[test]
+    fn each_flag_is_taken_over_once_all_members_have_it() {
+        let report = |bytes, eviction| {
+            Some(MemoryReport { flags: MemoryValues { bytes, eviction }, machine_bytes: 100 })
+        };
+        let both = report(Some(7), AllKeysLru);
+        let policy = report(None, AllKeysLru);
+        let flags = |reports: &[_]| by_reports(OLD, reports, 0).flags;
+        assert_eq!(flags(&[both, both, report(None, NoEviction)]), FLAGS);
+        assert_eq!(flags(&[both, both, None]), FLAGS);
+        assert_eq!(flags(&[both, both, policy]), MemoryValues { eviction: AllKeysLru, ..FLAGS });
+        assert_eq!(flags(&[both; 3]), MemoryValues { bytes: Some(7), eviction: AllKeysLru });
+    }
+}

@@ -1,0 +1,134 @@
+//! The invariants of the group, which hold at the end of every turn.
+//!
+//! Only tests check them, through the router's [`Invariants`](crate::replica::router::Invariants). Raft has
+//! [its own](crate::raft::invariants).
+
+use std::collections::BTreeMap;
+
+use super::core::Core;
+use super::effects::Effects;
+use super::group::Group;
+use super::requests::queues::ConnectionQueues;
+use super::requests::reads::Reads;
+use super::requests::ticket::Ticket;
+use crate::fsm::Growth;
+
+/// Checks the invariants that take constant time.
+pub fn check_turn(group: &Group, effects: &Effects) {
+    // An output that stays here would delay a reply or a message until some later turn.
+    assert!(!group.has_output(), "the router must take all outputs within their turn");
+
+    // Only the end of a batch releases the log, so a holder without one would stop all writes.
+    assert_eq!(
+        group.core.is_log_held(),
+        group.speculation.is_running(),
+        "the log must be held exactly while a batch runs"
+    );
+
+    // A node with a fault applies no entries and serves no reads, so these could never succeed.
+    if effects.fault.is_some() {
+        let count = group.core.writes.len() + group.queues.reads.len();
+        assert_eq!(count, 0, "a node that doesn't serve must end its reads and writes");
+    }
+}
+
+/// Checks the invariants that look at every request. `may_have_closed` tells whether the router may
+/// have been told that a connection has ended.
+pub fn scan(group: &Group, may_have_closed: impl Fn(u64) -> bool) {
+    check_writes(&group.core);
+    check_backlog(&group.core);
+    check_reads(&group.queues.reads);
+    check_read_counts(&group.queues, may_have_closed);
+}
+
+/// The tickets of the pending writes and of the waiting reads.
+pub fn tickets(group: &Group) -> impl Iterator<Item = Ticket> {
+    let writes = group.core.writes.iter().map(|(_, write)| write.ticket);
+    writes.chain(group.queues.reads.iter().map(|read| read.ticket))
+}
+
+/// The request that holds back other writes, if there is one.
+pub fn log_holder(group: &Group) -> Option<Ticket> {
+    group.core.log_holder()
+}
+
+fn check_writes(core: &Core) {
+    let writes = &core.writes;
+
+    // A write is found by a binary search, and an entry has only one reply to give.
+    let positions = writes.iter().map(|(entry, _)| (entry.index, entry.term));
+    assert!(
+        positions.is_sorted_by(|earlier, later| earlier < later),
+        "the pending writes must have distinct entries, in order"
+    );
+
+    // The limit on pending bytes would drift with every error in this sum.
+    let entry_bytes: usize = writes.iter().map(|(_, write)| write.entry_bytes).sum();
+    assert_eq!(writes.entry_bytes(), entry_bytes, "the size of the pending writes is wrong");
+
+    for (entry, write) in writes.iter() {
+        let ticket = write.ticket;
+
+        // No later entry would tell this write its true outcome.
+        let applied = core.applied;
+        assert!(
+            entry.index > applied.index && entry.term >= applied.term,
+            "{ticket:?} still waits for the entry {entry}, although {applied} is applied"
+        );
+
+        // Without a majority, only this timer gives the client a reply.
+        let has_timer = writes.deadline().is_some_and(|due| due <= write.deadline);
+        assert!(
+            has_timer || entry.index <= core.raft.commit(),
+            "no timer covers the deadline of the uncommitted write {ticket:?}"
+        );
+    }
+}
+
+fn check_backlog(core: &Core) {
+    let backlog = core.backlog();
+    let mut growth = Growth::default();
+    let mut work_bytes = 0;
+    for (index, cost) in backlog.costs() {
+        // The data set already has the growth of an applied entry, so it would count twice.
+        assert!(index > core.applied.index, "the backlog has the applied entry {index:?}");
+        growth += cost.growth;
+        work_bytes += cost.work_bytes;
+    }
+
+    // A sum that is too high makes writes wait for ever, and one that is too low admits too many.
+    assert_eq!(backlog.growth(), growth, "the growth of the backlog is wrong");
+    assert_eq!(backlog.work_bytes(), work_bytes, "the work of the backlog is wrong");
+}
+
+fn check_reads(reads: &Reads) {
+    // This sum counts against the limit on pending bytes. It also shows a read that was dropped.
+    let bytes: usize = reads.iter().map(|read| read.bytes).sum();
+    assert_eq!(reads.bytes(), bytes, "the size of the waiting reads is wrong");
+
+    // Without a leader, only this timer gives the client a reply.
+    for read in reads.iter() {
+        let has_timer = reads.deadline().is_some_and(|due| due <= read.deadline);
+        assert!(has_timer, "no timer covers the deadline of the read {:?}", read.ticket);
+    }
+}
+
+/// A write finds the reads before it by their count. With too low a count, a read could see a later
+/// write of its connection. With too high a count, another connection's read could be forwarded.
+fn check_read_counts(queues: &ConnectionQueues, may_have_closed: impl Fn(u64) -> bool) {
+    let mut waiting: BTreeMap<u64, u32> = BTreeMap::new();
+    for read in queues.reads.iter() {
+        *waiting.entry(read.ticket.connection).or_default() += 1;
+    }
+
+    for (connection, queue) in &queues.active {
+        let count = waiting.get(connection).copied().unwrap_or(0);
+        assert!(queue.pending_reads <= count, "connection {connection} counts too many reads");
+    }
+
+    // The reads of a closed connection stay without being counted.
+    for (&connection, &count) in waiting.iter().filter(|&(&id, _)| !may_have_closed(id)) {
+        let counted = queues.active.get(&connection).map_or(0, |queue| queue.pending_reads);
+        assert_eq!(counted, count, "connection {connection} counts too few reads");
+    }
+}

@@ -1,0 +1,271 @@
+//! What nodes tell each other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::integrity::acknowledged::{Report, Run};
+use super::snapshots::jobs::SnapshotMessage;
+use super::time::log_clock::{ClockReading, WallReading};
+use crate::acl::Claim;
+use crate::raft::{ClusterId, EntryId, Envelope, Index, NodeId, Term};
+use crate::request::client_list::ClientList;
+use crate::request::{MemoryValues, Problem, Reply, Request};
+use crate::util::format::Program;
+
+/// The messages between nodes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PeerMessage {
+    /// A message of Raft.
+    Raft {
+        /// The message with its sender, receiver and term.
+        envelope: Envelope,
+        /// The sender's clocks, with heartbeats, read indexes and granted votes.
+        clock: Option<ClockReading>,
+    },
+    /// A message about a snapshot. These have a link of their own, because they are large.
+    Snapshot(SnapshotMessage),
+    /// The sender's wall clock, once a second from format 2 on.
+    WallClock(WallReading),
+    /// What a member tells its leader about memory, once a second from format 2 on.
+    Memory(MemoryReport),
+    /// The problems that the sender sees, in place of those it has sent before. This needs format 3.
+    Problems(Vec<Problem>),
+    /// The last index that the sender has applied, five times a second from format 4 on.
+    Applied(Index),
+    /// The sender's named connections, in place of those it has sent before. This needs format 4.
+    Clients(Arc<ClientList>),
+    /// What the sender knows as a sentinel, twice a second from format 5 on.
+    Sentinel(SentinelReport),
+    /// A message of a state check.
+    State(StateMessage),
+    /// Identifies the password that the sender was started with, while the cluster has none.
+    PasswordTag(u64),
+    /// Proves the sender's node keys again, after they have changed. It ends at the link.
+    KeyProofs(Vec<[u8; 32]>),
+    /// A committed entry has removed the receiver from the cluster. This needs format 2.
+    Removed,
+    /// What the sender knows about the disks and the process instances of the members. This needs
+    /// format 2.
+    Report(Box<Report>),
+    /// Asks whether the receiving process instance is alive, with a random number. This needs
+    /// format 2.
+    RunQuestion(u64),
+    /// The answer to that question, with its number.
+    RunAnswer(u64),
+    /// The hashes of keys that were read on a follower, for eviction. This needs format 2. From
+    /// format 5 on, each also has its key's slot and database.
+    ReadKeys(Vec<u64>),
+    /// A client's request that a follower forwards to the leader. The receiver executes it or
+    /// refuses it.
+    Forward(Forward),
+    /// The reply to a forwarded request.
+    ForwardReply {
+        /// The id of the forwarded request.
+        id: u64,
+        /// The reply of the other node.
+        answer: LeaderReply,
+    },
+    /// A connection of the sender has ended, so the leader refuses those of its forwarded requests
+    /// that haven't begun. This needs format 6.
+    Withdrawal {
+        /// The number of the connection.
+        connection: u64,
+    },
+    /// Asks the leader what became of forwarded requests. This and the following messages need
+    /// format 2.
+    Inquiry(Inquiry),
+    /// Asks whether the receiver leads, or reaches a leader.
+    RelayQuestion,
+    /// The answer: the sender reaches this leader, or is the leader.
+    RelayOffer {
+        /// The leader.
+        leader: NodeId,
+        /// The term that it leads.
+        term: Term,
+    },
+    /// A message about forwarded requests, which the receiver has to pass on to this node.
+    PassOn(NodeId, Box<PeerMessage>),
+    /// A message of `PassOn` on its second hop, with the node that it came from.
+    PassedOn(NodeId, Box<PeerMessage>),
+}
+
+impl PeerMessage {
+    /// The message itself, or the one that a relay passes on.
+    pub fn content(&self) -> &Self {
+        match self {
+            Self::PassOn(_, inner) | Self::PassedOn(_, inner) => inner,
+            _ => self,
+        }
+    }
+
+    /// Returns the same message as `content`, for a caller that changes it.
+    pub fn content_mut(&mut self) -> &mut Self {
+        match self {
+            Self::PassOn(_, inner) | Self::PassedOn(_, inner) => inner,
+            _ => self,
+        }
+    }
+}
+
+/// A message that the router passes on to its group. Each variant comes from the [`PeerMessage`]
+/// with the same name, which describes it.
+#[derive(Debug)]
+pub(crate) enum GroupMessage {
+    Raft { envelope: Envelope, clock: Option<ClockReading> },
+    Snapshot(SnapshotMessage),
+    WallClock(WallReading),
+    Memory(MemoryReport),
+    Problems(Vec<Problem>),
+    Applied(Index),
+    State(StateMessage),
+    PasswordTag(u64),
+    Removed,
+    Report(Box<Report>),
+    RunQuestion(u64),
+    RunAnswer(u64),
+    ReadKeys(Vec<u64>),
+}
+
+/// What a member tells the other members as a sentinel.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SentinelReport {
+    /// The latest choice that it knows; `None` if it has learnt of none since its start.
+    pub choice: Option<MasterChoice>,
+    /// Its port that is only a sentinel, or 0.
+    pub port: u16,
+}
+
+/// A leader's choice of the node that sentinels name as the master. A later choice is greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MasterChoice {
+    /// The term of that leader.
+    pub term: Term,
+    /// The number of its earlier choices in that term.
+    pub number: u64,
+    /// The chosen voter.
+    pub master: NodeId,
+}
+
+/// The memory flags of a node, and the limit of its machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemoryReport {
+    /// The flags that the node was started with.
+    pub flags: MemoryValues,
+    /// The largest data set that its machine can hold, in bytes.
+    pub machine_bytes: u64,
+}
+
+/// The reply to a forwarded request, and what the leader had applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LeaderReply {
+    /// The reply for the client.
+    pub reply: Reply,
+    /// The last entry that the leader had applied when it replied. Later reads of the client on the
+    /// follower wait for this entry, so that they see the client's own writes.
+    pub applied: EntryId,
+}
+
+/// A forwarded request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Forward {
+    /// Identifies the request in its reply.
+    pub id: u64,
+    /// The term in which the sender knows the receiver as the leader. If the receiver doesn't lead
+    /// in this term, it refuses the request, which then has no effect.
+    pub term: Term,
+    /// How long the client still waits for the reply.
+    pub timeout: Duration,
+    /// The client's connection to the sender. The requests of one connection are executed in order.
+    pub connection: u64,
+    /// The request itself.
+    pub request: Request,
+    /// `None` in format 1.
+    pub author: Option<Author>,
+}
+
+/// What a forwarded request tells about its client and its sender, from format 2 on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Author {
+    /// The client and its commands.
+    pub claim: Claim,
+    /// The process instance of the sender. The entry of a write has to name it.
+    pub run: Run,
+    /// Requests up to this id are not executed any more, and their replies are not asked for. It is
+    /// below the first request that still waits, unless the deadline of a later write has passed.
+    pub ended_id: u64,
+}
+
+/// The question for the outcome of requests that a broken link may have lost.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Inquiry {
+    /// The term in which the requests were sent.
+    pub term: Term,
+    /// The process instance of the sender.
+    pub run: Run,
+    /// Whether the sender's path has broken. Otherwise the replies may only be slow.
+    pub was_cut_off: bool,
+    /// The ids of the requests, in ascending order. A request up to the last of them that hasn't
+    /// arrived by now is never executed.
+    pub ids: Vec<u64>,
+}
+
+/// What a node at an address has told about itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Peer {
+    /// The id of the node.
+    pub node: NodeId,
+    /// The cluster that it belongs to, if any.
+    pub cluster: Option<ClusterId>,
+    /// The name that users gave it.
+    pub name: String,
+    /// The address for clients.
+    pub client_address: String,
+    /// Whether it was started with `--rebuild`, to replace a lost node with the same name.
+    pub rebuild: bool,
+    /// Whether it knows from a committed entry that it was a member.
+    pub member: bool,
+    /// Whether it asks to join as a read replica. A hello doesn't say that, only a welcome.
+    pub read_replica: bool,
+    /// The version that it runs.
+    pub program: Program,
+    /// Its present process instance; unknown for version 0.1.
+    pub run: Run,
+    /// The largest data set that its machine can hold, in bytes; `None` for version 0.1.
+    pub machine_limit_bytes: Option<u64>,
+}
+
+/// A question to the node at an address: which node is it?
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Probe {
+    /// Identifies the probe in its result.
+    pub id: u64,
+    /// The address for peers, as `host:port`.
+    pub address: String,
+    /// The name of the node that an administrator adds; empty if any will do. The server may ask
+    /// that node to leave an unused cluster of its own. `None` for all other probes.
+    pub invites: Option<String>,
+}
+
+/// The messages of a state check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StateMessage {
+    /// The leader asks for the hash of the receiver's state.
+    Ask {
+        /// The index of the state.
+        index: Index,
+    },
+    /// A member answers.
+    Answer {
+        /// The index from the question.
+        index: Index,
+        /// The hash; `None` if the member doesn't know it any more, or doesn't trust its state.
+        hash: Option<u64>,
+    },
+    /// The leader tells a member what the majority has.
+    Verdict {
+        /// The index from the question.
+        index: Index,
+        /// The hash of a majority; `None` if no majority agrees.
+        hash: Option<u64>,
+    },
+}

@@ -1,0 +1,93 @@
+//! The group: what the cluster decides. It has Raft, the state machine, log time, snapshots, state
+//! checks, admission and eviction.
+//!
+//! A [`Group`] uses no sockets, no disks and no clocks, so the server and the simulator run the
+//! same code. The [`router`](crate::replica::router) owns it and runs it in turns. Begin there to follow a
+//! write, a read or a failover through both modules.
+//!
+//! The group knows a client by the number of its connection, whose requests take effect in order.
+//! That number also tells whether the client is connected to this node, which then has to repeat a
+//! write whose entry is replaced. Outcomes and messages go into one queue, from which the router
+//! takes them. The group calls back through two traits: `Caller` while it is offered a request, and
+//! `Listener` while it applies entries.
+//!
+//! # Files and folders
+//!
+//! | place | content |
+//! |---|---|
+//! | `group`, `status` | the steps of a turn, which pass each input to its part; what operators are told |
+//! | `admission/` | whether a request can proceed, and whether a write may enter the log |
+//! | `speculation/` | scripts and dry runs, which run before they have an entry |
+//! | `requests/` | the order of admitted requests, serving reads and applying writes |
+//! | [`time`] | log time, the ticks that make keys expire, and the offset to the wall clocks |
+//! | [`capacity`] | how much room there is for writes, and which keys are evicted |
+//! | `snapshots/` | taking, sending and receiving snapshots; backups |
+//! | `members/` | joining, replacing, removing and stopping nodes; upgrades |
+//! | [`integrity`] | noticing a wrong state, a stale disk, or a clone |
+//! | `auth/` | node keys, and the password that a node was started with |
+//! | `invariants` | what must hold after every turn |
+//! | `core` | the state that all these parts share |
+//! | `effects`, `pushes`, `messages`, `config` | the inputs and effects of a turn, messages for clients and between nodes, settings |
+//!
+//! A folder has both plain data that `core` holds, and rules that work on `core`. So the order of
+//! imports is one of files, not of folders; `tests/repository/tidy.rs` checks it for circles.
+//!
+#![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/internals/design.md"))]
+
+pub(crate) mod admission;
+mod auth;
+pub mod capacity;
+mod config;
+mod core;
+mod effects;
+#[expect(clippy::module_inception, reason = "the group itself is what the module is named for")]
+mod group;
+pub mod integrity;
+pub(crate) mod invariants;
+mod members;
+mod messages;
+mod pushes;
+pub(crate) mod requests;
+mod snapshots;
+mod speculation;
+mod status;
+pub mod time;
+mod tunnels;
+
+#[doc(hidden)]
+pub use crate::old_paths::group::*;
+
+pub use self::core::Counts;
+pub use crate::fsm::Origin;
+pub(crate) use crate::fsm::data::store::DefragCursor;
+pub use crate::lua::stack::Interpreter;
+pub use auth::key_holders::{KeyReport, Recipient, Visit};
+pub use auth::key_ring::{KeyChange, KeyRing, NodeKey, Stamp};
+pub use auth::key_rotation::KeyWork;
+pub use config::Config;
+pub use effects::{ARRIVAL_BYTES, CanWait, DiskUsage, Effects, Input, RunEvent};
+pub(crate) use effects::{GroupInput, Outcome, Output};
+pub use group::Group;
+pub(crate) use group::Turn;
+pub use integrity::acknowledged::{Acknowledged, AcknowledgedIndexes, Report, Run};
+pub use integrity::clone_check::RunVerdict;
+pub(crate) use members::joining::explain_read_replica_format;
+pub(crate) use messages::GroupMessage;
+pub use messages::{
+    Author, Forward, Inquiry, LeaderReply, MasterChoice, MemoryReport, Peer, PeerMessage, Probe,
+    SentinelReport, StateMessage,
+};
+pub use pushes::SharedPush;
+pub use requests::lease_reads::ReadPermit;
+pub use requests::long_calls::READ_REPLY_BYTES_PER_TURN;
+pub use requests::long_calls::Work;
+pub(crate) use requests::ticket::Source;
+pub use requests::ticket::Ticket;
+pub use snapshots::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport, Verdict};
+pub use snapshots::window::TransferWindow;
+pub use time::clock_note::ClockNote;
+pub use time::log_clock::Now;
+pub use tunnels::{Tunnel, TunnelEnd};
+
+#[doc(hidden)]
+pub use AcknowledgedIndexes as Evidence;

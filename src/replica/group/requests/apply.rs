@@ -1,0 +1,350 @@
+//! Applies committed entries.
+//!
+//! The work per turn is limited, so that the node answers heartbeats and clients in time. A
+//! long entry takes several turns, even when the journal is replayed after a start. Until it is
+//! finished, Raft doesn't count it as applied, no read is served and no snapshot begins. Elections,
+//! replication and the journal continue.
+//!
+//! Some work isn't split over turns: a command on one large string, an entry's conditions, and the
+//! reply to MGET or a transaction.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::applying::Applying;
+use super::listener::{BetweenEntries, Listener};
+use super::queues::ConnectionQueues;
+use super::ticket::Ticket;
+use crate::fsm::{Action, Origin, Proposal};
+use crate::raft::{Entry, EntryId, Index, Payload, Time};
+use crate::replica::group::core::Core;
+use crate::replica::group::integrity::state_check::StateChecks;
+use crate::replica::group::time::log_clock::Now;
+use crate::request::tracking::Writer;
+use crate::request::{Command, ElectionTimeout, Expected, Reply};
+
+/// The limit of a turn grows to 1/32 of the log in memory, but at most by this factor: to about as
+/// much as may arrive in a turn. Otherwise a follower whose disk is faster than its CPU would hold
+/// more and more entries in memory.
+const CATCH_UP_FACTOR: usize = 8;
+const CATCH_UP_LOG_DIVISOR: usize = 32;
+
+/// The largest number of turns whose proposal time is kept until their entries are applied.
+const MAX_PROPOSAL_TIMES: usize = 1024;
+
+/// Applies entries, and measures how long they took since their proposal.
+#[derive(Debug, Default)]
+pub struct Applier {
+    /// The entry that is applied in part, so that it is decoded only once.
+    unfinished: Option<Proposal>,
+    /// For each turn with proposals that are not applied yet, the last entry and the time.
+    proposal_times: VecDeque<(Index, Time)>,
+}
+
+impl Applier {
+    /// Applies committed entries, up to the limit of a turn. Returns whether more could be applied
+    /// at once. That excludes entries which wait for a worker thread or for this node's snapshot.
+    pub fn apply(
+        &mut self,
+        core: &mut Core,
+        queues: &mut ConnectionQueues,
+        state_checks: &mut StateChecks,
+        now: Now,
+        listener: &mut dyn Listener,
+    ) -> bool {
+        self.record_proposal_time(core, now.time);
+        let usual_bytes = core.config.applied_bytes_per_turn;
+        let max_bytes = (core.raft.memory_bytes() / CATCH_UP_LOG_DIVISOR)
+            .clamp(usual_bytes, CATCH_UP_FACTOR * usual_bytes);
+
+        // A snapshot may have replaced the state in the middle of an entry.
+        if self.unfinished.is_some() && !core.fsm.is_applying() {
+            self.unfinished = None;
+        }
+        // A turn that finishes a long entry begins no other. Otherwise, under a steady load of long
+        // entries, no turn would end between two of them, and reads and snapshots would starve.
+        let resumes = self.unfinished.is_some();
+
+        let mut work_bytes = 0;
+        let mut prefetched = 0;
+        while work_bytes < max_bytes && core.raft.has_committed() && !core.fsm.awaits_job() {
+            // A follower pauses while its own snapshot keeps too much memory.
+            if core.holds_entries() {
+                core.note_paced();
+                break;
+            }
+            if prefetched == 0 {
+                prefetched = prefetch_committed(core);
+            }
+            prefetched -= 1;
+
+            // If applying panics, this guard tells which entry it was.
+            let _applying = Applying::begin(core.applied.index.next());
+            // The events of a resumed entry are the only ones that aren't taken yet.
+            let first_event = if resumes { 0 } else { core.fsm.events().len() };
+            // Each entry gets the whole limit, so that a short one is never split.
+            let Some(reply) = self.apply_next(core, queues, now, max_bytes, listener) else {
+                break;
+            };
+
+            work_bytes += mark_applied(core, state_checks);
+            let id = core.applied;
+            core.settle_victims(&reply);
+            state_checks.sample_state(core, id.index);
+            queues.on_applied(core, reply);
+            if core.fsm.events().len() > first_event {
+                let long_calls = &mut queues.long_calls;
+                listener.after_entry(&mut BetweenEntries { core, long_calls, first_event });
+            }
+            if resumes {
+                break;
+            }
+        }
+        core.raft.trim_log();
+
+        // After a restart, the log may contain a later stamp than this leader's estimate.
+        let is_behind = |estimate: u64| estimate < core.fsm.log_time_ms();
+        if core.leads && core.clock.estimate_ms(now).is_some_and(is_behind) {
+            core.clock.follow(now, core.fsm.log_time_ms());
+        }
+
+        core.out.slowest_commit = self.take_slowest_commit(core, now.time);
+        if let Some(work) = queues.long_calls.next_for_entry(&mut core.fsm) {
+            core.out.work.push(work);
+        }
+        core.replay_time.end_turn(now.time, core.fsm.awaits_job());
+        core.raft.has_committed()
+            && core.fault.is_none()
+            && !core.fsm.awaits_job()
+            && !core.holds_entries()
+    }
+
+    /// Begins or continues the next committed entry. Returns its reply if it is finished.
+    fn apply_next(
+        &mut self,
+        core: &mut Core,
+        queues: &mut ConnectionQueues,
+        now: Now,
+        max_bytes: usize,
+        listener: &mut dyn Listener,
+    ) -> Option<Reply> {
+        let &Entry { id, ref payload } = core.raft.first_committed()?;
+        let command = match payload {
+            Payload::Command(command) => command.clone(),
+            Payload::Format { format, secret } => {
+                log::info!("{}: the cluster has {format}", core.config.name);
+                core.fsm.apply_format(id.index.0, *format, *secret);
+                return Some(Reply::Done);
+            }
+            Payload::Noop | Payload::Membership(_) => {
+                core.fsm.apply_non_command(id.index.0);
+                return Some(Reply::Done);
+            }
+        };
+
+        let proposal = match self.unfinished.take() {
+            Some(unfinished) => unfinished,
+            None => begin(core, queues, now, id, command, listener)?,
+        };
+        let finished_before = core.fsm.finished_commands().unwrap_or_default();
+        // A long list of keys enlarges the log by itself, which is no reason to catch up. Its keys
+        // are rarely in the CPU's caches, so even the usual limit would make a long turn.
+        let max_bytes = match &proposal.action {
+            Action::Run { batch, .. } if batch.many().is_some() => {
+                core.config.applied_bytes_per_turn / 4
+            }
+            _ => max_bytes,
+        };
+
+        // If the write also reads keys, the node that has its request counts the hits and misses.
+        let reader = core.writes.get(id).and_then(|write| write.reader.clone());
+        if reader.is_some() {
+            core.fsm.lookups().begin();
+        }
+        let reply = core.fsm.apply_part(id.index.0, &proposal, max_bytes);
+        core.out.applied_bytes += core.fsm.last_work_bytes();
+        debug_assert!(
+            core.config.planted_panic.as_ref().is_none_or(|key| core.fsm.find(key).is_none()),
+            "the key for which a test has planted a panic is written"
+        );
+
+        match &proposal.action {
+            Action::Run { batch, .. } | Action::Scripted { batch, .. } => {
+                if let Some(claim) = reader {
+                    let lookups = core.fsm.lookups().end();
+                    core.count_lookups(now.time, &lookups, batch, &claim);
+                }
+                if matches!(reply, None | Some(Reply::Answers(_))) {
+                    note_use(core, now.time, &batch.commands, finished_before);
+                }
+                if reply.is_some() {
+                    core.replay_time.add_keys(batch.work());
+                }
+            }
+            action => log_change(core, id.index, action, reply.as_ref()),
+        }
+
+        if reply.is_none() {
+            // The size of the entry counts only once, when it is finished.
+            let entry_bytes = 0;
+            core.replay_time.add_work(entry_bytes, core.fsm.last_work_bytes());
+            self.unfinished = Some(proposal);
+        }
+        reply
+    }
+
+    /// Notes when the newest entries of the log were proposed.
+    fn record_proposal_time(&mut self, core: &Core, now: Time) {
+        let last = core.raft.last().index;
+        if !core.leads {
+            self.proposal_times.clear();
+        } else if self.proposal_times.back().is_none_or(|&(known, _)| known < last)
+            && last > core.applied.index
+            && self.proposal_times.len() < MAX_PROPOSAL_TIMES
+        {
+            self.proposal_times.push_back((last, now));
+        }
+    }
+
+    /// Returns how long the slowest entry took, of those that were proposed here and have been
+    /// applied since the last call.
+    fn take_slowest_commit(&mut self, core: &Core, now: Time) -> Option<Duration> {
+        let mut oldest = None;
+        while let Some((_, at)) =
+            self.proposal_times.pop_front_if(|&mut (last, _)| last <= core.applied.index)
+        {
+            oldest.get_or_insert(now.since(at));
+        }
+        oldest
+    }
+}
+
+/// Decodes an entry, and serves the reads that its connection sent before it. If it can't be
+/// decoded, this node stops serving.
+fn begin(
+    core: &mut Core,
+    queues: &mut ConnectionQueues,
+    now: Now,
+    id: EntryId,
+    command: Bytes,
+    listener: &mut dyn Listener,
+) -> Option<Proposal> {
+    let is_own =
+        |origin: &Origin| origin.node == core.raft.id().0 && origin.run == core.config.run.0;
+    let own_forward = Origin::of(&command).filter(is_own);
+    let proposal = match Proposal::decode(command) {
+        Ok(proposal) => proposal,
+        Err(error) => {
+            core.fail(format!("can't decode entry {id} ({error}): run one version on all nodes"));
+            return None;
+        }
+    };
+
+    queues.serve_reads_before(core, now, id, proposal.stamp_ms);
+    // If this node has forwarded the write and has no reply yet, it takes the request back from the
+    // router, and answers it with the result of applying the entry.
+    if let Some(origin) = own_forward
+        && let Some(reclaimed) = listener.reclaim(origin.number, id)
+    {
+        queues.reclaim(core, now, id, proposal.stamp_ms, reclaimed);
+    }
+
+    let writer = if core.interests.writers { writer_of(core, id, own_forward) } else { None };
+    core.fsm.set_writer(writer);
+    if core.interests.entries {
+        core.fsm.mark_entry(id.index.0, proposal.stamp_ms);
+    }
+    Some(proposal)
+}
+
+/// The request that has made an entry, if this node has forwarded or proposed it.
+fn writer_of(core: &Core, id: EntryId, own_forward: Option<Origin>) -> Option<Writer> {
+    if let Some(origin) = own_forward {
+        return Some(Writer::Forward(origin.number));
+    }
+    let Ticket { connection, number } = core.writes.get(id)?.ticket;
+    Some(Writer::Request { connection, number })
+}
+
+/// Advances the applied index to the entry that the state machine has just finished. Returns the
+/// work that counts for this turn, in bytes.
+#[inline]
+fn mark_applied(core: &mut Core, state_checks: &mut StateChecks) -> usize {
+    let entry = core.raft.first_committed().expect("the entry was just applied");
+    let id = entry.id;
+    let entry_bytes = entry.size();
+    if let Payload::Membership(membership) = &entry.payload {
+        state_checks.note_membership(membership);
+    }
+
+    core.raft.mark_applied();
+    core.applied = id;
+    core.early_users.take_if(|early| early.are_outdated(&core.raft));
+
+    core.replay_time.add_work(entry_bytes, core.fsm.last_work_bytes());
+    core.counts.expired += core.fsm.last_expired_count() as u64;
+    core.counts.expired_members += core.fsm.last_expired_members() as u64;
+    entry_bytes + core.fsm.last_work_bytes()
+}
+
+/// Writes a line to the log if an applied entry has changed users or settings.
+#[cold]
+fn log_change(core: &Core, index: Index, action: &Action, reply: Option<&Reply>) {
+    let name = &core.config.name;
+    if let (Action::Secure { change, by }, Some(Reply::Answers(_))) = (action, reply) {
+        let author = by.as_ref().map_or("a node".to_owned(), |by| format!("the user {by:?}"));
+        log::info!("{name}: at index {index}, {author} {change}");
+    }
+    if let Action::SetWallOffset(offset_ms) = action {
+        let seconds = offset_ms / 1000;
+        log::info!("{name}: at index {index}, the wall clocks are {seconds} s ahead of log time");
+    }
+    if let Action::Configure(change) = action
+        && let Some(millis) = change.election_timeout.map(ElectionTimeout::millis)
+    {
+        log::info!("{name}: at index {index}, the election timeout is {millis} ms");
+    }
+    if let Action::UpdateMemory(_) | Action::Configure(_) = action
+        && let Some(limit) = core.fsm.memory_settings().map(|settings| settings.limit())
+    {
+        let bytes = limit.bytes;
+        let policy = limit.eviction.name();
+        log::info!("{name}: at index {index}, the memory limit is {bytes} bytes, with {policy}");
+    }
+}
+
+/// Tells the eviction about the writes that have just been applied. They begin with command
+/// `first`, and if that is a `Many`, at offset `at` of its list.
+fn note_use(core: &mut Core, now: Time, commands: &[Command], (first, mut at): (usize, usize)) {
+    if !core.evictions().notes_use() {
+        return;
+    }
+
+    let (last, last_at) = core.fsm.finished_commands().unwrap_or((commands.len(), 0));
+    core.note_written_keys(now, &commands[first..last]);
+
+    // The keys of a `Many` are noted one by one. The command `last` is applied up to `last_at`.
+    for (place, command) in (first..last + 1).zip(&commands[first..]) {
+        while let Command::Many(many) = command
+            && (place < last || at < last_at)
+            && let Some(command) = Command::next_of(many, &mut at)
+        {
+            core.note_written_keys(now, &[command]);
+        }
+        at = 0;
+    }
+}
+
+/// Looks up the keys of the next entries together, which is faster than one by one. Returns the
+/// number of these entries, at least 1.
+fn prefetch_committed(core: &Core) -> usize {
+    let commands = core.raft.peek_committed().map_while(|entry| match &entry.payload {
+        Payload::Command(command) => Proposal::first_key(command),
+        _ => None,
+    });
+    let expected = Expected::new(commands);
+    core.fsm.prefetch(&expected);
+    expected.count().max(1)
+}

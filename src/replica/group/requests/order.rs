@@ -1,0 +1,95 @@
+//! What the router needs from the group to keep the requests of a connection in order.
+
+use super::deadlines::is_committed;
+use super::pending::PendingRequest;
+use super::queues::ConnectionQueues;
+use super::reads::Read;
+use super::ticket::{Source, Ticket};
+use crate::acl::Claim;
+use crate::raft::{EntryId, Time};
+use crate::replica::group::group::Group;
+use crate::request::{Batch, Consistency};
+
+impl Group {
+    /// Whether a connection's last write is in the log, but has no reply yet.
+    pub(crate) fn has_pending_write(&self, connection: u64) -> bool {
+        self.pending_write_of(connection).is_some()
+    }
+
+    fn pending_write_of(&self, connection: u64) -> Option<EntryId> {
+        let entry = self.queues.active.get(&connection)?.last_write;
+        let write = self.core.writes.get(entry)?;
+        (write.ticket.connection == connection).then_some(entry)
+    }
+
+    /// Whether this node has appended a connection's last write in a term in which it no longer
+    /// leads, and doesn't know yet whether another entry will replace it.
+    pub(in crate::replica::group) fn has_write_of_former_term(&self, ticket: Ticket) -> bool {
+        let core = &self.core;
+        // Applying the first entry of a term settles the writes of all earlier ones.
+        if !core.writes.has_own() || (core.leads && core.applied.term == core.raft.term()) {
+            return false;
+        }
+        self.pending_write_of(ticket.connection).is_some_and(|entry| {
+            let is_current = core.leads && entry.term == core.raft.term();
+            !is_current && !is_committed(&core.raft, entry)
+        })
+    }
+
+    /// Whether a connection's pending reads can be forwarded ahead of its next request. They have
+    /// to be the newest reads on this node. No write may be pending, because a former leader can
+    /// still have one here that was sent after the reads.
+    pub(in crate::replica::group) fn can_take_back_reads(&self, ticket: Ticket) -> bool {
+        let writes = &self.core.writes;
+        let reads = &self.queues.reads;
+        let count = self.queues.pending_reads(ticket) as usize;
+        count == 0 || (writes.is_empty() && reads.are_last(ticket.connection, count))
+    }
+
+    /// Removes the pending reads before a request that has to be forwarded.
+    pub(crate) fn take_back_reads(&mut self, ticket: Ticket) -> Vec<PendingRequest> {
+        let Some(queue) = self.queues.active.get_mut(&ticket.connection) else { return Vec::new() };
+        let count = std::mem::take(&mut queue.pending_reads);
+        self.queues.reads.take_last(count as usize).into_iter().map(Read::into_forward).collect()
+    }
+
+    /// Removes the waiting reads of this node's open connections, in order.
+    pub(crate) fn take_back_all_reads(&mut self) -> Vec<PendingRequest> {
+        // A former leader can still have a write that was sent after the reads.
+        if !self.core.writes.is_empty() {
+            return Vec::new();
+        }
+
+        let ConnectionQueues { reads, active, .. } = &mut self.queues;
+        let is_open =
+            |connection| Source::of(connection).is_own_client() && active.contains_key(&connection);
+        let mut reads = reads.take(|read| is_open(read.ticket.connection));
+        reads.sort_by_key(|read| read.ticket);
+        for read in &reads {
+            self.queues.forget_read(&self.core, read.ticket);
+        }
+        reads.into_iter().map(Read::into_forward).collect()
+    }
+
+    /// Makes this node learn of the leader's first commit at once, not with the next heartbeat.
+    pub(crate) fn ask_for_commit_index(&mut self) {
+        self.core.raft.read();
+    }
+
+    /// Notes that a request has seen this entry on the leader. Later reads of its connection wait
+    /// for the entry.
+    pub(crate) fn note_seen(&mut self, ticket: Ticket, entry: EntryId) {
+        if entry > self.core.applied {
+            self.lag.on_leader_reply(&self.core, entry.index);
+            let queue = self.queues.open(ticket);
+            queue.last_write = queue.last_write.max(entry);
+        }
+    }
+
+    /// Starts an empty linearizable read, which is never forwarded. It ends with an output.
+    pub(crate) fn catch_up(&mut self, ticket: Ticket, deadline: Time) {
+        let batch = Batch::default();
+        let level = Consistency::Linearizable;
+        self.queues.start_read(&mut self.core, ticket, batch, Claim::OF_NODE, level, deadline);
+    }
+}

@@ -1,0 +1,88 @@
+//! The group's support for backpressure on a pipeline. The router can ask for the likely size of a
+//! reply. If replies turn out to be larger, it can take waiting reads out of the group again, and
+//! pause them.
+
+use super::pending::PendingRequest;
+use super::reads::Read;
+use super::ticket::Ticket;
+use crate::fsm::costs::replies::ForecastContext;
+use crate::raft::{Index, Payload};
+use crate::replica::group::group::Group;
+use crate::request::{Batch, Command};
+
+impl Group {
+    /// Whether this node has applied every entry that a connection has written, or whose effects it
+    /// has seen.
+    pub(crate) fn has_applied_all_of(&self, connection: u64) -> bool {
+        let queue = self.queues.active.get(&connection);
+        queue.is_none_or(|queue| queue.last_write <= self.core.applied)
+    }
+
+    /// Estimates the size of the reply to a batch of commands. `written_bytes` and `rows` are
+    /// explained at the fields of [`ForecastContext`] that have these names.
+    #[inline]
+    pub(crate) fn forecast_reply(
+        &mut self,
+        batch: &Batch,
+        written_bytes: &mut usize,
+        rows: Option<&mut usize>,
+    ) -> usize {
+        let is_loading = self.core.raft.is_loading();
+        if rows.is_some() && !is_loading && batch.commands.iter().any(may_return_data) {
+            self.find_large_writes();
+        }
+        let large_writes = &self.queues.large_writes;
+        let context = ForecastContext { written_bytes, rows, large_writes, is_loading };
+        self.core.fsm.forecast_reply(batch, context)
+    }
+
+    /// Records the large writes among the entries that were appended since the last call and aren't
+    /// applied yet.
+    fn find_large_writes(&mut self) {
+        let raft = &self.core.raft;
+        let large_writes = &mut self.queues.large_writes;
+        let applied = self.core.applied.index.0;
+        let seen = large_writes.skip_applied(applied);
+        if seen >= raft.last().index.0 {
+            return;
+        }
+
+        for entry in raft.entries_after(Index(seen)) {
+            if let Payload::Command(command) = &entry.payload {
+                large_writes.note(entry.id.index.0, command);
+            }
+        }
+    }
+
+    /// Removes a connection's newest requests, as far as they are reads that wait in the group, and
+    /// returns them in order. `numbers` are the sequence numbers of the connection's unanswered
+    /// requests, the newest first. A read stays if any other kind of request follows it, because
+    /// that later request may take effect at any time.
+    pub(crate) fn take_back_last_reads(
+        &mut self,
+        connection: u64,
+        numbers: impl Iterator<Item = u64>,
+    ) -> Vec<PendingRequest> {
+        let waiting = self.queues.reads.numbers_of(connection);
+        let Some(first) = numbers.take_while(|number| waiting.contains(number)).last() else {
+            return Vec::new();
+        };
+
+        let taken = Ticket { connection, number: first }..=Ticket { connection, number: u64::MAX };
+        let mut reads = self.queues.reads.take(|read| taken.contains(&read.ticket));
+        reads.sort_by_key(|read| read.ticket);
+        for read in &reads {
+            self.queues.forget_read(&self.core, read.ticket);
+        }
+        reads.into_iter().map(Read::into_request).collect()
+    }
+}
+
+/// Whether the reply to a command may contain stored data, as the replies to GETEX and LPOP do.
+fn may_return_data(command: &Command) -> bool {
+    match command {
+        Command::Set { .. } => false,
+        Command::Call(call) => call.keys().iter().any(|(_, access)| access.reads()),
+        _ => true,
+    }
+}

@@ -1,0 +1,16 @@
+//! Taking snapshots, sending them to followers, and handing them to clients as backups.
+//!
+//! This folder decides, and touches no file: it returns `jobs` for [`crate::replica::storage`]. It replaces
+//! the state machine when a received snapshot is installed.
+
+pub(super) mod backups;
+mod disk_budget;
+mod download;
+pub(super) mod jobs;
+mod log_growth;
+pub(super) mod replay;
+mod skip;
+pub(super) mod take;
+pub(super) mod transfer;
+pub(super) mod wanted;
+pub(super) mod window;

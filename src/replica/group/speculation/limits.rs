@@ -1,0 +1,72 @@
+//! The checks that stop a script: on each command that it calls, and on the sum of its changes.
+
+use crate::fsm::entries::import_step::{READ_ONLY, is_kept_out};
+use crate::fsm::speculative::preview::SpeculativeState;
+use crate::lua::Stop;
+use crate::lua::stack::{MAX_ENTRY_BYTES, too_large};
+use crate::replica::group::core::Core;
+use crate::replica::group::members::upgrade::explain_format;
+use crate::request::many::MAX_KEYS;
+use crate::request::shards::Place;
+use crate::request::{Batch, Command, MAX_PARTS};
+
+/// The limits on the existing keys that a batch opens for writing, whether it changes them or not.
+/// They only bound the memory of the speculative state.
+const MAX_OPENED_KEYS: usize = 2 * MAX_KEYS;
+const MAX_OPENED_BYTES: usize = 64 << 20;
+
+pub const OUT_OF_MEMORY: &str = "OOM the script's writes exceed 'maxmemory', not applied";
+
+/// Checks the commands of one call by a script that may use only the data of `place`.
+pub fn check_commands(core: &Core, batch: &Batch, place: Option<Place>) -> Result<(), Stop> {
+    if place.is_some_and(|place| place.and(Place::of(batch)) != place || core.fsm.refuses(batch)) {
+        let reason = "CROSSSLOT a script reaches only the slot of its declared keys, not applied";
+        return Err(Stop(reason.to_owned()));
+    }
+    if batch.commands.iter().any(|command| matches!(command, Command::Clear { .. })) {
+        return Err(Stop("ERR FLUSHDB and FLUSHALL can't run with a script, not applied".into()));
+    }
+    if is_kept_out(core.fsm.import_mode(), batch) {
+        return Err(Stop(READ_ONLY.to_owned()));
+    }
+    if batch.format() > core.fsm.format() {
+        let advice = explain_format(core, batch.format());
+        return Err(Stop(format!("ERR {advice}, script not applied")));
+    }
+    core.fsm.check(batch).map_err(|reason| Stop(format!("ERR {reason}, script not applied")))
+}
+
+/// Whether the running batch has added more than memory can be found for. It then has to stop,
+/// because the speculative state itself takes that memory on the leader.
+pub fn is_too_large(core: &Core, speculative: &SpeculativeState) -> bool {
+    let used_bytes = core.fsm.memory_bytes() + core.backlog().growth().likely_bytes;
+    speculative.changes.peak_bytes > core.ceiling().room_for_speculation(&core.config, used_bytes)
+}
+
+/// Checks everything that the running batch has changed so far.
+pub fn check_changes(core: &Core, speculative: &SpeculativeState) -> Result<(), Stop> {
+    let changes = &speculative.changes;
+    let exceeds = |what: String| {
+        Err(Stop(format!("ERR the script {what}, not applied: split its work into several calls")))
+    };
+    if changes.parts > MAX_PARTS {
+        return exceeds(format!("has more than {MAX_PARTS} writes"));
+    }
+    if changes.deleted_keys > MAX_KEYS {
+        return exceeds(format!("deletes more than {MAX_KEYS} keys"));
+    }
+    if changes.keys.len() > MAX_OPENED_KEYS || changes.key_bytes > MAX_OPENED_BYTES {
+        let most_mib = MAX_OPENED_BYTES >> 20;
+        return exceeds(format!(
+            "tries to write more than {MAX_OPENED_KEYS} keys or {most_mib} MiB of names"
+        ));
+    }
+
+    if changes.bytes > MAX_ENTRY_BYTES {
+        return Err(too_large());
+    }
+    if is_too_large(core, speculative) {
+        return Err(Stop(OUT_OF_MEMORY.to_owned()));
+    }
+    Ok(())
+}

@@ -1,0 +1,334 @@
+//! Runs a batch with scripts at the end of the leader's log, and makes an entry of its effects.
+//!
+//! A batch that only reads gets an entry too if it may have seen uncommitted writes; otherwise it is
+//! answered without one.
+//!
+//! A script pauses after 4 ms, so that the node serves heartbeats and reads. Its entry holds SPOP
+//! itself, and a seed. Each random choice that changes a set advances the seed, so the script and
+//! the entry choose alike, although the entry lacks the commands without effect. Long sequences of
+//! deletes are packed into lists. A script whose source nears its eviction renews it in its own
+//! entry.
+
+use std::hash::BuildHasher;
+use std::rc::Rc;
+
+use foldhash::quality::FixedState;
+
+use super::limits::{OUT_OF_MEMORY, check_changes, check_commands};
+use super::running::{Running, ScriptState, Speculation, slice_of, time_limit};
+use crate::acl::{Calls, Claim};
+use crate::fsm::costs::forecast::{Cost, Measuring, Reserve};
+use crate::fsm::costs::growth::argument_bytes;
+use crate::fsm::speculative::preview::{Delay, SpeculativeState};
+use crate::fsm::{Action, Proposal, to_wall_ms};
+use crate::lua::Stop;
+use crate::lua::clock::ScriptClock;
+use crate::lua::stack::{MAX_ENTRY_BYTES, Need, Resume, Setting, Stack, too_large};
+use crate::raft::Time;
+use crate::replica::group::admission::memory::check_log;
+use crate::replica::group::core::Core;
+use crate::replica::group::requests::pending::{NotTaken, PendingRequest, Stage, Wait};
+use crate::replica::group::time::log_clock::Now;
+use crate::request::bytes::encode_reply;
+use crate::request::shards::dedup::{TABLE_ENDED, WriteId};
+use crate::request::shards::{Place, elsewhere};
+use crate::request::{
+    Answer, Batch, Command, ErrorKind, MAX_PARTS, Reply, Request, SessionStamp, Value,
+};
+use crate::util::format::Feature;
+
+impl Speculation {
+    /// Begins a batch with scripts, which holds back other writes. `is_full` says that there is no
+    /// memory for writes that add data.
+    pub fn begin_scripts(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        pending: &PendingRequest,
+        batch: &Batch,
+        is_full: bool,
+    ) -> Stage {
+        self.check_turn()?;
+        let write_id = write_id_of(core, &pending.request)?;
+        check_batch(pending, batch)?;
+        check_log(core, now, argument_bytes(batch))
+            .map_err(|(kind, reason)| NotTaken::error(kind, reason))?;
+        self.open_stack(core, batch)?;
+
+        self.seed_counter += 1;
+        let random = FixedState::with_seed(core.raft.seed()).hash_one(self.seed_counter);
+        let seed = if core.fsm.format().has(Feature::ScriptSeeds) { random.max(1) } else { 0 };
+        let state = ScriptState { is_full, seed, write_id, ..ScriptState::default() };
+        self.begin(core, pending.ticket, Running::Script(state));
+        Ok(())
+    }
+
+    /// Creates the stack at its first use. The error is the reply to the batch that needs it.
+    pub(super) fn open_stack(&mut self, core: &Core, batch: &Batch) -> Result<(), Reply> {
+        if self.stack.is_some() {
+            return Ok(());
+        }
+        let Some(interpreter) = core.config.interpreter else {
+            return Err(Reply::Error(ErrorKind::Invalid, "this node runs no scripts".to_owned()));
+        };
+
+        let stack = Stack::new(interpreter).map_err(|stop| refusal(batch, stop))?;
+        stack.slice.left.set(slice_of(core));
+        self.stack = Some(stack);
+        Ok(())
+    }
+
+    /// Continues the batch with scripts, and returns its reply. It may need further turns.
+    pub fn continue_scripts(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        pending: &PendingRequest,
+        batch: &Batch,
+    ) -> Stage<Reply> {
+        self.turn.was_continued = true;
+        let reply = self.run(core, now, pending, batch)?;
+        reply.ok_or(NotTaken::Wait(Wait::Script))
+    }
+
+    /// Whether the finished batch has changed nothing, and its reply rests on the applied state alone.
+    pub fn needs_no_entry(&self, batch: &Batch) -> bool {
+        let changes = &self.speculative.changes;
+        let rests_on_log = changes.rests_on_log || self.clock.was_read.get();
+        changes.is_empty() && batch.guards.is_empty() && !rests_on_log
+    }
+
+    /// Makes the entry of the finished batch. Returns it with its cost, or the reply if it can't be made.
+    pub fn proposal(
+        &mut self,
+        core: &mut Core,
+        batch: &Batch,
+        reply: &Reply,
+    ) -> Result<(Proposal, Cost), Reply> {
+        let Some(Running::Script(running)) = &self.running else {
+            unreachable!("the batch holds back other writes")
+        };
+        proposal_of(core, &mut self.speculative, batch, running, reply)
+            .map_err(|stop| refusal(batch, stop))
+    }
+
+    /// Runs the batch until it has its reply, or returns `None` if it has to wait for a later turn.
+    /// The error is the reply to a batch that was refused or stopped.
+    ///
+    /// The scripts run on `stack`, a coroutine that suspends with a [`Need`]. Each pass of the loop
+    /// meets that need and resumes it. `running.need` is `None` until the batch has begun.
+    fn run(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        pending: &PendingRequest,
+        batch: &Batch,
+    ) -> Result<Option<Reply>, Reply> {
+        let Self {
+            running: Some(Running::Script(running)),
+            stack: Some(stack),
+            stopwatch,
+            speculative,
+            clock,
+            ..
+        } = self
+        else {
+            unreachable!("the batch is admitted")
+        };
+        let refuse = |stop| refusal(batch, stop);
+        let limit = time_limit(core);
+        stopwatch.resume(now.time);
+        // This reading is dropped, so that the script isn't charged for the time before it.
+        stack.slice.read();
+
+        loop {
+            // The stack asks for the next batch when this one has finished.
+            let is_done = matches!(running.need, Some(Need::Batch(_)));
+            if !is_done && stack.slice.is_over() {
+                stopwatch.spent += slice_of(core);
+                stopwatch.ran_at = Some(now.time + slice_of(core));
+                self.turn.wants_next = true;
+                return Ok(None);
+            }
+
+            let input = match &mut running.need {
+                None => {
+                    speculative.release(&core.fsm);
+                    let Some(stamp_ms) = speculative.begin(&core.fsm, core.log_time_ms(now)) else {
+                        return Ok(None);
+                    };
+                    check_at_start(core, batch, running.write_id)?;
+
+                    running.place = place_of(core, batch);
+                    running.stamp_ms = stamp_ms;
+                    speculative.seed = running.seed;
+                    clock.was_read.set(false);
+                    let mut setting = setting_of(core, pending, stamp_ms, clock);
+                    setting.is_full = running.is_full;
+                    // In a transaction, an earlier command may flush or evict the sources.
+                    if batch.commands.len() == 1 {
+                        setting.sources_version = speculative.sources_version(&core.fsm);
+                    }
+                    Resume::Begin(batch.commands.clone(), setting)
+                }
+                // The script is resumed with an error instead of being dropped, because Lua may
+                // need further turns to free its memory.
+                Some(Need::Turn | Need::Reply(..)) if stopwatch.spent >= limit => {
+                    let text = format!(
+                        "ERR the script ran for more than {limit:?}, not applied: split its work \
+                         into several calls, or raise --request-timeout-ms"
+                    );
+                    Resume::With(Err(Stop(text)))
+                }
+                Some(Need::Turn) => Resume::With(Ok(Reply::Done)),
+                Some(Need::Reply(commands, claim)) => {
+                    check_commands(core, commands, running.place).map_err(refuse)?;
+                    match run_and_count(core, speculative, now.time, commands, claim) {
+                        Ok(reply) => {
+                            check_changes(core, speculative).map_err(refuse)?;
+                            Resume::With(Ok(reply))
+                        }
+                        Err(Delay::Pause) => continue,
+                        Err(Delay::Wait) => {
+                            // The time limit covers a wait for the worker, but not for an entry.
+                            stopwatch.ran_at = self.is_worker_busy.then_some(now.time);
+                            return Ok(None);
+                        }
+                        Err(Delay::Job(job)) => {
+                            self.job = Some(job);
+                            stopwatch.ran_at = Some(now.time);
+                            return Ok(None);
+                        }
+                    }
+                }
+                Some(Need::Batch(result)) => {
+                    let answers = std::mem::replace(result, Ok(Vec::new())).map_err(refuse)?;
+                    return Ok(Some(Reply::Answers(answers)));
+                }
+            };
+            running.need = Some(stack.resume(input));
+        }
+    }
+}
+
+/// Checks that this shard serves a batch whose scripts are about to run, and accepts its write id.
+fn check_at_start(core: &Core, batch: &Batch, write_id: Option<SessionStamp>) -> Result<(), Reply> {
+    if core.fsm.refuses(batch) {
+        return Err(elsewhere());
+    }
+    // Every entry that seals a table is applied by now, and none can come before that of this batch.
+    if write_id.is_some_and(|stamp| !core.fsm.accepts_write_id(stamp)) {
+        return Err(Reply::Error(ErrorKind::SessionExpired, TABLE_ENDED.to_owned()));
+    }
+    Ok(())
+}
+
+/// Runs or continues the commands of one call by a script, and counts the keys that they use.
+fn run_and_count(
+    core: &mut Core,
+    speculative: &mut SpeculativeState,
+    now: Time,
+    commands: &Batch,
+    claim: &Claim,
+) -> Result<Reply, Delay> {
+    let changed_bytes_before = speculative.changes.bytes;
+    speculative.lookups().begin();
+    let result = speculative.run(&core.fsm, commands, core.config.applied_bytes_per_turn);
+    let lookups = speculative.lookups().end();
+    core.count_lookups(now, &lookups, commands, claim);
+
+    // A write with an effect counts as a use when the script's entry is applied.
+    if result.is_ok() && speculative.changes.bytes == changed_bytes_before {
+        core.note_writes_without_entry(now, commands);
+    }
+    result
+}
+
+/// The stamp of a batch with scripts. Only that of a deduplication table is allowed, because no write
+/// is sent twice with it. A retry in a session would run on its own effects.
+fn write_id_of(core: &Core, request: &Request) -> Stage<Option<SessionStamp>> {
+    let Request::Run { session: Some(stamp), .. } = *request else { return Ok(None) };
+    if WriteId::of(stamp).is_none() || !core.fsm.format().has(Feature::ScriptWriteIds) {
+        return Err(NotTaken::error(ErrorKind::Invalid, "a script can't be a write of a session"));
+    }
+    Ok(Some(stamp))
+}
+
+/// Refuses a batch in which no script can run.
+fn check_batch(pending: &PendingRequest, batch: &Batch) -> Stage {
+    let invalid = |reason| Err(NotTaken::error(ErrorKind::Invalid, reason));
+    // The speculative state doesn't have the versions that the other commands would test and return.
+    if batch.commands.len() > 1 && pending.claim.calls == Calls::Implied {
+        return invalid("a script has to be alone in its batch");
+    }
+    if batch.work() > MAX_PARTS {
+        return invalid("too many keys for a transaction with a script");
+    }
+    Ok(())
+}
+
+/// The only data that the scripts of a batch may use, if there are shards.
+pub(super) fn place_of(core: &Core, batch: &Batch) -> Option<Place> {
+    core.fsm.is_sharded().then(|| Place::of(batch).max(Place::First))
+}
+
+/// The setting of a request's scripts, if they run at this log time and memory isn't full.
+pub(super) fn setting_of(
+    core: &Core,
+    pending: &PendingRequest,
+    stamp_ms: u64,
+    clock: &Rc<ScriptClock>,
+) -> Setting {
+    Setting {
+        users: core.users().clone(),
+        disabled_commands: core.config.disabled_commands.clone(),
+        claim: pending.claim.clone(),
+        unix_ms: to_wall_ms(stamp_ms, core.fsm.wall_offset_ms()),
+        clock: Rc::clone(clock),
+        run: (core.raft.id().0, core.config.run.0),
+        format: core.fsm.format(),
+        is_full: false,
+        sources_version: None,
+        planted_panic: core.config.planted_panic.as_ref().map(|key| key.name.clone()),
+    }
+}
+
+fn proposal_of(
+    core: &mut Core,
+    SpeculativeState { changes, .. }: &mut SpeculativeState,
+    original: &Batch,
+    &ScriptState { stamp_ms, seed, write_id, .. }: &ScriptState,
+    answers: &Reply,
+) -> Result<(Proposal, Cost), Stop> {
+    let mut reply = Vec::new();
+    encode_reply(&mut reply, answers);
+    let commands = changes.take_commands();
+    let batch = Batch { guards: original.guards.clone(), commands };
+    if batch.size_bytes() + reply.len() > MAX_ENTRY_BYTES {
+        return Err(too_large());
+    }
+
+    // The growth is known, but later estimates need to know which keys have it.
+    let estimate = core.estimate_cost(&batch, Measuring::NEVER);
+    let reserve =
+        if changes.drains() { Reserve::Whole } else { estimate.reserve.max(Reserve::Half) };
+
+    let uses_random =
+        |command: &Command| matches!(command, Command::Call(call) if call.definition().uses_random);
+    let seed = if batch.commands.iter().any(uses_random) { seed } else { 0 };
+    let action = Action::Scripted { batch, reply: reply.into(), seed, write_id };
+    Ok((Proposal { stamp_ms, action }, changes.cost(reserve)))
+}
+
+/// The reply to a batch whose scripts have added more than there is memory for.
+pub fn out_of_memory(batch: &Batch) -> Reply {
+    refusal(batch, Stop(OUT_OF_MEMORY.to_owned()))
+}
+
+/// The reply to a batch that was stopped. A transaction fails as a whole.
+fn refusal(batch: &Batch, Stop(text): Stop) -> Reply {
+    if batch.commands.len() == 1 {
+        return Reply::Answers(vec![Answer::Value(Value::Error(text))]);
+    }
+    Reply::Error(ErrorKind::Refused, text.trim_start_matches("ERR ").to_owned())
+}

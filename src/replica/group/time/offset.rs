@@ -1,0 +1,179 @@
+//! Keeps the cluster's offset right: the wall clock minus log time.
+//!
+//! Log time never jumps, so after a start with wrong clocks it can be days away from the true time.
+//! That does no harm to a TTL, but clients also give absolute expiry times. The offset translates
+//! those. Each voter tells the leader the offset by its own wall clock, and the leader proposes a
+//! new offset if a majority agrees that the old one is far off. Until it is applied, the leader
+//! refuses absolute expiry times.
+//!
+//! The offset turns an absolute expiry time into log time once, when its entry is applied.
+//! EXPIRETIME and TIME add it. Stored expiry times are never moved.
+//!
+//! | rule | reason |
+//! |---|---|
+//! | The offset changes when a majority's clocks agree within 10 s that it is wrong by more than 10 s. | One wrong clock changes nothing. Smaller errors are left to the slow correction of log time. |
+//! | While they agree on that, the leader refuses absolute expiry times. | SET with EXAT could say OK and store nothing. |
+//! | A clock isn't trusted while it shows a time before the binary was built. | Machines without a battery start in 1970. |
+//! | A clock that shows less than its node had written down before this start, or that the kernel doesn't call synchronised, is trusted once a majority's clocks have agreed for ten minutes. | It is probably about to be set. But some machines are never synchronised. |
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::log_clock::{AGREEMENT_MS, Now, WallReading};
+use crate::fsm::Action;
+use crate::raft::{EntryId, NodeId, Time};
+use crate::replica::group::core::Core;
+use crate::replica::group::messages::PeerMessage;
+use crate::request::{Batch, Command, SessionStamp};
+use crate::util::format::Feature;
+
+/// The time between two readings of a node.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// A reading counts for this long.
+const LIFETIME: Duration = Duration::from_secs(3);
+
+/// A smaller error of the offset is left to the slow correction of log time.
+const TOLERATED_MS: u64 = 10_000;
+
+/// A reading that differs by more from the last one is sent at once, because the clock was set.
+const STEP_MS: u64 = 1000;
+
+/// Untrusted clocks become trusted once a majority of all clocks has agreed for this long.
+const PROBATION: Duration = Duration::from_secs(600);
+
+/// The wall clocks of the members, as far as this node knows them.
+#[derive(Debug, Default)]
+pub struct WallClocks {
+    /// Whether the kernel says that this machine's clock isn't synchronised.
+    pub is_unsynchronised: bool,
+    readings: BTreeMap<NodeId, (Time, WallReading)>,
+    /// The offset that a majority of all clocks agrees on, and since when.
+    agreement: Option<(i64, Time)>,
+    /// The entry by which this node has last proposed an offset.
+    proposed: EntryId,
+    /// This node's last reading of the offset, and when the next one is due.
+    last_offset_ms: i64,
+    next_at: Time,
+}
+
+impl WallClocks {
+    /// Notes the reading of a member.
+    pub fn on_reading(&mut self, core: &Core, now: Time, from: NodeId, reading: WallReading) {
+        if core.raft.membership().is_voter(from) {
+            self.readings.insert(from, (now, reading));
+        }
+    }
+
+    /// Sends this node's reading to all voters, and tells the log clock how far it can trust this
+    /// node's wall clock. As the leader, also corrects the offset; a follower's proposal just
+    /// fails.
+    pub fn share_and_correct_offset(&mut self, core: &mut Core, now: Now) {
+        if !core.fsm.format().has(Feature::ClockOffset) || !core.is_current() {
+            return;
+        }
+        let Some(own) = self.own_reading(core, now) else { return };
+        if now.time < self.next_at && own.offset_ms.abs_diff(self.last_offset_ms) <= STEP_MS {
+            return;
+        }
+        self.last_offset_ms = own.offset_ms;
+        self.next_at = now.time + INTERVAL;
+
+        // Machines without a battery start in 1970.
+        let is_clock_plausible = now.wall_ms >= core.config.built_ms;
+        let voters: Vec<NodeId> = core.raft.membership().voters().collect();
+        // Each voter follows the agreement, so that the probation survives a change of the leader.
+        if is_clock_plausible {
+            for &node in &voters {
+                if node == core.raft.id() {
+                    self.on_reading(core, now.time, node, own);
+                } else {
+                    core.send(node, PeerMessage::WallClock(own));
+                }
+            }
+        }
+        self.readings.retain(|node, (at, _)| voters.contains(node) && now.time < *at + LIFETIME);
+
+        let trusted = self.trusted_offsets(core, now.time);
+        let agreed = agreed(core, trusted.iter().copied());
+        // A leader whose own clock is far off would otherwise pull log time away from the others.
+        let error_ms = agreed.map_or(0, |agreed_ms| own.offset_ms.saturating_sub(agreed_ms));
+        core.clock.ignores_wall = agreed.is_none() && (own.is_doubted || !is_clock_plausible);
+        core.clock.wall_error_ms =
+            if error_ms.unsigned_abs() > AGREEMENT_MS { error_ms } else { 0 };
+
+        if let Some(offset_ms) = agreed_far_off(core, trusted.into_iter())
+            && self.proposed <= core.applied
+            && let Some(entry) = core.propose(now, Action::SetWallOffset(offset_ms))
+        {
+            self.proposed = entry;
+        }
+    }
+
+    /// Refuses a write with an absolute expiry time while a majority's clocks agree that the offset
+    /// is far off. Untrusted clocks count here: they may be right, and a refusal loses no data.
+    pub fn check_absolute_expiry(
+        &self,
+        core: &Core,
+        now: Now,
+        batch: &Batch,
+        session: Option<SessionStamp>,
+    ) -> Result<(), String> {
+        if !batch.commands.iter().any(Command::has_absolute_expiry)
+            || !core.fsm.format().has(Feature::ClockOffset)
+            || session.is_some_and(|stamp| core.fsm.is_retry(stamp))
+        {
+            return Ok(());
+        }
+
+        // This node's clock may have been set since its last turn.
+        let own = self.own_reading(core, now).filter(|_| now.wall_ms >= core.config.built_ms);
+        let others = self.readings.iter().filter(|&(&node, _)| node != core.raft.id());
+        let readings = others.map(|(_, &(_, reading))| reading).chain(own);
+        let offsets = readings.map(|reading| reading.offset_ms);
+        let Some(offset_ms) = agreed_far_off(core, offsets) else { return Ok(()) };
+        Err(format!(
+            "the cluster's time is {} s off its nodes' clocks, not applied: use a TTL instead of \
+             an absolute expiry time, or retry when the cluster's time is corrected, within ten \
+             minutes",
+            offset_ms.abs_diff(core.fsm.wall_offset_ms()) / 1000
+        ))
+    }
+
+    /// `None` until this node has an estimate of log time.
+    fn own_reading(&self, core: &Core, now: Now) -> Option<WallReading> {
+        core.clock.estimate_ms(now)?;
+        let offset_ms = now.wall_ms.checked_signed_diff(core.log_time_ms(now))?;
+        let went_back = core.config.clock_note.is_some_and(|note| now.wall_ms < note.wall_ms);
+        Some(WallReading { offset_ms, is_doubted: went_back || self.is_unsynchronised })
+    }
+
+    /// The offsets by those clocks that may change the cluster's time.
+    fn trusted_offsets(&mut self, core: &Core, now: Time) -> Vec<i64> {
+        let readings = || self.readings.values().map(|(_, reading)| reading);
+        let of_all = agreed(core, readings().map(|reading| reading.offset_ms));
+        let since = |offset_ms: i64| match self.agreement {
+            Some((before_ms, since)) if before_ms.abs_diff(offset_ms) <= AGREEMENT_MS => since,
+            _ => now,
+        };
+        self.agreement = of_all.map(|offset_ms| (offset_ms, since(offset_ms)));
+
+        let has_proved = self.agreement.is_some_and(|(_, since)| now.since(since) >= PROBATION);
+        let trusted = readings().filter(|reading| has_proved || !reading.is_doubted);
+        trusted.map(|reading| reading.offset_ms).collect()
+    }
+}
+
+/// The offset that a majority agrees on, if each of its clocks finds the cluster's too far off.
+fn agreed_far_off(core: &Core, offsets: impl Iterator<Item = i64>) -> Option<i64> {
+    agreed(core, offsets.filter(|offset| offset.abs_diff(core.fsm.wall_offset_ms()) > TOLERATED_MS))
+}
+
+/// The median of a majority of the voters' offsets that lie close together, if there is one.
+fn agreed(core: &Core, offsets: impl Iterator<Item = i64>) -> Option<i64> {
+    let majority = core.raft.membership().voters().count() / 2 + 1;
+    let mut offsets: Vec<i64> = offsets.collect();
+    offsets.sort_unstable();
+    let is_close = |window: &&[i64]| window[0].abs_diff(window[majority - 1]) <= AGREEMENT_MS;
+    offsets.windows(majority).find(is_close).map(|close| close[majority / 2])
+}

@@ -1,0 +1,184 @@
+//! Keeps log time going: the clock readings that nodes exchange, and the ticks that expire keys.
+//!
+//! Keys expire by the stamps of applied entries (see [`log_clock`](super::log_clock)). If a key is
+//! due and no command carries a later stamp, the leader proposes a *tick*: an entry that only
+//! carries a stamp. An entry removes only a few expired keys, but one write can give thousands of
+//! keys an expiry time. So while the applied entries leave expired keys behind, the leader proposes
+//! *rounds* of ticks, also between the writes of clients.
+//!
+//! A round comes every 10 ms and has up to 64 ticks, or more in proportion to the writes or if
+//! memory is short. Without them, expired keys would keep their memory.
+
+use std::time::Duration;
+
+use super::log_clock::{AGREEMENT_MS, ClockReading, Now};
+use crate::fsm::execution::call::ROW_COST_BYTES;
+use crate::fsm::{Action, MAX_EXPIRED_PER_ENTRY};
+use crate::raft::message::VoteResponse;
+use crate::raft::{Envelope, Index, Message, NodeId, Time};
+use crate::replica::group::capacity::victims::{is_any_due, is_short_of_memory};
+use crate::replica::group::core::Core;
+use crate::replica::group::messages::PeerMessage;
+use crate::replica::group::requests::reads::Reads;
+use crate::util::format::Feature;
+
+/// The shortest time between two rounds of ticks that only delete expired keys.
+const TICK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The shortest time between two such rounds while too many disks are full. Each tick takes some of
+/// the space that is reserved for the log's own entries.
+const TICK_INTERVAL_IF_FULL: Duration = Duration::from_secs(1);
+
+/// The number of ticks that a round may have in any case. Each removes 64 keys, so a million keys
+/// take 2.5 seconds, and no write waits long behind them.
+const USUAL_TICKS: usize = 64;
+
+/// The largest number of ticks in a round.
+const MAX_TICKS: usize = 2048;
+
+/// A round may have one more tick for this much work of writes since the last one. Setting an
+/// expiry time takes at least the work of a row, so expiry is at least twice as fast as any writer.
+const WORK_PER_TICK_BYTES: u64 = (MAX_EXPIRED_PER_ENTRY * ROW_COST_BYTES / 2) as u64;
+
+/// How long a new leader waits for a third guess of log time.
+const THIRD_GUESS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Begins to continue log time as a new leader.
+pub fn start_leading(core: &mut Core, now: Now) {
+    core.clock.undecided_until = Some(now.time + THIRD_GUESS_TIMEOUT);
+    core.clock.last_stamp_ms = 0;
+    core.clock.last_tick = Index(0);
+}
+
+/// Continues or corrects log time. The leader calls this in every turn.
+pub fn lead(core: &mut Core, now: Now) {
+    let Some(until) = core.clock.undecided_until else {
+        return core.clock.adjust_to_wall_clock(now, core.fsm.wall_offset_ms());
+    };
+
+    let of_term = core.clock.readings.values().filter(|&&(term, ..)| term == core.raft.term());
+    let aged = of_term.map(|&(_, at, ClockReading { estimate_ms, wall_ms })| {
+        // A guess that has waited for a third one is older than that.
+        let age_ms = now.time.since(at).as_millis() as u64;
+        ClockReading { estimate_ms, wall_ms: wall_ms.saturating_add(age_ms) }
+    });
+    let readings: Vec<ClockReading> = aged.chain([core.clock_reading(now)]).collect();
+
+    // Of two guesses that differ, either can be the wrong one.
+    let is_disputed = match readings[..] {
+        [other, own] if other.estimate_ms.is_none() && own.estimate_ms.is_none() => {
+            other.wall_ms.abs_diff(own.wall_ms) > AGREEMENT_MS
+        }
+        _ => false,
+    };
+    let has_third = core.raft.membership().voters().count() > 2;
+    // Only in format 2 do writes wait until the leader has applied an entry of its term.
+    let can_wait = core.latest_format().has(Feature::WritesAwaitNewTerm);
+    if is_disputed && has_third && can_wait && now.time < until {
+        return;
+    }
+
+    core.clock.undecided_until = None;
+    core.clock.start_leading(now, &readings, core.fsm.log_time_ms());
+}
+
+/// Handles the clock reading that came with a message of the current term.
+pub fn on_clock_reading(core: &mut Core, now: Now, from: NodeId, reading: ClockReading) {
+    let term = core.raft.term();
+    let membership = core.raft.membership();
+    if core.raft.leader() != Some(from) {
+        core.clock.readings.insert(from, (term, now.time, reading));
+        core.clock.readings.retain(|&node, _| membership.is_voter(node));
+    } else if let Some(log_ms) = reading.estimate_ms {
+        core.clock.follow(now, log_ms);
+        core.clock.leader_log_time = core.clock.leader_log_time.max((term, log_ms));
+    }
+}
+
+/// Sends a message of Raft, with the clock reading that its receiver needs.
+pub fn send(core: &mut Core, now: Now, envelope: Envelope) {
+    let is_undecided = core.clock.undecided_until.is_some();
+    let (log_time_term, _) = core.clock.leader_log_time;
+    let clock = match envelope.message {
+        // The follower would serve the read as of an old time. It asks again.
+        Message::ReadIndexResponse(_) if is_undecided => return,
+        Message::Heartbeat(_) | Message::ReadIndexResponse(_) if !is_undecided => {
+            let estimate_ms = Some(core.log_time_ms(now));
+            Some(ClockReading { estimate_ms, wall_ms: now.wall_ms })
+        }
+        Message::VoteResponse(VoteResponse { granted: true }) => Some(core.clock_reading(now)),
+        // A leader that has named no log time yet waits for this reading.
+        Message::HeartbeatResponse(_) if log_time_term < envelope.term => {
+            Some(core.clock_reading(now))
+        }
+        _ => None,
+    };
+    core.send(envelope.to, PeerMessage::Raft { envelope, clock });
+}
+
+/// Proposes ticks if keys are due, or if a read waits for a log time that no entry in the log has.
+pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
+    if !core.leads || core.clock.undecided_until.is_some() || core.is_log_held() {
+        return;
+    }
+
+    let log_time = core.log_time_ms(now);
+    let newest_stamp = unapplied_stamp_ms(core);
+    let is_read_waiting = reads.earliest_stamp_ms().is_some_and(|stamp| stamp > newest_stamp);
+    let is_key_due = next_tick_ms(core).is_some_and(|due| due <= log_time);
+    if !is_read_waiting && !is_key_due {
+        return;
+    }
+
+    let has_waited = now.time.since(core.clock.ticked_at) >= tick_interval(core, now);
+    let has_disk_space = core.raft.majority_has_room(now.time);
+    // Writes may wait for the memory of the expired keys.
+    let is_urgent = is_key_due && has_disk_space && is_short_of_memory(core);
+    let is_round_due = is_urgent || (is_key_due && has_waited);
+    if !is_read_waiting && !is_round_due {
+        return;
+    }
+
+    // One tick is enough for a read. With full disks, a round also has only one.
+    let mut count = 1;
+    if is_round_due && has_disk_space {
+        let work_bytes = core.take_work_since_ticks();
+        let for_writes = (work_bytes / WORK_PER_TICK_BYTES).min(MAX_TICKS as u64) as usize;
+        let most = if is_urgent { MAX_TICKS } else { (USUAL_TICKS + for_writes).min(MAX_TICKS) };
+        count = core.fsm.entries_to_expire(log_time).clamp(1, most);
+    }
+
+    core.clock.ticked_at = now.time;
+    for _ in 0..count {
+        if let Some(entry) = core.propose(now, Action::Tick) {
+            core.clock.last_tick = entry.index;
+        }
+    }
+}
+
+fn tick_interval(core: &Core, now: Now) -> Duration {
+    if core.raft.majority_has_room(now.time) { TICK_INTERVAL } else { TICK_INTERVAL_IF_FULL }
+}
+
+/// The latest stamp in the log that is not applied yet; 0 if there is none.
+fn unapplied_stamp_ms(core: &Core) -> u64 {
+    let has_unapplied = core.raft.last().index > core.raft.applied().index;
+    if has_unapplied { core.clock.last_stamp_ms } else { 0 }
+}
+
+/// The log time at which the next key expires; `None` if the entries in the log will remove it, or
+/// no key has an expiry time.
+fn next_tick_ms(core: &Core) -> Option<u64> {
+    let due_ms = core.fsm.next_deadline_ms()?;
+    let needs_round = is_any_due(core) && core.clock.last_tick <= core.applied.index;
+    (needs_round || due_ms > unapplied_stamp_ms(core)).then_some(due_ms)
+}
+
+/// The time at which this leader has to propose the next tick.
+pub fn next_tick_at(core: &Core, now: Now) -> Option<Time> {
+    if !core.leads || core.is_log_held() {
+        return None;
+    }
+    let due_at = core.clock.time_of(now, next_tick_ms(core)?)?;
+    Some(due_at.max(core.clock.ticked_at + tick_interval(core, now)))
+}

@@ -1,0 +1,342 @@
+//! Chooses the node that SENTINEL names as the master, and puts the directory together.
+//!
+//! Any node serves any request, so the master need not be the leader. It is the leader at first, and
+//! stays the master for as long as it serves, even as a follower. Following the leader would save a
+//! hop, but clients reconnect at a change, and many then send their unanswered writes again.
+//!
+//! Clients take the answer of any sentinel for a fact of the cluster. So only the leader chooses.
+//! Each member reports the latest choice that it knows to all others, and takes over a later one. A
+//! choice thus also reaches a node that has lost its link to the leader, and a new leader that has
+//! just restarted. The log isn't involved, so this works with full disks.
+//!
+//! Later leaders keep the master until it no longer responds to them, reports a problem of its own,
+//! or loses both its link and its leadership. Choices are ordered by their terms. Each node sends
+//! `+switch-master` to its own subscribers.
+//!
+//! SENTINEL FAILOVER lets any member choose the leader. That is also the only new master that the leader
+//! could choose in its term, so the two can't disagree.
+//!
+//! A node that has long had no leader can't know the master. Lettuce asks no second sentinel, so such
+//! a node names *stand-ins*: the other voters in turn, each of which takes writes if it has a leader.
+//!
+//! Below format 5 there are no reports, and each node chooses for itself by the same rule.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use super::directory::{MemberStates, Objections};
+use super::events::Events;
+use super::readiness::Monitor;
+use crate::raft::{NodeId, Raft, Time};
+use crate::replica::group::{Group, MasterChoice, PeerMessage, SentinelReport};
+use crate::replica::router::forwarding::peers::Peers;
+use crate::replica::router::outbox::Outbox;
+use crate::replica::router::pubsub::delivery::Audiences;
+use crate::replica::router::requests::replies::Clients;
+use crate::request::directory::{Directory, Listed, MemberRole, MemberState};
+use crate::request::{Availability, MemberInfo, Severity};
+use crate::util::format::Feature;
+
+/// The time between two looks at the members.
+const LOOK_INTERVAL: Duration = Duration::from_millis(25);
+
+/// The time after which a report is repeated.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// If this node takes no turn for this long, its peers stop naming it.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// A node that has had no leader for this time, and for this many election timeouts, names stand-ins.
+/// An election ends sooner, and by then the members that have stopped reporting count as down.
+const STAND_INS_AFTER: Duration = Duration::from_secs(3);
+const STAND_INS_AFTER_TIMEOUTS: u32 = 5;
+
+/// A voter that has had no leader for this time, and for this many election timeouts, *dismisses* its
+/// clients: it makes them ask the sentinels again. Any voter may have been named, as a stand-in.
+const DISMISS_AFTER: Duration = Duration::from_secs(10);
+const DISMISS_AFTER_TIMEOUTS: u32 = 10;
+
+/// A SENTINEL FAILOVER that waits until this node knows a leader other than the old master.
+#[derive(Debug, Clone, Copy)]
+struct Failover {
+    old_master: NodeId,
+    until: Time,
+}
+
+/// This node as a sentinel.
+#[derive(Debug, Default)]
+pub struct Sentinel {
+    /// The result of the last look.
+    pub directory: Arc<Directory>,
+    /// The latest choice of a leader that this node knows.
+    choice: Option<MasterChoice>,
+    /// The sentinel ports that the other members have reported.
+    ports: BTreeMap<NodeId, u16>,
+    /// The member that this node names.
+    named: Option<NodeId>,
+    failover: Option<Failover>,
+    /// The voters that were down when this node last had a leader, and since when.
+    down_since: BTreeMap<u128, Time>,
+    /// Whether this node has caught up since its start, so that clients may know its answer.
+    has_answered: bool,
+    events: Events,
+    last_leader: Option<NodeId>,
+    look_at: Time,
+    report_at: Time,
+}
+
+impl Sentinel {
+    /// Takes the report of another node.
+    pub fn on_report(&mut self, raft: &Raft, from: NodeId, report: SentinelReport) {
+        if !raft.membership().contains(from) {
+            return;
+        }
+
+        let old_port = self.ports.insert(from, report.port);
+        let is_new = old_port != Some(report.port);
+        // One of the two nodes lacks something, and a client may be waiting for it.
+        if is_new || report.choice != self.choice {
+            self.choice = self.choice.max(report.choice);
+            self.report_at = Time::ZERO;
+            self.look_at = Time::ZERO;
+        }
+    }
+
+    /// Makes the leader the master in place of this one.
+    pub fn fail_over(&mut self, group: &Group, now: Time, old_master: u128) {
+        let old_master = NodeId(old_master);
+        self.failover = Some(Failover { old_master, until: now + group.config().request_timeout });
+        self.look_at = Time::ZERO;
+    }
+
+    /// If a look at the members is due or the leader has changed: chooses the master, reports that
+    /// choice to the other members, and tells the subscribers what has changed. Returns whether it
+    /// has built a new directory, even if that equals the old one.
+    pub fn refresh_directory(
+        &mut self,
+        group: &Group,
+        monitor: &mut Monitor,
+        audiences: &Audiences,
+        clients: &mut Clients,
+        now: Time,
+    ) -> bool {
+        let leader = group.raft().leader();
+        if now < self.look_at && leader.is_none_or(|node| Some(node) == self.last_leader) {
+            return false;
+        }
+        let peers = &clients.remote.peers;
+        let Outbox { pushes, messages, .. } = &mut clients.outbox;
+
+        // The choice of a starting node may be outdated, and no client has been told it.
+        let availability = monitor.availability(group, now);
+        if !self.has_answered {
+            self.forget_named();
+            self.has_answered = availability != Availability::Loading;
+        }
+
+        let unfit = self.find_unfit(group, monitor, peers, now);
+        let master = self.choose(group, availability, &unfit, now);
+        self.named = master.filter(|&node| group.raft().membership().contains(node)).or(self.named);
+        if now >= self.report_at && group.fsm().format().has(Feature::SentinelReports) {
+            self.report(group, messages, now);
+        }
+
+        let silent = leader.and_then(|_| monitor.silent(group, peers, now));
+        let unreachable = peers.unreachable().collect();
+        monitor.members.reassess(group, now, &Objections { silent, unreachable, unfit });
+        let directory = self.describe(group, monitor, master, now);
+        if monitor.leaderless_since.is_none() {
+            self.note_down_voters(&directory, now);
+        }
+
+        // Clients that were given a stand-in have to learn the master, now that this node knows it.
+        if availability == Availability::Serving && directory.stand_in_answers.swap(0, Relaxed) > 0
+        {
+            self.events.repeat_master();
+        }
+        pushes.extend(self.events.follow(&self.directory, &directory, audiences, now));
+
+        self.directory = Arc::new(directory);
+        self.last_leader = leader.or(self.last_leader);
+        self.look_at = now + LOOK_INTERVAL;
+        true
+    }
+
+    fn forget_named(&mut self) {
+        self.named = None;
+        self.events.forget_master();
+    }
+
+    /// Returns the master. A leader first replaces an `unfit` master with itself, and any node
+    /// completes a SENTINEL FAILOVER that waits. Both change the choice that this node reports.
+    fn choose(
+        &mut self,
+        group: &Group,
+        availability: Availability,
+        unfit: &BTreeSet<NodeId>,
+        now: Time,
+    ) -> Option<NodeId> {
+        let raft = group.raft();
+        let may_stay = |node: &NodeId| {
+            let is_fit = !unfit.contains(node) && raft.membership().is_voter(*node);
+            is_fit || Some(*node) == raft.leader()
+        };
+
+        if !group.fsm().format().has(Feature::SentinelReports) {
+            // The clients of a node that was away have moved already, so it follows them silently.
+            let was_away = now > self.look_at + PAUSE || availability.error().is_some();
+            if was_away && self.named == Some(raft.id()) {
+                self.forget_named();
+            }
+            return self.named.filter(may_stay).or(raft.leader());
+        }
+
+        // A leader that is cut off must not choose, because all other nodes seem down to it.
+        if raft.leader() == Some(raft.id()) && !raft.leads_without_majority(now) {
+            self.confirm(raft, self.master().filter(may_stay).unwrap_or(raft.id()), now);
+        }
+
+        self.failover.take_if(|failover| failover.until <= now);
+        if let Some(leader) = raft.leader()
+            && self.failover.is_some_and(|failover| failover.old_master != leader)
+        {
+            self.failover = None;
+            // The leader's first choice in its term has the number 0, and may still be in flight.
+            let choice = MasterChoice { term: raft.term(), number: 1, master: leader };
+            self.choice = self.choice.max(Some(choice));
+            self.report_at = now;
+        }
+        self.master()
+    }
+
+    fn master(&self) -> Option<NodeId> {
+        self.choice.map(|choice| choice.master).or(self.named)
+    }
+
+    /// The members that are known not to serve.
+    fn find_unfit(
+        &self,
+        group: &Group,
+        monitor: &mut Monitor,
+        peers: &Peers,
+        now: Time,
+    ) -> BTreeSet<NodeId> {
+        let raft = group.raft();
+        // A broken link alone proves nothing. But if the node has also lost its leadership, or
+        // doesn't answer the leader, there is no need to wait until it counts as silent.
+        let deposed = peers.unreachable().find(|&node| Some(node) == self.last_leader);
+        let is_gone = |&node: &NodeId| raft.silence_of(node, now) >= raft.election_timeout();
+        monitor.problems.gone = peers.unreachable().filter(is_gone).collect();
+
+        let mut problems = monitor.all_problems(group, peers, now);
+        problems.retain(|problem| {
+            problem.node == problem.peer && problem.severity != Severity::Warning
+        });
+        let unfit = problems.iter().map(|problem| NodeId(problem.node)).chain(deposed);
+        unfit.filter(|&node| Some(node) != raft.leader()).collect()
+    }
+
+    /// Makes a node the choice of this leader.
+    fn confirm(&mut self, raft: &Raft, master: NodeId, now: Time) {
+        let number = match self.choice {
+            // Another node leads already.
+            Some(last) if last.term > raft.term() => return,
+            Some(last) if last.term == raft.term() && last.master == master => return,
+            Some(last) if last.term == raft.term() => last.number + 1,
+            // A new leader confirms even a master that stays. Otherwise a late choice of the former
+            // leader would replace it.
+            _ => 0,
+        };
+        self.choice = Some(MasterChoice { term: raft.term(), number, master });
+        self.report_at = now;
+    }
+
+    /// Tells the other members the latest choice and this node's sentinel port.
+    fn report(&mut self, group: &Group, messages: &mut Vec<(NodeId, PeerMessage)>, now: Time) {
+        let own = group.raft().id();
+        let members = group.raft().membership();
+        let report = SentinelReport { choice: self.choice, port: group.config().sentinel_port };
+        let others = members.iter().filter(|&(node, _)| node != own);
+        messages.extend(others.map(|(node, _)| (node, PeerMessage::Sentinel(report))));
+
+        self.ports.retain(|&node, _| members.contains(node));
+        self.report_at = now + REPORT_INTERVAL;
+    }
+
+    /// Builds the directory, which lists the members as clients are told about them.
+    fn describe(
+        &self,
+        group: &Group,
+        monitor: &Monitor,
+        master: Option<NodeId>,
+        now: Time,
+    ) -> Directory {
+        let raft = group.raft();
+        let list = |member: MemberInfo| {
+            let node = NodeId(member.node);
+            Listed {
+                sentinel_port: self.ports.get(&node).copied().unwrap_or(0),
+                is_named: Some(node) == master,
+                ..monitor.members.describe(group, now, member)
+            }
+        };
+        let is_of_read_replica = match raft.membership().contains(raft.id()) {
+            true => raft.membership().is_read_replica(raft.id()),
+            false => group.config().joins_as_read_replica,
+        };
+
+        let members = Vec::from_iter(group.members().into_iter().map(list));
+
+        let stand_in_patience =
+            STAND_INS_AFTER.max(raft.election_timeout() * STAND_INS_AFTER_TIMEOUTS);
+        let stand_ins = match monitor.leaderless_since {
+            Some(since) if now >= since + stand_in_patience => {
+                // The voters fall silent one by one while this node is being cut off itself.
+                let was_lost = |down_since: Time| down_since + stand_in_patience <= since;
+                self.choose_stand_ins(&members, &monitor.members, was_lost)
+            }
+            _ => Vec::new(),
+        };
+
+        let dismiss_patience = DISMISS_AFTER.max(raft.election_timeout() * DISMISS_AFTER_TIMEOUTS);
+        let is_cut_off =
+            monitor.leaderless_since.is_some_and(|since| now >= since + dismiss_patience);
+        Directory {
+            name: group.config().sentinel_name.clone(),
+            term: raft.term().0,
+            is_of_read_replica,
+            dismisses_clients: is_cut_off && raft.membership().is_voter(raft.id()),
+            stand_ins,
+            stand_in_answers: Arc::clone(&self.directory.stand_in_answers),
+            members,
+        }
+    }
+
+    fn note_down_voters(&mut self, directory: &Directory, now: Time) {
+        let down = directory.voters().filter(|voter| voter.state == MemberState::Down);
+        let since = |node: u128| self.down_since.get(&node).copied().unwrap_or(now);
+        self.down_since = down.map(|voter| (voter.node, since(voter.node))).collect();
+    }
+
+    /// The voters to which a node without a leader sends clients. Those that were lost earlier are
+    /// left out. So are those that still report to it, which are probably on its side of a
+    /// partition, unless all others report.
+    fn choose_stand_ins(
+        &self,
+        members: &[Listed],
+        states: &MemberStates,
+        was_lost: impl Fn(Time) -> bool,
+    ) -> Vec<u128> {
+        let is_other_voter = |member: &&Listed| member.role == MemberRole::Voter && !member.is_own;
+        let mut voters = Vec::from_iter(members.iter().filter(is_other_voter));
+        voters.retain(|voter| !self.down_since.get(&voter.node).copied().is_some_and(&was_lost));
+
+        let is_out_of_touch = |voter: &&Listed| !states.is_reporting(NodeId(voter.node));
+        if voters.iter().any(is_out_of_touch) {
+            voters.retain(is_out_of_touch);
+        }
+        voters.iter().map(|voter| voter.node).collect()
+    }
+}

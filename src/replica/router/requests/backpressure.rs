@@ -1,0 +1,359 @@
+//! Backpressure: how much of a client's pipeline may be in flight.
+//!
+//! Once a write is in the log, the reads before it have to be served when it is applied, whatever
+//! their size. And once a request is forwarded, its reply will come. So the only place where a
+//! pipeline can wait for its client is before its requests are appended or forwarded. The same
+//! place keeps one client from filling the node with writes, which would then be refused.
+//!
+//! When a request begins, its size and an estimate of its reply are charged to the *window* of its
+//! connection. While the window is full, further requests are *paused*, reads and writes alike.
+//!
+//! The front end is told the first paused request. It stops decoding, and *resumes* the connection
+//! once the client has taken the replies before that request. If these replies turn out to be small,
+//! the connection doesn't wait for that, and proceeds as soon as its window has room.
+//!
+//! An estimate can be wrong, because other clients write too. So replies are also counted as they are
+//! made. If they exceed their estimates by a whole window, the reads that still wait in the group are
+//! taken back and paused.
+//!
+//! That isn't possible for requests that were forwarded, or that a write in the log follows. A turn
+//! then makes at most 16 MiB of their replies, and leaves the other calls to a worker thread. If
+//! the client doesn't keep up with these, the limits on its buffers close its connection.
+//!
+//! Work isn't charged, because only the leader can estimate it. The leader lets a write wait while its
+//! backlog is full, and the [timeouts](super::timeouts) leave out the time behind own requests.
+
+use std::collections::VecDeque;
+
+use crate::replica::group::Group;
+use crate::replica::group::requests::pending::{PendingRequest, batch_of};
+use crate::request::{Reply, Request};
+
+/// A request begins only while the requests in flight before it, and their expected replies, are
+/// each smaller than this.
+const WINDOW_BYTES: usize = 4 << 20;
+
+/// The size of a window while all connections together have much in flight.
+const NARROW_WINDOW_BYTES: usize = 256 << 10;
+
+/// Windows are narrow while the expected replies of all connections reach this size.
+const ALL_REPLIES_BYTES: usize = 64 << 20;
+
+/// They are also narrow while all requests take this part of the node's limit on pending writes.
+const ALL_REQUESTS_DIVISOR: usize = 4;
+
+/// The number of requests in a window while this node has its [share](share_of_requests) in flight.
+pub const NARROW_WINDOW_REQUESTS: usize = 4;
+
+/// Expected replies of less than this size together don't prolong a pause.
+const SMALL_REPLIES_BYTES: usize = 16 << 10;
+
+/// A paused connection waits for its client once it has got replies of this size.
+const UNTAKEN_BYTES: usize = 1 << 20;
+
+/// The estimates of a turn may use the rows of this many long calls. Further reads count as large.
+const ESTIMATE_CALLS_PER_TURN: usize = 8;
+
+/// An idle connection keeps memory for this many requests.
+const KEPT_REQUESTS: usize = 16;
+
+/// The number and the size of requests in flight, and the expected size of their replies.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Sizes {
+    requests: usize,
+    request_bytes: usize,
+    reply_bytes: usize,
+}
+
+impl Sizes {
+    pub fn add(&mut self, other: Self) {
+        self.requests += other.requests;
+        self.request_bytes += other.request_bytes;
+        self.reply_bytes += other.reply_bytes;
+    }
+
+    fn remove(&mut self, other: Self) {
+        self.requests -= other.requests;
+        self.request_bytes -= other.request_bytes;
+        self.reply_bytes -= other.reply_bytes;
+    }
+
+    fn are_below(self, limit_bytes: usize) -> bool {
+        self.request_bytes < limit_bytes && self.reply_bytes < limit_bytes
+    }
+}
+
+/// The number of requests that the clients of one node may have in flight before their windows become
+/// narrow. The writes of all members meet at the leader, and together get half of its limit.
+fn share_of_requests(group: &Group) -> usize {
+    let members = group.raft().membership().iter().count();
+    group.config().max_pending_requests / 2 / members.max(1)
+}
+
+/// The number of requests for which this one counts.
+#[inline]
+fn count_requests(group: &Group, pending: &PendingRequest) -> usize {
+    // Thousands of idle workers must not narrow the other windows.
+    if pending.claim.blocking_call(&pending.request).is_some() {
+        return 0;
+    }
+    // Such a bundle is likely to be split, and its writes must not exceed the leader's limit then.
+    if pending.claim.calls.is_bundle() && !group.may_forward_bundle(pending.ticket) {
+        return batch_of(&pending.request).map_or(1, |batch| batch.commands.len());
+    }
+    1
+}
+
+/// A request that has begun and has no reply yet.
+#[derive(Debug)]
+struct Charge {
+    number: u64,
+    sizes: Sizes,
+}
+
+/// The sums over all windows.
+#[derive(Debug, Default)]
+pub struct Totals {
+    charged: Sizes,
+    /// The rows that estimates have used in this turn.
+    pub tried_rows: usize,
+}
+
+impl Totals {
+    /// The sum of all charges.
+    pub fn charged(&self) -> Sizes {
+        self.charged
+    }
+
+    /// Whether so many requests are in flight that each window takes only a few.
+    #[inline]
+    pub fn has_share_in_flight(&self, group: &Group) -> bool {
+        self.charged.requests >= share_of_requests(group)
+    }
+}
+
+/// The requests that one connection has in flight.
+#[derive(Debug, Default)]
+pub struct Window {
+    /// The requests, by their numbers.
+    charges: VecDeque<Charge>,
+    /// The sum of their sizes.
+    charged: Sizes,
+    /// The most that its writes may add to a value, beyond the state that this node has applied.
+    written_bytes: usize,
+    /// By how much the replies have exceeded their estimates, since no request was in flight.
+    excess_bytes: usize,
+    /// The size of the replies during a pause that the client may not have taken yet.
+    untaken_bytes: usize,
+    /// Whether the first paused request was resumed. The sharding layer may do that before the
+    /// earlier replies exist, so it has to last until that request begins.
+    is_resumed: bool,
+    /// The number of the paused request that the front end was last told; `None` without a pause.
+    pub announced: Option<u64>,
+}
+
+impl Window {
+    /// The number of the oldest request in flight.
+    #[inline]
+    pub fn oldest(&self) -> Option<u64> {
+        self.charges.front().map(|charge| charge.number)
+    }
+
+    /// The charges of the requests in flight.
+    pub fn charges(&self) -> impl Iterator<Item = Sizes> {
+        self.charges.iter().map(|charge| charge.sizes)
+    }
+
+    /// The sum of these charges.
+    pub fn charged(&self) -> Sizes {
+        self.charged
+    }
+
+    /// Charges a request, unless the window is full. Returns whether it has.
+    #[inline]
+    pub fn charge(
+        &mut self,
+        totals: &mut Totals,
+        group: &mut Group,
+        pending: &PendingRequest,
+    ) -> bool {
+        let all_requests_bytes = group.config().max_pending_bytes / ALL_REQUESTS_DIVISOR;
+        let is_scarce = totals.charged.reply_bytes >= ALL_REPLIES_BYTES
+            || totals.charged.request_bytes >= all_requests_bytes;
+        let window_bytes = if is_scarce { NARROW_WINDOW_BYTES } else { WINDOW_BYTES };
+        if !self.charged.are_below(window_bytes) {
+            return false;
+        }
+        // Tiny writes reach the limit on pending requests long before that on their bytes.
+        if self.charged.requests >= NARROW_WINDOW_REQUESTS && totals.has_share_in_flight(group) {
+            return false;
+        }
+
+        let sizes = Sizes {
+            requests: count_requests(group, pending),
+            request_bytes: pending.request.size_bytes(),
+            reply_bytes: self.forecast_reply(totals, group, pending),
+        };
+        self.charges.push_back(Charge { number: pending.ticket.number, sizes });
+        self.charged.add(sizes);
+        totals.charged.add(sizes);
+        true
+    }
+
+    /// Replaces the charge of a bundle with one for each of its writes, whose replies are all small.
+    pub fn split_charge(&mut self, totals: &mut Totals, writes: &[PendingRequest]) {
+        let first = self.charges.partition_point(|charge| charge.number < writes[0].ticket.number);
+        let bundle = self.charges.remove(first).expect("a begun bundle has a charge");
+        self.charged.remove(bundle.sizes);
+        totals.charged.remove(bundle.sizes);
+
+        for (place, write) in (first..).zip(writes) {
+            let request_bytes = write.request.size_bytes();
+            let sizes = Sizes { requests: 1, request_bytes, reply_bytes: 0 };
+            self.charges.insert(place, Charge { number: write.ticket.number, sizes });
+            self.charged.add(sizes);
+            totals.charged.add(sizes);
+        }
+    }
+
+    /// Estimates the size of the reply to the next request, and adds what the request writes to
+    /// `written_bytes`.
+    #[inline]
+    fn forecast_reply(
+        &mut self,
+        totals: &mut Totals,
+        group: &mut Group,
+        PendingRequest { ticket, request, claim, .. }: &PendingRequest,
+    ) -> usize {
+        let is_first = self.charges.is_empty();
+        if is_first {
+            self.excess_bytes = 0;
+            // The state now shows what the earlier writes have added.
+            if self.written_bytes > 0 && group.has_applied_all_of(ticket.connection) {
+                self.written_bytes = 0;
+            }
+        }
+        let Request::Run { batch, .. } = request else { return 0 };
+
+        // The estimate may execute a read to measure its reply. That doubles the work, which a
+        // client without a pipeline shouldn't pay. The budget is in rows, the stored elements of
+        // collections, and shrinks as the estimates of this turn use it.
+        let tries_reads = !is_first || self.announced.is_some();
+        let granted_rows =
+            group.config().short_rows().saturating_sub(totals.tried_rows / ESTIMATE_CALLS_PER_TURN);
+        let mut rows_left = granted_rows;
+        let budget = tries_reads.then_some(&mut rows_left);
+        let bytes = group.forecast_reply(batch, &mut self.written_bytes, budget);
+        totals.tried_rows += granted_rows - rows_left;
+
+        // Nothing follows a blocking command, and it would narrow the other windows while it waits.
+        if bytes > 0 && claim.blocking_call(request).is_some() {
+            return 0;
+        }
+        bytes.min(WINDOW_BYTES)
+    }
+
+    /// Takes the reply to a request. Returns false if that wasn't charged.
+    /// The request's share of the window becomes free.
+    #[inline]
+    pub fn discharge(
+        &mut self,
+        totals: &mut Totals,
+        number: u64,
+        reply: &Reply,
+        is_paused: bool,
+    ) -> bool {
+        let charges = &mut self.charges;
+        let charge = match charges.front() {
+            Some(oldest) if oldest.number == number => charges.pop_front(),
+            _ => match charges.binary_search_by_key(&number, |charge| charge.number) {
+                Ok(place) => charges.remove(place),
+                Err(_) => None,
+            },
+        };
+        let Some(Charge { sizes, .. }) = charge else { return false };
+        if charges.is_empty() && charges.capacity() > KEPT_REQUESTS {
+            charges.shrink_to(KEPT_REQUESTS);
+        }
+
+        self.charged.remove(sizes);
+        totals.charged.remove(sizes);
+
+        // Nothing depends on the size of the last reply of a pipeline.
+        if is_paused || !self.charges.is_empty() {
+            let reply_bytes = reply.size_bytes();
+            self.excess_bytes += reply_bytes.saturating_sub(sizes.reply_bytes);
+            if is_paused {
+                self.untaken_bytes += reply_bytes;
+            }
+        }
+        true
+    }
+
+    /// Whether the replies have exceeded their estimates by a whole window.
+    #[inline]
+    pub fn is_overrun(&self) -> bool {
+        self.excess_bytes >= WINDOW_BYTES
+    }
+
+    /// Takes back the last reads of an overrun window, as far as they still wait in the group.
+    pub fn take_back_reads(
+        &mut self,
+        totals: &mut Totals,
+        group: &mut Group,
+        connection: u64,
+    ) -> Vec<PendingRequest> {
+        let excess_bytes = std::mem::take(&mut self.excess_bytes);
+        let numbers = self.charges.iter().rev().map(|charge| charge.number);
+        let reads = group.take_back_last_reads(connection, numbers);
+        for Charge { sizes, .. } in self.charges.drain(self.charges.len() - reads.len()..) {
+            self.charged.remove(sizes);
+            totals.charged.remove(sizes);
+        }
+
+        if !reads.is_empty() {
+            self.untaken_bytes += excess_bytes;
+            self.is_resumed = false;
+        }
+        reads
+    }
+
+    /// Whether paused requests may begin. Large writes proceed when half of the window is free,
+    /// which keeps the log busy. Large replies have to be made first, because they correct the
+    /// estimates.
+    pub fn can_go_on(&self) -> bool {
+        !self.awaits_client()
+            && self.charged.request_bytes < WINDOW_BYTES / 2
+            && self.charged.reply_bytes < SMALL_REPLIES_BYTES
+    }
+
+    /// Whether the client has to take replies before more requests begin.
+    pub fn awaits_client(&self) -> bool {
+        !self.is_resumed && self.untaken_bytes >= UNTAKEN_BYTES
+    }
+
+    /// Notes that the client has taken the replies before the first paused request.
+    pub fn resume(&mut self) {
+        self.is_resumed = true;
+    }
+
+    /// Notes that the first paused request begins.
+    pub fn note_release(&mut self) {
+        if self.is_resumed {
+            self.is_resumed = false;
+            self.untaken_bytes = 0;
+        }
+    }
+
+    /// Notes that no request is paused any more.
+    pub fn end_pause(&mut self) {
+        self.announced = None;
+        self.is_resumed = false;
+        self.untaken_bytes = 0;
+    }
+
+    /// Ends the window of a connection that has closed.
+    pub fn close(self, totals: &mut Totals) {
+        totals.charged.remove(self.charged);
+    }
+}

@@ -1,0 +1,210 @@
+//! The router itself: its parts, and what the server can ask between two turns.
+
+use std::sync::Arc;
+
+use super::blocking::fairness::WaiterOrder;
+use super::blocking::waiters::Waiters;
+use super::forwarding::forward::Forwarding;
+use super::forwarding::relay::{Path, Pathfinder};
+use super::health::readiness::{self, Monitor};
+use super::health::sentinel::Sentinel;
+use super::pubsub::subscribers::Subscribers;
+use super::requests::bundles::Bundles;
+use super::requests::hold::{self, Hold};
+use super::requests::replies::Clients;
+use super::requests::timeouts::Timeouts;
+use super::tracking::watches::Watches;
+use crate::acl::Claim;
+use crate::raft::{NodeId, Time};
+use crate::replica::group::requests::pending::reads_of;
+use crate::replica::group::{Counts, DefragCursor, Group, Input, Now, ReadPermit};
+use crate::replica::shards::{self, Shards};
+use crate::request::client_list::ClientList;
+use crate::request::directory::Directory;
+use crate::request::shards::SLOTS;
+use crate::request::{Availability, Health, Problem, Reply, Request, Status};
+use crate::util::format::Format;
+
+/// A node without its disk, its sockets and its clocks. See the [module](super).
+pub struct Router {
+    pub(super) group: Group,
+    pub(super) clients: Clients,
+    pub(super) forwarding: Forwarding,
+    pub(super) pathfinder: Pathfinder,
+    pub(super) timeouts: Timeouts,
+    pub(super) sentinel: Sentinel,
+    pub(super) inbox: Vec<Input>,
+    pub(super) monitor: Monitor,
+    pub(super) subscribers: Subscribers,
+    pub(super) shards: Shards,
+    pub(super) bundles: Bundles,
+    pub(super) hold: Option<Hold>,
+    history_since_ms: u64,
+}
+
+impl Router {
+    /// Creates the router for a group.
+    pub fn new(group: Group) -> Self {
+        let seed = group.raft().seed();
+        let waiters = Waiters::new(seed);
+        let waiter_order = WaiterOrder::new(seed);
+        Self {
+            forwarding: Forwarding::new(seed),
+            clients: Clients { waiters, waiter_order, ..Clients::default() },
+            group,
+            pathfinder: Pathfinder::default(),
+            timeouts: Timeouts::default(),
+            sentinel: Sentinel::default(),
+            inbox: Vec::new(),
+            monitor: Monitor::default(),
+            subscribers: Subscribers::default(),
+            shards: Shards::default(),
+            bundles: Bundles::default(),
+            hold: None,
+            history_since_ms: 0,
+        }
+    }
+
+    /// The group, read-only.
+    pub fn group(&self) -> &Group {
+        &self.group
+    }
+
+    /// Continues a pass of [`Group::defragment`]. Returns whether there is more to do.
+    pub(crate) fn defragment(&mut self, cursor: &mut DefragCursor, budget_bytes: usize) -> bool {
+        self.group.defragment(cursor, budget_bytes)
+    }
+
+    /// The counters since the start.
+    pub fn counts(&self) -> Counts {
+        let mut counts = self.group.counts(self.forwarding.total);
+        self.shards.count(&mut counts);
+        counts.usable_format = self.format_of_all_shards();
+        counts.history_since_ms = self.history_since_ms;
+        counts.was_reached = self.monitor.was_reached;
+        counts.is_unlisted = shards::unlisted(&self.group).is_some();
+        if shards::awaits_relink(&self.group) {
+            counts.slots_unavailable = SLOTS as u64;
+        }
+
+        let (waiters, blocking_keys) = self.clients.waiters.counts();
+        let subscribers = self.subscribers.counts();
+        let tracked = self.clients.trackers.counts();
+        Counts { waiters, blocking_keys, subscribers, tracked, ..counts }
+    }
+
+    /// The highest format that all shards are known to have; see [`Counts::usable_format`].
+    pub(crate) fn format_of_all_shards(&self) -> Format {
+        self.shards.common_format(self.group.fsm().format())
+    }
+
+    /// Whether clients should use this node.
+    pub fn availability(&self, now: Time) -> Availability {
+        if shards::unlisted(&self.group).is_some() {
+            return Availability::Unlisted;
+        }
+        let usual = self.monitor.availability(&self.group, now);
+        self.hold.map_or(usual, |hold| hold.availability(usual))
+    }
+
+    /// What this node knows about the other members.
+    pub fn health(&self, now: Time) -> Health {
+        self.monitor.health(&self.group, &self.clients.remote.peers, now)
+    }
+
+    /// Whether a stopping node has to keep its connections for now. Many clients of Redis Cluster
+    /// would keep calling a closed port, so a leader first redirects them to its successor.
+    pub fn keeps_connections(&self, now: Time) -> bool {
+        !self.clients.cluster_clients.is_empty() && self.group.has_news_for_clients(now)
+    }
+
+    /// The members, as all lists for clients show them.
+    pub fn directory(&self) -> Arc<Directory> {
+        Arc::clone(&self.sentinel.directory)
+    }
+
+    /// Takes the results of the server's checks of links, names, the certificate and an idle disk.
+    pub fn set_checked(&mut self, problems: Vec<Problem>) {
+        self.monitor.problems.checked = problems;
+    }
+
+    /// Takes the other members with which this node has been connected in both directions.
+    pub(crate) fn set_linked(&mut self, now: Time, linked: &[NodeId]) {
+        self.monitor.note_linked(&self.group, &self.clients.remote.peers, now, linked);
+    }
+
+    /// Takes the time from which on the node's history has all states, or 0 if there is none.
+    pub(crate) fn set_history_since(&mut self, wall_ms: u64) {
+        self.history_since_ms = wall_ms;
+    }
+
+    pub(super) fn status(&self, now: Now) -> Status {
+        let mut status = self.group.status(now);
+        let warning = readiness::warning(self.group.raft(), self.path(), &self.health(now.time));
+        status.add_warnings(warning);
+        status.add_warnings(self.shards.warnings(&self.group));
+        let peers = &self.clients.remote.peers;
+        status.add_warnings(self.monitor.warnings(&self.group, peers, now.time));
+        status
+    }
+
+    /// The path on which requests reach the leader, if there is one.
+    pub(super) fn path(&self) -> Option<Path> {
+        self.pathfinder.path(self.group.raft())
+    }
+
+    /// Takes the named connections of this node, for the CLIENT LIST of other shards.
+    pub(crate) fn set_own_clients(&mut self, list: Arc<ClientList>) {
+        self.shards.hold_clients(self.group.raft().id(), list);
+    }
+
+    /// Sets or ends the hold. A turn has to follow, which answers or dispatches the requests that
+    /// have waited.
+    pub(crate) fn set_hold(&mut self, hold: Option<Hold>) {
+        self.hold = hold;
+        if hold == Some(Hold::Refuse) {
+            self.clients.refuse_waiting(&self.group, |_| true, &hold::refusal());
+        }
+    }
+
+    /// Replies to a read that has arrived, if it need not wait for a turn. No earlier request of
+    /// its connection may be queued for a turn. A `permit` is valid for the requests that had
+    /// arrived when the clock was read for it, and only until the next turn.
+    pub fn try_serve_read(
+        &mut self,
+        permit: &mut ReadPermit,
+        connection: u64,
+        request: &Request,
+        claim: &Claim,
+        read_clock: impl FnOnce() -> Now,
+    ) -> Option<Reply> {
+        let batch = reads_of(request)?;
+        if claim.blocking_call(request).is_some() {
+            return None;
+        }
+
+        if matches!(permit, ReadPermit::NotChecked) {
+            *permit = self.group.read_permit(read_clock());
+        }
+        let ReadPermit::Granted(view) = *permit else { return None };
+
+        let Clients { connections, unsettled, .. } = &mut self.clients;
+        // In each of these cases, a turn would make the read wait or would have to note it.
+        let needs_turn = connections.has_queued(connection)
+            || self.forwarding.of(connections, connection).count > 0
+            || self.hold.is_some()
+            || unsettled.holds_back(request)
+            || Watches::concern(claim, batch)
+            || !self.shards.lets_pass(connection, batch);
+        if needs_turn {
+            return None;
+        }
+
+        self.group.try_serve_read(view, connection, batch, claim)
+    }
+
+    /// Whether this node is sure, without asking another, that it has applied all committed entries.
+    pub fn has_read_lease(&self, now: Now) -> bool {
+        matches!(self.group.read_permit(now), ReadPermit::Granted(_))
+    }
+}

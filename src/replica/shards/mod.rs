@@ -1,0 +1,93 @@
+//! Shards: several clusters that divide the slots of database 0 among them, and look like one
+//! cluster to clients.
+//!
+//! Each shard is a whole cluster with its own log. The first shard's log also decides the *map*,
+//! which assigns each slot to a shard. This module is the *sharding layer*. It sits in front of the
+//! router of each node, and does nothing in a cluster without other shards.
+//!
+//! ```text
+//!  clients --> connections --+--> net --> this node's router <-- receiver <-- other shards' tunnels
+//!                  tasks ----+       \--> tunnels to other shards
+//! ```
+//!
+//! # A request
+//!
+//! This layer acts as a client of every shard, including its own. The module `route` finds the
+//! shard that owns the slot of a request, and the module `net` sends the request there. Another
+//! shard is reached through a *tunnel* to any of its nodes. That node is the *receiving node*, and
+//! this one is the *sending node*. The receiving node's router treats the requests like those of
+//! its own connections, so failovers, blocking commands, subscriptions and scripts need no second
+//! implementation.
+//!
+//! Nothing depends on the map being current. A shard refuses a request for a slot that it doesn't
+//! serve. The request has then had no effect, and `connection` sends it again. If a tunnel breaks,
+//! the sending node learns from its *deduplication table* in that shard which writes were executed.
+//! The remaining writes have had no effect, and are treated like refused ones.
+//!
+//! An operation that takes several requests is a *task*: an `async fn` that this layer polls
+//! itself. So a task needs no runtime, threads or clocks, and is as deterministic as the router and
+//! the group. The tasks that serve clients' requests are in `compound`.
+//!
+//! # A move
+//!
+//! The first shard's leader is the *coordinator*. It sends each new map to all shards, and moves a few
+//! slots at a time until every shard has its share of the slots. `duties/coordinator.rs` has the
+//! three steps of a move.
+//!
+//! # A shard that is down, replaced or rolled back
+//!
+//! Every node probes every shard. The answers tell it which shards are available, so that it can
+//! report their health, and refuse the requests for a dead shard at once. Each answer also says
+//! what the other shard knows about this node's shard. If that proves that this shard was replaced
+//! or rolled back to an old copy, the shard is *fenced*: it stops serving the slots that another
+//! shard might own by now. `types/slots/shard_state.rs` has the rules.
+//!
+//! | file | content |
+//! |---|---|
+//! | `errors` | the replies with which this layer refuses a request, and the meaning of the errors that a shard returns |
+//! | `pulse`, `unsettled`, `dedup_tables`, `link` | a tunnel's sending end: heartbeats, unknown outcomes, deduplication, requests |
+//! | `health` | what the probes have found |
+//! | `script_sources` | whether a script might publish a pub/sub message |
+//! | `net` | sending a request to any shard, and waking the connections that wait |
+//! | `messages` | the order of pub/sub messages and subscriptions across shards |
+//! | `receiver` | the receiving end of tunnels |
+//! | `task` | what a task can wait for |
+//! | `compound` | the requests of clients that take several steps or shards |
+//! | `client_lists` | the connections of other shards that have a name, for CLIENT LIST |
+//! | `route` | the route of a request |
+//! | `ledger`, `connection` | keeping a client's requests in order, and retrying them |
+//! | `orders` | the answers to *orders*, which are the control requests of other shards and of `cachecli` |
+//! | `duties` | the node's own tasks: coordinating, probing, relaying messages |
+//! | `warnings` | what the status says about shards |
+//! | `turns` | what this layer does in each turn of the event loop |
+//! | `invariants` | what must hold after every turn |
+//!
+//! Outside this folder, `slots` defines the map, `request/shards` defines the orders, and
+//! `fsm/sharding` applies them.
+//!
+#![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/operate/shards.md"))]
+
+mod client_lists;
+mod compound;
+mod connection;
+mod dedup_tables;
+mod duties;
+mod errors;
+mod health;
+pub(crate) mod invariants;
+mod ledger;
+mod link;
+mod messages;
+mod net;
+mod orders;
+mod pulse;
+mod receiver;
+mod route;
+mod script_sources;
+mod task;
+mod turns;
+mod unsettled;
+mod warnings;
+
+pub(crate) use turns::Shards;
+pub(crate) use warnings::{awaits_relink, unlisted};

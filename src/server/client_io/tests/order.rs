@@ -1,0 +1,180 @@
+//! What a client may rely on once it has a reply, however the threads are delayed.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use super::node::{Client, Node};
+
+const SEEDS: u64 = if cfg!(unoptimized) { 60 } else { 1000 };
+
+/// Runs a test on a new node for each seed. `SEED` in the environment repeats one.
+fn for_all_seeds(test: impl Fn(&mut Node)) {
+    let seeds = match std::env::var("SEED").map(|seed| seed.parse()) {
+        Ok(Ok(seed)) => seed..seed + 1,
+        _ => 0..SEEDS,
+    };
+    for seed in seeds {
+        let outcome = catch_unwind(AssertUnwindSafe(|| test(&mut Node::start(seed))));
+        assert!(outcome.is_ok(), "repeat it: SEED={seed} cargo test --lib client_io::tests");
+    }
+}
+
+/// Checks that the push that `write` causes precedes the reply to a PING that follows its reply.
+fn assert_push_precedes_ping(node: &mut Node, listener: &mut Client, write: &str, push: &str) {
+    let mut writer = node.connect();
+    writer.send(write);
+
+    // An earlier request lets the listener's thread read the socket without another poll.
+    node.run_briefly();
+    listener.send("PING earlier");
+    assert!(!node.read_until(&mut writer, "\r\n").starts_with('-'));
+
+    listener.send("PING later");
+    let replies = node.read_until(listener, "later\r\n");
+    assert!(replies.contains(push), "{replies:?}");
+}
+
+#[test]
+fn a_ping_after_an_acknowledged_publish_follows_the_message() {
+    for_all_seeds(|node| {
+        let mut subscriber = node.connect();
+        subscriber.send("SUBSCRIBE news");
+        node.read_until(&mut subscriber, ":1\r\n");
+        for _ in 0..4 {
+            assert_push_precedes_ping(node, &mut subscriber, "PUBLISH news story", "story");
+        }
+    });
+}
+
+#[test]
+fn a_ping_after_an_acknowledged_write_follows_the_invalidation() {
+    for_all_seeds(|node| {
+        let mut reader = node.connect();
+        reader.send("HELLO 3\r\nCLIENT TRACKING on");
+        node.read_until(&mut reader, "+OK\r\n");
+        for number in 0..4 {
+            reader.send("GET page\r\nECHO read");
+            node.read_until(&mut reader, "read\r\n");
+            assert_push_precedes_ping(
+                node,
+                &mut reader,
+                &format!("SET page {number}"),
+                "invalidate",
+            );
+        }
+    });
+}
+
+#[test]
+fn a_write_after_the_reply_to_client_tracking_is_broadcast() {
+    for_all_seeds(|node| {
+        let mut reader = node.connect();
+        reader.send("HELLO 3\r\nCLIENT TRACKING on BCAST");
+        node.read_until(&mut reader, "+OK\r\n");
+        assert_push_precedes_ping(node, &mut reader, "SET page 1", "invalidate");
+    });
+}
+
+/// Sends a worker's BLPOP, and repeats `command` with its id until that has replied 1. A third client
+/// then pushes a job, which has to stay in the queue. Returns the worker.
+fn assert_job_stays_after(node: &mut Node, command: &str) -> Client {
+    let [mut worker, mut admin, mut producer] = [(); _].map(|()| node.connect());
+    let id = node.ask(&mut worker, "CLIENT ID");
+    worker.send("BLPOP jobs 0");
+    node.run_briefly();
+
+    let command = format!("{command} {}", id.trim_start_matches(':'));
+    while node.ask(&mut admin, &command) != ":1" {}
+    assert_eq!(node.ask(&mut producer, "RPUSH jobs job"), ":1");
+
+    node.settle();
+    assert_eq!(node.ask(&mut producer, "LLEN jobs"), ":1");
+    worker
+}
+
+#[test]
+fn no_job_is_popped_for_a_worker_after_client_kill_has_replied() {
+    for_all_seeds(|node| {
+        let worker = assert_job_stays_after(node, "CLIENT KILL ID");
+        assert!(worker.socket.is_closed());
+    });
+}
+
+#[test]
+fn a_plain_pop_takes_no_job_that_is_pushed_after_client_kill_has_replied() {
+    for_all_seeds(|node| {
+        let [mut worker, mut admin, mut producer] = [(); _].map(|()| node.connect());
+        let id = node.ask(&mut worker, "CLIENT ID");
+        admin.send(&format!("CLIENT KILL ID {}", id.trim_start_matches(':')));
+        node.run_briefly();
+        worker.send("LPOP jobs");
+
+        assert_eq!(node.read_until(&mut admin, "\r\n"), ":1\r\n");
+        assert_eq!(node.ask(&mut producer, "RPUSH jobs job"), ":1");
+        node.settle();
+        assert_eq!(node.ask(&mut producer, "LLEN jobs"), ":1");
+    });
+}
+
+#[test]
+fn no_job_is_popped_for_a_worker_after_client_unblock_has_replied() {
+    for_all_seeds(|node| {
+        let mut worker = assert_job_stays_after(node, "CLIENT UNBLOCK");
+        assert_eq!(node.read_until(&mut worker, "\r\n"), "*-1\r\n");
+    });
+}
+
+#[test]
+fn the_statistics_count_exactly_the_answered_reads_since_their_reset() {
+    for_all_seeds(|node| {
+        let [mut reader, mut admin] = [(); _].map(|()| node.connect());
+        assert_eq!(node.ask(&mut reader, "GET absent"), "$-1");
+        assert_eq!(node.ask(&mut admin, "CONFIG RESETSTAT"), "+OK");
+        assert_eq!(node.ask(&mut reader, "GET absent"), "$-1");
+
+        admin.send("INFO stats");
+        node.read_until(&mut admin, "keyspace_misses:");
+        assert_eq!(node.read_until(&mut admin, "\r\n"), "1\r\n");
+    });
+}
+
+#[test]
+fn one_config_set_never_undoes_another() {
+    for_all_seeds(|node| {
+        let [mut first, mut second] = [(); _].map(|()| node.connect());
+        // A setting of the cluster makes this command wait for a commit after its check.
+        first.send("CONFIG SET maxmemory-policy allkeys-lru slowlog-max-len 7");
+        node.run_briefly();
+        assert_eq!(node.ask(&mut second, "CONFIG SET slowlog-log-slower-than 8"), "+OK");
+        assert_eq!(node.read_until(&mut first, "\r\n"), "+OK\r\n");
+
+        second.send("CONFIG GET slowlog-*\r\nECHO end");
+        let settings = node.read_until(&mut second, "end\r\n");
+        assert!(settings.contains("\r\n7\r\n") && settings.contains("\r\n8\r\n"), "{settings:?}");
+    });
+}
+
+#[test]
+fn reads_wait_for_a_slow_client_although_their_values_have_grown() {
+    const VALUE_BYTES: usize = 100_000;
+    const READS: usize = 200;
+    let node = &mut Node::start(1);
+    let [mut reader, mut admin] = [(); _].map(|()| node.connect());
+    assert_eq!(node.ask(&mut admin, &format!("SETRANGE page {} x", VALUE_BYTES - 1)), ":100000");
+
+    // After small replies, the front end decodes the whole pipeline at once.
+    for _ in 0..100 {
+        node.ask(&mut reader, "GET absent");
+    }
+    reader.send(&["GET page"; READS].join("\r\n"));
+    node.settle();
+
+    admin.send("INFO stats");
+    node.read_until(&mut admin, "keyspace_hits:");
+    let served: usize = node.read_until(&mut admin, "\r\n").trim_end().parse().unwrap();
+    // 1 MiB may skip the turn, whose window has 4 MiB.
+    assert!((10..=55).contains(&served), "{served} reads were served");
+
+    for _ in 0..READS {
+        node.read_until(&mut reader, "x\r\n");
+    }
+}

@@ -1,0 +1,92 @@
+//! The limits on the memory, work and time that clients may demand.
+
+use std::time::Duration;
+
+use crate::protocol::plain_lines::PlainLines;
+use crate::protocol::{self, Protocol};
+use crate::request::max_answer_bytes;
+use crate::util::format::Format;
+
+/// Limits for each client, and for all clients together.
+#[derive(Debug, Clone)]
+pub struct ClientLimits {
+    /// The maximum sizes of requests and replies.
+    pub protocol: protocol::Limits,
+    /// Number of front ends.
+    pub io_threads: usize,
+    /// Maximum number of connections. A further one gets an error, and is closed.
+    pub connections: usize,
+    /// Unanswered requests at which a connection's further requests have to wait.
+    pub pipeline_requests: usize,
+    /// Bytes of unread replies at which a connection's further requests have to wait, and further
+    /// replies aren't encoded. If more bytes of requests wait, the replies may grow to that size.
+    pub output_pause_bytes: usize,
+    /// Bytes of unread replies at which a connection is closed.
+    pub output_limit_bytes: usize,
+    /// Bytes of incomplete requests and unread replies of all connections together. Beyond this
+    /// total, the connection with the largest buffers is paused, and then closed.
+    pub buffers_total_bytes: usize,
+    /// Work for clients between two turns, in decoded commands. A kilobyte read or written counts
+    /// as much as a command, and so does a microsecond of encoding. Each front end gets a part.
+    pub work_per_turn: usize,
+    /// Maximum time in which a client with unread replies neither reads nor sends.
+    pub slow_reader_timeout: Duration,
+    /// Maximum time in which nothing more of an incomplete request arrives.
+    pub partial_request_timeout: Duration,
+    /// The time after which a connection without requests is closed; zero for never.
+    pub idle_timeout: Duration,
+    /// The idle time after which TCP keepalive checks that a client is still connected; zero for
+    /// never.
+    pub keepalive: Duration,
+    /// The protocol of a connection whose plain lines are valid both in the text protocol and as
+    /// inline commands of Redis.
+    pub plain_lines: PlainLines,
+    /// For how long such a connection has to be silent before its first write is executed.
+    pub plain_lines_wait: Duration,
+}
+
+impl ClientLimits {
+    /// The limits for one protocol. RESP allows larger replies than the other protocols.
+    pub fn of(&self, protocol: Protocol) -> protocol::Limits {
+        match protocol {
+            Protocol::Resp => {
+                protocol::Limits { reply_bytes: max_answer_bytes(Format::NEWEST), ..self.protocol }
+            }
+            _ => self.protocol,
+        }
+    }
+
+    /// Takes the hard limit of `client-output-buffer-limit`. It can only lower the default, which 0
+    /// stands for.
+    pub(crate) fn set_output_limit(&mut self, bytes: usize) {
+        let most_bytes = Self::default().output_limit_bytes;
+        self.output_limit_bytes = if bytes == 0 { most_bytes } else { bytes.min(most_bytes) };
+    }
+
+    /// Bytes up to which a connection is read although its requests have to wait, because it
+    /// doesn't read its replies.
+    pub fn buffers_per_client_bytes(&self) -> usize {
+        self.buffers_total_bytes / 8
+    }
+}
+
+impl Default for ClientLimits {
+    fn default() -> Self {
+        Self {
+            protocol: protocol::Limits::default(),
+            io_threads: 1,
+            connections: 10_000,
+            pipeline_requests: 1024,
+            output_pause_bytes: 1 << 20,
+            output_limit_bytes: 256 << 20,
+            buffers_total_bytes: 512 << 20,
+            work_per_turn: 8192,
+            slow_reader_timeout: Duration::from_secs(60),
+            partial_request_timeout: Duration::from_secs(30),
+            idle_timeout: Duration::ZERO,
+            keepalive: Duration::from_secs(300),
+            plain_lines: PlainLines::default(),
+            plain_lines_wait: Duration::from_millis(10),
+        }
+    }
+}

@@ -1,0 +1,674 @@
+//! A client connection: moves bytes between a socket and a [`Pipeline`], and decides when to close.
+//!
+//! All memory is bounded. A connection's requests wait while it has too many unanswered ones or
+//! unread replies. If its socket is full, it is still read up to its share of all buffers, because
+//! many clients read no reply before they have sent their whole pipeline. If that isn't enough, and
+//! the client keeps reading nothing, the connection is *jammed*: its requests run, and its replies grow
+//! up to the limit at which it is closed.
+//!
+//! A client that is sent an error may still be sending. If the node closed the socket while bytes
+//! are unread, the connection would be reset, and the client's system could drop a reply that the
+//! client hasn't read yet. So after the last reply the connection *lingers*: it closes only its
+//! sending side, and for a while it reads and discards what the client still sends.
+
+use std::io::{self, ErrorKind};
+use std::time::{Duration, Instant};
+
+use bytes::Buf;
+
+use super::encryption::Encryption;
+use super::sockets::{Readiness, Socket, is_still_readable, unless_blocked};
+use crate::protocol::Protocol;
+use crate::protocol::node_context::{Buffers, NodeContext};
+use crate::request::event::MAX_PUSHED_BYTES;
+use crate::request::tracking::Note;
+use crate::server::frontend::context::Context;
+use crate::server::frontend::pipeline::pipeline::{BUFFER_BYTES, Pipeline};
+
+/// Bytes that are read from one client, or written to it, before the next client is served.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Bytes that are read at a time while a request with a long list arrives. Parsing and packing
+/// them takes several times as long as reading them, and almost three times as much new memory.
+const PACKING_CHUNK_BYTES: usize = CHUNK_BYTES / 16;
+
+/// The size that a request announces reserves at most this many times the bytes that have arrived.
+const MAX_GROWTH: usize = 64;
+
+/// Maximum number of bytes that are discarded. The largest request has 32 MiB. A client may send as
+/// much again, if it looks for a reply only after it has sent a file that is too large.
+const MAX_DISCARDED_BYTES: usize = 64 << 20;
+
+/// Maximum time from the first byte of a client until it is clear which protocol it speaks. This
+/// includes a TLS handshake. A client that sends nothing has no such limit.
+pub const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum time for which plain lines wait, if their client never pauses.
+pub const LOOK_AHEAD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Maximum time that a client may neither send nor close after it was sent its last reply. A
+/// stopping node also closes a connection whose client reads no reply for this long.
+pub const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Maximum time that a stalled request, such as WAIT, keeps its connection after the client has
+/// closed its sending side. The node can't tell whether such a client still waits or is gone.
+pub const HANG_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A client that has read nothing for this long is taken to wait until it can send. One that is only
+/// slow has to be held back instead, or its replies would reach their limit.
+pub const JAM_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Maximum time until the first login, if the cluster demands one. A health check needs no login,
+/// so each request over HTTP restarts this time until one is refused.
+pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The socket of a connection that has ended. Dropping it sends the last alert of TLS, if the
+/// socket has room, and closes it.
+pub struct Ended {
+    socket: Box<dyn Socket>,
+    tls: Option<Box<Encryption>>,
+}
+
+impl Drop for Ended {
+    fn drop(&mut self) {
+        if let Some(tls) = &mut self.tls
+            && tls.close().is_ok()
+            && tls.output.has_remaining()
+        {
+            // If this fails, the client is gone or doesn't read.
+            let _ = self.socket.send(&tls.output.buffer);
+        }
+    }
+}
+
+/// The connection of one client.
+pub struct Connection {
+    socket: Box<dyn Socket>,
+    ready: Readiness,
+    /// `None` once it is clear that nothing has to be encrypted or decrypted.
+    tls: Option<Box<Encryption>>,
+    /// The requests and replies.
+    pub pipeline: Pipeline,
+    /// Whether the connection has to be closed now.
+    pub has_ended: bool,
+    /// Whether the connection is in the queue of those that have more to do.
+    pub is_deferred: bool,
+    /// Whether a pushed message has put the connection into the next round already.
+    pub is_woken_by_push: bool,
+    /// Whether its input may be younger than outputs that only the next round gets. Without the wait
+    /// for these, a PING after an acknowledged write could pass that write's message.
+    awaits_notices: bool,
+    /// The time of the connection's entry in the list of timers.
+    pub timer: Option<Instant>,
+    /// This connection's share of the bytes that are counted for all connections.
+    pub buffered_bytes: usize,
+    /// Whether the last byte has been read that the client will send, or that is discarded.
+    is_input_over: bool,
+    lingering: Option<Lingering>,
+    waits: Waits,
+    /// The last time at which a read has found that nothing had arrived.
+    found_silent_at: Option<Instant>,
+}
+
+/// The state of a connection that has sent its last reply, and discards its input.
+#[derive(Clone, Copy)]
+struct Lingering {
+    /// The time at which the connection is closed at the latest.
+    until: Instant,
+    discarded_bytes: usize,
+}
+
+/// The times since which a connection has been waiting. `None` if it doesn't wait.
+#[derive(Default)]
+struct Waits {
+    /// For more of a request, or for any byte while it lingers.
+    input: Option<Instant>,
+    /// For the client to read its replies. Each write and each read resets it.
+    output: Option<Instant>,
+    /// For room in a full socket. Only a write resets it.
+    room: Option<Instant>,
+    /// For a stalled request of a client that has hung up.
+    stalled: Option<Instant>,
+    /// For the next request.
+    idle: Option<Instant>,
+    /// For a line that shows which protocol the first plain lines belong to.
+    lines: Option<Instant>,
+    /// For the first login.
+    login: Option<Instant>,
+}
+
+/// The times at which a connection needs another round even if nothing happens. `None` means never.
+struct Deadlines {
+    /// A client that has read nothing until then counts as jammed.
+    jam: Option<Instant>,
+    /// A delayed request or reply is due.
+    delay: Option<Instant>,
+    /// The plain lines stop waiting for a line that shows their protocol.
+    look_ahead: Option<Instant>,
+    /// The connection is closed, unless it has made progress.
+    close: Option<Instant>,
+}
+
+impl Deadlines {
+    #[inline]
+    fn earliest(&self) -> Option<Instant> {
+        earlier(earlier(self.jam, self.delay), earlier(self.look_ahead, self.close))
+    }
+}
+
+impl Connection {
+    /// Creates a connection that was just accepted.
+    pub fn new(socket: Box<dyn Socket>, tls: Option<Box<Encryption>>) -> Self {
+        Self {
+            socket,
+            tls,
+            ready: Readiness::default(),
+            pipeline: Pipeline::default(),
+            has_ended: false,
+            is_deferred: false,
+            is_woken_by_push: false,
+            awaits_notices: false,
+            timer: None,
+            buffered_bytes: 0,
+            is_input_over: false,
+            lingering: None,
+            waits: Waits::default(),
+            found_silent_at: None,
+        }
+    }
+
+    /// Frees the requests and replies.
+    pub fn end(self) -> Ended {
+        Ended { socket: self.socket, tls: self.tls }
+    }
+
+    /// Remembers that the socket has become ready.
+    pub fn note_readiness(&mut self, new: Readiness) {
+        self.ready.has_failed |= new.has_failed;
+        self.ready.has_hung_up |= new.has_hung_up || new.has_failed;
+        self.pipeline.has_hung_up = self.ready.has_hung_up;
+        self.ready.is_readable |= new.is_readable || self.ready.has_hung_up;
+        self.ready.is_writable |= new.is_writable || new.has_failed;
+    }
+
+    /// The first half of a round: continues with what had to wait, then reads and decodes.
+    pub fn begin_round(&mut self, cx: &mut Context) -> io::Result<()> {
+        self.pipeline.is_closing |= cx.common.is_stopping;
+        self.is_woken_by_push = false;
+        if self.ready.has_failed {
+            self.pipeline.lose_client(cx);
+            if self.pipeline.gives_up_at() <= Some(cx.now) {
+                return Err(ErrorKind::ConnectionReset.into());
+            }
+        }
+
+        // If the process was paused, the awaited bytes may have arrived without a report.
+        self.ready.is_readable |= self.timer.is_some_and(|at| at <= cx.now);
+        if let Some(tls) = &mut self.tls {
+            tls.resume(&mut self.pipeline, cx)?;
+            self.note_tls_end();
+        }
+
+        self.write(cx)?;
+        self.decode(cx);
+        if self.ready.is_readable && self.wants_input(cx) && cx.has_budget() {
+            self.read(cx)?;
+        }
+        if self.ready.has_hung_up {
+            self.pipeline.report_hang_up(cx);
+        }
+        Ok(())
+    }
+
+    /// The second half of a round: writes, and checks the limits. Returns the time at which the
+    /// connection needs another round even if nothing happens. Fails if a timeout has expired.
+    pub fn end_round(&mut self, cx: &mut Context) -> io::Result<Option<Instant>> {
+        self.write(cx)?;
+
+        // Only a write shows that the socket is still full. A jam lifts the limit on unread replies,
+        // so it has to be known before paused requests are resumed.
+        let jam = self.check_jam(cx)?;
+        self.pipeline.resume_if_taken(cx);
+
+        // The end of a delay may leave requests to decode, and the look-ahead waits only without any.
+        // Either may let requests proceed, so both precede the test whether the connection is finished.
+        let delay = self.pipeline.release_delayed(cx);
+        let look_ahead = self.look_ahead(cx);
+
+        self.pipeline.unblock_if_ending(cx);
+        if self.ready.has_failed {
+            self.pipeline.stop_if_blocked(cx);
+        }
+
+        // A client that will send no more still gets the replies to all its complete requests.
+        self.pipeline.is_closing |= self.is_input_over
+            && !self.pipeline.has_requests
+            && self.pipeline.has_room(&cx.common.limits);
+        if self.pipeline.is_finished() {
+            self.finish(cx)?;
+        }
+
+        self.count_buffers(cx);
+        self.awaits_notices = false;
+
+        // This comes last, because each step above can change what the connection waits for.
+        let close = self.close_deadline(cx);
+        if close.is_some_and(|at| at <= cx.now) {
+            let timeout = cx.common.limits.slow_reader_timeout;
+            if self.waits.output.is_some_and(|since| since + timeout <= cx.now) {
+                log::warn!("closing the connection of {cx}: it doesn't read its replies");
+            }
+            return Err(ErrorKind::TimedOut.into());
+        }
+        Ok(Deadlines { jam, delay, look_ahead, close }.earliest())
+    }
+
+    /// Ends the connection after its last reply, or lets it linger if the client may still be sending.
+    fn finish(&mut self, cx: &mut Context) -> io::Result<()> {
+        let is_all_written = self.close_tls(cx)?;
+        if !is_all_written {
+            return Ok(());
+        }
+        self.has_ended = self.is_input_over || self.ready.has_failed || cx.common.is_stopping;
+        if self.has_ended || self.lingering.is_some() {
+            return Ok(());
+        }
+
+        let time = match self.pipeline.has_invalid_resp {
+            true => FAREWELL_TIMEOUT,
+            false => cx.common.limits.partial_request_timeout,
+        };
+        let client = &cx.client().description;
+        if client.is_subscriber() || client.resp == 3 {
+            cx.track(Note::Ended);
+        }
+
+        // This frees the buffers and the codec.
+        self.pipeline = Pipeline::default();
+        self.pipeline.is_closing = true;
+        self.waits = Waits::default();
+        self.lingering = Some(Lingering { until: cx.now + time, discarded_bytes: 0 });
+        self.socket.close_sending_side()
+    }
+
+    /// Notes whether the client and the node wait for each other. If that isn't clear yet, returns
+    /// when it will be.
+    fn check_jam(&mut self, cx: &mut Context) -> io::Result<Option<Instant>> {
+        self.pipeline.is_jammed = false;
+        let Some(full_since) = self.waits.room else { return Ok(None) };
+        let is_still_sending = self.ready.is_readable && !self.ready.has_hung_up;
+        let has_room = cx.has_login()
+            && self.pipeline.waiting_bytes() < cx.common.limits.buffers_per_client_bytes();
+        if !is_still_sending || has_room {
+            return Ok(None);
+        }
+        if cx.now < full_since + JAM_TIMEOUT {
+            return Ok(Some(full_since + JAM_TIMEOUT));
+        }
+
+        // Linux reports room only when a third of its buffer is free. A write finds less.
+        self.ready.is_writable = true;
+        self.write(cx)?;
+        self.pipeline.is_jammed = !self.ready.is_writable;
+
+        // A client without a login gets no memory for more refusals.
+        self.pipeline.is_closing |= self.pipeline.is_jammed && !cx.has_login();
+        Ok(None)
+    }
+
+    /// Handles a failed call on the socket. That ends only the replies.
+    #[cold]
+    fn give_up_replies(&mut self, error: &io::Error, cx: &Context) {
+        log::debug!("lost the socket of {cx}: {error}");
+        self.note_readiness(Readiness { has_failed: true, ..Readiness::default() });
+        self.pipeline.lose_client(cx);
+    }
+
+    /// Whether another round would make progress, given a budget.
+    pub fn has_work(&self, cx: &Context) -> bool {
+        (self.ready.is_writable && self.has_unsent())
+            || self.pipeline.can_encode(&cx.common.limits)
+            || (self.pipeline.has_requests && self.can_decode(cx))
+            || (self.ready.is_readable && self.wants_input(cx))
+    }
+
+    fn can_decode(&self, cx: &Context) -> bool {
+        self.pipeline.has_room(&cx.common.limits) && !cx.is_paused()
+    }
+
+    fn wants_input(&self, cx: &Context) -> bool {
+        // A client that doesn't read its replies may be waiting to send the rest of its pipeline.
+        let is_stuck = || !self.ready.is_writable && self.has_unsent();
+        let can_take_more = || self.pipeline.is_closing || self.may_read_ahead(cx);
+        let has_room = || self.can_decode(cx) || (is_stuck() && can_take_more());
+        self.lingering.is_some() || (self.can_receive() && has_room())
+    }
+
+    fn can_receive(&self) -> bool {
+        !self.is_input_over && !self.tls.as_ref().is_some_and(|tls| tls.is_at_worker())
+    }
+
+    /// Whether there is room for requests that would have to wait.
+    fn may_read_ahead(&self, cx: &Context) -> bool {
+        !self.pipeline.is_closing
+            && !cx.is_paused()
+            && self.pipeline.waiting_bytes() < cx.common.limits.buffers_per_client_bytes()
+            // The node is catching up to authorise the requests that have arrived. Later requests
+            // need a catch-up of their own, because permissions may have changed in between.
+            && !self.pipeline.awaits_verdict()
+            && cx.has_login()
+    }
+
+    /// Ends the wait of plain lines once the client is silent. Until then, returns when that is.
+    fn look_ahead(&mut self, cx: &mut Context) -> Option<Instant> {
+        if !self.pipeline.is_looking_ahead() {
+            return None;
+        }
+
+        let until = cx.client().last_active_at + cx.common.limits.plain_lines_wait;
+        let latest = *self.waits.lines.get_or_insert(cx.now) + LOOK_AHEAD_TIMEOUT;
+        // Only a read proves the silence. The clock alone would also count a long round.
+        if self.is_input_over || self.found_silent_at >= Some(until) || cx.now >= latest {
+            self.pipeline.stop_looking_ahead(cx);
+            return None;
+        }
+        Some(until.min(latest))
+    }
+
+    fn has_unsent(&self) -> bool {
+        self.pipeline.has_unsent()
+            || self.tls.as_ref().is_some_and(|tls| tls.output.has_remaining())
+    }
+
+    /// Treats a client that has ended TLS like one that has closed its sending side.
+    fn note_tls_end(&mut self) {
+        if self.tls.as_ref().is_some_and(|tls| tls.has_client_closed()) {
+            self.note_readiness(Readiness { has_hung_up: true, ..Readiness::default() });
+        }
+    }
+
+    /// Ends TLS after the last reply. Returns whether all encrypted bytes are written.
+    fn close_tls(&mut self, cx: &mut Context) -> io::Result<bool> {
+        let Some(tls) = &mut self.tls else { return Ok(true) };
+        tls.close()?;
+        self.write(cx)?;
+
+        let is_all_written = self.tls.as_ref().is_some_and(|tls| !tls.output.has_remaining());
+        if is_all_written {
+            self.tls = None;
+        }
+        Ok(is_all_written)
+    }
+
+    fn read(&mut self, cx: &mut Context) -> io::Result<()> {
+        let may_have_requests = self.receive(cx)?;
+        if may_have_requests {
+            self.decode(cx);
+        }
+        // Only small replies wait for the second half of the round.
+        if self.pipeline.unsent_bytes() < BUFFER_BYTES { Ok(()) } else { self.write(cx) }
+    }
+
+    /// Reads the rest of a pipeline before the client can see that one of its requests has failed.
+    /// Otherwise each part of it would wait a whole timeout, or be executed although an earlier
+    /// request has failed.
+    #[cold]
+    fn read_before_error(&mut self, cx: &mut Context) -> io::Result<()> {
+        // Many such clients together must not reach the limit at which connections are closed.
+        let has_memory = cx.buffered_bytes() < cx.common.limits.buffers_total_bytes / 2;
+
+        while has_memory && self.ready.is_readable && self.can_receive() && self.may_read_ahead(cx)
+        {
+            if !cx.has_budget() {
+                return Ok(());
+            }
+            self.receive(cx)?;
+        }
+        self.pipeline.failure.note_sent(self.pipeline.input.len());
+        Ok(())
+    }
+
+    /// Makes room in the input buffer, and returns the number of bytes that the next read may take.
+    #[inline]
+    fn reserve_input(&mut self, cx: &Context) -> usize {
+        let input = &mut self.pipeline.input;
+        // Waiting requests share the buffer. If each of them had a new one, they would keep far more
+        // memory than is counted for them.
+        let fills_shared_buffer = input.is_empty()
+            && input.capacity() >= BUFFER_BYTES / 4
+            && !input.try_reclaim(BUFFER_BYTES);
+        if input.capacity() - input.len() < BUFFER_BYTES && !fills_shared_buffer {
+            // A buffer that grows may be copied, so it grows in large steps.
+            let codec =
+                self.pipeline.codec.as_ref().filter(|_| !input.is_empty() && cx.has_login());
+            let announced = codec.map_or(0, |(_, codec)| codec.announced_bytes());
+            let missing = announced.min(MAX_GROWTH * input.len()).saturating_sub(input.len());
+            input.reserve((missing + BUFFER_BYTES).max(input.len() / 2));
+        }
+
+        let is_long_list = input.len() >= BUFFER_BYTES
+            && self.pipeline.codec.as_ref().is_some_and(|(_, codec)| codec.has_long_list());
+        let chunk_bytes = if is_long_list { PACKING_CHUNK_BYTES } else { CHUNK_BYTES };
+        (input.capacity() - input.len()).min(chunk_bytes)
+    }
+
+    /// Reads from the socket once. Returns whether there may be new requests to decode.
+    fn receive(&mut self, cx: &mut Context) -> io::Result<bool> {
+        let room = self.reserve_input(cx);
+        let input = &mut self.pipeline.input;
+        // The count is `None` if nothing has arrived, and 0 at the end of the input.
+        let count = match &self.tls {
+            Some(tls) if tls.has_client_closed() => Some(0),
+            _ => unless_blocked(self.socket.receive(input, room)).unwrap_or_else(|error| {
+                self.give_up_replies(&error, cx);
+                None
+            }),
+        };
+        // A socket that has failed may still have bytes, but gets no more.
+        let count = if self.ready.has_failed { count.or(Some(0)) } else { count };
+        self.ready.is_readable = is_still_readable(count, room, self.ready.has_hung_up);
+        let Some(count) = count else {
+            self.found_silent_at = Some(cx.now);
+            return Ok(false);
+        };
+
+        cx.spend_bytes(count);
+        cx.common.info.received_bytes += count as u64;
+        let now = cx.read_clock();
+        let client = cx.client();
+        client.last_active_at = now;
+        // An earlier catch-up doesn't cover the requests that have just arrived.
+        client.gate.is_caught_up = None;
+        self.awaits_notices = cx.host.has_notices();
+
+        if count == 0 {
+            self.is_input_over = true;
+            return Ok(false);
+        }
+        self.take_received(count, cx)?;
+        Ok(!self.pipeline.is_closing)
+    }
+
+    /// Makes the last `count` bytes of the input ready for decoding, or discards the input.
+    #[inline]
+    fn take_received(&mut self, count: usize, cx: &Context) -> io::Result<()> {
+        if let Some(lingering) = &mut self.lingering {
+            self.pipeline.input.clear();
+            lingering.discarded_bytes += count;
+            self.is_input_over = lingering.discarded_bytes >= MAX_DISCARDED_BYTES;
+            self.waits.input = None;
+            return Ok(());
+        }
+        // No more requests will run. The input is still read and discarded, because the client may
+        // read its replies only after it has sent its whole pipeline.
+        if self.pipeline.is_closing {
+            self.pipeline.input.clear();
+            return Ok(());
+        }
+
+        if let Some(tls) = &mut self.tls {
+            let uses_tls = tls.receive(&mut self.pipeline, count, cx)?;
+            if uses_tls {
+                self.note_tls_end();
+            } else {
+                self.tls = None;
+            }
+        }
+        self.pipeline.has_requests = !self.pipeline.input.is_empty();
+
+        // A client that still sends is neither a slow reader nor idle, so these timeouts start
+        // again.
+        self.waits.output = None;
+        self.waits.idle = None;
+        // Until the protocol is known, the timeout counts from the first byte.
+        if self.pipeline.codec.is_some() {
+            self.waits.input = None;
+        }
+        Ok(())
+    }
+
+    fn decode(&mut self, cx: &mut Context) {
+        if !self.pipeline.has_work() || cx.is_paused() || self.awaits_notices {
+            return;
+        }
+        let had_request = self.pipeline.decode(cx);
+        if !had_request {
+            return;
+        }
+
+        self.waits.input = None;
+        self.waits.stalled = None;
+        // A health check needs no login; see `LOGIN_TIMEOUT`.
+        let is_http = matches!(self.pipeline.codec, Some((Protocol::Http, _)));
+        if self.waits.login.is_some() && is_http && !cx.client().gate.was_refused {
+            self.waits.login = None;
+        }
+    }
+
+    /// Encodes and writes replies, as far as the socket and the budget allow.
+    fn write(&mut self, cx: &mut Context) -> io::Result<()> {
+        if !self.has_unsent() {
+            return Ok(());
+        }
+        // A request has timed out. All that the client has sent before it sees the error has to be
+        // known.
+        if self.pipeline.failure.is_unsent() {
+            self.read_before_error(cx)?;
+        }
+        if !cx.has_budget() {
+            return Ok(());
+        }
+
+        self.pipeline.encode(cx);
+        let mut output = &mut self.pipeline.output;
+        if let Some(tls) = &mut self.tls {
+            tls.encrypt(output)?;
+            output.free_if_larger(BUFFER_BYTES);
+            output = &mut tls.output;
+        }
+
+        if self.ready.has_failed {
+            // The replies can't reach the client any more, so they are discarded.
+            output.advance(output.remaining());
+            self.waits.output = None;
+        } else if self.ready.is_writable && output.has_remaining() {
+            let count = match unless_blocked(output.send(&mut *self.socket, CHUNK_BYTES)) {
+                Ok(Some(count)) => count,
+                Ok(None) => {
+                    self.ready.is_writable = false;
+                    self.waits.room.get_or_insert(cx.now);
+                    return Ok(());
+                }
+                Err(error) => {
+                    self.give_up_replies(&error, cx);
+                    return Ok(());
+                }
+            };
+            self.waits.room = None;
+            cx.spend_bytes(count);
+            cx.common.info.sent_bytes += count as u64;
+            self.waits.output = None;
+        }
+        output.free_if_larger(BUFFER_BYTES);
+        Ok(())
+    }
+
+    /// Updates this connection's share of the bytes in all buffers. Ends the connection if its
+    /// unread replies exceed their limit.
+    fn count_buffers(&mut self, cx: &mut Context) {
+        let in_tls = self.tls.as_ref().map_or(0, |tls| tls.buffered_bytes());
+        let total_bytes = self.pipeline.buffered_bytes() + in_tls;
+        let before = std::mem::replace(&mut self.buffered_bytes, total_bytes);
+        let input_bytes = self.pipeline.input.len();
+        let output_bytes = self.pipeline.unsent_bytes();
+        if total_bytes != before {
+            cx.common.buffered_bytes = cx.common.buffered_bytes + total_bytes - before;
+            cx.client().buffers = Buffers { input_bytes, output_bytes, total_bytes };
+        }
+
+        let limit = cx.common.limits.output_limit_bytes;
+        if output_bytes > limit {
+            log::warn!(
+                "closing the connection of {cx}: it has more than {limit} bytes of unread replies; \
+                 it should send fewer requests"
+            );
+        } else if self.pipeline.pushed_bytes() > MAX_PUSHED_BYTES {
+            log::warn!("closing the connection of {cx}: it reads its messages too slowly");
+        } else {
+            return;
+        }
+        cx.common.info.evicted_clients += 1;
+        cx.common.info.slow_readers += 1;
+        self.has_ended = true;
+    }
+
+    /// Starts and stops the timeouts in [`Waits`]. Returns the time at which the connection is
+    /// closed unless it makes progress.
+    fn close_deadline(&mut self, cx: &Context) -> Option<Instant> {
+        let pipeline = &self.pipeline;
+        let limits = &cx.common.limits;
+        let input_timeout = match (self.lingering, &pipeline.codec) {
+            (Some(_), _) => FAREWELL_TIMEOUT,
+            (None, None) => FIRST_LINE_TIMEOUT,
+            (None, Some(_)) => limits.partial_request_timeout,
+        };
+        let output_timeout =
+            if cx.common.is_stopping { FAREWELL_TIMEOUT } else { limits.slow_reader_timeout };
+
+        let has_input = !pipeline.input.is_empty()
+            || self.tls.as_ref().is_some_and(|tls| tls.has_partial_record());
+        // If the pipeline has room, the input that is left in it is an incomplete request.
+        let is_partial = (has_input && pipeline.has_room(limits))
+            || self.tls.as_ref().is_some_and(|tls| tls.is_handshaking());
+        let has_unsent = self.has_unsent();
+        let is_abandoned = self.ready.has_hung_up && pipeline.is_stalled();
+        let is_idle = !limits.idle_timeout.is_zero()
+            && pipeline.is_idle()
+            && !has_unsent
+            && !cx.common.clients[&cx.id].is_monitor
+            && !cx.common.clients[&cx.id].description.is_subscriber();
+
+        // While the connection waits for a new budget, the delay isn't the client's fault.
+        let is_served = cx.has_budget() || !self.has_work(cx);
+        let lingers_until = self.lingering.map(|lingering| lingering.until);
+        let mut deadline = earlier(lingers_until, pipeline.gives_up_at());
+        // Each wait keeps its start for as long as its condition holds.
+        let mut update_wait = |since: &mut Option<Instant>, is_waiting: bool, timeout: Duration| {
+            *since = (is_waiting && is_served).then(|| since.unwrap_or(cx.now));
+            deadline = earlier(deadline, since.map(|since| since + timeout));
+        };
+        update_wait(&mut self.waits.input, is_partial || self.lingering.is_some(), input_timeout);
+        update_wait(&mut self.waits.output, has_unsent, output_timeout);
+        update_wait(&mut self.waits.stalled, is_abandoned, HANG_UP_TIMEOUT);
+        update_wait(&mut self.waits.idle, is_idle, limits.idle_timeout);
+
+        let needs_login = !cx.has_login() && !cx.common.clients[&cx.id].gate.had_login;
+        self.waits.login = needs_login.then(|| self.waits.login.unwrap_or(cx.now));
+        earlier(deadline, self.waits.login.map(|since| since + LOGIN_TIMEOUT))
+    }
+}
+
+/// The earlier of two times, where `None` means never.
+pub fn earlier(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
+    a.into_iter().chain(b).min()
+}

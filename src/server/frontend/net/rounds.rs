@@ -1,0 +1,336 @@
+//! The open connections: the order in which a round serves them, and the limit on all their buffers.
+
+use std::collections::{BTreeSet, BinaryHeap, VecDeque};
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::connection::{Connection, Ended, earlier};
+use crate::acl::Users;
+use crate::commands::state::Port;
+use crate::protocol::Protocol;
+use crate::protocol::node_context::NodeContext;
+use crate::replica::group::{Input, SharedPush, Ticket};
+use crate::request::Reply;
+use crate::server::frontend::context::Context;
+use crate::server::frontend::logins::revocation::Change;
+use crate::server::frontend::node_state::Shared;
+use crate::server::frontend::pipeline::codecs::port_of;
+use crate::server::frontend::pipeline::replies::SlotReply;
+use crate::server::frontend::thread_state::{ByConnection, Common};
+
+/// Maximum number of sockets that are closed in one round.
+pub const CLOSES_PER_ROUND: usize = 128;
+
+/// Serving this many connections in one round uses up the budget. Each of them takes system calls,
+/// even if it has sent only one byte or has disconnected.
+pub const CONNECTIONS_PER_ROUND: usize = 1024;
+
+/// For how long the buffers may exceed their total, while the connection with the largest buffers
+/// is paused.
+pub const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The name by which StackExchange.Redis introduces itself. It asks for a node's role only once a
+/// minute, and writes to no node that was a replica then, not even after MOVED.
+const KEEPS_ROLES: &str = "SE.Redis";
+
+/// Times at which connections are woken, at most one for each.
+type Timers = BTreeSet<(Instant, u64)>;
+
+/// The open connections, and the order in which they are served.
+#[derive(Default)]
+pub struct Connections {
+    pub open: ByConnection<Box<Connection>>,
+    /// Connections that have work left, the first deferred one first.
+    deferred: VecDeque<u64>,
+    /// Sockets of ended connections. Closing thousands in one round would delay heartbeats.
+    ended: VecDeque<Ended>,
+    timers: Timers,
+    /// While one of these connections is paused: the time at which it will be closed.
+    pause_ends_at: Option<Instant>,
+}
+
+impl Connections {
+    /// Whether a socket has to be closed, or a deferred connection could continue.
+    pub fn have_work(&self, has_budget: bool) -> bool {
+        (has_budget && !self.deferred.is_empty()) || !self.ended.is_empty()
+    }
+
+    /// The time at which a round is needed even if nothing happens.
+    pub fn wake_at(&self) -> Option<Instant> {
+        earlier(self.timers.first().map(|&(at, _)| at), self.pause_ends_at)
+    }
+
+    /// Ends the logins that are no longer valid. Closes the connections of deleted users, and those
+    /// that are no longer permitted to receive their pushes, after their last replies.
+    pub fn set_users(&mut self, users: Arc<Users>, cx: &mut Context) {
+        let old = Arc::clone(cx.common.logins.users());
+        let change = Change { old: &old, new: &users };
+        // These are the connections to which CLIENT TRACKING REDIRECT sends invalidations.
+        change.close_targets(cx);
+
+        let common = &mut *cx.common;
+        for (id, client) in &mut common.clients {
+            if users.get(client.gate.login.user).is_none()
+                && let Some(connection) = self.open.get_mut(id)
+                // The next request over HTTP may be of another user.
+                && !matches!(connection.pipeline.codec, Some((Protocol::Http, _)))
+            {
+                connection.pipeline.is_closing = true;
+            }
+
+            if let Some(connection) = self.open.get_mut(id)
+                && let Some((_, codec)) = &connection.pipeline.codec
+                && change.revokes(client, &**codec)
+            {
+                connection.pipeline.is_closing = true;
+                // A blocked client is closed at once, without waiting for its last reply.
+                client.is_killed |= common.blocked.contains(id);
+                common.woken.push(*id);
+            }
+
+            client.gate.set_users(&old, &users);
+            // The login timeout starts now if the cluster had no authentication until now.
+            if users.user_of(client.gate.login).is_err() {
+                common.woken.push(*id);
+            }
+        }
+
+        common.logins.set_users(users);
+        cx.shared.monitors.note_users(common.logins.changes);
+    }
+
+    /// Closes the connections at the cluster port whose clients would keep taking this node for a
+    /// replica, after their last replies. They connect again at once, and ask for its role.
+    pub fn end_with_outdated_role(&mut self, cx: &mut Context) {
+        for (&id, connection) in &mut self.open {
+            cx.id = id;
+            let description = &cx.client().description;
+            let keeps_role =
+                description.library.starts_with(KEEPS_ROLES) && !description.is_subscriber();
+            if keeps_role && port_of(cx) == Port::Cluster {
+                connection.pipeline.is_closing = true;
+                cx.common.woken.push(id);
+            }
+        }
+    }
+
+    pub fn push(&mut self, push: &SharedPush, common: &mut Common) {
+        for id in push.to.iter() {
+            let Some(connection) = self.open.get_mut(id) else { continue };
+            connection.pipeline.push(push, || common.blocked.contains(id));
+            if !connection.is_woken_by_push {
+                connection.is_woken_by_push = true;
+                common.woken.push(*id);
+            }
+        }
+    }
+
+    pub fn pause(&mut self, ticket: Ticket, common: &mut Common) {
+        if let Some(connection) = self.open.get_mut(&ticket.connection) {
+            connection.pipeline.pause(ticket.number);
+            common.woken.push(ticket.connection);
+        }
+    }
+
+    /// Hands the router's replies to their connections, and wakes those connections.
+    pub fn set_replies(
+        &mut self,
+        replies: Vec<(Ticket, Reply)>,
+        common: &mut Common,
+        shared: &Shared,
+    ) {
+        for (ticket, mut reply) in replies {
+            // The ticket of a catch-up has the connection in the place of the request's number.
+            if ticket.connection == Ticket::CATCH_UP {
+                if let Some(client) = common.clients.get_mut(&ticket.number) {
+                    client.awaits_catch_up = false;
+                    client.gate.is_caught_up = Some(matches!(reply, Reply::Answers(_)));
+                    common.woken.push(ticket.number);
+                }
+                continue;
+            }
+
+            if let Reply::Status(status) = &mut reply {
+                status.add_warnings(shared.warnings(Instant::now()));
+            }
+            common.count_reply(&reply);
+            // The client may have disconnected.
+            if let Some(connection) = self.open.get_mut(&ticket.connection) {
+                connection.pipeline.set_reply(ticket, SlotReply::Reply(reply), common);
+                common.woken.push(ticket.connection);
+            }
+        }
+        common.woken.dedup();
+    }
+
+    /// Serves deferred connections while the budget lasts, and then all woken ones. Without a
+    /// budget, those only check their limits and are deferred.
+    pub fn serve(&mut self, cx: &mut Context) {
+        let mut round: Vec<u64> = cx.common.woken.drain(..).collect();
+        round.extend(self.timers.iter().map_while(|&(at, id)| (at <= cx.now).then_some(id)));
+        let woken_count = round.len();
+
+        let mut served = 0;
+        let mut begin_round = |connection: &mut Connection, cx: &mut Context| {
+            let result = connection.begin_round(cx);
+            served += 1;
+            if served == CONNECTIONS_PER_ROUND {
+                cx.common.budget = 0;
+            }
+            result
+        };
+
+        // In the first half of the round, all connections read. In the second half, they write.
+        while cx.has_budget()
+            && let Some(id) = self.deferred.pop_front()
+        {
+            round.push(id);
+            self.visit(id, cx, |connection, cx| {
+                connection.is_deferred = false;
+                begin_round(connection, cx)
+            });
+        }
+        for &id in &round[..woken_count] {
+            self.visit(id, cx, &mut begin_round);
+        }
+
+        for id in round {
+            let Some(timer) = self.visit(id, cx, Connection::end_round) else { continue };
+            let connection = self.open.get_mut(&id).expect("the connection wasn't closed");
+            set_timer(&mut self.timers, id, connection, timer);
+            if connection.has_work(cx) && !connection.is_deferred {
+                connection.is_deferred = true;
+                self.deferred.push_back(id);
+            }
+        }
+
+        self.limit_buffers(cx);
+
+        // Dropping a socket closes it. Closing thousands in one round would delay heartbeats.
+        let closed_count = self.ended.len().min(CLOSES_PER_ROUND);
+        self.ended.drain(..closed_count);
+        cx.shared.note_closed(closed_count);
+
+        // CLIENT UNPAUSE has ended a pause early. Without this, the paused clients would sleep
+        // until its planned end.
+        let Common { is_unpaused, woken, blocked, .. } = &mut *cx.common;
+        if *is_unpaused {
+            *is_unpaused = false;
+            woken.extend(&*blocked);
+        }
+    }
+
+    /// Pauses the connection with the largest buffers while all buffers together exceed their
+    /// total. Closes it if that lasts, or if the others grow by a further share meanwhile.
+    fn limit_buffers(&mut self, cx: &mut Context) {
+        let paused = self.relieve_buffers(cx);
+        cx.publish_buffered_bytes();
+
+        if cx.buffered_bytes() <= cx.common.limits.buffers_total_bytes {
+            let had_overflow = cx.shared.overflow_ends_at.lock().take().is_some();
+            if had_overflow {
+                // Another front end may have paused a connection.
+                for member in &cx.shared.members {
+                    (member.wake)();
+                }
+            }
+        }
+
+        self.pause_ends_at = paused.map(|(_, until)| until);
+        let paused = paused.map(|(id, _)| id);
+        if let Some(before) = cx.common.paused
+            && paused != Some(before)
+        {
+            cx.common.woken.push(before);
+        }
+        cx.common.paused = paused;
+    }
+
+    /// Closes the connections with the largest buffers, until all buffers fit into their total or a pause
+    /// is enough. A pause is enough for [`OVERFLOW_TIMEOUT`], while the excess is at most the share
+    /// of one client. Returns the connection to pause, and the time at which it will be closed.
+    #[inline]
+    fn relieve_buffers(&mut self, cx: &mut Context) -> Option<(u64, Instant)> {
+        let shared = cx.shared;
+        let total = cx.common.limits.buffers_total_bytes;
+        let share = cx.common.limits.buffers_per_client_bytes();
+        if cx.buffered_bytes() <= total {
+            return None;
+        }
+
+        let mut largest_first = BinaryHeap::new();
+        cx.visit_all(|common| {
+            let clients = common.clients.iter();
+            largest_first.extend(clients.map(|(&id, client)| (client.buffers.total_bytes, id)));
+        });
+
+        while cx.buffered_bytes() > total {
+            let (_, id) = largest_first.pop()?;
+            if !self.open.contains_key(&id) {
+                // The front end of that connection comes to the same result in its next round.
+                cx.publish_buffered_bytes();
+                (shared.members[shared.front_end_of(id)].wake)();
+                return None;
+            }
+
+            let ends_at = *shared.overflow_ends_at.lock().get_or_insert(cx.now + OVERFLOW_TIMEOUT);
+            if cx.now < ends_at && cx.buffered_bytes() <= total + share {
+                return Some((id, ends_at));
+            }
+
+            self.visit(id, cx, |connection, cx| {
+                log::warn!(
+                    "closing the connection of {cx}: it has the largest buffers, and the \
+                     requests and replies of all clients together exceed {} MiB",
+                    total >> 20
+                );
+                cx.common.info.evicted_clients += 1;
+                connection.has_ended = true;
+                Ok(())
+            });
+        }
+        None
+    }
+
+    /// Lets a connection take a step, and closes it if it was killed, has failed or has ended.
+    /// Returns `None` if it is closed.
+    fn visit<T>(
+        &mut self,
+        id: u64,
+        cx: &mut Context,
+        step: impl FnOnce(&mut Connection, &mut Context) -> io::Result<T>,
+    ) -> Option<T> {
+        let connection = self.open.get_mut(&id)?;
+        cx.id = id;
+        if !cx.client().is_killed {
+            match step(connection, cx) {
+                Ok(result) if !connection.has_ended => return Some(result),
+                Ok(_) => {}
+                Err(error) => log::debug!("lost the connection of {cx}: {error}"),
+            }
+        }
+
+        set_timer(&mut self.timers, id, connection, None);
+        cx.common.buffered_bytes -= connection.buffered_bytes;
+        cx.set_monitor(false);
+        if !cx.client().description.name.is_empty() {
+            cx.shared.named.note_change();
+        }
+        cx.common.remove_client(id);
+        cx.common.inputs.push(Input::ConnectionClosed { connection: id });
+        let connection = self.open.remove(&id)?;
+        self.ended.push_back(connection.end());
+        None
+    }
+}
+
+fn set_timer(timers: &mut Timers, id: u64, connection: &mut Connection, at: Option<Instant>) {
+    if let Some(old) = connection.timer {
+        timers.remove(&(old, id));
+    }
+    connection.timer = at;
+    if let Some(at) = at {
+        timers.insert((at, id));
+    }
+}

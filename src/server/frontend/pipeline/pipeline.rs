@@ -1,0 +1,588 @@
+//! The requests and replies of one client, from the bytes that it sent to the bytes that it gets.
+//!
+//! A pipeline recognises the protocol, decodes requests, and queues them for the ordering thread.
+//! It answers a read at once if the host permits it. It encodes replies in the order of the
+//! requests, and only as fast as the client reads them. It knows nothing of sockets.
+
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, BytesMut};
+
+use super::codecs::{authorize_request, check_text_set};
+use super::delays::Delayed;
+use super::failures::Failure;
+use super::replies::{Label, ReplyQueue, SlotReply};
+use super::{pauses, read_only_scripts};
+use crate::acl::{Calls, Claim};
+use crate::commands::native;
+use crate::protocol::node_context::NodeContext;
+use crate::protocol::plain_lines::LineScanner;
+use crate::protocol::{Codec, Decoded, Protocol, ProtocolError};
+use crate::replica::group::requests::cutoff::asks_for_retry;
+use crate::replica::group::requests::pending::reads_of;
+use crate::replica::group::{ReadPermit, SharedPush, Ticket};
+use crate::request::shards::Slots;
+use crate::request::{Command, Reply, Request, expected, spare};
+use crate::server::frontend::context::{BYTES_PER_COMMAND, Context};
+use crate::server::frontend::limits::ClientLimits;
+use crate::server::frontend::net::output::{OutputQueue, large_value};
+use crate::server::frontend::thread_state::Common;
+use crate::tls::ClientRefusal;
+use crate::util::address;
+
+/// The size of the input and of the output buffer that an idle client keeps.
+pub const BUFFER_BYTES: usize = 16 << 10;
+
+/// The maximum size of an incomplete request of a client that still has to log in.
+pub(super) const BYTES_BEFORE_LOGIN: usize = 64 << 10;
+
+/// A shorter input is probably a single request, whose key would gain nothing by a prefetch.
+const PREFETCH_FROM_BYTES: usize = 128;
+
+/// The input, the requests and the replies of a client.
+#[derive(Default)]
+pub struct Pipeline {
+    /// Bytes that were read but not decoded.
+    pub input: BytesMut,
+    /// Whether the input may contain a complete request.
+    pub has_requests: bool,
+    /// Encoded replies that aren't written to the socket yet.
+    pub output: OutputQueue,
+    /// Whether the connection ends once all decoded requests are answered. The rest of the input is
+    /// ignored, as if it had not arrived.
+    pub is_closing: bool,
+    /// Whether the client has closed its sending side. It may be gone.
+    pub has_hung_up: bool,
+    pub(super) is_hang_up_reported: bool,
+    /// Once the socket has failed, the time at which the remaining requests are dropped.
+    pub(super) gives_up_at: Option<Instant>,
+    /// Whether the client seems to read no reply before it has sent the rest of its pipeline. Its
+    /// replies then grow up to their limit.
+    pub is_jammed: bool,
+    /// Why the client isn't served, if it lacks a certificate that the node demands.
+    pub(in crate::server::frontend) certificate_refusal: Option<ClientRefusal>,
+    /// The client's protocol and its codec, as soon as the first bytes have shown it.
+    pub codec: Option<(Protocol, Box<dyn Codec + Send>)>,
+    /// The search of the first plain lines, until it is clear which protocol they belong to.
+    pub(super) lines: Option<LineScanner>,
+    pub(super) replies: ReplyQueue,
+    pub(super) delayed: Option<Delayed>,
+    pub(super) pauses: Vec<pauses::Pause>,
+    /// The last request that timed out, and the requests that were held behind it.
+    pub failure: Failure,
+    /// The number of the blocking command that the router has.
+    pub(super) blocking: Option<u64>,
+    /// The request whose authorisation is pending, unless the codec keeps it.
+    pub(super) held: Option<Box<Request>>,
+    /// The slots that have left this shard, and whose shard channels the client may still have.
+    lost_slots: Slots,
+    /// The label of the last decoded request.
+    label: Label,
+    /// Whether the last request had to wait for a turn. Then the next ones probably will too, so their
+    /// keys aren't loaded in advance.
+    was_passed_on: bool,
+    /// An error that ends the connection. The client gets it after all replies.
+    farewell: Option<ProtocolError>,
+    /// Whether the client has sent bytes that aren't RESP, as opposed to a request that is too large.
+    pub has_invalid_resp: bool,
+}
+
+impl Pipeline {
+    /// Whether [`Self::decode`] may have anything to do.
+    #[inline]
+    pub fn has_work(&self) -> bool {
+        self.has_requests || !self.lost_slots.is_empty()
+    }
+
+    /// Decodes and handles requests, as far as the limits and the budget allow. Returns whether
+    /// there was a complete one.
+    pub fn decode(&mut self, cx: &mut Context) -> bool {
+        if self.has_requests && self.codec.is_none() && !self.is_closing {
+            self.recognise(cx);
+        }
+        if !self.lost_slots.is_empty() && self.has_room(&cx.common.limits) {
+            self.leave_lost_slots(cx);
+        }
+
+        let was_large = self.input.len() > BUFFER_BYTES;
+        // Nothing arrives and no turn is taken during this call, so its reads can share a permit.
+        let mut permit = ReadPermit::NotChecked;
+        let mut count = 0;
+        while self.has_requests && self.has_room(&cx.common.limits) && cx.has_budget() {
+            // The first plain lines wait until it is clear which protocol they belong to.
+            if self.lines.is_some() && !self.scan_lines(cx) {
+                break;
+            }
+            // The keys of the next requests are prefetched in groups, unless those requests will
+            // probably wait for a turn, as the last one did.
+            if count % expected::MOST == 0
+                && self.input.len() >= PREFETCH_FROM_BYTES
+                && !self.was_passed_on
+                && let Some((_, codec)) = &self.codec
+            {
+                cx.host.prefetch(&|| codec.peek_keys(&self.input));
+            }
+
+            let bytes_before = self.input.len();
+            let decoded = self.decode_one(cx);
+            self.failure.note_decoded(bytes_before.saturating_sub(self.input.len()));
+            // A stalled codec decodes nothing even if the input has a complete request.
+            self.has_requests =
+                if decoded.is_some() { !self.input.is_empty() } else { self.is_stalled() };
+            let Some(decoded) = decoded else {
+                self.wait_for_more(cx);
+                break;
+            };
+
+            self.handle(decoded, &mut permit, cx);
+            if !self.has_begun_request() {
+                self.failure.end_request();
+            }
+            count += 1;
+        }
+
+        if was_large && self.input.len() <= BUFFER_BYTES {
+            // An idle connection doesn't keep the memory of a large request, even if the client has
+            // begun to send another one.
+            self.input = BytesMut::from(&self.input[..]);
+        }
+        count > 0
+    }
+
+    /// Whether the last decoded command belongs to a request that the router doesn't have yet.
+    #[inline]
+    fn has_begun_request(&self) -> bool {
+        matches!(self.delayed, Some(Delayed::Request(..)))
+            || self.codec.as_ref().is_some_and(|(_, codec)| codec.is_in_transaction())
+    }
+
+    /// Ends the subscriptions to the shard channels of the slots that have left this shard.
+    #[cold]
+    fn leave_lost_slots(&mut self, cx: &mut Context) {
+        let slots = std::mem::take(&mut self.lost_slots);
+        let Some((_, codec)) = &mut self.codec else { return };
+        if let Some(request) = codec.leave_slots(&slots, cx) {
+            self.submit(request, Label::default(), &mut ReadPermit::Denied, cx);
+        }
+    }
+
+    /// Waits for an authorisation, or for the rest of a request.
+    fn wait_for_more(&mut self, cx: &mut Context) {
+        if cx.client().gate.wait.is_some() {
+            self.delayed = Some(Delayed::Verdict);
+            return;
+        }
+
+        let size = self.input.len();
+        let limit = BYTES_BEFORE_LOGIN;
+        if size > limit && !self.is_closing && !cx.has_login() {
+            let what = "unauthenticated request";
+            self.farewell = Some(ProtocolError::OverLimit { what, size, limit });
+            self.is_closing = true;
+        }
+    }
+
+    /// Takes one request off the input. Returns `None` if it is incomplete or invalid, or if its
+    /// authorisation is pending.
+    fn decode_one(&mut self, cx: &mut Context) -> Option<Decoded> {
+        let (protocol, codec) = self.codec.as_mut()?;
+        let before = self.input.len();
+        let mut decoded = match self.held.take() {
+            Some(request) => Decoded::Request(*request),
+            None => {
+                // All connections share this field. It may still name the command of another
+                // client, which had to wait for its authorisation.
+                cx.common.decoded_command = None;
+                let decoded = match codec.decode_with(&mut self.input, cx) {
+                    Ok(decoded) => decoded?,
+                    Err(error) => {
+                        self.close_with_error(error, cx);
+                        return None;
+                    }
+                };
+                let commands = 1;
+                cx.spend(commands, before - self.input.len());
+                self.label = cx.count_request(*protocol, &decoded);
+                decoded
+            }
+        };
+
+        // The codec of RESP asks for the authorisation itself, because it executes many commands.
+        if *protocol != Protocol::Resp
+            && let Decoded::Request(request) = &mut decoded
+        {
+            match authorize_request(request, &codec.calls(), cx) {
+                Poll::Ready(None) if *protocol == Protocol::Text => {
+                    if let Some(refusal) = check_text_set(request, cx) {
+                        decoded = Decoded::Reply(refusal);
+                    }
+                }
+                Poll::Ready(None) => {}
+                Poll::Ready(Some(reply)) => decoded = Decoded::Reply(reply),
+                Poll::Pending => {
+                    // A later call authorises the request again. The PING only fills its place.
+                    self.held = Some(Box::new(std::mem::replace(request, Request::Ping)));
+                    return None;
+                }
+            }
+        }
+
+        self.is_closing |= codec.ends_connection();
+        Some(decoded)
+    }
+
+    /// Ends a connection whose input is invalid. The client gets the error after all replies.
+    #[cold]
+    fn close_with_error(&mut self, error: ProtocolError, cx: &Context) {
+        log::info!("closing the connection of {cx}: {error}");
+        self.has_invalid_resp = matches!(error, ProtocolError::Resp(_) | ProtocolError::NoBulk(_));
+        self.farewell = Some(error);
+        self.is_closing = true;
+    }
+
+    fn handle(&mut self, decoded: Decoded, permit: &mut ReadPermit, cx: &mut Context) {
+        let reply = match decoded {
+            Decoded::Request(request) => return self.submit(request, self.label, permit, cx),
+            Decoded::NoReply => return,
+            Decoded::Reply(reply) => SlotReply::Reply(reply),
+            Decoded::EncodedReply(bytes) => {
+                // Listing ten thousand clients is as much work as thousands of commands.
+                cx.spend_bytes(bytes.len());
+                SlotReply::Encoded(bytes)
+            }
+            Decoded::DelayedReply(after, bytes) => {
+                self.replies.add_slot(None, self.label, None);
+                self.delayed = Some(Delayed::Reply(bytes, cx.read_clock() + after));
+                cx.common.blocked.insert(cx.id);
+                return;
+            }
+        };
+
+        let number = self.replies.add_slot(None, self.label, None);
+        self.set_reply(Ticket { connection: cx.id, number }, reply, &mut cx.common);
+    }
+
+    /// Queues a request for the ordering thread, unless CLIENT PAUSE holds it back, or it is a read
+    /// that can be answered at once. In each case, it gets its slot in the order of replies.
+    fn submit(
+        &mut self,
+        mut request: Request,
+        label: Label,
+        permit: &mut ReadPermit,
+        cx: &mut Context,
+    ) {
+        match &mut request {
+            Request::Run { batch, .. } => cx.spend_commands(batch.work()),
+            // A node that asks to join may not know under which address others reach it, but this
+            // connection shows where it comes from.
+            Request::Join { peer_address, .. } => {
+                *peer_address = address::with_host(peer_address, cx.client().address.ip());
+            }
+            // The next request has to be checked against the changed permissions, and to show the
+            // new settings.
+            Request::Secure(_) | Request::Configure(_) => cx.client().gate.is_caught_up = None,
+            _ => {}
+        }
+
+        let client = cx.client();
+        let claim = match &self.codec {
+            Some((_, codec)) => codec.claim(client.gate.login),
+            None => Claim::new(client.gate.login, Calls::Implied),
+        };
+        if claim.calls.is_watch() {
+            // EXEC has to catch up with the writes after this WATCH, even if they arrived together.
+            client.gate.is_caught_up = None;
+        }
+        let last_active_at = client.last_active_at;
+        read_only_scripts::mark_as_reads(&mut request, &claim, cx);
+
+        let is_paused = cx.common.pause.holds_until(&request, cx.now).is_some();
+        let is_blocked = is_paused || is_long_wait(&request, &claim.calls);
+        if is_blocked {
+            cx.common.blocked.insert(cx.id);
+        } else {
+            cx.common.blocked.remove(&cx.id);
+        }
+
+        let may_skip_turn = self.replies.unanswered == 0 && reads_of(&request).is_some();
+        let is_timed = !is_blocked && request.blocking_call().is_none();
+        let requested_at = is_timed.then_some(last_active_at);
+        let number = self.replies.add_slot(Some(&request), label, requested_at);
+        if is_paused {
+            self.delayed = Some(Delayed::Request(request, claim));
+            return;
+        }
+
+        // A read may skip the turn only if no earlier request of the connection is unanswered.
+        let follows_read = matches!(permit, ReadPermit::Granted(_));
+        if may_skip_turn && let Some(reply) = cx.host.read(permit, cx.id, &request, &claim) {
+            self.was_passed_on = false;
+            cx.common.count_reply(&reply);
+            self.replies.set(number, SlotReply::Reply(reply));
+            // A read such as GET takes hardly longer than reading the clock, so several such reads
+            // share one reading.
+            if !(follows_read && is_one_quick_read(&request)) {
+                cx.read_clock();
+            }
+            spare::keep_request(request);
+            // Encoding the reply now frees its memory for the next one.
+            self.encode_since_reading(cx);
+            return;
+        }
+
+        self.was_passed_on = true;
+        let ticket = Ticket { connection: cx.id, number };
+        self.pass_on(ticket, request, claim, cx);
+    }
+
+    /// Stores the reply to a request, without encoding it yet.
+    pub fn set_reply(&mut self, ticket: Ticket, reply: SlotReply, common: &mut Common) {
+        if let SlotReply::Reply(reply) = &reply {
+            self.failure.note_reply(ticket.number, reply);
+            self.is_closing |= self.has_lost_client() && asks_for_retry(reply);
+        }
+
+        let reply = self.end_blocking(ticket, reply, common);
+        self.replies.set(ticket.number, reply);
+        if !self.replies.removals.is_empty() {
+            self.replies.removals.retain(|&number| number != ticket.number);
+        }
+
+        // Only the last request of a client can block it.
+        if ticket.number == self.replies.last_number() {
+            common.blocked.remove(&ticket.connection);
+        }
+    }
+
+    /// Sends messages behind the replies to all decoded requests, but not behind a blocked one. An
+    /// invalidation names a reply that it has to precede.
+    pub fn push(&mut self, push: &SharedPush, is_blocked: impl FnOnce() -> bool) {
+        let Some((_, codec)) = &self.codec else { return };
+        let Some(resp3) = codec.pushes_resp3() else { return };
+        if !push.lost_slots.is_empty() {
+            self.lost_slots = self.lost_slots.with(&push.lost_slots);
+        }
+
+        // The removals that this message confirms have taken effect, so it follows their replies.
+        while let Some(&number) = self.replies.removals.front()
+            && Some(number) <= push.confirms
+        {
+            self.replies.removals.pop_front();
+        }
+
+        let message = if resp3 { &push.resp3 } else { &push.resp2 };
+        if self.is_closing || message.is_empty() {
+            return;
+        }
+
+        let parts = [message, &push.tail];
+        match push.precedes {
+            Some(number) => self.replies.push_before(number, parts),
+            None => self.replies.push(parts, || self.blocking.is_some() || is_blocked()),
+        }
+    }
+
+    /// Bytes of pushed messages for which the output has had no room yet.
+    pub fn pushed_bytes(&self) -> usize {
+        self.replies.pushed_bytes
+    }
+
+    /// Encodes the replies that are next, until the output is so large that decoding pauses.
+    pub fn encode(&mut self, cx: &mut Context) {
+        if self.replies.is_ready() {
+            cx.read_clock();
+        }
+        self.encode_since_reading(cx);
+    }
+
+    /// Encodes replies, and uses the last reading of the clock as the time at which their requests
+    /// ended. If the codec needs a further request to finish a command, as for KEYS, this submits
+    /// that follow-up. After the last reply, it encodes the error that ends the connection, if
+    /// there is one.
+    fn encode_since_reading(&mut self, cx: &mut Context) {
+        // One call encodes only a part, because it doesn't look at the budget.
+        let part_end = self.output.remaining() + cx.common.limits.output_pause_bytes;
+        let pause_bytes = self.pause_bytes(&cx.common.limits).min(part_end);
+        let Some((protocol, codec)) = &mut self.codec else { return };
+        let begun = cx.now;
+        // A transaction that asks about the use of keys first sends those questions, and is itself
+        // their follow-up. So it reaches the router here and not in `decode`, and `failure` is told
+        // below.
+        let had_transaction = self.failure.has_taken_bytes() && codec.is_in_transaction();
+
+        let before = self.output.remaining();
+        let mut follow_up = None;
+        let mut may_be_slow = false;
+        while self.output.remaining() < pause_bytes
+            && follow_up.is_none()
+            && let Some(slot) = self.replies.pop()
+        {
+            match slot.reply.expect("the slot has a reply") {
+                SlotReply::Encoded(bytes) => self.output.append(bytes),
+                SlotReply::Reply(reply) => {
+                    let is_single = matches!(&reply, Reply::Answers(answers) if answers.len() == 1);
+                    may_be_slow |= !is_single || slot.bytes > BYTES_PER_COMMAND;
+                    let took = slot.requested_at.map(|at| begun - at);
+                    let output = &mut self.output;
+                    follow_up =
+                        encode_reply(&reply, slot.label, took, *protocol, &mut **codec, output, cx);
+                    spare::keep_reply(reply);
+
+                    // A transaction executes local commands only now, and one may end this
+                    // connection, such as CLIENT KILL. A held request has to be answered first.
+                    self.is_closing |= self.held.is_none() && codec.ends_connection();
+                }
+            }
+        }
+
+        // The time counts as work as well, a microsecond as much as a command. A HEAD request
+        // encodes a whole document only to learn its length, and a thousand of them would keep the
+        // event loop busy for seconds. One small answer isn't worth reading the clock.
+        let took_us = if may_be_slow { (cx.read_clock() - begun).as_micros() as usize } else { 0 };
+        cx.spend(took_us, self.output.remaining() - before);
+
+        match follow_up {
+            // The wait could take forever, and the connection has to end.
+            Some((_, request)) if self.is_closing && is_long_wait(&request, &codec.calls()) => {}
+            // Each step waits in the queue again. KEYS may need thousands, and other clients
+            // and nodes would have to wait for all of them.
+            Some((label, request)) => {
+                self.replies.postpone_pushed();
+                self.submit(request, label, &mut ReadPermit::Denied, cx);
+            }
+            None if self.replies.count() > 0 || self.replies.is_ready() => {}
+            None => {
+                if let Some(error) = self.farewell.take() {
+                    codec.farewell(&error, &mut self.output.buffer);
+                }
+            }
+        }
+        if had_transaction && !self.has_begun_request() {
+            self.failure.end_request();
+        }
+    }
+
+    /// The size of unread replies at which no more are made. It grows with the input that waits:
+    /// if a client sends many writes before it reads, their replies take less memory than they do.
+    pub(super) fn pause_bytes(&self, limits: &ClientLimits) -> usize {
+        if self.is_jammed { usize::MAX } else { limits.output_pause_bytes.max(self.input.len()) }
+    }
+
+    /// Whether the last request waits for its authorisation.
+    pub fn awaits_verdict(&self) -> bool {
+        matches!(self.delayed, Some(Delayed::Verdict))
+    }
+
+    /// Whether the connection has neither a request nor a reply.
+    pub fn is_idle(&self) -> bool {
+        self.input.is_empty() && self.replies.count() == 0 && self.delayed.is_none()
+    }
+
+    /// Whether the next reply is known, and the output has room for it.
+    pub fn can_encode(&self, limits: &ClientLimits) -> bool {
+        self.replies.is_ready() && self.output.remaining() < self.pause_bytes(limits)
+    }
+
+    /// Whether another request may be decoded.
+    pub fn has_room(&self, limits: &ClientLimits) -> bool {
+        !self.is_closing
+            && self.replies.count() < limits.pipeline_requests
+            && self.unsent_bytes() + self.replies.expected_bytes < self.pause_bytes(limits)
+            && self.replies.expected_bytes < limits.output_pause_bytes
+            && self.pauses.is_empty()
+            && !self.is_stalled()
+    }
+
+    /// Whether nothing is decoded until an earlier request is finished, such as WAIT or KEYS.
+    pub fn is_stalled(&self) -> bool {
+        let awaits_reply = || self.codec.as_ref().is_some_and(|(_, codec)| codec.awaits_reply());
+        self.delayed.is_some() || (self.replies.count() > 0 && awaits_reply())
+    }
+
+    /// Whether there are replies to write, encoded or not.
+    pub fn has_unsent(&self) -> bool {
+        let has_farewell = self.farewell.is_some() && self.replies.count() == 0;
+        self.output.has_remaining() || self.replies.is_ready() || has_farewell
+    }
+
+    /// Whether the last reply of the connection is written.
+    pub fn is_finished(&self) -> bool {
+        self.is_closing && self.replies.count() == 0 && !self.has_unsent()
+    }
+
+    /// Bytes of replies and pushed messages that aren't written to the socket yet.
+    pub fn unsent_bytes(&self) -> usize {
+        self.output.remaining() + self.replies.bytes + self.replies.pushed_bytes
+    }
+
+    /// Bytes of all requests and replies that the pipeline holds.
+    pub fn buffered_bytes(&self) -> usize {
+        self.waiting_bytes() + self.codec.as_ref().map_or(0, |(_, codec)| codec.buffered_bytes())
+    }
+
+    /// Bytes of the requests and replies that wait. An open transaction has a limit of its own.
+    pub fn waiting_bytes(&self) -> usize {
+        let delayed = self.delayed.as_ref().map_or(0, |delayed| match delayed {
+            Delayed::Verdict => self.held.as_ref().map_or(0, |request| request.size_bytes()),
+            Delayed::Request(request, _) => request.size_bytes(),
+            Delayed::Reply(bytes, _) => bytes.len(),
+        });
+        self.input.len() + self.unsent_bytes() + delayed
+    }
+}
+
+/// Encodes and counts the reply to a request, or returns the next step of that request. `took` is
+/// `None` if the request isn't timed.
+#[inline(always)]
+fn encode_reply(
+    reply: &Reply,
+    label: Label,
+    took: Option<Duration>,
+    protocol: Protocol,
+    codec: &mut (dyn Codec + Send),
+    output: &mut OutputQueue,
+    cx: &mut Context,
+) -> Option<(Label, Request)> {
+    // The codec forgets a request when it encodes the reply, so the slow log's copy comes first.
+    let is_slow = took.is_some_and(|took| cx.common.latency.is_slow(took));
+    let slow_request = is_slow.then(|| match label.is_native {
+        true => native::shown(label.name, protocol),
+        false => codec.oldest_request(),
+    });
+
+    // A large value isn't copied: the codec encodes only the bytes around it.
+    if let Some(value) = large_value(reply)
+        && let Some(at) = codec.encode_around(value.len(), &mut output.buffer)
+    {
+        output.share(at, value.clone());
+    } else {
+        let next = codec.encode_with(reply, &mut output.buffer, cx);
+        if let Some(request) = next {
+            return Some((cx.label_of_next(label, &request), request));
+        }
+    }
+
+    if label.is_native {
+        native::count_error(label.name, reply, cx);
+    }
+    if let Some(took) = took {
+        cx.note_reply(protocol, label, took, slow_request);
+    }
+    None
+}
+
+fn is_one_quick_read(request: &Request) -> bool {
+    match reads_of(request).map(|batch| &batch.commands[..]) {
+        Some([Command::Get(_)]) => true,
+        Some([Command::Call(call)]) => call.args().len() <= 3 && call.visited_rows() == 0,
+        _ => false,
+    }
+}
+
+/// Whether a request is a step of WAIT or WAITAOF that may be repeated without end. In a transaction,
+/// they take one short step, and the reply to EXEC depends on it.
+#[inline]
+fn is_long_wait(request: &Request, calls: &Calls) -> bool {
+    matches!(request, Request::AwaitDurable { .. }) && !matches!(calls, Calls::Many(_))
+}

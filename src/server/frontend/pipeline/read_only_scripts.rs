@@ -1,0 +1,59 @@
+//! Scripts and functions with the flag `no-writes` count as reads after READONLY, and during a pause of
+//! writes.
+//!
+//! This node knows the flags only as of its own state, and a function may be replaced before the call
+//! runs. So the call becomes EVAL_RO, EVALSHA_RO or FCALL_RO here. Every node of every version then
+//! routes and repeats it like a read, and forbids it to write.
+//!
+//! At other times the call stays as it is, because a node that lags would make a function fail that
+//! has just lost its flag.
+
+use crate::acl::{Calls, Claim, Users};
+use crate::protocol::node_context::NodeContext;
+use crate::request::{Batch, Command, Consistency, Request};
+use crate::server::frontend::context::Context;
+use crate::util::format::{Feature, Format};
+
+/// Turns the scripts of a request into read-only ones, if they count as reads and nothing else in it
+/// writes.
+#[inline]
+pub(super) fn mark_as_reads(request: &mut Request, claim: &Claim, cx: &Context) {
+    let Request::Run { batch, consistency, session: None } = request else { return };
+    if !batch.has_script() || batch.only_reads() {
+        return;
+    }
+
+    let is_wanted = claim.follows_readonly
+        || *consistency == Consistency::Stale
+        || cx.common.pause.holds_only_writes(cx.now);
+    if is_wanted && let Some(reads) = as_reads(batch, claim, cx) {
+        *batch = reads;
+    }
+}
+
+fn as_reads(batch: &Batch, claim: &Claim, cx: &Context) -> Option<Batch> {
+    let sources = cx.host.script_sources();
+    let mut reads = batch.clone();
+    for command in &mut reads.commands {
+        if let Command::Call(call) = command
+            && let Some(read) = sources.as_read(call)
+        {
+            *call = read;
+        }
+    }
+
+    // The client must neither gain a permission by the change, nor lose one.
+    let users = cx.users();
+    let is_read = reads.only_reads()
+        && claim.check_batch(&users, batch).is_ok()
+        && is_allowed_at_leader(&reads, claim, &users, cx.format());
+    is_read.then_some(reads)
+}
+
+fn is_allowed_at_leader(reads: &Batch, claim: &Claim, users: &Users, format: Format) -> bool {
+    if format.has(Feature::ScriptsAsReads) {
+        return claim.check_batch(users, reads).is_ok();
+    }
+    // A leader of version 0.5 asks for the permission to run the read-only commands themselves.
+    Claim::new(claim.login, Calls::Implied).check_batch(users, reads).is_ok()
+}
