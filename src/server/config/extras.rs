@@ -1,9 +1,9 @@
 //! Carries the [`Extras`] of a node from `ServerConfig::try_from` to [`run`](crate::server::run).
 //!
 //! Programs pass only a [`ServerConfig`] between these two functions, and that can't gain a field.
-//! So the process keeps the other settings in a map, by the data directory. Only `run` reads it,
-//! once. A program that changes `data_dir` in between gets their defaults, as does one that builds
-//! the struct itself.
+//! So the process keeps the other settings in a map, which only `run` reads. It finds them by
+//! [`ServerConfig::run`], which each conversion generates anew, or else by the data directory. A
+//! program that changes both fields, or builds the struct itself, gets their defaults.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,21 +11,33 @@ use std::sync::{Mutex, PoisonError};
 
 use super::ServerConfig;
 use super::settings::{Extras, Settings};
+use crate::replica::group::Run;
 
-static BY_DATA_DIR: Mutex<BTreeMap<PathBuf, Extras>> = Mutex::new(BTreeMap::new());
+/// The extras of all configurations that this process has made from flags.
+struct Kept {
+    by_run: BTreeMap<Run, Extras>,
+    /// The newest configuration of each data directory.
+    by_data_dir: BTreeMap<PathBuf, Run>,
+}
+
+static KEPT: Mutex<Kept> =
+    Mutex::new(Kept { by_run: BTreeMap::new(), by_data_dir: BTreeMap::new() });
 
 /// Returns the part of the settings that programs see, and keeps the rest for [`reunite`].
 pub(super) fn split_off(Settings { config, extras }: Settings) -> ServerConfig {
-    let mut all = BY_DATA_DIR.lock().unwrap_or_else(PoisonError::into_inner);
-    all.insert(config.data_dir.clone(), extras);
+    let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+    kept.by_run.insert(config.run, extras);
+    kept.by_data_dir.insert(config.data_dir.clone(), config.run);
     config
 }
 
-/// Adds the settings that were split off a configuration with this data directory.
+/// Adds the settings that were split off this configuration.
 pub(in crate::server) fn reunite(config: ServerConfig) -> Settings {
-    let all = BY_DATA_DIR.lock().unwrap_or_else(PoisonError::into_inner);
+    let kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+    let of_data_dir = || kept.by_run.get(kept.by_data_dir.get(&config.data_dir)?);
+
     // The entry stays, because a program may call `run` again with a clone after an error.
-    let extras = all.get(&config.data_dir).cloned().unwrap_or_default();
+    let extras = kept.by_run.get(&config.run).or_else(of_data_dir).cloned().unwrap_or_default();
     Settings { config, extras }
 }
 
@@ -37,7 +49,6 @@ mod tests {
     use clap::{Arg, CommandFactory, Parser};
 
     use super::*;
-    use crate::replica::group::Run;
     use crate::server::config::Flags;
     use crate::tls::Authority;
 
@@ -147,6 +158,20 @@ mod tests {
         for flag in command.get_arguments().filter_map(Arg::get_long) {
             assert!(covered.contains(flag), "add --{flag} to EXAMPLES");
         }
+    }
+
+    #[test]
+    fn a_program_that_changes_the_data_directory_or_the_run_keeps_its_flags() {
+        let temp = tempfile::tempdir().unwrap();
+        let config = |args: &[&str]| ServerConfig::try_from(flags(temp.path(), args)).unwrap();
+        let shard_of = |config| reunite(config).extras.shard;
+        let first = config(&["--shard=a"]);
+        let second = config(&["--shard=b"]);
+
+        let moved = ServerConfig { data_dir: temp.path().join("other"), ..first.clone() };
+        assert_eq!(shard_of(moved).as_deref(), Some("a"));
+        assert_eq!(shard_of(first).as_deref(), Some("a"), "a later one had the same directory");
+        assert_eq!(shard_of(ServerConfig { run: Run(7), ..second }).as_deref(), Some("b"));
     }
 
     #[test]

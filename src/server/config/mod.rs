@@ -41,7 +41,7 @@ use settings::Extras;
 pub use settings::Settings;
 
 /// The settings of a node that a program can set. Flags for which this has no field reach
-/// [`run`](super::run) only if it was made from [`Flags`], and `data_dir` wasn't changed since.
+/// [`run`](super::run) only if it was made from [`Flags`], and still has its `run` or its `data_dir`.
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
     /// The name of the node.
