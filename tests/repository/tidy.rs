@@ -151,20 +151,47 @@ pub fn short(path: &Path) -> String {
     path.strip_prefix(root()).unwrap().display().to_string()
 }
 
+/// Returns this code, followed by each path that it imports in braces, written out in full.
+fn with_full_paths(code: &str) -> String {
+    let mut text = code.to_owned();
+    for (at, keyword) in code.match_indices("use ") {
+        for path in take_paths(&mut &code[at + keyword.len()..]) {
+            text += &format!("\n{}", path.replace('/', "::"));
+        }
+    }
+    text
+}
+
+/// Returns the rows of [`FORBIDDEN`] whose names this code uses.
+fn impurities(code: &str) -> Vec<(&'static str, &'static str)> {
+    let text = with_full_paths(code);
+    FORBIDDEN.into_iter().filter(|(name, _)| text.contains(name)).collect()
+}
+
 #[test]
 fn pure_layers_are_functions_of_their_inputs() {
     let mut wrong = Vec::new();
     for file in PURE.iter().flat_map(|layer| sources(layer)) {
-        for (line, text) in code(&file) {
-            for (word, instead) in FORBIDDEN {
-                let allowed = word == "std::fs" && short(&file) == "src/wal/disk.rs";
-                if text.contains(word) && !allowed {
-                    wrong.push(format!("{}:{line}: `{word}`: {instead}", short(&file)));
-                }
+        let text = String::from_iter(code(&file).into_iter().map(|(_, line)| line + "\n"));
+        for (name, instead) in impurities(&text) {
+            let is_allowed = name == "std::fs" && short(&file) == "src/wal/disk.rs";
+            if !is_allowed {
+                wrong.push(format!("{}: `{name}`: {instead}", short(&file)));
             }
         }
     }
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
+#[test]
+fn impure_names_are_found_in_any_form_of_import() {
+    let names = |code| Vec::from_iter(impurities(code).into_iter().map(|(name, _)| name));
+    assert_eq!(names("let file = std::fs::read(path);"), ["std::fs"]);
+    assert_eq!(names("use std::{fs, net};"), ["std::net", "std::fs"]);
+    assert_eq!(names("use std::{\n    io,\n    thread::{self, sleep},\n};"), ["std::thread"]);
+    assert_eq!(names("use std::collections::{BTreeMap, HashSet};"), ["std::collections::HashSet"]);
+    assert_eq!(names("use rand::{Rng, random as pick};"), ["rand::random"]);
+    assert!(names("use std::{fmt, io};").is_empty());
 }
 
 /// Reads the path or the tree of paths at the start of `text`: `a/C` and `b` from `{a::C, b}`.
@@ -618,7 +645,6 @@ fn comparisons_of_formats_are_found() {
     }
 }
 
-/// A look-up in that map can miss, and then silently gives the defaults.
 /// Whether a line compares with a literal that begins with two words in lower case.
 fn compares_sentence(line: &str) -> bool {
     let is_sentence = |rest: &str| {
@@ -648,6 +674,7 @@ fn only_one_module_decides_by_a_sentence() {
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
 }
 
+/// A look-up in that map can miss, and then silently gives the defaults.
 #[test]
 fn only_run_reads_the_global_map_of_settings() {
     let mut readers = Vec::new();
