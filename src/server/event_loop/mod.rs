@@ -27,8 +27,9 @@
 //! With one front end:
 //!
 //! 1. The poll reports the client's socket, and the event loop lets the front end run a round.
-//! 2. `server/frontend/net/connection.rs` reads from the socket. In `server/frontend/pipeline/pipeline.rs`, the codec of the
-//!    client's protocol decodes a [`Request`](crate::request::Request).
+//! 2. `server/frontend/net/connection.rs` reads from the socket. In
+//!    `server/frontend/pipeline/pipeline.rs`, the codec of the client's protocol decodes a
+//!    [`Request`](crate::request::Request).
 //! 3. If this node leads, its lease is valid, and no earlier request of the client is pending, it
 //!    answers a read at once. Any other request goes into the front end's queue of inputs, with a
 //!    ticket: the numbers of the connection and of the request.
