@@ -30,7 +30,7 @@
 mod claim;
 mod disabled;
 #[cfg(feature = "server")]
-pub(crate) mod requirepass;
+pub mod requirepass;
 #[cfg(test)]
 mod tests;
 mod user;
@@ -40,4 +40,6 @@ pub(crate) use claim::command_like;
 pub use claim::{Calls, Claim, NATIVE_COMMANDS};
 pub use disabled::DisabledCommands;
 pub use user::{Denial, User};
+#[cfg(feature = "server")]
+pub(crate) use users::LocalPassword;
 pub use users::{Login, Users};

@@ -1,17 +1,20 @@
 //! Decides what the `requirepass` of a node means, given the users of its cluster.
 //!
 //! Redis takes the password of its file at each start. Here the users are replicated, so a password that
-//! differs may be an edit, but also the outdated file of one member. A node tells them apart by the last
-//! password that it has seen in force.
+//! differs may be an edit, but also the outdated file of one member. The rule is that one node's file
+//! changes only that node: it admits its password at its own ports, and the cluster gets that password
+//! once all members have it. A [`Record`] of earlier passwords keeps a retired one from coming back.
 
-use super::user::User;
 use super::users::Users;
 use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash, Rule, SecurityChange};
+
+/// The number of passwords that a record keeps besides the node's own.
+pub(crate) const MAX_OTHERS: usize = 16;
 
 /// A password as a node records it. The salt keeps the record from showing that two nodes, or a node
 /// and a known hash, have the same one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SaltedPassword {
+pub(crate) struct SaltedPassword {
     pub salt: u128,
     pub digest: PasswordHash,
 }
@@ -32,112 +35,182 @@ impl SaltedPassword {
     }
 }
 
-/// What a node has last seen in force.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Recorded {
-    /// It has recorded nothing in this cluster.
-    #[default]
-    Unknown,
-    /// It had no `requirepass`, and the cluster had no authentication.
-    NoPassword,
-    /// The cluster required this `requirepass`.
-    Password(SaltedPassword),
+/// The passwords that a node has seen in force. A `requirepass` that is none of them is an edit.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Record {
+    /// The cluster for which the record holds, or 0. A restore creates another cluster.
+    pub(crate) cluster: u128,
+    /// The last `requirepass` of the node that its user has had.
+    pub(crate) own: Option<SaltedPassword>,
+    /// The passwords that the user has gained while they weren't the node's own, the newest last.
+    /// Without them, a leaked password would return from files that were edited without a restart.
+    pub(crate) others: Vec<SaltedPassword>,
+}
+
+impl Record {
+    fn knows(&self, password: PasswordHash) -> bool {
+        self.own.iter().chain(&self.others).any(|known| known.is(password))
+    }
+
+    pub(crate) fn set_own(&mut self, password: PasswordHash, salt: u128) {
+        if !self.own.is_some_and(|own| own.is(password)) {
+            self.own = Some(SaltedPassword::new(password, salt));
+        }
+        self.others.retain(|other| !other.is(password));
+    }
+
+    pub(crate) fn add_other(&mut self, password: PasswordHash, salt: u128) {
+        self.others.retain(|other| !other.is(password));
+        self.others.push(SaltedPassword::new(password, salt));
+        if self.others.len() > MAX_OTHERS {
+            self.others.remove(0);
+        }
+    }
 }
 
 /// The facts about a node with a `requirepass`.
 #[derive(Debug, Clone, Copy)]
-pub struct Start<'a> {
+pub(crate) struct Start<'a> {
     /// The user to whom the password belongs.
     pub user: &'a str,
     pub password: PasswordHash,
-    pub recorded: Recorded,
-    /// Whether the node is the only member of a cluster without shards.
-    pub is_alone: bool,
+    pub record: &'a Record,
+    /// Whether the password comes from a variable, and the file has another one.
+    pub is_contradicted: bool,
 }
 
-/// What the node does about its `requirepass`.
+/// How the `requirepass` of a node relates to its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The cluster requires no login. The node admits its password and the cluster's, but no client
+    /// without one.
+    Unrequired,
+    /// The operator has edited the password. The node admits it beside the cluster's.
+    Edited,
+    /// The node admits only the cluster's passwords, whether or not its own is among them.
+    Shared,
+}
+
+/// Decides for these users.
+pub(crate) fn decide(users: &Users, start: Start<'_>) -> Verdict {
+    if users.login_mode() != LoginMode::Required {
+        return Verdict::Unrequired;
+    }
+
+    // A password would take `nopass` away from a user, and none works for a user that is off.
+    let Some(user) = users.find(start.user.as_bytes()) else { return Verdict::Shared };
+    if !user.is_on || user.needs_no_password || user.passwords.contains(&start.password) {
+        return Verdict::Shared;
+    }
+
+    let is_edited = !start.is_contradicted && !start.record.knows(start.password);
+    if is_edited { Verdict::Edited } else { Verdict::Shared }
+}
+
+/// A change that gives a user the password of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
-    /// The cluster requires a login, and the user has the password or is off. The node serves.
-    InForce,
-    /// The operator has edited the password. The node withholds its keys, and this change is due.
-    Edit(SecurityChange),
-    /// The password is unchanged, but the cluster has retired it. The node serves and warns.
-    Retired,
-    /// The node withholds its keys until the operator has acted.
-    Withheld,
+pub(crate) struct Edit {
+    pub user: String,
+    /// The passwords that the user loses.
+    pub removed: Vec<PasswordHash>,
 }
 
-/// Decides for these users. After the change of an [`Edit`](Verdict::Edit), a further one may be due.
-pub fn decide(users: &Users, start: Start<'_>) -> Verdict {
-    if users.require_password(start.user, start.password) {
-        return Verdict::InForce;
+impl Edit {
+    fn new(user: &str, mut removed: Vec<PasswordHash>, start: Start<'_>) -> Self {
+        removed.retain(|&password| password != start.password);
+        Self { user: user.to_owned(), removed }
     }
 
-    let requires_login = users.login_mode() == LoginMode::Required;
-    match start.recorded {
-        Recorded::Password(recorded) if recorded.is(start.password) => {
-            if requires_login {
-                Verdict::Retired
-            } else {
-                Verdict::Withheld
+    /// The change fails if one of the removed passwords is gone by the time that it is applied.
+    pub fn to_change(&self, password: PasswordHash) -> SecurityChange {
+        let mut rules = Vec::from_iter(self.removed.iter().copied().map(Rule::RemovePassword));
+        rules.push(Rule::AddPassword(password));
+        SecurityChange::SetUser { name: self.user.clone(), rules }
+    }
+}
+
+/// Returns the edits that give the cluster the password of a node with this verdict, in their order.
+/// Only a node that is alone removes passwords, because the clients of other members may use them.
+pub(crate) fn edits(
+    users: &Users,
+    start: Start<'_>,
+    verdict: Verdict,
+    is_alone: bool,
+) -> Vec<Edit> {
+    match verdict {
+        Verdict::Shared => Vec::new(),
+        Verdict::Unrequired => {
+            // Setting a password makes it required, and other members may serve clients without one.
+            if !is_alone || start.is_contradicted || start.user != DEFAULT_USER {
+                return Vec::new();
             }
+            vec![Edit::new(DEFAULT_USER, users.default_user().passwords.clone(), start)]
         }
-        // Setting a password makes it required, and other members may serve clients without one.
-        Recorded::Password(recorded) if requires_login || start.is_alone => {
-            replace(users, start, recorded)
-        }
-        Recorded::NoPassword if !requires_login && start.is_alone && start.user == DEFAULT_USER => {
-            set_first(users.default_user(), start.password)
-        }
-        _ => Verdict::Withheld,
+        Verdict::Edited if is_alone => replacements(users, start),
+        Verdict::Edited => additions(users, start),
     }
 }
 
-/// Adds the password to the user who has the recorded one. Only a node that is alone removes that.
-fn replace(users: &Users, start: Start<'_>, recorded: SaltedPassword) -> Verdict {
-    if recorded.of_user(users, start.user).is_none() {
-        return Verdict::Withheld;
-    }
+/// Returns the edits that add the password, and remove none.
+///
+/// A new cluster gives the password of a named user to `default` too, so an edit changes both. `default`
+/// comes first, because the change of the node's own user ends the edit.
+fn additions(users: &Users, start: Start<'_>) -> Vec<Edit> {
+    let is_recorded = |password| start.record.own.is_some_and(|own| own.is(password));
+    let is_of_node = |&password: &PasswordHash| {
+        is_recorded(password) || users.has_password(start.user, password)
+    };
+    let of_default = &users.default_user().passwords;
+    let changes_default = start.user != DEFAULT_USER
+        && of_default.iter().any(is_of_node)
+        && !of_default.contains(&start.password);
 
-    // A new cluster gives its password to `default` too. That comes first, because the change of the
-    // node's own user ends the edit.
-    for name in [DEFAULT_USER, start.user] {
-        let Some(old) = recorded.of_user(users, name) else { continue };
-        if users.has_password(name, start.password) && !start.is_alone {
-            continue;
-        }
-
-        // The first rule makes the change fail if the old password was retired meanwhile.
-        let mut rules = vec![Rule::RemovePassword(old)];
-        if !start.is_alone {
-            rules.push(Rule::AddPassword(old));
-        }
-        rules.push(Rule::AddPassword(start.password));
-        return Verdict::Edit(SecurityChange::SetUser { name: name.to_owned(), rules });
+    let mut edits = Vec::new();
+    if changes_default {
+        edits.push(Edit::new(DEFAULT_USER, Vec::new(), start));
     }
-    Verdict::Withheld
+    edits.push(Edit::new(start.user, Vec::new(), start));
+    edits
 }
 
-/// Requires the first password of a cluster. The node may have offered it already.
-fn set_first(default: &User, password: PasswordHash) -> Verdict {
-    if !default.needs_no_password && default.passwords != [password] {
-        return Verdict::Withheld;
+/// Returns the edits that replace the recorded password, or else its successors.
+fn replacements(users: &Users, start: Start<'_>) -> Vec<Edit> {
+    let Some(recorded) = start.record.own else { return additions(users, start) };
+    let of_default = recorded.of_user(users, DEFAULT_USER).filter(|_| start.user != DEFAULT_USER);
+
+    match (of_default, recorded.of_user(users, start.user)) {
+        (Some(old), Some(_)) => {
+            [DEFAULT_USER, start.user].map(|user| Edit::new(user, vec![old], start)).into()
+        }
+        (None, Some(old)) => vec![Edit::new(start.user, vec![old], start)],
+        // The record may be from a start with another user, so it says nothing about this one.
+        (Some(_), None) => additions(users, start),
+        // `cachecli passwd` has replaced the recorded password.
+        (None, None) => {
+            let user = users.find(start.user.as_bytes());
+            let successors = user.map(|user| user.passwords.clone()).unwrap_or_default();
+            vec![Edit::new(start.user, successors, start)]
+        }
     }
-    let rules = vec![Rule::AddPassword(password)];
-    Verdict::Edit(SecurityChange::SetUser { name: DEFAULT_USER.to_owned(), rules })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::acl::LocalPassword;
 
     fn hash(password: &str) -> PasswordHash {
         PasswordHash::of(password.as_bytes())
     }
 
-    fn recorded(password: &str) -> Recorded {
-        Recorded::Password(SaltedPassword::new(hash(password), 7))
+    /// The record of a node that has had the first of these passwords, and has seen the others.
+    fn record(passwords: &[&str]) -> Record {
+        let mut record = Record::default();
+        if let [own, others @ ..] = passwords {
+            record.set_own(hash(own), 7);
+            others.iter().for_each(|other| record.add_other(hash(other), 7));
+        }
+        record
     }
 
     /// The users after `ACL SETUSER` with each of these lines. `offer X` offers a password.
@@ -156,82 +229,139 @@ mod tests {
         users
     }
 
-    /// Applies all edits of a node with the password `new`. Returns its last verdict, and the users.
-    fn settle(
-        mut users: Users,
-        user: &str,
-        recorded: Recorded,
-        is_alone: bool,
-    ) -> (Verdict, Users) {
-        let start = Start { user, password: hash("new"), recorded, is_alone };
+    /// A node with the password `new`.
+    fn start<'a>(user: &'a str, record: &'a Record) -> Start<'a> {
+        Start { user, password: hash("new"), record, is_contradicted: false }
+    }
+
+    /// Returns the users after all edits of a node, which decides anew after each.
+    fn settle(mut users: Users, start: Start<'_>, is_alone: bool) -> Users {
         for index in 100..103 {
-            match decide(&users, start) {
-                Verdict::Edit(change) => users = users.changed(index, &change).unwrap(),
-                verdict => return (verdict, users),
+            match edits(&users, start, decide(&users, start), is_alone).first() {
+                Some(edit) => {
+                    users = users.changed(index, &edit.to_change(start.password)).unwrap()
+                }
+                None => return users,
             }
         }
         panic!("the edits don't end");
     }
 
     fn passwords(users: &Users, name: &str) -> Vec<&'static str> {
-        let user = users.find(name.as_bytes()).unwrap();
         let known = ["old", "other", "new"].into_iter();
-        known.filter(|password| user.passwords.contains(&hash(password))).collect()
+        known.filter(|password| users.has_password(name, hash(password))).collect()
     }
 
     #[test]
-    fn each_state_of_the_cluster_and_the_record_has_its_verdict() {
-        use Recorded::{NoPassword, Unknown};
-        use Verdict::{InForce, Retired, Withheld};
-        const ALONE: bool = true;
-        const AMONG_OTHERS: bool = false;
+    fn each_state_of_the_cluster_and_the_record_has_its_verdict_and_its_edits() {
+        use Verdict::{Edited, Shared, Unrequired};
 
+        // The columns are the users, the record, the verdict, and the passwords afterwards of a node
+        // that is alone and of one among others.
         type Texts = &'static [&'static str];
-        let cases: [(Texts, Recorded, bool, Verdict, Texts); _] = [
-            (&["default >old >new"], recorded("old"), ALONE, InForce, &["old", "new"]),
-            (&["default >old off"], recorded("old"), ALONE, InForce, &["old"]),
-            (&["default >old >other"], recorded("old"), ALONE, InForce, &["other", "new"]),
-            (&["default >old"], recorded("old"), AMONG_OTHERS, InForce, &["old", "new"]),
-            (&[], NoPassword, ALONE, InForce, &["new"]),
-            (&["offer new"], NoPassword, ALONE, InForce, &["new"]),
-            (&["default >other"], recorded("new"), ALONE, Retired, &["other"]),
-            (&["default >other"], recorded("old"), ALONE, Withheld, &["other"]),
-            (&["default >other"], NoPassword, ALONE, Withheld, &["other"]),
-            (&["default -@all resetkeys resetchannels"], NoPassword, ALONE, Withheld, &[]),
-            (&["default >old"], Unknown, ALONE, Withheld, &["old"]),
-            (&["offer other"], NoPassword, ALONE, Withheld, &["other"]),
-            (&["offer old"], recorded("old"), AMONG_OTHERS, Withheld, &["old"]),
-            (&[], NoPassword, AMONG_OTHERS, Withheld, &[]),
-            (&[], Unknown, ALONE, Withheld, &[]),
-            (&[], recorded("new"), ALONE, Withheld, &[]),
-            (&[], recorded("old"), ALONE, Withheld, &[]),
+        let cases: [(Texts, Texts, Verdict, Texts, Texts); _] = [
+            (&[], &[], Unrequired, &["new"], &[]),
+            (&[], &["new"], Unrequired, &["new"], &[]),
+            (&["offer new"], &[], Unrequired, &["new"], &["new"]),
+            (&["offer other"], &[], Unrequired, &["new"], &["other"]),
+            (&["default >old >new"], &["old"], Shared, &["old", "new"], &["old", "new"]),
+            (&["default >old off"], &["old"], Shared, &["old"], &["old"]),
+            (&["default -@all resetkeys resetchannels"], &[], Shared, &[], &[]),
+            (&["default >old"], &["old"], Edited, &["new"], &["old", "new"]),
+            (
+                &["default >old >other"],
+                &["old"],
+                Edited,
+                &["other", "new"],
+                &["old", "other", "new"],
+            ),
+            (&["default >other"], &["old"], Edited, &["new"], &["other", "new"]),
+            (&["default >old"], &[], Edited, &["old", "new"], &["old", "new"]),
+            (&["default >other"], &["new"], Shared, &["other"], &["other"]),
+            (&["default >other"], &["old", "new"], Shared, &["other"], &["other"]),
         ];
-        for (lines, recorded, is_alone, verdict, expected) in cases {
-            let (last, after) = settle(users(lines), DEFAULT_USER, recorded, is_alone);
-            let outcome = (last, passwords(&after, DEFAULT_USER));
-            assert_eq!(outcome, (verdict, expected.to_vec()), "{lines:?} {recorded:?} {is_alone}");
+        for (lines, recorded, verdict, when_alone, among_others) in cases {
+            let record = record(recorded);
+            let start = start(DEFAULT_USER, &record);
+            let after = |is_alone| passwords(&settle(users(lines), start, is_alone), DEFAULT_USER);
+            assert_eq!(decide(&users(lines), start), verdict, "{lines:?} {recorded:?}");
+            assert_eq!([after(true), after(false)], [when_alone, among_others], "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn a_variable_that_contradicts_the_file_changes_nothing() {
+        let record = record(&["old"]);
+        let start = Start { is_contradicted: true, ..start(DEFAULT_USER, &record) };
+        for (lines, verdict) in
+            [(&[][..], Verdict::Unrequired), (&["default >old"], Verdict::Shared)]
+        {
+            assert_eq!(decide(&users(lines), start), verdict);
+            assert_eq!(settle(users(lines), start, true), users(lines));
         }
     }
 
     #[test]
     fn an_edit_changes_only_passwords_and_also_those_of_default() {
         let lines = ["default >old -flushall", "admin on >old +get ~cache:*"];
-        let (verdict, after) = settle(users(&lines), "admin", recorded("old"), true);
-        assert_eq!(verdict, Verdict::InForce);
-
+        let record = record(&["old"]);
+        let after = settle(users(&lines), start("admin", &record), true);
         let expected = users(&["default >new -flushall", "admin on >new +get ~cache:*"]);
         assert!(after.iter().eq(expected.iter()));
+
+        let after = settle(users(&lines), start("admin", &record), false);
+        assert_eq!(
+            [DEFAULT_USER, "admin"].map(|name| passwords(&after, name)),
+            [["old", "new"]; 2]
+        );
     }
 
     #[test]
-    fn an_edit_fails_if_the_old_password_is_retired_before_it_is_applied() {
-        let start = Start {
-            user: DEFAULT_USER,
-            password: hash("new"),
-            recorded: recorded("old"),
-            is_alone: false,
+    fn a_member_without_a_record_also_changes_default_if_that_shares_a_password() {
+        let record = Record::default();
+        for (of_default, expected) in
+            [("default >old", &["old", "new"][..]), ("default >other", &["other"])]
+        {
+            let after =
+                settle(users(&[of_default, "admin on >old"]), start("admin", &record), false);
+            assert_eq!(passwords(&after, DEFAULT_USER), expected);
+        }
+    }
+
+    #[test]
+    fn a_start_with_another_user_removes_no_password() {
+        let record = record(&["old"]);
+        let after =
+            settle(users(&["default >old", "admin on >other"]), start("admin", &record), true);
+        assert_eq!(passwords(&after, DEFAULT_USER), ["old", "new"]);
+        assert_eq!(passwords(&after, "admin"), ["other", "new"]);
+    }
+
+    #[test]
+    fn a_named_user_gets_no_local_password_in_a_cluster_without_authentication() {
+        let local = |is_cluster_open| LocalPassword {
+            user: "admin".to_owned(),
+            hash: hash("new"),
+            is_cluster_open,
+            removed: Vec::new(),
         };
-        let Verdict::Edit(change) = decide(&users(&["default >old"]), start) else { panic!() };
-        assert!(users(&["default >other"]).changed(9, &change).is_err());
+        let log_in = |lines, is_cluster_open| {
+            users(lines).with_local_password(local(is_cluster_open)).log_in(b"admin", hash("new"))
+        };
+        assert!(log_in(&["admin on >old"][..], true).is_err());
+        assert!(log_in(&["admin on >old", "default >old"], false).is_ok());
+    }
+
+    #[test]
+    fn a_record_keeps_the_last_passwords_and_forgets_one_that_becomes_its_own() {
+        let mut record = record(&["old"]);
+        for number in 0..=MAX_OTHERS {
+            record.add_other(hash(&number.to_string()), 7);
+        }
+        assert!(!record.knows(hash("0")) && record.knows(hash("1")) && record.knows(hash("old")));
+
+        record.set_own(hash("1"), 7);
+        record.set_own(hash("new"), 7);
+        assert!(!record.knows(hash("1")) && !record.knows(hash("old")));
     }
 }

@@ -1,7 +1,5 @@
 //! One user, and the reasons for which a request is denied.
 
-use std::sync::LazyLock;
-
 use bytes::Bytes;
 
 use super::claim::{BACKUP, LEADER, UPGRADE};
@@ -28,9 +26,15 @@ pub enum Denial {
          started with: try later, or use another node"
     )]
     Loading,
-    /// The node serves no keys until its cluster requires the password of its `requirepass`.
+    /// A node of version 0.7 or earlier serves no keys until its cluster requires its `requirepass`.
     #[error("{KEYS_WITHHELD}")]
     KeysWithheld,
+    /// The node is about to replace this password with its edited `requirepass`.
+    #[error(
+        "LOADING this node is replacing this password with that of its edited requirepass: log in \
+         with that one"
+    )]
+    BeingReplaced,
     /// The user with this name may not run this command.
     #[error("User {0} has no permissions to run the '{1}' command")]
     Command(String, &'static str),
@@ -48,7 +52,7 @@ impl Denial {
         match self {
             Self::NoLogin => ErrorKind::NoAuth,
             Self::WrongPassword => ErrorKind::WrongPassword,
-            Self::Loading | Self::KeysWithheld => ErrorKind::NoLeader,
+            Self::Loading | Self::KeysWithheld | Self::BeingReplaced => ErrorKind::NoLeader,
             Self::Command(..) | Self::Key(..) | Self::Channel(..) => ErrorKind::NoPermission,
         }
     }
@@ -87,16 +91,6 @@ pub struct User {
 impl User {
     pub(super) fn new(id: u64, name: String) -> Self {
         Self { id, name, ..Self::default() }
-    }
-
-    /// Returns a user who may do all that reveals neither data nor the names of keys.
-    pub(crate) fn without_data() -> &'static Self {
-        static USER: LazyLock<User> = LazyLock::new(|| {
-            let forbidden = ["backup", "client|tracking", "cluster|getkeysinslot", "monitor"];
-            let exceptions = forbidden.map(|name| (false, Target::Command(name.to_owned()))).into();
-            User { permits_all: true, exceptions, ..User::default() }
-        });
-        &USER
     }
 
     /// Applies a rule. Patterns are copied, because they may be slices of a large buffer.

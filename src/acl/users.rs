@@ -77,6 +77,19 @@ impl Default for Login {
     }
 }
 
+/// The password of a node that its cluster lacks or doesn't require. Only that node admits it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LocalPassword {
+    /// The user to whom it belongs.
+    pub user: String,
+    pub hash: PasswordHash,
+    /// Whether the cluster requires no login. A user that accepts any password then accepts only this
+    /// one and its own at this node.
+    pub is_cluster_open: bool,
+    /// The passwords that the node is about to remove, each after the name of its user.
+    pub removed: Vec<(String, PasswordHash)>,
+}
+
 /// The replicated state of security. A change makes a new value, so it can be shared.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Users {
@@ -91,10 +104,8 @@ pub struct Users {
     /// The index of the last entry that has asked for a new node key, or 0.
     pub key_epoch: u64,
     is_provisional: bool,
-    /// The password of a node that withholds its keys. It isn't replicated.
-    awaited_password: Option<PasswordHash>,
-    /// Whether the cluster is about to get that password, because the operator has edited it.
-    is_edit_pending: bool,
+    /// The password that only this node admits. It isn't replicated.
+    local_password: Option<LocalPassword>,
     hash: u64,
     size_bytes: usize,
 }
@@ -114,8 +125,7 @@ impl Default for Users {
             requires_tls: false,
             key_epoch: 0,
             is_provisional: false,
-            awaited_password: None,
-            is_edit_pending: false,
+            local_password: None,
             hash: 0,
             size_bytes: 0,
         }
@@ -144,12 +154,11 @@ impl Users {
         self.is_provisional
     }
 
-    /// Returns these users as the front ends see them on a node that serves no keys until its cluster
-    /// requires this password. There, a user that accepts any password accepts only this one and its
-    /// own. The hash differs from that of the replicated users.
-    pub(crate) fn withholding_keys(&self, password: PasswordHash, is_edit_pending: bool) -> Self {
-        let hash = digest(&(self.hash, is_edit_pending).encoded());
-        Self { awaited_password: Some(password), is_edit_pending, hash, ..self.clone() }
+    /// Returns these users as the front ends of a node with a local password see them. The hash differs
+    /// from that of the replicated users.
+    pub(crate) fn with_local_password(&self, local: LocalPassword) -> Self {
+        let hash = digest(&(self.hash, local.removed.len() as u64).encoded());
+        Self { local_password: Some(local), hash, ..self.clone() }
     }
 
     /// Whether the user with this name exists, and has this password.
@@ -157,27 +166,21 @@ impl Users {
         self.find(name.as_bytes()).is_some_and(|user| user.passwords.contains(&password))
     }
 
-    /// Whether the cluster is about to get this password.
-    pub(crate) fn are_about_to_get(&self, password: PasswordHash) -> bool {
-        self.is_edit_pending && self.awaited_password == Some(password)
+    /// The edited `requirepass` that this node admits for the user with this name, beside the
+    /// passwords that the cluster requires.
+    pub(crate) fn edited_password(&self, name: &str) -> Option<PasswordHash> {
+        let local = self.local_password.as_ref()?;
+        (!local.is_cluster_open && local.user == name).then_some(local.hash)
     }
 
-    /// Whether these are the users of a node that withholds its keys.
-    pub(crate) fn withhold_keys(&self) -> bool {
-        self.awaited_password.is_some()
+    /// The node's password, if it takes the place of "any password".
+    pub(crate) fn demanded_password(&self) -> Option<PasswordHash> {
+        self.local_password.as_ref().filter(|local| local.is_cluster_open).map(|local| local.hash)
     }
 
     /// Whether neither `default` nor the node has a password.
     pub(crate) fn knows_no_password(&self) -> bool {
-        self.default_user().needs_no_password && !self.withhold_keys()
-    }
-
-    /// Whether clients have to log in, and a password that the user has lost can't take the place of
-    /// this one. No password works for a user that is off.
-    pub(crate) fn require_password(&self, name: &str, password: PasswordHash) -> bool {
-        let has_password = |user: &User| !user.is_on || user.passwords.contains(&password);
-        self.login_mode() == LoginMode::Required
-            && self.find(name.as_bytes()).is_some_and(has_password)
+        self.default_user().needs_no_password && self.demanded_password().is_none()
     }
 
     /// The size of the encoding, or 0 before the first change.
@@ -218,8 +221,8 @@ impl Users {
     /// Whether a user accepts the password with this fingerprint, even if it isn't one of its own.
     fn accepts_foreign_password(&self, user: &User, fingerprint: Option<NonZeroU64>) -> bool {
         let is_given =
-            |awaited: PasswordHash| fingerprint.map(u64::from) == Some(awaited.fingerprint());
-        self.accepts_any_password(user) && self.awaited_password.is_none_or(is_given)
+            |demanded: PasswordHash| fingerprint.map(u64::from) == Some(demanded.fingerprint());
+        self.accepts_any_password(user) && self.demanded_password().is_none_or(is_given)
     }
 
     /// The user of a client without a login, as the cluster has it.
@@ -227,19 +230,25 @@ impl Users {
         Some(self.default_user()).filter(|user| user.is_on && self.accepts_any_password(user))
     }
 
-    /// Checks a name and a password. The login lasts as long as this password is accepted.
+    /// Checks a name and a password. The login lasts as long as this password is accepted, unless that
+    /// is the local one.
     pub fn log_in(&self, name: &[u8], password: PasswordHash) -> Result<Login, Denial> {
-        let fingerprint = NonZeroU64::new(password.fingerprint()).or(Login::ANONYMOUS.password);
-        let accepts = |user: &User| {
-            self.accepts_foreign_password(user, fingerprint) || user.passwords.contains(&password)
-        };
-
-        match self.find(name).filter(|user| user.is_on && accepts(user)) {
-            Some(user) => Ok(Login { user: user.id, password: fingerprint }),
-            // An operator who has edited `requirepass` has to learn why it doesn't work.
-            None if self.awaited_password == Some(password) => Err(Denial::KeysWithheld),
-            None => Err(Denial::WrongPassword),
+        let user = self.find(name).filter(|user| user.is_on).ok_or(Denial::WrongPassword)?;
+        let is_removed = |(name, removed): &(String, _)| *name == user.name && *removed == password;
+        if self.local_password.as_ref().is_some_and(|local| local.removed.iter().any(is_removed)) {
+            return Err(Denial::BeingReplaced);
         }
+
+        let fingerprint = NonZeroU64::new(password.fingerprint()).or(Login::ANONYMOUS.password);
+        if self.accepts_foreign_password(user, fingerprint) || user.passwords.contains(&password) {
+            return Ok(Login { user: user.id, password: fingerprint });
+        }
+
+        // The leader doesn't know this password, but checks none for a lasting login.
+        if self.edited_password(&user.name) == Some(password) {
+            return Ok(Login::lasting(user));
+        }
+        Err(Denial::WrongPassword)
     }
 
     /// The user of a login that is still valid.

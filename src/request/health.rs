@@ -22,11 +22,11 @@ pub enum Availability {
     Unlisted,
     /// The node is so far behind its leader that its reads may time out.
     Lagging,
-    /// The node was started with a `requirepass` that its cluster doesn't require.
+    /// The node runs version 0.7 or earlier, and has a `requirepass` that its cluster doesn't require.
     KeysWithheld,
 }
 
-/// The error of a node that was started with a `requirepass` that its cluster doesn't require.
+/// The error of a node with [`Availability::KeysWithheld`].
 pub(crate) const KEYS_WITHHELD: &str = "LOADING this node serves no keys until its cluster requires \
     the password of its requirepass: run `cachecli passwd`, logged in with the cluster's old password \
     if it has one, and otherwise follow it with `cachecli passwd --require`";

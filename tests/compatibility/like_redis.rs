@@ -252,120 +252,51 @@ fn the_check_of_haproxy_gets_the_replies_of_redis() {
     assert_eq!(replies, "+OK\r\n+PONG\r\n+OK\r\n");
 }
 
-/// Checks that no protocol gets a key from the node, although the client has logged in.
-fn assert_keys_withheld(site: &Site, password: &str) {
-    let mut client = RespClient::to(&site.address());
-    wait_reply(&mut client, &format!("AUTH {password}"), "+OK");
-    wait_reply(&mut client, "PING", "cachecli passwd");
-    for line in [
-        "GET key",
-        "SET key other",
-        "KEYS *",
-        "EVAL return 0",
-        "SUBSCRIBE news",
-        "MULTI",
-        "SUBSCRIBE +sdown news",
-        "CLIENT TRACKING ON BCAST",
-        "CLUSTER GETKEYSINSLOT 12539 1",
-        "OBJECT IDLETIME key",
-        "WATCH key",
-    ] {
-        let reply = ask(&mut client, line).text();
-        assert!(reply.contains("serves no keys"), "{line}: {reply}");
-    }
-
-    let output = site.cachecli(password, &["--timeout-ms", "300", "get", "key"]);
-    assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
-    let output = site.cachecli(password, &["--timeout-ms", "300", "backup", "stolen"]);
-    assert!(!output.status.success() && !site.path("stolen").exists(), "{output:?}");
-    let status = site.cachecli(password, &["status"]);
-    let status = String::from_utf8_lossy(&status.stdout);
-    assert!(status.contains("keys are withheld"), "{status}");
-    assert!(!status.contains("can reach keys"), "{status}");
-    eventually("the log warns", || {
-        if site.stderr().contains("keys are withheld") { Ok(()) } else { Err(site.stderr()) }
-    });
-
-    // Without a password, a client can't even administer the node.
-    let mut stranger = RespClient::to(&site.address());
-    assert!(ask(&mut stranger, "AUTH default guess").text().starts_with("-WRONGPASS"));
-    for line in ["GET key", "ACL SETUSER intruder on nopass", "INFO"] {
-        assert!(ask(&mut stranger, line).text().starts_with("-NOAUTH"), "{line}");
-    }
-    assert!(site.cluster.nodes[0].http_get("/v1/keys/key").contains(" 401 "));
-}
-
 #[test]
-fn a_node_without_a_record_serves_no_keys_until_its_cluster_requires_its_requirepass() {
+fn a_single_node_without_a_record_takes_its_requirepass_and_removes_no_other() {
     let mut site = Site::new();
     wait_reply(&mut site.start(&[]), "SET key value", "+OK");
 
     site.forget_record();
     let mut client = site.start(&["--requirepass", "old"]);
-    assert_keys_withheld(&site, "old");
-    assert_success(site.cachecli("old", &["passwd", "--require", "--watch", "1ms"]));
-    wait_reply(&mut client, "AUTH old", "+OK");
-    wait_reply(&mut client, "GET key", "$value");
+    assert!(ask(&mut client, "GET key").text().starts_with("-NOAUTH"));
+    site.wait_status("old", "login: required", true);
 
-    // After an edit of `requirepass`, the old password must not go on reaching the keys.
     site.forget_record();
     let mut client = site.start(&["--requirepass", "new"]);
-    assert_keys_withheld(&site, "old");
-    wait_reply(&mut client, "AUTH new", "the cluster\\'s old password");
-    fs::write(site.path("new"), "new").unwrap();
-    assert_success(site.cachecli("old", &["passwd", "--new-password-file", "new"]));
-    wait_reply(&mut client, "AUTH new", "+OK");
-    wait_reply(&mut client, "PING", "+PONG");
-    wait_reply(&mut client, "GET key", "$value");
+    assert_eq!(ask(&mut client, "AUTH new").text(), "+OK");
+    assert_eq!(ask(&mut client, "GET key").text(), "$value");
+    site.wait_status("old", "several passwords are valid", true);
 
-    // A running node goes on serving when its password is retired.
+    // A running node goes on serving when its password is retired, but no longer admits that.
     assert_success(site.cachecli("old", &["passwd", "--retire"]));
     let mut client = RespClient::to(&site.address());
+    assert!(ask(&mut client, "AUTH new").text().starts_with("-WRONGPASS"));
     assert_eq!(ask(&mut client, "AUTH old").text(), "+OK");
     assert_eq!(ask(&mut client, "GET key").text(), "$value");
 }
 
 #[test]
-fn a_node_that_withholds_its_keys_still_votes() {
+fn a_node_with_a_requirepass_admits_only_a_newcomer_with_its_password() {
     let mut cluster = Cluster::of(2, &[]);
-    cluster.user().set_patiently("key", "value");
-    let third = cluster.add_joining();
-    cluster.nodes[third].start();
-    cluster.wait_voter(third);
-
-    cluster.nodes[third].kill9();
-    cluster.nodes[third].flags.extend(["--requirepass".to_owned(), "secret".to_owned()]);
-    cluster.nodes[third].start();
-    cluster.nodes[0].wait_warning("keys are withheld by");
-
-    cluster.nodes[1].kill9();
-    cluster.nodes[0].user().set_patiently("key", "with its vote");
-    let mut client = RespClient::to(&cluster.nodes[third].address);
-    wait_reply(&mut client, "GET key", "-NOAUTH");
-    wait_reply(&mut client, "AUTH secret", "+OK");
-    wait_reply(&mut client, "GET key", "serves no keys");
-}
-
-#[test]
-fn a_node_that_withholds_its_keys_admits_only_a_newcomer_with_its_password() {
-    let mut cluster = Cluster::one(&[]);
     cluster.user().set_patiently("key", "value");
     cluster.nodes[0].kill9();
     cluster.nodes[0].flags.extend(["--requirepass".to_owned(), "secret".to_owned()]);
     cluster.nodes[0].start();
-    cluster.nodes[0].wait_log("keys are withheld by");
+    cluster.nodes[0].wait_log("admits a password of its own");
 
-    let newcomer = cluster.add_joining();
+    let newcomer = cluster.add();
+    cluster.nodes[newcomer].join = vec![cluster.nodes[0].address.clone()];
     cluster.nodes[newcomer].start();
     cluster.nodes[newcomer].wait_log("give it the same requirepass");
     cluster.nodes[newcomer].kill9();
     cluster.nodes[newcomer].start_with_variables(&[("CACHED_PASSWORD", "guess")]);
     cluster.nodes[newcomer].wait_log("the node's password is wrong");
-    assert!(!cluster.nodes[0].log().contains("admitted the newcomer"));
+    assert!(!cluster.nodes[0].log().contains("admitted the newcomer \"node3\""));
 
     cluster.nodes[newcomer].kill9();
     cluster.nodes[newcomer].start_with_variables(&[("CACHED_PASSWORD", "secret")]);
-    cluster.nodes[0].wait_log("admitted the newcomer");
+    cluster.nodes[0].wait_log("admitted the newcomer \"node3\"");
     cluster.wait_serving(newcomer);
     assert_eq!(cluster.nodes[newcomer].user().get("key").unwrap().unwrap(), "value");
 }

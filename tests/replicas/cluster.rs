@@ -255,7 +255,7 @@ impl Cluster {
         let demands_password = self.with_requirepass.contains(&id(number));
         let config = Config {
             run,
-            demands_password,
+            requirepass: demands_password.then(Default::default),
             credentials: demands_password
                 .then(|| ("default".to_owned(), PasswordHash::of(b"secret"))),
             cluster_port: if has_ports { 5001 } else { 0 },

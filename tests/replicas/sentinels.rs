@@ -1,5 +1,6 @@
 //! The nodes as sentinels: they agree on the master, and tell their subscribers of each change.
 
+use raftcache::acl::Login;
 use raftcache::raft::{Index, NodeId};
 use raftcache::replica::group::{Input, PeerMessage};
 use raftcache::request::call::pubsub::{TopicKind, request_for};
@@ -361,55 +362,18 @@ fn a_node_that_has_named_a_stand_in_announces_the_master_when_it_returns() {
     assert_eq!(switches(&cluster, unasked), []);
 }
 
-fn restart_with_requirepass(cluster: &mut Cluster, node: NodeId) {
-    cluster.with_requirepass.insert(node);
-    cluster.restart(node);
-    cluster.run_ms(2000);
-    let availability = cluster.nodes[&node].router.availability(cluster.now().time);
-    assert_eq!(availability, Availability::KeysWithheld);
-}
-
 #[test]
-fn a_leader_that_withholds_its_keys_hands_over_to_the_voter_that_serves() {
-    let (mut cluster, [serving, second, third]) = start();
-    restart_with_requirepass(&mut cluster, second);
-    restart_with_requirepass(&mut cluster, third);
+fn a_leader_with_a_password_of_its_own_serves_and_stays_the_master() {
+    let (mut cluster, [_, follower, _]) = start();
+    cluster.with_requirepass.insert(follower);
+    cluster.restart(follower);
+    cluster.run_ms(2000);
+    let router = &cluster.nodes[&follower].router;
+    assert!(router.group().users_for_clients().user_of(Login::ANONYMOUS).is_err());
+    assert_eq!(router.availability(cluster.now().time), Availability::Serving);
 
-    let journal = cluster.crash_process(serving);
-    cluster.run_ms(3000);
-    assert_all_name(&cluster, cluster.leader().unwrap());
-
-    cluster.start(serving.0, journal);
+    transfer(&mut cluster, follower);
     cluster.run_ms(5000);
-    assert_eq!(cluster.leader(), Some(serving));
-    assert_all_name(&cluster, serving);
-}
-
-#[test]
-#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
-fn voters_that_all_withhold_their_keys_keep_their_leader() {
-    let (mut cluster, roles) = start();
-    for node in roles {
-        restart_with_requirepass(&mut cluster, node);
-    }
-
-    let term = cluster.raft(id(1)).term();
-    cluster.run_ms(10_000);
-    assert_eq!(cluster.raft(id(1)).term(), term);
-}
-
-/// In format 3, a healthy voter reports nothing.
-#[test]
-fn a_leader_that_withholds_its_keys_waits_a_moment_and_needs_no_report_of_its_successor() {
-    let mut cluster = start_with(3, |it| it.format = Format::V3);
-    let [stopping, withholding, serving] = cluster.roles();
-    restart_with_requirepass(&mut cluster, withholding);
-
-    transfer(&mut cluster, withholding);
-    cluster.run_ms(1000);
-    assert_eq!(cluster.leader(), Some(withholding));
-
-    cluster.crash_process(stopping);
-    cluster.run_ms(2000);
-    assert_eq!(cluster.leader(), Some(serving));
+    assert_eq!(cluster.leader(), Some(follower));
+    assert_all_name(&cluster, follower);
 }

@@ -254,7 +254,7 @@ impl World {
         let waiting =
             client.filter(|client| client.knows_slots).and_then(|client| client.waiting.as_ref());
         let follows_readonly = matches!(waiting, Some(Waiting { act: Act::GetStale(_), .. }));
-        Claim { follows_readonly, ..Claim::default() }
+        Claim { follows_readonly, ..self.usual_claim() }
     }
 
     pub fn client_delivered(&mut self, ticket: Ticket) {

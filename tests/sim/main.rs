@@ -27,6 +27,7 @@
 //!  transactions  those near a limit, which have to be applied whole or not at all
 //!  read_replicas  members that never vote     late_log    the log beside an unfinished snapshot
 //!  order      no holes in a pipeline, and no overtaking between connections
+//!  passwords  edited files of nodes that are started like Redis
 //!  sweep      runs many seeds of each kind    regressions runs that have failed before
 //! ```
 //!
@@ -59,6 +60,7 @@ mod node;
 mod old_version;
 mod operator;
 mod order;
+mod passwords;
 mod pipelines;
 mod plan;
 mod queues;

@@ -20,6 +20,7 @@ use super::clock::Clock;
 use super::costs::Costs;
 use super::faulty_disk::FaultyDisk;
 use super::handshakes::instance_of;
+use super::passwords::RedisFiles;
 use super::plan::Plan;
 
 /// Whether the state of a node was replaced by a wrong one.
@@ -78,6 +79,8 @@ pub struct Machine {
     pub damaged: bool,
     /// Messages of processes up to this number are lost if they have not arrived yet.
     pub silent_up_to: u64,
+    /// Its further files, if its node is started like Redis.
+    pub redis: Option<RedisFiles>,
 }
 
 impl Machine {
@@ -108,6 +111,7 @@ impl Machine {
             read_replica: false,
             damaged: false,
             silent_up_to: 0,
+            redis: None,
         }
     }
 
@@ -264,7 +268,7 @@ pub fn boot(
                     plan.first_format()
                 },
                 secret: Secret(seed.into()),
-                users: Vec::new(),
+                users: machine.redis.iter().flat_map(RedisFiles::first_users).collect(),
             };
             let Opened { wal, recovered, fsm, newest_snapshot } =
                 storage::open(&disk, &mut identity, config, initial_state)?;
@@ -285,7 +289,10 @@ pub fn boot(
     let raft = Raft::new(raft_config, recovered.clone(), machine.clock.read(now_us).time);
     let entries = wal.iter().flat_map(Wal::tail).collect::<Result<_, _>>()?;
     let recovered = Recovered { on_disk: None, entries, ..recovered };
-    let config = group_config(machine, plan, shard, &identity, seed);
+    let mut config = group_config(machine, plan, shard, &identity, seed);
+    if let Some(files) = &mut machine.redis {
+        files.configure(&mut config, seed);
+    }
     let run = config.run;
     let router = Router::new(Group::new(config, raft, fsm, newest_snapshot));
 

@@ -141,6 +141,13 @@ impl World {
         }
     }
 
+    /// Adds the second cluster as a shard, without any fault.
+    pub fn add_second_shard(&mut self) {
+        self.shards.wanted.insert(1);
+        self.reshard();
+        self.wait_for_balance();
+    }
+
     fn wait_for_balance(&mut self) {
         let is_balanced =
             self.run_until(self.now + 2 * TIMEOUT_US, |world| world.shards.is_balanced());
@@ -236,7 +243,8 @@ impl World {
         }
 
         let chance = if self.shards.is_balanced() { 0.15 } else { 0.01 };
-        if self.has_faults && self.shards.map().revision > 0 && self.rng.random_bool(chance) {
+        let may_resize = self.has_faults && self.machines[0].redis.is_none();
+        if may_resize && self.shards.map().revision > 0 && self.rng.random_bool(chance) {
             let shard = self.rng.random_range(1..self.plan.shards);
             self.shards.toggle_wanted(shard);
         }
@@ -304,7 +312,8 @@ impl World {
             let machine = world.leader().unwrap_or(0);
             let ticket = Ticket { connection: TOOL, number: world.next_number() };
             let request = order.into();
-            world.input(machine, Input::Request { ticket, request, claim: Default::default() });
+            let claim = world.usual_claim();
+            world.input(machine, Input::Request { ticket, request, claim });
         });
     }
 

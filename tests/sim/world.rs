@@ -28,6 +28,7 @@ use super::invariants::Invariants;
 use super::node::Machine;
 use super::operator::Operator;
 use super::order::Order;
+use super::passwords::Passwords;
 use super::pipelines::Pipelines;
 use super::plan::{Plan, SECOND};
 use super::queues::Queues;
@@ -76,6 +77,7 @@ pub struct World {
     pub closing: Closing,
     pub unknown: Unknown,
     pub splits: Splits,
+    pub passwords: Passwords,
     pub told: Told,
     pub plan: Plan,
     pub rng: Xoshiro256PlusPlus,
@@ -130,6 +132,7 @@ impl World {
             closing: Closing::default(),
             unknown: Unknown::default(),
             splits: Splits::default(),
+            passwords: Passwords::default(),
             told: Told::default(),
             rng,
             now: 0,

@@ -8,6 +8,7 @@ use raftcache::client::Error;
 use raftcache::request::security::{
     DEFAULT_USER, LoginMode, Password, PasswordHash, Rule, SecurityChange,
 };
+use raftcache::request::warnings::Kind;
 use raftcache::util::units::duration;
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -16,7 +17,7 @@ use crate::commands::{Failure, Outcome, Session};
 use crate::login::{self, Login};
 use crate::output::Shown;
 use crate::security::Anonymous;
-use crate::{across, security};
+use crate::{across, security, status};
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Passwd {
@@ -147,8 +148,28 @@ async fn retire(session: &mut Session) -> Outcome {
 
     // The first rule makes the change fail if the user doesn't have this password.
     let rules = vec![Rule::RemovePassword(hash), Rule::ResetPasswords, Rule::AddPassword(hash)];
-    session.client.secure(SecurityChange::SetUser { name, rules }).await?;
-    Ok(login_required(&text, Effect::Changed))
+    let result = session.client.secure(SecurityChange::SetUser { name, rules }).await;
+
+    let note = name_local_passwords(session).await;
+    match result {
+        Ok(_) => Ok(login_required(&(text + &note), Effect::Changed)),
+        Err(Error::Refused(kind, reason)) => Err(Error::Refused(kind, reason + &note).into()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns a further line that names the members with a password of their own, if there are any.
+async fn name_local_passwords(session: &mut Session) -> String {
+    let names = status::members_with(session, Kind::PasswordOnlyHere).await.unwrap_or_default();
+    if names.is_empty() {
+        return String::new();
+    }
+    format!(
+        "\nThese members also admit the password of their own requirepass, which the cluster doesn't \
+         have: {}. Give every member the password that your clients should use, and restart those \
+         that you change.",
+        names.join(", ")
+    )
 }
 
 /// The name of a member, and the result of [`security::watch`].

@@ -73,13 +73,13 @@ pub async fn watch(mut client: Client, time: Duration) -> Result<Anonymous, Erro
 pub fn summary(
     nodes: &[(String, Security)],
     latest: Option<Security>,
-    are_keys_withheld: bool,
+    has_requirepass: bool,
 ) -> String {
     let all = || nodes.iter().map(|(_, security)| security);
     let any_is = |mode| all().any(|security| security.login == mode);
     let clients = all().map(|security| security.anonymous_clients).fold(0, u64::saturating_add);
     let clients = format!("clients without a valid password: {clients}");
-    let access = if are_keys_withheld {
+    let access = if has_requirepass {
         "only nodes with a requirepass keep them out"
     } else {
         "they can reach keys"

@@ -373,6 +373,18 @@ async fn ask_all_shards(session: &mut Session) -> Result<(Vec<Node>, Vec<Shard>)
     Ok((nodes, shards))
 }
 
+/// Returns the names of the members of all shards that report a warning of this kind.
+pub async fn members_with(session: &mut Session, kind: Kind) -> Result<Vec<String>, Error> {
+    let (mut nodes, _) = ask_all_shards(session).await?;
+    nodes.retain(|node| node.warnings().into_iter().any(|warning| warning.row().kind == kind));
+
+    let full_name = |node: Node| match node.shard {
+        Some(shard) => format!("{shard}/{}", node.member.name),
+        None => node.member.name,
+    };
+    Ok(nodes.into_iter().map(full_name).collect())
+}
+
 /// Executes `status`: a row for each node of each shard, with notes and warnings below the table.
 pub async fn show(session: &mut Session) -> Outcome {
     let (mut nodes, shards) = ask_all_shards(session).await?;
@@ -389,8 +401,9 @@ pub async fn show(session: &mut Session) -> Outcome {
 
     let warnings = nodes.iter().flat_map(Node::warnings);
     let kinds: Vec<_> = warnings.map(|warning| warning.row().kind).collect();
-    let are_keys_withheld = kinds.contains(&Kind::KeysWithheld);
-    let note = security::summary(&table.security, table.latest_security, are_keys_withheld)
+    let has_requirepass =
+        kinds.contains(&Kind::PasswordOnlyHere) || kinds.contains(&Kind::KeysWithheld);
+    let note = security::summary(&table.security, table.latest_security, has_requirepass)
         + &optional_tls(&nodes)
         + &loading(&nodes)
         + &disks(&nodes)

@@ -217,9 +217,11 @@ fn log(call: &mut Invocation<'_>) -> PlanResult {
 
 fn write_denial(entry: &LoggedDenial, now_ms: u64, out: &mut Writer<'_>) {
     let (reason, object) = match &entry.denial {
-        Denial::NoLogin | Denial::WrongPassword | Denial::Loading | Denial::KeysWithheld => {
-            ("auth", "AUTH")
-        }
+        Denial::NoLogin
+        | Denial::WrongPassword
+        | Denial::Loading
+        | Denial::KeysWithheld
+        | Denial::BeingReplaced => ("auth", "AUTH"),
         Denial::Command(_, command) => ("command", *command),
         Denial::Key(_, key) => ("key", key.as_str()),
         Denial::Channel(_, channel) => ("channel", channel.as_str()),

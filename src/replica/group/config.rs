@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::auth::own_password::Requirepass;
 use super::integrity::acknowledged::{AcknowledgedIndexes, Run};
 use super::time::clock_note::ClockNote;
 use crate::acl::DisabledCommands;
@@ -81,9 +82,8 @@ pub struct Config {
     pub system_bytes: u64,
     /// The user and the password that the node was started with.
     pub credentials: Option<(String, PasswordHash)>,
-    /// Whether the node serves no keys unless its cluster requires that password. This ends once the
-    /// node has caught up and found that it does.
-    pub demands_password: bool,
+    /// The further settings for that password; `None` unless the node is started like Redis.
+    pub requirepass: Option<Requirepass>,
     /// The commands that this node refuses in the scripts that it runs.
     pub disabled_commands: DisabledCommands,
     /// The keyspace notifications that this node's subscribers get in addition to the cluster's.
@@ -124,7 +124,7 @@ impl Config {
             slots_per_move: 128,
             cluster: None,
             credentials: None,
-            demands_password: false,
+            requirepass: None,
             disabled_commands: DisabledCommands::default(),
             own_classes: Classes::default(),
             has_certificate: false,

@@ -23,7 +23,6 @@ use super::snapshots::replay::ReplayTime;
 use super::snapshots::wanted::WantedSnapshot;
 use super::time::log_clock::{ClockReading, LogClock, Now};
 use crate::acl::Users;
-use crate::acl::requirepass::Recorded;
 use crate::fsm::costs::forecast::{Cost, Measuring};
 use crate::fsm::{Action, Fsm, Origin, Proposal, to_log_ms};
 use crate::raft::{EntryId, Index, NodeId, ProposeError, Raft, Time};
@@ -136,8 +135,6 @@ pub struct Core {
     pub replay_time: ReplayTime,
     pub clock: LogClock,
     pub early_users: Option<EarlyUsers>,
-    /// The last `requirepass` that an earlier process instance has seen in force.
-    pub(crate) recorded_password: Recorded,
     /// The writes of clients that are in the log, but not applied.
     pub writes: Writes,
     /// The row by which the last read has counted. Most often the next is the same, which saves
@@ -185,7 +182,6 @@ impl Core {
         Self {
             applied,
             early_users: EarlyUsers::at_start(&config, &raft, &fsm),
-            recorded_password: Recorded::Unknown,
             replay_time: ReplayTime::default(),
             clock: LogClock::default(),
             evictions: Evictions::new(config.memory.eviction, raft.seed()),

@@ -13,6 +13,7 @@ use super::requests::ticket::Ticket;
 use super::snapshots::jobs::{SnapshotJob, SnapshotReport};
 use super::tunnels::Tunnel;
 use crate::acl::Claim;
+use crate::acl::requirepass::Record;
 use crate::raft::message::{AppendResponse, Message};
 use crate::raft::{ClusterId, DiskWrite, Entry, EntryId, Fetch, Index, NodeId, Time, WriteSeq};
 use crate::request::client_list::ClientList;
@@ -293,6 +294,9 @@ pub struct Effects {
     pub gives_up_fallback: Option<EntryId>,
     /// Whether the journal must take no disk space in advance, because a snapshot needs it.
     pub spares_disk: bool,
+    /// The record of passwords that the node has to store, if it has changed. The next start gets it in
+    /// [`Requirepass`](super::Requirepass).
+    pub password_record: Option<Record>,
     /// When the next turn is due, even without an input.
     pub wake_at: Option<Time>,
     /// The inputs that can wait until then.

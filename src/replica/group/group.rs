@@ -85,13 +85,13 @@ impl Group {
             instances: ProcessInstances::new(core.raft.seed()),
             rollback_check: RollbackCheck::new(&mut core),
             start_progress: StartProgress::new(&core),
+            passwords: Passwords::new(&core),
             core,
             queues: ConnectionQueues::default(),
             speculation: Speculation::default(),
             tasks: Tasks::default(),
             replacements: Replacements::default(),
             snapshots,
-            passwords: Passwords::default(),
             memory,
             wall_clocks: WallClocks::default(),
             lag: Lag::default(),
@@ -133,7 +133,7 @@ impl Group {
                 self.instances.forget(node);
                 self.memory.forget(node);
                 self.lag.forget(node);
-                self.passwords.tags.remove(&node);
+                self.passwords.forget(node);
                 core.keys.visits.remove(&node);
                 upgrade::note_program(core, node, None);
             }
@@ -237,7 +237,7 @@ impl Group {
                 self.abandon_untrusted_snapshot();
             }
             GroupMessage::PasswordTag(tag) => {
-                self.passwords.tags.insert(from, tag);
+                self.passwords.on_tag(now.time, from, tag);
             }
             GroupMessage::WallClock(reading) => {
                 self.wall_clocks.on_reading(core, now.time, from, reading)

@@ -56,6 +56,7 @@ mod tunnels;
 
 #[doc(hidden)]
 pub use crate::old_paths::group::*;
+pub use auth::own_password::Requirepass;
 
 pub use self::core::Counts;
 pub use crate::fsm::Origin;

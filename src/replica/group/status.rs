@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::auth::key_rotation::{self, KeyWork};
-use super::auth::passwords;
 use super::capacity::headroom;
 use super::capacity::settings::explain_too_small;
 use super::config::Config;
 use super::core::Counts;
+use super::effects::Effects;
 use super::group::Group;
 use super::integrity::acknowledged::{AcknowledgedIndexes, Run};
 use super::integrity::clone_check::RunVerdict;
@@ -18,13 +18,12 @@ use super::requests::pending::{PendingRequest, batch_of};
 use super::time::clock_note::ClockNote;
 use super::time::log_clock::{AGREEMENT_MS, Now};
 use crate::acl::Users;
-use crate::acl::requirepass::{Recorded, Verdict};
+use crate::acl::requirepass::Verdict;
 use crate::fsm::data::store::DefragCursor;
 use crate::fsm::{Fsm, to_wall_ms};
 use crate::raft::{EntryId, NodeId, Raft, Role, Time};
 use crate::request::call::pubsub;
 use crate::request::notification::Classes;
-use crate::request::security::PasswordHash;
 use crate::request::warnings::{self, Warning};
 use crate::request::{
     Answer, EvictionPolicy, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status, Version,
@@ -100,55 +99,30 @@ impl Group {
         self.core.users()
     }
 
-    /// The password that the cluster has to require before this node serves keys, unless it does.
-    pub(crate) fn awaited_password(&self) -> Option<PasswordHash> {
-        passwords::awaited(&self.core)
+    /// The users against which the front ends authorise clients. They may have a password that only
+    /// this node admits.
+    pub fn users_for_clients(&self) -> &Arc<Users> {
+        self.passwords.own.local_users().unwrap_or(self.users())
     }
 
-    /// Sets the last `requirepass` that this node has seen in force. This has to precede the first turn.
-    pub(crate) fn set_recorded_password(&mut self, recorded: Recorded) {
-        self.core.recorded_password = recorded;
-    }
-
-    /// What this node does about its `requirepass`. `None` without one, and once it serves.
-    pub(crate) fn password_verdict(&self) -> Option<Verdict> {
-        passwords::verdict(&self.core)
-    }
-
-    /// Whether this node is current, and waits only for its cluster to get its edited `requirepass`.
-    pub(crate) fn awaits_edit(&self) -> bool {
-        let has_edit = matches!(self.password_verdict(), Some(Verdict::Edit(_)));
-        has_edit && self.is_current() && !self.is_behind_leader()
-    }
-
-    /// The warning of a node that withholds its keys.
-    pub(crate) fn withholding_warning(&self) -> Option<Warning> {
-        passwords::withholding_warning(&self.core)
-    }
-
-    /// Whether this cluster may change its users, which a further shard gets from the first.
-    pub(crate) fn decides_users(&self) -> bool {
-        passwords::decides_users(&self.core)
-    }
-
-    /// Whether this node has a `requirepass`, and hasn't yet seen its cluster require it.
+    /// Whether this node refuses clients without a password, although its cluster admits them.
     pub(crate) fn demands_password(&self) -> bool {
-        self.core.config.demands_password
+        self.passwords.own.verdict() == Some(Verdict::Unrequired)
     }
 
-    /// Whether this node withholds its keys, while callers without a password may have the node key.
+    /// Whether this node demands a password, while callers without one may have the node key.
     pub(crate) fn has_exposed_node_key(&self) -> bool {
-        self.awaited_password().is_some()
+        self.demands_password()
             && self.users().admits_any_node()
             && self.core.fsm.format().has(Feature::NodeKey)
     }
 
-    /// Ends the check of the node's password, if it passes. So a running node goes on serving when its
-    /// password is retired. Call this only once the node has caught up.
-    pub(crate) fn confirm_password(&mut self) {
-        if self.awaited_password().is_none() {
-            self.core.config.demands_password = false;
-        }
+    /// The last step of a turn: decides what the node's `requirepass` means for the present users.
+    pub(crate) fn follow_users(&mut self, is_caught_up: bool, effects: &mut Effects) {
+        effects.password_record = self.passwords.end_turn(&self.core, is_caught_up);
+
+        let times = [effects.wake_at, self.passwords.wake_at(&self.core)];
+        effects.wake_at = times.into_iter().flatten().min();
     }
 
     /// Whether this member has a leader, and has applied the entries of all earlier ones.
@@ -331,7 +305,8 @@ impl Group {
         }
     }
 
-    pub(crate) fn status(&self, now: Now) -> Status {
+    /// The part of the node's status that the group knows.
+    pub fn status(&self, now: Now) -> Status {
         let members = self.members();
         let leader = members.iter().find(|member| member.leader);
         Status {
@@ -439,7 +414,7 @@ impl Group {
         warnings.extend(self.instances.warnings(&self.core));
         warnings.extend(self.replacements.warnings(&self.core));
         warnings.extend(self.memory.warnings(&self.core));
-        warnings.extend(self.passwords.warning(&self.core));
+        warnings.extend(self.passwords.warnings(&self.core, now.time));
         warnings.extend(key_rotation::warning(&self.core));
         if let Some(letters) = self.sent_classes().never_sent() {
             warnings.push(warnings::events_never_sent(letters));

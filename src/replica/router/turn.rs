@@ -306,9 +306,7 @@ impl Router {
             self.group.fix_memory_limit();
             self.group.check_role();
         }
-        if self.monitor.is_ready(self.group.raft()) {
-            self.group.confirm_password();
-        }
+        self.group.follow_users(self.monitor.is_ready(self.group.raft()), effects);
 
         let Self { group, clients, .. } = self;
         clients.take_outputs(group);

@@ -501,11 +501,7 @@ impl Shards {
     pub fn end_turn(&mut self, group: &Group, availability: Availability, effects: &mut Effects) {
         let is_ready = availability.error().is_none() && !group.raft().is_loading();
         self.net.borrow_mut().own.is_ready = is_ready;
-
-        // An edited password comes from the first shard. If all members of a further shard were restarted
-        // with it, and refused other nodes, it would never arrive.
-        let awaits_edit = availability == Availability::KeysWithheld && group.awaits_edit();
-        self.receiver.serves = (is_ready || awaits_edit) && !self.is_stopping;
+        self.receiver.serves = is_ready && !self.is_stopping;
 
         self.take_effects(effects);
         self.run(group);

@@ -5,7 +5,8 @@
 //! shows a text only up to its colon, so the remedy has to be complete by itself.
 //!
 //! The first part of a text is its *opening*, by which all versions recognise the kind. So a released
-//! code or opening never changes, while the second part and the remedy may. Each value in an opening
+//! code never changes, and an opening only if `released` still recognises the earlier one.
+//! The second part and the remedy may change. Each value in an opening
 //! is one word. The first opening that fits counts, so a general one stands after the specific ones.
 //! A kind with an empty opening has its own rule in [`released`](crate::request::released).
 
@@ -15,6 +16,7 @@ use super::{Level, Row, Warning, one_word};
 
 macro_rules! catalogue {
     ($(
+        $(#[$attribute:meta])*
         $kind:ident = $code:ident($($value:ident),*), $level:ident:
         $opening:literal $rest:literal => $remedy:literal;
     )+) => {
@@ -34,7 +36,7 @@ macro_rules! catalogue {
             remedy: $remedy,
         },)+];
 
-        $(pub(crate) fn $code($($value: impl Display),*) -> Warning {
+        $($(#[$attribute])* pub(crate) fn $code($($value: impl Display),*) -> Warning {
             let rest = format!($rest);
             // An opening uses only some of the values.
             $(let $value = one_word(&$value); let _ = &$value;)*
@@ -213,12 +215,19 @@ catalogue! {
     AuthenticationOff = authentication_off(reason), Warning:
         "authentication stays off" ", because {reason}"
         => "Start all members with the same password. In format 1, run `cachecli upgrade`.";
-    PasswordUnknown = password_unknown(user), Warning:
+    PasswordUnknown = password_unknown(user, place), Warning:
         "this node was started with a password"
         " that the cluster's user {user} doesn't have, and only the cluster's passwords are \
-         valid: correct requirepass, CACHED_PASSWORD or --password-file"
-        => "Give this node a current password of that user, in requirepass, CACHED_PASSWORD or \
-            --password-file.";
+         valid: correct requirepass, CACHED_PASSWORD or --password-file if necessary, and restart. \
+         If this warning stays, add that password with `cachecli passwd --new-password-file`{place}"
+        => "Correct requirepass, CACHED_PASSWORD or --password-file if necessary, and restart the \
+            node. If the warning stays, add that password with `cachecli passwd --new-password-file`.";
+    PasswordOnlyHere = password_only_here(advice), Warning:
+        "this node admits a password of its own" ", which its cluster lacks or doesn't require: {advice}"
+        => "Give every member the password that your clients should use, and restart those that you \
+            change. If the warning stays, add that password with `cachecli passwd \
+            --new-password-file`. In a cluster without authentication, follow that with `cachecli \
+            passwd --require`.";
     PasswordNotRequired = password_not_required(), Notice:
         "this node has a password that its cluster doesn't require"
         ", so clients without it are served: run `cachecli passwd`, and then the same with `--require`"
@@ -235,17 +244,19 @@ catalogue! {
          from `cachecli cert`"
         => "Give all nodes --tls-ca and certificates from `cachecli cert`, unless you trust their \
             network. The TLS settings of a redis.conf concern only clients.";
+    #[expect(dead_code, reason = "only released versions report this")]
     KeysWithheld = keys_withheld(member, way_out), Critical:
         "keys are withheld"
         " by {member}, because its cluster doesn't require the password of its requirepass: {way_out}"
-        => "Run `cachecli passwd`, and then `cachecli passwd --require`. If the cluster has another \
-            password, add this one with `--new-password-file`, or correct `requirepass`.";
-    OldPasswordValid = old_password_valid(user), Warning:
-        "the earlier requirepass of this node"
-        " is still a password of the user {user}: once all clients and nodes have the new one, log in \
-         with it, and run `cachecli passwd --retire`"
-        => "Give the new password to all clients and nodes. Then log in with it, and run `cachecli \
-            passwd --retire`.";
+        => "Only versions 0.6 and 0.7 withhold keys. Run `cachecli passwd`, and then `cachecli passwd \
+            --require`. If the cluster has another password, add this one with \
+            `--new-password-file`, or correct `requirepass`.";
+    OldPasswordValid = old_password_valid(user, count, place), Warning:
+        "several passwords are valid"
+        " for the user {user}, who has {count}: log in with the one that your clients use, and run \
+         `cachecli passwd --retire`{place}"
+        => "Log in as that user with the password that your clients use, and run `cachecli passwd \
+            --retire`.";
     OldNodeKeyValid = old_node_key_valid(condition), Warning:
         "the old node key stays valid" " until {condition}"
         => "Start each member or shard that lacks the new key, free its disk, or remove it.";

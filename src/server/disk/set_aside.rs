@@ -163,6 +163,12 @@ pub fn count_within(dir: &Path, operator_files: &[PathBuf]) -> io::Result<usize>
 
 /// Finds the newest key file that was set aside, also by an earlier start that was interrupted.
 pub fn keys_set_aside(dir: &Path) -> Option<KeyFile> {
+    let newest = newest_with(dir, key_file::NAME)?;
+    KeyFile::load(&newest).ok()?.filter(|file| file.ring.is_demanded)
+}
+
+/// Finds the old copy of a directory that has the newest file with this name.
+pub(super) fn newest_with(dir: &Path, name: &str) -> Option<PathBuf> {
     let beside = format!("{}.{OLD}", dir.file_name().unwrap_or_default().display());
     let mut old = Vec::new();
     for (place, prefix) in [(dir.to_owned(), OLD), (dir.join(".."), &beside)] {
@@ -173,12 +179,11 @@ pub fn keys_set_aside(dir: &Path) -> Option<KeyFile> {
     // In a shared directory such as /tmp, another user could have planted a key.
     let owner = os::owner_of(&dir.join(Identity::NAME)).ok()?;
     let dated = old.into_iter().filter_map(|old| {
-        let file = old.join(key_file::NAME);
+        let file = old.join(name);
         if os::owner_of(&file).ok()? != owner {
             return None;
         }
         Some((file.metadata().ok()?.modified().ok()?, old))
     });
-    let (_, newest) = dated.max()?;
-    KeyFile::load(&newest).ok()?.filter(|file| file.ring.is_demanded)
+    dated.max().map(|(_, newest)| newest)
 }

@@ -62,6 +62,7 @@ use super::client_io::FrontEnds;
 use super::config::Settings;
 use super::disk::acknowledged_file::AcknowledgedFile;
 use super::disk::journal::Journal;
+use super::disk::start_record::RecordFile;
 use super::error::StartError;
 use super::lifecycle::driver::Driver;
 use super::lifecycle::handle::Handle;
@@ -71,10 +72,8 @@ use super::queues::disk_reports::Reports;
 use super::queues::inbox::Inbox;
 use super::queues::own_requests::OwnRequests;
 use super::system::platform;
-use crate::acl::Users;
-use crate::acl::requirepass::Verdict;
 use crate::os;
-use crate::replica::group::{Effects, Group, Input};
+use crate::replica::group::{Effects, Input};
 use crate::replica::router::Router;
 use crate::replica::storage::JournalFeed;
 use crate::server::frontend::{Output, Shared};
@@ -103,6 +102,8 @@ pub(super) struct EventLoop {
     peers: Rc<Peers>,
     journal: Rc<Journal>,
     acknowledged_file: Arc<AcknowledgedFile>,
+    /// The record of a node that is started like Redis.
+    record_file: Option<Rc<RecordFile>>,
     reports: Reports,
     front_ends: FrontEnds,
     bell: Bell,
@@ -328,6 +329,9 @@ impl EventLoop {
         for job in effects.snapshots.drain(..) {
             self.journal.submit_snapshot(job);
         }
+        if let (Some(file), Some(record)) = (&self.record_file, effects.password_record.take()) {
+            file.update(|stored| stored.passwords = record);
+        }
     }
 
     /// Queues notices for the front ends if this node stops, has become the leader, or has other users.
@@ -345,10 +349,10 @@ impl EventLoop {
         }
         self.leads = leads;
 
-        let users = users_for_clients(router.group());
+        let users = router.group().users_for_clients();
         if self.users_hash != users.hash() {
             self.users_hash = users.hash();
-            self.outputs.push(Output::Users(users));
+            self.outputs.push(Output::Users(Arc::clone(users)));
         }
     }
 
@@ -360,16 +364,5 @@ impl EventLoop {
         self.outputs.extend(effects.paused.drain(..).map(Output::Paused));
         self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
         self.front_ends.deliver(self.outputs.drain(..), &mut self.router.borrow_mut());
-    }
-}
-
-/// The users against which the front ends authorise clients.
-fn users_for_clients(group: &Group) -> Arc<Users> {
-    match group.awaited_password() {
-        Some(password) => {
-            let is_edit_pending = matches!(group.password_verdict(), Some(Verdict::Edit(_)));
-            Arc::new(group.users().withholding_keys(password, is_edit_pending))
-        }
-        None => Arc::clone(group.users()),
     }
 }

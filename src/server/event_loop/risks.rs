@@ -101,8 +101,8 @@ fn log_new_warnings(found: &[Warning], earlier: &[Warning]) {
 
 /// The notices about callers that get keys without a login.
 fn about_logins(settings: &Settings, exposure: &Exposure, group: &Group) -> Vec<Warning> {
-    // A node that withholds its keys admits no caller, and has a warning for that.
-    if group.awaited_password().is_some() {
+    // Such a node admits no caller without its password, and has a warning of its own.
+    if group.demands_password() {
         return Vec::new();
     }
 

@@ -55,11 +55,11 @@ impl EventLoop {
         let disk = started.disk.clone();
         let history = started.history.take();
         let wal = started.journal.take();
-        let watch = Watch::begin(settings, &mut started);
+        let watch = Watch::begin(settings, &started);
         let peer_addresses = nodes.iter().flat_map(StdListener::local_addr).collect();
         let exposure = Exposure::new(clients.addresses_with_keys(), peer_addresses);
 
-        let event_loop = Self::assemble(settings, started, clients)?;
+        let mut event_loop = Self::assemble(settings, started, clients)?;
         if let Some(wal) = wal {
             event_loop.journal.start(wal)?;
         }
@@ -68,6 +68,7 @@ impl EventLoop {
         event_loop.watch_memory();
         event_loop.watch_risks(exposure);
         if let Some(watch) = watch {
+            event_loop.record_file = Some(Rc::clone(&watch.file));
             let Self { router, own_requests, shared, .. } = &event_loop;
             spawn_local(watch.run(Rc::clone(router), Rc::clone(own_requests), Arc::clone(shared)));
         }
@@ -120,6 +121,7 @@ impl EventLoop {
             peers,
             journal: parts.journal,
             acknowledged_file: AcknowledgedFile::new(&settings.data_dir, disk),
+            record_file: None,
             reports,
             front_ends,
             bell,
@@ -147,7 +149,9 @@ impl EventLoop {
         let synced_file = self.settings.data_dir.join(clock_file::NAME);
         spawn_local(checks::run(router(), peers(), self.settings.tls.clone(), synced_file));
         spawn_local(key_rotation::run(router(), peers()));
-        spawn_local(key_rotation::replace_exposed_key(router(), Rc::clone(&self.own_requests)));
+        if self.settings.demands_password() {
+            spawn_local(key_rotation::replace_exposed_key(router(), Rc::clone(&self.own_requests)));
+        }
         spawn_local(client_lists::run(router(), peers(), Arc::clone(&self.shared)));
         spawn_local(backup_notes::run(router(), Rc::clone(&self.own_requests)));
         Ok(())

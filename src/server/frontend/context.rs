@@ -168,7 +168,7 @@ impl Context<'_> {
         const SHOWN_NAME_BYTES: usize = 256;
         let Poll::Ready(Err(denial)) = &verdict else { return verdict };
         self.common.metrics.count_refused(denial.kind());
-        if matches!(denial, Denial::Loading | Denial::KeysWithheld) {
+        if matches!(denial, Denial::Loading | Denial::BeingReplaced) {
             return verdict;
         }
 

@@ -28,6 +28,7 @@ use crate::server::disk::history::Keeper;
 use crate::server::disk::journal::{Unjoined, wal_config};
 use crate::server::disk::key_file::KeyFile;
 use crate::server::disk::set_aside::keys_set_aside;
+use crate::server::disk::start_record;
 use crate::server::disk::{acknowledged_file, clock_file, permissions, read_ahead, read_progress};
 use crate::server::error::StartError;
 use crate::server::system::{memory, platform};
@@ -292,7 +293,7 @@ pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> g
         machine_limit_bytes: settings.machine_limit_bytes,
         system_bytes: memory::system_bytes(),
         credentials: settings.credentials.as_ref().map(hashed),
-        demands_password: settings.demands_password(),
+        requirepass: settings.extras.like_redis.as_ref().map(|_| requirepass(settings)),
         disabled_commands: extras.disabled_commands(),
         own_classes: extras.tunables.notified.unwrap_or_default(),
         has_certificate: settings.tls.as_ref().is_some_and(|tls| tls.serves_nodes()),
@@ -306,6 +307,14 @@ pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> g
         ))),
         planted_panic: crate::server::system::panics::planted(),
         ..defaults
+    }
+}
+
+fn requirepass(settings: &Settings) -> group::Requirepass {
+    group::Requirepass {
+        record: start_record::passwords_in(&settings.data_dir),
+        salt: platform::random_u128(),
+        is_contradicted: false,
     }
 }
 

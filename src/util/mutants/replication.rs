@@ -234,16 +234,34 @@ macro_rules! mutants_of_replication_and {
         BundleIgnoresPendingMap,
         /// A script counts as stored although an unapplied entry has flushed it.
         PendingScriptFlushIgnored,
-        /// A node that withholds its keys admits a newcomer without a password.
-        WithheldKeysReplicated,
-        /// A node that withholds its keys keeps the node key that it gave to any caller before.
+        /// A node with a `requirepass` admits a newcomer without a password, as its cluster does.
+        NewcomerSkipsRequirepass,
+        /// A node with a `requirepass` keeps the node key that it gave to any caller before.
         ExposedNodeKeyKept,
         /// A write gets OOM although an earlier request of its connection is about to free memory.
         OwnRemovalsIgnored,
-        /// A node that withholds its keys stays the leader, although another voter serves.
-        WithholdingLeaderStays,
-        /// Voters that all withhold their keys hand leadership to each other without end.
-        WithholdingLeadersTakeTurns,
+        /// A node with a `requirepass` admits any client while its cluster requires no login.
+        RequirepassIgnored,
+        /// A running node admits its password again after the cluster has retired it.
+        RetiredPasswordStaysLocal,
+        /// A node refuses its edited password until the cluster has it.
+        EditedPasswordRefused,
+        /// A node takes its recorded password for an edit.
+        OutdatedFileIsEdit,
+        /// A node forgets the passwords that its user has gained while they weren't its own.
+        GainedPasswordsForgotten,
+        /// A single node never requires its first password.
+        FirstPasswordNotRequired,
+        /// A single node keeps the password that its edited one replaces.
+        ReplacedPasswordKept,
+        /// One member's edit adds its password for all.
+        EditNeedsNoTags,
+        /// A start removes a password although the cluster has several members.
+        EditRemovesAmongMembers,
+        /// A start requires its password although other members serve clients without one.
+        PasswordRequiredAmongMembers,
+        /// The status doesn't say that a user has several passwords.
+        SeveralPasswordsHidden,
         /// A backup begins before its node has applied everything that is committed.
         BackupWithoutReadIndex,
         /// An upload deletes all old sets, however few are left.

@@ -2,12 +2,10 @@
 
 use std::fs;
 
-use super::{Site, assert_keys_withheld, assert_success, wait_reply};
+use super::{Site, assert_success, wait_reply};
 use crate::differential::{REDIS_8, Redis, ask};
-use crate::support::processes::{Cluster, cachecli_command, cached, eventually};
+use crate::support::processes::{cached, eventually};
 use crate::support::resp_client::RespClient;
-
-const RETIRE: &str = "passwd --retire";
 
 /// Checks that the first requests of a client with this password succeed, without a retry.
 #[track_caller]
@@ -29,14 +27,14 @@ fn a_single_node_takes_a_first_and_a_changed_password_and_keeps_a_removed_one() 
     assert!(ask(&mut RespClient::to(&site.address()), "GET key").text().starts_with("-NOAUTH"));
     site.wait_log("has recorded");
 
-    // A client with the old password may get in before the edit, but doesn't stay.
+    // A client with the old password doesn't get in before the edit either.
     let mut early = site.start(&["--requirepass", "second"]);
-    ask(&mut early, "AUTH first");
+    assert!(ask(&mut early, "AUTH first").text().starts_with("-WRONGPASS"));
     assert_served_at_once(&mut RespClient::to(&site.address()), "second");
     assert!(ask(&mut early, "GET key").text().starts_with("-NOAUTH"));
     assert!(!accepts(&site.address(), "first"));
     site.wait_log("has recorded");
-    assert!(!site.stderr().contains("withheld"), "{}", site.stderr());
+    assert!(!site.stderr().contains("password of its own"), "{}", site.stderr());
 
     let mut client = site.start(&[]);
     site.wait_log("no requirepass any more");
@@ -45,9 +43,10 @@ fn a_single_node_takes_a_first_and_a_changed_password_and_keeps_a_removed_one() 
 }
 
 #[test]
-fn a_retired_password_never_comes_back_and_an_unrelated_one_is_no_edit() {
+fn a_retired_password_does_not_come_back_and_a_later_edit_replaces_its_successor() {
     let mut site = Site::new();
     let mut client = site.start(&["--requirepass", "old"]);
+    site.wait_log("has recorded");
     wait_reply(&mut client, "AUTH old", "+OK");
     wait_reply(&mut client, "SET key value", "+OK");
     wait_reply(&mut client, "ACL SETUSER default >new <old", "+OK");
@@ -56,62 +55,8 @@ fn a_retired_password_never_comes_back_and_an_unrelated_one_is_no_edit() {
     site.wait_status("new", "correct requirepass", true);
     assert!(!accepts(&site.address(), "old"));
 
-    site.start(&["--requirepass", "third"]);
-    assert_keys_withheld(&site, "new");
-}
-
-#[test]
-fn three_nodes_change_their_password_by_a_rolling_restart() {
-    let mut cluster = Cluster::empty(&[]);
-    for _ in 0..3 {
-        cluster.add();
-    }
-    let addresses = cluster.addresses();
-    let start = |cluster: &mut Cluster, number: usize, password: &str| {
-        let node = &mut cluster.nodes[number];
-        node.flags =
-            vec![format!("--requirepass={password}"), format!("--join={}", addresses.join(","))];
-        node.start();
-    };
-    let cachecli = |address: &str, args: &[&str]| {
-        let mut command = cachecli_command();
-        let output = command.env("CACHED_PASSWORD", "new").args(["--addr", address]).args(args);
-        String::from_utf8(output.output().unwrap().stdout).unwrap()
-    };
-    let wait_for_warnings = |count: usize| {
-        eventually("the status names the next step", || {
-            let status = cachecli(&addresses[0], &["status", "--output", "json"]);
-            let is_done =
-                status.contains("leader") && status.matches("old_password_valid").count() == count;
-            if is_done { Ok(()) } else { Err(status) }
-        });
-    };
-
-    for number in 0..3 {
-        start(&mut cluster, number, "old");
-    }
-    for node in &cluster.nodes {
-        node.wait_log("has recorded");
-    }
-    let mut client = RespClient::to(&addresses[0]);
-    wait_reply(&mut client, "AUTH old", "+OK");
-    wait_reply(&mut client, "SET key value", "+OK");
-
-    for (number, address) in addresses.iter().enumerate() {
-        cluster.nodes[number].kill9();
-        start(&mut cluster, number, "new");
-        eventually("the node listens", || {
-            std::net::TcpStream::connect(address).map_err(|it| it.to_string())
-        });
-        assert_served_at_once(&mut RespClient::to(address), "new");
-        assert!(addresses.iter().all(|address| accepts(address, "old")));
-    }
-
-    wait_for_warnings(3);
-    assert!(cachecli(&addresses[0], &["status"]).contains(RETIRE));
-    cachecli(&addresses[0], &["passwd", "--retire"]);
-    wait_for_warnings(0);
-    assert!(!accepts(&addresses[1], "old"));
+    assert_served_at_once(&mut site.start(&["--requirepass", "third"]), "third");
+    assert!(!accepts(&site.address(), "new"));
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod guards;
 pub mod node_key;
 mod permissions;
 mod renewals;
+pub mod requirepass;
 mod strangers;
 mod tls;
 

@@ -265,7 +265,7 @@ fn a_key_that_an_open_cluster_gave_away_does_not_bypass_a_requirepass() {
 
         node.flags.push(format!("--requirepass={PASSWORD}"));
         node.restart();
-        node.wait_log("keys are withheld by");
+        node.wait_log("admits a password of its own");
 
         wait_new_key(&cluster, &old_keys);
         eventually("the old key is refused", || {

@@ -1,6 +1,9 @@
 //! This version beside version 0.7, which has format 6.
 
+use raftcache::request::warnings::Kind;
+
 use super::*;
+use crate::security::requirepass;
 
 const RELEASE: Release = Release {
     version: "0.7.0",
@@ -66,4 +69,39 @@ fn this_version_restores_and_relinks_each_shard_from_a_backup_of_the_release() {
 #[ignore = "needs version 0.7: run `make upgrades RELEASE=0.7`"]
 fn cachecli_of_both_versions_gives_the_same_verdicts_on_a_cluster_of_either() {
     verdicts::compare_both_tools();
+}
+
+#[test]
+#[ignore = "needs version 0.7: run `make upgrades RELEASE=0.7`"]
+fn a_password_changes_by_the_restarts_of_an_upgrade_and_its_record_survives_a_downgrade() {
+    let mut cluster = requirepass::unstarted(3);
+    cluster.nodes.iter_mut().for_each(|node| node.program = released("cached"));
+    requirepass::start_all(&mut cluster, "old");
+
+    // A leader of the release accepts the requests of a login that it knows nothing of.
+    cluster.nodes[2].program = CACHED.into();
+    requirepass::roll_out(&mut cluster.nodes[2..], "new");
+    requirepass::cli(&cluster.nodes[0], "old", &["transfer", "node1"], 0);
+    requirepass::assert_works_in_all_protocols(&cluster.nodes[2], "new");
+    assert!(!requirepass::admits(&cluster.nodes[1], "new"));
+
+    // A follower of the release still serves the cluster's password under a leader with a local one.
+    requirepass::cli(&cluster.nodes[0], "old", &["transfer", "node3"], 0);
+    requirepass::assert_works_in_all_protocols(&cluster.nodes[2], "new");
+    requirepass::assert_works_in_all_protocols(&cluster.nodes[1], "old");
+    assert!(!requirepass::admits(&cluster.nodes[1], "new"));
+
+    cluster.nodes.iter_mut().for_each(|node| node.program = CACHED.into());
+    requirepass::roll_out(&mut cluster.nodes[..2], "new");
+    for node in &cluster.nodes {
+        requirepass::wait_warnings(node, "old", &[Kind::OldPasswordValid]);
+        eventually("the node has recorded both", || {
+            if node.log().matches("has recorded").count() == 2 { Ok(()) } else { Err(node.log()) }
+        });
+    }
+    requirepass::cli(&cluster.nodes[0], "new", &["passwd", "--retire"], 0);
+
+    // The release takes a further password for an edit only if it can read the record.
+    cluster.nodes[0].program = released("cached");
+    requirepass::roll_out(&mut cluster.nodes[..1], "newest");
 }

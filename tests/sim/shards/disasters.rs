@@ -126,7 +126,7 @@ impl World {
         self.wait_for("a leader", TIMEOUT_US, |world| world.leader().is_some());
 
         let ticket = Ticket { connection: CONSOLE, number: self.next_number() };
-        let input = Input::Request { ticket, request: request.into(), claim: Default::default() };
+        let input = Input::Request { ticket, request: request.into(), claim: self.usual_claim() };
         self.input(self.leader().unwrap(), input);
 
         self.wait_for("a reply", TIMEOUT_US, |world| world.shards.answers.contains_key(&ticket));
@@ -215,11 +215,11 @@ impl World {
 
         let volume =
             |machine: &Machine| (machine.disk.crash(Crash::Killed), machine.acknowledged.clone());
-        let (_, shard_state) = &self.shards.committed[&shard];
+        let committed = self.shards.committed.get(&shard);
         let copy = Copy {
             volumes: self.machines.iter().map(volume).collect(),
             leader: self.leader().unwrap(),
-            slots: shard_state.slots.clone(),
+            slots: committed.map(|(_, shard_state)| shard_state.slots.clone()).unwrap_or_default(),
         };
         self.enter(0);
         copy
@@ -279,6 +279,16 @@ impl World {
 
         self.pass(SECOND);
         self.wait_until_healthy();
+    }
+
+    /// Restores a cluster from a copy. If it is a shard, the operator then relinks it.
+    pub fn restore_and_relink(&mut self, victim: usize, copy: &Copy) {
+        self.shards.is_in_disaster = true;
+        self.in_shard(victim, |world| world.restore(copy));
+        if self.plan.has_shards() {
+            self.relink();
+        }
+        self.shards.is_in_disaster = false;
     }
 
     fn describe(&mut self, shard: usize) -> Candidate {

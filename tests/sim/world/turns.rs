@@ -164,6 +164,7 @@ impl World {
         let wake_at = effects.wake_at.map(|at| machine.clock.moment_us(at).max(now + took_us));
 
         self.check_order(number, &effects, arrived_before.unwrap_or(u64::MAX));
+        self.check_passwords(number, &effects);
         self.charge_turn(number, effects.applied_bytes as u64);
         self.dispatch(number, epoch, effects, reply_index);
         if let Some(at) = wake_at {

@@ -8,4 +8,5 @@ pub(super) mod early_users;
 pub(super) mod key_holders;
 pub(super) mod key_ring;
 pub(super) mod key_rotation;
+pub(super) mod own_password;
 pub(super) mod passwords;

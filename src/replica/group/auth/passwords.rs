@@ -1,20 +1,24 @@
-//! The password that a node was started with, and how it relates to the replicated users.
+//! Compares the passwords that the members were started with, and gives the cluster one that all have.
 //!
-//! Only the replicated users decide who can log in. The node's own password becomes that of a
-//! cluster which the node bootstraps. A cluster without authentication begins to accept it from
-//! clients once all members have it. In all other cases, a difference causes only a warning.
+//! A node's password becomes that of a cluster which the node bootstraps. Later, a node whose password
+//! the cluster could take sends a *tag* of it to the other members. The leader proposes the password
+//! once all members have sent the tag that it has itself:
 //!
-//! A node that is started like Redis promises more, because Redis would admit only that password.
-//! It votes, but [withholds its keys](awaited) until its cluster requires the password, which the node
-//! proposes itself after an [edit](crate::acl::requirepass). Meanwhile
-//! it admits no node without a password, asks for a new node key, and lets a voter lead that serves.
+//! | the cluster | the nodes that send a tag | the leader proposes |
+//! |---|---|---|
+//! | has never had a password | all that have one | to accept the password, without requiring it |
+//! | requires another password | those whose `requirepass` was [edited](super::own_password) | to add it |
+//!
+//! So one member that knows a password as retired keeps it from coming back. The only member of a
+//! cluster needs no tags, and replaces the password. In all other cases, a difference causes a warning.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::acl::requirepass::{Start, Verdict, decide};
-use crate::fsm::Action;
-use crate::raft::{EntryId, NodeId, Time};
+use super::own_password::{OwnPassword, is_only_member};
+use crate::acl::requirepass::{Record, Verdict};
+use crate::fsm::{Action, Proposal};
+use crate::raft::{Entry, NodeId, Payload, Time};
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::replica::group::time::log_clock::Now;
@@ -25,42 +29,131 @@ use crate::util::format::Feature;
 /// The time between two comparisons of the passwords.
 const INTERVAL: Duration = Duration::from_millis(250);
 
+/// The time for which the tag of an edit counts. A member that has crashed may get another file.
+const TAG_LIFETIME: Duration = Duration::from_secs(1);
+
+/// A tag that a member has sent. Equal passwords have equal tags.
+#[derive(Debug, Clone, Copy)]
+struct Tag {
+    value: u64,
+    arrived_at: Time,
+}
+
 /// What this node knows about the passwords that the members were started with.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Passwords {
-    /// The tags that connected members have sent. Equal passwords have equal tags.
-    pub tags: BTreeMap<NodeId, u64>,
+    pub own: OwnPassword,
+    /// The last tag of each connected member.
+    tags: BTreeMap<NodeId, Tag>,
     next_at: Time,
-    /// The entry by which this node has last offered its password.
-    offered: EntryId,
     logged_mode: Option<LoginMode>,
-    logged_warning: Option<Warning>,
+    logged_warnings: Vec<Warning>,
 }
 
 impl Passwords {
-    /// Logs changes, tells the members this node's tag, and offers a password that all have.
+    pub fn new(core: &Core) -> Self {
+        Self {
+            own: OwnPassword::new(core),
+            tags: BTreeMap::new(),
+            next_at: Time::ZERO,
+            logged_mode: None,
+            logged_warnings: Vec::new(),
+        }
+    }
+
+    pub fn on_tag(&mut self, now: Time, from: NodeId, value: u64) {
+        self.tags.insert(from, Tag { value, arrived_at: now });
+    }
+
+    pub fn forget(&mut self, node: NodeId) {
+        self.tags.remove(&node);
+    }
+
+    /// Follows the state in which a turn has left the node. Returns its record if that has changed.
+    pub fn end_turn(&mut self, core: &Core, is_caught_up: bool) -> Option<Record> {
+        let had_edit = self.own.next_edit().is_some();
+        let record = self.own.follow(core, is_caught_up);
+
+        // Logins with a password that the edit removes wait for it.
+        if !had_edit && self.own.next_edit().is_some() {
+            self.next_at = Time::ZERO;
+        }
+        record
+    }
+
+    /// The time of the next comparison, if that must not wait for another reason to take a turn.
+    pub fn wake_at(&self, core: &Core) -> Option<Time> {
+        (self.own.next_edit().is_some() && core.is_current()).then_some(self.next_at)
+    }
+
+    /// Logs changes, tells the members this node's tag, and proposes a password that all have.
     pub fn compare_with_members(&mut self, core: &mut Core, now: Now) {
         if now.time < self.next_at || !core.is_current() {
             return;
         }
         self.next_at = now.time + INTERVAL;
-        self.log_changes(core);
+        self.log_changes(core, now.time);
 
-        let Some((password, tag)) = own_candidate(core) else { return };
+        let Some(tag) = self.own_tag(core) else { return };
         for node in core.other_members() {
             core.send(node, PeerMessage::PasswordTag(tag));
         }
 
         let decides = core.leads && decides_users(core);
-        if decides && self.offered <= core.applied && self.differing(core, tag).is_empty() {
-            let change = SecurityChange::OfferPassword(password);
-            if let Some(entry) = core.propose(now, Action::Secure { change, by: None }) {
-                self.offered = entry;
-            }
+        if !decides || !self.members_without(core, now.time, tag).is_empty() {
+            return;
+        }
+        // This node has decided by the applied users, which a pending entry may replace.
+        if core.raft.unapplied().any(changes_users) {
+            return;
+        }
+
+        let Some((_, password)) = core.config.credentials else { return };
+        let change = match self.own.next_edit() {
+            Some(edit) => edit.to_change(password),
+            None => SecurityChange::OfferPassword(password),
+        };
+        // A change that exceeds a limit of the users would be proposed again and again.
+        if core.users().changed(core.raft.last().index.next().0, &change).is_ok() {
+            core.propose(now, Action::Secure { change, by: None });
         }
     }
 
-    fn log_changes(&mut self, core: &Core) {
+    /// The tag of this node's password, if the cluster could take that.
+    fn own_tag(&self, core: &Core) -> Option<u64> {
+        let (name, password) = core.config.credentials.as_ref()?;
+        let mut salted = [&core.config.cluster?.0.to_le_bytes()[..], &password.0].concat();
+
+        // The name of the user also keeps an edit from counting as an offer.
+        if self.own.next_edit().is_some() {
+            salted.extend(name.as_bytes());
+        } else {
+            let settings = core.config.requirepass.as_ref();
+            let is_contradicted = settings.is_some_and(|settings| settings.is_contradicted);
+            if name != DEFAULT_USER || is_contradicted || !awaits_password(core) {
+                return None;
+            }
+        }
+        Some(PasswordHash::of(&salted).fingerprint())
+    }
+
+    /// The names of the members that aren't known to have the password with this tag.
+    fn members_without(&self, core: &Core, now: Time, tag: u64) -> Vec<String> {
+        // A node of version 0.7 may repeat the tag of an offer less often.
+        let is_offer = self.own.next_edit().is_none();
+        let counts = |sent: &&Tag| is_offer || now < sent.arrived_at + TAG_LIFETIME;
+        let tag_of = |node| match node == core.raft.id() {
+            true => self.own_tag(core),
+            false => self.tags.get(&node).filter(counts).map(|sent| sent.value),
+        };
+
+        let members = core.raft.membership().iter().filter(|&(node, _)| tag_of(node) != Some(tag));
+        let mut names: Vec<_> = members.map(|(_, member)| member.name.clone()).collect();
+        names.sort();
+        names
+    }
+
+    fn log_changes(&mut self, core: &Core, now: Time) {
         let name = &core.config.name;
         let mode = core.users().login_mode();
         if self.logged_mode != Some(mode) {
@@ -68,56 +161,115 @@ impl Passwords {
             log_login_mode(name, mode);
         }
 
-        // The node's own edit ends this state in a moment.
-        if matches!(verdict(core), Some(Verdict::Edit(_))) && decides_users(core) {
+        // The users may still change before the node has caught up, and a node that is alone makes its
+        // edit in a moment.
+        let is_undecided = self.own.verdict().is_some() && !self.own.is_caught_up();
+        if is_undecided || (self.own.next_edit().is_some() && is_only_member(core)) {
             return;
         }
 
-        let warning = withholding_warning(core).or_else(|| self.warning(core));
-        if warning != self.logged_warning {
-            if let Some(warning) = &warning {
-                log::warn!("{name}: {warning}");
-            }
-            self.logged_warning = warning;
+        let warnings = self.warnings(core, now);
+        for warning in warnings.iter().filter(|warning| !self.logged_warnings.contains(warning)) {
+            log::warn!("{name}: {warning}");
         }
+        self.logged_warnings = warnings;
     }
 
-    /// The names of the members that aren't known to have the password with this tag.
-    fn differing(&self, core: &Core, tag: u64) -> Vec<String> {
-        let tag_of = |node| match node == core.raft.id() {
-            true => own_candidate(core).map(|(_, tag)| tag),
-            false => self.tags.get(&node).copied(),
-        };
-        let members = core.raft.membership().iter().filter(|&(node, _)| tag_of(node) != Some(tag));
-        let mut names: Vec<_> = members.map(|(_, member)| member.name.clone()).collect();
-        names.sort();
-        names
+    /// Says how the node's password differs from the cluster's, and which further passwords work.
+    pub fn warnings(&self, core: &Core, now: Time) -> Vec<Warning> {
+        let mut warnings = Vec::from_iter(self.about_own_password(core, now));
+        warnings.extend(self.about_offer(core, now));
+        if self.own.verdict().is_some() {
+            warnings.extend(about_several_passwords(core));
+        }
+        warnings
     }
 
-    /// Says why a password that was given at startup has no effect, if so.
-    pub fn warning(&self, core: &Core) -> Option<Warning> {
-        let tag = own_candidate(core).map(|(_, tag)| tag).or(self.tags.values().next().copied());
-        if let Some(tag) = tag
-            && awaits_password(core)
-        {
-            let names = self.differing(core, tag).join(", ");
-            if names.is_empty() {
-                return None;
-            }
-            return Some(warnings::authentication_off(format!(
-                "these members are down or weren't started with the same password: {names}"
-            )));
-        }
-
+    /// Says that the cluster lacks or doesn't require this node's password, if so.
+    fn about_own_password(&self, core: &Core, now: Time) -> Option<Warning> {
         let (name, password) = core.config.credentials.as_ref()?;
-        if core.users().has_password(name, *password) {
-            return None;
+        let place = place_of_passwd(core);
+
+        match self.own.verdict() {
+            Some(Verdict::Unrequired) => Some(warnings::password_only_here(format!(
+                "run `cachecli passwd --new-password-file`{place}, and then `cachecli passwd \
+                 --require`"
+            ))),
+            Some(Verdict::Edited) => {
+                let others = self.own_tag(core).map(|tag| self.members_without(core, now, tag));
+                let mut names = others.unwrap_or_default().join(", ");
+                if !names.is_empty() {
+                    names = format!("these members are down or have another one: {names}; ");
+                }
+                Some(warnings::password_only_here(format!(
+                    "{names}give every member the password that your clients should use, and restart \
+                     those that you change. If this warning stays, add that password with `cachecli \
+                     passwd --new-password-file`{place}"
+                )))
+            }
+            Some(Verdict::Shared) | None => {
+                let is_offered = self.own_tag(core).is_some();
+                let has_users = core.latest_format().has(Feature::Users);
+                let is_unknown = !core.users().has_password(name, *password);
+                (is_unknown && has_users && !is_offered)
+                    .then(|| warnings::password_unknown(format!("{name:?}"), place))
+            }
         }
+    }
+
+    /// Says why a cluster without authentication doesn't take the password of a member, if so.
+    fn about_offer(&self, core: &Core, now: Time) -> Option<Warning> {
         if !core.latest_format().has(Feature::Users) {
+            let is_unknown =
+                |(name, password): &(String, _)| !core.users().has_password(name, *password);
+            core.config.credentials.as_ref().filter(|own| is_unknown(own))?;
             return Some(warnings::authentication_off("a password needs `cachecli upgrade`"));
         }
-        Some(warnings::password_unknown(format!("{name:?}")))
+
+        let of_other = self.tags.values().next().map(|sent| sent.value);
+        let tag = self.own_tag(core).or(of_other).filter(|_| awaits_password(core))?;
+        let names = self.members_without(core, now, tag).join(", ");
+        if names.is_empty() {
+            return None;
+        }
+        Some(warnings::authentication_off(format!(
+            "these members are down or weren't started with the same password: {names}"
+        )))
     }
+}
+
+/// Counts the passwords of the node's user and of `default`, if one of them has several.
+fn about_several_passwords(core: &Core) -> Vec<Warning> {
+    let own_name = core.config.credentials.as_ref().map(|(name, _)| name);
+    let mut warnings = Vec::new();
+    for user in core.users().iter() {
+        let is_watched = user.name == DEFAULT_USER || Some(&user.name) == own_name;
+        if is_watched && user.passwords.len() > 1 {
+            let name = format!("{:?}", user.name);
+            let place = place_of_passwd(core);
+            warnings.push(warnings::old_password_valid(name, user.passwords.len(), place));
+        }
+    }
+    warnings
+}
+
+/// The words that say where an operator has to run `cachecli passwd`. They are empty without shards.
+fn place_of_passwd(core: &Core) -> &'static str {
+    let Some(own) = core.fsm.shard_state() else {
+        return if core.config.shard.is_some() { " at this shard" } else { "" };
+    };
+
+    // A shard that isn't added yet, was removed, or was restored gets no users from the first one.
+    let is_restored = core.config.cluster.is_some_and(|cluster| cluster.0 != own.id);
+    if is_restored || own.is_free() || !own.is_listed() {
+        return " at this shard";
+    }
+    if own.is_first() { "" } else { " at the first shard" }
+}
+
+fn changes_users(entry: &Entry) -> bool {
+    let Payload::Command(command) = &entry.payload else { return false };
+    Proposal::security_change(command).is_some()
 }
 
 fn log_login_mode(name: &str, mode: LoginMode) {
@@ -134,53 +286,8 @@ fn log_login_mode(name: &str, mode: LoginMode) {
     }
 }
 
-/// Returns the password that the cluster has to require before this node serves keys, unless it
-/// does.
-pub fn awaited(core: &Core) -> Option<PasswordHash> {
-    let (_, password) = core.config.credentials.as_ref()?;
-    match verdict(core)? {
-        Verdict::InForce | Verdict::Retired => None,
-        Verdict::Edit(_) | Verdict::Withheld => Some(*password),
-    }
-}
-
-/// Says that this node withholds its keys, if it does, and names the way out.
-pub fn withholding_warning(core: &Core) -> Option<Warning> {
-    awaited(core)?;
-
-    let way_out = if matches!(verdict(core), Some(Verdict::Edit(_))) && !decides_users(core) {
-        "give it to the first shard, by editing a member there or with `cachecli passwd`"
-    } else if !decides_users(core) {
-        "run `cachecli passwd` at the first shard, while a member of this one has its earlier settings"
-    } else if core.users().login_mode() == LoginMode::Required {
-        "correct requirepass, or add this password with `cachecli passwd --new-password-file`"
-    } else {
-        "run `cachecli passwd`, and then the same with `--require`"
-    };
-    Some(warnings::keys_withheld(&core.config.name, way_out))
-}
-
-/// Decides on the node's `requirepass`. `None` without one, and once it has caught up and serves.
-pub fn verdict(core: &Core) -> Option<Verdict> {
-    if !core.config.demands_password {
-        return None;
-    }
-
-    let (user, password) = core.config.credentials.as_ref()?;
-    let mut members = core.raft.membership().iter().map(|(node, _)| node);
-    let is_only_member = members.all(|node| node == core.raft.id());
-    let has_shards = core.fsm.is_sharded() || core.config.shard.is_some();
-    let is_alone = is_only_member && !has_shards;
-
-    let start = Start { user, password: *password, recorded: core.recorded_password, is_alone };
-    match decide(core.users(), start) {
-        Verdict::Edit(_) if !core.latest_format().has(Feature::Users) => Some(Verdict::Withheld),
-        verdict => Some(verdict),
-    }
-}
-
 /// Whether this cluster may change its users. The first shard decides those of all.
-pub fn decides_users(core: &Core) -> bool {
+fn decides_users(core: &Core) -> bool {
     core.fsm.shard_state().is_none_or(|own| own.is_first())
 }
 
@@ -190,16 +297,4 @@ fn awaits_password(core: &Core) -> bool {
     core.fsm.format().has(Feature::Users)
         && !users.had_password
         && users.login_mode() == LoginMode::Open
-}
-
-/// This node's password and its tag, if the cluster could take it.
-fn own_candidate(core: &Core) -> Option<(PasswordHash, u64)> {
-    let (name, password) = core.config.credentials.as_ref()?;
-    let cluster = core.config.cluster?;
-    if name != DEFAULT_USER || !awaits_password(core) {
-        return None;
-    }
-
-    let salted = [&cluster.0.to_le_bytes()[..], &password.0].concat();
-    Some((*password, PasswordHash::of(&salted).fingerprint()))
 }

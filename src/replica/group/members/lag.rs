@@ -25,7 +25,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::raft::{Index, NodeId, Time};
-use crate::replica::group::auth::passwords;
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::{GroupMessage, PeerMessage, StateMessage};
 use crate::replica::group::snapshots::jobs::SnapshotMessage;
@@ -39,10 +38,6 @@ const YIELD_AFTER: Duration = Duration::from_secs(1);
 /// another voter. It has more to do than its followers, so under a heavy load each leader in turn
 /// might fall a second behind them.
 const HAND_OVER_AFTER: Duration = Duration::from_secs(3);
-
-/// A node that withholds its keys leads for at least this long. By then the other voters have reported
-/// their problems, and a former leader that was stopping has exited.
-const WITHHOLDING_LEADS_FOR: Duration = Duration::from_secs(2);
 
 /// The number of election timeouts between two attempts to hand over leadership. Writes wait during
 /// each one.
@@ -130,8 +125,6 @@ pub struct Lag {
     /// The time of the next message to the other members; `None` while this node sends none.
     tell_at: Option<Time>,
     hand_over_at: Time,
-    /// The time of the last measurement at which this node didn't lead.
-    followed_at: Time,
 }
 
 impl Lag {
@@ -212,9 +205,7 @@ impl Lag {
 
         self.is_behind_leader = self.is_too_far_behind_leader(core, now);
         core.raft.set_lagging(core.raft.id(), self.lets_others_campaign(core, now));
-        if !core.leads {
-            self.followed_at = now;
-        } else if !core.is_paced() {
+        if core.leads && !core.is_paced() {
             self.choose_successor(core, now);
         }
     }
@@ -265,7 +256,7 @@ impl Lag {
     }
 
     /// Tells Raft which followers should be the last choice for a handover, and begins one if this
-    /// leader is too slow or withholds its keys.
+    /// leader is too slow.
     fn choose_successor(&mut self, core: &mut Core, now: Time) {
         let is_ahead = |other: &Other| other.pursuit.lag(now) >= YIELD_AFTER;
         let is_voter = |node| core.raft.membership().is_voter(node);
@@ -280,39 +271,30 @@ impl Lag {
             return;
         }
         let Some(successor) = core.raft.successor(now) else { return };
-        let Some(reason) = self.reason_to_hand_over(core, now, successor) else { return };
-        if !core.raft.keeps_up(successor, now) {
+        if !self.would_serve_better(core, now, successor) || !core.raft.keeps_up(successor, now) {
             return;
         }
 
         let has_started = core.raft.transfer_leadership(now, successor);
         if has_started {
             let successor = core.raft.name_of(successor);
-            log::warn!("{} hands leadership to {successor}: {reason}", core.config.name);
+            let name = &core.config.name;
+            log::warn!("{name} hands leadership to {successor}: it applies entries too slowly");
             self.hand_over_at = now + core.raft.election_timeout() * TIMEOUTS_BETWEEN_HANDOVERS;
         }
     }
 
-    /// The reason why a voter would serve clients better than this leader, if it would.
-    fn reason_to_hand_over(&self, core: &Core, now: Time, voter: NodeId) -> Option<&'static str> {
-        // Without this, voters that withhold their keys would take turns with each other, or with a
-        // slow one.
-        let other = self.others.get(&voter);
-        let is_unfit = other.is_some_and(|other| now < other.is_unfit_until);
-        if is_unfit && core.is_current() {
-            return None;
+    /// Whether a voter would serve clients better than this leader.
+    fn would_serve_better(&self, core: &Core, now: Time, voter: NodeId) -> bool {
+        let Some(other) = self.others.get(&voter) else { return false };
+
+        // A voter that reports a problem of its own would hand leadership back.
+        if now < other.is_unfit_until && core.is_current() {
+            return false;
         }
 
         let limit = if core.is_current() { HAND_OVER_AFTER } else { YIELD_AFTER };
-        if other.is_some_and(|other| other.pursuit.age(now) >= limit) {
-            return Some("it applies entries too slowly");
-        }
-
-        // Sentinel and the cluster port send clients to the leader.
-        let withholds_keys = core.is_current() && passwords::awaited(core).is_some();
-        let is_known_to_serve = core.fsm.format().has(Feature::ProblemReports)
-            && now.since(self.followed_at) >= WITHHOLDING_LEADS_FOR;
-        (withholds_keys && is_known_to_serve).then_some("it withholds its keys")
+        other.pursuit.age(now) >= limit
     }
 
     /// Whether this node is so far behind its leader that its reads may time out.

@@ -188,7 +188,7 @@ impl Problems {
         if !self.is_ready {
             return Some(absent(raft, node, "hasn't caught up yet"));
         }
-        group.withholding_warning().map(|warning| broken(node, &warning))
+        None
     }
 
     /// All known problems of the present members. Several nodes may have reported the same one.

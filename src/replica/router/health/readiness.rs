@@ -140,9 +140,6 @@ impl Monitor {
         if !self.is_ready(raft) {
             return Availability::Loading;
         }
-        if group.awaited_password().is_some() {
-            return Availability::KeysWithheld;
-        }
         if self.has_given_up(now) {
             return Availability::NoLeader;
         }

@@ -23,7 +23,7 @@ use crate::server::frontend::worker::{Job, Worker};
 /// The time after which a failed login gets its reply.
 pub const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(100);
 
-/// The longest time for which a login waits until the cluster has the node's edited `requirepass`.
+/// The longest time for which a login waits while an edited `requirepass` replaces its password.
 pub const EDIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time between two attempts of such a login.
@@ -40,7 +40,7 @@ pub struct Logins {
     pub worker: Worker,
     /// Makes a tag of a password, with a random key.
     pub tagger: SipHasher13,
-    /// The hashes of valid passwords, by their tags. There are no more than the users have.
+    /// The hashes of valid passwords, by their tags. There are no more than the users and the node have.
     proved: BTreeMap<u128, PasswordHash>,
     /// Number of requests that were served without a valid password.
     pub anonymous_requests: u64,
@@ -93,7 +93,7 @@ pub struct Gate {
     hashed: Option<(u128, PasswordHash)>,
     /// Whether the delay for a failed login has already been applied to the current attempt.
     was_delayed: bool,
-    /// The time until which a login waits for the cluster to get its password.
+    /// The time until which a login waits for its password to be replaced.
     edit_awaited_until: Option<Instant>,
     /// The hash of the users by which the login was last found to have all permissions.
     unrestricted_by: Option<u64>,
@@ -147,8 +147,7 @@ impl Gate {
     fn remember_user(&mut self, users: &Users, user: Option<&User>) {
         self.is_anonymous = user.is_some_and(|user| !self.login.is_proved_for(user));
         let is_unrestricted = user.is_some_and(User::is_unrestricted);
-        let serves_keys = !users.is_provisional() && !users.withhold_keys();
-        self.unrestricted_by = (is_unrestricted && serves_keys).then(|| users.hash());
+        self.unrestricted_by = (is_unrestricted && !users.is_provisional()).then(|| users.hash());
     }
 }
 
@@ -164,8 +163,6 @@ enum Decision {
     /// The request is denied if the node catches up. Otherwise the user may have a permission that
     /// the node doesn't know of, so the request is passed on, and the group's own check decides.
     DenyIfCaughtUp(Denial),
-    /// The node has a `requirepass`, and serves no data until its cluster requires that password.
-    WithholdKeys,
 }
 
 /// Decides about a request of this user, or of a client whose login isn't valid.
@@ -177,10 +174,6 @@ fn decide(
     judgement: Judgement,
     check: Check<'_>,
 ) -> Decision {
-    if users.withhold_keys() && user.is_ok() && uses_data(judgement, check) {
-        return Decision::WithholdKeys;
-    }
-
     let is_checked_again = matches!(judgement, Judgement::Repeated | Judgement::Message);
     let verdict = user.and_then(check);
     // The users are provisional while the node doesn't know those of its cluster. Only a request of
@@ -206,12 +199,6 @@ fn needs_current_users(users: &Users, judgement: Judgement) -> bool {
         Judgement::Subscription => users.is_provisional() && !users.is_initial(),
         Judgement::Repeated | Judgement::Message => false,
     }
-}
-
-/// Whether a request reads or changes data, as opposed to describing or administering the node.
-fn uses_data(judgement: Judgement, check: Check<'_>) -> bool {
-    !matches!(judgement, Judgement::Final | Judgement::Admin)
-        || check(User::without_data()).is_err()
 }
 
 /// A gate, with all that it needs for one decision.
@@ -246,10 +233,7 @@ impl Authorizer<'_> {
         let user = users.user_of(login);
         let valid_user = user.as_ref().ok().copied();
         let decision = decide(users, login, user, judgement, check);
-
-        if !matches!(decision, Decision::WithholdKeys) {
-            self.gate.remember_user(users, valid_user);
-        }
+        self.gate.remember_user(users, valid_user);
 
         let mut is_caught_up = false;
         if !matches!(decision, Decision::Admit) {
@@ -261,7 +245,6 @@ impl Authorizer<'_> {
             Decision::Deny(denial) => Err(denial),
             Decision::DenyIfCaughtUp(denial) if is_caught_up => Err(denial),
             Decision::DenyIfCaughtUp(_) => Ok(()),
-            Decision::WithholdKeys => Err(Denial::KeysWithheld),
         };
         self.logins.anonymous_requests += u64::from(verdict.is_ok() && self.gate.is_anonymous);
         Poll::Ready(verdict)
@@ -274,15 +257,16 @@ impl Authorizer<'_> {
         let password = &password[..password.len().min(MAX_PASSWORD_BYTES + 1)];
         let (tag, hash) = ready!(self.hash(password));
         let users = Arc::clone(&self.logins.users);
-        if users.are_about_to_get(hash)
-            && self.now < *self.gate.edit_awaited_until.get_or_insert(self.now + EDIT_TIMEOUT)
-        {
+        let user = users.find(name);
+        let result = users.log_in(name, hash);
+
+        if result == Err(Denial::BeingReplaced) {
+            if self.now >= *self.gate.edit_awaited_until.get_or_insert(self.now + EDIT_TIMEOUT) {
+                return Poll::Ready(Err(Denial::BeingReplaced));
+            }
             self.gate.wait = Some(Wait::Delay(self.now + EDIT_INTERVAL));
             return Poll::Pending;
         }
-
-        let user = users.find(name);
-        let result = users.log_in(name, hash);
 
         // A refusal needs current users, and so does a login that lasts beyond this request.
         let is_lasting = scope == LoginScope::Connection && !users.is_initial();
@@ -300,11 +284,16 @@ impl Authorizer<'_> {
                 // The next login with this password needs no worker to hash it.
                 self.logins.proved.insert(tag, hash);
                 match user {
-                    // As in Redis, such a login stays valid when its password is removed. But the
-                    // password may be one that the node's edit is about to replace.
-                    Some(user) if is_caught_up && !users.withhold_keys() => Login::lasting(user),
+                    // As in Redis, such a login stays valid when its password is removed.
+                    Some(user) if is_caught_up => Login::lasting(user),
                     _ => login,
                 }
+            }
+            Ok(login)
+                if user.is_some_and(|user| users.edited_password(&user.name) == Some(hash)) =>
+            {
+                self.logins.proved.insert(tag, hash);
+                login
             }
             // The user accepts a password that isn't its own, as with `nopass`.
             Ok(login) => login,

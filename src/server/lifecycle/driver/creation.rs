@@ -10,6 +10,7 @@ use crate::raft::{ClusterId, Membership};
 use crate::replica::group::{Group, Input, KeyReport, KeyRing, Now};
 use crate::replica::lifecycle::decision::Restored;
 use crate::replica::router::Router;
+use crate::server::disk::start_record::StartRecord;
 use crate::server::lifecycle::bootstrap::questions::offer;
 use crate::server::lifecycle::{from_backup, start};
 use crate::server::peers::dial::explain_failure;
@@ -63,7 +64,18 @@ impl Driver {
         let settings = self.settings.clone();
         let disk = self.disk().clone();
         let node = self.peers.own().node;
-        let load = move || from_backup::found_cluster(&settings, &disk, node, seed.backup);
+        let load = move || {
+            // Only `cached recover` leaves a record beside the seed. It keeps the users too, so the
+            // passwords that were retired stay so.
+            let record = StartRecord::load(&settings.data_dir);
+            let (opened, ring) = from_backup::found_cluster(&settings, &disk, node, seed.backup)?;
+            if let Some(mut record) = record {
+                record.node = node.0;
+                record.passwords.cluster = ring.cluster;
+                record.save(&settings.data_dir)?;
+            }
+            io::Result::Ok((opened, ring))
+        };
         let (opened, ring) = spawn_blocking(load).await??;
         let stored = self.peers.access.update(|file| file.ring = ring.clone());
         stored.await.map_err(io::Error::other)?;

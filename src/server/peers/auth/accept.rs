@@ -215,7 +215,7 @@ fn explain_refused_link(hello: &Hello, peers: &Peers) -> &'static str {
     if is_waiting(peers) {
         return NEEDS_JOIN;
     }
-    if access.trusts_unproved(hello) && access.awaited_password.get().is_some() {
+    if access.trusts_unproved(hello) && access.demanded_password().is_some() {
         return NEEDS_UPGRADE;
     }
     NO_COMMON_KEY

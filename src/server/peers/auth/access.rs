@@ -30,8 +30,8 @@ pub struct Access {
     is_tls_only: bool,
     /// Whether the node has `--tls-client-ca`.
     pub(super) demands_client_certificates: bool,
-    /// The node's own password, while it withholds its keys.
-    pub(super) awaited_password: Cell<Option<PasswordHash>>,
+    /// The users against which the front ends authorise clients, after the last turn.
+    users_for_clients: RefCell<Arc<Users>>,
     /// The user and the password that the node was started with.
     pub credentials: Option<Credentials>,
     /// Makes the requests for nodes that ask to join.
@@ -89,6 +89,16 @@ impl Access {
         Arc::clone(&self.users.borrow())
     }
 
+    /// The node's password, if it demands that although its cluster requires no login.
+    pub(super) fn demanded_password(&self) -> Option<PasswordHash> {
+        self.users_for_clients.borrow().demanded_password()
+    }
+
+    /// The edited `requirepass` that only this node admits for the user with this name, if any.
+    pub(super) fn edited_password(&self, name: &str) -> Option<PasswordHash> {
+        self.users_for_clients.borrow().edited_password(name)
+    }
+
     /// Whether the cluster, or this node's own flag, forbids a link without TLS.
     pub fn requires_tls(&self) -> bool {
         self.is_tls_only || self.users.borrow().requires_tls
@@ -102,7 +112,7 @@ impl Access {
     /// Whether a caller may be taken for a node without a proof of any secret. If the ports for clients
     /// demand a password or a certificate, the peer port must not be a way around that.
     pub fn may_skip_proof(&self, has_tls: bool) -> bool {
-        self.awaited_password.get().is_none() && (has_tls || !self.demands_client_certificates)
+        self.demanded_password().is_none() && (has_tls || !self.demands_client_certificates)
     }
 
     /// Whether only the certificates of clients guard the data. A caller at the peer port then has
@@ -151,7 +161,7 @@ impl Access {
         let users = group.users();
         let raft = group.raft();
         self.last_entry.set(raft.last());
-        self.awaited_password.set(group.awaited_password());
+        self.users_for_clients.replace(Arc::clone(group.users_for_clients()));
 
         // A learner counts only once its entry is applied. If that entry were lost, no leader would
         // tell it of later terms, and it would refuse their keys for ever.

@@ -158,7 +158,7 @@ pub async fn admit(talk: &mut Conversation, access: &Access, application: Step) 
         }
     }
 
-    check_application(talk, access, application).await?;
+    check_application(talk, access, application, Passwords::AlsoEdited).await?;
     talk.send(Step::Ring(ring)).await
 }
 
@@ -166,7 +166,7 @@ pub async fn admit(talk: &mut Conversation, access: &Access, application: Step) 
 pub async fn check_caller(talk: &mut Conversation, access: &Access) -> io::Result<()> {
     let application = talk.receive().await?;
     wait_for_turn(access).await;
-    check_application(talk, access, application).await
+    check_application(talk, access, application, Passwords::OfCluster).await
 }
 
 /// Limits the rate at which attackers can guess passwords.
@@ -175,12 +175,22 @@ pub async fn wait_for_turn(access: &Access) {
     sleep(DELAY).await;
 }
 
+/// The passwords that a caller may prove in a cluster with authentication.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Passwords {
+    /// Only the cluster's passwords approve a rebuild or an invitation.
+    OfCluster,
+    /// A newcomer may also have this node's edited `requirepass`, as a client may.
+    AlsoEdited,
+}
+
 /// Decides whether the caller of [`log_in`] has to prove a password, and checks that password. An
 /// unknown user, or one without `+join`, has no hashes, and so fails like a wrong password.
 async fn check_application(
     talk: &mut Conversation,
     access: &Access,
     application: Step,
+    passwords: Passwords,
 ) -> io::Result<()> {
     let Step::Apply(name, accepts_no_auth, shares) = application else { return Err(out_of_turn()) };
     let users = access.users();
@@ -188,12 +198,15 @@ async fn check_application(
     let needs_no_auth = users.admits_any_node() || user.is_some_and(|user| user.needs_no_password);
     let mut hashes = user.map(|user| user.passwords.clone()).unwrap_or_default();
     if !needs_no_auth {
+        if user.is_some() && passwords == Passwords::AlsoEdited {
+            hashes.extend(access.edited_password(&name));
+        }
         return check_password(talk, name, hashes, shares).await;
     }
 
     // This node's ports for clients may demand more than its cluster does. A caller that they refuse
     // must not get all data by joining.
-    if let Some(own_password) = access.awaited_password.get() {
+    if let Some(own_password) = access.demanded_password() {
         if shares.is_empty() {
             return talk.fail(NO_REQUIREPASS).await;
         }

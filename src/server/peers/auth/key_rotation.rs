@@ -64,7 +64,7 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>) {
     }
 }
 
-/// Asks for a new node key if this node withholds its keys in a cluster that admits any node.
+/// Asks for a new node key if this node demands a password in a cluster that admits any node.
 ///
 /// Any caller may have obtained the present key, and a proof of it would spare that caller this node's
 /// password. Each such node asks after its start, and again whenever a member has left. So the key also
@@ -74,8 +74,10 @@ pub(crate) async fn replace_exposed_key(router: Rc<RefCell<Router>>, requests: R
     let mut earlier_members = BTreeSet::new();
     let mut is_due = true;
 
-    while router.borrow().group().demands_password() {
-        sleep(INTERVAL).await;
+    loop {
+        // A cluster that has required the password seldom loses it again.
+        let demands_password = router.borrow().group().demands_password();
+        sleep(if demands_password { INTERVAL } else { Duration::from_secs(5) }).await;
 
         let members = applied_members(router.borrow().group());
         is_due |= !earlier_members.is_subset(&members);
