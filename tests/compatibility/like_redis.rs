@@ -5,6 +5,7 @@ mod certificates;
 mod edits;
 mod setups;
 mod slips;
+mod variables;
 
 use std::fs::{self, File};
 use std::io::{Read, Write};

@@ -141,7 +141,7 @@ impl TryFrom<Flags> for Settings {
 
         let bootstrap = flags.bootstrap == BootstrapFlag::Auto && extras.missing_password.is_none();
         let requirepass =
-            flags.clients.like_redis.as_ref().and_then(|start| start.password.clone());
+            flags.clients.like_redis.as_ref().and_then(|start| start.requirepass.password.clone());
         let credentials = match requirepass {
             Some(password) => Some(Credentials::new(flags.credentials.user.clone(), password)?),
             None => Credentials::load(&flags.credentials)?,
@@ -197,7 +197,13 @@ impl TryFrom<Flags> for Settings {
         if config.credentials.is_none() && !is_single {
             flags.clients.site.check_client_ca_without_password()?;
         }
-        Ok(Self { config, extras })
+
+        let mut settings = Self { config, extras };
+        if let Some(warning) = settings.password_contradiction() {
+            log::warn!("{warning}");
+            settings.extras.mistakes.push(warning);
+        }
+        Ok(settings)
     }
 }
 

@@ -34,6 +34,18 @@ impl Settings {
         self.extras.like_redis.is_some() && self.credentials.is_some()
     }
 
+    /// Whether the node's password comes from a variable, while a file has another `requirepass`. A
+    /// shell may have exported that variable for `cachecli`, so its password is no edit.
+    pub(in crate::server) fn is_password_contradicted(&self) -> bool {
+        self.password_contradiction().is_some()
+    }
+
+    /// The warning that names both of these sources.
+    pub(super) fn password_contradiction(&self) -> Option<Warning> {
+        let like_redis = self.extras.like_redis.as_ref()?;
+        like_redis.requirepass.contradiction(&self.credentials.as_ref()?.password)
+    }
+
     /// The settings that keep callers out.
     pub(in crate::server) fn guards(&self) -> Guards {
         let tls = self.tls.as_deref();
@@ -51,12 +63,8 @@ impl Settings {
     pub(in crate::server) fn check_data_of_redis(&self) -> Result<(), String> {
         let address = address::with_host(&self.advertise, Ipv4Addr::LOCALHOST.into());
         if let Some(like_redis) = &self.extras.like_redis {
-            match &like_redis.unused_password {
-                Some(reason) if like_redis.data.has_used_folder(&self.data_dir) => {
-                    log::warn!("{reason}")
-                }
-                Some(reason) => return Err(reason.clone()),
-                None => {}
+            if let Some(reason) = &like_redis.unused_password {
+                return Err(reason.clone());
             }
             like_redis.data.check(&self.data_dir, &address)?;
         } else if self.extras.has_default_data_dir {
@@ -135,7 +143,7 @@ impl Extras {
         let announced = |advertised: &Option<String>, bound: &Option<String>| {
             advertised.as_deref().or(bound.as_deref()).map_or(0, address::port_of)
         };
-        let has_requirepass = like_redis.is_some_and(|start| start.password.is_some());
+        let has_requirepass = like_redis.is_some_and(|start| start.requirepass.password.is_some());
 
         Self {
             files: files.into_iter().flatten().cloned().collect(),

@@ -41,6 +41,22 @@ pub fn may_remain(name: &str) -> bool {
         || permissions::belongs_to_volume(name)
 }
 
+/// Whether a directory has the data of a node or a restored backup, or is that of a node which has
+/// just set its data aside. An operator's files, such as the log, don't count.
+pub(crate) fn has_been_used(dir: &Path) -> bool {
+    let is_of_node = |name: &String| {
+        matches!(&**name, SEED | REBUILT | ROLE | LEAVING | INVITED)
+            || [Identity::NAME, "journal", OLD].iter().any(|start| name.starts_with(start))
+    };
+    if names_in(dir).is_ok_and(|names| names.iter().any(is_of_node)) {
+        return true;
+    }
+
+    // A node that starts over as a new one renames its directory, and leaves an empty one.
+    let Some(name) = dir.file_name() else { return false };
+    dir.exists() && dir.with_file_name(format!("{}.{OLD}1", name.display())).exists()
+}
+
 /// Returns a file that keeps a node from using a directory without an identity. Temporary files
 /// don't count, because an interrupted start may have left them.
 pub fn unexpected_file(names: &[String]) -> Option<&String> {

@@ -144,5 +144,15 @@ class LikeRedis(Network):
         check = f"env VALKEYCLI_AUTH=secret {image}/valkey-cli -u valkey://10.0.0.1:6379 get key"
         self.assertEqual(self.machines[1].sh(check).strip(), "value")
 
+        # The entrypoint also finds the paths that only Valkey's variable names.
+        second = image / "second"
+        second.mkdir()
+        extra = f"VALKEY_EXTRA_FLAGS='--dir {second} --requirepass extra'"
+        path = f"PATH={image}:{os.environ['PATH']}"
+        self.start(self.machines[1], f"env {path} {extra} docker-entrypoint.sh valkey-server")
+        self.wait_reply("10.0.0.2", "-a extra set key value", "OK")
+        self.assertIn("NOAUTH", self.ask("10.0.0.2", "get key"))
+        self.assertEqual((second / "raftcache").owner(), "redis")
+
 
 unittest.main(buffer=True)

@@ -13,10 +13,12 @@ use super::table;
 const PROGRAMS: [&str; 2] = ["redis-server", "valkey-server"];
 
 /// The arguments of a node that is started like Redis.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Arguments {
     pub files: Vec<PathBuf>,
     pub directives: Vec<Directive>,
+    /// The directives that follow those, but aren't among the arguments of the process.
+    pub appended: Vec<Directive>,
     /// The name of the program, and the arguments that clap reads.
     pub own: Vec<OsString>,
     /// The names of the flags among those, without dashes.
@@ -83,6 +85,36 @@ impl Arguments {
             ));
         }
         Ok(is_like_redis.then_some(sorted))
+    }
+
+    /// Returns these arguments, followed by further words. Those stay out of `without_secrets`.
+    pub fn with_appended(
+        &self,
+        command: &Command,
+        words: impl Iterator<Item = OsString>,
+    ) -> Result<Self, String> {
+        let args = Vec::from_iter([PROGRAMS[0].into()].into_iter().chain(words));
+        let further = Self::sort(command, &args)?.ok_or("a subcommand is no flag")?;
+
+        // Translating finds this conflict too, but no longer once the password is hidden.
+        let has_requirepass = self.directives.iter().any(|flag| flag.setting == "requirepass");
+        if has_requirepass && further.own_flags.contains("password-file") {
+            return Err("--requirepass and --password-file set the same thing".to_owned());
+        }
+
+        let mut all = self.clone();
+        for file in further.files {
+            let values = vec![file.into_os_string().into_encoded_bytes()];
+            all.appended.push(Directive {
+                setting: "include".into(),
+                values,
+                origin: Origin::Flag,
+            });
+        }
+        all.appended.extend(further.directives);
+        all.own.extend_from_slice(&further.own[1..]);
+        all.own_flags.extend(further.own_flags);
+        Ok(all)
     }
 
     fn add_directive(&mut self, directive: Directive, args: &[OsString]) {

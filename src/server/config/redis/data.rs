@@ -24,6 +24,15 @@ fn is_empty(dir: &Path) -> bool {
     fs::read_dir(dir).into_iter().flatten().flatten().all(|entry| entry.file_name() == "lost+found")
 }
 
+/// What a data directory shows of the node that has used it.
+pub struct EarlierStart {
+    /// The `dbfilename` of its first start, if that is recorded.
+    pub instance_name: Option<String>,
+}
+
+/// Looks into a data directory. Returns `None` unless a node has used it.
+pub type FindEarlierStart = fn(&Path) -> Option<EarlierStart>;
+
 /// The places at which a Redis keeps its data.
 #[derive(Debug, Clone, Default)]
 pub struct Places {
@@ -126,12 +135,6 @@ impl Places {
 
         let prepare = format!("create the folder {} as the node's user", folder.display());
         self.refuse_data(&prepare, address)
-    }
-
-    /// Whether a node has run here before, although a rebuild may have set its data aside.
-    pub fn has_used_folder(&self, data_dir: &Path) -> bool {
-        // A named one may be an empty volume.
-        if self.has_named_data_dir { !is_empty(data_dir) } else { data_dir.exists() }
     }
 
     /// Fails with the steps of an import if there is data. `prepare` lets the node start.

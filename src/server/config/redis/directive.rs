@@ -156,6 +156,8 @@ pub struct Directives {
     pub all: Vec<Directive>,
     /// The directory from which relative paths count. It is empty until a `dir` changes it.
     pub dir: PathBuf,
+    /// The last `requirepass` that `VALKEY_EXTRA_FLAGS` gives, unless it is empty. It isn't in `all`.
+    pub appended_requirepass: Option<Directive>,
 }
 
 impl Directives {

@@ -4,7 +4,8 @@ use clap::CommandFactory;
 
 use super::arguments::Arguments;
 use super::own_flags::Translation;
-use super::{access, check_all, files, ports, required_password, tunables};
+use super::password::Requirepass;
+use super::{access, check_all, files, ports, tunables};
 use crate::server::config::Flags;
 use crate::util::command_line;
 
@@ -22,8 +23,8 @@ pub fn check_isolated(content: &[u8]) -> Result<Vec<String>, String> {
     let mut translation = Translation::new(Flags::command(), &arguments);
     translation.add_all(&directives)?;
     let has_variable = false;
-    let password = required_password(&directives, &translation, has_variable)?;
-    access::check_users(&directives, password.as_ref())?;
+    let requirepass = Requirepass::choose(&directives, &translation, has_variable)?;
+    access::check_users(&directives, requirepass.password.as_ref())?;
 
     let parsed = command_line::parse::<Flags>(translation.command.clone(), &translation.args);
     let mut flags = parsed.map_err(|error| error.to_string())?;

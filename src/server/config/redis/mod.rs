@@ -11,11 +11,13 @@
 //! | `arguments` | sorts the arguments into files, the flags of Redis, and our own |
 //! | `files`, `wildcards` | read the files, and find those that `include` names |
 //! | `own_flags` | turns settings into our flags, and decides which source prevails |
+//! | `password` | decides which source gives the password, and finds one that contradicts the file |
 //! | `ports` | finds the addresses to listen on, and applies protected mode |
 //! | `tunables` | reads the settings that CONFIG SET changes |
 //! | `access` | reads the disabled commands, and refuses users |
 //! | `data` | refuses to hide the data of a Redis or of a node |
 //! | `image` | serves the scripts of the image that starts like Redis |
+//! | `extra_flags` | appends the flags in `VALKEY_EXTRA_FLAGS` in that image |
 //! | `isolated` | checks a text without files or sockets, for the fuzzer |
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../../../docs/use/redis-conf.md"))]
@@ -24,10 +26,12 @@ mod access;
 mod arguments;
 pub(in crate::server) mod data;
 mod directive;
+mod extra_flags;
 mod files;
 mod image;
 mod isolated;
 mod own_flags;
+mod password;
 mod ports;
 mod shapes;
 mod table;
@@ -47,22 +51,24 @@ use super::credentials::PASSWORD_VARIABLE;
 use crate::acl::DisabledCommands;
 use crate::commands::Changeable;
 use crate::os;
-use crate::request::security::{MAX_PASSWORD_BYTES, Password};
+use crate::request::security::Password;
 use crate::util::command_line;
 use arguments::Arguments;
-use directive::Directives;
+use data::FindEarlierStart;
+use directive::{Directive, Directives};
+use extra_flags::EXTRA_FLAGS;
 use files::Reader;
 #[doc(hidden)]
 pub use isolated::check_isolated;
 use own_flags::Translation;
+use password::{Requirepass, password_in};
 pub(crate) use ports::Binding;
 pub use table::rows_for_manual;
 
 /// What a start like Redis' adds to the flags.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LikeRedis {
-    /// The value of `requirepass`, if it prevails.
-    pub password: Option<Password>,
+    pub requirepass: Requirepass,
     /// The settings that CONFIG SET could change later.
     pub tunables: Changeable,
     pub data: data::Places,
@@ -77,7 +83,7 @@ pub(crate) struct LikeRedis {
     pub is_protected: bool,
     /// The socket of systemd, if the node has to say when it listens.
     pub notify_socket: Option<OsString>,
-    /// The error for a first start, if the operator has given a password in a way that has no effect.
+    /// The error, if this is a first start and a variable of another image demands a login.
     pub unused_password: Option<String>,
     /// What the operator has to know about settings that have no effect, or another one.
     warnings: Vec<String>,
@@ -89,13 +95,34 @@ pub(crate) struct LikeRedis {
 pub(in crate::server) fn parse(
     command: &Command,
     args: &[OsString],
+    find_earlier_start: FindEarlierStart,
 ) -> Result<Option<Flags>, clap::Error> {
-    let invalid = |reason: String| clap::Error::raw(ErrorKind::InvalidValue, reason + "\n");
     let Some(arguments) = Arguments::sort(command, args).map_err(invalid)? else { return Ok(None) };
-    let directives = read_directives(&arguments).map_err(invalid)?;
+    let mut flags = match image::variable_in_image(EXTRA_FLAGS) {
+        Some(text) => extra_flags::append(command, &arguments, &text, find_earlier_start)?,
+        None => translate(command, &arguments)?,
+    };
+
+    // An upgrade must not stop a node that has been running without the password of another image.
+    if let Some(like_redis) = &mut flags.clients.like_redis
+        && like_redis.unused_password.is_some()
+        && find_earlier_start(&flags.data_dir).is_some()
+    {
+        like_redis.warnings.extend(like_redis.unused_password.take());
+    }
+    Ok(Some(flags))
+}
+
+fn invalid(reason: String) -> clap::Error {
+    clap::Error::raw(ErrorKind::InvalidValue, reason + "\n")
+}
+
+/// Reads the files, and turns all settings into the flags of a node.
+fn translate(command: &Command, arguments: &Arguments) -> Result<Flags, clap::Error> {
+    let directives = read_directives(arguments).map_err(invalid)?;
     let warnings = check_all(&directives).map_err(invalid)?;
 
-    let mut translation = Translation::new(command.clone(), &arguments);
+    let mut translation = Translation::new(command.clone(), arguments);
     translation.add_all(&directives).map_err(invalid)?;
     let mut flags = command_line::parse(translation.command.clone(), &translation.args)?;
 
@@ -105,7 +132,7 @@ pub(in crate::server) fn parse(
         like_redis.args_without_secrets = Some(arguments.without_secrets.clone());
     }
     flags.clients.like_redis = Some(Box::new(like_redis));
-    Ok(Some(flags))
+    Ok(flags)
 }
 
 fn read_directives(arguments: &Arguments) -> Result<Directives, String> {
@@ -116,7 +143,21 @@ fn read_directives(arguments: &Arguments) -> Result<Directives, String> {
     for directive in &arguments.directives {
         reader.add(directive.clone())?;
     }
-    Ok(reader.directives)
+
+    let first_appended = reader.directives.all.len();
+    for directive in &arguments.appended {
+        reader.add(directive.clone())?;
+    }
+
+    // An appended password doesn't win by coming last, because it counts as a variable. An empty one
+    // counts as not set.
+    let mut directives = reader.directives;
+    let is_password = |directive: &mut Directive| directive.setting == "requirepass";
+    for directive in directives.all.extract_if(first_appended.., is_password) {
+        let has_password = password_in(&directive)?.is_some();
+        directives.appended_requirepass = has_password.then_some(directive);
+    }
+    Ok(directives)
 }
 
 /// The warning for an operator who has turned the snapshots of Redis off.
@@ -165,6 +206,7 @@ impl LikeRedis {
         }
         self.read_supervisor(directives)?;
         self.warn_of_unkept_promises(flags, directives);
+        self.warnings.extend(image::unused_flags());
 
         let is_given = |name, flag| directives.get(name).is_some() || translation.is_given(flag);
         self.has_memory_limit = is_given("maxmemory", "max-memory-bytes");
@@ -216,14 +258,24 @@ impl LikeRedis {
         translation: &Translation,
     ) -> Result<(), String> {
         let variable = std::env::var_os(PASSWORD_VARIABLE);
-        self.password = required_password(directives, translation, variable.is_some())?;
+        self.requirepass = Requirepass::choose(directives, translation, variable.is_some())?;
         let of_variable = variable.map(|value| Password::of_file(value.as_encoded_bytes()));
-        let known_password = self.password.as_ref().or(of_variable.as_ref());
+        let known_password = self.requirepass.password.as_ref().or(of_variable.as_ref());
         access::check_users(directives, known_password)?;
+
+        let has_password_file = flags.credentials.password_file.is_some();
+        if let Some(appended) = &directives.appended_requirepass
+            && (has_password_file || password_in(appended)?.as_ref() != known_password)
+        {
+            self.warnings.push(format!(
+                "the requirepass from {EXTRA_FLAGS} has no effect, because it yields to \
+                 --requirepass, --password-file and the variables of cached"
+            ));
+        }
 
         let protected_mode = directives.get("protected-mode");
         let has_protected_mode = protected_mode.map_or(Ok(true), |mode| mode.is_yes())?;
-        if known_password.is_some() || flags.credentials.password_file.is_some() {
+        if known_password.is_some() || has_password_file {
             return Ok(());
         }
 
@@ -237,50 +289,29 @@ impl LikeRedis {
     }
 }
 
-/// Returns the value of `requirepass`, if it prevails. An empty one removes that of the file, but
-/// never the password of a variable.
-fn required_password(
-    directives: &Directives,
-    translation: &Translation,
-    has_variable: bool,
-) -> Result<Option<Password>, String> {
-    let Some(directive) = directives.get("requirepass") else { return Ok(None) };
-    let password = Password(directive.value()?.to_vec().into());
-    if password.0.is_empty() {
-        return Ok(None);
-    }
-    if !password.is_valid() {
-        let reason = format!("the password has to be one line of up to {MAX_PASSWORD_BYTES} bytes");
-        return Err(directive.explain(reason));
-    }
-
-    let yields_to_variable = has_variable && !directive.is_flag();
-    if yields_to_variable || !translation.prevails(directive, "password-file")? {
-        return Ok(None);
-    }
-    Ok(Some(password))
-}
-
 impl Flags {
     /// The warnings about settings of Redis that have no effect, or another one.
     pub fn warnings_about_redis(&self) -> &[String] {
         self.clients.like_redis.as_ref().map_or(&[], |like_redis| &like_redis.warnings)
     }
 
-    /// Replaces the process with one whose arguments have no password, and gives it that of the node
-    /// in its environment. Otherwise every user of the machine could read them in the list of
-    /// processes, where Redis hides them. This returns if there is nothing to hide, or if the system
-    /// can't do it.
+    /// Replaces the process with one whose arguments have no password, and gives it the value of
+    /// `--requirepass` in its environment. Otherwise every user of the machine could read them in the
+    /// list of processes, where Redis hides them. This returns if there is nothing to hide, or if the
+    /// system can't do it.
     pub fn hide_passwords(&self) {
         let Some(like_redis) = &self.clients.like_redis else { return };
         let Some(args) = &like_redis.args_without_secrets else { return };
-        let password = like_redis.password.as_ref();
+
+        // The new process reads any other password from its source, and so still knows that source.
+        let requirepass = &like_redis.requirepass;
+        let password = requirepass.password.as_ref().filter(|_| requirepass.is_argument);
         let password = password.and_then(|password| os::string_from_bytes(password.0.to_vec()));
 
         let error = os::replace_process(|command| {
             command.args(args);
             if let Some(password) = password {
-                command.env(PASSWORD_VARIABLE, password).env_remove("CACHED_PASSWORD_FILE");
+                command.env(PASSWORD_VARIABLE, password).env_remove(password::FILE_VARIABLE);
             }
         });
         eprintln!("cached: warning: other users can see the passwords in the arguments: {error}");

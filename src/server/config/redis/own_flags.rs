@@ -42,11 +42,15 @@ impl<'a> Translation<'a> {
         Self { arguments, command, args: arguments.own.clone() }
     }
 
+    /// Whether one of our flags is on the command line.
+    pub fn has_flag(&self, flag: &str) -> bool {
+        self.arguments.own_flags.contains(flag)
+    }
+
     /// Whether one of our flags is on the command line, or its variable is set.
     pub fn is_given(&self, flag: &str) -> bool {
         let variable = own_flag(&self.command, flag).and_then(Arg::get_env);
-        self.arguments.own_flags.contains(flag)
-            || variable.and_then(command_line::variable).is_some()
+        self.has_flag(flag) || variable.and_then(command_line::variable).is_some()
     }
 
     /// Decides whether a directive sets what one of our flags sets. Flags beat variables, and
@@ -55,7 +59,7 @@ impl<'a> Translation<'a> {
         if !directive.is_flag() {
             return Ok(!self.is_given(flag));
         }
-        if self.arguments.own_flags.contains(flag) {
+        if self.has_flag(flag) {
             return Err(format!("{directive} and --{flag} set the same thing: give only one"));
         }
         Ok(true)

@@ -43,7 +43,7 @@ impl Site {
 
 fn read(args: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Option<Flags>, String> {
     let args = Vec::from_iter(args.into_iter().map(Into::into));
-    parse(&Flags::command(), &args).map_err(|error| error.to_string())
+    parse(&Flags::command(), &args, |_| None).map_err(|error| error.to_string())
 }
 
 fn flags(line: &str) -> Flags {
@@ -55,7 +55,8 @@ fn error(line: &str) -> String {
 }
 
 fn password(flags: &Flags) -> Option<&[u8]> {
-    flags.clients.like_redis.as_ref()?.password.as_ref().map(|password| &password.0[..])
+    let requirepass = &flags.clients.like_redis.as_ref()?.requirepass;
+    requirepass.password.as_ref().map(|password| &password.0[..])
 }
 
 #[test]

@@ -53,6 +53,8 @@ pub struct Watch {
     places: Places,
     /// The user and the password of the node.
     credentials: Option<(String, PasswordHash)>,
+    /// Whether that password is a variable's that contradicts the file. It is never recorded.
+    is_contradicted: bool,
     record: StartRecord,
     /// The record as it is on the disk.
     saved: Option<StartRecord>,
@@ -78,12 +80,12 @@ impl Watch {
             ..StartRecord::default()
         });
         bind_to(&mut record, &started.group);
-        started.group.set_recorded_password(record.password);
 
         let mut watch = Self {
             data_dir: settings.data_dir.clone(),
             places,
             credentials: started.group.config().credentials.clone(),
+            is_contradicted: settings.is_password_contradicted(),
             record,
             saved,
             has_failed_to_save: false,
@@ -92,9 +94,14 @@ impl Watch {
             logged: Vec::new(),
         };
 
+        // A password that the group takes for the recorded one is no edit.
+        let recorded =
+            if watch.is_contradicted { watch.own_password() } else { watch.record.password };
+        started.group.set_recorded_password(recorded);
+
         // A new cluster has this node's password. The record must have it before any client is served,
         // because the next start may already have another.
-        if started.beginning.way == Way::Create {
+        if started.beginning.way == Way::Create && !watch.is_contradicted {
             watch.record.password = watch.own_password();
         }
         // A restored node has no identity yet.
@@ -205,7 +212,7 @@ impl Watch {
 
         let earlier = self.record.password;
         let is_recorded = matches!(earlier, Recorded::Password(recorded) if recorded.is(*password));
-        if is_in_force && !is_recorded {
+        if is_in_force && !is_recorded && !self.is_contradicted {
             self.record.password = self.own_password();
             if let Recorded::Password(replaced) = earlier
                 && replaced.of_user(users, name).is_some()
