@@ -314,7 +314,7 @@ fn requirepass(settings: &Settings) -> group::Requirepass {
     group::Requirepass {
         record: start_record::passwords_in(&settings.data_dir),
         salt: platform::random_u128(),
-        is_contradicted: false,
+        is_contradicted: settings.is_password_contradicted(),
     }
 }
 
