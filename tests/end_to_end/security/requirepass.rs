@@ -6,9 +6,7 @@ use std::process::Stdio;
 
 use raftcache::request::warnings::{Kind, Warning};
 
-use crate::support::processes::{
-    CACHED, Cluster, Node, User, cachecli_command, cached, eventually, run,
-};
+use crate::support::processes::{Cluster, Node, User, cachecli_command, cached, eventually};
 use crate::support::resp_client::RespClient;
 
 /// Starts or restarts a node with this `requirepass`.
@@ -291,7 +289,8 @@ fn a_recovered_node_keeps_its_record_so_its_outdated_file_is_no_edit() {
     cli(node, "current", &["passwd", "--retire"], 0);
 
     assert!(node.sigterm().success());
-    run(CACHED, &["recover", "--data-dir", node.data_dir.to_str().unwrap()], 0);
+    let output = cached().args(["recover", "--data-dir"]).arg(&node.data_dir).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
     for _ in 0..2 {
         start_with(node, "leaked");
         wait_served(node, "current");
