@@ -289,7 +289,11 @@ fn a_recovered_node_keeps_its_record_so_its_outdated_file_is_no_edit() {
     cli(node, "current", &["passwd", "--retire"], 0);
 
     assert!(node.sigterm().success());
-    let output = cached().args(["recover", "--data-dir"]).arg(&node.data_dir).output().unwrap();
+    let output = cached()
+        .args(["recover", "--unsafe-new-cluster", "--data-dir"])
+        .arg(&node.data_dir)
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{output:?}");
     for _ in 0..2 {
         start_with(node, "leaked");
