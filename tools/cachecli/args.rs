@@ -129,7 +129,7 @@ pub struct Options {
     /// are the variables of a node.
     #[arg(long, global = true, env = "CACHECLI_TLS_CERT", value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
-    /// Its private key (PEM)
+    /// The private key of --tls-cert (PEM)
     #[arg(long, global = true, env = "CACHECLI_TLS_KEY", value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
     /// The CAs and the certificate that the options above name. `None` without TLS.
@@ -157,7 +157,7 @@ pub enum Output {
 #[command(name = "", no_binary_name = true, disable_version_flag = true)]
 pub struct Line {
     /// Keys are given in hexadecimal digits, such as ff00
-    #[arg(long, global = true)]
+    #[arg(long, global = true, help_heading = crate::help::GLOBAL_OPTIONS)]
     pub key_hex: bool,
     /// Whether a word is `-` without quotes, which as a value means standard input.
     #[arg(skip)]
@@ -173,6 +173,7 @@ pub struct Line {
 pub enum Command {
     /// Store a value
     Set {
+        /// The key to write
         #[arg(value_parser = raw_bytes())]
         key: Bytes,
         /// The value, or - to read it from standard input
@@ -194,6 +195,7 @@ pub enum Command {
     },
     /// Print a value
     Get {
+        /// The key to read
         #[arg(value_parser = raw_bytes())]
         key: Bytes,
         /// Read what the node has, without asking the leader whether it is the latest
@@ -205,6 +207,7 @@ pub enum Command {
     /// Raw output has one line for each key that exists: the key, a tab, and the value. If a key
     /// is missing, the exit code is 1. Use JSON for values that may contain line ends.
     Mget {
+        /// The keys to read
         #[arg(required = true, value_parser = raw_bytes())]
         keys: Vec<Bytes>,
         /// Read what the node has, without asking the leader whether it is the latest
@@ -213,41 +216,49 @@ pub enum Command {
     },
     /// Delete keys
     Del {
+        /// The keys to delete
         #[arg(required = true, value_parser = raw_bytes())]
         keys: Vec<Bytes>,
     },
     /// Say whether a key exists
     Exists {
+        /// The key to look for
         #[arg(value_parser = raw_bytes())]
         key: Bytes,
     },
     /// Print the time until a key expires
     Ttl {
+        /// The key whose remaining time is printed
         #[arg(value_parser = raw_bytes())]
         key: Bytes,
     },
     /// Delete a key after some time
     Expire {
+        /// The key that should expire
         #[arg(value_parser = raw_bytes())]
         key: Bytes,
-        /// For example 500ms, 10s, 1h30m or 1d; a number alone is seconds
+        /// The time until it expires, such as 500ms, 10s, 1h30m or 1d; a number alone is seconds
         #[arg(value_parser = duration, allow_hyphen_values = true)]
         after: Duration,
     },
     /// Keep a key for ever: remove its expiry
     Persist {
+        /// The key that should no longer expire
         #[arg(value_parser = raw_bytes())]
         key: Bytes,
     },
     /// Add to a number
     Incr {
+        /// The key that holds the number; an absent key counts as 0
         #[arg(value_parser = raw_bytes())]
         key: Bytes,
+        /// The amount to add, which may be negative
         #[arg(default_value_t = 1, allow_negative_numbers = true)]
         by: i64,
     },
     /// Replace a value if the present one is as expected
     Cas {
+        /// The key to compare and write
         #[arg(value_parser = raw_bytes())]
         key: Bytes,
         /// The new value, or - to read it from standard input
@@ -299,7 +310,7 @@ pub enum Command {
         /// The member's name, one of its addresses, or its identity
         #[arg(value_parser = node)]
         node: String,
-        /// Wait for that, for at most this time, such as 30s
+        /// Wait up to this time, such as 30s, until the node can be stopped; 5m without a value
         #[arg(long, value_name = "TIME", value_parser = duration)]
         #[arg(num_args = 0..=1, default_missing_value = "5m")]
         wait: Option<Duration>,
@@ -395,7 +406,10 @@ pub enum Command {
     /// Make or renew TLS certificates for nodes and clients, and their CA
     Cert(Cert),
     /// Set whether nodes must use TLS with each other
-    Tls { policy: TlsPolicy },
+    Tls {
+        /// Whether nodes refuse peers without TLS
+        policy: TlsPolicy,
+    },
     /// Rotate the key by which the members recognise each other
     NodeKey,
     /// Measure throughput and latency, and verify the values that are read
@@ -458,6 +472,7 @@ impl FromArgMatches for Words {
 
 #[derive(Debug, Clone, Group)]
 pub struct Channels {
+    /// The names of the channels; for psubscribe, patterns such as 'news.*'
     #[arg(required = true, value_parser = raw_bytes())]
     pub names: Vec<Bytes>,
     /// Exit after this number of messages
