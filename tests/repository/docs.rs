@@ -178,7 +178,7 @@ fn the_path_to_production_is_short() {
     let words = common_words + language_words.into_iter().max().unwrap();
     assert!(
         words <= SHORT_PATH_WORDS,
-        "the path has {words} words; move exceptions to `reference`"
+        "the path has {words} words; keep only what a user does, sees or must plan for"
     );
 }
 
