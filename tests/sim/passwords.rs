@@ -145,6 +145,10 @@ impl World {
         // The backup is from before or after the first changes.
         let victim = self.rng.random_range(0..self.plan.shards);
         let mut backup = self.copy_disks(victim);
+        if self.rng.random_bool(0.5) {
+            // Later, most clusters have a password already.
+            self.roll_out_new_password();
+        }
         self.operate_amid_faults();
         if self.rng.random_bool(0.5) {
             backup = self.copy_disks(victim);
