@@ -322,6 +322,16 @@ fn every_command_of_cachecli_passes_a_refusal_on() {
     }
 }
 
+/// Each connection that was refused opened anew, with another login for which the run then waited.
+#[test]
+fn bench_with_a_password_ends_if_its_certificate_is_refused() {
+    let cluster = start_one(&[]);
+    for options in ["", " --protocol resp", " --no-prepare"] {
+        let line = "CACHECLI_PASSWORD=sesame --tls-ca nodes/ca.crt bench --duration 500ms";
+        assert_has(&cachecli(&cluster, &format!("{line}{options}"), 4), DEMANDED);
+    }
+}
+
 /// The password of a node doesn't close a cluster that was bootstrapped without one.
 #[test]
 fn a_cluster_that_requires_no_password_yet_admits_no_node_without_a_proof() {

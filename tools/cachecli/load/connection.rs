@@ -289,7 +289,8 @@ impl Connection {
     /// Reconnects after a pause, and drops a connection that has waited too long for a reply.
     pub fn check_clock(&mut self, now: Instant, shared: &mut Shared) {
         if self.stream.is_none() {
-            if now - self.since >= PAUSE {
+            // After the end of a run, each new connection would put another login in flight.
+            if shared.requests.is_running() && now - self.since >= PAUSE {
                 self.open(shared);
             }
             return;
