@@ -8,7 +8,7 @@
 //! | line | what the client does |
 //! |---|---|
 //! | `increment a b` | It increments these keys concurrently |
-//! | `pipeline INCRBY,a,4 GET,a clear` | It sends these commands as a pipeline. `clear` is the request of that name, for database 0 |
+//! | `pipeline INCRBY,a,4 GET,a clear` | It sends these commands as a pipeline, with the effect that is the default, or else `WritesKeys`. `clear` is the request of that name, for database 0 |
 //! | `close` | It closes |
 
 use std::io::{BufRead, BufReader, Write};
@@ -127,7 +127,7 @@ async fn pipeline(client: &mut Client, commands: &str) -> Vec<String> {
 
 fn request_for(command: &str) -> Option<Request> {
     let command = match Vec::from_iter(command.split(','))[..] {
-        ["GET", key] => Command::Get(Key::new(key.to_owned())),
+        ["GET" | "GETEX", key] => Command::Get(Key::new(key.to_owned())),
         ["INCRBY", key, by] => {
             Command::Increment { key: Key::new(key.to_owned()), by: by.parse().unwrap() }
         }

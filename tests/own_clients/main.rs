@@ -4,6 +4,7 @@
 
 mod cachecli;
 mod calls;
+mod command_lists;
 mod drivers;
 #[path = "../support/fake_node.rs"]
 mod fake_node;

@@ -118,8 +118,8 @@ impl History {
     /// Checks that a result has the writes before its request, and none of those behind it. The proxy
     /// delays no request, so that holds for writes with an unknown outcome too.
     fn check_order(&self, number: usize, value: u64, driver: &Driver) -> Result<(), String> {
-        // A stamped write that a node has refused may take effect after the writes behind it.
-        let may_be_reordered = driver.pipelines_stamped_writes() && self.seen.errors > 0;
+        // If a cut hides that a node has refused a stamped write, that may follow the writes behind it.
+        let may_be_reordered = driver.pipelines_stamped_writes() && self.seen.lost_errors > 0;
         if self.steps[number].is_write && may_be_reordered {
             return Ok(());
         }
@@ -210,6 +210,8 @@ impl Subject {
         let writes = Vec::from_iter((0..length).map(|_| self.rng.random_bool(0.6)));
         let command = |(number, &is_write): (usize, &bool)| match is_write {
             true => format!("INCRBY,{key},{}", 1_u64 << (2 * number)),
+            // A node ignores the stamp of this read, although the command can write.
+            false if self.rng.random_bool(0.25) => format!("GETEX,{key}"),
             false => format!("GET,{key}"),
         };
         let commands = Vec::from_iter(writes.iter().enumerate().map(command)).join(" ");

@@ -24,7 +24,7 @@ const DONE: u8 = 1;
 pub const NO_LEADER: u8 = 4;
 const UNKNOWN: u8 = 5;
 pub const OUT_OF_MEMORY: u8 = 6;
-const SESSION_EXPIRED: u8 = 10;
+pub const SESSION_EXPIRED: u8 = 10;
 
 pub const BELOW_WINDOW: &str = "the sequence is below the session's window";
 
@@ -78,6 +78,8 @@ pub struct Seen {
     pub cuts: usize,
     /// The errors that the proxy has made up.
     pub errors: usize,
+    /// Those among them that a cut has kept from the client.
+    pub lost_errors: usize,
     /// The writes that the node has refused because their session has ended.
     pub expired: usize,
     /// The writes that the node has found below the window.
@@ -174,6 +176,7 @@ fn converse(mut client: TcpStream, state: &Mutex<State>) -> io::Result<()> {
             return io::copy(&mut client, &mut io::sink()).map(drop);
         }
 
+        let delivered_errors = state.seen.errors - state.seen.lost_errors;
         let reply = state.answer(request);
         if let Some(Cut::Replies(left)) = state.plan.cuts.front_mut()
             && let Some(part) = take(left, &reply)
@@ -181,6 +184,7 @@ fn converse(mut client: TcpStream, state: &Mutex<State>) -> io::Result<()> {
             client.write_all(part)?;
             state.cut(&client)?;
             loop {
+                state.seen.lost_errors = state.seen.errors - delivered_errors;
                 state.answer(read_request(&mut client)?);
             }
         }

@@ -2,7 +2,9 @@
 
 use crate::drivers::{Driver, concurrently};
 use crate::pipelines::clock_micros;
-use crate::proxy::{BELOW_WINDOW, Cut, Fault, NO_LEADER, OUT_OF_MEMORY, Plan, Proxied};
+use crate::proxy::{
+    BELOW_WINDOW, Cut, Fault, NO_LEADER, OUT_OF_MEMORY, Plan, Proxied, SESSION_EXPIRED,
+};
 use crate::support::processes::{Cluster, eventually, run};
 
 const INCR: &str = "INCRBY,KEY,1";
@@ -50,6 +52,61 @@ fn a_read_behind_a_write_sees_it_after_the_session_has_ended() {
         let commands = [INCR, "GET,KEY", INCR, "GET,KEY"].join(" ");
         let seen = client.expect(Plan::of([(0, Fault::SessionEnds)]), &commands, "2 2 3 3");
         assert_eq!(seen.opened_sessions, 1);
+    });
+}
+
+#[test]
+fn a_read_is_not_repeated_behind_the_write_that_deletes_its_data() {
+    with_each_client(|client| {
+        // The Rust client has the reply to the read before it sends the write.
+        if !client.driver.pipelines_stamped_writes() {
+            return;
+        }
+        // The clients don't know whether the last of these writes.
+        let reads =
+            [("LRANGE,KEY,0,-1", "failed"), ("GETEX,KEY", "failed"), ("WAIT,0,0", "unknown")];
+        for (read, error) in reads {
+            client.expect(no_fault(), "RPUSH,KEY,job", "1");
+            let commands = format!("{read} DEL,KEY");
+            client.expect(Plan::cutting(Cut::Replies(0)), &commands, &format!("{error} 1"));
+        }
+    });
+}
+
+#[test]
+fn a_first_pipeline_of_writes_is_sent_at_once_and_survives_a_lost_reply() {
+    const OPENED_SESSION_BYTES: usize = 13;
+    with_each_client(|client| {
+        let plan = Plan::cutting(Cut::Replies(OPENED_SESSION_BYTES));
+        let seen = client.expect(plan, "RPUSH,KEY,a RPUSH,KEY,b LPOP,KEY DEL,KEY", "1 2 a 1");
+        let repeated = if client.driver.pipelines_stamped_writes() { 4 } else { 1 };
+        assert_eq!((seen.cuts, seen.stamps.len()), (1, 4 + repeated));
+    });
+}
+
+#[test]
+fn a_write_is_not_repeated_behind_a_later_one_that_has_run() {
+    with_each_client(|client| {
+        if !client.driver.pipelines_stamped_writes() {
+            return;
+        }
+        client.expect(no_fault(), INCR, "1");
+        let commands = "SET,KEY,old SET,KEY,new";
+        for (fault, expected) in [
+            (Fault::Refusal(NO_LEADER), "failed OK"),
+            (Fault::Refusal(SESSION_EXPIRED), "failed OK"),
+            (Fault::Unknown("timed out"), "unknown OK"),
+        ] {
+            client.expect(Plan::of([(0, fault)]), commands, expected);
+            client.expect(no_fault(), "GETDEL,KEY", "new");
+        }
+
+        // Neither arrives. Then the first is refused, and the reply to the second is lost.
+        const REFUSAL_BYTES: usize = 12;
+        let cuts = [Cut::Requests(0), Cut::Replies(REFUSAL_BYTES)].into();
+        let plan = Plan { cuts, ..Plan::of([(0, Fault::Refusal(NO_LEADER))]) };
+        client.expect(plan, commands, "unknown OK");
+        client.expect(no_fault(), "GET,KEY", "new");
     });
 }
 

@@ -16,12 +16,7 @@ func requestFor(command string) *raftcache.Request {
 	if command == "clear" {
 		return raftcache.Clear(0)
 	}
-	words := strings.Split(command, ",")
-	effect := raftcache.WritesKeys
-	if words[0] == "GET" {
-		effect = raftcache.OnlyReads
-	}
-	return raftcache.Command(0, raftcache.Linearizable, effect, words...)
+	return raftcache.Command(0, raftcache.Linearizable, raftcache.WritesKeys, strings.Split(command, ",")...)
 }
 
 func describe(outcome raftcache.Outcome) string {

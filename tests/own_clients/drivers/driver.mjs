@@ -9,8 +9,7 @@ const cache = new Client(addresses, { session: mode === 'session', timeoutMs: Nu
 /** @type {(command: string) => import('../../../tools/clients/node/raftcache.mjs').Request} */
 function requestFor(command) {
   if (command === 'clear') return request.clear(0);
-  const words = command.split(',');
-  return request.command(words, { effect: words[0] === 'GET' ? 0 : 1 });
+  return request.command(command.split(','));
 }
 
 /** @type {(outcome: unknown) => string} */

@@ -12,8 +12,7 @@ cache = raftcache.Client(addresses, session=mode == "session", timeout_s=int(tim
 def request_for(command: str) -> raftcache.Request:
     if command == "clear":
         return raftcache.clear(0)
-    words = command.split(",")
-    return raftcache.command(*words, effect=0 if words[0] == "GET" else 1)
+    return raftcache.command(*command.split(","))
 
 
 def describe(outcome: object) -> str:

@@ -13,10 +13,13 @@ type attempt struct {
 	session        *clientSession // the client's own session, if the request has its stamp
 	sentCount      int            // how often it was sent with its present stamp
 	mayHaveRun     bool           // it was executed, or may have been
+	hasRun         bool           // a reply shows that it was executed
+	lacksOutcome   bool           // its last attempt had no reply, or an unknown outcome
 	isBelowWindow  bool
 }
 
 func newAttempt(q *Request) *attempt {
+	q = q.withTrueKind()
 	a := &attempt{asked: q, request: q, outcome: Outcome{Err: &Unreachable{"no address"}}}
 	if q.refused != nil {
 		a.outcome.Err, a.settled = q.refused, true
@@ -39,6 +42,7 @@ func (a *attempt) repeatable() bool { return a.request.kind == read || a.request
 func (a *attempt) lost(why string) {
 	a.sentCount++
 	a.mayHaveRun = true
+	a.lacksOutcome = true
 	a.uncertain = a.uncertain || a.request.kind != read
 	a.settled = !a.repeatable()
 	a.failed(&Unreachable{why})
@@ -47,10 +51,12 @@ func (a *attempt) lost(why string) {
 func (a *attempt) answered(outcome Outcome, size uint64) {
 	a.sentCount++
 	a.outcome, a.settled = outcome, true
+	_, a.lacksOutcome = outcome.Err.(*OutcomeUnknown)
 	anotherMayDo := false
 	switch err := outcome.Err.(type) {
 	case nil:
 		a.mayHaveRun = true
+		a.hasRun = true
 		if a.session != nil {
 			a.session.countReply(a.asked, size)
 		}
@@ -60,7 +66,8 @@ func (a *attempt) answered(outcome Outcome, size uint64) {
 		a.isBelowWindow = err.Why == belowWindow
 		anotherMayDo = !a.isBelowWindow
 	case *Refused:
-		a.mayHaveRun = a.mayHaveRun || isResult(err.Kind)
+		a.hasRun = a.hasRun || isResult(err.Kind)
+		a.mayHaveRun = a.mayHaveRun || a.hasRun
 		anotherMayDo = cannotServe(err)
 	}
 	a.settled = !(a.repeatable() && anotherMayDo)
@@ -102,14 +109,38 @@ func (a *attempt) endsSession() bool {
 //
 // If its only attempt is below the window, another client holds the same id. But later writes move
 // the window too, and a clear may have been executed by some shards.
-func (a *attempt) mayChangeSession(laterMayHaveRun bool) bool {
-	if a.session == nil {
+func (a *attempt) mayChangeSession(later laterRequests) bool {
+	if a.session == nil || later.writeMayHaveRun {
 		return false
 	}
 	if a.isBelowWindow {
-		return a.sentCount == 1 && !laterMayHaveRun && !a.asked.isClear()
+		return a.sentCount == 1 && !later.anyMayHaveRun && !a.asked.isClear()
 	}
 	return isRefused(a.outcome.Err, SessionExpired)
+}
+
+// laterRequests is what has become of the requests behind one. Each that isn't a known read counts
+// as a write.
+type laterRequests struct{ anyMayHaveRun, writeMayHaveRun, writeHasRun, writeLacksOutcome bool }
+
+func (l *laterRequests) add(a *attempt) {
+	l.anyMayHaveRun = l.anyMayHaveRun || a.mayHaveRun
+	if a.request.kind != read {
+		l.writeMayHaveRun = l.writeMayHaveRun || a.mayHaveRun
+		l.writeHasRun = l.writeHasRun || a.hasRun
+		l.writeLacksOutcome = l.writeLacksOutcome || a.lacksOutcome
+	}
+}
+
+// forbidsRetry returns whether another attempt would take effect after a later write.
+//
+// Writes that all lack their replies are sent again. Those that have run get their stored replies,
+// and the others run in their order.
+func (l *laterRequests) forbidsRetry(a *attempt) bool {
+	if l.writeHasRun || (l.writeLacksOutcome && !a.lacksOutcome) {
+		return true
+	}
+	return l.writeMayHaveRun && (!a.mayHaveRun || a.asked.mayBeRead())
 }
 
 // reopenReadsBehindWrites drops the results of the reads behind a write that is about to be sent
@@ -126,16 +157,14 @@ func reopenReadsBehindWrites(attempts []*attempt) {
 	}
 }
 
-// giveUpReadsBeforeWrites leaves the reads before a write that may have run with their errors. If
-// they were repeated, they would see its effect.
-func giveUpReadsBeforeWrites(attempts []*attempt) {
-	isBeforeWrite := false
+// giveUpBeforeWrites leaves the requests with their errors that would lose their place if they were
+// repeated.
+func giveUpBeforeWrites(attempts []*attempt) {
+	var later laterRequests
 	for i := len(attempts) - 1; i >= 0; i-- {
-		if a := attempts[i]; a.request.kind != read {
-			isBeforeWrite = isBeforeWrite || a.mayHaveRun
-		} else if isBeforeWrite {
-			a.settled = true
-		}
+		a := attempts[i]
+		a.settled = a.settled || later.forbidsRetry(a)
+		later.add(a)
 	}
 }
 
@@ -155,14 +184,14 @@ func failForLackOfSession(attempts []*attempt, err error) {
 // removeUselessStamps prepares the writes that may change their session. It returns whether there
 // are any.
 func removeUselessStamps(attempts []*attempt) (hasAny bool) {
-	laterMayHaveRun := false
+	var later laterRequests
 	for i := len(attempts) - 1; i >= 0; i-- {
 		a := attempts[i]
-		if a.mayChangeSession(laterMayHaveRun) {
+		if a.mayChangeSession(later) {
 			*a = *newAttempt(a.asked)
 			hasAny = true
 		}
-		laterMayHaveRun = laterMayHaveRun || a.mayHaveRun
+		later.add(a)
 	}
 	return hasAny
 }

@@ -22,8 +22,8 @@
 //   - *Refused: a node refused the request, with a kind and a message, and nothing took effect;
 //   - *OutcomeUnknown: the write may or may not have taken effect.
 //
-// The version of an absent key is 0. If a write in a pipeline has to be sent again, it may
-// take effect after the writes behind it. A read keeps its place, or fails.
+// The version of an absent key is 0. A request of a pipeline keeps its place, or fails; the
+// protocol's section "Retries in a pipeline" has the one exception.
 //
 // Several goroutines can share a client; their requests take turns. It has no connection
 // pool and no contexts, and it doesn't wait for a leader.
@@ -274,10 +274,10 @@ func (c *Client) run(attempts []*attempt) {
 			}
 		} else {
 			reopenReadsBehindWrites(attempts)
-			giveUpReadsBeforeWrites(attempts)
+			giveUpBeforeWrites(attempts)
 			sent := unsettled(attempts)
 			hasFailed = c.conn.exchange(sent, c.options.Timeout) != nil
-			giveUpReadsBeforeWrites(attempts)
+			giveUpBeforeWrites(attempts)
 			for _, a := range sent {
 				hasFailed = hasFailed || cannotServe(a.outcome.Err)
 			}

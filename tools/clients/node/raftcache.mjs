@@ -24,8 +24,8 @@
 //
 // A key or value is a Buffer, or a string for its UTF-8; `{ name, db }` is a key of another
 // database. Integers of 64 bits and more are BigInt. Times are in milliseconds. The version
-// of an absent key is 0n. If a write in a pipeline has to be sent again, it may take effect
-// after the writes behind it. A read keeps its place, or fails.
+// of an absent key is 0n. A request of a pipeline keeps its place, or fails; the protocol's
+// section "Retries in a pipeline" has the one exception.
 //
 // A client has no connection pool and doesn't wait for a leader.
 
@@ -552,6 +552,78 @@ class Session {
   }
 }
 
+// ---- Reads and writes --------------------------------------------------------
+
+/** @type {(text: string) => Set<string>} */
+const namesIn = (text) => new Set(text.trim().split(/\s+/));
+
+/** The commands that only read, whatever their arguments are. */
+const READING_COMMANDS = namesIn(`
+  bitcount bitfield_ro bitpos dbsize digest dump echo eval_ro evalsha_ro exists expiretime fcall_ro geodist geohash
+  geopos georadius_ro georadiusbymember_ro geosearch get getbit getrange hexists hexpiretime hget hgetall hkeys hlen
+  hmget hpexpiretime hpttl hrandfield hscan hstrlen httl hvals info keys lcs lindex llen lolwut lpos lrange memory
+  mget object pexpiretime pfcount ping pttl pubsub randomkey scan scard sdiff sinter sintercard sismember smembers
+  smismember sort_ro srandmember sscan strlen substr sunion time touch ttl type xinfo xlen xpending xrange xread
+  xrevrange zcard zcount zdiff zinter zintercard zlexcount zmscore zrandmember zrange zrangebylex zrangebyscore zrank
+  zrevrange zrevrangebylex zrevrangebyscore zrevrank zscan zscore zunion
+`);
+
+/** The commands whose replies a session stores, except for GETEX without options. */
+const WRITING_COMMANDS = namesIn(`
+  append bitfield bitop copy decr decrby del delex delifeq expire expireat flushall flushdb geoadd georadius
+  georadiusbymember geosearchstore getdel getex getset hdel hexpire hexpireat hgetdel hgetex hincrby hincrbyfloat
+  hmset hpersist hpexpire hpexpireat hset hsetex hsetnx incr incrby incrbyfloat increx linsert lmove lmpop lpop lpush
+  lpushx lrem lset ltrim move mset msetex msetnx persist pexpire pexpireat pfadd pfmerge psetex publish rename
+  renamenx restore rpop rpoplpush rpush rpushx sadd sdiffstore set setbit setex setnx setrange sinterstore smove sort
+  spop spublish srem sunionstore unlink xack xackdel xadd xautoclaim xclaim xdel xdelex xgroup xreadgroup xsetid xtrim
+  zadd zdiffstore zincrby zinterstore zmpop zpopmax zpopmin zrangestore zrem zremrangebylex zremrangebyrank
+  zremrangebyscore zunionstore
+`);
+
+const CALL = Buffer.from([0x1f, 0x20]);
+const STAMP_BYTES = 16;
+
+/** @type {(call: Request) => boolean} */
+function isKnownRead(call) {
+  const name = nameOf(call);
+  if (name === 'getex') {
+    const hasOptions = wordsOf(call).length > 2;
+    return !hasOptions;
+  }
+  return READING_COMMANDS.has(name);
+}
+
+/**
+ * Turns a command that may write into a read, if it is known to be one.
+ * @type {(one: Request) => Request}
+ */
+function withTrueKind(one) {
+  if (one.kind !== WRITE || !isCall(one) || !isKnownRead(one)) return one;
+  return new Request(one.head, [one.fields], one.form, READ);
+}
+
+/**
+ * Whether a node may execute a request anew each time. It ignores the stamp of a read.
+ * @type {(one: Request) => boolean}
+ */
+function mayBeRead(one) {
+  const fieldsAt = STAMP_BYTES + CALL.length;
+  if (one.kind === STAMPED && CALL.equals(one.fields.subarray(STAMP_BYTES, fieldsAt))) {
+    return mayBeRead(new Request(CALL, [one.fields.subarray(fieldsAt)], one.form, WRITE));
+  }
+  if (one.kind !== WRITE || !isCall(one)) return one.kind === READ;
+  return isKnownRead(one) || !WRITING_COMMANDS.has(nameOf(one));
+}
+
+/**
+ * The name of a call's command in lower case.
+ * @type {(call: Request) => string}
+ */
+function nameOf(call) {
+  const words = new Reader(call.fields.subarray(3));
+  return words.u32() > 0 ? lowerCase(words.bytes()) : '';
+}
+
 // ---- The client --------------------------------------------------------------
 
 /** The time after which the next address of a name is tried beside the earlier ones. */
@@ -699,9 +771,13 @@ class Attempt {
   sentCount = 0;
   /** Whether it was executed, or may have been. */
   mayHaveRun = false;
+  /** Whether a reply shows that it was executed. */
+  hasRun = false;
+  /** Whether its last attempt had no reply, or an unknown outcome. */
+  lacksOutcome = false;
   isBelowWindow = false;
 
-  constructor(asked) { this.asked = this.request = asked; }
+  constructor(asked) { this.asked = this.request = withTrueKind(asked); }
 
   get repeatable() { return this.request.kind === READ || this.request.kind === STAMPED; }
 
@@ -709,6 +785,7 @@ class Attempt {
   lost(why) {
     this.sentCount += 1;
     this.mayHaveRun = true;
+    this.lacksOutcome = true;
     this.uncertain ||= this.request.kind !== READ;
     this.settled = !this.repeatable;
     this.failed(new Unreachable(why));
@@ -717,15 +794,18 @@ class Attempt {
   answered(result, replyBytes) {
     this.sentCount += 1;
     this.outcome = result;
+    this.lacksOutcome = result instanceof OutcomeUnknown;
     this.settled = true;
     if (!(result instanceof CacheError)) {
       this.mayHaveRun = true;
+      this.hasRun = true;
       this.session?.countReply(this.asked, replyBytes);
       return;
     }
     const unknown = result instanceof OutcomeUnknown;
     this.uncertain ||= unknown;
-    this.mayHaveRun ||= unknown || KINDS_OF_RESULTS.includes(result.kind);
+    this.hasRun ||= KINDS_OF_RESULTS.includes(result.kind);
+    this.mayHaveRun ||= unknown || this.hasRun;
     this.isBelowWindow = unknown && result.message === BELOW_WINDOW;
     const anotherMayDo = (unknown && !this.isBelowWindow) || cannotServe(result);
     this.settled = !(this.repeatable && anotherMayDo);
@@ -761,11 +841,11 @@ class Attempt {
    *
    * If its only attempt is below the window, another client holds the same id. But later writes move the window too,
    * and a clear may have been executed by some shards.
-   * @type {(laterMayHaveRun: boolean) => boolean}
+   * @type {(later: Later) => boolean}
    */
-  mayChangeSession(laterMayHaveRun) {
-    if (this.session === null) return false;
-    if (this.isBelowWindow) return this.sentCount === 1 && !laterMayHaveRun && !isClear(this.asked);
+  mayChangeSession(later) {
+    if (this.session === null || later.writeMayHaveRun) return false;
+    if (this.isBelowWindow) return this.sentCount === 1 && !later.anyMayHaveRun && !isClear(this.asked);
     return this.outcome?.kind === 'session expired';
   }
 
@@ -775,6 +855,36 @@ class Attempt {
     this.session = null;
     this.sentCount = 0;
     this.uncertain = this.mayHaveRun = this.isBelowWindow = this.settled = false;
+    this.lacksOutcome = false;
+  }
+}
+
+/** What has become of the requests behind one. Each that isn't a known read counts as a write. */
+class Later {
+  anyMayHaveRun = false;
+  writeMayHaveRun = false;
+  writeHasRun = false;
+  writeLacksOutcome = false;
+
+  /** @type {(attempt: Attempt) => void} */
+  add(attempt) {
+    this.anyMayHaveRun ||= attempt.mayHaveRun;
+    if (attempt.request.kind === READ) return;
+    this.writeMayHaveRun ||= attempt.mayHaveRun;
+    this.writeHasRun ||= attempt.hasRun;
+    this.writeLacksOutcome ||= attempt.lacksOutcome;
+  }
+
+  /**
+   * Whether another attempt would take effect after a later write.
+   *
+   * Writes that all lack their replies are sent again. Those that have run get their stored replies, and the others run
+   * in their order.
+   * @type {(attempt: Attempt) => boolean}
+   */
+  forbidsRetry(attempt) {
+    if (this.writeHasRun || (this.writeLacksOutcome && !attempt.lacksOutcome)) return true;
+    return this.writeMayHaveRun && (!attempt.mayHaveRun || mayBeRead(attempt.asked));
   }
 }
 
@@ -798,15 +908,14 @@ function reopenReadsBehindWrites(attempts) {
 }
 
 /**
- * Leaves the reads before a write that may have run with their errors. If they were repeated, they would see its
- * effect.
+ * Leaves the requests with their errors that would lose their place if they were repeated.
  * @type {(attempts: Attempt[]) => void}
  */
-function giveUpReadsBeforeWrites(attempts) {
-  let isBeforeWrite = false;
+function giveUpBeforeWrites(attempts) {
+  const later = new Later();
   for (const attempt of [...attempts].reverse()) {
-    if (attempt.request.kind !== READ) isBeforeWrite ||= attempt.mayHaveRun;
-    else if (isBeforeWrite) attempt.settled = true;
+    attempt.settled ||= later.forbidsRetry(attempt);
+    later.add(attempt);
   }
 }
 
@@ -828,13 +937,13 @@ function failForLackOfSession(attempts, error) {
  */
 function removeUselessStamps(attempts) {
   let hasAny = false;
-  let laterMayHaveRun = false;
+  const later = new Later();
   for (const attempt of [...attempts].reverse()) {
-    if (attempt.mayChangeSession(laterMayHaveRun)) {
+    if (attempt.mayChangeSession(later)) {
       attempt.removeStamp();
       hasAny = true;
     }
-    laterMayHaveRun ||= attempt.mayHaveRun;
+    later.add(attempt);
   }
   return hasAny;
 }
@@ -1025,7 +1134,7 @@ export class Client {
   /** Returns whether the node has answered, and can serve. */
   async #exchange(attempts) {
     reopenReadsBehindWrites(attempts);
-    giveUpReadsBeforeWrites(attempts);
+    giveUpBeforeWrites(attempts);
     const sent = unsettled(attempts);
     const connection = this.#connection;
     connection.send(sent.map((attempt) => attempt.request));
@@ -1039,7 +1148,7 @@ export class Client {
       }
       if (why !== null) attempt.lost(why);
     }
-    giveUpReadsBeforeWrites(attempts);
+    giveUpBeforeWrites(attempts);
     // A login ends with its user. The next call logs in again, on a new connection.
     if (sent.some((attempt) => attempt.outcome?.kind === 'no auth')) this.#disconnect();
     return why === null && !sent.some((attempt) => cannotServe(attempt.outcome));

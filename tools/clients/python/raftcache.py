@@ -21,8 +21,8 @@ these to every write. So there are three errors:
 * `OutcomeUnknown`: the write may or may not have taken effect.
 
 A key or value is bytes, or str for its UTF-8; `Key(name, db)` is a key of another database.
-Times are in milliseconds. The `version` of an absent key is 0. If a write in a pipeline has to
-be sent again, it may take effect after the writes behind it. A read keeps its place, or fails.
+Times are in milliseconds. The `version` of an absent key is 0. A request of a pipeline keeps its
+place, or fails; the protocol's section "Retries in a pipeline" has the one exception.
 
 Threads can share a client; their requests take turns. In a forked process, and in a copy, it opens
 a connection and a session of its own. It has no connection pool and doesn't wait for a leader.
@@ -616,6 +616,62 @@ class _Session:
         return [stamped(self._id, last + _WINDOW, write) for write in writes]
 
 
+# -- Reads and writes ---------------------------------------------------------
+
+# The commands that only read, whatever their arguments are.
+_READING_COMMANDS = frozenset(b"""
+    bitcount bitfield_ro bitpos dbsize digest dump echo eval_ro evalsha_ro exists expiretime
+    fcall_ro geodist geohash geopos georadius_ro georadiusbymember_ro geosearch get getbit getrange
+    hexists hexpiretime hget hgetall hkeys hlen hmget hpexpiretime hpttl hrandfield hscan hstrlen
+    httl hvals info keys lcs lindex llen lolwut lpos lrange memory mget object pexpiretime pfcount
+    ping pttl pubsub randomkey scan scard sdiff sinter sintercard sismember smembers smismember
+    sort_ro srandmember sscan strlen substr sunion time touch ttl type xinfo xlen xpending xrange
+    xread xrevrange zcard zcount zdiff zinter zintercard zlexcount zmscore zrandmember zrange
+    zrangebylex zrangebyscore zrank zrevrange zrevrangebylex zrevrangebyscore zrevrank zscan zscore
+    zunion
+""".split())  # fmt: skip
+
+# The commands whose replies a session stores, except for GETEX without options.
+_WRITING_COMMANDS = frozenset(b"""
+    append bitfield bitop copy decr decrby del delex delifeq expire expireat flushall flushdb geoadd
+    georadius georadiusbymember geosearchstore getdel getex getset hdel hexpire hexpireat hgetdel
+    hgetex hincrby hincrbyfloat hmset hpersist hpexpire hpexpireat hset hsetex hsetnx incr incrby
+    incrbyfloat increx linsert lmove lmpop lpop lpush lpushx lrem lset ltrim move mset msetex msetnx
+    persist pexpire pexpireat pfadd pfmerge psetex publish rename renamenx restore rpop rpoplpush
+    rpush rpushx sadd sdiffstore set setbit setex setnx setrange sinterstore smove sort spop
+    spublish srem sunionstore unlink xack xackdel xadd xautoclaim xclaim xdel xdelex xgroup
+    xreadgroup xsetid xtrim zadd zdiffstore zincrby zinterstore zmpop zpopmax zpopmin zrangestore
+    zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore
+""".split())  # fmt: skip
+
+_STAMP_BYTES = 16
+
+
+def _is_known_read(call: Request) -> bool:
+    words = _words_of(call)
+    name = next(words, b"").lower()
+    if name == b"getex":
+        has_options = len(list(words)) > 1
+        return not has_options
+    return name in _READING_COMMANDS
+
+
+def _with_true_kind(request: Request) -> Request:
+    """Turns a command that may write into a read, if it is known to be one."""
+    if request.head == _CALL and request.kind == WRITE and _is_known_read(request):
+        return request._replace(kind=READ)
+    return request
+
+
+def _may_be_read(request: Request) -> bool:
+    """Whether a node may execute a request anew each time. It ignores the stamp of a read."""
+    if request.kind == STAMPED and request.fields.startswith(_CALL, _STAMP_BYTES):
+        request = Request(_CALL, request.fields[_STAMP_BYTES + len(_CALL) :], request.form, WRITE)
+    if request.head != _CALL or request.kind != WRITE:
+        return request.kind == READ
+    return _is_known_read(request) or next(_words_of(request), b"").lower() not in _WRITING_COMMANDS
+
+
 # -- The client ---------------------------------------------------------------
 
 # A forked process doesn't inherit a kqueue, and would close another file under its number. These
@@ -735,13 +791,15 @@ class _Attempt:
     """A request, and what came of it at the addresses tried so far."""
 
     def __init__(self, request: Request):
-        self.asked = self.request = request
+        self.asked = self.request = _with_true_kind(request)
         self.uncertain = False  # an attempt may have taken effect, so only a result is certain
         self.settled = False  # no more attempts
         self.outcome: Any = Unreachable("no address")
         self.session: Optional[_Session] = None  # the client's own session, if it has its stamp
         self.sent_count = 0  # how often it was sent with its present stamp
         self.may_have_run = False  # it was executed, or may have been
+        self.has_run = False  # a reply shows that it was executed
+        self.lacks_outcome = False  # its last attempt had no reply, or an unknown outcome
         self.is_below_window = False
 
     def repeatable(self) -> bool:
@@ -751,20 +809,24 @@ class _Attempt:
         """Records that the connection failed after the request was sent."""
         self.sent_count += 1
         self.may_have_run = True
+        self.lacks_outcome = True
         self.uncertain |= self.request.kind != READ
         self.settled = not self.repeatable()
         self.failed(Unreachable(why))
 
     def answered(self, outcome: Any, reply_bytes: int) -> None:
         self.sent_count += 1
+        self.lacks_outcome = isinstance(outcome, OutcomeUnknown)
         if not isinstance(outcome, Error):
             self.outcome, self.settled, self.may_have_run = outcome, True, True
+            self.has_run = True
             if self.session:
                 self.session.count_reply(self.asked, reply_bytes)
             return
         unknown = isinstance(outcome, OutcomeUnknown)
         self.uncertain |= unknown
-        self.may_have_run |= unknown or outcome.kind in _KINDS_OF_RESULTS
+        self.has_run |= not unknown and outcome.kind in _KINDS_OF_RESULTS
+        self.may_have_run |= unknown or self.has_run
         self.is_below_window = unknown and str(outcome) == _BELOW_WINDOW
         another_may_do = (unknown and not self.is_below_window) or _cannot_serve(outcome)
         self.settled = not (self.repeatable() and another_may_do)
@@ -792,15 +854,15 @@ class _Attempt:
             return self.is_below_window or _is_clear(self.asked)
         return _is_refused(self.outcome, "session expired")
 
-    def may_change_session(self, later_may_have_run: bool) -> bool:
+    def may_change_session(self, later: _Later) -> bool:
         """Whether the client's own session has kept a write from being executed.
 
         If its only attempt is below the window, another client holds the same id. But later writes
         move the window too, and a clear may have been executed by some shards."""
-        if self.session is None:
+        if self.session is None or later.write_may_have_run:
             return False
         if self.is_below_window:
-            return self.sent_count == 1 and not later_may_have_run and not _is_clear(self.asked)
+            return self.sent_count == 1 and not later.any_may_have_run and not _is_clear(self.asked)
         return _is_refused(self.outcome, "session expired")
 
     def remove_stamp(self) -> None:
@@ -808,6 +870,33 @@ class _Attempt:
         self.request, self.session = self.asked, None
         self.sent_count = 0
         self.uncertain = self.may_have_run = self.is_below_window = self.settled = False
+        self.lacks_outcome = False
+
+
+class _Later:
+    """What has become of the requests behind one. Each that isn't a known read counts as a write."""
+
+    def __init__(self) -> None:
+        self.any_may_have_run = False
+        self.write_may_have_run = False
+        self.write_has_run = False
+        self.write_lacks_outcome = False
+
+    def add(self, attempt: _Attempt) -> None:
+        self.any_may_have_run |= attempt.may_have_run
+        if attempt.request.kind != READ:
+            self.write_may_have_run |= attempt.may_have_run
+            self.write_has_run |= attempt.has_run
+            self.write_lacks_outcome |= attempt.lacks_outcome
+
+    def forbids_retry(self, attempt: _Attempt) -> bool:
+        """Whether another attempt would take effect after a later write.
+
+        Writes that all lack their replies are sent again. Those that have run get their stored
+        replies, and the others run in their order."""
+        if self.write_has_run or (self.write_lacks_outcome and not attempt.lacks_outcome):
+            return True
+        return self.write_may_have_run and (not attempt.may_have_run or _may_be_read(attempt.asked))
 
 
 def _reopen_reads_behind_writes(attempts: list[_Attempt]) -> None:
@@ -822,15 +911,13 @@ def _reopen_reads_behind_writes(attempts: list[_Attempt]) -> None:
             attempt.failed(Unreachable("a write before this read had to be sent again"))
 
 
-def _give_up_reads_before_writes(attempts: list[_Attempt]) -> None:
-    """Leaves the reads before a write that may have run with their errors. If they were repeated,
-    they would see its effect."""
-    is_before_write = False
+def _give_up_before_writes(attempts: list[_Attempt]) -> None:
+    """Leaves the requests with their errors that would lose their place if they were repeated."""
+    later = _Later()
     for attempt in reversed(attempts):
-        if attempt.request.kind != READ:
-            is_before_write |= attempt.may_have_run
-        elif is_before_write:
+        if not attempt.settled and later.forbids_retry(attempt):
             attempt.settled = True
+        later.add(attempt)
 
 
 def _fail_for_lack_of_session(attempts: list[_Attempt], error: Error) -> None:
@@ -844,12 +931,13 @@ def _fail_for_lack_of_session(attempts: list[_Attempt], error: Error) -> None:
 
 def _remove_useless_stamps(attempts: list[_Attempt]) -> bool:
     """Prepares the writes that may change their session. Returns whether there are any."""
-    has_any = later_may_have_run = False
+    has_any = False
+    later = _Later()
     for attempt in reversed(attempts):
-        if attempt.may_change_session(later_may_have_run):
+        if attempt.may_change_session(later):
             attempt.remove_stamp()
             has_any = True
-        later_may_have_run |= attempt.may_have_run
+        later.add(attempt)
     return has_any
 
 
@@ -1054,7 +1142,7 @@ class Client:
     def _exchange(self, connection: _Connection, attempts: list) -> bool:
         """Returns whether the node has answered, and can serve."""
         _reopen_reads_behind_writes(attempts)
-        _give_up_reads_before_writes(attempts)
+        _give_up_before_writes(attempts)
         sent, why = _unsettled(attempts), None
         for attempt in sent:
             connection.send(attempt.request)
@@ -1068,7 +1156,7 @@ class Client:
                     why = f"{self._addresses[self._at]}: {error}"
                     connection.close()
             attempt.lost(why)
-        _give_up_reads_before_writes(attempts)
+        _give_up_before_writes(attempts)
         if why is None:
             self._connection = connection
         # A login ends with its user. The next call logs in again, on a new connection.

@@ -1,0 +1,79 @@
+package raftcache
+
+// Which commands of Redis are reads, and which are writes.
+
+import (
+	"bytes"
+	"strings"
+)
+
+// The commands that only read, whatever their arguments are.
+var readingCommands = namesIn(`
+	bitcount bitfield_ro bitpos dbsize digest dump echo eval_ro evalsha_ro exists expiretime
+	fcall_ro geodist geohash geopos georadius_ro georadiusbymember_ro geosearch get getbit getrange
+	hexists hexpiretime hget hgetall hkeys hlen hmget hpexpiretime hpttl hrandfield hscan hstrlen
+	httl hvals info keys lcs lindex llen lolwut lpos lrange memory mget object pexpiretime pfcount
+	ping pttl pubsub randomkey scan scard sdiff sinter sintercard sismember smembers smismember
+	sort_ro srandmember sscan strlen substr sunion time touch ttl type xinfo xlen xpending xrange
+	xread xrevrange zcard zcount zdiff zinter zintercard zlexcount zmscore zrandmember zrange
+	zrangebylex zrangebyscore zrank zrevrange zrevrangebylex zrevrangebyscore zrevrank zscan zscore
+	zunion
+`)
+
+// The commands whose replies a session stores, except for GETEX without options.
+var writingCommands = namesIn(`
+	append bitfield bitop copy decr decrby del delex delifeq expire expireat flushall flushdb
+	geoadd georadius georadiusbymember geosearchstore getdel getex getset hdel hexpire hexpireat
+	hgetdel hgetex hincrby hincrbyfloat hmset hpersist hpexpire hpexpireat hset hsetex hsetnx incr
+	incrby incrbyfloat increx linsert lmove lmpop lpop lpush lpushx lrem lset ltrim move mset
+	msetex msetnx persist pexpire pexpireat pfadd pfmerge psetex publish rename renamenx restore
+	rpop rpoplpush rpush rpushx sadd sdiffstore set setbit setex setnx setrange sinterstore smove
+	sort spop spublish srem sunionstore unlink xack xackdel xadd xautoclaim xclaim xdel xdelex
+	xgroup xreadgroup xsetid xtrim zadd zdiffstore zincrby zinterstore zmpop zpopmax zpopmin
+	zrangestore zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore
+`)
+
+var opCall = []byte{0x1f, 0x20}
+
+const stampBytes = 16
+
+func namesIn(text string) map[string]bool {
+	names := map[string]bool{}
+	for _, name := range strings.Fields(text) {
+		names[name] = true
+	}
+	return names
+}
+
+// isKnownRead returns whether a call only reads.
+func (q *Request) isKnownRead() bool {
+	name, arguments := q.splitCall()
+	if name == "getex" {
+		arguments.bytes()
+		hasOptions := len(arguments.rest) > 0
+		return !hasOptions
+	}
+	return readingCommands[name]
+}
+
+// withTrueKind turns a command that may write into a read, if it is known to be one.
+func (q *Request) withTrueKind() *Request {
+	if q.kind != write || q.form != callResult || q.refused != nil || !q.isKnownRead() {
+		return q
+	}
+	reading := *q
+	reading.kind = read
+	return &reading
+}
+
+// mayBeRead returns whether a node may execute a request anew each time. It ignores the stamp of a read.
+func (q *Request) mayBeRead() bool {
+	if q.kind == stampedWrite && bytes.HasPrefix(q.fields[stampBytes:], opCall) {
+		q = &Request{fields: q.fields[stampBytes+len(opCall):], form: callResult, kind: write}
+	}
+	if q.kind != write || q.form != callResult {
+		return q.kind == read
+	}
+	name, _ := q.splitCall()
+	return q.isKnownRead() || !writingCommands[name]
+}
