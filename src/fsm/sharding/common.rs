@@ -15,8 +15,7 @@ use crate::acl::{User, Users};
 use crate::request::SecurityChange;
 use crate::request::security::{DEFAULT_USER, LoginMode, Rule};
 use crate::request::shards::Change;
-use crate::types::Content;
-use crate::types::collection::{Kind, Rows};
+use crate::types::collection::Rows;
 use crate::types::hidden::functions;
 use crate::util::encoding::{Reader, Wire};
 use crate::util::format::Secret;
@@ -25,7 +24,9 @@ use crate::util::format::Secret;
 #[derive(Debug, Clone)]
 pub struct Common {
     users: Users,
+    /// The sources of the libraries, and their names in the same order.
     libraries: Vec<Vec<u8>>,
+    library_names: Vec<String>,
 }
 
 impl Common {
@@ -38,9 +39,13 @@ impl Common {
 
         let mut rows = Rows::default();
         each_row(reader, |row| _ = rows.put(row.name, row.value));
-        let content = Content::Rows(Kind::Set, rows);
-        let sources = functions::sources_in(functions::HIDDEN[0].as_bytes(), &content);
-        Some(Self { users, libraries: sources.into_iter().map(<[u8]>::to_vec).collect() })
+
+        let mut common = Self { users, libraries: Vec::new(), library_names: Vec::new() };
+        for (name, source) in functions::libraries(&rows) {
+            common.libraries.push(source.to_vec());
+            common.library_names.push(String::from_utf8_lossy(name).into_owned());
+        }
+        Some(common)
     }
 
     /// The sources of the libraries of functions, in the order of their names.
@@ -53,19 +58,59 @@ impl Common {
         self.users.iter().len() > 1
     }
 
+    /// Whether both have the same users and functions, whatever the ids of the users are.
+    pub fn is_equivalent(&self, other: &Self) -> bool {
+        self.changes_of_users(other).is_empty() && self.libraries == other.libraries
+    }
+
+    /// Names each of these users and libraries that `other` lacks.
+    pub fn missing_in(&self, other: &Self) -> Vec<String> {
+        let mut missing = Vec::new();
+        for user in self.users.iter() {
+            if other.users.find(user.name.as_bytes()).is_none() {
+                missing.push(format!("the user {}", user.name));
+            }
+        }
+        for name in &self.library_names {
+            if other.library_names.binary_search(name).is_err() {
+                missing.push(format!("the function library {name}"));
+            }
+        }
+        missing
+    }
+
+    /// Names each of these users and libraries that `other` has in another version.
+    pub fn differing_in(&self, other: &Self) -> Vec<String> {
+        let mut differing = Vec::new();
+        for user in self.users.iter() {
+            let theirs = other.users.find(user.name.as_bytes());
+            if theirs.is_some() && !self.has_equal_user(user, other) {
+                differing.push(format!("the user {}", user.name));
+            }
+        }
+        for (name, source) in self.library_names.iter().zip(&self.libraries) {
+            let place = other.library_names.binary_search(name);
+            if place.is_ok_and(|place| other.libraries[place] != *source) {
+                differing.push(format!("the function library {name}"));
+            }
+        }
+        differing
+    }
+
+    /// Whether `other` has one of these users with the same rules.
+    fn has_equal_user(&self, user: &User, other: &Self) -> bool {
+        let Some(theirs) = other.users.find(user.name.as_bytes()) else { return false };
+        let is_optional = has_optional_password(&self.users, user);
+        theirs.rules() == user.rules() && has_optional_password(&other.users, theirs) == is_optional
+    }
+
     /// Returns the changes that turn the users of `present` into these. None of them ends a login that
     /// both accept, so one connection can make them all.
     pub fn changes_of_users(&self, present: &Self) -> Vec<SecurityChange> {
         let mut changes = Vec::new();
         for user in self.users.iter() {
-            let theirs = present.users.find(user.name.as_bytes());
-            let is_optional = has_optional_password(&self.users, user);
-            let is_equal = theirs.is_some_and(|theirs| {
-                theirs.rules() == user.rules()
-                    && has_optional_password(&present.users, theirs) == is_optional
-            });
-            if !is_equal {
-                changes.extend(definition_of(user, is_optional));
+            if !self.has_equal_user(user, present) {
+                changes.extend(definition_of(user, has_optional_password(&self.users, user)));
             }
         }
 
@@ -116,7 +161,7 @@ mod tests {
         for (index, change) in (first_index..).zip(changes) {
             users = users.changed(index, change).unwrap();
         }
-        Common { users, libraries: Vec::new() }
+        Common { users, libraries: Vec::new(), library_names: Vec::new() }
     }
 
     #[test]

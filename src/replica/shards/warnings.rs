@@ -91,8 +91,9 @@ pub fn all(group: &Group, net: &Net) -> Vec<Warning> {
         warnings.push(warnings::shard_outdated());
     }
     // A node that replays its log may be at a time when its shard had another name.
-    if group.config().shard.as_deref().unwrap_or(FIRST_NAME) != own.name && group.is_current() {
-        warnings.push(warnings::shard_flag_differs(&own.name));
+    let name = own.listed_name();
+    if group.config().shard.as_deref().unwrap_or(FIRST_NAME) != name && group.is_current() {
+        warnings.push(warnings::shard_flag_differs(name));
     }
     if !own.map.problem.is_empty() {
         warnings.push(Warning::read(&own.map.problem));

@@ -1,6 +1,6 @@
 //! Plans `cachecli shards relink`: which clusters belong together, and which map they get.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Change, Details, FIRST_NAME, Map, Report, Shard, ShardId, ShardState, Slots, Stage};
 
@@ -56,13 +56,11 @@ impl Candidate {
         self.shard_state().map
     }
 
-    /// Its stored name. Until it has a map, `--shard` can change that.
+    /// Its name. `--shard` can change that until it has a map, and again after its removal.
     pub fn name(&self) -> &str {
         let flag = &*self.report.shard.name;
         match &self.report.standing {
-            Some(shard_state) if shard_state.map.revision > 0 || flag.is_empty() => {
-                &shard_state.name
-            }
+            Some(own) if !own.is_free() || flag.is_empty() => own.listed_name(),
             _ if flag.is_empty() => FIRST_NAME,
             _ => flag,
         }
@@ -116,6 +114,11 @@ impl Candidate {
         map.slots_of(self.id()).without(&self.received())
     }
 
+    /// The id by which its own map lists it. A restored cluster has another one by now.
+    fn stored_id(&self) -> Option<ShardId> {
+        Some(self.report.standing.as_ref()?.entry()?.id)
+    }
+
     /// The ids of all clusters that it has belonged to, or been linked with.
     fn known_ids(&self) -> BTreeSet<ShardId> {
         let mut ids = BTreeSet::from([self.id()]);
@@ -165,33 +168,26 @@ pub fn find_strangers(all: &[Candidate]) -> Option<(&Candidate, &Candidate, Kins
 }
 
 /// Returns the newest of the known maps, with the present ids, addresses and keys, and without a
-/// move. `current` is the first shard's map. The caller still has to raise the revision by one.
+/// move. Each shard keeps its name. `current` is the first shard's map. The caller still has to raise
+/// the revision by one.
 ///
 /// It fails unless `all` has a candidate for each shard, with the keys of that shard's slots. With
 /// `is_forced`, missing slots begin empty, and a shard without slots needs no candidate.
 pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map, String> {
     let mut map = newest_map(current, all);
 
-    let find = |name: &str| all.iter().find(|candidate| candidate.name() == name);
+    let mut matched = match_candidates(&map, all)?;
     map.shards.retain(|shard| {
         // Even a shard without slots is left out only by force. It may have gained slots in a newer
         // map, which no other shard has received.
         let may_be_left_out = shard.stage == Stage::Gone || (is_forced && shard.slots.is_empty());
-        !may_be_left_out || find(&shard.name).is_some()
+        !may_be_left_out || matched.contains_key(&shard.id)
     });
-    for candidate in all {
-        if map.shards.iter().all(|shard| shard.name != candidate.name()) {
-            let name = candidate.name();
-            return Err(format!(
-                "the newest map has no shard {name}: correct its --shard, or leave it out and add it \
-                 afterwards; at least one named shard has to have a map"
-            ));
-        }
-    }
 
     for shard in &mut map.shards {
-        let name = &shard.name;
-        let candidate = find(name)
+        let name = shard.name.clone();
+        let candidate = matched
+            .remove(&shard.id)
             .ok_or_else(|| format!("name a node of shard {name} too. {}", way_around(shard)))?;
         let lacking = shard.slots.without(&candidate.received()).count();
         if lacking > 0 && !is_forced {
@@ -205,9 +201,57 @@ pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map,
         // above the highest known version.
         let version = candidate.report.index + candidate.shard_state().version_offset;
         map.least_version = map.least_version.max(version + VERSION_MARGIN);
-        *shard = Shard { slots: shard.slots.clone(), stage: shard.stage, ..candidate.shard() };
+        *shard =
+            Shard { name, slots: shard.slots.clone(), stage: shard.stage, ..candidate.shard() };
     }
     Ok(map)
+}
+
+/// Gives each candidate a shard of the map, and returns the candidates by the ids of their shards.
+///
+/// An id counts before a name, because a removed shard can return under another name, and another
+/// cluster can then take its former one. `--shard` comes last, for an old copy whose id no map has.
+fn match_candidates<'a>(
+    map: &Map,
+    all: &'a [Candidate],
+) -> Result<BTreeMap<ShardId, &'a Candidate>, String> {
+    let rules: [fn(&Candidate, &Shard) -> bool; 4] = [
+        |candidate, shard| candidate.id() == shard.id,
+        |candidate, shard| candidate.stored_id() == Some(shard.id),
+        |candidate, shard| candidate.name() == shard.name,
+        |candidate, shard| candidate.report.shard.name == shard.name,
+    ];
+
+    let mut matched = BTreeMap::new();
+    let mut unmatched = Vec::from_iter(all);
+    for rule in rules {
+        for shard in &map.shards {
+            // All shards are linked with the cluster that is named as the first one.
+            let fits = |candidate: &&Candidate| {
+                let keeps_role = (candidate.name() == FIRST_NAME) == (shard.name == FIRST_NAME);
+                keeps_role && rule(candidate, shard)
+            };
+            if !matched.contains_key(&shard.id)
+                && let Some(place) = unmatched.iter().position(fits)
+            {
+                matched.insert(shard.id, unmatched.remove(place));
+            }
+        }
+    }
+
+    let Some(name) = unmatched.first().map(|candidate| candidate.name()) else {
+        return Ok(matched);
+    };
+    if map.shards.iter().any(|shard| shard.name == name) {
+        return Err(format!(
+            "two of the named clusters would be shard {name}, one of them under another name: leave \
+             one out"
+        ));
+    }
+    Err(format!(
+        "the newest map has no shard {name}: correct its --shard, or leave it out and add it \
+         afterwards; at least one named shard has to have a map"
+    ))
 }
 
 /// Tells the operator what to do about a shard that doesn't answer.
@@ -266,6 +310,49 @@ mod tests {
 
         let without_secret = [candidate(1, &[2, 1], Some(0)), candidate(9, &[], Some(0))];
         assert_eq!(verdict(&without_secret), Kinship::Unknown);
+    }
+
+    /// A cluster with this present id, which was the shard `stored` of a map with these ids and names.
+    fn member(
+        id: ShardId,
+        stored: ShardId,
+        revision: u64,
+        listed: &[(ShardId, &str)],
+    ) -> Candidate {
+        let entry =
+            |&(id, name): &(ShardId, &str)| Shard { id, name: name.into(), ..Shard::default() };
+        let map = Map { revision, shards: listed.iter().map(entry).collect(), ..Map::default() };
+        let standing = Some(ShardState { id: stored, map, ..ShardState::default() });
+        let shard = Shard { id, ..Shard::default() };
+        Candidate::new(Report { shard, standing, ..Report::default() }, None)
+    }
+
+    #[test]
+    fn a_shard_is_matched_by_its_present_id_then_by_its_stored_one_and_then_by_its_name() {
+        let before = [(1, FIRST_NAME), (2, "b")];
+        let after = [(1, FIRST_NAME), (2, "c"), (3, "b")];
+        let first = member(1, 1, 9, &after);
+        let mut blank = Candidate::default();
+        blank.report.shard = Shard { id: 8, name: "b".into(), ..Shard::default() };
+
+        let ids_of = |all: &[Candidate]| {
+            let map = renewed(&Map::default(), all, false)?;
+            assert!(map.shards.iter().map(|shard| &shard.name).eq([FIRST_NAME, "c", "b"]));
+            Ok::<_, String>(Vec::from_iter(map.shards.iter().map(|shard| shard.id)))
+        };
+        let rolled_back = member(2, 2, 1, &before);
+        let restored = member(7, 2, 1, &before);
+        assert_eq!(ids_of(&[first.clone(), blank.clone(), rolled_back]), Ok(vec![1, 2, 8]));
+        assert_eq!(ids_of(&[first.clone(), blank.clone(), restored.clone()]), Ok(vec![1, 7, 8]));
+
+        let mut forgotten = member(7, 5, 1, &[(1, FIRST_NAME), (5, "a")]);
+        forgotten.report.shard.name = "c".into();
+        assert_eq!(ids_of(&[first.clone(), blank.clone(), forgotten]), Ok(vec![1, 7, 8]));
+
+        let present = member(2, 2, 9, &after);
+        assert_eq!(ids_of(&[first.clone(), restored.clone(), present]), Ok(vec![1, 2, 7]));
+        blank.report.shard.name = "c".into();
+        assert!(ids_of(&[first, restored, blank]).unwrap_err().contains("would be shard c"));
     }
 
     #[test]

@@ -102,7 +102,7 @@ fn refuse_further_shard(path: &Path) -> Result<(), String> {
         "this member belongs to shard {}, which gets its users from the first shard: run the command \
          on a member of that one ({addresses}). If this shard was restored, and `cachecli shards \
          relink` can't log in to it, add --force",
-        own.name
+        own.listed_name()
     ))
 }
 

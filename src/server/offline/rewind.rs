@@ -116,7 +116,7 @@ impl Rewind {
 
         let fsm = &replay.fsm;
         let shard = fsm.shard_state().filter(|_| fsm.is_sharded());
-        let shard = shard.map_or(String::new(), |own| format!(" of shard {}", own.name));
+        let shard = shard.map_or(String::new(), |own| format!(" of shard {}", own.listed_name()));
         let keys = fsm.keys();
         let index = fsm.applied();
         let time = show_time(fsm.written_ms());

@@ -210,6 +210,11 @@ fn dump(_: &Args, data: &Data) -> Outcome {
     Ok(Value::Bytes(to_payload(data, sources(rows))?.into()))
 }
 
+/// The name and the source of each library, in the order of the names.
+pub(crate) fn libraries(rows: &Rows) -> impl Iterator<Item = (&[u8], &[u8])> {
+    rows.in_section(LIBRARIES).map(|row| (row.name.bytes, row.value))
+}
+
 fn sources(rows: &Rows) -> impl Iterator<Item = &[u8]> {
     rows.in_section(LIBRARIES).map(|row| row.value)
 }

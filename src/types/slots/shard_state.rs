@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use super::map::{Map, ShardId, Stage};
+use super::map::{Map, Shard, ShardId, Stage};
 use super::set::{SLOTS, Slots};
 use crate::util::encoding::{Malformed, Reader, Wire, wire_options, wire_structs};
 
@@ -16,7 +16,7 @@ use crate::util::encoding::{Malformed, Reader, Wire, wire_options, wire_structs}
 pub struct ShardState {
     /// The id of its cluster when it was last linked. A restored cluster has another one.
     pub id: ShardId,
-    /// Its name.
+    /// The name with which it was linked. See [`ShardState::listed_name`].
     pub name: String,
     /// The only shard whose maps it accepts.
     pub first: ShardId,
@@ -115,6 +115,19 @@ impl ShardState {
             state.marks = Marks::decode(&mut reader)?;
         }
         reader.finish().map(|()| state)
+    }
+
+    /// Its entry in its own map.
+    pub(crate) fn entry(&self) -> Option<&Shard> {
+        // `relink` stores the new id of a restored shard before the map that has this id.
+        let has_its_slots = |shard: &&Shard| !self.slots.is_empty() && shard.slots == self.slots;
+        self.map.get(self.id).or_else(|| self.map.shards.iter().find(has_its_slots))
+    }
+
+    /// The name by which the other shards know it. Version 0.7 has linked a renamed cluster with its
+    /// former name, and no change can correct the stored name of a shard.
+    pub fn listed_name(&self) -> &str {
+        self.entry().map_or(&self.name, |entry| &entry.name)
     }
 
     /// Whether this is the first shard.

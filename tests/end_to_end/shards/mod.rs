@@ -9,6 +9,7 @@ mod mistakes;
 mod operating;
 mod plans;
 mod recovery;
+mod relinking;
 mod resize_disasters;
 
 use std::path::Path;

@@ -131,14 +131,6 @@ fn the_users_and_functions_are_shown_only_to_a_user_who_may_take_backups() {
 }
 
 #[test]
-fn a_dry_run_names_the_users_that_a_restored_first_shard_takes_away() {
-    let mut shards = seeded(2);
-    shards.says("cachecli backup all && cachecli acl setuser later", 0, "OK");
-    shards.restore(0, "all/first.backup");
-    shards.says("cachecli shards relink --dry-run $1 $2", 0, "Shard b loses any changes of users");
-}
-
-#[test]
 fn a_shard_that_is_younger_than_the_backup_has_to_be_named_or_stopped() {
     let mut shards = Shards::start(3, 1, &["--segment-bytes=1mb"]);
     shards.add(1);

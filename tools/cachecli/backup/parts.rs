@@ -55,7 +55,7 @@ impl Part {
             "members": members,
         });
         if let Some(shard_state) = &shard_state {
-            json["shard"] = json!(shard_state.name);
+            json["shard"] = json!(shard_state.listed_name());
         }
         let text = format!("{keys} keys in {}, at index {index}{written}", size(bytes));
         Ok(Self { cluster: reader.cluster().0, shard_state, writer, index, text, json })
@@ -63,7 +63,7 @@ impl Part {
 
     /// The name of its shard.
     pub fn name(&self) -> &str {
-        self.shard_state.as_ref().map_or(FIRST_NAME, |shard_state| &shard_state.name)
+        self.shard_state.as_ref().map_or(FIRST_NAME, ShardState::listed_name)
     }
 
     /// The id of its cluster; with shards, that of the first one.
@@ -103,7 +103,7 @@ pub fn next_shard(parts: &[Part]) -> Result<Option<Shard>, Failure> {
 /// Checks that a part is the snapshot of `shard`, as the map in `own`, of the first part, lists it.
 fn check_part(part: &Part, shard: Option<&Shard>, own: &ShardState) -> Result<(), Failure> {
     let unlinked = || {
-        let name = shard.map_or(&own.name, |shard| &shard.name);
+        let name = shard.map_or(own.listed_name(), |shard| &shard.name);
         Failure::Condition(format!(
             "the snapshot for shard {name} is of a cluster that isn't linked with the others"
         ))
@@ -118,7 +118,7 @@ fn check_part(part: &Part, shard: Option<&Shard>, own: &ShardState) -> Result<()
     }
 
     let fenced = [theirs, own].into_iter().find(|shard_state| shard_state.marks.doubt.is_some());
-    if let Some(ShardState { name, .. }) = fenced {
+    if let Some(name) = fenced.map(ShardState::listed_name) {
         return Err(Failure::Condition(format!(
             "shard {name} was rolled back to an old copy: run `cachecli shards relink`"
         )));

@@ -197,7 +197,7 @@ impl<'a> Source<'a> {
                 map.shards.iter().any(|shard| shard.name == name && !shard.slots.is_empty())
             };
             files.retain(|file| match &file.ending.shard_state {
-                Some(own) => own.is_first() || is_listed(&own.name),
+                Some(own) => own.is_first() || is_listed(own.listed_name()),
                 None => true,
             });
         }

@@ -64,7 +64,7 @@ pub struct Heritage {
     survivor: String,
     pub common: Common,
     /// The users and functions that the empty cluster has had so far.
-    replaced: Common,
+    pub replaced: Common,
     /// The name and the value of each setting for notifications.
     notifications: Vec<(&'static str, String)>,
 }
@@ -109,9 +109,7 @@ impl Heritage {
         }
 
         let copy = common_of(heir).await?;
-        if !self.common.changes_of_users(&copy).is_empty()
-            || self.common.libraries() != copy.libraries()
-        {
+        if !self.common.is_equivalent(&copy) {
             return Err(refused(format!(
                 "the users or functions of the first shard differ from those of shard {}, so no other \
                  shard was changed: keep clients away from it, and repeat the command",
@@ -122,7 +120,8 @@ impl Heritage {
     }
 }
 
-async fn common_of(shard: &mut Contact) -> Result<Common, Failure> {
+/// Asks a shard for its users and functions.
+pub async fn common_of(shard: &mut Contact) -> Result<Common, Failure> {
     let answer = unless_too_new(order::<Change>(&mut shard.client, Order::Common).await);
     let answer = answer.map_err(|error| of_shard(shard, error))?;
     answer.and_then(Common::read).ok_or_else(|| {

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 
 use self::named::{candidates, place_of_first};
 use super::contact::Contact;
-use super::inherit::{Heritage, Settings};
+use super::inherit::{Heritage, Settings, common_of};
 use super::orders::{PATIENCE, PAUSE, order, unless_too_new};
 use super::refused;
 use crate::addresses::{List, address, list};
@@ -60,8 +60,8 @@ struct Plan {
     emptied: Vec<String>,
     /// Whether slots have yet to move.
     is_in_resize: bool,
-    /// The warning if nothing shows that the clusters belong together.
-    origin_warning: Option<String>,
+    /// The warnings about what the data doesn't show, such as that the clusters belong together.
+    doubts: Vec<String>,
     losses: Vec<String>,
 }
 
@@ -69,7 +69,7 @@ struct Plan {
 pub async fn run(session: &Session, flags: &Relink) -> Outcome {
     let mut plan = Plan::make(&session.options, flags).await?;
     let count = plan.others.len() + 1;
-    let warnings = Vec::from_iter(plan.origin_warning.iter().chain(&plan.losses).cloned());
+    let warnings = Vec::from_iter(plan.doubts.iter().chain(&plan.losses).cloned());
     if flags.dry_run {
         let mut lines = warnings.clone();
         if lines.is_empty() {
@@ -81,9 +81,9 @@ pub async fn run(session: &Session, flags: &Relink) -> Outcome {
         return Ok(Shown::text(lines.join("\n"), json!({ "shards": count, "warnings": warnings })));
     }
 
-    // An uncertain origin always needs a confirmation. Lost keys need one only at a terminal, because
+    // A doubt always needs a confirmation. Lost keys need one only at a terminal, because
     // existing scripts relink the shards of one cluster without --yes.
-    let asks = plan.origin_warning.is_some() || (!plan.losses.is_empty() && session.can_ask());
+    let asks = !plan.doubts.is_empty() || (!plan.losses.is_empty() && session.can_ask());
     if asks && !flags.yes {
         if !session.agrees(&warnings.join("\n"), "Relink the shards?")? {
             return Err(refused("nothing was changed"));
@@ -114,12 +114,13 @@ impl Plan {
         let is_forced = flags.force;
         let mut all = named::ask(options, &flags.addresses.concat(), is_forced).await?;
         checks::check_first_is_unwritten(&all)?;
-        let origin_warning = checks::check_descent(&all)?;
+        let mut doubts = Vec::from_iter(checks::check_descent(&all)?);
         let callers = checks::find_other_callers(options, &all).await;
         named::ask_between_moves(&mut all).await?;
 
         let described = candidates(&all);
         let map = renewed(&Map::default(), &described, is_forced).map_err(refused)?;
+        doubts.extend(checks::doubt_renamed(&all, &map)?);
         checks::check_replaced(options, &all).await?;
         checks::check_security(&mut all).await?;
         if let Some(caller) = callers.first().filter(|_| !is_forced) {
@@ -132,13 +133,19 @@ impl Plan {
         let mut losses = losses::describe(&described, &map);
         losses.extend(callers.into_iter().map(|caller| format!("{caller}.")));
         let emptied = described.iter().filter(|shard| !shard.lacking(&map).is_empty());
-        let emptied = emptied.map(|shard| shard.name().to_owned()).collect();
+        let emptied = emptied.map(|shard| losses::name_in(&map, shard).to_owned()).collect();
 
         let mut first = all.remove(place_of_first(&all)?);
+        // The newest survivor is linked last, so that it stays the newest if this is interrupted.
         let mut others = all;
+        others.sort_by_key(recency);
+
         let mut settings = Settings::of(&mut first).await;
         let mut heritage = None;
-        if let Some(survivor) = survivor_for(&first, &mut others) {
+        if first.is_blank()
+            && !has_complete_copy(&mut first, &mut others).await?
+            && let Some(survivor) = newest_survivor(&mut others)
+        {
             losses.push(format!(
                 "The first shard gets the users and functions of shard {}, but no script of SCRIPT LOAD.",
                 survivor.name()
@@ -146,6 +153,10 @@ impl Plan {
             settings = Settings::of(survivor).await;
             heritage = Some(Heritage::read(survivor, &mut first).await?);
         }
+        if heritage.is_some() {
+            doubts.extend(doubt_survivor(&others));
+        }
+        losses.extend(losses::of_users(&mut first, &mut others, heritage.as_ref()).await);
         if heritage.as_ref().is_some_and(|heritage| heritage.common.has_named_users()) {
             losses.push("Clients of other users than default are disconnected once.".to_owned());
         }
@@ -159,7 +170,7 @@ impl Plan {
             heritage,
             emptied,
             is_in_resize,
-            origin_warning,
+            doubts,
             losses,
         })
     }
@@ -222,19 +233,55 @@ impl Plan {
     }
 }
 
-/// Chooses the shard whose users, functions and settings an empty first shard gets.
-fn survivor_for<'a>(first: &Contact, others: &'a mut [Contact]) -> Option<&'a mut Contact> {
-    // An interrupted relink has completed the copy before it has linked another shard. That link has
-    // reset the index by which the survivors are compared.
-    let has_inherited = others.iter().any(|shard| shard.shard_state().first == first.id());
-    if !first.is_blank() || has_inherited {
-        return None;
+/// Whether an interrupted relink has given a blank first shard all that it inherits.
+///
+/// A link resets the index by which the survivors are compared, so a repetition could choose an older
+/// survivor. But if the chosen one is linked, the copy was complete by then, and still equals it. The
+/// id alone proves nothing, because a first shard that was rolled back has kept its id.
+async fn has_complete_copy(first: &mut Contact, others: &mut [Contact]) -> Result<bool, Failure> {
+    let first_id = first.id();
+    if first.shard_state().id != first_id {
+        return Ok(false);
     }
 
-    // A shard that was down has missed changes. An old copy may have the highest index, because each
-    // relink resets it.
+    let copy = common_of(first).await?;
+    for other in others.iter_mut().filter(|shard| !shard.is_blank()) {
+        let theirs = other.shard_state();
+        let is_relinked = theirs.first == first_id && theirs.common_index == 0;
+        if is_relinked && common_of(other).await?.is_equivalent(&copy) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Chooses the shard whose users, functions and settings a blank first shard gets.
+fn newest_survivor(others: &mut [Contact]) -> Option<&mut Contact> {
     let survivors = others.iter_mut().filter(|shard| !shard.is_blank());
-    survivors.max_by_key(|shard| (losses::is_current(shard), shard.shard_state().common_index))
+    survivors.max_by_key(|shard| recency(shard))
+}
+
+/// Ranks the users and functions of a survivor. A shard that was down has missed changes. An old copy
+/// may have the highest index, because each relink resets it.
+fn recency(shard: &Contact) -> (bool, u64) {
+    (losses::is_current(shard), shard.shard_state().common_index)
+}
+
+/// Returns a warning if an interrupted relink has left no sign of which survivor is the newest.
+/// `others` is sorted by [`recency`].
+fn doubt_survivor(others: &[Contact]) -> Option<String> {
+    let mut survivors = others.iter().rev().filter(|shard| !shard.is_blank());
+    let chosen = survivors.next()?;
+    let rival = survivors.find(|shard| {
+        let differs = shard.report().common_hash != chosen.report().common_hash;
+        differs && recency(shard) == recency(chosen)
+    })?;
+
+    let chosen = chosen.name();
+    let rival = rival.name();
+    Some(format!(
+        "Nothing shows whether shard {chosen} or {rival} has the newer users and functions."
+    ))
 }
 
 async fn link(contact: &mut Contact, first: &Shard, horizon: u64) -> Result<(), Failure> {

@@ -6,10 +6,11 @@ use std::time::Duration;
 use raftcache::raft::ClusterId;
 use raftcache::request::security::LoginMode;
 use raftcache::request::shards::relink::{Candidate, Kinship, find_strangers};
-use raftcache::request::shards::{Order, Report, Shard, ShardState, Stage};
+use raftcache::request::shards::{Map, Order, Report, Shard, ShardState, Stage};
 use raftcache::request::warnings::{Kind, Warning};
 use tokio::time::sleep;
 
+use super::losses::name_in;
 use super::named::{candidates, place_of_first};
 use crate::args::Options;
 use crate::commands::Failure;
@@ -69,6 +70,26 @@ pub fn check_descent(all: &[Contact]) -> Result<Option<String>, Failure> {
         return Err(refused(reason));
     }
     Ok(Some(format!("Nothing shows that {one} and {other} descend from the same cluster.")))
+}
+
+/// Returns a warning if a shard gets another name, and may have joined another cluster under its
+/// present one. It has then kept its id, but has that cluster's lineage.
+pub fn doubt_renamed(all: &[Contact], map: &Map) -> Result<Option<String>, Failure> {
+    let first = &all[place_of_first(all)?];
+    let lineage = |contact: &Contact| contact.details().map(|details| details.lineage);
+    let stranger = all.iter().find(|contact| {
+        let is_renamed = !contact.is_blank() && name_in(map, contact) != contact.name();
+        is_renamed && lineage(contact) != lineage(first)
+    });
+
+    Ok(stranger.map(|contact| {
+        format!(
+            "Shard {} at {} would become shard {}, but may belong to another cluster.",
+            contact.name(),
+            contact.client.address(),
+            name_in(map, contact)
+        )
+    }))
 }
 
 /// A copy must not take the place of a running shard, and no shard may be taken from a running

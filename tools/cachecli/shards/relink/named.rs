@@ -28,6 +28,7 @@ pub async fn ask(
     let mut failures = Vec::new();
     for address in addresses {
         match Contact::at(options, address).await {
+            Ok(contact) if is_namesake(&contact, &all) => all.push(contact),
             Ok(contact) => contact.add_to(&mut all)?,
             Err(error) => failures.push((address, error)),
         }
@@ -47,6 +48,19 @@ pub async fn ask(
         }
     }
     Ok(all)
+}
+
+/// Whether another named cluster has the name of this one, and their ids tell them apart. An old copy
+/// of a renamed shard has a name that another shard may have taken since.
+fn is_namesake(contact: &Contact, all: &[Contact]) -> bool {
+    let is_other_shard = |known: &Contact| {
+        let has_other_ids =
+            known.id() != contact.id() && known.shard_state().id != contact.shard_state().id;
+        has_other_ids && !known.shard_state().is_free()
+    };
+    let namesakes = Vec::from_iter(all.iter().filter(|known| known.name() == contact.name()));
+    let is_further_shard = contact.name() != FIRST_NAME && !contact.shard_state().is_free();
+    is_further_shard && !namesakes.is_empty() && namesakes.into_iter().all(is_other_shard)
 }
 
 /// Adds the name of the shard that the map has at an address to its error, and the way out.
