@@ -1,6 +1,8 @@
 //! Wrong wall clocks change no TTL. Soon after the clocks are corrected, absolute expiry times are
 //! correct again too.
 
+use std::collections::VecDeque;
+
 use raftcache::raft::NodeId;
 use raftcache::replica::group::Input;
 use raftcache::request::{Answer, Command, Expiry, Key, Operation, Reply, Request, Ttl, Value};
@@ -50,8 +52,7 @@ fn assert_ends(cluster: &mut Cluster, node: NodeId, key: &'static str, end_ms: u
 }
 
 fn offset_days(cluster: &Cluster) -> i64 {
-    let offset_ms = cluster.nodes[&id(1)].router.group().fsm().wall_offset_ms();
-    (offset_ms + DAY_MS / 2).div_euclid(DAY_MS)
+    (offset_ms(cluster) + DAY_MS / 2).div_euclid(DAY_MS)
 }
 
 #[test]
@@ -208,6 +209,92 @@ fn absolute_deadlines_are_refused_while_a_majority_finds_the_time_wrong() {
         cluster.run_ms(2500);
         assert!(is_stored(&cluster.call(id(1), 1, set_for("at", "v", Expiry::AtMs(at_ms)))));
     }
+}
+
+/// How far the cluster's time is ahead of the true time.
+fn time_error_ms(cluster: &mut Cluster) -> i64 {
+    let leader = cluster.leader().unwrap();
+    let Reply::Status(status) = cluster.call(leader, 1, Request::Status) else { panic!() };
+    status.log_time_ms.checked_signed_diff(cluster.now().wall_ms).unwrap()
+}
+
+fn offset_ms(cluster: &Cluster) -> i64 {
+    cluster.nodes[&id(1)].router.group().fsm().wall_offset_ms()
+}
+
+#[test]
+fn clocks_that_agree_closely_correct_an_error_of_a_few_seconds_and_refuse_no_write() {
+    let cases = [
+        ([-8000; 3], -8000),
+        ([2500; 3], 2500),
+        ([0, -8000, -8300], -8000),
+        ([-9900, -10_200, 0], -9900),
+        ([1500; 3], 0),
+        ([-8000, 0, 0], 0),
+        ([-8000, -7000, -6000], 0),
+    ];
+    for is_synchronised in [true, false] {
+        for (ahead_ms, expected_ms) in cases {
+            let (mut cluster, end_ms) = three();
+            for node in 1..=3 {
+                cluster.input(id(node), Input::ClockSynchronised(is_synchronised));
+            }
+            set_clocks(&mut cluster, ahead_ms);
+            for _ in 0..20 {
+                let reply = cluster.call(id(1), 1, set_for("at", "v", Expiry::AtMs(end_ms)));
+                assert!(is_stored(&reply), "{ahead_ms:?}: {reply:?}");
+            }
+            cluster.run_ms(1200);
+
+            let error_ms = time_error_ms(&mut cluster);
+            assert!(error_ms.abs_diff(expected_ms) < 100, "{ahead_ms:?}: {error_ms}");
+            assert_ends(&mut cluster, id(1), "k", end_ms);
+        }
+    }
+}
+
+/// Otherwise the followers would correct the offset again and again, and all TTLs would be wrong.
+#[test]
+fn a_leader_whose_clock_is_a_few_seconds_off_does_not_pull_log_time_away() {
+    let (mut cluster, _) = three();
+    let leader = cluster.leader().unwrap();
+    cluster.wall_ahead_ms.insert(leader, 8000);
+    cluster.run_ms(20_000);
+
+    // At its full rate, the slow correction would have added 100 ms.
+    let error_ms = time_error_ms(&mut cluster);
+    assert!(error_ms.abs() < 20, "{error_ms}");
+}
+
+#[test]
+fn followers_that_get_log_time_late_do_not_change_the_offset() {
+    let (mut cluster, _) = three();
+    let leader = cluster.leader().unwrap();
+
+    // The delay of the leader's messages grows slowly to 3 s, so that no timeout expires.
+    let mut delayed = VecDeque::new();
+    for elapsed_ms in 0..12_000 {
+        let sent = std::mem::take(&mut cluster.network);
+        for (from, to, message) in sent {
+            if from == leader {
+                let due_ms = elapsed_ms + (elapsed_ms / 2).min(3000);
+                delayed.push_back((due_ms, (from, to, message)));
+            } else {
+                cluster.network.push_back((from, to, message));
+            }
+        }
+        while delayed.front().is_some_and(|&(due_ms, _)| due_ms <= elapsed_ms) {
+            cluster.network.extend(delayed.pop_front().map(|(_, message)| message));
+        }
+        cluster.run_ms(1);
+    }
+
+    assert_eq!(cluster.leader(), Some(leader));
+    let Reply::Status(status) = cluster.call(cluster.follower(), 1, Request::Status) else {
+        panic!()
+    };
+    assert!(status.log_time_ms + 2500 < cluster.now().wall_ms, "{status:?}");
+    assert_eq!(offset_ms(&cluster), 0);
 }
 
 #[test]

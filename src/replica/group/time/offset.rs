@@ -3,25 +3,28 @@
 //! Log time never jumps, so after a start with wrong clocks it can be days away from the true time.
 //! That does no harm to a TTL, but clients also give absolute expiry times. The offset translates
 //! those. Each voter tells the leader the offset by its own wall clock, and the leader proposes a
-//! new offset if a majority agrees that the old one is far off. Until it is applied, the leader
-//! refuses absolute expiry times.
+//! new offset if a majority agrees that the old one is wrong. If it is far off, the leader refuses
+//! absolute expiry times until the new one is applied.
 //!
 //! The offset turns an absolute expiry time into log time once, when its entry is applied.
 //! EXPIRETIME and TIME add it. Stored expiry times are never moved.
 //!
 //! | rule | reason |
 //! |---|---|
-//! | The offset changes when a majority's clocks agree within 10 s that it is wrong by more than 10 s. | One wrong clock changes nothing. Smaller errors are left to the slow correction of log time. |
+//! | The offset changes when a majority's clocks agree within 10 s that it is wrong by more than 10 s. | One wrong clock changes nothing. |
 //! | While they agree on that, the leader refuses absolute expiry times. | SET with EXAT could say OK and store nothing. |
 //! | A clock isn't trusted while it shows a time before the binary was built. | Machines without a battery start in 1970. |
 //! | A clock that shows less than its node had written down before this start, or that the kernel doesn't call synchronised, is trusted once a majority's clocks have agreed for ten minutes. | It is probably about to be set. But some machines are never synchronised. |
+//! | The offset also changes when a majority's clocks agree within 0.5 s that it is wrong by 2 to 10 s. Untrusted clocks count at once, and no write is refused. | A lock with an absolute expiry time could end at once, and be granted twice. Smaller errors are left to the slow correction of log time. |
+//! | For that rule, a follower's reading counts only if the follower has responded to a heartbeat of the last second. | A follower that gets log time late takes the delay for an error of the offset. |
+//! | A leader whose clock differs from a majority's by more than that majority would tolerate corrects log time towards the majority's clocks. | It would otherwise pull log time away from them, and they would change the offset again and again. |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::log_clock::{AGREEMENT_MS, Now, WallReading};
 use crate::fsm::Action;
-use crate::raft::{EntryId, NodeId, Time};
+use crate::raft::{EntryId, NodeId, Role, Time};
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::request::{Batch, Command, SessionStamp};
@@ -33,8 +36,17 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// A reading counts for this long.
 const LIFETIME: Duration = Duration::from_secs(3);
 
+/// The offset is *far off* if its error is larger than this.
+const FAR_OFF_MS: u64 = 10_000;
+
 /// A smaller error of the offset is left to the slow correction of log time.
-const TOLERATED_MS: u64 = 10_000;
+const TOLERATED_MS: u64 = 2000;
+
+/// Clocks agree *closely* if they differ by no more than this.
+const CLOSE_AGREEMENT_MS: u64 = 500;
+
+/// A follower's estimate of log time is precise if it has received a heartbeat of at most this age.
+const MAX_HEARTBEAT_AGE: Duration = Duration::from_secs(1);
 
 /// A reading that differs by more from the last one is sent at once, because the clock was set.
 const STEP_MS: u64 = 1000;
@@ -48,6 +60,8 @@ pub struct WallClocks {
     /// Whether the kernel says that this machine's clock isn't synchronised.
     pub is_unsynchronised: bool,
     readings: BTreeMap<NodeId, (Time, WallReading)>,
+    /// The voters whose last reading is known to rest on a precise estimate of log time.
+    precise: BTreeSet<NodeId>,
     /// The offset that a majority of all clocks agrees on, and since when.
     agreement: Option<(i64, Time)>,
     /// The entry by which this node has last proposed an offset.
@@ -62,6 +76,12 @@ impl WallClocks {
     pub fn on_reading(&mut self, core: &Core, now: Time, from: NodeId, reading: WallReading) {
         if core.raft.membership().is_voter(from) {
             self.readings.insert(from, (now, reading));
+
+            if from == core.raft.id() || has_recent_heartbeat(core, now, from) {
+                self.precise.insert(from);
+            } else {
+                self.precise.remove(&from);
+            }
         }
     }
 
@@ -93,16 +113,20 @@ impl WallClocks {
             }
         }
         self.readings.retain(|node, (at, _)| voters.contains(node) && now.time < *at + LIFETIME);
+        self.precise.retain(|node| self.readings.contains_key(node));
 
         let trusted = self.trusted_offsets(core, now.time);
-        let agreed = agreed(core, trusted.iter().copied());
-        // A leader whose own clock is far off would otherwise pull log time away from the others.
-        let error_ms = agreed.map_or(0, |agreed_ms| own.offset_ms.saturating_sub(agreed_ms));
+        let precise = self.precise_offsets(core);
+        let closely_agreed = agreed(core, precise.iter().copied(), CLOSE_AGREEMENT_MS);
+        let agreed = agreed(core, trusted.iter().copied(), AGREEMENT_MS);
         core.clock.ignores_wall = agreed.is_none() && (own.is_doubted || !is_clock_plausible);
-        core.clock.wall_error_ms =
-            if error_ms.unsigned_abs() > AGREEMENT_MS { error_ms } else { 0 };
+        // A leader whose own clock is off would otherwise pull log time away from the other clocks.
+        core.clock.wall_error_ms = own_error_ms(own, closely_agreed, TOLERATED_MS)
+            .or_else(|| own_error_ms(own, agreed, AGREEMENT_MS))
+            .unwrap_or(0);
 
         if let Some(offset_ms) = agreed_far_off(core, trusted.into_iter())
+            .or_else(|| agreed_slightly_off(core, precise.into_iter()))
             && self.proposed <= core.applied
             && let Some(entry) = core.propose(now, Action::SetWallOffset(offset_ms))
         {
@@ -151,7 +175,7 @@ impl WallClocks {
     /// The offsets by those clocks that may change the cluster's time.
     fn trusted_offsets(&mut self, core: &Core, now: Time) -> Vec<i64> {
         let readings = || self.readings.values().map(|(_, reading)| reading);
-        let of_all = agreed(core, readings().map(|reading| reading.offset_ms));
+        let of_all = agreed(core, readings().map(|reading| reading.offset_ms), AGREEMENT_MS);
         let since = |offset_ms: i64| match self.agreement {
             Some((before_ms, since)) if before_ms.abs_diff(offset_ms) <= AGREEMENT_MS => since,
             _ => now,
@@ -162,18 +186,51 @@ impl WallClocks {
         let trusted = readings().filter(|reading| has_proved || !reading.is_doubted);
         trusted.map(|reading| reading.offset_ms).collect()
     }
+
+    /// The offsets that may correct a small error. There are none while a majority finds the offset
+    /// far off, because untrusted clocks must then pass their probation.
+    fn precise_offsets(&self, core: &Core) -> Vec<i64> {
+        let all = self.readings.values().map(|(_, reading)| reading.offset_ms);
+        if agreed_far_off(core, all).is_some() {
+            return Vec::new();
+        }
+
+        let precise = self.readings.iter().filter(|(node, _)| self.precise.contains(node));
+        precise.map(|(_, (_, reading))| reading.offset_ms).collect()
+    }
+}
+
+/// Whether this node leads, and a follower has responded to one of its recent heartbeats.
+fn has_recent_heartbeat(core: &Core, now: Time, follower: NodeId) -> bool {
+    let Role::Leader(leader) = core.raft.role() else { return false };
+    let progress = leader.progress().find(|&(node, _)| node == follower);
+    let sent_at = progress.and_then(|(_, progress)| progress.promised_at);
+    sent_at.is_some_and(|at| now.since(at) <= MAX_HEARTBEAT_AGE)
 }
 
 /// The offset that a majority agrees on, if each of its clocks finds the cluster's too far off.
 fn agreed_far_off(core: &Core, offsets: impl Iterator<Item = i64>) -> Option<i64> {
-    agreed(core, offsets.filter(|offset| offset.abs_diff(core.fsm.wall_offset_ms()) > TOLERATED_MS))
+    let far_off = offsets.filter(|offset| offset.abs_diff(core.fsm.wall_offset_ms()) > FAR_OFF_MS);
+    agreed(core, far_off, AGREEMENT_MS)
 }
 
-/// The median of a majority of the voters' offsets that lie close together, if there is one.
-fn agreed(core: &Core, offsets: impl Iterator<Item = i64>) -> Option<i64> {
+/// The offset that a majority agrees on closely, if none of its clocks tolerates the cluster's.
+fn agreed_slightly_off(core: &Core, offsets: impl Iterator<Item = i64>) -> Option<i64> {
+    let off = offsets.filter(|offset| offset.abs_diff(core.fsm.wall_offset_ms()) > TOLERATED_MS);
+    agreed(core, off, CLOSE_AGREEMENT_MS)
+}
+
+/// How far this node's clock is ahead of a majority's, if it differs by more than `tolerated_ms`.
+fn own_error_ms(own: WallReading, agreed_ms: Option<i64>, tolerated_ms: u64) -> Option<i64> {
+    let error_ms = own.offset_ms.saturating_sub(agreed_ms?);
+    (error_ms.unsigned_abs() > tolerated_ms).then_some(error_ms)
+}
+
+/// The median of a majority of the voters' offsets that lie within `spread_ms`, if there is one.
+fn agreed(core: &Core, offsets: impl Iterator<Item = i64>, spread_ms: u64) -> Option<i64> {
     let majority = core.raft.membership().voters().count() / 2 + 1;
     let mut offsets: Vec<i64> = offsets.collect();
     offsets.sort_unstable();
-    let is_close = |window: &&[i64]| window[0].abs_diff(window[majority - 1]) <= AGREEMENT_MS;
+    let is_close = |window: &&[i64]| window[0].abs_diff(window[majority - 1]) <= spread_ms;
     offsets.windows(majority).find(is_close).map(|close| close[majority / 2])
 }
