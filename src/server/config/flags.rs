@@ -157,7 +157,7 @@ pub struct Flags {
 
     /// A file for the log, instead of standard error.
     ///
-    /// The node appends to it, and reopens it on SIGHUP.
+    /// The node appends to it, and reopens it after a rotation and on SIGHUP.
     #[arg(long, env = "CACHED_LOG_FILE", value_name = "FILE")]
     #[arg(help_heading = "Logging")]
     pub log_file: Option<PathBuf>,

@@ -3,11 +3,14 @@
 //! A line usually is written before the call that logs it returns, so that a crash doesn't lose it.
 //! If that takes too long, lines wait in a queue, and beyond that they are dropped and counted. As in
 //! syslog, a line that repeats the one before it is only counted.
+//!
+//! The file is reopened after SIGHUP, and whenever its path names another file, because the
+//! configuration of logrotate for Redis sends no signal.
 
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -16,7 +19,7 @@ use env_logger::Target;
 use log::LevelFilter;
 
 use super::platform;
-use crate::os::{self, Readers};
+use crate::os::{self, FileId, Readers};
 
 /// Maximum size of the lines that wait to be written.
 const MAX_QUEUED_BYTES: usize = 1 << 20;
@@ -57,8 +60,9 @@ fn queue() -> MutexGuard<'static, Queue> {
 
 /// Begins to log to the end of a file, or else to standard error.
 pub fn start(level: LevelFilter, path: Option<PathBuf>) -> io::Result<()> {
-    let output = open(path.as_deref())?;
-    std::thread::Builder::new().name("log".to_owned()).spawn(|| write_lines(output, path))?;
+    let mut output = Output { writer: Box::new(io::stderr()), path, file_id: None };
+    output.open_file()?;
+    std::thread::Builder::new().name("log".to_owned()).spawn(|| write_lines(output))?;
 
     let target = Target::Pipe(Box::new(ToQueue { since: Instant::now(), waited: Duration::ZERO }));
     // The logger takes every message, so that CONFIG SET has to change only the level of `log`.
@@ -69,13 +73,32 @@ pub fn start(level: LevelFilter, path: Option<PathBuf>) -> io::Result<()> {
     Ok(())
 }
 
-fn open(path: Option<&Path>) -> io::Result<Box<dyn Write + Send>> {
-    Ok(match path {
-        Some(path) => {
-            Box::new(os::open_or_create(File::options().append(true), path, Readers::Group)?)
-        }
-        None => Box::new(io::stderr()),
-    })
+/// The destination of the lines.
+struct Output {
+    writer: Box<dyn Write + Send>,
+    /// The path of the file; `None` for standard error.
+    path: Option<PathBuf>,
+    /// The file that the path named just before it was opened; `None` if there was none.
+    file_id: Option<FileId>,
+}
+
+impl Output {
+    /// Opens or creates the file that the path names now. After a failure, the earlier one stays open.
+    fn open_file(&mut self) -> io::Result<()> {
+        let Some(path) = &self.path else { return Ok(()) };
+        // In this order, a rotation between the two steps only causes one more reopening.
+        let file_id = os::file_id(path).ok();
+        let file = os::open_or_create(File::options().append(true), path, Readers::Group)?;
+        self.writer = Box::new(file);
+        self.file_id = file_id;
+        Ok(())
+    }
+
+    /// Whether the path may no longer name the open file.
+    fn is_rotated(&self) -> bool {
+        let Some(path) = &self.path else { return false };
+        !os::file_id(path).is_ok_and(|found| Some(found) == self.file_id)
+    }
 }
 
 /// Number of lines that were dropped since the start.
@@ -127,11 +150,12 @@ impl Write for ToQueue {
     }
 }
 
-/// The log's thread: writes the queued lines one by one, and reopens the file after SIGHUP. A line
+/// The log's thread: writes the queued lines one by one, and reopens the file if that is due. A line
 /// that can't be written counts as dropped. Drops are reported once the queue is idle.
-fn write_lines(mut output: Box<dyn Write + Send>, path: Option<PathBuf>) {
+fn write_lines(mut output: Output) {
     let mut repeats = Repeats::default();
     let mut reported_drops = 0;
+    let mut has_reopening_failed = false;
     loop {
         let waited = CHANGED.wait_timeout_while(queue(), TICK, |queue| queue.lines.is_empty());
         let (locked, _) = waited.unwrap_or_else(PoisonError::into_inner);
@@ -140,12 +164,16 @@ fn write_lines(mut output: Box<dyn Write + Send>, path: Option<PathBuf>) {
         drop(locked);
 
         let mut text = repeats.text_for(line.as_deref(), Instant::now());
-        let must_reopen = os::HANGUP.swap(false, Ordering::Relaxed);
-        if must_reopen {
-            match open(path.as_deref()) {
-                Ok(reopened) => output = reopened,
-                Err(error) => text += &own_line(&format!("cannot reopen --log-file: {error}")),
+        let has_signal = os::HANGUP.swap(false, Ordering::Relaxed);
+        if has_signal || (!text.is_empty() && output.is_rotated()) {
+            // Each line causes another attempt, so only the first failure is reported unasked.
+            let reopened = output.open_file();
+            if let Err(error) = &reopened
+                && (has_signal || !has_reopening_failed)
+            {
+                text += &own_line(&format!("cannot reopen --log-file: {error}"));
             }
+            has_reopening_failed = reopened.is_err();
         }
 
         let is_idle = line.as_ref().is_none_or(String::is_empty);
@@ -159,7 +187,7 @@ fn write_lines(mut output: Box<dyn Write + Send>, path: Option<PathBuf>) {
         if IS_JSON.load(Ordering::Relaxed) {
             text = to_json(&text);
         }
-        let is_written = output.write_all(text.as_bytes()).is_ok();
+        let is_written = output.writer.write_all(text.as_bytes()).is_ok();
         if reports_drops && is_written {
             reported_drops = dropped;
         }

@@ -29,6 +29,31 @@ fn sighup_opens_the_log_file_anew_and_other_signals_do_nothing() {
 }
 
 #[test]
+fn lines_follow_a_rotation_without_a_signal() {
+    let mut cluster = Cluster::empty(&[]);
+    let file = cluster.dir.path().join("log");
+    cluster.add();
+    cluster.nodes[0].flags = vec![format!("--log-file={}", file.display())];
+    cluster.nodes[0].start();
+    cluster.wait_serving(0);
+    let mut client = RespClient::to(&cluster.nodes[0].address);
+
+    // logrotate creates the new file only if its configuration says so.
+    for (message, is_created) in [("first", true), ("second", false), ("third", true)] {
+        fs::rename(&file, file.with_extension(message)).unwrap();
+        if is_created {
+            fs::write(&file, "").unwrap();
+        }
+
+        client.ask(&["DEBUG", "LOG", message]);
+        eventually("the line is in the new file", || {
+            let text = fs::read_to_string(&file).unwrap_or_default();
+            text.contains(&format!("DEBUG LOG: {message}")).then_some(()).ok_or(text)
+        });
+    }
+}
+
+#[test]
 fn a_log_that_is_not_read_loses_lines_but_does_not_stop_the_node() {
     let mut cluster = Cluster::empty(&[]);
     cluster.add();
