@@ -17,7 +17,7 @@ use raftcache::replica::group::{
     Input, KeyRing, LeaderReply, NodeKey, Peer, PeerMessage, Probe, Run, RunVerdict,
 };
 use raftcache::replica::peer::{
-    Endpoints, Hello, LinkClass, Refusal, Welcome, decode_frame, encode_frame,
+    Endpoints, Hello, Intent, LinkClass, Refusal, Welcome, decode_frame, encode_frame,
 };
 use raftcache::request::{Answer, ErrorKind, Item, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 use raftcache::server::config::PeerLimits;
@@ -25,6 +25,7 @@ use raftcache::server::disk::journal::{Journal, Unjoined};
 use raftcache::server::frontend::Durations;
 use raftcache::server::peers::auth::access::Access;
 use raftcache::server::peers::auth::handshake::Stream;
+use raftcache::server::peers::dial::open;
 use raftcache::server::peers::sockets::Sockets;
 use raftcache::server::peers::{Peers, incoming};
 use raftcache::server::queues::inbox::Inbox;
@@ -324,6 +325,32 @@ fn a_member_sends_nothing_to_a_node_without_the_key() {
         a.send(B, Message::TimeoutNow);
         assert!(matches!(a.next_input().await, Input::LinkLost(B)));
         assert!(b.take_inputs().is_empty());
+    });
+}
+
+/// The leader visits the predecessor of a repaired node until it is removed, at the same address.
+#[test]
+fn a_delivery_for_another_node_blames_the_key_only_if_the_sender_lacks_it() {
+    run(async {
+        let leader = Node::start(A, CLUSTER).await;
+        let repaired = Node::start(B, CLUSTER).await;
+        give_keys(&repaired, &[1], true).await;
+
+        let for_predecessor = hello(A, CLUSTER, Some(NodeId(9)));
+        for (key, is_member, expected) in [
+            (1, false, "a new node has the address of a member"),
+            (1, true, "it is another node"),
+            (2, true, "no node key in common"),
+        ] {
+            give_keys(&leader, &[key], true).await;
+            repaired.peers.set_member(is_member);
+
+            let access = &leader.peers.access;
+            let opened =
+                open(&repaired.address, &for_predecessor, Intent::Deliver, access, TIMEOUT);
+            let refusal = opened.await.unwrap().talk.receive().await.err().unwrap().to_string();
+            assert!(refusal.contains(expected), "{refusal}");
+        }
     });
 }
 

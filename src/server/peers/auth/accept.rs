@@ -268,9 +268,14 @@ async fn take_ring(
 ) -> io::Result<()> {
     let access = &peers.access;
     let needs_password = !is_trusted();
-    if hello.to != Some(peers.own().node) || (needs_password && access.cluster().is_some()) {
-        let is_new = access.cluster().is_none();
-        return talk.fail(if is_new { IN_PLACE_OF_MEMBER } else { NO_COMMON_KEY }).await;
+    if needs_password && access.cluster().is_some() {
+        return talk.fail(NO_COMMON_KEY).await;
+    }
+    // A repaired node has the key, but the leader visits its predecessor until that is removed.
+    let own = peers.own();
+    if hello.to != Some(own.node) {
+        let other_addressee = Refusal::WrongAddressee(own.node).to_string();
+        return talk.fail(if own.member { &other_addressee } else { IN_PLACE_OF_MEMBER }).await;
     }
 
     if needs_password {
