@@ -161,7 +161,10 @@ groups:
           summary: "{{ $labels.job }} serves clients without a password."
           description: Enable authentication with cachecli passwd.
       - alert: RaftcacheCertificateExpires
-        expr: raftcache_certificate_days_left < 30
+        # The node's warning allows for the lifetime, so a short-lived certificate doesn't always fire.
+        expr: >-
+          raftcache_certificate_days_left and on (job, instance)
+          (raftcache_active_warnings{code="certificate_nearly_expired"} > 0 or raftcache_certificate_days_left < 0)
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} or of its CA expires in {{ $value }} days."

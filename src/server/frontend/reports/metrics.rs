@@ -231,7 +231,9 @@ impl Metrics {
         registry.register("requests", "Requests received", requests);
 
         let refused = Family::<_, Counter>::default();
-        for (&kind, &count) in &self.refused {
+        // Every reason has a series, because `rate` misses the refusals that create one.
+        for kind in ErrorKind::ALL {
+            let count = self.refused.get(&kind).copied().unwrap_or(0);
             refused.get_or_create(&[("reason", kind.name())]).inc_by(count);
         }
         registry.register(
@@ -532,6 +534,7 @@ mod tests {
         for line in [
             "raftcache_requests_total{protocol=\"resp\",command=\"get\"} 3",
             "raftcache_refused_total{reason=\"out_of_memory\"} 1",
+            "raftcache_refused_total{reason=\"disk_full\"} 0",
             "raftcache_request_duration_seconds_count{protocol=\"http\"} 1",
             "raftcache_request_duration_seconds_bucket{le=\"0.004096\",protocol=\"http\"} 0",
             "raftcache_request_duration_seconds_bucket{le=\"0.008192\",protocol=\"http\"} 1",
