@@ -1,9 +1,9 @@
 //! The commands about scripts in a cluster below format 3, which has no Lua and no functions.
 
-use super::sources::LoadedSources;
-use crate::acl::command_like;
-use crate::commands::plan::{Invocation, Plan, PlanResult};
+use super::sources::{KnownSource, LoadedSources};
+use crate::commands::plan::{Invocation, Plan, PlanResult, Spec};
 use crate::commands::reply::shape;
+use crate::commands::{keys, strings};
 use crate::request::{Answer, Command, Value};
 use crate::types::hidden::scripts::{NO_SCRIPT, key_count};
 use crate::util::format::Feature;
@@ -97,6 +97,10 @@ fn eval(call: &Invocation<'_>, digest: &[u8]) -> PlanResult {
 
     let keys_end = 3 + key_count(call.integer(2)?, call.len())?;
     let source = call.state.scripts.find(digest).ok_or(NO_SCRIPT)?;
+    if called_commands(&source).any(|spec| call.node.is_disabled(&spec.declaration)) {
+        return Err(UNKNOWN_COMMAND.into());
+    }
+
     let values = (keys_end..call.len()).map(|i| call.bytes(i)).collect();
     let keys = (3..keys_end).map(|i| call.key(i)).collect();
     let (commands, shape) = source.translate(keys, values)?;
@@ -105,9 +109,10 @@ fn eval(call: &Invocation<'_>, digest: &[u8]) -> PlanResult {
     if call.spec.name.ends_with("_ro") && commands.iter().any(Command::is_write) {
         return Err(READ_ONLY.into());
     }
-    let mut steps = commands.iter().flat_map(Command::steps);
-    if steps.any(|step| call.node.is_disabled(command_like(step))) {
-        return Err(UNKNOWN_COMMAND.into());
-    }
     Ok(Plan::Execute(commands, shape))
+}
+
+/// The commands that the source of a known script calls.
+pub(super) fn called_commands(source: &KnownSource) -> impl Iterator<Item = &'static Spec> {
+    strings::COMMANDS.iter().chain(keys::COMMANDS).filter(|spec| source.calls(spec.name))
 }

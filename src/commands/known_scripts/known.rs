@@ -23,7 +23,9 @@ pub struct Script {
     pub digest: &'static str,
     /// The SHA-1 of the tokens of its source, as [`normalize`](super::lua::normalize) returns them.
     pub token_digest: &'static str,
-    /// The lines of its source that call commands, in the order of the source.
+    /// The commands that its source calls, in the order of the source, with spaces between them.
+    pub calls: &'static str,
+    /// The lines of these calls.
     pub call_lines: &'static [usize],
     /// The minimum number of keys.
     pub keys: usize,
@@ -40,14 +42,15 @@ pub struct Arguments {
     pub values: Vec<Bytes>,
 }
 
-/// Builds the rows: name, keys, arguments, function, both digests, and lines of calls.
+/// Builds the rows: name, keys, arguments, function, calls, both digests, and lines of calls.
 macro_rules! scripts {
-    ($($name:literal $keys:literal $arguments:literal $run:path,
+    ($($name:literal $keys:literal $arguments:literal $run:path, $calls:literal,
         $digest:literal $token_digest:literal $call_lines:expr;)+) => {
         &[$(Script {
             name: $name,
             digest: $digest,
             token_digest: $token_digest,
+            calls: $calls,
             call_lines: &$call_lines,
             keys: $keys,
             arguments: $arguments,
@@ -58,73 +61,73 @@ macro_rules! scripts {
 
 /// All known scripts. Those with the same effect are next to each other.
 pub const SCRIPTS: &[Script] = scripts! {
-    "redis_py_release" 1 1 release,
+    "redis_py_release" 1 1 release, "get del",
         "c3f8721cbb97f72bc19e972846bd7aaf91901658" "98acd4789ea1dc5337a7e5195ff7278e4632e002" [2, 6];
-    "redlock_py_release" 1 1 release,
+    "redlock_py_release" 1 1 release, "get del",
         "4e92fdc63815b3a0a2dd1c1df3694de73607c88d" "2ef754ffeeb31596df704e628f2802d8da174b65" [2, 3];
-    "pottery_release" 1 1 release,
+    "pottery_release" 1 1 release, "get del",
         "a4aada0b36710970eedaaaeec4a6b7d8c78c4f80" "2ef754ffeeb31596df704e628f2802d8da174b65" [2, 3];
-    "aiocache_release" 1 1 release,
+    "aiocache_release" 1 1 release, "get del",
         "ae3671744a5dbb24ea37ef607b8b10ac7856d43e" "2ef754ffeeb31596df704e628f2802d8da174b65" [1, 1];
-    "ioredis_lock_release" 1 1 release,
+    "ioredis_lock_release" 1 1 release, "get del",
         "4dbb87cd80182f627d42cf6042188ecf00a1ff12" "91f9f41c16b20ff7a8224676905f043b1b65c2a2" [1, 2];
-    "redis_semaphore_release" 1 1 release,
+    "redis_semaphore_release" 1 1 release, "get del",
         "7157921a7cc7cfba979acf6d63f073151df17d12" "59fc40c2430dadce9e370e8dfef3ec570358c663" [5, 6];
-    "phpredis_release" 1 1 release,
+    "phpredis_release" 1 1 release, "get del",
         "b70c2384248f88e6b75b9f89241a180f856ad852" "2ef754ffeeb31596df704e628f2802d8da174b65" [1, 1];
-    "redsync_release" 1 1 release_or_gone,
+    "redsync_release" 1 1 release_or_gone, "get del",
         "e950836ed1e694540c503ef9972b8de518044d3b" "26678605f946a1b807664a0bf0ec42203bdec23a" [2, 4];
-    "redis_py_reacquire" 1 2 touch,
+    "redis_py_reacquire" 1 2 touch, "get pexpire",
         "1cac51482acf5858da00f6d685d68f886cd6b6b2" "c7520133598f3822cbee597d0c465e9be8a464c1" [2, 6];
-    "pottery_extend" 1 2 touch,
+    "pottery_extend" 1 2 touch, "get pexpire",
         "ba015a80261b616e7a62d35df0b8e3edbe6c9414" "7c388415956e34d8c2742730b4e43d18b8498a24" [2, 3];
-    "ioredis_lock_extend" 1 2 touch,
+    "ioredis_lock_extend" 1 2 touch, "get pexpire",
         "50f5ab4d38adaf78b662a67356cf1fe302b3e00f" "62fa51931c7089020e168d0219e2ae1754dfa7df" [1, 2];
-    "redis_semaphore_refresh" 1 2 touch,
+    "redis_semaphore_refresh" 1 2 touch, "get pexpire",
         "594683e49a64ebaf975caf5f8079a1d097c438f1" "60f3e9f1361c2676028697e8f3d52c74f07801a2" [6, 9];
-    "redis_py_extend" 1 3 extend,
+    "redis_py_extend" 1 3 extend, "get pttl pexpire",
         "a4e8783852e6b949f9ef3a97212805108459a890" "88ceb7a0abff8883fbc5a7197c401e15f9891838" [2, 6, 18];
-    "redsync_touch_or_set" 1 2 touch_or_set,
+    "redsync_touch_or_set" 1 2 touch_or_set, "get pexpire set",
         "b6b55c439e02c6f52ffb8be7ec8c0d0ac816ea79" "861cd4a1e237959baf1ae1fdc991caeeaabd1fb4" [2, 3, 4];
-    "pottery_acquired" 1 1 time_held,
+    "pottery_acquired" 1 1 time_held, "get pttl",
         "f5f7bd3a3aa4a63c507c1155c5ea1219b350d992" "3c1b57984c3b36aae6025091f273540f1be3767f" [2, 3];
-    "redlock_4_acquire" 0 2 acquire_all,
+    "redlock_4_acquire" 0 2 acquire_all, "exists set",
         "e5a322e2634ef59a516e8ea150cb085afafee684" "803cad641502712bf1dc2640f67a29ee67794838" [4, 11];
-    "redlock_5_acquire" 0 2 acquire_all,
+    "redlock_5_acquire" 0 2 acquire_all, "exists set",
         "96da70f7716f27d278a5218544df37fd8b0a5e4c" "803cad641502712bf1dc2640f67a29ee67794838" [4, 11];
-    "redlock_4_extend" 0 2 extend_all,
+    "redlock_4_extend" 0 2 extend_all, "get set",
         "ce46f80993d5dac20dd066eb301a4e37994bdbed" "6a3c2ff3a9edeacd0f3a7829fcf985b35004a411" [4, 11];
-    "redlock_5_extend" 0 2 extend_all,
+    "redlock_5_extend" 0 2 extend_all, "get set",
         "aed6f382e410db8ba7926d4e5e9aab410bf2a78a" "6a3c2ff3a9edeacd0f3a7829fcf985b35004a411" [4, 11];
-    "redlock_4_release" 0 1 release_all,
+    "redlock_4_release" 0 1 release_all, "get del",
         "0f0f23b9048b36752b5be114f357ba083449f908" "0f0e56a413a5876df0cb55a927812291b1b1fb5e" [5, 6];
-    "redlock_5_release" 0 1 release_all,
+    "redlock_5_release" 0 1 release_all, "get del",
         "e4612211c9f8f51c257e26e056b0a654b3187242" "0f0e56a413a5876df0cb55a927812291b1b1fb5e" [5, 6];
-    "aioredlock_set" 1 2 aioredlock_set,
+    "aioredlock_set" 1 2 aioredlock_set, "get set",
         "aecadef15d24ccd9360d8641cdec8e0337a0d343" "27554dff6a0cf6f51f9197a0422784e26d98d3c4" [2, 4];
-    "aioredlock_unset" 1 1 aioredlock_unset,
+    "aioredlock_unset" 1 1 aioredlock_unset, "get del",
         "0e084295a6567dabd5b7d5b4c99018cff95fceff" "9e6ecbc3cdb9328bc159f9c773ee3d3ac7687ad1" [2, 6];
-    "aioredlock_ttl" 1 1 aioredlock_ttl,
+    "aioredlock_ttl" 1 1 aioredlock_ttl, "get ttl",
         "2239e3d89e276c90ec523515c30bcf0071823c7e" "a26a0c3855f77edcba93f8df44494a68b0cc1280" [2, 6];
-    "laravel_add" 1 2 add,
+    "laravel_add" 1 2 add, "exists setex",
         "a08c9c69b7c07ae2485190873b90d128a23e502d" "355f0e9bdc44eacfdae05836c3c493b27f0ff4c7" [1, 1];
-    "aiocache_cas" 1 2 compare_and_set,
+    "aiocache_cas" 1 2 compare_and_set, "get set set",
         "782e993d12091daacc7a3164ddf5c4624fe56042" "6dce54575faf97b6e8ced8a89574cdfc9a955a29" [1, 1, 1];
-    "django_redis_incr_present" 1 1 increment_present,
+    "django_redis_incr_present" 1 1 increment_present, "exists incrby",
         "f4a7da3e5d8ea3b46642af08427151cae0190400" "d7c0c0cea1c932469c84332eda251fbec1e75cae" [2, 4];
-    "django_redis_incr" 1 1 increment,
+    "django_redis_incr" 1 1 increment, "incrby",
         "4d15273b16b10c15e1d9202cbe93c959ab7d250b" "2c58c27deafed9d19d9fed6e69e0004cc2ec3659" [2];
-    "limits_incr_expire" 1 2 increment_window,
+    "limits_incr_expire" 1 2 increment_window, "incrby expire",
         "628bd136a573a06b346879695681af12ccef300f" "072ea9f53c345167d1fb07553c6439b6627ad6c1" [3, 6];
-    "rate_limiter_flexible_increment" 1 2 consume,
+    "rate_limiter_flexible_increment" 1 2 consume, "set incrby pttl expire",
         "a1de965f42e177aa339706bd580f049065eca79a" "d62ac90668cd75a14330326be7f3240f6cffcb46" [1, 1, 1, 1];
-    "rate_limit_redis_3_increment" 1 2 hit_or_begin,
+    "rate_limit_redis_3_increment" 1 2 hit_or_begin, "incr pttl pexpire",
         "3f424a504987d231baa2e19159bb5def8ad32f87" "0d0829ccac8e929e462241efc3a17804fec24420" [1, 2, 5];
-    "rate_limit_redis_5_increment" 1 2 begin_or_hit,
+    "rate_limit_redis_5_increment" 1 2 begin_or_hit, "pttl set incr pexpire",
         "81dbecea94d2d10514719b20ed51faf711529d9d" "0fc84d04c505136eec71f2e80d92a8d4d1640709" [3, 5, 8, 10];
-    "rate_limit_redis_6_increment" 1 1 hit,
+    "rate_limit_redis_6_increment" 1 1 hit, "pttl set incr",
         "895b92e1712734e1b464999be23953485475357b" "61c1d01e914be7c8c9014dc7f5c4b935faa508fe" [2, 4, 7];
-    "rate_limit_redis_get" 1 0 hits,
+    "rate_limit_redis_get" 1 0 hits, "get pttl",
         "6aeb97ed6086dcdeafdc6fda3999a0d0e38ec96a" "fc82f32a768d9cfa9f69edb7b155b71496c4e152" [1, 2];
 };
 

@@ -84,6 +84,12 @@ impl LoadedSources {
 }
 
 impl KnownSource {
+    /// Whether the source has a call of the command with this name. Its translation may use another
+    /// command with the same effect.
+    pub fn calls(&self, command: &str) -> bool {
+        self.script.calls.split(' ').any(|name| name == command)
+    }
+
     /// Returns the commands that replace a call of the script, and the shape of its reply.
     pub fn translate(
         self: Arc<Self>,

@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::eval::called_commands;
 use super::known::SCRIPTS;
 use super::sources::*;
 use crate::protocol::resp::RespCodec;
@@ -127,6 +128,18 @@ fn scripts_with_the_same_tokens_have_the_same_effect() {
         for b in SCRIPTS.iter().filter(|b| b.token_digest == a.token_digest) {
             assert!(std::ptr::fn_addr_eq(a.run, b.run), "{} {}", a.name, b.name);
         }
+    }
+}
+
+/// A misspelt name would let a script pass although its command is disabled.
+#[test]
+fn each_call_of_a_script_names_a_command() {
+    for script in SCRIPTS {
+        let source = LoadedSources::default().find(script.digest.as_bytes()).unwrap();
+        let found = Vec::from_iter(called_commands(&source).map(|spec| spec.name));
+        let names = Vec::from_iter(script.calls.split(' '));
+        assert!(names.iter().all(|name| found.contains(name)), "{}: {found:?}", script.name);
+        assert_eq!(names.len(), script.call_lines.len(), "{}", script.name);
     }
 }
 
