@@ -170,7 +170,7 @@ native_commands! {
     TRANSFER "transfer" [Admin];
     TTL "ttl" [Keyspace Read Fast];
     UPGRADE "upgrade" [Admin];
-    WAIT "wait" [Connection];
+    WAIT "wait" [Blocking Connection];
 }
 
 /// Commands with the same effect. A script may have called either of them.

@@ -2,11 +2,12 @@
 
 use super::plan::{Invocation, PlanResult, Spec};
 use super::reply::writer::Writer;
+use super::strings::COMPARISONS;
 use super::syntax::{self, Argument, Form};
-use crate::request::Category;
 use crate::request::declaration::{Extent, KeySpec};
 use crate::request::glob::Pattern;
 use crate::request::syntax::SYNTAX;
+use crate::request::{Access, Category};
 use crate::types::{Flags, Script};
 
 /// COMMAND DOCS. Consoles make their help and their hints of it.
@@ -100,7 +101,9 @@ pub fn info(call: &Invocation<'_>, specs: Vec<Option<&Spec>>) -> PlanResult {
 fn write_info(spec: Option<&Spec>, out: &mut Writer<'_>) {
     let Some(spec) = spec else { return out.null() };
     let key_specs = if spec.keys.is_empty() { spec.shard_channels.as_slice() } else { spec.keys };
-    let movable_keys = (!key_specs.iter().all(has_fixed_positions)).then_some("movablekeys");
+    let are_keys_fixed =
+        key_specs.iter().all(has_fixed_positions) && !spec.has(Flags::KEY_PATTERNS);
+    let movable_keys = (!are_keys_fixed).then_some("movablekeys");
     let categories = Category::ALL.iter().filter(|(category, _)| spec.is_in(*category));
 
     out.array(10);
@@ -244,13 +247,29 @@ pub fn keys(call: &Invocation<'_>, spec: Option<&Spec>, flags: KeyFlags) -> Plan
     }
 
     let keys: Vec<_> = spec.keys_of(call.len() - 2, |i| &call[2 + i]).collect();
+    // Only a script may have a list of keys that is empty.
+    let is_empty_list = |list: &KeySpec| {
+        matches!(list.extent, Extent::Counted { .. } | Extent::Streams)
+            && keys.iter().all(|&(i, _)| i < list.first)
+    };
+    if !spec.has(Flags::RUNS_SCRIPT) && spec.keys.iter().any(is_empty_list) {
+        return Err("ERR Invalid arguments specified for command".into());
+    }
+
+    // A value that is compared first isn't simply overwritten. Both need the same permission.
+    let mut options = 2 + spec.arity.unsigned_abs() as usize..call.len();
+    let compares = spec.keys.iter().any(|keys| keys.without_options.is_some())
+        && options.any(|i| COMPARISONS.iter().any(|option| call.is(i, option)));
+    let shown =
+        |access| if compares && access == Access::REPLACE { Access::UPDATE } else { access };
+
     call.reply(|out| {
         out.array(keys.len());
         for (i, access) in keys {
             if flags == KeyFlags::Shown {
                 out.array(2);
                 out.bulk(&call[2 + i]);
-                write_flags(access.0.iter().copied(), out);
+                write_flags(shown(access).0.iter().copied(), out);
             } else {
                 out.bulk(&call[2 + i]);
             }

@@ -3,11 +3,15 @@
 //! All commands are in one buffer, so adding one costs a copy and no allocation. Keeping slices of
 //! the arguments instead would keep whole input buffers in memory.
 
+use crate::request::Category;
 use crate::types::{Args, Facts};
 
 /// The maximum number of arguments that SLOWLOG shows, and of bytes per argument, as in Redis.
 const MAX_ARGS: usize = 32;
 const MAX_ARG_BYTES: usize = 128;
+
+/// SLOWLOG shows this many commands of a transaction.
+const SHOWN_OF_TRANSACTION: usize = 8;
 
 /// An empty buffer keeps at most this much memory.
 const MAX_IDLE_BYTES: usize = 4 << 10;
@@ -48,6 +52,18 @@ impl PendingCommands {
         (self.bytes.len() - before) as Length
     }
 
+    /// Adds the first commands of a transaction to its EXEC, which has to be the newest command.
+    /// Returns their size.
+    pub fn push_transaction(&mut self, first: &FirstCommands) -> Length {
+        let before = self.bytes.len();
+        self.bytes.extend_from_slice(&first.bytes);
+        if first.count > SHOWN_OF_TRANSACTION {
+            let more = format!("... ({} more commands)", first.count - SHOWN_OF_TRANSACTION);
+            self.push_arg(more.as_bytes());
+        }
+        (self.bytes.len() - before) as Length
+    }
+
     /// Returns a single command in the form that [`shown_args`] reads.
     pub fn shown(command: &Facts, args: &Args) -> Box<[u8]> {
         let mut single = Self::default();
@@ -67,8 +83,7 @@ impl PendingCommands {
     #[inline(always)]
     fn push_arg(&mut self, arg: &[u8]) {
         let (start, rest) = arg.split_at(arg.len().min(MAX_ARG_BYTES));
-        let [a, b, c, d] = u32::try_from(rest.len()).unwrap_or(u32::MAX).to_le_bytes();
-        self.bytes.extend_from_slice(&[a, b, c, d, start.len() as u8]);
+        self.bytes.extend_from_slice(&head_of_arg(start.len(), rest.len()));
         self.bytes.extend_from_slice(start);
     }
 
@@ -94,6 +109,64 @@ impl PendingCommands {
     pub fn size_bytes(&self) -> usize {
         self.bytes.len()
     }
+}
+
+/// The first commands of a transaction. SLOWLOG shows each of them as one argument of EXEC.
+#[derive(Debug, Default)]
+pub struct FirstCommands {
+    /// The arguments, in the form of [`PendingCommands`].
+    bytes: Vec<u8>,
+    /// The number of all commands of the transaction.
+    count: usize,
+}
+
+impl FirstCommands {
+    /// Adds a queued command. As for MONITOR, logins and the arguments of administrators are left out.
+    pub fn push(&mut self, command: &Facts, args: &Args) {
+        self.count += 1;
+        if self.count > SHOWN_OF_TRANSACTION {
+            return;
+        }
+
+        let public = if command.is_in(Category::Admin) {
+            command.name.split('|').count()
+        } else {
+            command.shown_args.map_or(args.len(), |shown_args| shown_args(args))
+        };
+
+        let mut text = [0; MAX_ARG_BYTES];
+        let mut length = 0;
+        let mut append = |bytes: &[u8]| {
+            let room = text.get_mut(length..).unwrap_or_default();
+            let fitting = room.len().min(bytes.len());
+            room[..fitting].copy_from_slice(&bytes[..fitting]);
+            length += bytes.len();
+        };
+        append(&args[0]);
+        for i in 1..public {
+            append(b" ");
+            append(&args[i]);
+        }
+        if public < args.len() {
+            append(b" (redacted)");
+        }
+
+        let shown = &text[..length.min(MAX_ARG_BYTES)];
+        self.bytes.extend_from_slice(&head_of_arg(shown.len(), length - shown.len()));
+        self.bytes.extend_from_slice(shown);
+    }
+
+    /// The memory in use, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.bytes.capacity()
+    }
+}
+
+/// Encodes the lengths of the stored and of the omitted part of an argument.
+#[inline(always)]
+fn head_of_arg(stored_bytes: usize, omitted_bytes: usize) -> [u8; 5] {
+    let [a, b, c, d] = u32::try_from(omitted_bytes).unwrap_or(u32::MAX).to_le_bytes();
+    [a, b, c, d, stored_bytes as u8]
 }
 
 /// Returns the arguments of a command as SLOWLOG shows them.

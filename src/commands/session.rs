@@ -293,7 +293,17 @@ impl Session {
             _ => true,
         };
 
-        let shown_length = self.pending_commands.push(spec, args);
+        let mut shown_length = self.pending_commands.push(spec, args);
+        shown_length += match &continuation {
+            Continuation::Exec(exec) => {
+                self.pending_commands.push_transaction(&exec.first_commands)
+            }
+            Continuation::BeforeExec(before) => {
+                self.pending_commands.push_transaction(&before.exec.first_commands)
+            }
+            _ => 0,
+        };
+
         let dialect = self.state.dialect;
         let pending = PendingReply { spec, continuation, dialect, wants_reply, read, shown_length };
         self.pending.push_back(pending);

@@ -7,6 +7,7 @@ use rand::{SeedableRng, rngs::SmallRng};
 
 use super::context::node_context::{ClientDescription, NodeContext};
 use super::known_scripts::sources::LoadedSources;
+use super::pending_commands::FirstCommands;
 use super::reply::shape::ReplyShape;
 use super::reply::writer::Dialect;
 use super::watched::Watched;
@@ -94,6 +95,7 @@ pub struct Transaction {
     pub queued: Vec<Queued>,
     /// The queued commands, each with its number of `commands`.
     pub calls: Vec<(&'static Declaration, u32)>,
+    pub first_commands: FirstCommands,
     /// The size that counts for the limit on a request: the arguments, and a little for each command.
     pub request_bytes: usize,
     /// The memory that the elements of the three lists point to.
@@ -115,13 +117,14 @@ impl Transaction {
             + size_of_val(&self.queued[..])
             + size_of_val(&self.calls[..]);
         // A list that grows leaves its smaller blocks to the allocator.
-        list_bytes + list_bytes / 2 + self.heap_bytes
+        list_bytes + list_bytes / 2 + self.heap_bytes + self.first_commands.memory_bytes()
     }
 }
 
 /// A transaction that is being executed.
 pub struct Exec {
     pub queued: Vec<Queued>,
+    pub first_commands: FirstCommands,
     /// The connection's new settings, if the transaction changes them.
     pub settings: Option<ConnectionSettings>,
     /// The answers of the state machine, kept while the node's status is requested.

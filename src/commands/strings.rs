@@ -140,8 +140,8 @@ commands! {
     "substr" 4 [] [Read String] [READ.at(1)] => getrange;
 }
 
-/// The options with which DELEX looks at the value.
-const COMPARISONS: &[&str] = &["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
+/// The options with which SET and DELEX look at the value.
+pub const COMPARISONS: &[&str] = &["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
 
 /// The maximum length of a string in Redis.
 const REDIS_STRING_BYTES: u64 = 512 << 20;
@@ -179,6 +179,7 @@ struct Options {
     /// The unit of the TTL or expiry time, and the position of the argument with the number.
     time: Option<(TimeUnit, usize)>,
     condition: Option<Condition>,
+    has_invalid_digest: bool,
     get: bool,
 }
 
@@ -188,7 +189,7 @@ impl Options {
     fn of(call: &Invocation<'_>, from: usize, grammar: Grammar) -> Result<Self, CommandError> {
         let is_set = grammar == Grammar::Set;
         let mut options = Self::default();
-        let Self { expiry, time, condition, get } = &mut options;
+        let Self { expiry, time, condition, has_invalid_digest, get } = &mut options;
 
         let mut args = from..call.len();
         while let Some(i) = args.next() {
@@ -216,7 +217,9 @@ impl Options {
                 None => {
                     // Only a comparison such as IFEQ remains, which takes the next argument too.
                     args.next().ok_or(SYNTAX)?;
-                    *condition = Some(compare(call, i)?.ok_or(SYNTAX)?);
+                    let comparison = Comparison::parse(call, i).ok_or(SYNTAX)?;
+                    *condition = Some(comparison.condition);
+                    *has_invalid_digest = comparison.has_invalid_digest;
                 }
                 Some(_) => return Err(SYNTAX),
             }
@@ -233,23 +236,46 @@ impl Options {
     }
 }
 
-/// Parses argument `i` and the next one as a comparison, such as `IFEQ value` in Redis 8.4. Returns
-/// `None` if argument `i` is another option.
-fn compare(call: &Invocation<'_>, i: usize) -> Result<Option<Condition>, CommandError> {
-    let digest = || {
-        let text = std::str::from_utf8(&call[i + 1]).ok();
-        let text = text.filter(|text| text.len() == 16 && !text.starts_with('+'));
-        text.and_then(|text| u64::from_str_radix(text, 16).ok())
-            .ok_or(CommandError::from("ERR digest must be exactly 16 hexadecimal characters"))
+/// An option such as `IFEQ value` in Redis 8.4.
+struct Comparison {
+    condition: Condition,
+    /// Whether the digest is malformed. The condition is then right only for an absent key.
+    has_invalid_digest: bool,
+}
+
+impl Comparison {
+    /// Parses argument `i` and the next one. Returns `None` if argument `i` is another option.
+    fn parse(call: &Invocation<'_>, i: usize) -> Option<Self> {
+        let of_value = |condition| Self { condition, has_invalid_digest: false };
+        let of_digest = |condition: fn(u64) -> Condition| {
+            let text = std::str::from_utf8(&call[i + 1]).ok();
+            let text = text.filter(|text| text.len() == 16 && !text.starts_with('+'));
+            let digest = text.and_then(|text| u64::from_str_radix(text, 16).ok());
+            Self { condition: condition(digest.unwrap_or(0)), has_invalid_digest: digest.is_none() }
+        };
+
+        match &call[i].to_ascii_uppercase()[..] {
+            b"IFEQ" => Some(of_value(Condition::IfValue(call.bytes(i + 1)))),
+            b"IFNE" => Some(of_value(Condition::UnlessValue(call.bytes(i + 1)))),
+            b"IFDEQ" => Some(of_digest(Condition::IfDigest)),
+            b"IFDNE" => Some(of_digest(Condition::UnlessDigest)),
+            _ => None,
+        }
+    }
+}
+
+/// Plans a write whose digest is malformed. As in Redis, that is an error only if the key exists, so
+/// a client can send a placeholder for a key that it hasn't found.
+fn only_if_absent(call: &Invocation<'_>, write: Command, shape: ReplyShape) -> PlanResult {
+    let name = call.spec.name;
+    let write_reply = move |answer: &Answer, out: &mut Writer<'_>| match answer {
+        Answer::Nested(None) => out.error("ERR digest must be exactly 16 hexadecimal characters"),
+        Answer::Nested(Some(answers)) => shape.write(name, &mut answers.iter(), out),
+        failure => shape.write(name, &mut std::slice::from_ref(failure).iter(), out),
     };
 
-    Ok(Some(match &call[i].to_ascii_uppercase()[..] {
-        b"IFEQ" => Condition::IfValue(call.bytes(i + 1)),
-        b"IFNE" => Condition::UnlessValue(call.bytes(i + 1)),
-        b"IFDEQ" => Condition::IfDigest(digest()?),
-        b"IFDNE" => Condition::UnlessDigest(digest()?),
-        _ => return Ok(None),
-    }))
+    let tests = vec![Test { key: call.key(1), condition: IfAbsent }];
+    execute(Command::When { tests, then: vec![write] }, ReplyShape::of(write_reply))
 }
 
 /// The command that deletes a key if the condition holds.
@@ -272,8 +298,13 @@ fn write_delex(answer: &Answer, out: &mut Writer<'_>) {
 fn delex(call: &mut Invocation<'_>) -> PlanResult {
     match call.len() {
         2 => execute(Command::Delete(call.key(1)), ReplyShape::Integer),
-        4 => match compare(call, 2)? {
-            Some(condition) => execute(delete_if(call, condition), ReplyShape::of(write_delex)),
+        4 => match Comparison::parse(call, 2) {
+            Some(Comparison { has_invalid_digest: true, .. }) => {
+                only_if_absent(call, Command::Delete(call.key(1)), ReplyShape::Integer)
+            }
+            Some(Comparison { condition, .. }) => {
+                execute(delete_if(call, condition), ReplyShape::of(write_delex))
+            }
             None => Err("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE".into()),
         },
         _ => Err(wrong_arity("delex")),
@@ -313,6 +344,15 @@ fn set(call: &mut Invocation<'_>) -> PlanResult {
     let expiry = options.parse_expiry(call)?.unwrap_or(Expiry::Never);
     let condition = options.condition.unwrap_or(Always);
     let set = conditional_set(key.clone(), value, expiry, condition);
+    if options.has_invalid_digest {
+        let no_old_value = ReplyShape::of(|answer, out| match answer {
+            Answer::Failed(_) => {
+                ReplyShape::Ok.write("set", &mut std::slice::from_ref(answer).iter(), out)
+            }
+            _ => out.null(),
+        });
+        return only_if_absent(call, set, if options.get { no_old_value } else { ReplyShape::Ok });
+    }
     if options.get {
         return execute(Command::exchange(key, set), ReplyShape::OldValue);
     }

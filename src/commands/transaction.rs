@@ -172,6 +172,7 @@ fn exec(call: &mut Invocation<'_>) -> PlanResult {
     keys::fall_back_to_scans(&mut batch);
     let exec = Exec {
         queued: transaction.queued,
+        first_commands: transaction.first_commands,
         settings,
         answers: Vec::new(),
         configure_error: None,
@@ -316,6 +317,7 @@ fn append(
     }
     transaction.commands.extend(batch.commands);
     transaction.queued.push(queued);
+    transaction.first_commands.push(spec, call.args);
     Ok(())
 }
 

@@ -250,6 +250,7 @@ impl Fsm {
         self.last_work_bytes = 0;
         self.last_expired_count = 0;
         self.last_expired_members = 0;
+        self.last_evicted_scripts = 0;
     }
 
     /// Applies the entry that sets the cluster format and, in a new cluster, its secret. Panics if
@@ -303,6 +304,7 @@ impl Fsm {
         let version = self.version_at(self.applied + 1);
         let members = self.store.remove_due_members(now_ms, version, MAX_EXPIRED_PER_ENTRY);
         self.last_expired_members = members;
+        self.last_evicted_scripts = 0;
 
         // This comes only now, because the client of the entry hasn't caused these removals.
         if let writer @ Some(_) = self.store.writer {
@@ -369,6 +371,8 @@ impl Fsm {
 
         let reply = execution.run(batch);
         self.last_work_bytes += execution.work_bytes;
+        self.last_expired_count += execution.expired_keys;
+        self.last_evicted_scripts += execution.evicted_scripts;
 
         if let Some(entry) = &mut self.unfinished {
             entry.progress = execution.progress;

@@ -82,6 +82,7 @@ pub struct Fsm {
     pub(super) last_work_bytes: usize,
     pub(super) last_expired_count: usize,
     pub(super) last_expired_members: usize,
+    pub(super) last_evicted_scripts: usize,
 }
 
 impl Fsm {
@@ -103,6 +104,7 @@ impl Fsm {
             last_work_bytes: 0,
             last_expired_count: 0,
             last_expired_members: 0,
+            last_evicted_scripts: 0,
         }
     }
 
@@ -131,6 +133,11 @@ impl Fsm {
     /// The number of expired members of collections that the last entry removed.
     pub(crate) fn last_expired_members(&self) -> usize {
         self.last_expired_members
+    }
+
+    /// The number of script sources that the last entry evicted.
+    pub(crate) fn last_evicted_scripts(&self) -> usize {
+        self.last_evicted_scripts
     }
 
     /// For each database, the number of collections that have a member with an expiry time.

@@ -72,6 +72,9 @@ pub fn lower_priority() {}
 
 pub fn prefer_to_be_killed() {}
 
+/// Does nothing, because only Linux has filters that kill a process at a system call.
+pub fn try_optional_calls() {}
+
 /// Raises the limit on open files as far as allowed. Returns it, or `None` if there is none.
 pub fn raise_descriptor_limit() -> Option<u64> {
     super::family::raise_descriptor_limit_to(None)

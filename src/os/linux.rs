@@ -1,6 +1,7 @@
 //! The clocks, statistics and file calls of Linux.
 
 mod cgroups;
+mod optional_calls;
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -17,6 +18,8 @@ use socket2::SockRef;
 
 use super::DiskSpace;
 pub use cgroups::{container_memory_bytes, free_memory_bytes};
+pub use optional_calls::try_optional_calls;
+use optional_calls::{ADJTIMEX, SETPRIORITY};
 
 /// Whether [`monotonic_micros`] includes the time for which the machine was suspended.
 pub const CLOCK_COUNTS_SLEEP: bool = true;
@@ -41,8 +44,7 @@ pub fn boot_id() -> u128 {
 /// Whether the kernel says that a service such as NTP keeps the wall clock right. False if it can't
 /// be asked, as under systemd's `ProtectClock=`.
 pub fn is_clock_synchronised() -> bool {
-    // SAFETY: the struct holds only numbers. With `modes` 0, the call only fills it.
-    means_synchronised(unsafe { libc::adjtimex(&mut std::mem::zeroed()) })
+    ADJTIMEX.make().is_some_and(means_synchronised)
 }
 
 /// Whether the result of `adjtimex` means a synchronised clock. It is -1 if the call has failed.
@@ -155,7 +157,7 @@ pub fn limit_unacknowledged(socket: &SockRef<'_>, patience: Duration) -> io::Res
 
 /// Lets the other threads go first when the CPUs are busy. Linux keeps a priority for each thread.
 pub fn lower_priority() {
-    let _ = rustix::process::nice(10);
+    SETPRIORITY.make();
 }
 
 /// Makes this process the first that the system kills if memory runs out.

@@ -74,8 +74,8 @@ pub use family::{
 };
 pub(crate) use family::{NULL_DEVICE, matches_wildcards, notify_service_manager};
 pub(crate) use family::{hangup_signal, replace_process, start_over};
-pub(crate) use system::prefer_to_be_killed;
 pub use system::{lower_priority, raise_descriptor_limit};
+pub(crate) use system::{prefer_to_be_killed, try_optional_calls};
 
 // Clocks.
 pub(crate) use system::{CLOCK_COUNTS_SLEEP, monotonic_micros};

@@ -138,6 +138,20 @@ impl EvictionPolicy {
         Self::ALL.into_iter().find(|policy| policy.name().eq_ignore_ascii_case(name))
     }
 
+    /// Explains the refusal of a policy that Redis has, and names the nearest one.
+    pub(crate) fn explain_missing(name: &str) -> Option<String> {
+        let missing = name.to_ascii_lowercase();
+        let nearest = match missing.as_str() {
+            "allkeys-lrm" => Self::AllKeysLru,
+            "volatile-lrm" => Self::VolatileLru,
+            _ => return None,
+        };
+        Some(format!(
+            "{missing} is not supported: the nearest policy is {}, for which reads count too",
+            nearest.name()
+        ))
+    }
+
     /// How keys are chosen, or `None` if no key is ever evicted.
     pub fn order(self) -> Option<EvictionOrder> {
         match self {

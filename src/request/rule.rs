@@ -177,8 +177,11 @@ impl Rule {
                 let read = lower[..end].contains(&b'r');
                 let write = lower[..end].contains(&b'w');
 
-                // The pattern comes from `rest`, because it keeps its case.
-                let pattern = rest[end..].strip_prefix(b"~").ok_or(SYNTAX)?;
+                // The pattern comes from `rest`, because it keeps its case. As in Redis, it is empty
+                // if nothing follows the letters.
+                let ([b'~', pattern @ ..] | pattern @ []) = &rest[end..] else {
+                    return Err(SYNTAX);
+                };
                 Self::Keys(KeyAccess { read, write }, Bytes::copy_from_slice(pattern))
             }
             [sign @ (b'+' | b'-'), name @ ..] => {

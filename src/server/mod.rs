@@ -61,6 +61,7 @@ use crate::util::format::{DEBUG_BUILD_WARNING, IS_DEBUG_BUILD};
 use client_io::ports::ClientPorts;
 use event_loop::EventLoop;
 use event_loop::tasks::Runtime;
+use system::service_manager::SupervisedStart;
 
 /// Does what [`run_with`] does, with the settings that a [`ServerConfig`] has or was made from.
 pub fn run(config: ServerConfig) -> Result<(), StartError> {
@@ -81,6 +82,11 @@ pub fn run(config: ServerConfig) -> Result<(), StartError> {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
+    crate::os::try_optional_calls();
+    let notify_socket =
+        settings.extras.like_redis.as_ref().and_then(|start| start.notify_socket.clone());
+    let supervised = notify_socket.map(SupervisedStart::begin).transpose()?;
+
     settings.read_mode = system::platform::safe_read_mode(settings.read_mode);
     system::memory::check_limit(settings.memory.bytes);
     let max_buffers_bytes = system::memory::max_buffers_bytes(settings.machine_limit_bytes);
@@ -125,7 +131,7 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     let local = LocalSet::new();
     let _context = (runtime.handle.enter(), local.enter());
     let result = EventLoop::start(&settings, started, clients, nodes).and_then(|event_loop| {
-        let result = event_loop.run(&local);
+        let result = event_loop.run(&local, supervised);
         log::info!("{}: stopped", settings.name);
         result
     });

@@ -35,6 +35,20 @@ const UNKNOWN_ISSUER: &str = "it isn't from a CA in the node's --tls-client-ca";
 const UNFIT_ISSUER: &str = "its issuer may not issue certificates for clients: that needs CA:TRUE, and \
                             keyCertSign and clientAuth among any usages that it lists";
 
+const ONLY_ANY_USAGE: &str =
+    "issue it again with clientAuth in its extendedKeyUsage, which has only anyExtendedKeyUsage";
+
+const NO_CONSTRAINTS: &str =
+    "issue it again with basicConstraints=CA:TRUE, which only a root may lack";
+
+/// A CA that issues certificates of clients here, although OpenSSL wouldn't let it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct IrregularCa {
+    pub names: String,
+    /// The advice that names the faulty extension.
+    pub flaw: &'static str,
+}
+
 /// The reason why a node with `--tls-client-ca` doesn't serve a client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClientRefusal {
@@ -57,6 +71,8 @@ pub struct ClientCa {
     verifier: Option<Arc<dyn ClientCertVerifier>>,
     /// The expiry, in seconds since 1970, and the names of the CA that expires first.
     first_to_expire: Option<(i64, String)>,
+    /// The first CA with each flaw.
+    pub(crate) irregular: Vec<IrregularCa>,
 }
 
 impl ClientCa {
@@ -66,11 +82,12 @@ impl ClientCa {
 
         let expiry = |ca: X509Certificate<'_>| (ca.validity().not_after.timestamp(), names(&ca));
         let first_to_expire = issuers.iter().filter_map(parse).map(expiry).min();
+        let irregular = find_irregular(&issuers);
 
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(issuers);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider());
-        Ok(Self { file, entries, verifier: verifier.build().ok(), first_to_expire })
+        Ok(Self { file, entries, verifier: verifier.build().ok(), first_to_expire, irregular })
     }
 
     /// Fails if no client could connect.
@@ -165,7 +182,29 @@ fn only_issuers<'a>(all: &[CertificateDer<'a>]) -> Vec<CertificateDer<'a>> {
     all.iter().filter(is_fit).cloned().collect()
 }
 
-/// Whether a certificate may issue those of clients, by the rules of OpenSSL, and so of Redis.
+/// Finds the first issuer with each of the flaws that [`may_issue`] tolerates.
+fn find_irregular(issuers: &[CertificateDer<'_>]) -> Vec<IrregularCa> {
+    let first_with = |has_flaw: fn(&X509Certificate<'_>) -> bool, flaw| {
+        let issuer = issuers.iter().filter_map(parse).find(has_flaw)?;
+        Some(IrregularCa { names: names(&issuer), flaw })
+    };
+    let found = [
+        first_with(lacks_client_usage, ONLY_ANY_USAGE),
+        first_with(is_intermediate_without_constraints, NO_CONSTRAINTS),
+    ];
+    found.into_iter().flatten().collect()
+}
+
+fn lacks_client_usage(issuer: &X509Certificate<'_>) -> bool {
+    matches!(issuer.extended_key_usage(), Ok(Some(usage)) if !usage.value.client_auth)
+}
+
+fn is_intermediate_without_constraints(issuer: &X509Certificate<'_>) -> bool {
+    issuer.subject() != issuer.issuer() && matches!(issuer.basic_constraints(), Ok(None))
+}
+
+/// Whether a certificate may issue those of clients. These are the rules of OpenSSL, and so of Redis,
+/// except that released versions accept two more kinds of issuers; see [`find_irregular`].
 fn may_issue(certificate: &X509Certificate<'_>) -> bool {
     // A root of version 1 has no extension that could say so.
     let is_old_root =

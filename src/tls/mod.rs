@@ -37,8 +37,8 @@ use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{ClientConfig, ServerConfig};
 
 pub use ca::{Authority, Holder, Issued, SavedCertificate};
-use clients::ClientCa;
 pub(crate) use clients::ClientRefusal;
+use clients::{ClientCa, IrregularCa};
 use credentials::{Credentials, Files};
 use pem::PemFile;
 pub use session::Session;
@@ -180,6 +180,11 @@ impl Tls {
     /// The names of a CA in the file of `--tls-client-ca` that has expired, if there is one.
     pub(crate) fn expired_client_ca(&self) -> Option<String> {
         self.client_ca.as_ref()?.current().expired_ca(now_s()).map(str::to_owned)
+    }
+
+    /// The CAs in the file of `--tls-client-ca` whose clients Redis would refuse.
+    pub(crate) fn irregular_client_cas(&self) -> Vec<IrregularCa> {
+        self.client_ca.as_ref().map(|ca| ca.current().irregular.clone()).unwrap_or_default()
     }
 
     /// Whether clients without TLS are refused.

@@ -22,14 +22,14 @@ commands! {
     /// Returns or stores the elements of a list, a set or a sorted set in order.
     "SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] \
      [STORE destination]"
-    "sort" -2 [GROWS STORES] [Write Set SortedSet List Dangerous]
+    "sort" -2 [GROWS STORES KEY_PATTERNS] [Write Set SortedSet List Dangerous]
         [READ.at(1), REPLACE.after("STORE", 2)] =>
         Change(sort), reads_other_keys: reads_other_keys, size: most_stored_by_get,
         event: Some("sortstore"),
         returns: Some(most_returned), reach: reach;
     /// Returns the elements of a list, a set or a sorted set in order.
     "SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA]"
-    "sort_ro" -2 [] [Read Set SortedSet List Dangerous] [READ.at(1)] =>
+    "sort_ro" -2 [KEY_PATTERNS] [Read Set SortedSet List Dangerous] [READ.at(1)] =>
         Query(sort_ro), reads_other_keys: reads_other_keys,
         reach: reach;
 }

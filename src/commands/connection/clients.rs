@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::commands::context::node_context::{Buffers, ClientDescription, ClientInfo, Pause};
+use crate::commands::context::node_context::{
+    Buffers, ClientDescription, ClientInfo, Pause, Traffic,
+};
 use crate::commands::plan::{Invocation, PlanResult, Spec};
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::types::Unblock;
@@ -104,6 +106,7 @@ pub fn client_line(client: &ClientInfo) -> String {
     let ClientDescription { name, db, resp, queued, queued_bytes, watched, .. } =
         &client.description;
     let Buffers { input_bytes, output_bytes, total_bytes } = client.buffers;
+    let Traffic { received_bytes, sent_bytes, requests } = client.traffic;
     let [sub, psub, ssub] = client.description.subscriptions;
     // As in Redis, this is -1 while tracking is off.
     let redirect = client.description.redirect.map_or(-1, u64::cast_signed);
@@ -131,7 +134,8 @@ pub fn client_line(client: &ClientInfo) -> String {
          multi={multi} watch={watched} \
          qbuf={input_bytes} qbuf-free=0 argv-mem=0 multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 \
          oll=0 omem={output_bytes} tot-mem={total_bytes} events={events} cmd={command} \
-         user={user} redir={redirect} resp={resp} lib-name={} lib-ver={}",
+         user={user} redir={redirect} resp={resp} lib-name={} lib-ver={} \
+         tot-net-in={received_bytes} tot-net-out={sent_bytes} tot-cmds={requests}",
         client.description.library, client.description.library_version,
     )
 }
@@ -144,6 +148,65 @@ fn has_type(call: &Invocation<'_>, i: usize) -> Result<fn(bool) -> bool, Command
         b"pubsub" => Ok(|is_subscriber| is_subscriber),
         b"master" | b"replica" | b"slave" => Ok(|_| false),
         _ => Err(format!("ERR Unknown client type '{}'", call.text(i)).into()),
+    }
+}
+
+/// The options of CLIENT KILL. Of an option that is repeated, the last value counts, as in Redis.
+#[derive(Default)]
+struct KillFilter<'a> {
+    id: Option<u64>,
+    has_type: Option<fn(bool) -> bool>,
+    address: Option<&'a [u8]>,
+    local_address: Option<&'a [u8]>,
+    user: Option<&'a [u8]>,
+    min_age_s: u64,
+    /// The client that has sent the command, unless it may be disconnected too.
+    spared: Option<u64>,
+}
+
+impl<'a> KillFilter<'a> {
+    fn parse(call: &'a Invocation<'_>) -> Result<Self, CommandError> {
+        let mut filter = Self { spared: Some(call.state.id), ..Self::default() };
+        for i in (2..call.len()).step_by(2) {
+            if i + 1 == call.len() {
+                return Err(SYNTAX);
+            }
+            let value = &call[i + 1];
+            match &call[i].to_ascii_uppercase()[..] {
+                b"ID" => {
+                    let id = parse_i64(value).filter(|&id| id > 0);
+                    let id = id.ok_or("ERR client-id should be greater than 0")?;
+                    filter.id = Some(id.cast_unsigned());
+                }
+                b"TYPE" => filter.has_type = Some(has_type(call, i + 1)?),
+                b"ADDR" => filter.address = Some(value),
+                b"LADDR" => filter.local_address = Some(value),
+                b"USER" if call.node.users().find(value).is_some() => filter.user = Some(value),
+                b"USER" => return Err(format!("ERR No such user '{}'", call.text(i + 1)).into()),
+                b"MAXAGE" => {
+                    let age_s =
+                        parse_i64(value).ok_or("ERR maxage is not an integer or out of range")?;
+                    if age_s <= 0 {
+                        return Err("ERR maxage should be greater than 0".into());
+                    }
+                    filter.min_age_s = age_s.cast_unsigned();
+                }
+                b"SKIPME" if call.is(i + 1, "yes") => filter.spared = Some(call.state.id),
+                b"SKIPME" if call.is(i + 1, "no") => filter.spared = None,
+                _ => return Err(SYNTAX),
+            }
+        }
+        Ok(filter)
+    }
+
+    fn matches(&self, client: &ClientInfo) -> bool {
+        self.id.is_none_or(|id| id == client.id)
+            && self.has_type.is_none_or(|has_type| has_type(client.description.is_subscriber()))
+            && self.address.is_none_or(|address| address == client.address.as_bytes())
+            && self.local_address.is_none_or(|address| address == client.local_address.as_bytes())
+            && self.user.is_none_or(|user| user == client.user.as_bytes())
+            && client.age_s >= self.min_age_s
+            && self.spared != Some(client.id)
     }
 }
 
@@ -162,43 +225,8 @@ fn client_kill(call: &mut Invocation<'_>) -> PlanResult {
         return call.ok();
     }
 
-    let mut skips_self = true;
-    for i in (2..call.len()).step_by(2) {
-        if i + 1 == call.len() {
-            return Err(SYNTAX);
-        }
-        let value = &call[i + 1];
-        match &call[i].to_ascii_uppercase()[..] {
-            b"ID" => {
-                let id = parse_i64(value).filter(|&id| id > 0);
-                let id = id.ok_or("ERR client-id should be greater than 0")?;
-                clients.retain(|client| client.id.cast_signed() == id);
-            }
-            b"TYPE" => {
-                let has_type = has_type(call, i + 1)?;
-                clients.retain(|client| has_type(client.description.is_subscriber()));
-            }
-            b"ADDR" => clients.retain(|client| client.address.as_bytes() == value),
-            b"LADDR" => clients.retain(|client| client.local_address.as_bytes() == value),
-            b"USER" if call.node.users().find(value).is_some() => {
-                clients.retain(|client| client.user.as_bytes() == value);
-            }
-            b"USER" => return Err(format!("ERR No such user '{}'", call.text(i + 1)).into()),
-            b"MAXAGE" => {
-                let age_s =
-                    parse_i64(value).ok_or("ERR maxage is not an integer or out of range")?;
-                if age_s <= 0 {
-                    return Err("ERR maxage should be greater than 0".into());
-                }
-                clients.retain(|client| client.age_s >= age_s.cast_unsigned());
-            }
-            b"SKIPME" if call.is(i + 1, "yes") => skips_self = true,
-            b"SKIPME" if call.is(i + 1, "no") => skips_self = false,
-            _ => return Err(SYNTAX),
-        }
-    }
-
-    clients.retain(|client| !skips_self || client.id != call.state.id);
+    let filter = KillFilter::parse(call)?;
+    clients.retain(|client| filter.matches(client));
     disconnect(call, &clients);
     call.reply(|out| out.integer(clients.len() as i64))
 }

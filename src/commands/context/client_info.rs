@@ -11,6 +11,18 @@ pub struct Buffers {
     pub total_bytes: usize,
 }
 
+/// What a client has exchanged with the node since it connected.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Traffic {
+    /// Bytes received from the client.
+    pub received_bytes: u64,
+    /// Bytes sent to the client.
+    pub sent_bytes: u64,
+    /// Number of its requests.
+    pub requests: u64,
+}
+
 /// One client, as CLIENT LIST shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientInfo {
@@ -24,6 +36,8 @@ pub struct ClientInfo {
     pub descriptor: i32,
     /// The memory that its connection takes.
     pub buffers: Buffers,
+    /// The bytes and requests of its connection.
+    pub traffic: Traffic,
     /// Seconds since it connected.
     pub age_s: u64,
     /// Seconds since it last sent something.

@@ -33,17 +33,41 @@ pub struct LoggedDenial {
     pub last_ms: u64,
 }
 
+/// The numbers of denials by their reason, for INFO.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DenialCounts {
+    /// Number of failed logins.
+    pub logins: u64,
+    /// Number of forbidden commands.
+    pub commands: u64,
+    /// Number of commands with a forbidden key.
+    pub keys: u64,
+    /// Number of commands with a forbidden channel.
+    pub channels: u64,
+}
+
 /// The last denials.
 #[derive(Debug, Default)]
 pub struct DenialLog {
     /// The entries, the newest first.
     pub entries: VecDeque<LoggedDenial>,
+    /// The numbers of all denials. ACL LOG RESET keeps them.
+    pub(crate) counts: DenialCounts,
     next_id: u64,
 }
 
 impl DenialLog {
     /// Records a denial.
     pub fn add(&mut self, denial: Denial, user: String, client: ClientInfo, last_ms: u64) {
+        match denial {
+            Denial::WrongPassword => self.counts.logins += 1,
+            Denial::Command(..) => self.counts.commands += 1,
+            Denial::Key(..) => self.counts.keys += 1,
+            Denial::Channel(..) => self.counts.channels += 1,
+            Denial::NoLogin | Denial::Loading | Denial::KeysWithheld => {}
+        }
+
         let is_same = |old: &LoggedDenial| {
             old.denial == denial && old.user == user && last_ms <= old.last_ms + GROUPING_MS
         };

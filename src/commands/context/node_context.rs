@@ -11,8 +11,8 @@ use std::time::Duration;
 use log::LevelFilter;
 use parking_lot::{Mutex, MutexGuard};
 
-pub use super::client_info::{Buffers, ClientDescription, ClientInfo};
-use super::denial_log::LoggedDenial;
+pub use super::client_info::{Buffers, ClientDescription, ClientInfo, Traffic};
+use super::denial_log::{DenialCounts, LoggedDenial};
 use super::slow_log::{LatencySettings, SlowLog};
 pub use super::statistics::{CommandEvent, CommandStatistics, PERCENTILES};
 use crate::acl::{Denial, User, Users};
@@ -27,6 +27,7 @@ use crate::request::tracking::{Note, Tracked};
 use crate::request::warnings::Warning;
 use crate::request::{Availability, DATABASES, Health, MemoryLimit, Status};
 use crate::types::Unblock;
+use crate::types::hidden::sources::ScriptCounts;
 use crate::util::format::Format;
 
 /// The maximum number of connections of a node that have sent MONITOR.
@@ -85,6 +86,10 @@ pub struct NodeInfo {
     pub expired: u64,
     /// Number of expired fields of hashes that were removed.
     pub expired_members: u64,
+    /// Number of sources of EVAL that were removed to make room for newer ones.
+    pub evicted_scripts: u64,
+    /// The numbers of stored scripts, functions and libraries.
+    pub scripts: ScriptCounts,
     /// For each database, the number of hashes that have a field with an expiry time.
     pub expiring_collections: [u64; DATABASES as usize],
     /// The counts about the subscribers of this node.
@@ -125,6 +130,8 @@ pub struct ClientCounts {
     pub hits: u64,
     /// Number of reads that found no key.
     pub misses: u64,
+    /// The numbers of denied logins and commands.
+    pub denials: DenialCounts,
 }
 
 impl ClientCounts {
@@ -221,7 +228,7 @@ pub trait NodeContext {
     }
 
     /// Returns what [`Self::node_info`] returns, but may leave out [`NodeInfo::usage`], which takes
-    /// system calls.
+    /// system calls, and [`NodeInfo::scripts`].
     fn node_settings(&self) -> NodeInfo {
         self.node_info()
     }

@@ -314,6 +314,9 @@ pub fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool
             memory.bytes = Some(bytes);
         }
         "maxmemory-policy" => {
+            if let Some(reason) = EvictionPolicy::explain_missing(value) {
+                return Err(reason);
+            }
             let names = || EvictionPolicy::ALL.map(EvictionPolicy::name).join(", ");
             let wrong = || format!("argument(s) must be one of the following: {}", names());
             memory.eviction = Some(EvictionPolicy::find(value).ok_or_else(wrong)?);

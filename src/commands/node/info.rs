@@ -204,10 +204,12 @@ fn clients(Facts { node, counts, .. }: &Facts<'_>, text: &mut String) {
 fn memory(Facts { node, status, .. }: &Facts<'_>, text: &mut String) {
     let used_bytes = status.memory_bytes;
     let resident_bytes = node.usage.resident_bytes;
+    // Redis never reports 0, so dashboards divide by this figure.
+    let shown_bytes = used_bytes.max(1);
     let sizes = [
-        ("used_memory", used_bytes),
+        ("used_memory", shown_bytes),
         ("used_memory_rss", resident_bytes),
-        ("used_memory_peak", node.peak_memory_bytes.max(used_bytes)),
+        ("used_memory_peak", node.peak_memory_bytes.max(shown_bytes)),
         ("total_system_memory", node.usage.system_bytes),
         ("used_memory_lua", 0),
         ("maxmemory", node.memory.bytes),
@@ -222,6 +224,9 @@ fn memory(Facts { node, status, .. }: &Facts<'_>, text: &mut String) {
         ("mem_fragmentation_ratio", &format_args!("{ratio:.2}")),
         ("mem_fragmentation_bytes", &resident_bytes.saturating_sub(used_bytes)),
         ("mem_clients_normal", &node.buffered_bytes),
+        ("number_of_cached_scripts", &node.scripts.scripts),
+        ("number_of_functions", &node.scripts.functions),
+        ("number_of_libraries", &node.scripts.libraries),
     ];
     put(text, fields);
 }
@@ -258,6 +263,7 @@ fn stats(Facts { node, counts, errors, .. }: &Facts<'_>, text: &mut String) {
         ("expired_subkeys", &node.expired_members),
         ("evicted_keys", &node.evicted),
         ("evicted_clients", &counts.evicted_clients),
+        ("evicted_scripts", &node.evicted_scripts),
         ("client_output_buffer_limit_disconnections", &counts.slow_readers),
         ("tracking_total_keys", &node.tracked.keys),
         ("tracking_total_items", &node.tracked.items),
@@ -265,6 +271,10 @@ fn stats(Facts { node, counts, errors, .. }: &Facts<'_>, text: &mut String) {
         ("pubsub_channels", &node.subscribers.channels),
         ("pubsub_patterns", &node.subscribers.patterns),
         ("pubsubshard_channels", &node.subscribers.shard_channels),
+        ("acl_access_denied_auth", &counts.denials.logins),
+        ("acl_access_denied_cmd", &counts.denials.commands),
+        ("acl_access_denied_key", &counts.denials.keys),
+        ("acl_access_denied_channel", &counts.denials.channels),
     ];
     put(text, fields);
     put_zeros(text, "total_forks latest_fork_usec");

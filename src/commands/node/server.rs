@@ -80,7 +80,7 @@ commands! {
     "time" 1 [LOCAL AT_EXEC] [Fast] => |_| about_node(write_time), in_script: Some(time_in_script);
     /// Waits until followers have the writes of this connection on disk.
     "WAIT numreplicas timeout"
-    "wait" 3 [LOCAL] [Connection] => |call| {
+    "wait" 3 [LOCAL] [Blocking Connection] => |call| {
         let others = u32::try_from(call.integer(1)?.max(0)).unwrap_or(u32::MAX);
         wait(call, others, None, parse_remaining(call, 2)?)
     }, in_script: Some(|_| NO_FOLLOWERS);

@@ -19,6 +19,7 @@ use crate::request::{
     Answer, Batch, Call, Command, ErrorKind, Failure, Reply, Value, max_answer_bytes, spare,
 };
 use crate::types::collection::CHUNK_BYTES;
+use crate::types::hidden::scripts;
 use crate::types::{Budget, Context, Slot};
 use crate::util::format::Format;
 
@@ -41,7 +42,8 @@ impl View<'_> {
     /// Opens clones of the keys of a call.
     fn open(&self, call: &Call, entropy: [u64; 2]) -> Opened {
         let slots = call.slots(|key| self.find_live(key).map(Item::object));
-        Opened { call: call.clone(), slots, context: self.context(entropy), events: Events(None) }
+        let context = self.context(entropy);
+        Opened { call: call.clone(), slots, context, events: Events(None), earlier_scripts: None }
     }
 
     /// Records the keys that a call is about to read, without looking them up again.
@@ -201,6 +203,12 @@ impl Execution<'_> {
             self.progress.seed = hash::words([self.progress.seed, 0, 0, 0]).max(1);
         }
 
+        if let Some(before) = &opened.earlier_scripts
+            && let Some(after) = scripts::opened_in(call, &opened.slots)
+        {
+            self.evicted_scripts += scripts::count_evicted(before, after);
+        }
+
         // A `Slot` is an opened key with its value, and no hash slot. A write has borrowed its keys
         // from the store, so it returns the unchanged ones too.
         for Slot { key, object, is_changed } in opened.slots {
@@ -267,6 +275,7 @@ impl Execution<'_> {
         // will get.
         let context = self.view().context([contents_hash, self.progress.seed]);
         let events = Events(self.store.events.0.is_some().then(Vec::new));
-        Opened { call: call.clone(), slots, context, events }
+        let earlier_scripts = scripts::opened_in(call, &slots).cloned();
+        Opened { call: call.clone(), slots, context, events, earlier_scripts }
     }
 }

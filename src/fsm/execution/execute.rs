@@ -91,6 +91,10 @@ pub struct Execution<'a> {
     pub(in crate::fsm) beneath: Option<Beneath<'a>>,
     /// Whether the current command is an eviction.
     pub(in crate::fsm) is_evicting: bool,
+    /// The number of keys that were set with an expiry time in the past. INFO counts them as expired.
+    pub(in crate::fsm) expired_keys: usize,
+    /// The number of script sources that were evicted.
+    pub(in crate::fsm) evicted_scripts: usize,
 }
 
 /// The owner of a list of commands.
@@ -137,6 +141,8 @@ impl<'a> Execution<'a> {
             format: Format::V1,
             beneath: None,
             is_evicting: false,
+            expired_keys: 0,
+            evicted_scripts: 0,
         }
     }
 
@@ -417,6 +423,7 @@ impl<'a> Execution<'a> {
             }
         } else {
             self.delete_and_notify(key);
+            self.expired_keys += 1;
         }
         Ok(Answer::Stored { version: self.index })
     }

@@ -4,6 +4,7 @@ use super::view::View;
 use crate::fsm::data::item::Item;
 use crate::request::event::Events;
 use crate::request::{Answer, Call, Item as ItemAnswer, Key, Reply, Value};
+use crate::types::collection::Rows;
 use crate::types::{Budget, Content, Context, Slot};
 
 /// A call with its opened keys.
@@ -13,6 +14,8 @@ pub(super) struct Opened {
     pub(super) slots: Vec<Slot>,
     pub(super) context: Context,
     pub(super) events: Events,
+    /// The stored scripts before the call, if it may change them.
+    pub(super) earlier_scripts: Option<Rows>,
 }
 
 impl Opened {

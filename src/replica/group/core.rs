@@ -73,6 +73,8 @@ pub struct Counts {
     pub expired: u64,
     /// Number of expired fields of hashes that it has deleted.
     pub expired_members: u64,
+    /// Number of sources of EVAL that were removed to make room for newer ones.
+    pub evicted_scripts: u64,
     /// For each database, the number of hashes that have a field with an expiry time.
     pub expiring_collections: [u64; crate::request::DATABASES as usize],
     /// Number of keys that were evicted by its choice, to free memory.

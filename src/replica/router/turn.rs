@@ -60,10 +60,16 @@ impl Router {
         effects
     }
 
+    /// The connections whose blocking command the last turn has answered, and which never waited for
+    /// a key. The duration of such a command counts for the slow log.
+    pub(crate) fn served_at_once(&self) -> impl Iterator<Item = u64> {
+        self.clients.waiters.served_at_once().iter().copied()
+    }
+
     /// Passes the current time to the router's components, and notices when the cluster has gained
     /// shards.
     fn begin_turn(&mut self, now: Now) {
-        self.clients.waiters.now = now.time;
+        self.clients.waiters.begin_turn(now.time);
         self.clients.connections.now = now.time;
         self.clients.waiter_order.wake_at = None;
 

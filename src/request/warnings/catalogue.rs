@@ -266,6 +266,11 @@ catalogue! {
          --tls-client-ca"
         => "Give these clients certificates of a valid CA, and remove the expired one from the \
             file of --tls-client-ca.";
+    ClientCaIrregular = client_ca_irregular(names, flaw), Warning:
+        "a CA for clients is irregular"
+        ", so Redis would refuse the clients that this node serves ({names}): {flaw}"
+        => "Issue that CA's certificate again, with basicConstraints=CA:TRUE, and with clientAuth in \
+            any extendedKeyUsage. Then replace it in the file of --tls-client-ca.";
     CertificateFilesUnusable = certificate_files_unusable(name, reason), Warning:
         "{name} can't use its TLS certificate files"
         ", so repair them before its next start: {reason}"
@@ -310,6 +315,12 @@ catalogue! {
         ", which write no dump.rdb here: take backups with `cachecli backup`"
         => "Use `cachecli backup` in any job that copies dump.rdb, because that file is stale. The \
             notice ends two days after the last such command, or at a restart.";
+    IoThreadsReorder = io_threads_reorder(count), Notice:
+        "a client blocks or subscribes"
+        ", but {count} I/O threads keep no order between connections, so Celery can hang, and a job \
+         can be lost: set --io-threads 1, or see reference/configuration.md#threads"
+        => "Start the node with --io-threads 1, unless your clients can do without that order. The \
+            notice ends at a restart.";
 
     // Shards
     ShardNotAdded = shard_not_added(), Warning:

@@ -227,7 +227,9 @@ impl IoThreads {
             Output::Users(users) => add_to_all(&|| Output::Users(Arc::clone(&users))),
             Output::Promoted => add_to_all(&|| Output::Promoted),
             Output::Close => add_to_all(&|| Output::Close),
-            Output::Kill(connection) | Output::Paused(Ticket { connection, .. }) => {
+            Output::Kill(connection)
+            | Output::ServedAtOnce(connection)
+            | Output::Paused(Ticket { connection, .. }) => {
                 all_mail[self.shared.front_end_of(connection)].outputs.push(output);
             }
             Output::Push(push) => {

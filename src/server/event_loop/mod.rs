@@ -70,6 +70,7 @@ use super::queues::disk_reports::Reports;
 use super::queues::inbox::Inbox;
 use super::queues::own_requests::OwnRequests;
 use super::system::platform;
+use super::system::service_manager::SupervisedStart;
 use crate::acl::Users;
 use crate::acl::requirepass::Verdict;
 use crate::os;
@@ -129,7 +130,11 @@ impl EventLoop {
     /// Takes turns until the node has stopped. `tasks` has the tasks that [`Self::start`] has spawned.
     /// Afterwards, it closes the links and the journal, stores the acknowledged indexes, and
     /// restarts the process if the node has to start over.
-    pub(super) fn run(mut self, tasks: &LocalSet) -> Result<(), StartError> {
+    pub(super) fn run(
+        mut self,
+        tasks: &LocalSet,
+        mut supervised: Option<SupervisedStart>,
+    ) -> Result<(), StartError> {
         let tasks = Tasks::new(tasks, self.bell.clone());
         let inbox = Rc::clone(&self.inbox);
         let signal = Rc::new(RefCell::new(None));
@@ -144,6 +149,10 @@ impl EventLoop {
         self.turn_timer.begin();
         loop {
             let effects = self.turn()?;
+            if let Some(start) = supervised.take_if(|_| has_started(self.router.borrow().group())) {
+                start.finish();
+            }
+
             // A connection closes only after its client has received all replies.
             let is_done = effects.drained && self.shared.connection_count() == 0;
             if is_done || self.stop_by.is_some_and(|by| Instant::now() >= by) {
@@ -357,9 +366,20 @@ impl EventLoop {
         self.outputs.extend(effects.closed.drain(..).map(Output::Kill));
         self.outputs.extend(effects.pushes.drain(..).map(Output::Push));
         self.outputs.extend(effects.paused.drain(..).map(Output::Paused));
+        self.outputs.extend(self.router.borrow().served_at_once().map(Output::ServedAtOnce));
         self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
         self.front_ends.deliver(self.outputs.drain(..), &mut self.router.borrow_mut());
     }
+}
+
+/// Whether a service manager may regard the start as finished. A cluster's only voter first applies
+/// its log. Any other node waits for no leader, because its peers may be started only afterwards.
+fn has_started(group: &Group) -> bool {
+    let raft = group.raft();
+    let is_only_voter = raft.membership().voters().eq([raft.id()]);
+    // A node with a fault or a full disk may never apply an entry of its new term.
+    let is_stuck = !group.serves() || (!raft.has_room() && !raft.is_replaying());
+    !is_only_voter || group.is_current() || is_stuck
 }
 
 /// The users against which the front ends authorise clients.

@@ -137,6 +137,9 @@ fn about_tls(tls: &Tls, group: &Group) -> Vec<Warning> {
     }
     found.extend(about_expiry(tls.remaining()));
     found.extend(tls.expired_client_ca().map(warnings::client_ca_expired));
+    for issuer in tls.irregular_client_cas() {
+        found.push(warnings::client_ca_irregular(issuer.names, issuer.flaw));
+    }
     found
 }
 

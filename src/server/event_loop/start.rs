@@ -13,7 +13,6 @@ use super::like_redis::Watch;
 use super::risks::{self, Exposure};
 use super::turn_timer::TurnTimer;
 use super::{EventLoop, backup_notes, free_memory};
-use crate::os;
 use crate::replica::group::{Group, Input, Peer, Ticket};
 use crate::replica::lifecycle::machine::Beginning;
 use crate::replica::router::Router;
@@ -78,7 +77,6 @@ impl EventLoop {
         let clients = settings.listen.join(", ");
         let nodes = settings.peer_listen.join(", ");
         log::info!("{}: serving on {clients}, other nodes on {nodes}", settings.name);
-        notify_service_manager(settings);
         Ok(event_loop)
     }
 
@@ -177,16 +175,6 @@ impl EventLoop {
         if self.settings.repair {
             spawn_local(risks::watch_repairs(self.settings.clone(), router(), shared()));
         }
-    }
-}
-
-/// Tells systemd that the node listens, if `supervised` asks for that. This doesn't wait for a leader,
-/// because the other members may be started only afterwards.
-fn notify_service_manager(settings: &Settings) {
-    let Some(like_redis) = &settings.extras.like_redis else { return };
-    let Some(socket) = &like_redis.notify_socket else { return };
-    if let Err(error) = os::notify_service_manager(socket, "READY=1\n") {
-        log::warn!("cannot notify systemd at {socket:?}, as `supervised` asks: {error}");
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::logins::gate::Gate;
 use super::net::sockets::Socket;
 use crate::acl::Users;
-use crate::protocol::node_context::{Buffers, ClientDescription, ClientInfo};
+use crate::protocol::node_context::{Buffers, ClientDescription, ClientInfo, Traffic};
 
 /// A connected client.
 pub struct Client {
@@ -22,6 +22,11 @@ pub struct Client {
     pub command: &'static str,
     /// Whether it waits in a blocking command, and the router hasn't been told to unblock it yet.
     pub is_blocked: bool,
+    /// When its last blocking command was passed to the router.
+    pub blocked_at: Instant,
+    /// Whether the router has answered that command without waiting for a key.
+    pub was_served_at_once: bool,
+    pub traffic: Traffic,
     /// The memory that its connection used at the end of its last round.
     pub buffers: Buffers,
     /// The name, library and state of the client.
@@ -48,6 +53,9 @@ impl Client {
             last_active_at: now,
             command: "",
             is_blocked: false,
+            blocked_at: now,
+            was_served_at_once: false,
+            traffic: Traffic::default(),
             buffers: Buffers::default(),
             description: ClientDescription::default(),
             is_monitor: false,
@@ -65,6 +73,7 @@ impl Client {
             local_address: self.local_address.to_string(),
             descriptor: self.descriptor,
             buffers: self.buffers,
+            traffic: self.traffic,
             age_s: (now - self.connected_at).as_secs(),
             idle_s: (now - self.last_active_at).as_secs(),
             command: self.command,

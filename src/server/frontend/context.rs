@@ -18,7 +18,7 @@ use super::reports::statistics::{ErrorCounts, Statistics};
 use super::thread_state::Common;
 use crate::acl::{Denial, Login, Users};
 use crate::protocol::Protocol;
-use crate::protocol::denial_log::LoggedDenial;
+use crate::protocol::denial_log::{DenialCounts, LoggedDenial};
 use crate::protocol::node_context::{
     Check, ClientCounts, ClientDescription, ClientInfo, ClientSettings, CommandEvent,
     CommandStatistics, Judgement, LoginScope, NodeContext, NodeInfo, Pause, ProcessUsage, Verdict,
@@ -33,6 +33,7 @@ use crate::request::tracking::Note;
 use crate::request::warnings::Warning;
 use crate::request::{Availability, Declaration, Health, Security, Status};
 use crate::types::Unblock;
+use crate::types::hidden::sources::ScriptCounts;
 use crate::util::format::Format;
 
 /// Reading or writing this many bytes takes about as long as executing one command.
@@ -197,7 +198,8 @@ impl NodeContext for Context<'_> {
     }
 
     fn node_info(&self) -> NodeInfo {
-        NodeInfo { usage: self.host.usage(), ..self.node_settings() }
+        let scripts = self.host.script_sources().counts();
+        NodeInfo { usage: self.host.usage(), scripts, ..self.node_settings() }
     }
 
     fn node_settings(&self) -> NodeInfo {
@@ -236,6 +238,10 @@ impl NodeContext for Context<'_> {
             expired_members: counts
                 .expired_members
                 .saturating_sub(common.counts_at_reset.expired_members),
+            evicted_scripts: counts
+                .evicted_scripts
+                .saturating_sub(common.counts_at_reset.evicted_scripts),
+            scripts: ScriptCounts::default(),
             expiring_collections: counts.expiring_collections,
         }
     }
@@ -246,6 +252,7 @@ impl NodeContext for Context<'_> {
         let mut counts = ClientCounts { blocked_clients, blocking_keys, ..ClientCounts::default() };
         counts.hits = hits.saturating_sub(self.common.counts_at_reset.hits);
         counts.misses = misses.saturating_sub(self.common.counts_at_reset.misses);
+        counts.denials = self.shared.denials.lock().counts;
 
         self.visit_all(|common| {
             counts.add(&common.client_counts());
@@ -473,6 +480,9 @@ impl NodeContext for Context<'_> {
         if self.client().description.name != description.name {
             self.shared.named.note_change();
         }
+        if description.is_subscriber() {
+            self.shared.note_need_for_order();
+        }
         self.client().description = description;
     }
 
@@ -563,6 +573,7 @@ impl NodeContext for Context<'_> {
     }
 
     fn reset_counts(&mut self) {
+        self.shared.denials.lock().counts = DenialCounts::default();
         let counts = self.host.counts();
         self.visit_all(|common| {
             common.counts_at_reset = counts;

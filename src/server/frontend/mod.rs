@@ -111,6 +111,9 @@ pub enum Output {
     /// so with [`Input::Resume`], and decodes nothing of that client until the request has its
     /// reply.
     Paused(Ticket),
+    /// The blocking command of the connection with this number has ended without waiting for a key,
+    /// so its duration counts. This precedes its reply.
+    ServedAtOnce(u64),
     /// The order to close the connection with this number at once, as CLIENT KILL does.
     Kill(u64),
     /// The users have changed.
@@ -317,6 +320,7 @@ impl<S: Sockets> Frontend<S> {
                 Output::Push(push) => self.connections.push(&push, &mut cx.common),
                 Output::Users(users) => self.connections.set_users(users, &mut cx),
                 Output::Paused(ticket) => self.connections.pause(ticket, &mut cx.common),
+                Output::ServedAtOnce(id) => cx.common.note_served_at_once(id),
                 Output::Kill(id) => cx.common.kill(id),
                 Output::Promoted => self.connections.end_with_outdated_role(&mut cx),
                 Output::Close => {

@@ -78,6 +78,8 @@ pub struct Shared {
     lasting_warnings: Mutex<BTreeMap<&'static str, Vec<Warning>>>,
     /// The time of the last SAVE or BGSAVE.
     saved_at: Mutex<Option<Instant>>,
+    /// Whether a client has blocked or subscribed, although the node has I/O threads.
+    lacks_needed_order: AtomicBool,
     /// The last reply to TIME, in microseconds.
     last_time_us: AtomicU64,
     accepted: AtomicU64,
@@ -107,6 +109,7 @@ impl Shared {
             options_warning: Mutex::default(),
             lasting_warnings: Mutex::default(),
             saved_at: Mutex::default(),
+            lacks_needed_order: false.into(),
             last_time_us: 0.into(),
             accepted: 0.into(),
             open: 0.into(),
@@ -215,6 +218,17 @@ impl Shared {
     /// Whether the status shows the notice about SAVE and BGSAVE.
     pub(super) fn has_ignored_save(&self, now: Instant) -> bool {
         self.saved_at.lock().is_some_and(|at| now < at + SAVE_SHOWN_FOR)
+    }
+
+    /// Notes that a client blocks or subscribes. It may then rely on an order between connections,
+    /// which I/O threads don't keep.
+    pub(super) fn note_need_for_order(&self) {
+        // A store would evict the value from the caches of the other threads.
+        let threads = self.members.len();
+        if threads > 1 && !self.lacks_needed_order.load(Relaxed) {
+            self.lacks_needed_order.store(true, Relaxed);
+            self.set_warnings("threads", vec![warnings::io_threads_reorder(threads)]);
+        }
     }
 
     /// Replaces the warnings and notices about a subject, which the status shows until the next call.

@@ -150,6 +150,13 @@ impl Common {
         true
     }
 
+    /// Notes that the blocking command of a client has ended without waiting for a key.
+    pub fn note_served_at_once(&mut self, id: u64) {
+        if let Some(client) = self.clients.get_mut(&id) {
+            client.was_served_at_once = true;
+        }
+    }
+
     /// Makes the next round close the connection of a client.
     pub fn kill(&mut self, id: u64) {
         let Some(client) = self.clients.get_mut(&id).filter(|client| !client.is_killed) else {

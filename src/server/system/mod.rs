@@ -8,6 +8,7 @@ pub mod logging;
 pub mod memory;
 pub mod panics;
 pub mod platform;
+pub(super) mod service_manager;
 pub(super) mod unused_memory;
 
 use std::sync::LazyLock;

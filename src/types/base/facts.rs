@@ -97,6 +97,8 @@ bitflags::bitflags! {
         const NO_HITS = 1 << 18;
         /// The keys that it writes count there too. Only a call can have this flag.
         const WRITES_HIT = 1 << 19;
+        /// Its options may name further keys by patterns, so COMMAND calls its keys movable.
+        const KEY_PATTERNS = 1 << 20;
     }
 }
 

@@ -76,8 +76,8 @@ commands! {
 pub const HIDDEN: &[&str] = &["functions"];
 const KEY: &[u8] = HIDDEN[0].as_bytes();
 
-const LIBRARIES: u8 = 0;
-const FUNCTIONS: u8 = 1;
+pub(super) const LIBRARIES: u8 = 0;
+pub(super) const FUNCTIONS: u8 = 1;
 const OWNERS: u8 = 2;
 
 /// The maximum memory of all libraries. A part of the log's format.

@@ -7,7 +7,7 @@
 
 use crate::types::Call;
 use crate::types::base::args::Args;
-use crate::types::base::data::{Data, Outcome};
+use crate::types::base::data::{Content, Data, Outcome, Slot};
 use crate::types::base::definition::Code::{Change, Lua, Query};
 use crate::types::base::definition::{Definition, Script};
 use crate::types::base::facts::{Route, commands};
@@ -78,7 +78,7 @@ commands! {
 pub const HIDDEN: &[&str] = &["scripts"];
 const KEY: &[u8] = HIDDEN[0].as_bytes();
 
-const SOURCES: u8 = 0;
+pub(super) const SOURCES: u8 = 0;
 const EVICTABLE: u8 = 1;
 
 /// The limits for the scripts of EVAL and for those of SCRIPT LOAD. A part of the log's format.
@@ -147,6 +147,27 @@ pub fn copies(rows: &Rows) -> impl Iterator<Item = Call> {
         let is_evictable = rows.in_section(EVICTABLE).any(|mark| mark.name.bytes == name.bytes);
         NewSource { text: value, is_loaded: !is_evictable }.copy(name.bytes)
     })
+}
+
+/// The stored scripts, if they are among the opened keys of a call.
+pub fn opened_in<'a>(call: &Call, slots: &'a [Slot]) -> Option<&'a Rows> {
+    if call.definition().hidden != HIDDEN {
+        return None;
+    }
+    match &slots.first()?.object.as_ref()?.content {
+        Content::Rows(_, rows) => Some(rows),
+        Content::String(_) => None,
+    }
+}
+
+/// Counts the sources that a call has evicted, given the stored scripts before and after it.
+pub fn count_evicted(before: &Rows, after: &Rows) -> usize {
+    // An eviction makes room for a new source, so only a flush leaves none.
+    if after.is_empty() {
+        return 0;
+    }
+    let is_gone = |mark: &Row| after.get(Name::new(SOURCES, 0, mark.name.bytes)).is_none();
+    before.in_section(EVICTABLE).take_while(is_gone).count()
 }
 
 fn find_source<'a>(data: &'a Data, digest: &[u8]) -> Outcome<Option<&'a [u8]>> {

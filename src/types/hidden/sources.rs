@@ -7,6 +7,18 @@ use super::{scripts, shebang};
 use crate::types::collection::Rows;
 use crate::types::{Args, Call, Script};
 
+/// The numbers of stored scripts, functions and libraries, for INFO.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScriptCounts {
+    /// Number of sources that EVAL or SCRIPT LOAD has stored.
+    pub scripts: usize,
+    /// Number of functions in all libraries.
+    pub functions: usize,
+    /// Number of libraries.
+    pub libraries: usize,
+}
+
 /// A copy of the stored scripts and libraries of one node. It may be out of date.
 #[derive(Debug, Default)]
 pub struct ScriptSources {
@@ -18,6 +30,14 @@ impl ScriptSources {
     /// Takes the rows of the two hidden collections.
     pub fn new(scripts: Rows, functions: Rows) -> Self {
         Self { scripts, functions }
+    }
+
+    pub fn counts(&self) -> ScriptCounts {
+        ScriptCounts {
+            scripts: self.scripts.section(scripts::SOURCES).len(),
+            functions: self.functions.section(functions::FUNCTIONS).len(),
+            libraries: self.functions.section(functions::LIBRARIES).len(),
+        }
     }
 
     /// The source of the script that a call runs, or that of its function's library, if it is known.

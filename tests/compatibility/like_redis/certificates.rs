@@ -96,6 +96,37 @@ fn ping(site: &Site, name: &str) -> String {
 }
 
 #[test]
+fn an_issuer_that_redis_refuses_is_accepted_with_a_warning_that_names_the_extension() {
+    if !has_openssl() {
+        return;
+    }
+    let any_usage = format!("{CA}|extendedKeyUsage=anyExtendedKeyUsage");
+    let both_usages = format!("{any_usage},clientAuth");
+    for (signer, extensions, named) in [
+        ("issuer", &*any_usage, Some("anyExtendedKeyUsage")),
+        ("root", "keyUsage=keyCertSign", Some("basicConstraints")),
+        ("issuer", &both_usages, None),
+        ("issuer", "keyUsage=keyCertSign", None),
+    ] {
+        let mut site = Site::new();
+        issue(&site, "root", "root", CA, 90);
+        issue(&site, "issuer", signer, extensions, 90);
+        issue(&site, "client", "issuer", CLIENT, 90);
+        // This certificate causes a warning of the same check, which shows that the check has run.
+        issue(&site, "expired", "expired", CA, 0);
+        issue(&site, "server", "root", &format!("subjectAltName=IP:{}", site.host), 90);
+        start(&mut site, &["root", "issuer", "expired"], "");
+        assert_eq!(ping(&site, "client"), "+PONG\r\n");
+
+        site.wait_log("a CA for clients has expired");
+        match named {
+            Some(extension) => site.wait_log(extension),
+            None => assert!(!site.stderr().contains("irregular"), "{}", site.stderr()),
+        }
+    }
+}
+
+#[test]
 fn each_client_is_served_or_gets_the_true_reason() {
     if !has_openssl() {
         return;

@@ -57,7 +57,10 @@ fn systemd_is_notified_once_the_node_listens_although_it_has_no_leader() {
     let mut client = site.run(command);
 
     let mut message = [0; 64];
-    let length = manager.recv(&mut message).unwrap();
+    let mut length = manager.recv(&mut message).unwrap();
+    while message.starts_with(b"EXTEND_TIMEOUT_USEC=") {
+        length = manager.recv(&mut message).unwrap();
+    }
     assert_eq!(&message[..length], b"READY=1\n");
     assert!(ask(&mut client, "PING").text().starts_with('-'), "the node has no leader");
 }

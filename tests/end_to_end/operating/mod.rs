@@ -8,4 +8,5 @@ mod logs;
 pub mod operators;
 pub mod start;
 mod statistics;
+mod systemd;
 mod warnings;

@@ -17,6 +17,7 @@ mod one_node;
 mod pubsub;
 mod scripts;
 mod sentinel;
+mod small_replies;
 pub mod text_and_http;
 mod topology;
 mod tracking;

@@ -286,6 +286,7 @@ fn mark_applied(core: &mut Core, state_checks: &mut StateChecks) -> usize {
     core.replay_time.add_work(entry_bytes, core.fsm.last_work_bytes());
     core.counts.expired += core.fsm.last_expired_count() as u64;
     core.counts.expired_members += core.fsm.last_expired_members() as u64;
+    core.counts.evicted_scripts += core.fsm.last_evicted_scripts() as u64;
     entry_bytes + core.fsm.last_work_bytes()
 }
 

@@ -55,7 +55,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 #[derive(Debug, Default)]
 pub struct Waiters {
     /// The time of the present turn.
-    pub now: Time,
+    now: Time,
+    /// The connections whose command has ended in this turn, and never waited for a key.
+    served_at_once: Vec<u64>,
     by_connection: HashMap<u64, Waiter, FixedState>,
     queues: WaitQueues,
     /// The keys whose queries have to be asked, once this node has applied that entry.
@@ -104,6 +106,16 @@ impl Waiters {
     /// `seed` keeps clients from choosing keys whose hashes collide.
     pub fn new(seed: u64) -> Self {
         Self { queues: WaitQueues::new(seed), ..Self::default() }
+    }
+
+    pub fn begin_turn(&mut self, now: Time) {
+        self.now = now;
+        self.served_at_once.clear();
+    }
+
+    /// The connections whose command has ended in this turn, and never waited for a key.
+    pub fn served_at_once(&self) -> &[u64] {
+        &self.served_at_once
     }
 
     pub fn is_empty(&self) -> bool {
@@ -229,6 +241,11 @@ impl Waiters {
         }
         if is_nil(&reply) {
             return self.on_nil(connection, seen);
+        }
+
+        // After an error, the sharding layer may repeat the command, which may then wait.
+        if !waiter.phase.is_queued() && matches!(reply, Reply::Answers(_)) {
+            self.served_at_once.push(connection);
         }
         self.remove(connection, seen);
         Some(reply)

@@ -182,6 +182,10 @@ fn memory_limit(directive: &Directive) -> Result<Option<String>, String> {
 }
 
 fn eviction_policy(directive: &Directive) -> Result<Option<String>, String> {
+    if let Some(reason) = EvictionPolicy::explain_missing(directive.text()?) {
+        return Err(directive.explain(reason));
+    }
+
     let names = EvictionPolicy::ALL.map(|policy| (policy.name(), policy.name()));
     Ok(Some(directive.choose(&names)?.to_owned()))
 }

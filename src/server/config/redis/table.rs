@@ -77,7 +77,12 @@ pub const TABLE: &[Row] = &[
         Translated,
         "as with `CONFIG SET`; the slow log keeps at most 1,024 entries",
     ),
-    row("supervised", Translated, "`systemd` and `auto` notify systemd once the node listens"),
+    row(
+        "supervised",
+        Translated,
+        "`systemd` and `auto` notify systemd once the node listens, and a cluster's only voter once \
+         it has applied its log. Until then, the node extends the start's timeout",
+    ),
     row(
         "rename-command",
         Translated,

@@ -477,6 +477,7 @@ impl Connection {
         let now = cx.read_clock();
         let client = cx.client();
         client.last_active_at = now;
+        client.traffic.received_bytes += count as u64;
         // An earlier catch-up doesn't cover the requests that have just arrived.
         client.gate.is_caught_up = None;
         self.awaits_notices = cx.host.has_notices();
@@ -587,6 +588,7 @@ impl Connection {
             self.waits.room = None;
             cx.spend_bytes(count);
             cx.common.info.sent_bytes += count as u64;
+            cx.client().traffic.sent_bytes += count as u64;
             self.waits.output = None;
         }
         output.free_if_larger(BUFFER_BYTES);

@@ -30,6 +30,8 @@ impl Pipeline {
     ) {
         if claim.blocking_call(&request).is_some() {
             self.blocking = Some(ticket.number);
+            cx.shared.note_need_for_order();
+            cx.client().blocked_at = cx.now;
             cx.client().is_blocked = true;
             if self.has_hung_up {
                 let refusal = Reply::Error(ErrorKind::NoLeader, HUNG_UP.to_owned());
@@ -69,6 +71,9 @@ impl Pipeline {
         self.blocking = None;
         if let Some(client) = common.clients.get_mut(&ticket.connection) {
             client.is_blocked = false;
+            if std::mem::take(&mut client.was_served_at_once) {
+                self.replies.set_requested_at(ticket.number, client.blocked_at);
+            }
         }
 
         let SlotReply::Reply(Reply::Error(ErrorKind::NoLeader | ErrorKind::NotServing, _)) = reply

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::protocol::node_context::Pause;
 use crate::request::call::pubsub::changes_of;
-use crate::request::{Command, Request};
+use crate::request::{Category, Command, Request};
 
 /// Maximum length of a pause.
 const LONGEST: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -47,6 +47,9 @@ impl ClientPause {
         let is_held = match request {
             _ if changes_of(request).is_some() => false,
             Request::Run { batch, .. } if batch.commands.iter().all(counts_keys) => false,
+            Request::Run { batch, .. } if batch.commands.iter().all(manages_scripts) => {
+                !allows_reads
+            }
             Request::Run { batch, .. } => !allows_reads || !batch.only_reads(),
             request => matches!(request, Request::OpenSession),
         };
@@ -56,4 +59,13 @@ impl ClientPause {
 
 fn counts_keys(command: &Command) -> bool {
     matches!(command, Command::Count { .. } | Command::CountExpiring { .. })
+}
+
+/// Whether a command is one such as SCRIPT LOAD, which is no write in Redis, although it is in the log.
+fn manages_scripts(command: &Command) -> bool {
+    let Command::Call(call) = command else { return false };
+    let declared = call.declaration();
+    declared.is_in(Category::Scripting)
+        && !declared.is_in(Category::Write)
+        && declared.keys.is_empty()
 }

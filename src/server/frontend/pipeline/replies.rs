@@ -154,6 +154,12 @@ impl ReplyQueue {
         self.last_number()
     }
 
+    /// Lets the duration of a request count that was added without a time.
+    pub fn set_requested_at(&mut self, number: u64, at: Instant) {
+        let index = usize::try_from(number - self.first_number).expect("slots are in memory");
+        self.slots[index].requested_at = Some(at);
+    }
+
     /// Stores the reply to a request.
     pub fn set(&mut self, number: u64, reply: SlotReply) {
         let bytes = match &reply {

@@ -22,6 +22,7 @@ impl Context<'_> {
             _ => "other",
         };
         self.common.info.requests += 1;
+        self.client().traffic.requests += 1;
         self.common.metrics.count_request(protocol, metric);
 
         // A session counts its commands itself.
