@@ -5,7 +5,9 @@ use std::collections::VecDeque;
 
 use raftcache::raft::NodeId;
 use raftcache::replica::group::Input;
-use raftcache::request::{Answer, Command, Expiry, Key, Operation, Reply, Request, Ttl, Value};
+use raftcache::request::{
+    Answer, Command, Condition, Expiry, Key, Operation, Reply, Request, Ttl, Value,
+};
 use raftcache::server::start::is_pristine;
 
 use crate::cluster::{Cluster, id};
@@ -253,17 +255,57 @@ fn clocks_that_agree_closely_correct_an_error_of_a_few_seconds_and_refuse_no_wri
     }
 }
 
+#[test]
+fn a_lock_is_granted_once_right_after_all_clocks_were_set_back() {
+    // Followers report their clocks at their next heartbeat, whereas a single node needs no time.
+    for (count, delay_ms) in [(3, 100), (1, 0)] {
+        let mut cluster = Cluster::upgraded(count);
+        let leader = cluster.leader().unwrap();
+        assert!(is_stored(&cluster.call(leader, 1, set("started", "v"))));
+        cluster.run_ms(2500);
+        set_clocks(&mut cluster, [-8000; 3]);
+        cluster.run_ms(delay_ms);
+
+        let expiry = Expiry::AtMs(cluster.now().wall_ms - 8000 + 5000);
+        let condition = Condition::IfAbsent;
+        let lock = Command::Set { key: Key::new("lock"), value: "v".into(), expiry, condition };
+        let replies = [1, 2].map(|client| cluster.call(leader, client, Request::run(lock.clone())));
+        assert_eq!(replies.each_ref().map(is_stored), [true, false], "{count} nodes");
+    }
+}
+
+/// Otherwise absolute expiry times would pass early, although a synchronised clock says otherwise.
+#[test]
+fn unsynchronised_clocks_do_not_advance_the_time_against_a_synchronised_one() {
+    for (ahead_ms, expected_ms) in [(8000, 0), (-8000, -8000)] {
+        let (mut cluster, _) = three();
+        let [_, followers @ ..] = cluster.roles();
+        for follower in followers {
+            cluster.input(follower, Input::ClockSynchronised(false));
+        }
+        cluster.run_ms(100);
+        cluster.wall_ahead_ms.extend(followers.map(|follower| (follower, ahead_ms)));
+        cluster.run_ms(10_000);
+
+        let error_ms = time_error_ms(&mut cluster);
+        assert!(error_ms.abs_diff(expected_ms) < 20, "{ahead_ms}: {error_ms}");
+    }
+}
+
 /// Otherwise the followers would correct the offset again and again, and all TTLs would be wrong.
 #[test]
 fn a_leader_whose_clock_is_a_few_seconds_off_does_not_pull_log_time_away() {
-    let (mut cluster, _) = three();
-    let leader = cluster.leader().unwrap();
-    cluster.wall_ahead_ms.insert(leader, 8000);
-    cluster.run_ms(20_000);
+    // In the last case, a little jitter would let the followers agree closely now and then.
+    for (leader_ms, follower_ms) in [(8000, 0), (-1900, 0), (8000, 520)] {
+        let (mut cluster, _) = three();
+        let [leader, follower, _] = cluster.roles();
+        cluster.wall_ahead_ms.extend([(leader, leader_ms), (follower, -follower_ms)]);
+        cluster.run_ms(20_000);
 
-    // At its full rate, the slow correction would have added 100 ms.
-    let error_ms = time_error_ms(&mut cluster);
-    assert!(error_ms.abs() < 20, "{error_ms}");
+        // At its full rate, the slow correction would have moved it by 100 ms.
+        let error_ms = time_error_ms(&mut cluster);
+        assert!(error_ms.abs() < 20, "{leader_ms}, {follower_ms}: {error_ms}");
+    }
 }
 
 #[test]

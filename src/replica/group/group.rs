@@ -299,6 +299,12 @@ impl Group {
         }
     }
 
+    /// The step before the inputs of a turn. After a clock was set, a new offset has to precede the
+    /// writes of this turn, because it translates their absolute expiry times.
+    pub(crate) fn check_wall_clocks(&mut self, now: Now) {
+        self.wall_clocks.share_and_correct_offset(&mut self.core, now);
+    }
+
     /// The first step after the inputs of a turn: proposes the entries that are due, and lets Raft
     /// decide. This may change the role.
     pub(crate) fn decide(&mut self, now: Now) -> Turn {
@@ -315,7 +321,6 @@ impl Group {
         self.tasks.take_next_steps(core, now.time, &self.memory, stops);
         self.replacements.take_next_steps(core, now.time);
         self.passwords.compare_with_members(core, now);
-        self.wall_clocks.share_and_correct_offset(core, now);
         self.memory.report_or_propose_settings(core, now);
         ticks::tick(core, &self.queues.reads, now);
         victims::evict(core, now);

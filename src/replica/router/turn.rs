@@ -32,6 +32,11 @@ impl Router {
         let now = read_clock();
         self.begin_turn(now);
 
+        // If the kernel has news about the wall clock, the check waits a turn, so that it knows of it.
+        if !self.inbox.iter().any(|input| matches!(input, Input::ClockSynchronised(_))) {
+            self.group.check_wall_clocks(now);
+        }
+
         // All new writes are appended before Raft runs, so that they share one sync.
         self.take_inputs(now);
 

@@ -16,8 +16,9 @@
 //! | A clock isn't trusted while it shows a time before the binary was built. | Machines without a battery start in 1970. |
 //! | A clock that shows less than its node had written down before this start, or that the kernel doesn't call synchronised, is trusted once a majority's clocks have agreed for ten minutes. | It is probably about to be set. But some machines are never synchronised. |
 //! | The offset also changes when a majority's clocks agree within 0.5 s that it is wrong by 2 to 10 s. Untrusted clocks count at once, and no write is refused. | A lock with an absolute expiry time could end at once, and be granted twice. Smaller errors are left to the slow correction of log time. |
+//! | For that rule, untrusted clocks don't raise the offset while a trusted one objects. | Absolute expiry times would pass early. A lower offset only lets keys live longer. |
 //! | For that rule, a follower's reading counts only if the follower has responded to a heartbeat of the last second. | A follower that gets log time late takes the delay for an error of the offset. |
-//! | A leader whose clock differs from a majority's by more than that majority would tolerate corrects log time towards the majority's clocks. | It would otherwise pull log time away from them, and they would change the offset again and again. |
+//! | A leader whose clock differs by more than 1 s from a majority that agrees within 1 s, or by more than 10 s from any majority, corrects log time towards the majority's clocks. | It would otherwise pull log time away from them, and they would change the offset again and again. |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -75,12 +76,21 @@ impl WallClocks {
     /// Notes the reading of a member.
     pub fn on_reading(&mut self, core: &Core, now: Time, from: NodeId, reading: WallReading) {
         if core.raft.membership().is_voter(from) {
-            self.readings.insert(from, (now, reading));
+            let earlier = self.readings.insert(from, (now, reading));
+            let was_set = earlier.is_some_and(|(_, earlier)| {
+                earlier.offset_ms.abs_diff(reading.offset_ms) > STEP_MS
+            });
 
-            if from == core.raft.id() || has_recent_heartbeat(core, now, from) {
-                self.precise.insert(from);
-            } else {
+            let is_own = from == core.raft.id();
+            let is_precise = is_own || has_recent_heartbeat(core, now, from);
+            let has_become_precise = is_precise && self.precise.insert(from);
+            if !is_precise {
                 self.precise.remove(&from);
+            }
+
+            // A lock may be granted twice until the offset is corrected, so news is checked at once.
+            if !is_own && (was_set || has_become_precise) {
+                self.next_at = now;
             }
         }
     }
@@ -117,11 +127,12 @@ impl WallClocks {
 
         let trusted = self.trusted_offsets(core, now.time);
         let precise = self.precise_offsets(core);
-        let closely_agreed = agreed(core, precise.iter().copied(), CLOSE_AGREEMENT_MS);
+        let nearly_agreed = agreed(core, precise.iter().copied(), 2 * CLOSE_AGREEMENT_MS);
         let agreed = agreed(core, trusted.iter().copied(), AGREEMENT_MS);
         core.clock.ignores_wall = agreed.is_none() && (own.is_doubted || !is_clock_plausible);
         // A leader whose own clock is off would otherwise pull log time away from the other clocks.
-        core.clock.wall_error_ms = own_error_ms(own, closely_agreed, TOLERATED_MS)
+        // It yields well before these would correct the offset, so that no jitter makes them do so.
+        core.clock.wall_error_ms = own_error_ms(own, nearly_agreed, TOLERATED_MS / 2)
             .or_else(|| own_error_ms(own, agreed, AGREEMENT_MS))
             .unwrap_or(0);
 
@@ -195,8 +206,20 @@ impl WallClocks {
             return Vec::new();
         }
 
-        let precise = self.readings.iter().filter(|(node, _)| self.precise.contains(node));
-        precise.map(|(_, (_, reading))| reading.offset_ms).collect()
+        // A higher offset ends locks early, so it takes trusted clocks to overrule a trusted one.
+        let highest_tolerated_ms = core.fsm.wall_offset_ms().saturating_add_unsigned(TOLERATED_MS);
+        let is_higher = |reading: &WallReading| reading.offset_ms > highest_tolerated_ms;
+        let has_objection =
+            self.readings.values().any(|(_, reading)| !reading.is_doubted && !is_higher(reading));
+
+        let mut offsets = Vec::new();
+        for (node, (_, reading)) in &self.readings {
+            let is_overruled = has_objection && reading.is_doubted && is_higher(reading);
+            if self.precise.contains(node) && !is_overruled {
+                offsets.push(reading.offset_ms);
+            }
+        }
+        offsets
     }
 }
 
