@@ -32,6 +32,11 @@ impl Router {
         let now = read_clock();
         self.begin_turn(now);
 
+        // If the kernel has news about the wall clock, the check waits a turn, so that it knows of it.
+        if !self.inbox.iter().any(|input| matches!(input, Input::ClockSynchronised(_))) {
+            self.group.check_wall_clocks(now);
+        }
+
         // All new writes are appended before Raft runs, so that they share one sync.
         self.take_inputs(now);
 
@@ -60,10 +65,16 @@ impl Router {
         effects
     }
 
+    /// The connections whose blocking command the last turn has answered, and which never waited for
+    /// a key. The duration of such a command counts for the slow log.
+    pub(crate) fn served_at_once(&self) -> impl Iterator<Item = u64> {
+        self.clients.waiters.served_at_once().iter().copied()
+    }
+
     /// Passes the current time to the router's components, and notices when the cluster has gained
     /// shards.
     fn begin_turn(&mut self, now: Now) {
-        self.clients.waiters.now = now.time;
+        self.clients.waiters.begin_turn(now.time);
         self.clients.connections.now = now.time;
         self.clients.waiter_order.wake_at = None;
 
