@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use raftcache::client::Error;
+use raftcache::request::ErrorKind;
 use raftcache::request::security::{
     DEFAULT_USER, LoginMode, Password, PasswordHash, Rule, SecurityChange,
 };
@@ -58,9 +59,10 @@ pub async fn run(session: &mut Session, plan: &Passwd) -> Outcome {
         }
         LoginMode::Required if plan.retire => retire(session).await,
         LoginMode::Required => add(session, plan).await,
-        _ if plan.retire => {
-            refuse("the cluster doesn't require a password, so it has none to retire")
-        }
+        _ if plan.retire => refuse(
+            "the cluster doesn't require a password, so it has none to retire: run `cachecli \
+                 passwd --new-password-file FILE`, and then `cachecli passwd --require`",
+        ),
         LoginMode::Open if plan.require => {
             refuse("the cluster has no password yet: run `cachecli passwd` first")
         }
@@ -153,7 +155,9 @@ async fn retire(session: &mut Session) -> Outcome {
     let note = name_local_passwords(session).await;
     match result {
         Ok(_) => Ok(login_required(&(text + &note), Effect::Changed)),
-        Err(Error::Refused(kind, reason)) => Err(Error::Refused(kind, reason + &note).into()),
+        Err(Error::Refused(ErrorKind::Invalid, _)) if !note.is_empty() => refuse(&format!(
+            "the cluster doesn't have the password that you logged in with, so nothing was retired{note}"
+        )),
         Err(error) => Err(error.into()),
     }
 }

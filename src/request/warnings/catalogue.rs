@@ -219,14 +219,14 @@ catalogue! {
         "this node was started with a password"
         " that the cluster's user {user} doesn't have, and only the cluster's passwords are \
          valid: correct requirepass, CACHED_PASSWORD or --password-file if necessary, and restart. \
-         If this warning stays, add that password with `cachecli passwd --new-password-file`{place}"
+         If this warning stays, add that password with `cachecli passwd --new-password-file FILE`{place}"
         => "Correct requirepass, CACHED_PASSWORD or --password-file if necessary, and restart the \
-            node. If the warning stays, add that password with `cachecli passwd --new-password-file`.";
+            node. If the warning stays, add that password with `cachecli passwd --new-password-file FILE`.";
     PasswordOnlyHere = password_only_here(advice), Warning:
         "this node admits a password of its own" ", which its cluster lacks or doesn't require: {advice}"
         => "Give every member the password that your clients should use, and restart those that you \
             change. If the warning stays, add that password with `cachecli passwd \
-            --new-password-file`. In a cluster without authentication, follow that with `cachecli \
+            --new-password-file FILE`. In a cluster without authentication, follow that with `cachecli \
             passwd --require`.";
     PasswordNotRequired = password_not_required(), Notice:
         "this node has a password that its cluster doesn't require"

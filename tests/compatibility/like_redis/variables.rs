@@ -132,6 +132,7 @@ fn a_node_with_data_skips_the_flags_that_would_stop_it_or_hide_its_data() {
     }
     let log = site.stderr();
     assert!(log.matches(" skips ").count() == harmful.len() && !log.contains("sesame"), "{log}");
+    assert!(log.contains("keeps no client out"), "{log}");
     assert!(!printed_data_dir(in_image(&site, &[], EXTRA_FLAGS, &extra)).contains("other"));
 
     // A node that starts over as a new one has only an empty folder left.

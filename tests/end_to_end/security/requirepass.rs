@@ -374,5 +374,5 @@ fn shards_change_their_password_by_restarts_in_any_order() {
     // A removed shard gets no users from the first one.
     cli(&cluster.nodes[0], "new", &["shards", "remove", "b"], 0);
     start_with(&mut cluster.nodes[1], "newest");
-    cluster.nodes[1].wait_log("--new-password-file` at this shard");
+    cluster.nodes[1].wait_log("FILE` at this shard");
 }

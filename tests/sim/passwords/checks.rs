@@ -91,13 +91,16 @@ pub fn admits(process: &Process, user: &str, password: PasswordHash) -> bool {
 
 /// The number of passwords of a user that the status of a node admits to.
 fn count_in_status(process: &Process, user: &str) -> usize {
-    let mut of_cluster = 1;
+    // A status that says "login: required" admits to one password.
+    let mut of_cluster =
+        usize::from(process.router.group().users().login_mode() == LoginMode::Required);
     let mut local = 0;
     for warning in warnings_of(process) {
         let several = warning.text().split_once(&format!("{user:?}, who has "));
         if let Some((_, rest)) = several {
             of_cluster = rest.split(':').next().unwrap().parse().unwrap();
         }
+        of_cluster += usize::from(warning.text().contains("another, optional password"));
         local += usize::from(warning.row().kind == Kind::PasswordOnlyHere);
     }
     of_cluster + local

@@ -115,10 +115,19 @@ impl OwnPassword {
 
         let users = core.users();
         let is_kept = record.own.is_some_and(|own| own.of_user(users, DEFAULT_USER).is_some());
-        if core.config.credentials.is_none() && is_kept {
+        if core.config.credentials.is_some() || !is_kept {
+            return;
+        }
+
+        if users.login_mode() == LoginMode::Required {
             log::warn!(
                 "this node has no requirepass any more, but its cluster keeps the password: put the \
                  line back, or log in and run `ACL SETUSER default nopass`"
+            );
+        } else {
+            log::warn!(
+                "this node has no requirepass any more, and its cluster doesn't require the password, \
+                 so it serves any client: put the line back, or run `cachecli passwd --require`"
             );
         }
     }

@@ -191,10 +191,15 @@ impl Passwords {
         let place = place_of_passwd(core);
 
         match self.own.verdict() {
-            Some(Verdict::Unrequired) => Some(warnings::password_only_here(format!(
-                "run `cachecli passwd --new-password-file`{place}, and then `cachecli passwd \
-                 --require`"
-            ))),
+            Some(Verdict::Unrequired) => {
+                let of_cluster = &core.users().default_user().passwords;
+                let has_other = of_cluster.iter().any(|other| other != password);
+                let other = if has_other { "another, optional password works too; " } else { "" };
+                Some(warnings::password_only_here(format!(
+                    "{other}run `cachecli passwd --new-password-file FILE`{place}, and then `cachecli \
+                     passwd --require`"
+                )))
+            }
             Some(Verdict::Edited) => {
                 let others = self.own_tag(core).map(|tag| self.members_without(core, now, tag));
                 let mut names = others.unwrap_or_default().join(", ");
@@ -204,7 +209,7 @@ impl Passwords {
                 Some(warnings::password_only_here(format!(
                     "{names}give every member the password that your clients should use, and restart \
                      those that you change. If this warning stays, add that password with `cachecli \
-                     passwd --new-password-file`{place}"
+                     passwd --new-password-file FILE`{place}"
                 )))
             }
             Some(Verdict::Shared) | None => {

@@ -3,7 +3,7 @@
 //! Each process reads the variable itself, and its flags never enter the real arguments. So they count
 //! once, also after `hide_passwords`, after a node has started over, and in the entrypoint's run.
 //!
-//! Version 0.7 ignored the variable, so a node may have its data although these flags would refuse its
+//! Version 0.7 never applied the variable, so a node may have its data although these flags would refuse its
 //! start, or lead it to an empty directory. Such a node skips these flags, and warns of each.
 
 use std::ffi::{OsStr, OsString};
@@ -22,6 +22,10 @@ use crate::server::config::{Flags, Settings};
 
 /// The variable.
 pub const EXTRA_FLAGS: &str = "VALKEY_EXTRA_FLAGS";
+
+/// The end of the warning about a skipped flag that may have been meant to demand a login.
+const SKIPPED_LOGIN: &str = "So that flag keeps no client out: give the node its password with \
+                             --requirepass in its command, where quotes work";
 
 /// One flag of the variable with its values, or the words before its first flag.
 struct Flag {
@@ -148,10 +152,13 @@ impl UsedDirectory<'_> {
         for index in skipped {
             let Err(reason) = try_with(&[&taken[..], &[index]].concat()) else { continue };
             let name = extra[index].name();
-            let like_redis = flags.clients.like_redis.get_or_insert_default();
-            like_redis.warnings.push(format!(
+            let mut warning = format!(
                 "this node already has data, so it skips {name} in {EXTRA_FLAGS}: {reason}"
-            ));
+            );
+            if matches!(&*name, "--requirepass" | "--user" | "--aclfile" | "--include") {
+                warning += &format!(". {SKIPPED_LOGIN}");
+            }
+            flags.clients.like_redis.get_or_insert_default().warnings.push(warning);
         }
         flags
     }
