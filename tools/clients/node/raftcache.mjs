@@ -594,6 +594,15 @@ function isKnownRead(call) {
 }
 
 /**
+ * Whether a node may refuse the command with this name because it does more than this effect allows.
+ * @type {(name: string, effect: number) => boolean}
+ */
+function mayDoMore(name, effect) {
+  if (READING_COMMANDS.has(name) || EFFECTS[effect] === ONCE) return false;
+  return effect === 0 || !WRITING_COMMANDS.has(name);
+}
+
+/**
  * Turns a command that may write into a read, if it is known to be one.
  * @type {(one: Request) => Request}
  */
@@ -1016,8 +1025,8 @@ export class Client {
 
   /**
    * Executes any command of Redis. Options: db, stale. The result is null, a BigInt, a number, a Buffer, a string such
-   * as 'OK', or an array; a map is one of pairs. An error of the command is thrown as Refused. Calls that are under
-   * way together may take effect in any order; a pipeline of `request.command` keeps it.
+   * as 'OK', or an array; a map is one of pairs. An error of the command is thrown as Refused. Concurrent calls keep
+   * their order, so later ones wait for a command whose effect the client has yet to learn.
    *
    * A script whose reply is lost is never sent again, and throws OutcomeUnknown. One that ends with an error keeps its
    * earlier writes.
@@ -1026,16 +1035,32 @@ export class Client {
     const [words, options = {}] = atMost('runCall', args, 2);
     only(options ?? {}, ['db', 'stale', 'effect']);
 
-    const name = `${words[0]}`.toLowerCase();
     // A command counts as a read until a node has said that it does more.
-    for (let effect = this.#effects.get(name) ?? 0; ; effect += 1) {
-      try {
-        return await this.call(request.command(words, { ...options, effect }));
-      } catch (error) {
-        if (error.kind !== 'greater effect' || EFFECTS[effect] === ONCE) throw error;
-        this.#effects.set(name, effect + 1);
-      }
-    }
+    const name = `${words[0]}`.toLowerCase();
+    const learnedEffect = () => this.#effects.get(name) ?? 0;
+    let effect = learnedEffect();
+    let command = request.command(words, { ...options, effect });
+
+    const result = await new Promise((resolve) => this.#enqueue({
+      mayBeRepeated: () => mayDoMore(name, learnedEffect()),
+      begin: () => {
+        if (effect < learnedEffect()) {
+          effect = learnedEffect();
+          command = request.command(words, { ...options, effect });
+        }
+        return [new Attempt(command)];
+      },
+      finish: ([{ outcome }]) => {
+        if (outcome?.kind !== 'greater effect' || EFFECTS[effect] === ONCE) {
+          resolve(outcome);
+          return true;
+        }
+        this.#effects.set(name, Math.max(effect + 1, learnedEffect()));
+        return false;
+      },
+    }));
+    if (result instanceof CacheError) throw result;
+    return result;
   }
 
   /** Sends all requests before it waits for a reply. Returns the outcome of each; errors are returned, not thrown. */
@@ -1043,9 +1068,21 @@ export class Client {
     return new Promise((resolve) => {
       if (!requests.every((one) => one?.encode)) throw new TypeError('create each request with `request`');
       const attempts = requests.map((one) => new Attempt(one));
-      this.#queue.push({ attempts, done: () => resolve(attempts.map((attempt) => attempt.outcome)) });
-      if (!this.#busy) this.#working = this.#work();
+      const finish = () => {
+        resolve(attempts.map((attempt) => attempt.outcome));
+        return true;
+      };
+      this.#enqueue({ mayBeRepeated: () => false, begin: () => attempts, finish });
     });
+  }
+
+  /**
+   * Queues a call. `begin` returns its attempts, and `finish` says whether those have ended it.
+   * @type {(call: { mayBeRepeated: () => boolean, begin: () => Attempt[], finish: (attempts: Attempt[]) => boolean }) => void}
+   */
+  #enqueue(call) {
+    this.#queue.push(call);
+    if (!this.#busy) this.#working = this.#work();
   }
 
   async #work() {
@@ -1054,9 +1091,14 @@ export class Client {
     // learns whether the node has closed the connection.
     await new Promise(setImmediate);
     while (this.#queue.length > 0) {
-      const taken = this.#queue.splice(0);
-      await this.#settle(taken.flatMap(({ attempts }) => attempts));
-      taken.forEach(({ done }) => done());
+      // Nothing is sent behind a call that may have to be repeated, because it would pass that call.
+      const lastAt = this.#queue.findIndex((call) => call.mayBeRepeated());
+      const taken = this.#queue.splice(0, lastAt < 0 ? this.#queue.length : lastAt + 1);
+      const attempts = taken.map((call) => call.begin());
+      await this.#settle(attempts.flat());
+
+      const unfinished = taken.filter((call, at) => !call.finish(attempts[at]));
+      this.#queue = unfinished.concat(this.#queue);
     }
     this.#busy = false;
   }

@@ -286,6 +286,23 @@ async function releases() {
   }
 }
 
+/** A new client has yet to learn that these commands write, and must not repeat one behind a later call. */
+async function order(address) {
+  const jobs = 'node:jobs';
+  const cache = new Client(address.split(','));
+  const results = await Promise.all([
+    cache.delete(jobs).then(() => null),
+    cache.runCall(['RPUSH', jobs, 'a', 'b']),
+    cache.runCall(['RPUSH', jobs, 'c']),
+    cache.runCall(['LPOP', jobs]),
+    cache.runCall(['EVAL', "return redis.call('LPOP', KEYS[1])", 1, jobs]),
+    cache.runCall(['LLEN', jobs]),
+    cache.delete(jobs),
+  ]);
+  assert.deepEqual(results, [null, 2n, 3n, Buffer.from('a'), Buffer.from('b'), 1n, true]);
+  await cache.close();
+}
+
 async function live(address) {
   const [a, b, n] = ['node:a', 'node:b', 'node:n'];
   const cache = new Client(address.split(','), { session: true });
@@ -425,6 +442,7 @@ await releases();
 console.log('failing over: ok');
 if (process.argv[2] === '--live') {
   await live(process.argv[3]);
+  await order(process.argv[3]);
   console.log('live: ok at', process.argv[3]);
 }
 if (process.env.LOSING_PROXY) {
