@@ -225,6 +225,25 @@ fn relink_asks_if_an_interruption_has_left_no_sign_of_the_newest_survivor() {
 }
 
 #[test]
+fn relink_asks_if_a_stray_write_keeps_a_rolled_back_first_shard_from_inheriting() {
+    let mut shards = Shards::start(2, 1, &["--segment-bytes=1mb"]);
+    shards.while_stopped(0, "cp -a node1 blank");
+    shards.says("cachecli shards add --yes $2", 0, "2 shards");
+    check(&mut shards.client(0), "ACL SETUSER app on >secret ~* +@all => +OK");
+
+    // The first shard serves only until it learns that it was rolled back.
+    shards.all.nodes.iter_mut().for_each(|node| node.kill9());
+    shell(&shards.all, "rm -r node1 && mv blank node1", 0);
+    shards.all.nodes[0].start();
+    shards.all.nodes[0].user().set_patiently("a", "stray");
+    shards.all.nodes[1].start();
+    shards.leader(1);
+
+    shards.says("! cachecli shards relink --force $1 $2", 0, "flushall");
+    check(&mut shards.client(1), "AUTH app secret => +OK");
+}
+
+#[test]
 fn a_dry_run_names_what_a_blank_first_shard_and_a_lagging_one_lose() {
     let shards = with_blank_first(Loss::RolledBack);
     let said = shell(&shards.all, "cachecli shards relink --force --dry-run $1 $2 $3", 0);

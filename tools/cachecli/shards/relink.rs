@@ -156,7 +156,11 @@ impl Plan {
         if heritage.is_some() {
             doubts.extend(doubt_survivor(&others));
         }
-        losses.extend(losses::of_users(&mut first, &mut others, heritage.as_ref()).await);
+        let lost_users = losses::of_users(&mut first, &mut others, heritage.as_ref()).await;
+        if !lost_users.is_empty() {
+            doubts.extend(checks::doubt_written_first(&first));
+        }
+        losses.extend(lost_users);
         if heritage.as_ref().is_some_and(|heritage| heritage.common.has_named_users()) {
             losses.push("Clients of other users than default are disconnected once.".to_owned());
         }

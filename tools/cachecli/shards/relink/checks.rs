@@ -39,6 +39,14 @@ pub fn check_first_is_unwritten(all: &[Contact]) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Returns a warning if the first shard may be an empty copy that a client has written to. It then
+/// inherits nothing, and passes for a copy from before there were shards.
+pub fn doubt_written_first(first: &Contact) -> Option<String> {
+    let has_only_keys = first.map().revision == 0 && !first.is_blank();
+    let finding = "The first shard has keys but no map, so it inherits no user and no function";
+    has_only_keys.then(|| format!("{finding}. {}.", advice_for_written(first)))
+}
+
 fn advice_for_written(first: &Contact) -> String {
     format!(
         "If the first shard was empty until then, and clients have written to it since, keep them \
