@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::auth::own_password::Requirepass;
 use super::integrity::acknowledged::{AcknowledgedIndexes, Run};
 use super::time::clock_note::ClockNote;
 use crate::acl::DisabledCommands;
+use crate::acl::requirepass::Record;
 use crate::lua::stack::Interpreter;
 use crate::raft::ClusterId;
 use crate::request::notification::Classes;
@@ -107,6 +107,18 @@ pub struct Config {
     /// A key whose write makes a node with debug assertions panic, so that tests can try the
     /// recovery.
     pub planted_panic: Option<Key>,
+}
+
+/// The settings of a node that is started like Redis, besides its password.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Requirepass {
+    /// The record that an earlier process instance has stored.
+    pub record: Record,
+    /// A random salt for the passwords that this process instance records.
+    pub salt: u128,
+    /// Whether the node's password comes from a variable, and its file has another one.
+    pub is_contradicted: bool,
 }
 
 impl Config {

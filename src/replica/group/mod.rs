@@ -56,7 +56,6 @@ mod tunnels;
 
 #[doc(hidden)]
 pub use crate::old_paths::group::*;
-pub use auth::own_password::Requirepass;
 
 pub use self::core::Counts;
 pub use crate::fsm::Origin;
@@ -65,7 +64,7 @@ pub use crate::lua::stack::Interpreter;
 pub use auth::key_holders::{KeyReport, Recipient, Visit};
 pub use auth::key_ring::{KeyChange, KeyRing, NodeKey, Stamp};
 pub use auth::key_rotation::KeyWork;
-pub use config::Config;
+pub use config::{Config, Requirepass};
 pub use effects::{ARRIVAL_BYTES, CanWait, DiskUsage, Effects, Input, RunEvent};
 pub(crate) use effects::{GroupInput, Outcome, Output};
 pub use group::Group;

@@ -13,21 +13,10 @@ use std::sync::Arc;
 use crate::acl::requirepass::{self, Edit, Record, Start, Verdict};
 use crate::acl::{LocalPassword, Users};
 use crate::raft::ClusterId;
+use crate::replica::group::config::Requirepass;
 use crate::replica::group::core::Core;
 use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash};
 use crate::util::format::Feature;
-
-/// The settings of a node that is started like Redis, besides its password.
-#[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct Requirepass {
-    /// The record that an earlier process instance has stored.
-    pub record: Record,
-    /// A random salt for the passwords that this process instance records.
-    pub salt: u128,
-    /// Whether the node's password comes from a variable, and its file has another one.
-    pub is_contradicted: bool,
-}
 
 /// The facts on which a verdict depends. It is made again only when one of them changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
