@@ -36,6 +36,7 @@ mod tests;
 mod user;
 mod users;
 
+#[cfg(feature = "server")]
 pub(crate) use claim::command_like;
 pub use claim::{Calls, Claim, NATIVE_COMMANDS};
 pub use disabled::DisabledCommands;

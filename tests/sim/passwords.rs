@@ -114,7 +114,7 @@ impl World {
     fn with_passwords(seed: u64) -> Self {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
         let shards = if seed % 4 == 3 { 2 } else { 1 };
-        let is_single = seed % 4 == 0;
+        let is_single = seed.is_multiple_of(4);
         let mut plan = Plan::calm(&mut rng, shards);
         plan.nodes = if is_single { 1 } else { 3 };
         plan.start = Start::staying_in(Format::NEWEST);
@@ -127,7 +127,7 @@ impl World {
         // A third of the clusters begin without authentication, and a third have a named user.
         let user = if seed % 3 == 2 { "admin" } else { DEFAULT_USER };
         world.passwords.user = user;
-        let in_file = if seed % 3 == 0 { None } else { Some(world.new_password()) };
+        let in_file = if seed.is_multiple_of(3) { None } else { Some(world.new_password()) };
         world.in_each_shard(|world| {
             for machine in &mut world.machines {
                 machine.redis = Some(RedisFiles { user, in_file, ..RedisFiles::default() });
