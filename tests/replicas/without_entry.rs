@@ -101,6 +101,23 @@ fn a_pipeline_of_them_waits_for_one_read_index() {
 }
 
 #[test]
+fn they_join_the_commit_of_a_later_write_instead_of_delaying_it() {
+    for rest in [vec![set("other", "v")], vec![delete("k")], vec![get("k"), lock("k")]] {
+        let mut cluster = start(ReadMode::ReadIndex);
+        let leader = cluster.leader().unwrap();
+        let index_before = last_index(&cluster, leader);
+        let first = cluster.send(leader, 1, lock("k"));
+        for request in rest {
+            cluster.send(leader, 1, request);
+        }
+
+        cluster.run_ms(1);
+        assert_eq!(last_index(&cluster, leader), index_before + 2);
+        assert!(!is_stored(&cluster.wait_for(first)));
+    }
+}
+
+#[test]
 fn a_follower_takes_a_lock_whose_release_it_has_not_applied_yet() {
     for read_mode in MODES {
         let mut cluster = start(read_mode);
@@ -298,7 +315,7 @@ fn a_script_takes_an_entry_while_an_older_write_of_its_key_is_queued() {
     cluster.send(leader, 1, lock("lock"));
     cluster.send(leader, 2, release);
     cluster.run_ms(200);
-    assert_eq!(last_index(&cluster, leader), before + 2);
+    assert_eq!(last_index(&cluster, leader), before + 3, "all three have an entry");
 }
 
 /// The lock is forwarded while the releases wait for their read index.

@@ -17,6 +17,7 @@
 //! | a write is appended to the log anyway if | because |
 //! |---|---|
 //! | an earlier request of its connection is in flight | it has to take effect after that one |
+//! | a later write of its connection needs an entry | both then share a commit, instead of waiting one after the other |
 //! | an older write of its key is queued at this node | that one isn't in the applied state, and has no entry to wait for |
 //! | it has waited for 100 ms | a follower that lags would be slower than the leader |
 //! | another node has forwarded it | if the reply were lost, that node's log wouldn't have the outcome |
@@ -36,7 +37,7 @@ use crate::raft::{ReadId, Time};
 use crate::replica::group::capacity::victims;
 use crate::replica::group::group::Group;
 use crate::replica::group::requests::pending::{
-    KeptReply, NotTaken, PendingRequest, Shortcut, Stage, Wait,
+    KeptReply, NotTaken, PendingRequest, Shortcut, Stage, Wait, is_logged_write,
 };
 use crate::replica::group::time::log_clock::Now;
 use crate::request::{Batch, Reply, Request};
@@ -70,6 +71,16 @@ impl Group {
             until: now + LONGEST_WAIT,
             kept: None,
         }))
+    }
+
+    /// Whether a request that has just arrived is a write that will probably need an entry.
+    /// `follows_read` says that a read of its connection will be in flight when its turn comes.
+    pub(crate) fn will_need_entry(&self, pending: &PendingRequest, follows_read: bool) -> bool {
+        let (Request::Run { batch, .. }, Some(_)) = (&pending.request, &pending.shortcut) else {
+            return is_logged_write(&pending.request);
+        };
+        // Only running a script shows whether it changes anything.
+        follows_read || !(batch.has_script() || self.core.fsm.seems_without_effect(batch))
     }
 
     /// Decides on a write that is next in its connection, and that this node could propose or forward.

@@ -158,6 +158,11 @@ impl Connection {
         self.queue.front().filter(|_| self.has_waiting()).map(|queued| &queued.pending)
     }
 
+    /// The begun request that is last.
+    pub fn last_waiting(&self) -> Option<&PendingRequest> {
+        self.queue.get(self.mark.checked_sub(1)?).map(|queued| &queued.pending)
+    }
+
     /// The older writes of the keys of the first request, if that has a shortcut.
     pub fn older_than_first(&self, loads: &Loads) -> Older {
         let first = self.queue.front().filter(|queued| queued.pending.shortcut.is_some());

@@ -14,7 +14,7 @@ use crate::acl::Claim;
 use crate::raft::Time;
 use crate::replica::group::admission::route::Older;
 use crate::replica::group::requests::pending::{
-    NotTaken, PendingRequest, Wait, is_logged_write, no_leader,
+    NotTaken, PendingRequest, Wait, is_logged_write, no_leader, reads_of,
 };
 use crate::replica::group::{Now, Source, Ticket};
 use crate::replica::router::forwarding::relay::Path;
@@ -62,9 +62,31 @@ impl Router {
         }
 
         if clients.connections.has_waiting(ticket.connection) {
-            return clients.connections.queue(pending, None);
+            self.give_up_useless_shortcut(&pending);
+            return self.clients.connections.queue(pending, None);
         }
         self.dispatch_new(now, pending);
+    }
+
+    /// Lets the first waiting write of a connection take an entry, if the request that joins its
+    /// queue needs one. They then share a commit. Otherwise that commit would begin only when the
+    /// first write has its read index.
+    fn give_up_useless_shortcut(&mut self, next: &PendingRequest) {
+        let Some(connection) = self.clients.connections.get_mut(next.ticket.connection) else {
+            return;
+        };
+        let has_shortcut = connection.first().is_some_and(|first| first.shortcut.is_some());
+        if !has_shortcut || !matches!(connection.waits_for, Wait::ReadIndex | Wait::EarlierWrites) {
+            return;
+        }
+
+        let follows_read =
+            connection.last_waiting().is_some_and(|last| reads_of(&last.request).is_some());
+        if self.group.will_need_entry(next, follows_read)
+            && let Some(first) = connection.waiting_mut().next()
+        {
+            first.shortcut = None;
+        }
     }
 
     /// Tries a request before which none of its connection waits.
