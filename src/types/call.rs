@@ -232,6 +232,18 @@ impl Call {
         if !is_number && accesses.any(Access::reads) { self.args().len() } else { 0 }
     }
 
+    /// Whether the reply to a call without Lua may contain stored data, and not only numbers.
+    pub(crate) fn returns_data(&self) -> bool {
+        let definition = self.definition();
+        // A write to the hidden database, such as PUBLISH, returns nothing of it.
+        let keys = if self.is_write() { self.named_keys() } else { self.keys() };
+        let reveals_key = keys.iter().any(|(_, access)| access.reads());
+        (reveals_key || definition.returns.is_some())
+            && !definition.is_in(Category::Bitmap)
+            && !definition.is_in(Category::HyperLogLog)
+            && self.returned_rows() > 0
+    }
+
     /// Whether the call gives an expiry time by the wall clock.
     pub(crate) fn has_absolute_expiry(&self) -> bool {
         (self.0.definition.has_absolute_expiry)(self.args())

@@ -62,7 +62,6 @@ fn large_reads_wait_for_their_client_and_keep_a_later_write_out_of_the_log() {
         Request::run(call("HGETALL hash")),
         Request::run(call("HGETEX hash FIELDS 1 large")),
         together(vec![call("HSET other a b"), call("HVALS hash")]),
-        Request::run(call("EVAL return(redis.call('GET',KEYS[1])) 1 string")),
     ];
     for read in reads {
         for role in 0..2 {
@@ -98,6 +97,40 @@ fn reads_wait_if_an_earlier_write_of_their_pipeline_makes_them_large() {
         let asked = send_all(&mut cluster, follower, requests);
         let replies = take_slowly(&mut cluster, &asked);
         assert!(replies[1..].iter().all(|reply| reply.size_bytes() > VALUE_BYTES));
+    }
+}
+
+#[test]
+fn reads_wait_if_a_follower_has_the_reply_to_a_write_that_it_has_not_applied() {
+    let mut cluster = start();
+    let follower = cluster.follower();
+    let [from, to] = ["string", "new"].map(Key::new);
+    let applied_before = cluster.nodes[&follower].router.group().fsm().applied();
+    cluster.call(follower, 1, Request::run(Command::Rename { from, to, replace: true }));
+    assert_eq!(cluster.nodes[&follower].router.group().fsm().applied(), applied_before);
+
+    let requests = [vec![increment("counter")], vec![get("new"); 40]].concat();
+    let asked = send_all(&mut cluster, follower, requests);
+    let replies = take_slowly(&mut cluster, &asked);
+    assert!(replies[1..].iter().all(|reply| reply.size_bytes() > VALUE_BYTES));
+}
+
+#[test]
+fn a_connection_that_is_never_idle_forgets_its_applied_writes() {
+    for role in 0..2 {
+        let mut cluster = start();
+        let node = cluster.roles()[role];
+        let round =
+            [format!("HSET record field {}", "x".repeat(2000)), "HGETALL record".to_owned()];
+        // A commit takes several rounds. All these writes together would fill the window for one read.
+        let mut asked = Vec::new();
+        for _ in 0..2500 {
+            let requests = round.iter().map(|line| Request::run(call(line))).collect();
+            asked.extend(send_all(&mut cluster, node, requests));
+            cluster.run_ms(1);
+            assert!(cluster.reply(asked[asked.len() - 1]).is_none(), "the connection is idle");
+        }
+        assert!(cluster.held.is_empty());
     }
 }
 

@@ -12,6 +12,7 @@
 //! | [`growth`] | the memory that a write adds, estimated from its arguments alone |
 //! | [`estimate`] | one bound of `demand`, kept for released versions |
 //! | `replies` | the likely size of a reply, by which a pipeline is paced |
+//! | `own_writes` | what the unapplied writes of a connection add to that size |
 //! | `checks` | comparing these costs with the limits |
 
 mod calls;
@@ -20,6 +21,7 @@ pub(crate) mod demand;
 pub mod estimate;
 pub(crate) mod forecast;
 pub mod growth;
+pub(crate) mod own_writes;
 pub(crate) mod replies;
 pub(crate) mod sizes;
 mod strings;

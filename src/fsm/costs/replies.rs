@@ -1,23 +1,29 @@
 //! Estimates the size of a reply before its request begins, so that a pipeline can wait for room.
 //!
 //! The estimate goes by the state of this node, by the large writes in its log, and by what the
-//! client's earlier writes may add. It only paces a client, and never decides what an entry does.
+//! client's [earlier writes](super::own_writes) may put into the same keys. It only paces a client, and
+//! never decides what an entry does.
 //!
-//! The reply to a read of a large collection is estimated by trying that read. For a pop, each
-//! element counts with the average size.
+//! | reply | estimate |
+//! |---|---|
+//! | a number | nothing |
+//! | a string | its size |
+//! | elements that are read | the size of their collection while that is small and the client has room; otherwise the read is tried |
+//! | elements that a write returns | their number, times the average size |
+//! | that of a script or of SCAN | nothing, because the data doesn't foretell it; the front end paces these |
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::own_writes::{OwnWrites, Written};
 use super::strings::growth_of;
 use crate::fsm::data::item::Item;
 use crate::fsm::entries::command::{Action, Proposal};
-use crate::fsm::execution::view::View;
 use crate::fsm::state::Fsm;
 use crate::request::command::offsets_between;
 use crate::request::{Access, Batch, Call, Command, Key, Many, Verb};
-use crate::types::{Args, Content};
+use crate::types::{Content, Flags};
 
 /// The size that stands for a reply that would take too long to measure. Sums of it can't overflow.
 const HUGE_BYTES: usize = 64 << 20;
@@ -25,18 +31,24 @@ const HUGE_BYTES: usize = 64 << 20;
 /// The size that is expected of a value while the state can't be read.
 const UNKNOWN_BYTES: usize = 256 << 10;
 
-/// A call whose reply can't exceed this size isn't measured.
+/// A call whose reply can exceed this size is measured.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// The reply of a script is expected to be as large as its declared keys, within these limits.
-const MIN_SCRIPT_BYTES: usize = 64 << 10;
-const MAX_SCRIPT_BYTES: usize = 256 << 10;
+/// The size that a script is expected to store in each of its declared keys.
+const SCRIPT_WRITE_BYTES: usize = 64 << 10;
+
+/// A request that writes less isn't recorded. Most of them overwrite a field or a counter, so their
+/// sum would pause the reads of a key that never grows.
+const SMALL_WRITE_BYTES: usize = 256;
 
 /// The keys of a longer list aren't looked up.
 const MAX_LISTED_KEYS: usize = 1024;
 
 /// A smaller entry can't make the reads of a pipeline large.
 const LARGE_ENTRY_BYTES: usize = 32 << 10;
+
+/// Neither can a smaller value in a large entry.
+const SMALL_VALUE_BYTES: usize = 4 << 10;
 
 /// Only the newest keys of large writes are kept, because each estimate looks through all of them.
 const MAX_LARGE_WRITES: usize = 32;
@@ -46,7 +58,7 @@ const MAX_LARGE_WRITES: usize = 32;
 struct LargeWrite {
     index: u64,
     key: Key,
-    /// The size of the entry.
+    /// The size of the value that it sets, or else that of the whole entry.
     bytes: usize,
 }
 
@@ -73,13 +85,20 @@ impl LargeWrites {
             && let Ok(proposal) = Proposal::decode(command.clone())
             && let Action::Run { batch, .. } | Action::Scripted { batch, .. } = &proposal.action
         {
-            let mut note = |key: &Key| {
-                // A slice of the entry would keep all of it in memory.
-                let key = Key { db: key.db, name: Bytes::copy_from_slice(&key.name) };
-                self.writes.push_back(LargeWrite { index, key, bytes: command.len() });
-            };
             for written in batch.commands.iter().take(MAX_LARGE_WRITES) {
-                written.each_key(&mut note);
+                // The entry may be a bundle of small values.
+                let bytes = match written {
+                    Command::Set { value, .. } => value.len(),
+                    _ => command.len(),
+                };
+                if bytes < SMALL_VALUE_BYTES {
+                    continue;
+                }
+                written.each_key(&mut |key| {
+                    // A slice of the entry would keep all of it in memory.
+                    let key = Key { db: key.db, name: Bytes::copy_from_slice(&key.name) };
+                    self.writes.push_back(LargeWrite { index, key, bytes });
+                });
             }
 
             let excess = self.writes.len().saturating_sub(MAX_LARGE_WRITES);
@@ -87,172 +106,273 @@ impl LargeWrites {
         }
     }
 
-    /// The size of the largest entry that writes a key of this command, or 0.
-    fn bytes_for(&self, command: &Command) -> usize {
-        let mut bytes = 0;
-        for write in &self.writes {
-            command.each_key(&mut |key| {
-                if *key == write.key {
-                    bytes = bytes.max(write.bytes);
-                }
-            });
-        }
-        bytes
+    /// The size of the largest write of a key, or 0.
+    fn bytes_for(&self, key: &Key) -> usize {
+        let of_key = self.writes.iter().filter(|write| write.key == *key);
+        of_key.map(|write| write.bytes).max().unwrap_or(0)
     }
 }
 
 /// What the estimate for one request may use.
 pub(crate) struct ForecastContext<'a> {
-    /// The most that the client's earlier writes may still add to a value. The estimate raises it by
-    /// the writes of its request.
-    pub written_bytes: &'a mut usize,
+    /// The client's earlier writes. The estimate adds those of its request.
+    pub own_writes: &'a mut OwnWrites,
+    /// Whether each command of the batch is a request of its own to the client.
+    pub is_bundle: bool,
     /// The rows for trying reads, which the estimate reduces. With `None`, no read is tried, and a
     /// read of a large collection counts as small.
     pub rows: Option<&'a mut usize>,
-    /// The writes of all clients that a read may see besides the state. They count only if reads are
-    /// tried, because they aren't kept up to date otherwise.
-    pub large_writes: &'a LargeWrites,
-    /// Whether the state is being replaced, so that it says nothing.
-    pub is_loading: bool,
+    /// By how much the estimate may be too high without causing a pause.
+    pub spare_bytes: usize,
 }
 
 impl Fsm {
-    /// Estimates the size of the reply to a batch, in bytes.
+    /// Estimates the size of the reply to a batch, in bytes. `large_writes` are the writes of all
+    /// clients that a read may see besides the state. `is_loading` says that the state is being
+    /// replaced, so that it tells nothing.
     #[inline]
-    pub(crate) fn forecast_reply(&self, batch: &Batch, mut context: ForecastContext<'_>) -> usize {
+    pub(crate) fn forecast_reply(
+        &self,
+        batch: &Batch,
+        context: ForecastContext<'_>,
+        large_writes: &LargeWrites,
+        is_loading: bool,
+    ) -> usize {
+        let ForecastContext { own_writes, is_bundle, rows, spare_bytes } = context;
+        let commands_per_request = if is_bundle { 1 } else { batch.commands.len().max(1) };
+        let mut forecast = ReplyForecast {
+            fsm: (!is_loading && !self.is_applying()).then_some(self),
+            // They are kept up to date only while reads are tried.
+            large_writes: rows.is_some().then_some(large_writes),
+            small_write_bytes: SMALL_WRITE_BYTES / commands_per_request,
+            own_writes,
+            rows,
+            spare_bytes,
+        };
+
         let mut bytes = 0;
         for command in batch.commands.iter().flat_map(Command::steps) {
-            match command {
-                Command::Set { value, .. } => *context.written_bytes += value.len(),
-                _ => bytes += self.forecast_command(command, &mut context),
-            }
+            let reply_bytes = forecast.reply_bytes(command).min(HUGE_BYTES);
+            forecast.spare_bytes = forecast.spare_bytes.saturating_sub(reply_bytes);
+            forecast.note_writes(command);
+            bytes += reply_bytes;
         }
         bytes
     }
-
-    /// Estimates the bytes of a command's reply, and adds what the command writes to the context.
-    fn forecast_command(&self, command: &Command, context: &mut ForecastContext<'_>) -> usize {
-        let is_readable = !context.is_loading && !self.is_applying();
-        let view = is_readable.then(|| self.view(0));
-        let sizes = Sizes(view.as_ref());
-
-        // The first size is `None` if the reply has no stored data. The second is what the command
-        // copies from one key to another, which later reads of this client may return.
-        let (reply_bytes, copied_bytes) = match command {
-            Command::Get(key) => (Some(sizes.of_string(key)), 0),
-            Command::Peek { key, from, to } => {
-                (Some(offsets_between(*from, *to, sizes.of_string(key)).len()), 0)
-            }
-            Command::Many(many) if many.verb() == Verb::Get => (Some(sizes.of_strings(many)), 0),
-            Command::Rename { from, .. } | Command::Copy { from, .. } => (None, sizes.of_key(from)),
-            Command::Call(call) if call.is_script() => {
-                let bytes =
-                    sizes.of_keys(call.named_keys()).clamp(MIN_SCRIPT_BYTES, MAX_SCRIPT_BYTES);
-                // A sum would throttle scripts by each other, although most of them write little.
-                *context.written_bytes = bytes.max(*context.written_bytes);
-                return *context.written_bytes;
-            }
-            Command::Call(call) if call.is_write() => sizes.of_write(call),
-            Command::Call(call) => (Some(sizes.of_read(call, context.rows.as_deref_mut())), 0),
-            _ => (None, 0),
-        };
-
-        // Writes that aren't applied yet may enlarge the value that the command returns.
-        let returns_data = reply_bytes.is_some();
-        let mut reply_bytes = reply_bytes.map_or(0, |bytes| bytes.max(*context.written_bytes));
-        let are_large_writes_current = context.rows.is_some();
-        if are_large_writes_current && returns_data {
-            reply_bytes = reply_bytes.max(context.large_writes.bytes_for(command));
-        }
-
-        *context.written_bytes += copied_bytes + growth_of(command) as usize;
-        reply_bytes
-    }
 }
 
-/// Finds sizes in the state. `None` if the state can't be read at the moment.
-struct Sizes<'a>(Option<&'a View<'a>>);
+/// The estimate for one request, which follows its commands. See also [`ForecastContext`].
+struct ReplyForecast<'a> {
+    /// `None` if the state can't be read at the moment.
+    fsm: Option<&'a Fsm>,
+    large_writes: Option<&'a LargeWrites>,
+    own_writes: &'a mut OwnWrites,
+    /// A command that writes no more than this isn't recorded.
+    small_write_bytes: usize,
+    rows: Option<&'a mut usize>,
+    spare_bytes: usize,
+}
 
-impl Sizes<'_> {
+impl ReplyForecast<'_> {
+    #[inline]
+    fn reply_bytes(&mut self, command: &Command) -> usize {
+        match command {
+            Command::Get(key) => self.string_bytes(key),
+            Command::Peek { key, from, to } => {
+                offsets_between(*from, *to, self.string_bytes(key)).len()
+            }
+            Command::Many(many) if many.verb() == Verb::Get => self.strings_bytes(many),
+            Command::Call(call) if !call.is_script() && call.returns_data() => {
+                let stored_bytes = match call.is_write() {
+                    true => self.reply_to_write(call),
+                    false => self.reply_to_read(call),
+                };
+                stored_bytes.max(self.unapplied_bytes_in_reply(call))
+            }
+            _ => 0,
+        }
+    }
+
+    /// Records what a command may put into its keys.
+    #[inline]
+    fn note_writes(&mut self, command: &Command) {
+        match command {
+            Command::Set { key, value, .. } => self.note_replacement(key, value.len()),
+            Command::Append { key, .. } | Command::SetRange { key, .. } => {
+                self.note_addition(key, growth_of(command) as usize);
+            }
+            Command::Rename { from, to, .. } | Command::Copy { from, to, .. } => {
+                self.note_replacement(to, self.key_bytes(from));
+            }
+            Command::Many(many) if many.verb() == Verb::Set => self.note_strings(many),
+            Command::Call(call) if call.is_write() => {
+                self.note_call(call, growth_of(command) as usize);
+            }
+            _ => {}
+        }
+    }
+
+    fn note_strings(&mut self, many: &Many) {
+        if many.count() > MAX_LISTED_KEYS {
+            return self.own_writes.replace_any(many.content_bytes());
+        }
+        for command in Command::all_of(many) {
+            if let Command::Set { key, value, .. } = &command {
+                self.note_replacement(key, value.len());
+            }
+        }
+    }
+
+    /// Records a call that writes, and whose arguments add `growth_bytes`.
+    fn note_call(&mut self, call: &Call, growth_bytes: usize) {
+        let keys = call.named_keys();
+        let definition = call.definition();
+        let replaced_bytes = if call.is_script() {
+            SCRIPT_WRITE_BYTES
+        } else if definition.has(Flags::STORES) {
+            self.sources_bytes(keys)
+        } else {
+            (definition.size)(call.args()) as usize
+        };
+
+        // A command such as LMOVE adds an element that its arguments don't contain.
+        let moved_bytes = match keys {
+            [(source, Access::TAKE), (_, Access::EXTEND)] => {
+                self.elements_bytes(source, 1).max(self.unapplied(source).largest_bytes)
+            }
+            _ => 0,
+        };
+
+        let added_bytes = growth_bytes.max(moved_bytes);
+        if replaced_bytes.max(added_bytes) <= self.small_write_bytes {
+            return;
+        }
+        for (key, _) in keys.iter().filter(|(_, access)| access.writes()) {
+            self.note_replacement(key, replaced_bytes.min(HUGE_BYTES));
+            self.note_addition(key, added_bytes);
+        }
+    }
+
+    #[inline]
+    fn note_replacement(&mut self, key: &Key, bytes: usize) {
+        if bytes > self.small_write_bytes {
+            self.own_writes.replace(key, bytes);
+        }
+    }
+
+    #[inline]
+    fn note_addition(&mut self, key: &Key, bytes: usize) {
+        if bytes > self.small_write_bytes {
+            self.own_writes.add(key, bytes);
+        }
+    }
+
+    /// What the writes that the state doesn't show may put into a key.
+    #[inline]
+    fn unapplied(&self, key: &Key) -> Written {
+        let large_bytes = self.large_writes.map_or(0, |writes| writes.bytes_for(key));
+        self.own_writes.of_key(key).or(Written::of(large_bytes))
+    }
+
+    /// How much of these writes a call may return.
+    fn unapplied_bytes_in_reply(&self, call: &Call) -> usize {
+        let elements = call.returned_rows();
+        if call.reads_other_keys() {
+            return self.own_writes.of_all_keys().bytes_of(elements);
+        }
+        let keys = call.keys().iter().take(MAX_LISTED_KEYS);
+        keys.map(|(key, _)| self.unapplied(key).bytes_of(elements)).fold(0, usize::saturating_add)
+    }
+
+    #[inline]
     fn measure(&self, key: &Key, size_of: impl FnOnce(Item) -> usize) -> usize {
-        self.0.map_or(UNKNOWN_BYTES, |view| view.find_live(key).map_or(0, size_of))
+        self.fsm.map_or(UNKNOWN_BYTES, |fsm| fsm.view(0).find_live(key).map_or(0, size_of))
     }
 
-    fn of_string(&self, key: &Key) -> usize {
-        self.measure(key, |item| item.string_len())
+    #[inline]
+    fn string_bytes(&self, key: &Key) -> usize {
+        self.measure(key, |item| item.string_len()).max(self.unapplied(key).total_bytes)
     }
 
-    fn of_strings(&self, many: &Many) -> usize {
+    fn strings_bytes(&self, many: &Many) -> usize {
         if many.count() > MAX_LISTED_KEYS {
             return HUGE_BYTES;
         }
         let mut bytes = 0;
         for command in Command::all_of(many) {
-            command.each_key(&mut |key| bytes += self.of_string(key));
+            command.each_key(&mut |key| bytes += self.string_bytes(key).min(HUGE_BYTES));
         }
         bytes
     }
 
-    fn of_key(&self, key: &Key) -> usize {
-        self.measure(key, |item| item.memory_bytes() as usize)
+    /// The size that a key of any type may have when the request runs.
+    fn key_bytes(&self, key: &Key) -> usize {
+        self.measure(key, |item| item.memory_bytes() as usize).max(self.unapplied(key).total_bytes)
     }
 
-    fn of_keys(&self, keys: &[(Key, Access)]) -> usize {
+    /// The size of those keys that a call only reads.
+    fn sources_bytes(&self, keys: &[(Key, Access)]) -> usize {
         if keys.len() > MAX_LISTED_KEYS {
             return HUGE_BYTES;
         }
-        keys.iter().map(|(key, _)| self.of_key(key)).sum()
+        let sources = keys.iter().filter(|(_, access)| !access.writes());
+        sources.map(|(key, _)| self.key_bytes(key)).fold(0, usize::saturating_add)
     }
 
-    /// The size of the reply to a call that only reads. Unless its keys are small, it is tried.
-    fn of_read(&self, call: &Call, rows: Option<&mut usize>) -> usize {
-        let bytes = self.of_keys(call.keys());
-        let Some(view) = self.0 else { return bytes };
-        let Some(rows) = rows else { return bytes.min(SMALL_BYTES) };
-
-        // Each argument may name the same element again, and a random choice may repeat one any
-        // number of times.
-        let is_small = bytes.saturating_mul(call.args().len()) <= SMALL_BYTES;
-        if is_small && !call.definition().repeats && !call.reads_other_keys() {
-            return bytes;
+    /// The size of these keys in the state.
+    fn stored_bytes(&self, keys: &[(Key, Access)]) -> usize {
+        if keys.len() > MAX_LISTED_KEYS {
+            return HUGE_BYTES;
         }
-
-        let tried = view.try_query(&Batch::of(Command::Call(call.clone())), 0, rows);
-        tried.map_or(HUGE_BYTES, |reply| reply.size_bytes())
+        keys.iter().map(|(key, _)| self.measure(key, |item| item.memory_bytes() as usize)).sum()
     }
 
-    /// The size of the reply to a call that writes, if that has elements, and the size of the sources
-    /// whose content it stores. Trying it would copy rows, so its elements count as average ones.
-    fn of_write(&self, call: &Call) -> (Option<usize>, usize) {
-        let accesses = || call.named_keys().iter().map(|(_, access)| *access);
-        if accesses().any(|access| access.reads() && !access.writes()) {
-            let stores = accesses().any(|access| access.writes());
-            let bytes = self.of_keys(call.named_keys());
-            return if stores { (None, bytes) } else { (Some(bytes), 0) };
-        }
-
-        let mut bytes = None;
-        for (key, access) in call.named_keys().iter().take(MAX_LISTED_KEYS) {
-            if access.reads() || call.definition().returns.is_some() {
-                let elements = self.measure(key, |item| size_of_elements(item, call));
-                *bytes.get_or_insert(0) += elements;
+    /// The size of this many average elements of a stored collection.
+    fn elements_bytes(&self, key: &Key, count: usize) -> usize {
+        self.measure(key, |item| {
+            let bytes = item.memory_bytes() as usize;
+            if item.string_len() > 0 {
+                return 0;
             }
+            if !item.form().is_tree() {
+                return bytes;
+            }
+
+            let Content::Rows(_, rows) = item.object().content else { return 0 };
+            (bytes / rows.len().max(1)).saturating_mul(count).min(bytes)
+        })
+    }
+
+    /// The size of the reply to a call that only reads, as of the state.
+    fn reply_to_read(&mut self, call: &Call) -> usize {
+        let bytes = self.stored_bytes(call.keys());
+        let Some(fsm) = self.fsm else { return bytes };
+        let Some(rows) = self.rows.as_deref_mut() else { return bytes.min(SMALL_BYTES) };
+
+        // Each argument behind the key may name the same element again, and a random choice may
+        // repeat one any number of times.
+        let most_bytes = bytes.saturating_mul(call.args().len().saturating_sub(2).max(1));
+        let is_small =
+            most_bytes <= SMALL_BYTES && !call.definition().repeats && !call.reads_other_keys();
+        if is_small && most_bytes <= self.spare_bytes {
+            return most_bytes;
         }
-        (bytes, 0)
-    }
-}
 
-/// The size of as many average elements of a collection as a write may return.
-fn size_of_elements(item: Item, call: &Call) -> usize {
-    let bytes = item.memory_bytes() as usize;
-    if item.string_len() > 0 {
-        return 0;
-    }
-    if !item.form().is_tree() {
-        return bytes;
+        match fsm.view(0).try_query(&Batch::of(Command::Call(call.clone())), 0, rows) {
+            Ok(reply) => reply.size_bytes(),
+            Err(_) if is_small => most_bytes,
+            Err(_) => HUGE_BYTES,
+        }
     }
 
-    let Content::Rows(_, rows) = item.object().content else { return 0 };
-    let returned = call.definition().returns.unwrap_or(Args::len)(call.args());
-    (bytes / rows.len().max(1)).saturating_mul(returned).min(bytes)
+    /// The size of the reply to a call that writes, as of the state. Trying it would copy rows, so
+    /// its elements count as average ones.
+    fn reply_to_write(&self, call: &Call) -> usize {
+        let keys = call.named_keys().iter().take(MAX_LISTED_KEYS);
+        let elements = call.returned_rows();
+        let has_source = |access: Access| access.reads() || call.definition().returns.is_some();
+        keys.filter(|(_, access)| has_source(*access))
+            .map(|(key, _)| self.elements_bytes(key, elements))
+            .sum()
+    }
 }

@@ -147,6 +147,10 @@ impl Host for ThreadHost {
         self.exchange.view.usable_format()
     }
 
+    fn has_shards(&self) -> bool {
+        self.exchange.view.has_shards()
+    }
+
     fn memory_limit(&self) -> MemoryLimit {
         self.exchange.view.state().memory
     }

@@ -20,9 +20,13 @@ use crate::replica::group::requests::pending::reads_of;
 use crate::replica::group::{Input, READ_REPLY_BYTES_PER_TURN, ReadPermit, Ticket};
 use crate::replica::router::Router;
 use crate::request::{Expected, Reply, expected};
-use crate::server::frontend::{Frontend, MIN_VALUE_BYTES, Output, Shared, Sockets};
+use crate::server::frontend::{Frontend, Output, Shared, Sockets};
 use crate::server::queues::bell::Bell;
 use crate::server::system::platform;
+
+/// A smaller reply isn't counted. With the usual limits, a whole pipeline of them fits into the
+/// unread replies of its connection.
+const SMALL_REPLY_BYTES: usize = 1 << 10;
 
 /// The I/O threads of a node.
 pub struct IoThreads {
@@ -168,8 +172,7 @@ impl IoThreads {
         reply_bytes: usize,
         large_replies: &mut HashMap<u64, usize, FixedState>,
     ) {
-        // The front end has reserved this much for each read that it has decoded.
-        if reply_bytes <= MIN_VALUE_BYTES {
+        if reply_bytes <= SMALL_REPLY_BYTES {
             return;
         }
 

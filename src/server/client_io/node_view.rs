@@ -1,8 +1,8 @@
 //! Gives a front end its view of the router and of the system.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU8};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -38,6 +38,10 @@ impl Host for Router {
 
     fn usable_format(&self) -> Format {
         self.format_of_all_shards()
+    }
+
+    fn has_shards(&self) -> bool {
+        self.group().fsm().is_sharded()
     }
 
     fn memory_limit(&self) -> MemoryLimit {
@@ -82,8 +86,9 @@ impl Host for Router {
 /// The state of the router, for front ends on other threads.
 pub struct View {
     state: Mutex<State>,
-    /// A part of the counts that every request needs, and so has to be read without a lock.
+    /// Every request needs these two, so they have to be read without a lock.
     usable_format: AtomicU8,
+    has_shards: AtomicBool,
 }
 
 /// The contents of a [`View`].
@@ -103,7 +108,7 @@ impl Default for View {
     fn default() -> Self {
         let state = State { availability: Availability::Loading, ..State::default() };
         let usable_format = AtomicU8::new(state.counts.usable_format.0);
-        Self { state: Mutex::new(state), usable_format }
+        Self { state: Mutex::new(state), usable_format, has_shards: AtomicBool::new(false) }
     }
 }
 
@@ -114,6 +119,10 @@ impl View {
 
     pub fn usable_format(&self) -> Format {
         Format(self.usable_format.load(SeqCst))
+    }
+
+    pub fn has_shards(&self) -> bool {
+        self.has_shards.load(SeqCst)
     }
 
     /// About the time of the last turn. `None` before the first.
@@ -142,6 +151,9 @@ impl View {
         // A store would evict the value from the caches of all I/O threads.
         if self.usable_format() != state.counts.usable_format {
             self.usable_format.store(state.counts.usable_format.0, SeqCst);
+        }
+        if self.has_shards() != router.has_shards() {
+            self.has_shards.store(router.has_shards(), SeqCst);
         }
         state.checked_at.unwrap_or(now) + VIEW_AGE
     }

@@ -36,6 +36,11 @@ pub trait Host {
         self.counts().usable_format
     }
 
+    /// Whether requests may go to other shards, whose data this node doesn't have.
+    fn has_shards(&self) -> bool {
+        self.counts().shards > 1
+    }
+
     /// The memory limit that is in force.
     fn memory_limit(&self) -> MemoryLimit {
         MemoryLimit::default()

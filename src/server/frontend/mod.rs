@@ -76,7 +76,6 @@ pub use net::sockets::{
 };
 pub(crate) use net::sockets::{is_still_readable, receive, unless_blocked};
 pub use node_state::Shared;
-pub(crate) use pipeline::replies::MIN_VALUE_BYTES;
 pub use reports::metrics::Durations;
 pub use worker::{Job, Worker};
 

@@ -5,7 +5,7 @@ use crate::support::resp_client::RespClient;
 
 const VALUE_BYTES: usize = 1 << 20;
 
-/// Makes small reads, after which the front end expects small replies. Then sends 100 MiB of reads
+/// Makes small reads, after which a front end with shards expects small replies. Then sends 100 MiB of reads
 /// between two writes, before it takes any reply. The connection may leave 48 MiB untaken.
 pub fn check_pipeline(client: &mut RespClient, read: &str) {
     client.ask(&["CONFIG", "SET", "client-output-buffer-limit", "normal 48mb 0 0"]);
@@ -13,7 +13,7 @@ pub fn check_pipeline(client: &mut RespClient, read: &str) {
         client.ask(&["SET", key, &"x".repeat(VALUE_BYTES)]);
         client.ask(&["HSET", &format!("{{{key}}}hash"), "field", &"x".repeat(VALUE_BYTES)]);
     }
-    client.send("HLEN absent\r\n".repeat(100).as_bytes());
+    client.send("GET absent\r\n".repeat(100).as_bytes());
     (0..100).for_each(|_| drop(client.receive()));
     let reads = ["a", "b"].map(|key| format!("{}\r\n", read.replace("KEY", key)).repeat(50));
     client.send(format!("INCR n\r\n{}DEL b\r\nDEL {{b}}hash\r\n", reads.concat()).as_bytes());
@@ -38,7 +38,7 @@ fn large_reads_after_small_ones_only_slow_their_client_down() {
     }
 }
 
-/// Sends a pipeline on a new connection, of which the front end decodes only four requests at first.
+/// Sends a pipeline on a new connection, of which the front end decodes only four pops at first.
 /// The other nodes are paused until the first reply. Returns the replies.
 pub fn pipeline_through_outage(address: &str, paused: &[&Node], lines: &str) -> Vec<String> {
     let mut client = RespClient::to(address);
@@ -55,7 +55,9 @@ fn the_writes_that_are_not_decoded_yet_are_refused_behind_a_failed_one() {
     let cluster = Cluster::of(3, &[]);
     let (leader, nodes) = (cluster.wait_leader(), &cluster.nodes);
     let followers = [1, 2].map(|step| &nodes[(leader + step) % 3]);
-    let lines = "RPUSH list x\r\n".repeat(60);
+    RespClient::to(&nodes[leader].address)
+        .ask(&[["RPUSH", "list"].as_slice(), &["x"; 60]].concat());
+    let lines = "LPOP list\r\n".repeat(60);
     let replies = pipeline_through_outage(&nodes[leader].address, &followers, &lines);
     assert!(replies.iter().all(|reply| reply.starts_with('-')), "{replies:?}");
 }

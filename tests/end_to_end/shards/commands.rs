@@ -274,7 +274,9 @@ fn a_failure_refuses_the_undecoded_writes_for_its_own_shard_only() {
     shards.add(1);
     let leader = shards.leader(0);
     let followers = [1, 2].map(|step| &shards.all.nodes[(leader + step) % 3]);
-    let (address, lines) = (&shards.all.nodes[leader].address, "RPUSH b x\r\n".repeat(60));
+    let address = &shards.all.nodes[leader].address;
+    RespClient::to(address).ask(&[["RPUSH", "b"].as_slice(), &["x"; 60]].concat());
+    let lines = "LPOP b\r\n".repeat(60);
     let replies = pipeline_through_outage(address, &followers, &(lines + "RPUSH a x\r\n"));
     assert!(replies[..60].iter().all(|reply| reply.starts_with('-')), "{replies:?}");
     assert_eq!(replies[60], ":1");

@@ -6,7 +6,7 @@ use super::pending::PendingRequest;
 use super::reads::Read;
 use super::ticket::Ticket;
 use crate::fsm::costs::replies::ForecastContext;
-use crate::raft::{Index, Payload};
+use crate::raft::{EntryId, Index, Payload};
 use crate::replica::group::group::Group;
 use crate::request::{Batch, Command};
 
@@ -18,22 +18,24 @@ impl Group {
         queue.is_none_or(|queue| queue.last_write <= self.core.applied)
     }
 
-    /// Estimates the size of the reply to a batch of commands. `written_bytes` and `rows` are
-    /// explained at the fields of [`ForecastContext`] that have these names.
+    /// The entry that this node has to apply before its state shows the answered writes of a
+    /// connection.
+    pub(crate) fn last_answered_write_of(&self, connection: u64) -> EntryId {
+        // A node that appends the writes itself answers them only as it applies them.
+        if self.has_pending_write(connection) {
+            return self.core.applied;
+        }
+        self.queues.active.get(&connection).map_or(self.core.applied, |queue| queue.last_write)
+    }
+
+    /// Estimates the size of the reply to a batch of commands.
     #[inline]
-    pub(crate) fn forecast_reply(
-        &mut self,
-        batch: &Batch,
-        written_bytes: &mut usize,
-        rows: Option<&mut usize>,
-    ) -> usize {
+    pub(crate) fn forecast_reply(&mut self, batch: &Batch, context: ForecastContext<'_>) -> usize {
         let is_loading = self.core.raft.is_loading();
-        if rows.is_some() && !is_loading && batch.commands.iter().any(may_return_data) {
+        if context.rows.is_some() && !is_loading && batch.commands.iter().any(may_return_data) {
             self.find_large_writes();
         }
-        let large_writes = &self.queues.large_writes;
-        let context = ForecastContext { written_bytes, rows, large_writes, is_loading };
-        self.core.fsm.forecast_reply(batch, context)
+        self.core.fsm.forecast_reply(batch, context, &self.queues.large_writes, is_loading)
     }
 
     /// Records the large writes among the entries that were appended since the last call and aren't
@@ -82,7 +84,7 @@ impl Group {
 fn may_return_data(command: &Command) -> bool {
     match command {
         Command::Set { .. } => false,
-        Command::Call(call) => call.keys().iter().any(|(_, access)| access.reads()),
+        Command::Call(call) => !call.is_script() && call.returns_data(),
         _ => true,
     }
 }

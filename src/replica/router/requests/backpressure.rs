@@ -8,6 +8,10 @@
 //! When a request begins, its size and an estimate of its reply are charged to the *window* of its
 //! connection. While the window is full, further requests are *paused*, reads and writes alike.
 //!
+//! The estimate goes by the data, and by the connection's earlier writes to the same keys. The replies
+//! that the data doesn't foretell, such as those of scripts, count nothing here. The front end paces
+//! them.
+//!
 //! The front end is told the first paused request. It stops decoding, and *resumes* the connection
 //! once the client has taken the replies before that request. If these replies turn out to be small,
 //! the connection doesn't wait for that, and proceeds as soon as its window has room.
@@ -25,8 +29,11 @@
 
 use std::collections::VecDeque;
 
-use crate::replica::group::Group;
+use crate::fsm::costs::own_writes::OwnWrites;
+use crate::fsm::costs::replies::ForecastContext;
+use crate::raft::EntryId;
 use crate::replica::group::requests::pending::{PendingRequest, batch_of};
+use crate::replica::group::{Group, Ticket};
 use crate::request::{Reply, Request};
 
 /// A request begins only while the requests in flight before it, and their expected replies, are
@@ -47,6 +54,10 @@ pub const NARROW_WINDOW_REQUESTS: usize = 4;
 
 /// Expected replies of less than this size together don't prolong a pause.
 const SMALL_REPLIES_BYTES: usize = 16 << 10;
+
+/// A reply may exceed its estimate by this much without counting as too large. Otherwise the small
+/// replies that count nothing would add up to a pause on a connection that is never idle.
+const TOLERATED_BYTES: usize = 1 << 10;
 
 /// A paused connection waits for its client once it has got replies of this size.
 const UNTAKEN_BYTES: usize = 1 << 20;
@@ -111,6 +122,22 @@ struct Charge {
     sizes: Sizes,
 }
 
+/// What has to happen before the older generation of a window's [`OwnWrites`] can be dropped.
+#[derive(Debug, Clone, Copy)]
+enum OlderWrites {
+    /// The requests before this number have to be answered.
+    Unanswered { before: u64 },
+    /// This node has to apply this entry. A follower has the replies earlier, and until then its
+    /// state would make the written keys look small again.
+    Unapplied(EntryId),
+}
+
+impl Default for OlderWrites {
+    fn default() -> Self {
+        Self::Unapplied(EntryId::ZERO)
+    }
+}
+
 /// The sums over all windows.
 #[derive(Debug, Default)]
 pub struct Totals {
@@ -139,8 +166,9 @@ pub struct Window {
     charges: VecDeque<Charge>,
     /// The sum of their sizes.
     charged: Sizes,
-    /// The most that its writes may add to a value, beyond the state that this node has applied.
-    written_bytes: usize,
+    /// What its writes may put into their keys, beyond the state that this node has applied.
+    own_writes: OwnWrites,
+    older_writes: OlderWrites,
     /// By how much the replies have exceeded their estimates, since no request was in flight.
     excess_bytes: usize,
     /// The size of the replies during a pause that the client may not have taken yet.
@@ -189,10 +217,12 @@ impl Window {
             return false;
         }
 
+        // Rough estimates may take half of the window. The rest is left to measured ones.
+        let spare_bytes = (window_bytes / 2).saturating_sub(self.charged.reply_bytes);
         let sizes = Sizes {
             requests: count_requests(group, pending),
             request_bytes: pending.request.size_bytes(),
-            reply_bytes: self.forecast_reply(totals, group, pending),
+            reply_bytes: self.forecast_reply(totals, group, pending, spare_bytes),
         };
         self.charges.push_back(Charge { number: pending.ticket.number, sizes });
         self.charged.add(sizes);
@@ -217,21 +247,21 @@ impl Window {
     }
 
     /// Estimates the size of the reply to the next request, and adds what the request writes to
-    /// `written_bytes`.
+    /// `own_writes`.
     #[inline]
     fn forecast_reply(
         &mut self,
         totals: &mut Totals,
         group: &mut Group,
         PendingRequest { ticket, request, claim, .. }: &PendingRequest,
+        spare_bytes: usize,
     ) -> usize {
         let is_first = self.charges.is_empty();
         if is_first {
             self.excess_bytes = 0;
-            // The state now shows what the earlier writes have added.
-            if self.written_bytes > 0 && group.has_applied_all_of(ticket.connection) {
-                self.written_bytes = 0;
-            }
+        }
+        if !self.own_writes.is_empty() {
+            self.forget_applied_writes(group, *ticket);
         }
         let Request::Run { batch, .. } = request else { return 0 };
 
@@ -242,8 +272,13 @@ impl Window {
         let granted_rows =
             group.config().short_rows().saturating_sub(totals.tried_rows / ESTIMATE_CALLS_PER_TURN);
         let mut rows_left = granted_rows;
-        let budget = tries_reads.then_some(&mut rows_left);
-        let bytes = group.forecast_reply(batch, &mut self.written_bytes, budget);
+        let context = ForecastContext {
+            own_writes: &mut self.own_writes,
+            is_bundle: claim.calls.is_bundle(),
+            rows: tries_reads.then_some(&mut rows_left),
+            spare_bytes,
+        };
+        let bytes = group.forecast_reply(batch, context);
         totals.tried_rows += granted_rows - rows_left;
 
         // Nothing follows a blocking command, and it would narrow the other windows while it waits.
@@ -251,6 +286,38 @@ impl Window {
             return 0;
         }
         bytes.min(WINDOW_BYTES)
+    }
+
+    /// Forgets the writes that the state shows by now. `next` is the request that is about to begin.
+    fn forget_applied_writes(&mut self, group: &Group, next: Ticket) {
+        self.forget_writes_if_idle(group, next.connection);
+
+        if let OlderWrites::Unanswered { before } = self.older_writes
+            && self.oldest().is_none_or(|oldest| oldest >= before)
+        {
+            self.older_writes =
+                OlderWrites::Unapplied(group.last_answered_write_of(next.connection));
+        }
+        if let OlderWrites::Unapplied(entry) = self.older_writes
+            && entry <= group.applied()
+        {
+            self.own_writes.drop_older();
+            self.older_writes = OlderWrites::Unanswered { before: next.number };
+        }
+    }
+
+    /// Forgets all writes, if nothing is in flight and the state shows them.
+    #[inline]
+    pub fn forget_writes_if_idle(&mut self, group: &Group, connection: u64) {
+        if self.charges.is_empty() && group.has_applied_all_of(connection) {
+            self.own_writes.clear();
+        }
+    }
+
+    /// Whether nothing is in flight, but the records of earlier writes still take much memory.
+    #[inline]
+    pub fn is_idle_with_many_writes(&self) -> bool {
+        self.charges.is_empty() && self.own_writes.is_large()
     }
 
     /// Takes the reply to a request. Returns false if that wasn't charged.
@@ -282,7 +349,7 @@ impl Window {
         // Nothing depends on the size of the last reply of a pipeline.
         if is_paused || !self.charges.is_empty() {
             let reply_bytes = reply.size_bytes();
-            self.excess_bytes += reply_bytes.saturating_sub(sizes.reply_bytes);
+            self.excess_bytes += reply_bytes.saturating_sub(sizes.reply_bytes + TOLERATED_BYTES);
             if is_paused {
                 self.untaken_bytes += reply_bytes;
             }

@@ -33,6 +33,8 @@ pub struct Connections {
     due: BTreeSet<u64>,
     /// The connections whose pause or window has to be looked at before the turn ends.
     changed: BTreeSet<u64>,
+    /// The idle connections whose many records of writes are freed once this node has applied those.
+    idle_writers: BTreeSet<u64>,
 }
 
 impl Connections {
@@ -284,6 +286,9 @@ impl Connections {
         }
 
         self.unlist_idle();
+        if !self.idle_writers.is_empty() {
+            self.free_records_of_writes(group);
+        }
         pauses
     }
 
@@ -307,6 +312,17 @@ impl Connections {
         if is_paused && connection.window.can_go_on() {
             self.due.insert(id);
         }
+        if connection.window.is_idle_with_many_writes() {
+            self.idle_writers.insert(id);
+        }
+    }
+
+    fn free_records_of_writes(&mut self, group: &Group) {
+        self.idle_writers.retain(|&id| {
+            let Some(connection) = self.table.get_mut(&id) else { return false };
+            connection.window.forget_writes_if_idle(group, id);
+            connection.window.is_idle_with_many_writes()
+        });
     }
 
     /// Returns the first paused request of a connection, if its front end doesn't know that yet.

@@ -161,10 +161,7 @@ fn reads_wait_for_a_slow_client_although_their_values_have_grown() {
     let [mut reader, mut admin] = [(); _].map(|()| node.connect());
     assert_eq!(node.ask(&mut admin, &format!("SETRANGE page {} x", VALUE_BYTES - 1)), ":100000");
 
-    // After small replies, the front end decodes the whole pipeline at once.
-    for _ in 0..100 {
-        node.ask(&mut reader, "GET absent");
-    }
+    // The front end decodes the whole pipeline at once, and leaves its pacing to the router.
     reader.send(&["GET page"; READS].join("\r\n"));
     node.settle();
 
@@ -176,5 +173,32 @@ fn reads_wait_for_a_slow_client_although_their_values_have_grown() {
 
     for _ in 0..READS {
         node.read_until(&mut reader, "x\r\n");
+    }
+}
+
+#[test]
+fn a_client_that_reads_nothing_gets_few_of_600_large_replies() {
+    for first in ["INCR n", "ECHO no-write"] {
+        for read in ["GET string", "LRANGE list 0 -1"] {
+            let node = &mut Node::start(1);
+            let [reader, mut admin] = [(); _].map(|()| node.connect());
+            assert_eq!(node.ask(&mut admin, "SETRANGE string 999999 x"), ":1000000");
+            for length in 1..=20 {
+                let push = format!("RPUSH list {}", "x".repeat(50_000));
+                assert_eq!(node.ask(&mut admin, &push), format!(":{length}"));
+            }
+
+            reader.send(first);
+            reader.send(&[read; 600].join("\r\n"));
+            for _ in 0..5 {
+                node.settle();
+            }
+
+            admin.send("INFO stats");
+            node.read_until(&mut admin, "keyspace_hits:");
+            let served: usize = node.read_until(&mut admin, "\r\n").trim_end().parse().unwrap();
+            // Two replies may skip the turn, whose window takes five and a first, unmeasured one.
+            assert!((1..=8).contains(&served), "{served} replies to {read} behind {first}");
+        }
     }
 }

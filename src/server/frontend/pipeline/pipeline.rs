@@ -12,7 +12,7 @@ use bytes::{Buf, BytesMut};
 use super::codecs::{authorize_request, check_text_set};
 use super::delays::Delayed;
 use super::failures::Failure;
-use super::replies::{Label, ReplyQueue, SlotReply};
+use super::replies::{Label, ReplyQueue, SlotReply, Unforeseen};
 use super::{pauses, read_only_scripts};
 use crate::acl::{Calls, Claim};
 use crate::commands::native;
@@ -252,14 +252,14 @@ impl Pipeline {
                 SlotReply::Encoded(bytes)
             }
             Decoded::DelayedReply(after, bytes) => {
-                self.replies.add_slot(None, self.label, None);
+                self.replies.add_slot(Unforeseen::default(), self.label, None);
                 self.delayed = Some(Delayed::Reply(bytes, cx.read_clock() + after));
                 cx.common.blocked.insert(cx.id);
                 return;
             }
         };
 
-        let number = self.replies.add_slot(None, self.label, None);
+        let number = self.replies.add_slot(Unforeseen::default(), self.label, None);
         self.set_reply(Ticket { connection: cx.id, number }, reply, &mut cx.common);
     }
 
@@ -308,7 +308,8 @@ impl Pipeline {
         let may_skip_turn = self.replies.unanswered == 0 && reads_of(&request).is_some();
         let is_timed = !is_blocked && request.blocking_call().is_none();
         let requested_at = is_timed.then_some(last_active_at);
-        let number = self.replies.add_slot(Some(&request), label, requested_at);
+        let unforeseen = Unforeseen::of(&request, || cx.host.has_shards());
+        let number = self.replies.add_slot(unforeseen, label, requested_at);
         if is_paused {
             self.delayed = Some(Delayed::Request(request, claim));
             return;

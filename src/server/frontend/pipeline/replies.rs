@@ -3,16 +3,19 @@
 //! Each request has a slot, in which its reply waits until all earlier ones are encoded. In its
 //! slot, a reply shares its value with the data set.
 //!
-//! The size of a reply is known only after the request was executed. So the queue expects each
-//! value to be about as large as the last ones, and the connection executes only as many reads at a
-//! time as fit into its limit. A client that requests 16 MiB a thousand times is therefore served
-//! as fast as it reads. If the values grow suddenly, the router notices that, and pauses the
-//! requests that it has received too early.
+//! The size of a reply is known only after the request was executed. The router estimates it by the
+//! data, and pauses the requests for whose replies the client has no room. This queue guesses only the
+//! replies that the data doesn't foretell:
 //!
-//! The router has an estimate of its own, which goes by the data and not by earlier replies. That one
-//! can't replace this one. It doesn't foresee the reply of a script, or of a pop whose element is far
-//! larger than the average, and neither can be taken back. And once a shard has refused a request, all
-//! later ones that are in flight have to end before the client gets any reply.
+//! | request | why the router can't pace it |
+//! |---|---|
+//! | a script, or SCAN | Its reply is known only when it has run. |
+//! | a write that returns elements, such as a pop | An element may be far larger than the average, and a write can't be taken back. |
+//! | a read, if there are shards | Once a shard has refused a request, all later ones that are in flight have to end before the client gets any reply. |
+//!
+//! It expects each of their values to be about as large as the last ones, and the connection decodes
+//! only as many of them at a time as fit into its limit. With a limit of 1 MiB, these are 4 at first,
+//! and 256 after many small replies.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -20,13 +23,12 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use crate::request::{Command, Reply, Request, Verb};
-use crate::types::hidden::subscriptions;
 
-/// The size that is expected of the first value that a client reads.
+/// The size that is expected of the first value that is guessed.
 const FIRST_VALUE_BYTES: usize = 256 << 10;
 
 /// The smallest size that is expected of a value.
-pub const MIN_VALUE_BYTES: usize = 4 << 10;
+const MIN_VALUE_BYTES: usize = 4 << 10;
 
 /// An idle connection keeps memory for this many slots.
 const KEPT_SLOTS: usize = 64;
@@ -48,11 +50,44 @@ pub struct Label {
     pub is_native: bool,
 }
 
+/// The parts of a reply whose size the router can't foresee. By default there are none.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Unforeseen {
+    /// Maximum number of such values.
+    values: usize,
+    /// Whether the reply has names of keys.
+    lists_keys: bool,
+}
+
+impl Unforeseen {
+    /// Finds these parts in the reply to a request.
+    #[inline]
+    pub fn of(request: &Request, has_shards: impl Fn() -> bool) -> Self {
+        let mut unforeseen = Self::default();
+        let Request::Run { batch, .. } = request else { return unforeseen };
+
+        for command in batch.commands.iter().flat_map(Command::steps) {
+            unforeseen.values += match command {
+                Command::Get(_) | Command::Peek { .. } if has_shards() => 1,
+                Command::Many(many) if many.verb() == Verb::Get && has_shards() => many.count(),
+                Command::Call(call) if call.is_script() => 1,
+                Command::Call(call) if call.is_write() || has_shards() => {
+                    usize::from(call.returns_data())
+                }
+                _ => 0,
+            };
+            unforeseen.lists_keys |=
+                matches!(command, Command::Scan { .. } | Command::ScanKind { .. });
+        }
+        unforeseen
+    }
+}
+
 /// The place of a request's reply in the order of replies.
 pub struct Slot {
     /// The reply, as soon as it is known.
     pub reply: Option<SlotReply>,
-    /// Maximum number of values in the reply.
+    /// Maximum number of values in the reply whose sizes are guessed.
     values: usize,
     /// The size of the reply, or its expected size.
     pub bytes: usize,
@@ -117,32 +152,14 @@ impl ReplyQueue {
         self.slots.get(index as usize).is_none_or(|slot| slot.reply.is_some())
     }
 
-    /// Adds a slot and returns its number. `request` is `None` if the codec makes the reply. The
-    /// slot reserves the expected size of the reply, which limits how many further requests are
-    /// decoded.
+    /// Adds a slot and returns its number. The slot reserves the guessed size of the reply, which
+    /// limits how many further requests are decoded.
     pub fn add_slot(
         &mut self,
-        request: Option<&Request>,
+        Unforeseen { values, lists_keys }: Unforeseen,
         label: Label,
         requested_at: Option<Instant>,
     ) -> u64 {
-        let mut values = 0;
-        let mut lists_keys = false;
-        if let Some(Request::Run { batch, .. }) = request {
-            for command in batch.commands.iter().flat_map(Command::steps) {
-                values += match command {
-                    // Changes of subscriptions have short replies. They reserve nothing, so that
-                    // many are decoded together and share a commit.
-                    Command::Call(call) if subscriptions::is_change(call) => 0,
-                    Command::Get(_) | Command::Peek { .. } => 1,
-                    Command::Operation(_) | Command::Call(_) => 1,
-                    Command::Many(many) if many.verb() == Verb::Get => many.count(),
-                    _ => 0,
-                };
-                lists_keys |= matches!(command, Command::Scan { .. } | Command::ScanKind { .. });
-            }
-        }
-
         // Names of keys may be long, and their number isn't known in advance. So no other request
         // of this client is decoded until such a reply is known.
         let bytes = if lists_keys { usize::MAX } else { values.saturating_mul(self.value_bytes) };
@@ -252,7 +269,7 @@ mod tests {
     fn with_slots(count: usize) -> ReplyQueue {
         let mut queue = ReplyQueue::new(1000);
         for _ in 0..count {
-            queue.add_slot(None, Label::default(), None);
+            queue.add_slot(Unforeseen::default(), Label::default(), None);
         }
         queue
     }
@@ -282,7 +299,7 @@ mod tests {
         let queue = &mut with_slots(1);
         answer(queue, 0);
         queue.postpone_pushed();
-        queue.add_slot(None, Label::default(), None);
+        queue.add_slot(Unforeseen::default(), Label::default(), None);
         queue.push_before(0, [&"a".into(), &Bytes::new()]);
         assert_eq!(answer(queue, 1), "1a");
     }

@@ -197,6 +197,7 @@ pub struct FakeHost {
     pub now: Option<Instant>,
     /// Whether reads are served without a turn.
     pub has_lease: bool,
+    pub has_shards: bool,
     /// Number of reads that came with a new permit.
     pub new_permits: usize,
     pub data: Fsm,
@@ -219,6 +220,10 @@ impl Host for FakeHost {
             loads_snapshot: self.availability == Availability::Loading,
             ..Counts::default()
         }
+    }
+
+    fn has_shards(&self) -> bool {
+        self.has_shards
     }
 
     fn is_caught_up(&self) -> bool {
@@ -286,6 +291,7 @@ impl Server {
         let host = FakeHost {
             now: Some(Instant::now()),
             has_lease: false,
+            has_shards: false,
             new_permits: 0,
             memory: MemoryLimit::default(),
             data,

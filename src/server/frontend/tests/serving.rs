@@ -90,10 +90,11 @@ fn all_received_requests_are_read_before_the_first_reply_is_written() {
 }
 
 /// Otherwise one client that requests a large value a thousand times, and reads no reply, could
-/// fill the buffers that all clients share.
+/// fill the buffers that all clients share. Without shards, the router paces reads.
 #[test]
-fn a_pipeline_is_executed_no_faster_than_its_replies_are_read() {
+fn with_shards_a_pipeline_is_executed_no_faster_than_its_replies_are_read() {
     let mut server = Server::start();
+    server.host.has_shards = true;
     server.set("k", (1 << 20) - 1);
     let client = server.connect("GET k\n".repeat(500));
     for read in 0..500 {
