@@ -25,12 +25,16 @@ use crate::request::tracking::Note;
 use crate::server::frontend::context::Context;
 use crate::server::frontend::pipeline::pipeline::{BUFFER_BYTES, Pipeline};
 
-/// Bytes that are read from one client, or written to it, before the next client is served.
-const CHUNK_BYTES: usize = 256 << 10;
+/// Bytes that are read from one client before the next client is served.
+const READ_CHUNK_BYTES: usize = 256 << 10;
+
+/// Bytes that are written to one client before the next client is served. Each further write of a
+/// large value takes a round of its own, and wakes the client once more.
+const WRITE_CHUNK_BYTES: usize = 1 << 20;
 
 /// Bytes that are read at a time while a request with a long list arrives. Parsing and packing
 /// them takes several times as long as reading them, and almost three times as much new memory.
-const PACKING_CHUNK_BYTES: usize = CHUNK_BYTES / 16;
+const PACKING_CHUNK_BYTES: usize = READ_CHUNK_BYTES / 16;
 
 /// The size that a request announces reserves at most this many times the bytes that have arrived.
 const MAX_GROWTH: usize = 64;
@@ -448,7 +452,7 @@ impl Connection {
 
         let is_long_list = input.len() >= BUFFER_BYTES
             && self.pipeline.codec.as_ref().is_some_and(|(_, codec)| codec.has_long_list());
-        let chunk_bytes = if is_long_list { PACKING_CHUNK_BYTES } else { CHUNK_BYTES };
+        let chunk_bytes = if is_long_list { PACKING_CHUNK_BYTES } else { READ_CHUNK_BYTES };
         (input.capacity() - input.len()).min(chunk_bytes)
     }
 
@@ -572,7 +576,7 @@ impl Connection {
             output.advance(output.remaining());
             self.waits.output = None;
         } else if self.ready.is_writable && output.has_remaining() {
-            let count = match unless_blocked(output.send(&mut *self.socket, CHUNK_BYTES)) {
+            let count = match unless_blocked(output.send(&mut *self.socket, WRITE_CHUNK_BYTES)) {
                 Ok(Some(count)) => count,
                 Ok(None) => {
                     self.ready.is_writable = false;
