@@ -105,6 +105,30 @@ fn with_shards_a_pipeline_is_executed_no_faster_than_its_replies_are_read() {
     assert_eq!(server.executed, 500);
 }
 
+#[test]
+fn a_value_of_512_kib_leaves_in_one_write() {
+    let mut server = Server::start();
+    server.set("k", 512 << 10);
+    let client = server.connect("GET k\n");
+    server.settle();
+    assert_eq!(client.read().len(), (512 << 10) + 1);
+    assert_eq!(server.calls.lock().unwrap().matches('w').count(), 1);
+}
+
+#[test]
+fn keys_are_prefetched_behind_a_write_unless_the_client_only_writes() {
+    for (requests, prefetches) in
+        [("SET key value\r\nGET key\r\n", 10), ("SET a 1\r\nSET b 2\r\n", 1)]
+    {
+        let mut server = Server::start();
+        let client = server.connect_resp();
+        client.write(requests.repeat(80));
+        server.poll();
+        assert_eq!(server.take_requests().len(), 160);
+        assert_eq!(server.host.prefetches.get(), prefetches, "{requests:?}");
+    }
+}
+
 /// Otherwise thousands of commands without a reply, such as COMMAND, could run in one turn and
 /// delay other clients by a tenth of a second.
 #[test]
