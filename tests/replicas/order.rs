@@ -150,6 +150,58 @@ fn no_read_overtakes_a_read_that_waits_for_log_time() {
     assert_eq!(first, value(&cluster.wait_for(second)));
 }
 
+#[test]
+fn a_read_that_waits_for_log_time_is_served_before_a_later_write() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.leader().unwrap();
+    cluster.call(leader, 1, set_for("k", "old", Expiry::AfterMs(1000)));
+    cluster.run_ms(950);
+    cluster.stuck_disks.extend([id(1), id(2), id(3)]);
+    cluster.run_ms(100);
+
+    let read = cluster.send(leader, 2, get("k"));
+    cluster.run_ms(5);
+    cluster.send(leader, 2, set("k", "new"));
+    cluster.run_ms(5);
+    assert!(cluster.reply(read).is_none(), "the read waits for log time");
+    cluster.stuck_disks.clear();
+    assert_eq!(value(&cluster.wait_for(read)), None);
+}
+
+/// Another key expires in each millisecond. If each read took its time only when it is first in its
+/// queue, the pipeline would follow these keys until the last has expired.
+#[test]
+fn the_reads_of_a_pipeline_wait_for_log_time_together() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.leader().unwrap();
+    let keys = Vec::from_iter((0..500).map(|number| number.to_string()));
+    for (key, lifetime_ms) in keys.iter().zip(1000..) {
+        cluster.send(leader, 1, set_for(key, "v", Expiry::AfterMs(lifetime_ms)));
+    }
+    cluster.run_ms(1005);
+
+    let reads = Vec::from_iter(keys.iter().map(|key| cluster.send(leader, 2, get(key))));
+    cluster.run_ms(1);
+    assert!(cluster.reply(reads[499]).is_none(), "a read waits for log time");
+    cluster.run_ms(50);
+    assert_eq!(cluster.reply(reads[499]).and_then(value).as_deref(), Some("v"));
+}
+
+#[test]
+fn a_follower_forwards_a_write_at_once_although_other_connections_have_read_since() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_ms(200);
+    let [leader, follower, _] = cluster.roles();
+    let index_before = cluster.raft(leader).last().index;
+    let read = cluster.send(follower, 1, get("k"));
+    cluster.send(follower, 2, get("k"));
+    cluster.send(follower, 1, set("k", "new"));
+
+    cluster.run_ms(2);
+    assert_eq!(cluster.raft(leader).last().index, index_before.next());
+    assert_eq!(value(&cluster.wait_for(read)), None);
+}
+
 /// A leader that stops must not exit in the turn in which it hands over. Otherwise, requests that
 /// the other nodes have just forwarded to it would have an unknown outcome.
 #[test]

@@ -40,6 +40,21 @@ fn reads_with_the_same_read_index_are_served_in_several_turns() {
     }
 }
 
+#[test]
+fn the_limit_on_reads_rotates_between_connections() {
+    let mut cluster = Cluster::with_read_mode(3, ReadMode::ReadIndex);
+    let node = cluster.follower();
+    let large = together(vec![Command::Get(Key::new("k")); 1000]);
+    let pipeline = Vec::from_iter((0..30).map(|_| cluster.send(node, 1, large.clone())));
+    let single = cluster.send(node, 2, get("k"));
+
+    cluster.run_until("the first reply", |cluster| reply_count(cluster, &pipeline) > 0);
+    assert!(cluster.reply(single).is_none(), "the pipeline has used up the first turn");
+    cluster.run_ms(1);
+    assert!(cluster.reply(single).is_some());
+    assert!(reply_count(&cluster, &pipeline) < pipeline.len());
+}
+
 /// If one turn served a thousand scans of long names, it would take gigabytes of memory.
 #[test]
 fn large_replies_are_made_in_several_turns() {

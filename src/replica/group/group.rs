@@ -105,7 +105,7 @@ impl Group {
         let core = &mut self.core;
         match input {
             GroupInput::ConnectionClosed { connection } => {
-                self.queues.active.remove(&connection);
+                self.queues.close(connection);
                 self.tasks.drop_waits(connection);
                 self.snapshots.backups.end(core, connection);
             }

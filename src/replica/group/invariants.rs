@@ -3,12 +3,9 @@
 //! Only tests check them, through the router's [`Invariants`](crate::replica::router::Invariants). Raft has
 //! [its own](crate::raft::invariants).
 
-use std::collections::BTreeMap;
-
 use super::core::Core;
 use super::effects::Effects;
 use super::group::Group;
-use super::requests::queues::ConnectionQueues;
 use super::requests::reads::Reads;
 use super::requests::ticket::Ticket;
 use crate::fsm::Growth;
@@ -32,13 +29,11 @@ pub fn check_turn(group: &Group, effects: &Effects) {
     }
 }
 
-/// Checks the invariants that look at every request. `may_have_closed` tells whether the router may
-/// have been told that a connection has ended.
-pub fn scan(group: &Group, may_have_closed: impl Fn(u64) -> bool) {
+/// Checks the invariants that look at every request.
+pub fn scan(group: &Group) {
     check_writes(&group.core);
     check_backlog(&group.core);
     check_reads(&group.queues.reads);
-    check_read_counts(&group.queues, may_have_closed);
 }
 
 /// The tickets of the pending writes and of the waiting reads.
@@ -105,30 +100,12 @@ fn check_reads(reads: &Reads) {
     // This sum counts against the limit on pending bytes. It also shows a read that was dropped.
     let bytes: usize = reads.iter().map(|read| read.bytes).sum();
     assert_eq!(reads.bytes(), bytes, "the size of the waiting reads is wrong");
+    assert_eq!(reads.len(), reads.iter().count(), "the number of the waiting reads is wrong");
+    reads.check_lists();
 
     // Without a leader, only this timer gives the client a reply.
     for read in reads.iter() {
         let has_timer = reads.deadline().is_some_and(|due| due <= read.deadline);
         assert!(has_timer, "no timer covers the deadline of the read {:?}", read.ticket);
-    }
-}
-
-/// A write finds the reads before it by their count. With too low a count, a read could see a later
-/// write of its connection. With too high a count, another connection's read could be forwarded.
-fn check_read_counts(queues: &ConnectionQueues, may_have_closed: impl Fn(u64) -> bool) {
-    let mut waiting: BTreeMap<u64, u32> = BTreeMap::new();
-    for read in queues.reads.iter() {
-        *waiting.entry(read.ticket.connection).or_default() += 1;
-    }
-
-    for (connection, queue) in &queues.active {
-        let count = waiting.get(connection).copied().unwrap_or(0);
-        assert!(queue.pending_reads <= count, "connection {connection} counts too many reads");
-    }
-
-    // The reads of a closed connection stay without being counted.
-    for (&connection, &count) in waiting.iter().filter(|&(&id, _)| !may_have_closed(id)) {
-        let counted = queues.active.get(&connection).map_or(0, |queue| queue.pending_reads);
-        assert_eq!(counted, count, "connection {connection} counts too few reads");
     }
 }

@@ -78,7 +78,7 @@ impl Invariants {
         self.check_forward_counts(connections, sent);
         let requests = self.check_places(router);
 
-        group::invariants::scan(&router.group, |id| self.may_have_closed(id));
+        group::invariants::scan(&router.group);
         let in_shards = shards::invariants::scan(&router.shards);
         connections.iter().count() + requests + in_shards
     }

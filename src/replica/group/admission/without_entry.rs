@@ -234,8 +234,7 @@ impl Group {
     }
 
     fn is_next_in_queue(&self, pending: &PendingRequest) -> bool {
-        let queue = self.queues.active.get(&pending.ticket.connection);
-        queue.is_none_or(|queue| queue.is_idle(self.core.applied))
+        self.queues.is_idle(pending.ticket.connection, self.core.applied)
     }
 
     /// Whether this node has applied the read index of the reads with this id.

@@ -57,8 +57,7 @@ impl Group {
         claim: &Claim,
     ) -> Option<Reply> {
         let LeaseView { now, at_ms, is_due } = view;
-        let queue = self.queues.active.get(&connection);
-        let is_next = queue.is_none_or(|queue| queue.is_idle(self.core.applied));
+        let is_next = self.queues.is_idle(connection, self.core.applied);
         // An expired key is deleted by the log. Until then, reads of that key have to wait.
         let waits = !is_next || (is_due && self.core.fsm.has_deadline_by(batch, at_ms));
         let is_valid = self.core.fsm.check(batch).is_ok()

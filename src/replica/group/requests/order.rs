@@ -2,9 +2,8 @@
 
 use super::deadlines::is_committed;
 use super::pending::PendingRequest;
-use super::queues::ConnectionQueues;
 use super::reads::Read;
-use super::ticket::{Source, Ticket};
+use super::ticket::Ticket;
 use crate::acl::Claim;
 use crate::raft::{EntryId, Time};
 use crate::replica::group::group::Group;
@@ -36,38 +35,29 @@ impl Group {
         })
     }
 
-    /// Whether a connection's pending reads can be forwarded ahead of its next request. They have
-    /// to be the newest reads on this node. No write may be pending, because a former leader can
-    /// still have one here that was sent after the reads.
+    /// Whether a connection's pending reads can be forwarded ahead of its next request. No write
+    /// may be pending, because a former leader can still have one here that was sent after the
+    /// reads. Stale reads stay, because this node serves them without the leader.
     pub(in crate::replica::group) fn can_take_back_reads(&self, ticket: Ticket) -> bool {
-        let writes = &self.core.writes;
-        let reads = &self.queues.reads;
-        let count = self.queues.pending_reads(ticket) as usize;
-        count == 0 || (writes.is_empty() && reads.are_last(ticket.connection, count))
+        // The reads behind a linearizable one have a read index too.
+        let first = self.queues.reads.of(ticket.connection).next();
+        first.is_none_or(|read| read.read_id.is_some() && self.core.writes.is_empty())
     }
 
     /// Removes the pending reads before a request that has to be forwarded.
     pub(crate) fn take_back_reads(&mut self, ticket: Ticket) -> Vec<PendingRequest> {
-        let Some(queue) = self.queues.active.get_mut(&ticket.connection) else { return Vec::new() };
-        let count = std::mem::take(&mut queue.pending_reads);
-        self.queues.reads.take_last(count as usize).into_iter().map(Read::into_forward).collect()
+        let reads = self.queues.reads.take_all_of(ticket.connection);
+        reads.into_iter().map(Read::into_forward).collect()
     }
 
-    /// Removes the waiting reads of this node's open connections, in order.
+    /// Removes the waiting reads of this node's own clients, in order.
     pub(crate) fn take_back_all_reads(&mut self) -> Vec<PendingRequest> {
         // A former leader can still have a write that was sent after the reads.
         if !self.core.writes.is_empty() {
             return Vec::new();
         }
 
-        let ConnectionQueues { reads, active, .. } = &mut self.queues;
-        let is_open =
-            |connection| Source::of(connection).is_own_client() && active.contains_key(&connection);
-        let mut reads = reads.take(|read| is_open(read.ticket.connection));
-        reads.sort_by_key(|read| read.ticket);
-        for read in &reads {
-            self.queues.forget_read(&self.core, read.ticket);
-        }
+        let reads = self.queues.reads.take(|read| read.ticket.source().is_own_client());
         reads.into_iter().map(Read::into_forward).collect()
     }
 

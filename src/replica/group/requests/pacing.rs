@@ -4,7 +4,6 @@
 
 use super::pending::PendingRequest;
 use super::reads::Read;
-use super::ticket::Ticket;
 use crate::fsm::costs::replies::ForecastContext;
 use crate::raft::{EntryId, Index, Payload};
 use crate::replica::group::group::Group;
@@ -14,8 +13,7 @@ impl Group {
     /// Whether this node has applied every entry that a connection has written, or whose effects it
     /// has seen.
     pub(crate) fn has_applied_all_of(&self, connection: u64) -> bool {
-        let queue = self.queues.active.get(&connection);
-        queue.is_none_or(|queue| queue.last_write <= self.core.applied)
+        self.queues.last_write_of(connection) <= self.core.applied
     }
 
     /// The entry that this node has to apply before its state shows the answered writes of a
@@ -25,7 +23,7 @@ impl Group {
         if self.has_pending_write(connection) {
             return self.core.applied;
         }
-        self.queues.active.get(&connection).map_or(self.core.applied, |queue| queue.last_write)
+        self.queues.last_write_of(connection)
     }
 
     /// Estimates the size of the reply to a batch of commands.
@@ -65,18 +63,10 @@ impl Group {
         connection: u64,
         numbers: impl Iterator<Item = u64>,
     ) -> Vec<PendingRequest> {
-        let waiting = self.queues.reads.numbers_of(connection);
-        let Some(first) = numbers.take_while(|number| waiting.contains(number)).last() else {
-            return Vec::new();
-        };
-
-        let taken = Ticket { connection, number: first }..=Ticket { connection, number: u64::MAX };
-        let mut reads = self.queues.reads.take(|read| taken.contains(&read.ticket));
-        reads.sort_by_key(|read| read.ticket);
-        for read in &reads {
-            self.queues.forget_read(&self.core, read.ticket);
-        }
-        reads.into_iter().map(Read::into_request).collect()
+        let reads = &mut self.queues.reads;
+        let newest_first = reads.of(connection).rev().zip(numbers);
+        let count = newest_first.take_while(|(read, number)| read.ticket.number == *number).count();
+        reads.take_last(connection, count).into_iter().map(Read::into_request).collect()
     }
 }
 

@@ -12,7 +12,7 @@ use hashbrown::HashMap;
 use super::deadlines::{is_committed, leader_busy, leads_with_majority};
 use super::long_calls::LongCalls;
 use super::pending::{NO_LEADER, PendingRequest, Reclaimed, reads_of};
-use super::reads::{Read, Reads};
+use super::reads::{Progress, Read, Reads};
 use super::ticket::{Source, Ticket};
 use super::writes::PendingWrite;
 use crate::acl::Claim;
@@ -28,7 +28,7 @@ use crate::util::format::Feature;
 /// the same read index.
 const READ_COMMANDS_PER_TURN: usize = 8192;
 
-/// What the group has to remember about a connection to keep its requests in order.
+/// What the group has to remember about the writes of a connection to keep its requests in order.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ConnectionQueue {
     /// The last write of the connection, or the last entry that the leader had applied when it
@@ -36,21 +36,6 @@ pub struct ConnectionQueue {
     pub last_write: EntryId,
     /// The last write of the connection that this node has appended, and that may free memory.
     pub last_removal: EntryId,
-    /// Equal to `last_write` if the outcome of that write will stay unknown, but pending reads
-    /// still wait for it.
-    abandoned_write: EntryId,
-    /// Number of reads that wait on this node.
-    pub pending_reads: u32,
-    /// Whether the last of these reads needs a read index. Then a stale read behind it needs one as
-    /// well, so that it doesn't overtake.
-    needs_read_index: bool,
-}
-
-impl ConnectionQueue {
-    /// Whether a new read would wait for nothing. Then this state can be dropped.
-    pub fn is_idle(&self, applied: EntryId) -> bool {
-        self.pending_reads == 0 && self.last_write <= applied
-    }
 }
 
 /// The queues of all connections, with their waiting reads.
@@ -66,8 +51,8 @@ pub struct ConnectionQueues {
     /// The last write that this node has appended as a leader, or has found in its log after
     /// forwarding it. All of them are settled once this entry or a later one is applied.
     pub last_appended: EntryId,
-    /// The queues, by the numbers of their connections. A connection that is missing here is idle
-    /// or closed.
+    /// The queues, by the numbers of their connections. A connection that is missing here has no
+    /// write that a new read would have to wait for.
     pub active: HashMap<u64, ConnectionQueue, foldhash::fast::FixedState>,
 }
 
@@ -77,9 +62,22 @@ impl ConnectionQueues {
         self.active.entry(ticket.connection).or_default()
     }
 
-    /// Number of waiting reads on the connection of a request.
-    pub fn pending_reads(&self, ticket: Ticket) -> u32 {
-        self.active.get(&ticket.connection).map_or(0, |queue| queue.pending_reads)
+    /// The entry that a new read of a connection has to wait for.
+    #[inline]
+    pub fn last_write_of(&self, connection: u64) -> EntryId {
+        self.active.get(&connection).map_or(EntryId::ZERO, |queue| queue.last_write)
+    }
+
+    /// Whether a new request of a connection would wait for none of its earlier ones.
+    #[inline]
+    pub fn is_idle(&self, connection: u64, applied: EntryId) -> bool {
+        !self.reads.has_any_of(connection) && self.last_write_of(connection) <= applied
+    }
+
+    /// Forgets a connection that has ended. Its waiting reads get no reply.
+    pub fn close(&mut self, connection: u64) {
+        self.active.remove(&connection);
+        self.reads.take_all_of(connection);
     }
 
     /// Queues a read until the last write of its connection is applied and, if the read is
@@ -93,22 +91,27 @@ impl ConnectionQueues {
         level: Consistency,
         deadline: Time,
     ) {
-        let queue = self.open(ticket);
-        queue.pending_reads += 1;
-        // A stale read must not overtake a linearizable one, so it gets a read index as well.
-        queue.needs_read_index = level == Consistency::Linearizable
-            || (queue.needs_read_index && queue.pending_reads > 1);
-        let uses_read_index = queue.needs_read_index;
-        let after = queue.last_write;
-
+        // A stale read behind a linearizable one gets a read index as well. So the reads of a
+        // connection can be forwarded together, or wait for log time together.
+        let follows_linearizable = || {
+            let last = self.reads.of(ticket.connection).next_back();
+            last.is_some_and(|read| read.read_id.is_some())
+        };
+        let uses_read_index = level == Consistency::Linearizable || follows_linearizable();
         let read_id = if uses_read_index { Some(core.raft.read()) } else { None };
+
+        let after = self.last_write_of(ticket.connection);
         let bytes = batch.size_bytes();
-        let read = Read { ticket, batch, claim, read_id, after, stamp_ms: 0, deadline, bytes };
-        if uses_read_index {
-            self.reads.wait_for_read_index(read);
-        } else {
-            self.reads.wait_for_log(read);
-        }
+        self.reads.push(Read {
+            ticket,
+            batch,
+            claim,
+            read_id,
+            after,
+            stamp_ms: 0,
+            deadline,
+            bytes,
+        });
     }
 
     /// Serves the reads that a connection sent before one of its writes, just before that write is
@@ -116,13 +119,13 @@ impl ConnectionQueues {
     /// its commit proves that this node still led then. They are executed as of the write's stamp,
     /// which is not before their arrival.
     pub fn serve_reads_before(&mut self, core: &mut Core, now: Now, entry: EntryId, stamp_ms: u64) {
+        if self.reads.len() == 0 {
+            return;
+        }
         let Some(write) = core.writes.get(entry) else { return };
         let ticket = write.ticket;
-        let reads = self.pending_reads(ticket);
-        if reads > 0 {
-            for read in self.reads.take_before(ticket, reads) {
-                self.execute_read(core, now, &read, stamp_ms);
-            }
+        while let Some(read) = self.reads.pop_before(ticket) {
+            self.execute_read(core, now, &read, stamp_ms);
         }
     }
 
@@ -158,12 +161,9 @@ impl ConnectionQueues {
             return false;
         }
 
-        if let Some(upto) = core.raft.released_reads() {
-            self.reads.confirm(upto);
-            self.confirmed = Some(upto);
-        }
-        // Stale reads that arrived in this turn wait for an entry that may be applied already.
-        self.reads.note_applied(core.applied);
+        self.confirmed = core.raft.released_reads().or(self.confirmed);
+        let progress = Progress { confirmed: self.confirmed, applied: core.applied };
+        self.reads.note_progress(progress);
         // Reads that waited for log time can be served if it has come, or if their keys changed so
         // that none of them is due.
         let fsm = &core.fsm;
@@ -174,22 +174,19 @@ impl ConnectionQueues {
         let mut commands = 0;
         while commands < READ_COMMANDS_PER_TURN
             && !self.long_calls.is_turn_full(core.config.short_rows())
-            && let Some(read) = self.reads.next_ready()
+            && let Some(read) = self.reads.next_ready(progress)
         {
             commands += 1 + read.batch.work();
-            self.serve_or_park(core, now, read);
+            self.serve_or_park(core, now, read, progress);
+        }
+        if commands > 0 {
+            self.reads.rotate();
         }
         self.reads.is_any_ready()
     }
 
-    /// Serves a read whose read index is applied, unless it has to wait for an entry or for log
-    /// time.
-    fn serve_or_park(&mut self, core: &mut Core, now: Now, mut read: Read) {
-        if read.after > core.applied {
-            self.reads.wait_for_log(read);
-            return;
-        }
-
+    /// Serves a read that has its read index and its entry, unless it has to wait for log time.
+    fn serve_or_park(&mut self, core: &mut Core, now: Now, read: Read, progress: Progress) {
         // If the read has waited for log time before, it keeps that time.
         let at_ms = match read.stamp_ms {
             0 => read_time_ms(core, now, &read),
@@ -197,19 +194,14 @@ impl ConnectionQueues {
         };
         // Stale reads don't wait for log time. They go by this node's estimate.
         let is_any_due = core.fsm.next_deadline_ms().is_some_and(|due| due <= at_ms);
-        let waits = self.reads.waits_behind_another(read.ticket)
-            || (is_any_due && core.fsm.has_deadline_by(&read.batch, at_ms));
-        if read.read_id.is_some() && waits {
-            read.stamp_ms = at_ms;
-            self.reads.wait_for_log(read);
-            return;
+        if read.read_id.is_some() && is_any_due && core.fsm.has_deadline_by(&read.batch, at_ms) {
+            return self.reads.wait_for_log_time(read, at_ms, progress);
         }
 
         self.execute_read(core, now, &read, at_ms);
     }
 
     fn execute_read(&mut self, core: &mut Core, now: Now, read: &Read, at_ms: u64) {
-        self.forget_read(core, read.ticket);
         self.query(core, now, (read.ticket, read.deadline), &read.batch, &read.claim, at_ms);
     }
 
@@ -247,9 +239,8 @@ impl ConnectionQueues {
         }
         if let Some(ticket) = settled.done {
             core.reply(ticket, reply);
-            self.forget_if_idle(core, ticket);
+            self.forget_if_applied(core, ticket);
         }
-        self.reads.note_applied(core.applied);
     }
 
     /// Handles a write whose entry was replaced. The router sends it to the next leader, and no
@@ -262,22 +253,18 @@ impl ConnectionQueues {
                 core.outputs.push_back(Output::Returned(Box::new(pending)));
                 // The reads of the connection have to keep their places before and behind the
                 // write.
-                if self.pending_reads(ticket) > 0 {
-                    let reads = self.reads.take(|read| read.ticket.connection == ticket.connection);
-                    for read in reads {
-                        self.forget_read(core, ticket);
-                        core.outputs.push_back(Output::Returned(Box::new(read.into_request())));
-                    }
+                for read in self.reads.take_all_of(ticket.connection) {
+                    core.outputs.push_back(Output::Returned(Box::new(read.into_request())));
                 }
             }
-            None if self.pending_reads(ticket) == 0 => {
+            None if !self.reads.has_any_of(ticket.connection) => {
                 core.refuse(ticket, ErrorKind::NoLeader, NO_LEADER);
             }
             // Later reads of the connection don't wait for this write any more, so they may be
             // served before a retry of it.
             None => core.end_request(ticket, Outcome::Overtaken),
         }
-        self.forget_if_idle(core, ticket);
+        self.forget_if_applied(core, ticket);
     }
 
     /// Ends the writes whose entries a snapshot has replaced, and the reads sent before them.
@@ -286,7 +273,7 @@ impl ConnectionQueues {
         // These reads were sent before a write that the snapshot may contain. They would see it.
         let tickets = skipped.iter().map(|(_, write)| write.ticket);
         for Read { ticket, .. } in self.reads.take_before_writes(tickets) {
-            self.end_read(core, ticket, Outcome::Overtaken);
+            core.end_request(ticket, Outcome::Overtaken);
         }
         self.abandon(core, skipped);
     }
@@ -316,7 +303,7 @@ impl ConnectionQueues {
             } else {
                 Outcome::Overtaken
             };
-            self.end_read(core, ticket, outcome);
+            core.end_request(ticket, outcome);
         }
     }
 
@@ -325,12 +312,12 @@ impl ConnectionQueues {
         let all = core.writes.take_all();
         self.abandon(core, all);
         for Read { ticket, .. } in self.reads.take(|_| true) {
-            self.end_read(core, ticket, Outcome::Reply(error.clone()));
+            core.end_request(ticket, Outcome::Reply(error.clone()));
         }
     }
 
     /// Ends writes with an unknown outcome. Later reads of their connections don't wait for them,
-    /// unless earlier reads still do.
+    /// except behind earlier reads that do.
     fn abandon(&mut self, core: &mut Core, writes: Vec<(EntryId, PendingWrite)>) {
         for (entry, write) in writes {
             let ticket = write.ticket;
@@ -343,37 +330,17 @@ impl ConnectionQueues {
                 _ => Outcome::Unknown,
             };
             core.end_request(ticket, outcome);
-            self.update(core, ticket, |queue| {
-                if queue.last_write == entry {
-                    queue.abandoned_write = entry;
-                }
-            });
+            if self.last_write_of(ticket.connection) == entry {
+                self.active.remove(&ticket.connection);
+            }
+            self.forget_if_applied(core, ticket);
         }
     }
 
-    fn end_read(&mut self, core: &mut Core, ticket: Ticket, outcome: Outcome) {
-        core.end_request(ticket, outcome);
-        self.forget_read(core, ticket);
-    }
-
-    /// Notes that a read of a connection waits here no longer.
-    pub fn forget_read(&mut self, core: &Core, ticket: Ticket) {
-        self.update(core, ticket, |queue| {
-            queue.pending_reads = queue.pending_reads.saturating_sub(1)
-        });
-    }
-
+    /// Forgets the queue of a request that has ended, if its last write is applied.
     #[inline]
-    fn forget_if_idle(&mut self, core: &Core, ticket: Ticket) {
-        self.update(core, ticket, |_| ());
-    }
-
-    /// Changes the queue of a request that has ended, and forgets the queue if it is idle then.
-    fn update(&mut self, core: &Core, ticket: Ticket, change: impl FnOnce(&mut ConnectionQueue)) {
-        let Some(queue) = self.active.get_mut(&ticket.connection) else { return };
-        change(queue);
-        let is_abandoned = queue.pending_reads == 0 && queue.last_write == queue.abandoned_write;
-        if is_abandoned || queue.is_idle(core.applied) {
+    fn forget_if_applied(&mut self, core: &Core, ticket: Ticket) {
+        if self.last_write_of(ticket.connection) <= core.applied {
             self.active.remove(&ticket.connection);
         }
     }

@@ -10,9 +10,15 @@
 //!    entry. Otherwise two nodes could disagree about the key.
 //! 4. *Its turn*: one turn serves a limited number of reads.
 //!
-//! The reads of one connection are served in order.
+//! The reads of one connection are served in order, so each connection has one queue, and only its
+//! first read matters. The connections are indexed by what that read waits for. When that has come,
+//! or when reads leave a queue in another way, the connection becomes *ready*: a turn looks at its
+//! first read again. So a read that waits behind another costs no more than its place in the queue.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
 
 use super::pending::{EarliestDeadline, PendingRequest};
 use super::ticket::Ticket;
@@ -59,141 +65,268 @@ impl Read {
     }
 }
 
-/// The reads that are not served yet, by what they wait for.
-#[derive(Debug, Clone, Default)]
+/// What the first read of a connection waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Awaited {
+    ReadIndex(ReadId),
+    Entry(EntryId),
+    LogTime,
+    /// The connection is ready.
+    Turn,
+}
+
+/// The reads of one connection.
+#[derive(Debug)]
+struct Queue {
+    /// The reads, in the order of their arrival. Only a ready connection may have none.
+    reads: VecDeque<Read>,
+    awaited: Awaited,
+}
+
+/// The connections that have a queue. Each is in the one list that its [`Awaited`] names.
+#[derive(Debug, Default)]
+struct Lists {
+    for_read_index: BTreeSet<(ReadId, u64)>,
+    for_entry: BTreeSet<(EntryId, u64)>,
+    for_log_time: BTreeSet<u64>,
+    /// The ready connections, in the order in which they are served.
+    ready: VecDeque<u64>,
+}
+
+impl Lists {
+    /// Makes a connection ready, unless it is.
+    #[inline]
+    fn wake(&mut self, connection: u64, queue: &mut Queue) {
+        match queue.awaited {
+            Awaited::Turn => return,
+            Awaited::ReadIndex(id) => self.for_read_index.remove(&(id, connection)),
+            Awaited::Entry(entry) => self.for_entry.remove(&(entry, connection)),
+            Awaited::LogTime => self.for_log_time.remove(&connection),
+        };
+        queue.awaited = Awaited::Turn;
+        self.ready.push_back(connection);
+    }
+
+    /// Lets the first ready connection wait. `queue` is its queue.
+    fn park_first(&mut self, queue: &mut Queue, awaited: Awaited) {
+        let connection = self.ready.pop_front().expect("the connection is ready");
+        queue.awaited = awaited;
+        match awaited {
+            Awaited::Turn => unreachable!("a connection that waits for its turn stays ready"),
+            Awaited::ReadIndex(id) => self.for_read_index.insert((id, connection)),
+            Awaited::Entry(entry) => self.for_entry.insert((entry, connection)),
+            Awaited::LogTime => self.for_log_time.insert(connection),
+        };
+    }
+}
+
+/// How far this node has come, as far as reads wait for that.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Progress {
+    /// The last read whose read index is confirmed and applied.
+    pub confirmed: Option<ReadId>,
+    /// The last applied entry.
+    pub applied: EntryId,
+}
+
+impl Progress {
+    /// The read index or the entry that a read still needs.
+    #[inline]
+    fn missing_for(self, read: &Read) -> Option<Awaited> {
+        if let Some(id) = read.read_id
+            && read.read_id > self.confirmed
+        {
+            return Some(Awaited::ReadIndex(id));
+        }
+        (read.after > self.applied).then_some(Awaited::Entry(read.after))
+    }
+}
+
+/// The reads that are not served yet. See the [module](self).
+#[derive(Debug, Default)]
 pub(in crate::replica::group) struct Reads {
-    /// Reads that wait for their read index, in order of arrival, which is also that of their ids.
-    for_read_index: VecDeque<Read>,
-    /// Reads that wait for an entry, by that entry.
-    for_entry: BTreeMap<(EntryId, Ticket), Read>,
-    /// Reads that wait for log time.
-    for_log_time: BTreeMap<Ticket, Read>,
-    /// The last applied entry when `for_log_time` was checked.
+    /// The queues, by the numbers of their connections.
+    queues: HashMap<u64, Queue, FixedState>,
+    lists: Lists,
+    /// The last applied entry when the connections that wait for log time were checked.
     log_time_checked_at: EntryId,
-    /// Reads that can be served in this turn or a later one: first those without a read index, then
-    /// the others in order of arrival.
-    ready: BTreeMap<(Option<ReadId>, Ticket), Read>,
+    count: usize,
     bytes: usize,
     due: EarliestDeadline,
 }
 
 impl Reads {
-    /// Adds a read that waits for its read index. It is the newest.
-    pub fn wait_for_read_index(&mut self, read: Read) {
+    /// Adds the newest read of a connection.
+    #[inline]
+    pub fn push(&mut self, read: Read) {
         self.due.include(read.deadline);
+        self.count += 1;
         self.bytes += read.bytes;
-        self.for_read_index.push_back(read);
+
+        let connection = read.ticket.connection;
+        let queue = self.queues.entry(connection).or_insert_with(|| {
+            self.lists.ready.push_back(connection);
+            Queue { reads: VecDeque::new(), awaited: Awaited::Turn }
+        });
+        queue.reads.push_back(read);
     }
 
-    /// Adds a read that needs no read index, or has it, and waits for an entry or for log time.
-    pub fn wait_for_log(&mut self, read: Read) {
-        self.due.include(read.deadline);
-        self.bytes += read.bytes;
-        if read.stamp_ms > 0 {
-            self.for_log_time.insert(read.ticket, read);
-        } else {
-            self.for_entry.insert((read.after, read.ticket), read);
+    /// The reads of a connection, in order.
+    #[inline]
+    pub fn of(&self, connection: u64) -> impl DoubleEndedIterator<Item = &Read> {
+        self.queues.get(&connection).map(|queue| queue.reads.iter()).unwrap_or_default()
+    }
+
+    /// Whether a connection has a waiting read.
+    #[inline]
+    pub fn has_any_of(&self, connection: u64) -> bool {
+        self.count > 0 && self.of(connection).next().is_some()
+    }
+
+    /// Makes the connections ready whose first read has got its read index or its entry.
+    pub(super) fn note_progress(&mut self, Progress { confirmed, applied }: Progress) {
+        while let Some(&(id, connection)) = self.lists.for_read_index.first()
+            && Some(id) <= confirmed
+        {
+            self.wake(connection);
+        }
+        while let Some(&(entry, connection)) = self.lists.for_entry.first()
+            && entry <= applied
+        {
+            self.wake(connection);
         }
     }
 
-    /// Notes that the read indexes up to this id are confirmed and applied.
-    pub fn confirm(&mut self, upto: ReadId) {
-        let is_confirmed = |read: &Read| read.read_id.is_none_or(|id| id <= upto);
-        let count = self.for_read_index.iter().take_while(|read| is_confirmed(read)).count();
-        self.ready.extend(self.for_read_index.drain(..count).map(with_position));
-    }
-
-    /// Notes that all entries up to this one are applied.
-    pub fn note_applied(&mut self, applied: EntryId) {
-        while let Some(first) = self.for_entry.first_entry() {
-            let &(awaited, _) = first.key();
-            if awaited > applied {
-                break;
-            }
-            let (position, read) = with_position(first.remove());
-            self.ready.insert(position, read);
-        }
-    }
-
-    /// Removes the next read that can be served.
-    pub fn next_ready(&mut self) -> Option<Read> {
-        let (_, read) = self.ready.pop_first()?;
-        self.bytes -= read.bytes;
-        Some(read)
-    }
-
-    /// Whether any read can be served in this turn.
-    pub fn is_any_ready(&self) -> bool {
-        !self.ready.is_empty()
-    }
-
-    fn deduct(&mut self, taken: Vec<Read>) -> Vec<Read> {
-        self.bytes -= taken.iter().map(|read| read.bytes).sum::<usize>();
-        taken
-    }
-
-    /// Memory that all reads take.
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Makes those reads ready that need not wait for log time any more. `is_decided` tells whether
-    /// that is true for a read. A read also waits if an earlier one of its connection does. The
-    /// result can change only when an entry is applied, so nothing is checked until then.
+    /// Makes the connections ready whose first read need not wait for log time any more. `is_decided`
+    /// tells whether that is true for a read. The result can change only when an entry is applied, so
+    /// nothing is checked until then.
     pub fn release_by_log_time(&mut self, applied: EntryId, is_decided: impl Fn(&Read) -> bool) {
-        if self.for_log_time.is_empty() || self.log_time_checked_at == applied {
+        if self.lists.for_log_time.is_empty() || self.log_time_checked_at == applied {
             return;
         }
         self.log_time_checked_at = applied;
 
-        // The map is ordered by ticket, so the reads of a connection follow each other.
-        let mut blocked_connection = None;
-        let decided = self.for_log_time.extract_if(.., |ticket, read| {
-            let is_decided = blocked_connection != Some(ticket.connection) && is_decided(read);
-            blocked_connection = if is_decided { None } else { Some(ticket.connection) };
-            is_decided
-        });
-        self.ready.extend(decided.map(|(_, read)| with_position(read)));
+        let decided = self.firsts_for_log_time().filter(|read| is_decided(read));
+        for connection in Vec::from_iter(decided.map(|read| read.ticket.connection)) {
+            self.wake(connection);
+        }
     }
 
-    /// Whether an earlier read of this ticket's connection waits for log time.
-    pub fn waits_behind_another(&self, ticket: Ticket) -> bool {
-        self.for_log_time.range(first_of(ticket.connection)..ticket).next().is_some()
+    fn firsts_for_log_time(&self) -> impl Iterator<Item = &Read> {
+        self.lists.for_log_time.iter().filter_map(|&connection| self.of(connection).next())
     }
 
-    /// Removes the reads that a connection sent before the write with this ticket, which is about
-    /// to be applied. The connection has `count` unserved reads. None of them waits for an entry:
-    /// they could only wait for earlier writes, which are applied by now.
-    pub fn take_before(&mut self, ticket: Ticket, count: u32) -> Vec<Read> {
-        let is_own = |other: Ticket| other.connection == ticket.connection;
+    fn wake(&mut self, connection: u64) {
+        let queue = self.queues.get_mut(&connection).expect("a listed connection has a queue");
+        self.lists.wake(connection, queue);
+    }
 
-        // The reads that wait for log time are ordered by ticket, so they need no search.
-        let own = first_of(ticket.connection)..ticket;
-        let after_log_time = self.for_log_time.extract_if(own, |_, _| true);
-        let mut before: Vec<Read> = after_log_time.map(|(_, read)| read).collect();
-        let mut remaining = (count as usize).saturating_sub(before.len());
+    /// Removes the next read that has its read index and its entry. The ready connections before it
+    /// begin to wait for theirs.
+    #[inline]
+    pub(super) fn next_ready(&mut self, progress: Progress) -> Option<Read> {
+        loop {
+            let connection = self.lists.ready.front()?;
+            let queue = self.queues.get_mut(connection).expect("a ready connection has a queue");
+            let Some(first) = queue.reads.front() else {
+                self.queues.remove(connection);
+                self.lists.ready.pop_front();
+                continue;
+            };
 
-        let ready = self.ready.keys().map(|&(_, other)| other);
-        let end = end_of_own(ready, ticket, &mut remaining);
-        let places = self.ready.keys().take(end).filter(|(_, other)| is_own(*other));
-        let places: Vec<_> = places.copied().collect();
-        for place in &places {
-            if let Some(read) = self.ready.remove(place) {
-                before.push(read);
+            if let Some(awaited) = progress.missing_for(first) {
+                self.lists.park_first(queue, awaited);
+                continue;
             }
+            self.count -= 1;
+            self.bytes -= first.bytes;
+            return queue.reads.pop_front();
+        }
+    }
+
+    /// Puts back the read that [`Self::next_ready`] has just returned, until log time is `at_ms`.
+    pub(super) fn wait_for_log_time(&mut self, read: Read, at_ms: u64, progress: Progress) {
+        self.count += 1;
+        self.bytes += read.bytes;
+        let queue = self.queues.get_mut(&read.ticket.connection).expect("its connection is ready");
+        queue.reads.push_front(read);
+        self.lists.park_first(queue, Awaited::LogTime);
+
+        // The reads that only wait behind it get the same time. If each took a later one when its turn
+        // came, a pipeline that reads expiring keys would wait for one commit after another. A read
+        // that has waited before has an old time, which is not valid for later arrivals.
+        let is_fresh =
+            |read: &&mut Read| read.stamp_ms == 0 && progress.missing_for(read).is_none();
+        for read in queue.reads.iter_mut().take_while(is_fresh) {
+            read.stamp_ms = at_ms;
+        }
+    }
+
+    /// Whether a turn has to look at the reads of any connection.
+    pub fn is_any_ready(&self) -> bool {
+        !self.lists.ready.is_empty()
+    }
+
+    /// Moves the first ready connection behind the others, because it has used up a turn. Otherwise
+    /// one client's pipeline could starve all other readers.
+    pub fn rotate(&mut self) {
+        if self.is_any_ready() {
+            self.lists.ready.rotate_left(1);
+        }
+    }
+
+    /// Removes the first read of a connection, if that was sent before this request. It doesn't
+    /// matter what the read waits for.
+    #[inline]
+    pub fn pop_before(&mut self, ticket: Ticket) -> Option<Read> {
+        let queue = self.queues.get_mut(&ticket.connection)?;
+        let read = queue.reads.pop_front_if(|read| read.ticket < ticket)?;
+        self.lists.wake(ticket.connection, queue);
+        self.count -= 1;
+        self.bytes -= read.bytes;
+        Some(read)
+    }
+
+    /// Removes the last reads of a connection, up to this number, and returns them in order.
+    pub fn take_last(&mut self, connection: u64, count: usize) -> Vec<Read> {
+        let Some(queue) = self.queues.get_mut(&connection) else { return Vec::new() };
+        let kept = queue.reads.len().saturating_sub(count);
+        let taken = Vec::from_iter(queue.reads.drain(kept..));
+        if kept == 0 {
+            self.lists.wake(connection, queue);
+        }
+        self.deduct(taken)
+    }
+
+    /// Removes all reads of a connection, in order.
+    pub fn take_all_of(&mut self, connection: u64) -> Vec<Read> {
+        self.take_last(connection, usize::MAX)
+    }
+
+    /// Removes the matching reads. Those of each connection are in order.
+    pub fn take(&mut self, is_taken: impl Fn(&Read) -> bool) -> Vec<Read> {
+        let matching = self.iter().filter(|read| is_taken(read));
+        let connections = BTreeSet::from_iter(matching.map(|read| read.ticket.connection));
+
+        let mut taken = Vec::new();
+        for connection in connections {
+            let queue = self.queues.get_mut(&connection).expect("it has a matching read");
+            for read in std::mem::take(&mut queue.reads) {
+                if is_taken(&read) { taken.push(read) } else { queue.reads.push_back(read) }
+            }
+            self.lists.wake(connection, queue);
         }
 
-        // The reads of other connections return to the front of the queue, in their order.
-        let unconfirmed = self.for_read_index.iter().map(|read| read.ticket);
-        let end = end_of_own(unconfirmed, ticket, &mut remaining);
-        let (taken, others): (Vec<Read>, Vec<Read>) =
-            self.for_read_index.drain(..end).partition(|read| is_own(read.ticket));
-        for read in others.into_iter().rev() {
-            self.for_read_index.push_front(read);
-        }
-        before.extend(taken);
+        // No turn removes the empty queues while this node can't serve reads.
+        self.queues.retain(|_, queue| !queue.reads.is_empty());
+        self.lists.ready.retain(|connection| self.queues.contains_key(connection));
+        self.deduct(taken)
+    }
 
-        self.deduct(before)
+    fn deduct(&mut self, taken: Vec<Read>) -> Vec<Read> {
+        self.count -= taken.len();
+        self.bytes -= taken.iter().map(|read| read.bytes).sum::<usize>();
+        taken
     }
 
     /// Removes the reads that were sent before any of these writes on the same connection.
@@ -210,19 +343,6 @@ impl Reads {
         self.take(|read| is_before(read.ticket))
     }
 
-    /// Whether the last `count` reads that wait for their read index are all of this connection.
-    pub fn are_last(&self, connection: u64, count: usize) -> bool {
-        let last = self.for_read_index.iter().rev().take(count);
-        last.filter(|read| read.ticket.connection == connection).count() == count
-    }
-
-    /// Removes the last `count` reads that wait for their read index.
-    pub fn take_last(&mut self, count: usize) -> Vec<Read> {
-        let rest = self.for_read_index.len().saturating_sub(count);
-        let taken = self.for_read_index.drain(rest..).collect();
-        self.deduct(taken)
-    }
-
     /// Removes the reads whose deadline has passed. `postponed` returns a later deadline for a read
     /// that has to keep waiting.
     pub fn take_expired(
@@ -234,92 +354,69 @@ impl Reads {
             return Vec::new();
         }
 
-        // Once a read fails, the later ones of its connection are postponed no more.
-        let failing = self.iter().filter(|read| read.deadline <= now && postponed(read).is_none());
-        let failing = BTreeSet::from_iter(failing.map(|read| read.ticket.connection));
-        let waiting = self.for_read_index.iter_mut().chain(self.for_entry.values_mut());
-        for read in waiting.chain(self.ready.values_mut()).filter(|read| read.deadline <= now) {
-            if !failing.contains(&read.ticket.connection) {
+        for Queue { reads, .. } in self.queues.values_mut() {
+            // Once a read fails, the others of its connection are postponed no more.
+            if reads.iter().any(|read| read.deadline <= now && postponed(read).is_none()) {
+                continue;
+            }
+            for read in reads.iter_mut().filter(|read| read.deadline <= now) {
                 read.deadline = postponed(read).unwrap_or(read.deadline);
             }
         }
 
         let taken = self.take(|read| read.deadline <= now);
-        // Later reads may have waited for these.
-        self.log_time_checked_at = EntryId::ZERO;
         self.due = self.iter().map(|read| read.deadline).collect();
         taken
     }
 
     /// All reads, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = &Read> {
-        let waiting = self.for_read_index.iter().chain(self.for_entry.values());
-        waiting.chain(self.for_log_time.values()).chain(self.ready.values())
-    }
-
-    /// The numbers of the reads of a connection.
-    pub fn numbers_of(&self, connection: u64) -> BTreeSet<u64> {
-        let own = self.iter().filter(|read| read.ticket.connection == connection);
-        own.map(|read| read.ticket.number).collect()
-    }
-
-    /// Removes the matching reads.
-    pub fn take(&mut self, is_taken: impl Fn(&Read) -> bool) -> Vec<Read> {
-        let (taken, rest): (VecDeque<Read>, VecDeque<Read>) =
-            self.for_read_index.drain(..).partition(&is_taken);
-        self.for_read_index = rest;
-        let mut taken = Vec::from(taken);
-
-        let for_entry = self.for_entry.extract_if(.., |_, read| is_taken(read));
-        taken.extend(for_entry.map(|(_, read)| read));
-        let for_log_time = self.for_log_time.extract_if(.., |_, read| is_taken(read));
-        taken.extend(for_log_time.map(|(_, read)| read));
-        let ready = self.ready.extract_if(.., |_, read| is_taken(read));
-        taken.extend(ready.map(|(_, read)| read));
-        self.deduct(taken)
+        self.queues.values().flat_map(|queue| &queue.reads)
     }
 
     /// Number of reads.
     pub fn len(&self) -> usize {
-        let for_log = self.for_entry.len() + self.for_log_time.len();
-        self.for_read_index.len() + for_log + self.ready.len()
+        self.count
+    }
+
+    /// Memory that all reads take.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// The earliest log time that a read waits for, in milliseconds.
     pub fn earliest_stamp_ms(&self) -> Option<u64> {
-        self.for_log_time.values().map(|read| read.stamp_ms).min()
+        self.firsts_for_log_time().map(|read| read.stamp_ms).min()
     }
 
     /// A lower bound for all deadlines.
     pub fn deadline(&self) -> Option<Time> {
         self.due.at()
     }
-}
 
-/// A read with its key in [`Reads::ready`].
-fn with_position(read: Read) -> ((Option<ReadId>, Ticket), Read) {
-    ((read.read_id, read.ticket), read)
-}
+    /// Checks that each connection is in just the list that its first read needs. In any other, that
+    /// read would wait until its deadline.
+    pub fn check_lists(&self) {
+        let Lists { for_read_index, for_entry, for_log_time, ready } = &self.lists;
+        let listed = for_read_index.len() + for_entry.len() + for_log_time.len() + ready.len();
+        assert_eq!(listed, self.queues.len(), "each queue of reads must be listed once");
 
-/// Returns the number of reads, counted from the front of `queue`, among which all those are that
-/// the ticket's connection sent before it. `remaining` is how many such reads there can be at most;
-/// it is reduced by those found. It ends the search early: without it, each applied write would
-/// look through all waiting reads.
-fn end_of_own(queue: impl Iterator<Item = Ticket>, ticket: Ticket, remaining: &mut usize) -> usize {
-    let mut end = 0;
-    for (place, other) in (1..).zip(queue) {
-        if *remaining == 0 || (other.connection == ticket.connection && other > ticket) {
-            break;
-        }
-        if other.connection == ticket.connection {
-            end = place;
-            *remaining -= 1;
+        let ready = BTreeSet::from_iter(ready);
+        for (&connection, Queue { reads, awaited }) in &self.queues {
+            let is_listed = match (*awaited, reads.front()) {
+                (Awaited::Turn, _) => ready.contains(&connection),
+                (_, None) => false,
+                (Awaited::ReadIndex(id), Some(first)) => {
+                    first.read_id == Some(id) && for_read_index.contains(&(id, connection))
+                }
+                (Awaited::Entry(entry), Some(first)) => {
+                    first.after == entry && for_entry.contains(&(entry, connection))
+                }
+                (Awaited::LogTime, Some(first)) => {
+                    first.stamp_ms > 0 && for_log_time.contains(&connection)
+                }
+            };
+            assert!(is_listed, "connection {connection} wrongly waits for {awaited:?}");
         }
     }
-    end
-}
-
-/// The lowest ticket that a connection can have.
-fn first_of(connection: u64) -> Ticket {
-    Ticket { connection, number: 0 }
 }
