@@ -21,7 +21,8 @@ done
 value=$(printf '%0100d' 0)
 script="redis.call('get',KEYS[1])return(redis.call('set',KEYS[1],ARGV[1]))"
 
-# Each row has its title, its requests, its clients, its pipeline and its command.
+# Each row has its title, its requests, its clients, its pipeline and its command. redis-benchmark
+# sends only one kind of command, so cachecli sends the mix, for a fixed time.
 rows=(
     "SET, 1 client|1000|1|1|SET key:__rand_int__ $value"
     "SET, pipeline of 16|16000|50|16|SET key:__rand_int__ $value"
@@ -30,6 +31,7 @@ rows=(
     "GET, pipeline of 16|16000|50|16|GET key:__rand_int__"
     "HGET, pipeline of 16|16000|50|16|HGET hash:__rand_int__ field"
     "EVAL, pipeline of 16|4000|50|16|EVAL $script 1 key:__rand_int__ $value"
+    "9 GETs to 1 SET, of 16||50|16|mix"
 )
 
 ask() { redis-cli -h "$HOST" -p "$PORT_BASE" "$@" 2>/dev/null; }
@@ -44,9 +46,17 @@ send() {
     timeout 300 redis-benchmark -h "$HOST" -p "$PORT_BASE" -q -r 2000 -n "$1" -c "$2" -P "$3" "${words[@]}" >/dev/null
 }
 
+# send_mix DURATION CLIENTS PIPELINE FLAG…: sends nine GETs to one SET, on 2,000 other keys.
+send_mix() {
+    "$CACHECLI" bench --addr "$HOST:$PORT_BASE" --protocol resp --keys 2000 --value-bytes 100 --read-share 0.9 \
+        --timeout-ms 300000 --keep-keys --duration "$1" --clients "$2" --pipeline "$3" "${@:4}" >/dev/null
+}
+
+count_commands() { ask info stats | tr -d '\r' | sed -n 's/^total_commands_processed://p'; }
+
 # measure NAME COMMAND…: runs a server, and writes its count for each row to the file NAME.
 measure() {
-    local name=$1 row requests clients pipeline command total dumps=0
+    local name=$1 row requests clients pipeline command before total dumps=0
     shift
     valgrind --tool=callgrind --callgrind-out-file="$work/$name.counts" --instr-atstart=no "$@" \
         >"$work/$name.log" 2>&1 </dev/null &
@@ -57,12 +67,19 @@ measure() {
     [[ $(ask config set slowlog-log-slower-than -1) == OK ]]
     send 16000 50 16 "SET key:__rand_int__ $value"
     send 16000 50 16 "HSET hash:__rand_int__ field $value"
+    send_mix 100ms 50 16
 
     for row in "${rows[@]}"; do
         IFS='|' read -r _ requests clients pipeline command <<<"$row"
+        before=$(count_commands)
         control --instr=on
-        send "$requests" "$clients" "$pipeline" "$command"
+        if [[ $command == mix ]]; then
+            send_mix 8s "$clients" "$pipeline" --no-prepare
+        else
+            send "$requests" "$clients" "$pipeline" "$command"
+        fi
         control --instr=off
+        requests=${requests:-$(($(count_commands) - before))}
         control --dump
         dumps=$((dumps + 1))
 

@@ -5,6 +5,7 @@ use std::ops::{Range, RangeInclusive};
 use std::thread;
 use std::time::Duration;
 
+use crate::commands::{self, Hardship};
 use crate::load::{Tally, Work};
 use crate::rows::{Cell, Floor, Row, Unit};
 use crate::servers::ours::{Binaries, Cluster};
@@ -35,7 +36,12 @@ const LOADS: [Load; 3] = [
 pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     let delays_ms = if settings.is_quick { &DELAYS_MS[..1] } else { &DELAYS_MS };
     let rows = delays_ms.iter().map(|&delay_ms| measure_disk(settings, delay_ms));
-    Ok(rows.collect::<Outcome<Vec<_>>>()?.concat())
+    let mut rows = rows.collect::<Outcome<Vec<_>>>()?.concat();
+
+    let table = format!("slow disk, {} ms more", DELAYS_MS[0]);
+    let hardship = Hardship::SlowDisk(Duration::from_millis(DELAYS_MS[0]));
+    rows.extend(commands::measure_mixes(settings, &table, hardship)?);
+    Ok(rows)
 }
 
 fn measure_disk(settings: &Settings, delay_ms: u64) -> Outcome<Vec<Row>> {

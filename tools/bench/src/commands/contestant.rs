@@ -101,10 +101,12 @@ impl Contestant<'_> {
             _ => (0..key_count(settings, load), Order::Random),
         };
         let duration = settings.command_warm_up + duration;
-        let work = Work { pipeline: load.pipeline, order, duration, ..filling(keys, 0) };
+        let Load { clients, pipeline, .. } = *load;
+        let work = Work { clients, pipeline, order, duration, ..filling(keys, 0) };
         let mut template = self.template(load, load.command)?;
-        if let Kind::Mixed(usual) = load.kind {
-            template.usual = Some(Box::new(self.template(load, usual)?));
+        if let Some(reads) = load.reads {
+            template.usual = Some(Box::new(self.template(load, reads.command)?));
+            template.usual_count = reads.count;
         }
         let mut before = Ok(Duration::ZERO);
         // A server begins a round idle, but ends it with work left: a compaction, or replicas that

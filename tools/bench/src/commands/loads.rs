@@ -9,6 +9,7 @@ pub struct Load {
     /// The highest ratio of our p99.9 to Valkey's. With `None`, the load has no row for it.
     pub tail_goal: Option<f64>,
     pub kind: Kind,
+    pub clients: usize,
     pub pipeline: usize,
     /// Whether it has three million keys, which don't fit into the CPU caches.
     pub has_millions: bool,
@@ -16,6 +17,15 @@ pub struct Load {
     pub is_read_only: bool,
     /// The command that is sent once for each key before the first round, if any.
     pub filling: Option<Command>,
+    pub command: Command,
+    /// The reads between two of these commands, if there are any.
+    pub reads: Option<Reads>,
+}
+
+/// A read, and how many of them are sent in a row.
+#[derive(Clone, Copy)]
+pub struct Reads {
+    pub count: u64,
     pub command: Command,
 }
 
@@ -38,8 +48,6 @@ pub enum Kind {
     FullCache,
     /// The argument `<digest>` in the command names this script.
     Script(&'static str),
-    /// Nine requests in ten are this other command.
-    Mixed(Command),
     /// Nine GETs and one SET take turns at a fixed rate. Its row has the p99, and its goal is the highest ratio.
     Paced,
     /// BullMQ sends its own commands.
@@ -60,6 +68,8 @@ const SET_TTL: Command = Command { args: "SET <key> <value> EX 3600", reply: "+O
 const GET: Command = Command { args: "GET <key>", reply: "$256\r" };
 const SET_SMALL: Command = Command { args: "SET <key> <small>", reply: "+OK" };
 const GET_SMALL: Command = Command { reply: "$100\r", ..GET };
+const SET_KILOBYTE: Command = Command { args: "SET <key> <kilobyte>", reply: "+OK" };
+const GET_KILOBYTE: Command = Command { reply: "$1000\r", ..GET };
 const SET_NX: Command = Command { args: "SET <key> <value> NX", reply: "+OK" };
 const INCR: Command = Command { args: "INCR <key>", reply: ":" };
 const HSET: Command = Command { args: "HSET <key> field <element>", reply: ":" };
@@ -69,6 +79,7 @@ const ZADD: Command = Command { args: "ZADD <key> <score> <element>", reply: ":1
 const XADD: Command = Command { args: "XADD <key> * field <element>", reply: "$" };
 const PUBLISH: Command = Command { args: "PUBLISH <key> <element>", reply: ":0\r" };
 const LIMIT: Command = Command { args: "EVALSHA <digest> 1 <key> 600000 100", reply: ":" };
+const LIMIT_OTHER: Command = Command { args: "EVALSHA <digest> 1 <other> 600000 100", ..LIMIT };
 const READ: Command = Command { args: "EVALSHA <digest> 1 <key>", reply: "$256\r" };
 const EMPTY_POP: Command = Command { args: "RPOP <key>", reply: "$-1" };
 const FREE_LOCK: Command = Command { args: "SET <key> <element> NX PX 600000", reply: "+OK" };
@@ -81,11 +92,13 @@ const fn single(title: &'static str, goal: f64, command: Command) -> Load {
         goal,
         tail_goal: None,
         kind: Kind::Plain,
+        clients: 50,
         pipeline: 1,
         has_millions: false,
         is_read_only: false,
         filling: Some(command),
         command,
+        reads: None,
     }
 }
 
@@ -102,7 +115,29 @@ const fn millions(load: Load) -> Load {
     Load { has_millions: true, ..load }
 }
 
-pub const LOADS: [Load; 27] = [
+/// Returns the load of a client library that puts a whole application on one connection.
+const fn multiplexed(title: &'static str, goal: f64, command: Command) -> Load {
+    Load { clients: 1, pipeline: 200, ..single(title, goal, command) }
+}
+
+const TEN_GETS: Option<Reads> = Some(Reads { count: 10, command: GET_SMALL });
+
+/// The loads that also run on a slow disk and between zones, where each further commit costs more.
+pub const MIXES: [Load; 3] = [
+    Load { reads: TEN_GETS, ..multiplexed("ten GETs to one SET", 0.9, SET_SMALL) },
+    Load {
+        reads: Some(Reads { count: 1, command: GET_KILOBYTE }),
+        ..multiplexed("one GET to one SET of 1 kB", 0.9, SET_KILOBYTE)
+    },
+    Load {
+        kind: Kind::Script(RATE_LIMITER),
+        filling: Some(SET_SMALL),
+        reads: TEN_GETS,
+        ..multiplexed("ten GETs to one script", 0.8, LIMIT_OTHER)
+    },
+];
+
+pub const LOADS: [Load; 32] = [
     pipelined("SET", 1.6, SET),
     pipelined("SET with a TTL", 1.6, SET_TTL),
     Load { kind: Kind::AsUser, ..pipelined("SET as a user with a key pattern", 1.6, SET) },
@@ -126,12 +161,17 @@ pub const LOADS: [Load; 27] = [
     read_only(Some(FREE_LOCK), single("SET NX of a taken lock", 0.9, TAKEN_LOCK)),
     Load { kind: Kind::BullMq, filling: None, ..single("BullMQ jobs", 0.9, SET) },
     Load { kind: Kind::FullCache, ..pipelined("SET into a full LRU cache", 1.2, SET) },
+    MIXES[0],
+    MIXES[1],
+    MIXES[2],
+    Load { pipeline: 1000, ..MIXES[0] },
+    Load { kind: Kind::Script(RATE_LIMITER), ..multiplexed("a rate limiter's script", 0.9, LIMIT) },
     millions(pipelined("SET", 1.6, SET_SMALL)),
     millions(pipelined("HSET", 1.5, HSET)),
     millions(read_only(Some(SET_SMALL), pipelined("GET", 1.2, GET_SMALL))),
     millions(read_only(Some(HSET), pipelined("HGET", 1.3, HGET))),
     millions(Load {
-        kind: Kind::Mixed(GET_SMALL),
+        reads: Some(Reads { count: 9, command: GET_SMALL }),
         ..pipelined("nine GETs to one SET", 1.2, SET_SMALL)
     }),
     millions(single("SET", 1.0, SET_SMALL)),

@@ -13,16 +13,18 @@ mod paced;
 mod template;
 
 use std::path::Path;
+use std::time::Duration;
 
 use contestant::{Contestant, Tls};
 use hdrhistogram::Histogram;
-use loads::{Kind, LOADS, Load};
+use loads::{Kind, LOADS, Load, MIXES};
 
 use crate::load::histogram;
 use crate::rows::{Cell, Floor, Row, Unit};
 use crate::servers::ours::{Binaries, Cluster, RELEASE_NAME, note_new_leader};
 use crate::servers::redis::{Links, VALKEY, tls_address};
 use crate::servers::{Promise, Server};
+use crate::slow_disk::{check_delay, launcher};
 use crate::tls::Certificate;
 use crate::{Outcome, Settings};
 
@@ -47,6 +49,15 @@ const PEER_TLS: usize = 4;
 /// out unless they are wanted.
 type Field<'a> = Vec<Outcome<Contestant<'a>>>;
 
+/// The conditions under which a mix is measured besides the usual ones.
+#[derive(Clone, Copy)]
+pub enum Hardship {
+    /// Each sync takes this much longer.
+    SlowDisk(Duration),
+    /// Proxies delay each message between nodes by this time.
+    Zones(Duration),
+}
+
 /// Measures all selected rows.
 pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     let loads: Vec<_> = LOADS.iter().filter(|load| settings.wants(&title(load))).collect();
@@ -61,7 +72,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
         // of the last snapshot, so the data of one load would postpone that work in the next.
         let has_tls = settings.has_tls && !load.has_millions;
         let field = start(settings, &dir, has_tls.then_some(&certificate))?;
-        rows.extend(measure_load(settings, &field, load)?);
+        rows.extend(measure_load(settings, &field, load, title(load))?);
         drop(field);
         std::fs::remove_dir_all(&dir)?;
     }
@@ -69,12 +80,73 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     Ok(rows)
 }
 
-fn title(load: &Load) -> String {
-    let table = if load.has_millions { "three million keys" } else { "commands" };
-    match load.pipeline {
-        1 => format!("{table}: {}", load.title),
-        depth => format!("{table}: pipeline {depth}, {}", load.title),
+/// Measures the selected mixes of one connection under a hardship. Their titles begin with `table`.
+pub fn measure_mixes(settings: &Settings, table: &str, hardship: Hardship) -> Outcome<Vec<Row>> {
+    let dir = settings.dir.join("mixes");
+    let mut rows = Vec::new();
+    for load in &MIXES {
+        let title = title_in(table, load);
+        if !settings.wants(&title) {
+            continue;
+        }
+
+        let field = start_with_hardship(settings, &dir, hardship)?;
+        let of_load = measure_load(settings, &field, load, title)?;
+        // The goals are those for the usual conditions. Valkey doesn't even wait for its replicas.
+        rows.extend(of_load.into_iter().map(|row| Row { floor: None, ..row }));
+        drop(field);
+        std::fs::remove_dir_all(&dir)?;
     }
+    Ok(rows)
+}
+
+fn title(load: &Load) -> String {
+    title_in(if load.has_millions { "three million keys" } else { "commands" }, load)
+}
+
+fn title_in(table: &str, load: &Load) -> String {
+    match (load.clients, load.pipeline) {
+        (_, 1) => format!("{table}: {}", load.title),
+        (1, depth) => format!("{table}: one connection, {depth} in flight, {}", load.title),
+        (_, depth) => format!("{table}: pipeline {depth}, {}", load.title),
+    }
+}
+
+fn start_with_hardship(
+    settings: &Settings,
+    dir: &Path,
+    hardship: Hardship,
+) -> Outcome<Field<'static>> {
+    let cluster = |binaries: &Binaries, name: &str| -> Outcome<Server> {
+        let dir = dir.join(name);
+        let cluster = match hardship {
+            Hardship::SlowDisk(delay) => {
+                let binaries = Binaries { launcher: launcher(delay..=delay)?, ..binaries.clone() };
+                Cluster::start(&binaries, &dir, 3, &[])?
+            }
+            Hardship::Zones(delay) => Cluster::start_apart(binaries, &dir, 3, &[], delay)?,
+        };
+        Ok(cluster.server)
+    };
+
+    let ours = cluster(&settings.binaries, "ours")?;
+    let peer_dir = dir.join("valkey");
+    let peer = match hardship {
+        Hardship::SlowDisk(delay) => {
+            VALKEY.launch_replicated(&peer_dir, Links::Plain, &launcher(delay..=delay)?)
+        }
+        Hardship::Zones(delay) => VALKEY.start_replicated(&peer_dir, Links::Delayed(delay)),
+    };
+    let released = settings.release().and_then(|binaries| cluster(binaries, "released"));
+
+    let servers = [Ok(ours), peer, released];
+    if let Hardship::SlowDisk(delay) = hardship {
+        for server in servers.iter().flatten() {
+            check_delay(server, delay)?;
+        }
+    }
+    let plain = |server| Contestant { server, tls: None };
+    Ok(servers.into_iter().map(|server| server.map(plain)).collect())
 }
 
 fn start<'a>(
@@ -111,8 +183,12 @@ fn start<'a>(
 }
 
 /// Returns the row for the rate, and the one for the p99.9 if the load has a goal for it.
-fn measure_load(settings: &Settings, field: &Field, load: &Load) -> Outcome<Vec<Row>> {
-    let title = title(load);
+fn measure_load(
+    settings: &Settings,
+    field: &Field,
+    load: &Load,
+    title: String,
+) -> Outcome<Vec<Row>> {
     eprintln!("{title}");
     let explain = |turn: usize, error| format!("{title}: {}: {error}", NAMES[turn]);
     let mut cells = Vec::new();

@@ -14,8 +14,7 @@ const ELEMENT_BYTES: usize = 32;
 /// The size of a value among millions.
 pub const SMALL_BYTES: usize = 100;
 
-/// With a second command, the first one is every tenth request.
-const MIX_PERIOD: u64 = 10;
+const KILOBYTE: usize = 1000;
 
 /// A score has this many digits.
 const SCORE_DIGITS: u32 = 6;
@@ -25,14 +24,16 @@ const SCORE_DIGITS: u32 = 6;
 /// | placeholder | is replaced by |
 /// |---|---|
 /// | `<key>` | the generator's key |
-/// | `<value>`, `<small>`, `<element>` | random bytes |
+/// | `<other>` | a key that belongs to it, and that no `<key>` names |
+/// | `<value>`, `<small>`, `<kilobyte>`, `<element>` | random bytes |
 /// | `<score>` | a random number |
 pub struct Template {
     args: Vec<Arg>,
     /// The bytes with which every reply has to begin.
     reply: &'static str,
-    /// The command of nine requests in ten, if there is another one.
+    /// Another command, if there is one, and how many of those precede each of these.
     pub usual: Option<Box<Template>>,
+    pub usual_count: u64,
     requests: Cell<u64>,
     /// The user and password that each connection logs in with, if any.
     pub login: Option<[&'static str; 2]>,
@@ -42,7 +43,7 @@ pub struct Template {
 
 enum Arg {
     Fixed(String),
-    Key,
+    Key { suffix: &'static str },
     Noise { bytes: usize },
     Score,
 }
@@ -51,7 +52,9 @@ impl Template {
     /// Parses a command whose arguments are separated by spaces.
     pub fn new(command: &str, reply: &'static str) -> Self {
         let parse = |arg: &str| match arg {
-            "<key>" => Arg::Key,
+            "<key>" => Arg::Key { suffix: "" },
+            "<other>" => Arg::Key { suffix: ":other" },
+            "<kilobyte>" => Arg::Noise { bytes: KILOBYTE },
             "<value>" => Arg::Noise { bytes: VALUE_BYTES },
             "<small>" => Arg::Noise { bytes: SMALL_BYTES },
             "<element>" => Arg::Noise { bytes: ELEMENT_BYTES },
@@ -62,6 +65,7 @@ impl Template {
             args: command.split(' ').map(parse).collect(),
             reply,
             usual: None,
+            usual_count: 0,
             requests: Cell::new(0),
             login: None,
             open_setups: Cell::new(0),
@@ -100,7 +104,7 @@ impl Wire for Template {
     fn put_set(&self, key: &[u8], _value: &[u8], output: &mut Vec<u8>) {
         if let Some(usual) = &self.usual {
             self.requests.update(|count| count + 1);
-            if !self.requests.get().is_multiple_of(MIX_PERIOD) {
+            if !self.requests.get().is_multiple_of(self.usual_count + 1) {
                 return usual.put_set(key, &[], output);
             }
         }
@@ -112,9 +116,10 @@ impl Wire for Template {
                     put_length(b'$', text.len(), output);
                     output.extend_from_slice(text.as_bytes());
                 }
-                Arg::Key => {
-                    put_length(b'$', key.len(), output);
+                Arg::Key { suffix } => {
+                    put_length(b'$', key.len() + suffix.len(), output);
                     output.extend_from_slice(key);
+                    output.extend_from_slice(suffix.as_bytes());
                 }
                 Arg::Noise { bytes } => {
                     put_length(b'$', *bytes, output);
@@ -170,6 +175,7 @@ mod tests {
     fn a_mix_has_nine_usual_requests_in_ten_and_takes_both_replies() {
         let mut mix = Template::new("SET <key> v", "+OK");
         mix.usual = Some(Box::new(Template::new("GET <key>", "$1\r")));
+        mix.usual_count = 9;
         let mut requests = Vec::new();
         (0..20).for_each(|_| mix.put_set(b"k", b"", &mut requests));
         let requests = String::from_utf8(requests).unwrap();

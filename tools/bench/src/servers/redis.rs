@@ -69,7 +69,11 @@ impl Flavour {
 
     /// Starts such a server with the settings for serving replicas.
     pub fn start_primary(self, dir: &Path) -> Outcome<Server> {
-        let server = self.start_durable(dir, &[])?;
+        self.launch_primary(dir, &[])
+    }
+
+    fn launch_primary(self, dir: &Path, launcher: &[String]) -> Outcome<Server> {
+        let server = self.start_durable(dir, launcher)?;
         let mut primary = Connection::open(server.addresses[0])?;
         // A replica that lags must not be dropped, which would spare the machine its work.
         primary.call(&["CONFIG", "SET", "client-output-buffer-limit", "replica 0 0 0"])?;
@@ -81,7 +85,17 @@ impl Flavour {
 
     /// Starts such a server with two replicas that sync as well. It doesn't wait for them.
     pub fn start_replicated(self, dir: &Path, links: Links) -> Outcome<Server> {
-        let mut server = self.start_primary(dir)?;
+        self.launch_replicated(dir, links, &[])
+    }
+
+    /// Does the same, and begins the command line of each of the three servers with `launcher`.
+    pub fn launch_replicated(
+        self,
+        dir: &Path,
+        links: Links,
+        launcher: &[String],
+    ) -> Outcome<Server> {
+        let mut server = self.launch_primary(dir, launcher)?;
         let mut primary = Connection::open(server.addresses[0])?;
         let source = match links {
             Links::Plain => server.addresses[0],
@@ -94,7 +108,7 @@ impl Flavour {
             }
         };
         for name in ["replica1", "replica2"] {
-            let replica = self.start_durable(&dir.join(name), &[])?;
+            let replica = self.start_durable(&dir.join(name), launcher)?;
             let mut connection = Connection::open(replica.addresses[0])?;
             if let Links::Tls(certificate) = links {
                 use_certificate(&mut connection, certificate)?;

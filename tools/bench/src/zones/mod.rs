@@ -8,6 +8,7 @@ mod round_trip;
 use std::thread;
 use std::time::Duration;
 
+use crate::commands::{self, Hardship};
 use crate::load::Work;
 use crate::rows::{Cell, Floor, Row, Unit};
 use crate::servers::ours::{Cluster, note_new_leader};
@@ -77,6 +78,9 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
             }
         }
     }
+
+    drop(field);
+    rows.extend(commands::measure_mixes(settings, "zones", Hardship::Zones(delay))?);
     Ok(rows)
 }
 
