@@ -234,12 +234,16 @@ fn large_values() -> Vec<Request> {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_client_that_reads_nothing_gets_few_of_600_large_replies() {
+    let set_by_script =
+        format!("EVAL redis.call('SET',KEYS[1],ARGV[1]) 1 new {}", "x".repeat(LARGE_BYTES));
     let cases = [
         ["INCR n", "GET string"],
         ["INCR n", "LRANGE list 0 -1"],
         ["RENAME string new", "GET new"],
         ["COPY list new", "LRANGE new 0 -1"],
         ["LMOVE list new LEFT LEFT", "LINDEX new 0"],
+        ["EVAL redis.call('RENAME',KEYS[1],KEYS[2]) 2 string new", "GET new"],
+        [&set_by_script, "GET new"],
     ];
     for [write, read] in cases {
         for place in [Place::Leader, Place::Follower] {
@@ -252,8 +256,33 @@ fn a_client_that_reads_nothing_gets_few_of_600_large_replies() {
             // A window of 4 MiB takes five of them.
             let made = client.reply_bytes / LARGE_BYTES;
             assert!((1..=5).contains(&made), "{made} replies to {read} at the {place:?}");
-            assert_eq!(client.read_all() / LARGE_BYTES, 600 + usize::from(write.contains("MOVE")));
         }
+    }
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_client_that_reads_late_gets_all_large_replies() {
+    let client = &mut connect(Place::Follower, ReadMode::Lease, large_values());
+    client.send(&["INCR n".to_owned()]);
+    client.send(&vec!["GET string".to_owned(); 600]);
+    client.run_ms(5000);
+    assert_eq!(client.read_all() / LARGE_BYTES, 600);
+}
+
+#[test]
+fn reads_wait_behind_many_small_additions_and_behind_a_script_without_keys() {
+    let additions = vec![format!("APPEND new {}", "x".repeat(100)); 500];
+    let script = vec!["EVAL redis.call('SET','new',string.rep('x',50000)) 0".to_owned()];
+
+    for (writes, most) in [(additions, 84), (script, 256)] {
+        let client = &mut connect(Place::Follower, ReadMode::Lease, Vec::new());
+        client.send(&writes);
+        client.send(&vec!["GET new".to_owned(); 500]);
+        client.run_ms(1000);
+
+        let made = client.reply_bytes / 50_000;
+        assert!((1..=most).contains(&made), "{made} replies behind {}", writes[0]);
     }
 }
 

@@ -20,38 +20,45 @@ const KEPT_KEYS: usize = 32;
 /// What unapplied writes may put into a key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Written {
-    /// The size of everything that they may leave there.
-    pub total_bytes: usize,
-    /// The size of the largest of them, which no single element exceeds.
+    /// The largest value that replaces the key's. A smaller one doesn't lower it, because that write
+    /// may fail.
+    replacing_bytes: usize,
+    /// The sum of what is added to the key's value.
+    added_bytes: usize,
+    /// The size of the largest write, which no single element exceeds.
     pub largest_bytes: usize,
 }
 
 impl Written {
-    /// One write of this size.
-    pub fn of(bytes: usize) -> Self {
-        Self { total_bytes: bytes, largest_bytes: bytes }
+    /// A write that replaces what its key holds.
+    pub fn replacing(bytes: usize) -> Self {
+        Self { replacing_bytes: bytes, added_bytes: 0, largest_bytes: bytes }
     }
 
-    /// These writes and others that add to them.
+    /// A write that adds to what its key holds.
+    pub fn adding(bytes: usize) -> Self {
+        Self { replacing_bytes: 0, added_bytes: bytes, largest_bytes: bytes }
+    }
+
+    /// These writes together with others of the same key.
+    #[inline]
     pub fn and(self, other: Self) -> Self {
         Self {
-            total_bytes: self.total_bytes.saturating_add(other.total_bytes),
+            replacing_bytes: self.replacing_bytes.max(other.replacing_bytes),
+            added_bytes: self.added_bytes.saturating_add(other.added_bytes),
             largest_bytes: self.largest_bytes.max(other.largest_bytes),
         }
     }
 
-    /// These writes or others that replace them. Either may be what a read finds, because a write
-    /// can fail.
-    pub fn or(self, other: Self) -> Self {
-        Self {
-            total_bytes: self.total_bytes.max(other.total_bytes),
-            largest_bytes: self.largest_bytes.max(other.largest_bytes),
-        }
+    /// The size of everything that the writes may leave in their key.
+    #[inline]
+    pub fn total_bytes(self) -> usize {
+        self.replacing_bytes.saturating_add(self.added_bytes)
     }
 
     /// The most that this many of the written elements take.
     pub fn bytes_of(self, elements: usize) -> usize {
-        self.largest_bytes.saturating_mul(elements).min(self.total_bytes)
+        self.largest_bytes.saturating_mul(elements).min(self.total_bytes())
     }
 }
 
@@ -59,14 +66,14 @@ impl Written {
 struct Generation {
     /// The records by the hashes of their keys. A collision only makes an estimate larger.
     by_key: HashMap<u64, Written, FixedState>,
-    /// The record of all keys for which the table has had no room.
+    /// The record of the writes that may concern any key, or for which the table has had no room.
     other_keys: Written,
 }
 
 impl Generation {
     #[inline]
     fn is_empty(&self) -> bool {
-        self.by_key.is_empty() && self.other_keys.total_bytes == 0
+        self.by_key.is_empty() && self.other_keys.largest_bytes == 0
     }
 
     fn get(&self, hash: u64) -> Written {
@@ -123,21 +130,15 @@ impl OwnWrites {
         self.newer.clear();
     }
 
-    /// Notes a write that adds to what its key holds.
-    pub(super) fn add(&mut self, key: &Key, bytes: usize) {
+    /// Notes a write of a key.
+    pub(super) fn note(&mut self, key: &Key, write: Written) {
         let record = self.newer.record_of(hash_of(key));
-        *record = record.and(Written::of(bytes));
+        *record = record.and(write);
     }
 
-    /// Notes a write that replaces what its key holds.
-    pub(super) fn replace(&mut self, key: &Key, bytes: usize) {
-        let record = self.newer.record_of(hash_of(key));
-        *record = record.or(Written::of(bytes));
-    }
-
-    /// Notes a write that may replace what any key holds.
-    pub(super) fn replace_any(&mut self, bytes: usize) {
-        self.newer.other_keys = self.newer.other_keys.or(Written::of(bytes));
+    /// Notes a write that may concern any key.
+    pub(super) fn note_for_any_key(&mut self, write: Written) {
+        self.newer.other_keys = self.newer.other_keys.and(write);
     }
 
     /// What the writes may put into a key.
@@ -153,9 +154,10 @@ impl OwnWrites {
     /// What they may put into all keys together.
     pub(super) fn of_all_keys(&self) -> Written {
         let mut all = Written::default();
-        for generation in [&self.older, &self.newer] {
-            all = generation.by_key.values().copied().fold(all, Written::and);
-            all = all.and(generation.other_keys);
+        for Generation { by_key, other_keys } in [&self.older, &self.newer] {
+            for record in by_key.values().chain([other_keys]) {
+                all = all.and(Written::adding(record.total_bytes()));
+            }
         }
         all
     }
@@ -174,13 +176,16 @@ mod tests {
         let [list, string, other] = ["list", "string", "other"].map(Key::new);
         let mut writes = OwnWrites::default();
         for bytes in [300, 500, 400] {
-            writes.add(&list, bytes);
-            writes.replace(&string, bytes);
+            writes.note(&list, Written::adding(bytes));
+            writes.note(&string, Written::replacing(bytes));
+            if bytes == 300 {
+                writes.drop_older();
+            }
         }
 
         assert_eq!(writes.of_key(&list).bytes_of(usize::MAX), 1200);
         assert_eq!(writes.of_key(&list).bytes_of(2), 1000);
-        assert_eq!(writes.of_key(&string), Written::of(500));
+        assert_eq!(writes.of_key(&string), Written::replacing(500));
         assert_eq!(writes.of_key(&other), Written::default());
     }
 
@@ -189,11 +194,11 @@ mod tests {
         let keys = Vec::from_iter((0..3 * MAX_KEYS).map(|number| Key::new(number.to_string())));
         let mut writes = OwnWrites::default();
         for key in &keys {
-            writes.replace(key, 1000);
+            writes.note(key, Written::replacing(1000));
         }
 
         assert_eq!(writes.newer.by_key.len(), MAX_KEYS);
-        assert!(keys.iter().all(|key| (1000..=2000).contains(&writes.of_key(key).total_bytes)));
+        assert!(keys.iter().all(|key| writes.of_key(key).total_bytes() == 1000));
         writes.clear();
         assert!(writes.is_empty() && !writes.is_large());
     }

@@ -34,11 +34,15 @@ const UNKNOWN_BYTES: usize = 256 << 10;
 /// A call whose reply can exceed this size is measured.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// The size that a script is expected to store in each of its declared keys.
+/// The size that a script is expected to store in each of its declared keys, at least.
 const SCRIPT_WRITE_BYTES: usize = 64 << 10;
 
-/// A request that writes less isn't recorded. Most of them overwrite a field or a counter, so their
-/// sum would pause the reads of a key that never grows.
+/// The size that a script without declared keys is expected to store in any key. A window then takes
+/// 256 reads.
+const UNDECLARED_WRITE_BYTES: usize = 16 << 10;
+
+/// A request that writes less isn't recorded, unless it can only add. The others mostly overwrite a
+/// field or a score, so their sum would pause the reads of a key that never grows.
 const SMALL_WRITE_BYTES: usize = 256;
 
 /// The keys of a longer list aren't looked up.
@@ -199,12 +203,13 @@ impl ReplyForecast<'_> {
         match command {
             Command::Set { key, value, .. } => self.note_replacement(key, value.len()),
             Command::Append { key, .. } | Command::SetRange { key, .. } => {
-                self.note_addition(key, growth_of(command) as usize);
+                self.own_writes.note(key, Written::adding(growth_of(command) as usize));
             }
             Command::Rename { from, to, .. } | Command::Copy { from, to, .. } => {
                 self.note_replacement(to, self.key_bytes(from));
             }
             Command::Many(many) if many.verb() == Verb::Set => self.note_strings(many),
+            Command::Call(call) if call.is_script() => self.note_script(call),
             Command::Call(call) if call.is_write() => {
                 self.note_call(call, growth_of(command) as usize);
             }
@@ -214,7 +219,7 @@ impl ReplyForecast<'_> {
 
     fn note_strings(&mut self, many: &Many) {
         if many.count() > MAX_LISTED_KEYS {
-            return self.own_writes.replace_any(many.content_bytes());
+            return self.own_writes.note_for_any_key(Written::replacing(many.content_bytes()));
         }
         for command in Command::all_of(many) {
             if let Command::Set { key, value, .. } = &command {
@@ -223,16 +228,37 @@ impl ReplyForecast<'_> {
         }
     }
 
+    /// Records what a script may store: its arguments, or a string from one of its keys in another.
+    /// Stored collections don't count, because the scripts of a job queue name all its large keys.
+    fn note_script(&mut self, call: &Call) {
+        if !call.definition().has(Flags::RUNS_SCRIPT) || call.definition().has(Flags::READ_ONLY) {
+            return;
+        }
+        let keys = call.named_keys();
+        let argument_bytes = call.args().size_bytes();
+        if keys.is_empty() {
+            let write = Written::replacing(UNDECLARED_WRITE_BYTES.max(argument_bytes));
+            return self.own_writes.note_for_any_key(write);
+        }
+
+        let mut bytes = SCRIPT_WRITE_BYTES.max(argument_bytes);
+        if keys.len() > 1 {
+            for (key, _) in keys.iter().take(MAX_LISTED_KEYS) {
+                let stored_bytes = self.measure(key, |item| item.string_len());
+                bytes = bytes.max(stored_bytes).max(self.unapplied(key).largest_bytes);
+            }
+        }
+        for (key, _) in keys {
+            self.note_replacement(key, bytes);
+        }
+    }
+
     /// Records a call that writes, and whose arguments add `growth_bytes`.
     fn note_call(&mut self, call: &Call, growth_bytes: usize) {
         let keys = call.named_keys();
-        let definition = call.definition();
-        let replaced_bytes = if call.is_script() {
-            SCRIPT_WRITE_BYTES
-        } else if definition.has(Flags::STORES) {
-            self.sources_bytes(keys)
-        } else {
-            (definition.size)(call.args()) as usize
+        let replacing_bytes = match call.definition().has(Flags::STORES) {
+            true => self.sources_bytes(call).min(HUGE_BYTES),
+            false => (call.definition().size)(call.args()) as usize,
         };
 
         // A command such as LMOVE adds an element that its arguments don't contain.
@@ -243,27 +269,20 @@ impl ReplyForecast<'_> {
             _ => 0,
         };
 
-        let added_bytes = growth_bytes.max(moved_bytes);
-        if replaced_bytes.max(added_bytes) <= self.small_write_bytes {
-            return;
-        }
-        for (key, _) in keys.iter().filter(|(_, access)| access.writes()) {
-            self.note_replacement(key, replaced_bytes.min(HUGE_BYTES));
-            self.note_addition(key, added_bytes);
+        let write =
+            Written::replacing(replacing_bytes).and(Written::adding(growth_bytes.max(moved_bytes)));
+        let is_small = write.total_bytes() <= self.small_write_bytes;
+        for (key, access) in keys {
+            if *access == Access::EXTEND || (!is_small && access.writes()) {
+                self.own_writes.note(key, write);
+            }
         }
     }
 
     #[inline]
     fn note_replacement(&mut self, key: &Key, bytes: usize) {
         if bytes > self.small_write_bytes {
-            self.own_writes.replace(key, bytes);
-        }
-    }
-
-    #[inline]
-    fn note_addition(&mut self, key: &Key, bytes: usize) {
-        if bytes > self.small_write_bytes {
-            self.own_writes.add(key, bytes);
+            self.own_writes.note(key, Written::replacing(bytes));
         }
     }
 
@@ -271,7 +290,7 @@ impl ReplyForecast<'_> {
     #[inline]
     fn unapplied(&self, key: &Key) -> Written {
         let large_bytes = self.large_writes.map_or(0, |writes| writes.bytes_for(key));
-        self.own_writes.of_key(key).or(Written::of(large_bytes))
+        self.own_writes.of_key(key).and(Written::replacing(large_bytes))
     }
 
     /// How much of these writes a call may return.
@@ -291,7 +310,7 @@ impl ReplyForecast<'_> {
 
     #[inline]
     fn string_bytes(&self, key: &Key) -> usize {
-        self.measure(key, |item| item.string_len()).max(self.unapplied(key).total_bytes)
+        self.measure(key, |item| item.string_len()).max(self.unapplied(key).total_bytes())
     }
 
     fn strings_bytes(&self, many: &Many) -> usize {
@@ -307,16 +326,21 @@ impl ReplyForecast<'_> {
 
     /// The size that a key of any type may have when the request runs.
     fn key_bytes(&self, key: &Key) -> usize {
-        self.measure(key, |item| item.memory_bytes() as usize).max(self.unapplied(key).total_bytes)
+        self.measure(key, |item| item.memory_bytes() as usize)
+            .max(self.unapplied(key).total_bytes())
     }
 
-    /// The size of those keys that a call only reads.
-    fn sources_bytes(&self, keys: &[(Key, Access)]) -> usize {
+    /// The size of the keys whose content a call may store in another.
+    fn sources_bytes(&self, call: &Call) -> usize {
+        let keys = call.named_keys();
         if keys.len() > MAX_LISTED_KEYS {
             return HUGE_BYTES;
         }
+
+        let others_bytes =
+            if call.reads_other_keys() { self.own_writes.of_all_keys().total_bytes() } else { 0 };
         let sources = keys.iter().filter(|(_, access)| !access.writes());
-        sources.map(|(key, _)| self.key_bytes(key)).fold(0, usize::saturating_add)
+        sources.map(|(key, _)| self.key_bytes(key)).fold(others_bytes, usize::saturating_add)
     }
 
     /// The size of these keys in the state.

@@ -172,15 +172,17 @@ impl ConnectionQueues {
         });
 
         let mut commands = 0;
+        let mut last_connection = None;
         while commands < READ_COMMANDS_PER_TURN
             && !self.long_calls.is_turn_full(core.config.short_rows())
             && let Some(read) = self.reads.next_ready(progress)
         {
             commands += 1 + read.batch.work();
+            last_connection = Some(read.ticket.connection);
             self.serve_or_park(core, now, read, progress);
         }
-        if commands > 0 {
-            self.reads.rotate();
+        if let Some(connection) = last_connection {
+            self.reads.move_back(connection);
         }
         self.reads.is_any_ready()
     }

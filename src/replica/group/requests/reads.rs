@@ -267,10 +267,10 @@ impl Reads {
         !self.lists.ready.is_empty()
     }
 
-    /// Moves the first ready connection behind the others, because it has used up a turn. Otherwise
-    /// one client's pipeline could starve all other readers.
-    pub fn rotate(&mut self) {
-        if self.is_any_ready() {
+    /// Moves the connection that has used up a turn behind the other ready ones. Otherwise one
+    /// client's pipeline could starve all other readers.
+    pub fn move_back(&mut self, connection: u64) {
+        if self.lists.ready.front() == Some(&connection) {
             self.lists.ready.rotate_left(1);
         }
     }
