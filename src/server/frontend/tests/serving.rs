@@ -282,7 +282,8 @@ fn a_client_that_never_reads_is_read_only_up_to_its_share() {
     let client = server.connect("GET a\n".repeat(2 << 20));
     server.settle();
     let held = server.frontend.common().buffered_bytes;
-    assert!((4 << 20..5 << 20).contains(&held), "{held}");
+    // The last read and the replies to the last 1,024 requests come on top of the share.
+    assert!((4 << 20..(5 << 20) + (256 << 10)).contains(&held), "{held}");
     server.assert_closes_after(&client, limits.slow_reader_timeout);
 }
 
