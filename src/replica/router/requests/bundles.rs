@@ -27,7 +27,7 @@ use smallvec::SmallVec;
 use super::backpressure::NARROW_WINDOW_REQUESTS;
 use super::replies::Clients;
 use crate::acl::{Calls, Claim};
-use crate::replica::group::requests::pending::PendingRequest;
+use crate::replica::group::requests::pending::{PendingRequest, reads_of};
 use crate::replica::group::{Group, Input, Source, Ticket};
 use crate::request::shards::moved::Moved;
 use crate::request::shards::slot_of;
@@ -178,10 +178,13 @@ fn note_call(called: &mut Vec<(&'static Declaration, u32)>, claim: &Claim) {
 
 /// The number of inputs that can share an entry, from `first` on.
 fn count_sharing(group: &Group, clients: &Clients, first: &Input, rest: &[Input]) -> usize {
-    let Input::Request { ticket: first_ticket, claim: first_claim, .. } = first else { return 0 };
-    let has_next = matches!(rest.first(), Some(Input::Request { ticket, .. })
-        if ticket.connection == first_ticket.connection);
-    if !has_next {
+    let Input::Request { ticket: first_ticket, request, claim: first_claim } = first else {
+        return 0;
+    };
+    // Among reads, this saves the look at the limits.
+    let has_next_write = matches!(rest.first(), Some(Input::Request { ticket, request, .. })
+        if ticket.connection == first_ticket.connection && reads_of(request).is_none());
+    if !has_next_write || reads_of(request).is_some() {
         return 0;
     }
 
