@@ -26,6 +26,12 @@ use crate::acl::Claim;
 use crate::raft::{EntryId, ReadId, Time};
 use crate::request::{Batch, Consistency, Request};
 
+/// The memory of this many emptied queues is kept, because a pipeline makes a new queue for each commit.
+const MAX_SPARE_QUEUES: usize = 64;
+
+/// The memory of a queue with room for more reads than this isn't kept.
+const MAX_SPARE_READS: usize = 64;
+
 /// A read that is not served yet.
 #[derive(Debug, Clone)]
 pub struct Read {
@@ -148,6 +154,7 @@ pub(in crate::replica::group) struct Reads {
     /// The queues, by the numbers of their connections.
     queues: HashMap<u64, Queue, FixedState>,
     lists: Lists,
+    spare_queues: Vec<VecDeque<Read>>,
     /// The last applied entry when the connections that wait for log time were checked.
     log_time_checked_at: EntryId,
     count: usize,
@@ -166,7 +173,7 @@ impl Reads {
         let connection = read.ticket.connection;
         let queue = self.queues.entry(connection).or_insert_with(|| {
             self.lists.ready.push_back(connection);
-            Queue { reads: VecDeque::new(), awaited: Awaited::Turn }
+            Queue { reads: self.spare_queues.pop().unwrap_or_default(), awaited: Awaited::Turn }
         });
         queue.reads.push_back(read);
     }
@@ -229,6 +236,11 @@ impl Reads {
             let connection = self.lists.ready.front()?;
             let queue = self.queues.get_mut(connection).expect("a ready connection has a queue");
             let Some(first) = queue.reads.front() else {
+                if self.spare_queues.len() < MAX_SPARE_QUEUES
+                    && queue.reads.capacity() <= MAX_SPARE_READS
+                {
+                    self.spare_queues.push(std::mem::take(&mut queue.reads));
+                }
                 self.queues.remove(connection);
                 self.lists.ready.pop_front();
                 continue;
