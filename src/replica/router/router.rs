@@ -11,6 +11,7 @@ use super::health::sentinel::Sentinel;
 use super::pubsub::subscribers::Subscribers;
 use super::requests::bundles::Bundles;
 use super::requests::hold::{self, Hold};
+use super::requests::prefetch::Prefetch;
 use super::requests::replies::Clients;
 use super::requests::timeouts::Timeouts;
 use super::tracking::watches::Watches;
@@ -38,6 +39,7 @@ pub struct Router {
     pub(super) subscribers: Subscribers,
     pub(super) shards: Shards,
     pub(super) bundles: Bundles,
+    pub(super) prefetch: Prefetch,
     pub(super) hold: Option<Hold>,
     history_since_ms: u64,
 }
@@ -60,6 +62,7 @@ impl Router {
             subscribers: Subscribers::default(),
             shards: Shards::default(),
             bundles: Bundles::default(),
+            prefetch: Prefetch::default(),
             hold: None,
             history_since_ms: 0,
         }

@@ -16,9 +16,8 @@ use hashbrown::{HashMap, HashSet};
 
 use super::exchange::{Exchange, Inputs, Mail};
 use super::io_thread::IoThread;
-use crate::replica::group::requests::pending::reads_of;
 use crate::replica::group::{Input, READ_REPLY_BYTES_PER_TURN, ReadPermit, Ticket};
-use crate::replica::router::Router;
+use crate::replica::router::{Router, key_of_read};
 use crate::request::{Expected, Reply, expected};
 use crate::server::frontend::{Frontend, Output, Shared, Sockets};
 use crate::server::queues::bell::Bell;
@@ -261,12 +260,6 @@ impl IoThreads {
         }
         shares
     }
-}
-
-/// The database and the name of the key that an input reads first.
-fn key_of_read(input: &Input) -> Option<(u8, &[u8])> {
-    let Input::Request { request, .. } = input else { return None };
-    reads_of(request)?.commands.first()?.expected_key()
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `bundles` | joins the small writes of a pipeline into one request |
+//! | `prefetch` | loads the keys of the next reads into the CPU caches |
 //! | `arrival` | begins or pauses a client's request, and answers those that need no cluster |
 //! | `dispatch` | hands a request to the group or to the leader, or lets it wait |
 //! | `stages` | decides which of these three it is |
@@ -23,6 +24,7 @@ pub(super) mod connection;
 pub(super) mod connections;
 pub(super) mod dispatch;
 pub(super) mod hold;
+pub(super) mod prefetch;
 mod queued_writes;
 pub(super) mod replies;
 mod stages;

@@ -79,9 +79,9 @@ pub struct Pipeline {
     lost_slots: Slots,
     /// The label of the last decoded request.
     label: Label,
-    /// The number of requests since the last read. Only the keys of reads are looked up on arrival,
-    /// so a client that just writes gains nothing if its keys are loaded in advance.
-    writes_in_a_row: usize,
+    /// Whether the last request had to wait for a turn. Then the next ones probably will too, so
+    /// loading their keys in advance is left to that turn.
+    was_passed_on: bool,
     /// An error that ends the connection. The client gets it after all replies.
     farewell: Option<ProtocolError>,
     /// Whether the client has sent bytes that aren't RESP, as opposed to a request that is too large.
@@ -114,11 +114,11 @@ impl Pipeline {
             if self.lines.is_some() && !self.scan_lines(cx) {
                 break;
             }
-            // The keys of the next requests are prefetched in groups, unless the last group had no
-            // read. Even a read that has to wait needs its key at once, for the size of its reply.
+            // The keys of the next requests are prefetched in groups, unless those requests will
+            // probably wait for a turn, as the last one did.
             if count % expected::MOST == 0
                 && self.input.len() >= PREFETCH_FROM_BYTES
-                && self.writes_in_a_row < expected::MOST
+                && !self.was_passed_on
                 && let Some((_, codec)) = &self.codec
             {
                 cx.host.prefetch(&|| codec.peek_keys(&self.input));
@@ -305,10 +305,7 @@ impl Pipeline {
             cx.common.blocked.remove(&cx.id);
         }
 
-        let is_read = reads_of(&request).is_some();
-        self.writes_in_a_row = if is_read { 0 } else { self.writes_in_a_row.saturating_add(1) };
-
-        let may_skip_turn = is_read && self.replies.unanswered == 0;
+        let may_skip_turn = self.replies.unanswered == 0 && reads_of(&request).is_some();
         let is_timed = !is_blocked && request.blocking_call().is_none();
         let requested_at = is_timed.then_some(last_active_at);
         let unforeseen = Unforeseen::of(&request, || cx.host.has_shards());
@@ -321,6 +318,7 @@ impl Pipeline {
         // A read may skip the turn only if no earlier request of the connection is unanswered.
         let follows_read = matches!(permit, ReadPermit::Granted(_));
         if may_skip_turn && let Some(reply) = cx.host.read(permit, cx.id, &request, &claim) {
+            self.was_passed_on = false;
             cx.common.count_reply(&reply);
             self.replies.set(number, SlotReply::Reply(reply));
             // A read such as GET takes hardly longer than reading the clock, so several such reads
@@ -334,6 +332,7 @@ impl Pipeline {
             return;
         }
 
+        self.was_passed_on = true;
         let ticket = Ticket { connection: cx.id, number };
         self.pass_on(ticket, request, claim, cx);
     }

@@ -1,7 +1,6 @@
 //! A front end whose sockets are buffers, and whose router is a state machine that executes
 //! requests at once.
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -15,7 +14,7 @@ use crate::acl::Claim;
 use crate::fsm::{self, Action, Fsm, Proposal};
 use crate::replica::group::{Counts, Input, ReadPermit, Ticket};
 use crate::request::{
-    Availability, Batch, Command, Condition, Expected, Expiry, Key, MemoryLimit, Reply, Request,
+    Availability, Batch, Command, Condition, Expiry, Key, MemoryLimit, Reply, Request,
 };
 use crate::server::frontend::{
     ClientLimits, Frontend, Host, LISTENERS, NumberedSocket, Output, Readiness, Socket, Sockets,
@@ -201,8 +200,6 @@ pub struct FakeHost {
     pub has_shards: bool,
     /// Number of reads that came with a new permit.
     pub new_permits: usize,
-    /// Number of groups of keys that were loaded in advance.
-    pub prefetches: Cell<usize>,
     pub data: Fsm,
     pub availability: Availability,
     pub memory: MemoryLimit,
@@ -227,10 +224,6 @@ impl Host for FakeHost {
 
     fn has_shards(&self) -> bool {
         self.has_shards
-    }
-
-    fn prefetch<'a>(&self, _: &dyn Fn() -> Expected<'a>) {
-        self.prefetches.update(|count| count + 1);
     }
 
     fn is_caught_up(&self) -> bool {
@@ -300,7 +293,6 @@ impl Server {
             has_lease: false,
             has_shards: false,
             new_permits: 0,
-            prefetches: Cell::new(0),
             memory: MemoryLimit::default(),
             data,
             availability: Availability::Serving,

@@ -115,20 +115,6 @@ fn a_value_of_512_kib_leaves_in_one_write() {
     assert_eq!(server.calls.lock().unwrap().matches('w').count(), 1);
 }
 
-#[test]
-fn keys_are_prefetched_behind_a_write_unless_the_client_only_writes() {
-    for (requests, prefetches) in
-        [("SET key value\r\nGET key\r\n", 10), ("SET a 1\r\nSET b 2\r\n", 1)]
-    {
-        let mut server = Server::start();
-        let client = server.connect_resp();
-        client.write(requests.repeat(80));
-        server.poll();
-        assert_eq!(server.take_requests().len(), 160);
-        assert_eq!(server.host.prefetches.get(), prefetches, "{requests:?}");
-    }
-}
-
 /// Otherwise thousands of commands without a reply, such as COMMAND, could run in one turn and
 /// delay other clients by a tenth of a second.
 #[test]
