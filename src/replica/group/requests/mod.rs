@@ -17,7 +17,7 @@ pub(super) mod lease_reads;
 pub(crate) mod listener;
 pub(super) mod long_calls;
 mod order;
-pub(super) mod pacing;
+pub(crate) mod pacing;
 pub(crate) mod pending;
 pub(super) mod queues;
 pub(super) mod reads;

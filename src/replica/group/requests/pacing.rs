@@ -4,10 +4,13 @@
 
 use super::pending::PendingRequest;
 use super::reads::Read;
-use crate::fsm::costs::replies::ForecastContext;
 use crate::raft::{EntryId, Index, Payload};
 use crate::replica::group::group::Group;
 use crate::request::{Batch, Command};
+
+// The router keeps these for each connection and request, but knows nothing else of `fsm`.
+pub(crate) use crate::fsm::costs::own_writes::OwnWrites;
+pub(crate) use crate::fsm::costs::replies::ForecastContext;
 
 impl Group {
     /// Whether this node has applied every entry that a connection has written, or whose effects it

@@ -29,9 +29,8 @@
 
 use std::collections::VecDeque;
 
-use crate::fsm::costs::own_writes::OwnWrites;
-use crate::fsm::costs::replies::ForecastContext;
 use crate::raft::EntryId;
+use crate::replica::group::requests::pacing::{ForecastContext, OwnWrites};
 use crate::replica::group::requests::pending::{PendingRequest, batch_of};
 use crate::replica::group::{Group, Ticket};
 use crate::request::{Reply, Request};
