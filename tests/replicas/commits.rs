@@ -200,8 +200,9 @@ fn any_pipeline_with_small_replies_takes_one_commit() {
                 };
                 check(client, "new", Mix::new(seed, &[READS, WRITES]));
 
-                // Scripts and pops start slowly, once per connection.
-                client.time_ms(&vec!["EVAL return(1) 0".to_owned(); 100]);
+                // Scripts and pops start slowly, once per connection. A script without keys would
+                // count as a write of all keys, until a follower has applied it.
+                client.time_ms(&vec!["EVAL return(1) 1 unread".to_owned(); 100]);
                 check(client, "used", Mix::new(!seed, &[READS, WRITES, SCRIPTS_AND_POPS]));
             }
         }
