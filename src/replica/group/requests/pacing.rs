@@ -4,36 +4,39 @@
 
 use super::pending::PendingRequest;
 use super::reads::Read;
-use super::ticket::Ticket;
-use crate::fsm::costs::replies::ForecastContext;
-use crate::raft::{Index, Payload};
+use crate::raft::{EntryId, Index, Payload};
 use crate::replica::group::group::Group;
 use crate::request::{Batch, Command};
+
+// The router keeps these for each connection and request, but knows nothing else of `fsm`.
+pub(crate) use crate::fsm::costs::own_writes::OwnWrites;
+pub(crate) use crate::fsm::costs::replies::ForecastContext;
 
 impl Group {
     /// Whether this node has applied every entry that a connection has written, or whose effects it
     /// has seen.
     pub(crate) fn has_applied_all_of(&self, connection: u64) -> bool {
-        let queue = self.queues.active.get(&connection);
-        queue.is_none_or(|queue| queue.last_write <= self.core.applied)
+        self.queues.last_write_of(connection) <= self.core.applied
     }
 
-    /// Estimates the size of the reply to a batch of commands. `written_bytes` and `rows` are
-    /// explained at the fields of [`ForecastContext`] that have these names.
+    /// The entry that this node has to apply before its state shows the answered writes of a
+    /// connection.
+    pub(crate) fn last_answered_write_of(&self, connection: u64) -> EntryId {
+        // A node that appends the writes itself answers them only as it applies them.
+        if self.has_pending_write(connection) {
+            return self.core.applied;
+        }
+        self.queues.last_write_of(connection)
+    }
+
+    /// Estimates the size of the reply to a batch of commands.
     #[inline]
-    pub(crate) fn forecast_reply(
-        &mut self,
-        batch: &Batch,
-        written_bytes: &mut usize,
-        rows: Option<&mut usize>,
-    ) -> usize {
+    pub(crate) fn forecast_reply(&mut self, batch: &Batch, context: ForecastContext<'_>) -> usize {
         let is_loading = self.core.raft.is_loading();
-        if rows.is_some() && !is_loading && batch.commands.iter().any(may_return_data) {
+        if context.rows.is_some() && !is_loading && batch.commands.iter().any(may_return_data) {
             self.find_large_writes();
         }
-        let large_writes = &self.queues.large_writes;
-        let context = ForecastContext { written_bytes, rows, large_writes, is_loading };
-        self.core.fsm.forecast_reply(batch, context)
+        self.core.fsm.forecast_reply(batch, context, &self.queues.large_writes, is_loading)
     }
 
     /// Records the large writes among the entries that were appended since the last call and aren't
@@ -63,18 +66,10 @@ impl Group {
         connection: u64,
         numbers: impl Iterator<Item = u64>,
     ) -> Vec<PendingRequest> {
-        let waiting = self.queues.reads.numbers_of(connection);
-        let Some(first) = numbers.take_while(|number| waiting.contains(number)).last() else {
-            return Vec::new();
-        };
-
-        let taken = Ticket { connection, number: first }..=Ticket { connection, number: u64::MAX };
-        let mut reads = self.queues.reads.take(|read| taken.contains(&read.ticket));
-        reads.sort_by_key(|read| read.ticket);
-        for read in &reads {
-            self.queues.forget_read(&self.core, read.ticket);
-        }
-        reads.into_iter().map(Read::into_request).collect()
+        let reads = &mut self.queues.reads;
+        let newest_first = reads.of(connection).rev().zip(numbers);
+        let count = newest_first.take_while(|(read, number)| read.ticket.number == *number).count();
+        reads.take_last(connection, count).into_iter().map(Read::into_request).collect()
     }
 }
 
@@ -82,7 +77,7 @@ impl Group {
 fn may_return_data(command: &Command) -> bool {
     match command {
         Command::Set { .. } => false,
-        Command::Call(call) => call.keys().iter().any(|(_, access)| access.reads()),
+        Command::Call(call) => !call.is_script() && call.returns_data(),
         _ => true,
     }
 }

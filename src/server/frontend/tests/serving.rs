@@ -90,10 +90,11 @@ fn all_received_requests_are_read_before_the_first_reply_is_written() {
 }
 
 /// Otherwise one client that requests a large value a thousand times, and reads no reply, could
-/// fill the buffers that all clients share.
+/// fill the buffers that all clients share. Without shards, the router paces reads.
 #[test]
-fn a_pipeline_is_executed_no_faster_than_its_replies_are_read() {
+fn with_shards_a_pipeline_is_executed_no_faster_than_its_replies_are_read() {
     let mut server = Server::start();
+    server.host.has_shards = true;
     server.set("k", (1 << 20) - 1);
     let client = server.connect("GET k\n".repeat(500));
     for read in 0..500 {
@@ -102,6 +103,16 @@ fn a_pipeline_is_executed_no_faster_than_its_replies_are_read() {
         assert_eq!(client.read().len(), 1 << 20);
     }
     assert_eq!(server.executed, 500);
+}
+
+#[test]
+fn a_value_of_512_kib_leaves_in_one_write() {
+    let mut server = Server::start();
+    server.set("k", 512 << 10);
+    let client = server.connect("GET k\n");
+    server.settle();
+    assert_eq!(client.read().len(), (512 << 10) + 1);
+    assert_eq!(server.calls.lock().unwrap().matches('w').count(), 1);
 }
 
 /// Otherwise thousands of commands without a reply, such as COMMAND, could run in one turn and
@@ -257,7 +268,8 @@ fn a_client_that_never_reads_is_read_only_up_to_its_share() {
     let client = server.connect("GET a\n".repeat(2 << 20));
     server.settle();
     let held = server.frontend.common().buffered_bytes;
-    assert!((4 << 20..5 << 20).contains(&held), "{held}");
+    // The last read and the replies to the last 1,024 requests come on top of the share.
+    assert!((4 << 20..(5 << 20) + (256 << 10)).contains(&held), "{held}");
     server.assert_closes_after(&client, limits.slow_reader_timeout);
 }
 
