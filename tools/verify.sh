@@ -18,7 +18,7 @@ steps=(
     'optimized  runs the demo in the build that nodes use by default'
     'upgrades   runs this version beside the release before the last'
     'clients    runs all third-party clients'
-    'small      runs nodes on small disks and with little memory, under four loads'
+    'small      runs nodes on small disks and with little memory, under five loads'
     'counts     counts instructions, and names the rows that have risen since the last release'
     'fuzz       fuzzes each parser under AddressSanitizer'
     'seeds      simulates clusters with fresh seeds'

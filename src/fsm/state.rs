@@ -272,10 +272,18 @@ impl Fsm {
         }
     }
 
-    /// About the size of a snapshot before compression. There, a key has a third of its overhead.
+    /// An upper bound of the size of a snapshot before compression, with its head. Rows and sessions
+    /// take no more there than in memory.
     pub(crate) fn uncompressed_bytes(&self) -> u64 {
-        let saved_bytes = self.keys() * (item::OVERHEAD_BYTES * 2 / 3);
-        self.memory_bytes().saturating_sub(saved_bytes)
+        /// What an item takes beside its name and its value, with a byte for the header of its piece.
+        const ITEM_BYTES: u64 = 26;
+        /// The head without sessions and users, and the header and the footer of the file.
+        const FIXED_BYTES: u64 = 4 << 10;
+
+        let saved_bytes = self.keys() * (item::OVERHEAD_BYTES - ITEM_BYTES);
+        let bytes = self.memory_bytes().saturating_sub(saved_bytes);
+        // Large items have a piece for every few of them.
+        bytes + bytes / 4096 + FIXED_BYTES + self.users.size_bytes() as u64
     }
 
     /// That size, rounded down to whole MiB.

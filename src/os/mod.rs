@@ -7,6 +7,7 @@
 //! | `unix.rs` | the files, sockets and signals of Linux, macOS and other Unix systems |
 //! | `linux.rs`, `macos.rs` | the clocks, statistics and faster file calls of each |
 //! | `windows.rs` | both parts for Windows |
+//! | `file_systems.rs` | what tmpfs, btrfs and the page cache of Linux need |
 //! | `fallback.rs` | what a system does that lacks one of these calls; an unknown Unix uses all of it |
 //!
 //! A missing call never weakens a guarantee. Without a durable sync, a node refuses to start.
@@ -18,6 +19,7 @@
 #[cfg(not(target_os = "linux"))]
 #[cfg_attr(any(target_os = "macos", windows), expect(dead_code, reason = "each uses a part"))]
 mod fallback;
+mod file_systems;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(target_os = "macos")]
@@ -50,6 +52,7 @@ pub(crate) use family::is_sealed;
 pub use family::sync_backup;
 pub(crate) use family::{file_id, is_unlinked, open_directory, read_exact_at, sync_file, unlock};
 pub use family::{is_standard_output, remove_file, rename, try_lock, write_all_at};
+pub(crate) use file_systems::{forget_cache, is_in_memory, settle_free_space, volume_bytes};
 pub use system::is_open_here_only;
 pub(crate) use system::{check_durability, open_direct, overwrite_in_place, reserve, zeros_from};
 

@@ -18,6 +18,7 @@ use super::message::{Envelope, Message, ReadId, VoteResponse};
 use super::reads::Reads;
 use super::ready::{Fault, Ready};
 use super::replay::{EntriesOnDisk, Replay};
+use super::room::stored_bytes;
 use super::time::Time;
 
 /// The state that a node keeps whatever its role. Each role's own state is in
@@ -75,8 +76,10 @@ pub struct Core {
     pub(super) is_loading: bool,
     /// Number of bytes of entries that still fit on the disk; `u64::MAX` unless it is full.
     pub(super) room_bytes: u64,
-    /// Number of bytes of entries after which commands have to wait, as the caller says.
-    pub(super) command_quota_bytes: u64,
+    /// Number of bytes that commands may still take on the disk, as the caller says.
+    pub(super) grant_bytes: u64,
+    /// Whether the caller says that the data set must not grow, because the disk can't hold more.
+    pub(super) is_full: bool,
     /// Number of terms in which this node led and stepped down because it could commit
     /// nothing, since the commit index last grew.
     pub(super) terms_without_progress: u32,
@@ -120,7 +123,8 @@ impl Core {
             watches_commits: false,
             is_loading: false,
             room_bytes: u64::MAX,
-            command_quota_bytes: u64::MAX,
+            grant_bytes: u64::MAX,
+            is_full: false,
             terms_without_progress: 0,
             has_delivery_reports: false,
             config,
@@ -275,7 +279,7 @@ impl Core {
     }
 
     fn append_entry(&mut self, entry: Entry) {
-        self.command_quota_bytes = self.command_quota_bytes.saturating_sub(entry.size() as u64);
+        self.grant_bytes = self.grant_bytes.saturating_sub(stored_bytes(&entry));
         self.note_configuration(&entry);
         self.log.append(entry);
     }

@@ -16,6 +16,7 @@ use super::message::{
     ReadIndexResponse,
 };
 use super::ready::Fault;
+use super::room::stored_bytes;
 use super::time::Time;
 
 /// The state of a follower. It follows a leader or waits for one.
@@ -29,14 +30,24 @@ pub struct Follower {
     sent_matched: Index,
     /// Whether the leader needs a response to an append, even if `matched` hasn't grown.
     response_due: bool,
-    /// Whether it has dropped entries for lack of room, and has yet to ask for them again.
-    has_dropped: bool,
+    /// The first of the entries that it has last dropped for lack of room.
+    dropped: Option<Dropped>,
     /// The time from which it asks again to watch commits.
     watch_due: Time,
     /// The last commit index that it got for that. It may have overtaken its entries.
     announced: Index,
     /// The commit index in the leader's last heartbeat. This node's log may be shorter.
     pub(super) leader_commit: Option<Index>,
+}
+
+/// An entry that a follower has dropped.
+#[derive(Debug, Clone, Copy)]
+struct Dropped {
+    index: Index,
+    /// The grant that it needs.
+    bytes: u64,
+    /// Whether the follower has asked for it again.
+    is_requested: bool,
 }
 
 impl Follower {
@@ -49,6 +60,18 @@ impl Follower {
     pub fn matched(&self, core: &Core) -> Index {
         let durable = core.durability.durable_index();
         self.verified.min(durable)
+    }
+
+    /// Whether it has dropped entries, and has yet to ask for them again.
+    fn drops_entries(&self) -> bool {
+        self.dropped.is_some_and(|dropped| !dropped.is_requested)
+    }
+
+    /// The grant that the next entry needs, if that was dropped; otherwise 0.
+    #[inline]
+    pub(super) fn dropped_bytes(&self) -> u64 {
+        let lacking = self.dropped.filter(|dropped| dropped.index > self.verified);
+        lacking.map_or(0, |dropped| dropped.bytes)
     }
 
     /// Handles AppendEntries as in Figure 2. `Err` if the leader's log has another entry where this
@@ -76,7 +99,13 @@ impl Follower {
         let is_probe = entries.is_empty();
         let has_backlog = core.backlog_exceeds(core.config.log_limit_bytes());
         let count = Self::count_that_fit(core, &entries, has_backlog);
-        self.has_dropped |= count < entries.len();
+        if let Some(entry) = entries.get(count) {
+            self.dropped = Some(Dropped {
+                index: entry.id.index,
+                bytes: stored_bytes(entry),
+                is_requested: false,
+            });
+        }
         entries.truncate(count);
 
         let last = entries.last().map_or(prev.index, |entry| entry.id.index);
@@ -106,20 +135,22 @@ impl Follower {
     /// and each new connection could add a window full of entries while the disk hangs, and a node
     /// that applies entries more slowly than the majority would grow without end.
     fn count_that_fit(core: &Core, entries: &[Entry], has_backlog: bool) -> usize {
-        let has_to_wait = has_backlog || core.disk_lags() || core.holds_commands();
+        let has_to_wait = has_backlog || core.disk_lags();
         let room_bytes = if has_to_wait { 0 } else { core.room_for_commands() };
-        if room_bytes == usize::MAX {
-            return entries.len();
-        }
 
         let mut bytes = 0;
+        let mut granted_bytes = 0;
         for (position, entry) in entries.iter().enumerate() {
-            if matches!(entry.payload, Payload::Command(_)) && !core.log.holds(entry.id) {
+            if core.log.holds(entry.id) {
+                continue;
+            }
+            if matches!(entry.payload, Payload::Command(_)) {
                 bytes += entry.size();
+                granted_bytes += stored_bytes(entry);
             }
             // A new cluster format takes disk space outside of the journal.
-            let needs_space = entry.payload.format().is_some() && !core.log.holds(entry.id);
-            if bytes > room_bytes || (needs_space && !core.has_room()) {
+            let lacks_space = entry.payload.format().is_some() && !core.journal_has_room();
+            if bytes > room_bytes || granted_bytes > core.grant_bytes || lacks_space {
                 return position;
             }
         }
@@ -189,7 +220,7 @@ impl Follower {
         core.send(from, Message::HeartbeatResponse(response));
 
         // Otherwise the leader would blame its link for the entries that this node has dropped.
-        if self.has_dropped {
+        if self.drops_entries() {
             self.report_delivery(core, from);
         }
     }
@@ -197,7 +228,7 @@ impl Follower {
     /// Tells the leader that its link isn't the reason why this log doesn't grow.
     pub(super) fn report_delivery(&self, core: &mut Core, leader: NodeId) {
         if core.has_delivery_reports {
-            core.send(leader, Message::Receiving { drops_entries: self.has_dropped });
+            core.send(leader, Message::Receiving { drops_entries: self.drops_entries() });
         }
     }
 
@@ -222,11 +253,11 @@ impl Follower {
     /// By itself, the leader would retry only after pauses that grow to many seconds, and commits may
     /// depend on this node.
     fn ask_for_dropped_entries(&mut self, core: &mut Core, leader: NodeId) {
-        if !self.has_dropped || !core.has_regained_room() {
+        if !self.drops_entries() || !core.has_regained_room(self.dropped_bytes()) {
             return;
         }
 
-        self.has_dropped = false;
+        self.dropped = self.dropped.map(|dropped| Dropped { is_requested: true, ..dropped });
         let hint = core.log.id_at(self.verified).unwrap_or(core.log.base());
         let response = AppendResponse::Rejected { at: hint.index.next(), hint };
         core.send(leader, Message::AppendResponse(response));

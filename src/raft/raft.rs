@@ -316,10 +316,12 @@ impl Raft {
         }
     }
 
-    /// Sets how many bytes of entries may be appended before commands have to wait, because a snapshot
-    /// needs the rest of the disk. A follower then drops them, and asks for them again later.
-    pub(crate) fn set_command_quota(&mut self, bytes: u64) {
-        self.core.command_quota_bytes = bytes;
+    /// Sets how many bytes commands may take on the disk from now on, and whether this node counts as
+    /// full. A follower drops a command that exceeds this grant, and asks for it again once it fits. On a
+    /// leader, the caller compares its commands with the grant.
+    pub(crate) fn set_grant(&mut self, bytes: u64, is_full: bool) {
+        self.core.grant_bytes = bytes;
+        self.core.is_full = is_full;
     }
 
     /// Handles the journal's response to a [`Fetch`]: the entry before the first one, and the

@@ -8,7 +8,10 @@
 //!
 //! A follower may also apply entries more slowly than they arrive. It first takes longer turns.
 //! With 80 MiB in memory it drops further commands, and asks for them again when an eighth of that
-//! is free. It also drops them while its own snapshot needs the rest of its disk.
+//! is free.
+//!
+//! The caller keeps disk space for snapshots, and *grants* the log a number of bytes. A follower drops
+//! a command that exceeds the grant. Votes, no-ops and membership changes need none.
 //!
 //! If the disks of a majority are full, the writes that they can't store fail, and reads wait only
 //! for the next election. Reads need a majority whose disks hold all committed entries.
@@ -16,10 +19,24 @@
 use super::core::Core;
 use super::entry::{Entry, Index, Payload};
 
+/// The size of the header with which the journal stores an entry.
+const RECORD_HEADER_BYTES: u64 = 40;
+
+/// What an entry takes of a grant.
+#[inline]
+pub(super) fn stored_bytes(entry: &Entry) -> u64 {
+    RECORD_HEADER_BYTES + entry.size() as u64
+}
+
 impl Core {
     /// Whether the disk has room for clients' writes. A full disk still has some for terms,
     /// votes, no-ops and membership changes.
     pub fn has_room(&self) -> bool {
+        self.journal_has_room() && !self.is_full
+    }
+
+    /// Whether the journal can get further space.
+    pub(super) fn journal_has_room(&self) -> bool {
         self.room_bytes == u64::MAX
     }
 
@@ -29,7 +46,7 @@ impl Core {
     /// reserved for terms, votes, no-ops and membership changes. A node that can't apply
     /// entries keeps them in memory, so it accepts no more than the log may hold there.
     pub fn room_for_commands(&self) -> usize {
-        let disk_bytes = if self.has_room() {
+        let disk_bytes = if self.journal_has_room() {
             usize::MAX
         } else {
             let free_bytes = usize::try_from(self.room_bytes).unwrap_or(usize::MAX);
@@ -67,12 +84,6 @@ impl Core {
         self.durability.in_flight_bytes() > self.config.disk_lag_bytes
     }
 
-    /// Whether commands have to wait, because a snapshot of this node needs the rest of the disk.
-    #[inline]
-    pub fn holds_commands(&self) -> bool {
-        self.command_quota_bytes == 0
-    }
-
     /// Whether the log in memory has more than `limit_bytes`, and will shrink as entries are applied.
     ///
     /// Uncommitted entries alone don't count. They can't leave memory before the leader commits an
@@ -82,12 +93,20 @@ impl Core {
         self.log.bytes() > limit_bytes && can_shrink
     }
 
-    /// Whether a follower that has dropped entries would take many of them now.
-    pub(super) fn has_regained_room(&self) -> bool {
+    /// Whether a follower that has dropped entries would take some now. The first needs this grant.
+    pub(super) fn has_regained_room(&self, dropped_bytes: u64) -> bool {
         self.room_for_commands() == usize::MAX
             && !self.disk_lags()
-            && !self.holds_commands()
+            && dropped_bytes <= self.grant_bytes
             && !self.backlog_exceeds(self.config.log_limit_bytes() / 8 * 7)
+    }
+
+    /// What the entries that are not yet on the disk will take there.
+    pub(super) fn unsynced_stored_bytes(&self) -> u64 {
+        let count = self.log.last().index.0.saturating_sub(self.durability.durable_index().0);
+        // An installed snapshot skips indexes that have no entries.
+        let count = count.min(self.log.last().index.0 - self.log.base().index.0);
+        self.unsynced_bytes() as u64 + count * RECORD_HEADER_BYTES
     }
 
     /// Number of bytes of entries that are not yet on the disk, issued or not.

@@ -148,9 +148,9 @@ impl Raft {
         self.core.log.bytes()
     }
 
-    /// Number of bytes of entries that were issued to the disk, and aren't durable yet.
-    pub(crate) fn unsynced_bytes(&self) -> usize {
-        self.core.durability.in_flight_bytes()
+    /// Number of bytes that the entries which aren't durable yet will take on the disk, without padding.
+    pub(crate) fn unsynced_stored_bytes(&self) -> u64 {
+        self.core.unsynced_stored_bytes()
     }
 
     /// Whether the node still has to apply entries that its start has left on the disk.
@@ -159,10 +159,23 @@ impl Raft {
         self.core.is_replaying()
     }
 
-    /// Whether commands have to wait, because a snapshot of this node needs the rest of the disk.
+    /// What is left of the [grant](Raft::set_grant).
     #[inline]
-    pub(crate) fn holds_commands(&self) -> bool {
-        self.core.holds_commands()
+    pub(crate) fn grant_bytes(&self) -> u64 {
+        self.core.grant_bytes
+    }
+
+    /// The grant that this follower needs for the first command that it has dropped, or 0.
+    #[inline]
+    pub(crate) fn dropped_bytes(&self) -> u64 {
+        let Role::Follower(follower) = &self.role else { return 0 };
+        follower.dropped_bytes()
+    }
+
+    /// Whether the log can't continue without a larger grant.
+    #[inline]
+    pub(crate) fn awaits_grant(&self) -> bool {
+        self.grant_bytes() < self.dropped_bytes().max(1)
     }
 
     /// The configuration in use: the latest one in the log, committed or not.
@@ -269,6 +282,11 @@ impl Raft {
     /// Whether this node's disk has room for clients' writes.
     pub fn has_room(&self) -> bool {
         self.core.has_room()
+    }
+
+    /// Whether the journal can get further space, although the node may count as full.
+    pub(crate) fn journal_has_room(&self) -> bool {
+        self.core.journal_has_room()
     }
 
     /// Whether this node leads, and its disk and those of a majority have room for clients' writes.

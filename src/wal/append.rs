@@ -375,6 +375,16 @@ impl<D: Disk> Wal<D> {
             return self.make_room_in_next_segment(bytes, content);
         };
 
+        // A segment is deleted as a whole. Later entries would keep a large batch on the disk after the
+        // snapshot that covers it.
+        let is_oversized = self.end > self.next_segment_bytes();
+        if is_oversized && !self.disk_full && !self.is_sparing {
+            match self.rotate(bytes) {
+                Err(WalError::Full { .. }) => {}
+                other => return other,
+            }
+        }
+
         // Raft stops sending commands once it knows that the disk is full, but those in flight can
         // be larger than the whole reserve. They get it only if the next segment can replace it.
         let needs_next = content == Content::Commands && left_bytes < self.vote_reserve_bytes();

@@ -23,7 +23,7 @@
 //! directory then looks like that of a node which has received its snapshot from the leader.
 
 use super::contents::KeptSnapshots;
-use super::disk::{Disk, DiskFile};
+use super::disk::Disk;
 use super::error::{Context, Result, WalError};
 use super::segment;
 use super::{Wal, snapshot_file};
@@ -71,6 +71,16 @@ impl<D: Disk> Wal<D> {
         self.disk_bytes() + spare_bytes + snapshot_bytes
     }
 
+    /// The size of the snapshot files that are unfinished, or newer than all that the journal lists.
+    pub(crate) fn unlisted_snapshot_bytes(&self) -> u64 {
+        let is_newer = |last: EntryId| last.index > self.covered();
+        let is_unlisted = |name: &String| {
+            snapshot_file::is_temporary(name) || snapshot_file::id(name).is_some_and(is_newer)
+        };
+        let names = self.disk.list().unwrap_or_default().into_iter().filter(is_unlisted);
+        names.map(|name| self.disk.size_of(&name).unwrap_or(0)).sum()
+    }
+
     /// The size of the segments that only [`Wal::pin`] keeps.
     pub fn pinned_bytes(&self) -> u64 {
         let Some(after) = self.pinned else { return 0 };
@@ -87,7 +97,7 @@ impl<D: Disk> Wal<D> {
 
     /// The size of a snapshot file; 0 if it can't be opened.
     fn snapshot_bytes(&self, last: EntryId) -> u64 {
-        self.disk.open(&snapshot_file::name(last)).and_then(|file| file.size()).unwrap_or(0)
+        self.disk.size_of(&snapshot_file::name(last)).unwrap_or(0)
     }
 
     /// The size of the segments that can be deleted if no entry up to this index is needed.

@@ -62,6 +62,18 @@ pub trait Disk: Clone + Send + 'static {
     fn free_bytes(&self) -> Option<u64> {
         None
     }
+    /// Makes [`Self::free_bytes`] include all changes so far. On some file systems, that takes a sync.
+    fn settle_free_bytes(&self) {}
+    /// The size of the volume. `None` if that is unknown.
+    fn volume_bytes(&self) -> Option<u64> {
+        None
+    }
+    /// The size of a file that another thread may be writing or removing.
+    fn size_of(&self, name: &str) -> io::Result<u64> {
+        self.open(name)?.size()
+    }
+    /// Makes the next reads of a synced file come from the disk, if the system can do that.
+    fn forget_cache(&self, _name: &str) {}
     /// Makes all created, renamed and removed names durable.
     fn sync_dir(&self) -> io::Result<()>;
     /// The path of a file, for messages.
@@ -449,6 +461,24 @@ impl Disk for StdDisk {
 
     fn free_bytes(&self) -> Option<u64> {
         (self.shared.calls.free_bytes)(&self.shared.root)
+    }
+
+    fn settle_free_bytes(&self) {
+        os::settle_free_space(&self.shared.root);
+    }
+
+    fn volume_bytes(&self) -> Option<u64> {
+        os::volume_bytes(&self.shared.root)
+    }
+
+    fn size_of(&self, name: &str) -> io::Result<u64> {
+        Ok(fs::metadata(self.shared.root.join(name))?.len())
+    }
+
+    fn forget_cache(&self, name: &str) {
+        if let Ok(file) = File::open(self.shared.root.join(name)) {
+            os::forget_cache(&file);
+        }
     }
 
     fn sync_dir(&self) -> io::Result<()> {

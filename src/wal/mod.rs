@@ -207,6 +207,8 @@ pub struct Wal<D: Disk> {
     disk_full: bool,
     /// Whether the next segment is prepared only when a batch needs it.
     is_sparing: bool,
+    /// The size that segments grow to. It is below the setting on a disk with little space.
+    segment_limit_bytes: u64,
     /// The last write of the batch that is written but not synced yet.
     unsynced_seq: Option<WriteSeq>,
     synced_seq: WriteSeq,
@@ -252,6 +254,7 @@ impl<D: Disk> Wal<D> {
         let found = recovery::recover(&disk, &config, restore)?;
         let mut wal = Self {
             disk,
+            segment_limit_bytes: config.segment_bytes,
             config,
             segments: VecDeque::new(),
             contents: Contents::new(HardState::default(), KeptSnapshots::default(), EntryId::ZERO),
@@ -400,6 +403,11 @@ impl<D: Disk> Wal<D> {
         self.is_sparing = is_sparing;
     }
 
+    /// Sets the size that further segments grow to.
+    pub(crate) fn limit_segments(&mut self, bytes: u64) {
+        self.segment_limit_bytes = bytes;
+    }
+
     /// The free part of the current segment.
     fn free_bytes(&self) -> u64 {
         self.current().header.size - self.end
@@ -415,7 +423,7 @@ impl<D: Disk> Wal<D> {
     /// The size of the next segment, unless a batch needs more.
     fn next_segment_bytes(&self) -> u64 {
         let last_bytes = self.segments.back().map_or(0, |segment| segment.header.size);
-        (2 * last_bytes).max(FIRST_SEGMENT_BYTES).min(self.config.segment_bytes)
+        (2 * last_bytes).max(FIRST_SEGMENT_BYTES).min(self.segment_limit_bytes)
     }
 
     fn current(&self) -> &Segment<D::File> {

@@ -76,6 +76,11 @@ pub fn name(last: EntryId) -> String {
     format!("snapshot-{:016x}-{:016x}", last.index.0, last.term.0)
 }
 
+/// Whether a file is a snapshot that is still being written or received.
+pub(super) fn is_temporary(name: &str) -> bool {
+    name.starts_with("snapshot-") && name.ends_with(".tmp")
+}
+
 /// The last entry of a snapshot, taken from its file name. `None` for any other file.
 pub fn id(name: &str) -> Option<EntryId> {
     let (index, term) = name.strip_prefix("snapshot-")?.split_once('-')?;

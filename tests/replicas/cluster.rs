@@ -46,7 +46,7 @@ pub struct Node {
     /// The size of entries for which the disk has space; `u64::MAX` unless it is full.
     pub room_bytes: u64,
     /// The size of all entries since the snapshot that the node started from. This disk has no padding.
-    written_bytes: u64,
+    pub written_bytes: u64,
 }
 
 /// A cluster with its network, and the faults that a test has chosen.
@@ -288,7 +288,8 @@ impl Cluster {
         let node = Node {
             router,
             invariants: Invariants::default(),
-            inbox: Vec::new(),
+            // This disk doesn't tell its free space.
+            inbox: vec![Input::DiskUsage(Box::default())],
             work: Vec::new(),
             worked_ms: 0,
             disk: Vec::new(),

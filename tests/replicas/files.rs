@@ -21,7 +21,7 @@ pub struct Files {
     unwritten_bytes: i64,
     files: BTreeMap<EntryId, File>,
     writing: Option<File>,
-    receiving: Option<(EntryId, u64, Vec<u8>)>,
+    pub receiving: Option<(EntryId, u64, Vec<u8>)>,
     machine_bytes: Option<u64>,
     /// How many times a file from a leader was started at its first byte.
     pub begun: usize,
@@ -33,8 +33,6 @@ pub struct Files {
     pub verified: usize,
     /// Whether a verification finds a wrong checksum.
     pub fails_verification: bool,
-    /// Whether an older snapshot was still open for a transfer at the last verification.
-    pub has_verified_beside_older: bool,
     /// The received snapshots that the node has had deleted.
     pub removed: Vec<EntryId>,
     /// How many files from a leader were completed.
@@ -159,13 +157,16 @@ impl Files {
             SnapshotJob::StoreChunk { last, offset, bytes } => {
                 self.store_chunk(last, offset, &bytes)
             }
+            SnapshotJob::AbandonReceived => {
+                self.receiving = None;
+                None
+            }
             SnapshotJob::Remove(last) => {
                 self.removed.push(last);
                 None
             }
             SnapshotJob::Verify(last) => {
                 self.verified += 1;
-                self.has_verified_beside_older = self.sending.values().any(|&open| open != last);
                 let verdict =
                     if self.fails_verification { Verdict::Damaged } else { Verdict::Intact };
                 Some(SnapshotReport::Verified { last, verdict })

@@ -548,8 +548,8 @@ fn a_short_leader_gives_up_the_log_for_its_peers_before_its_older_snapshot() {
         let node = &cluster.nodes[&leader];
         (node.pinned.is_some(), node.files.verified > 0)
     };
-    assert_eq!(measure(3 << 20, 0, 1000), (true, false));
-    assert_eq!(measure(1 << 20, 2 << 20, 1000), (true, false), "the history goes first");
+    assert_eq!(measure(7 << 20, 0, 1000), (true, false));
+    assert_eq!(measure(1 << 20, 6 << 20, 1000), (true, false), "the history goes first");
     assert_eq!(measure(1 << 20, 0, 1000), (false, false));
     assert_eq!(measure(1 << 20, 0, 0), (false, true));
 }
@@ -575,13 +575,65 @@ fn become_short_during_a_transfer(is_newest_damaged: bool) -> Files {
     cluster.take_snapshot_files(leader)
 }
 
-/// The journal deletes the older snapshot right after the last verdict, and measures the disk. The space
-/// of a file that was still open would be missing, so the node would stop protecting its next snapshot.
+/// The space of a deleted file isn't free while it is open.
 #[test]
-fn a_short_leader_closes_its_older_snapshot_before_that_is_deleted() {
+fn a_short_leader_closes_its_older_snapshot_when_that_is_deleted() {
     let files = become_short_during_a_transfer(false);
-    assert!(files.verified > 0);
-    assert!(!files.has_verified_beside_older);
+    assert_eq!((files.verified, files.sending.len()), (1, 0));
+}
+
+#[test]
+fn a_download_whose_sender_is_silent_is_deleted() {
+    let (mut cluster, _, late) = with_a_late_follower();
+    cluster.run_until("a download", |cluster| cluster.nodes[&late].files.receiving.is_some());
+    cluster.loses_snapshot_messages = true;
+    cluster.run_ms(11_000);
+    assert_eq!(cluster.nodes[&late].files.received, 0);
+    assert!(cluster.nodes[&late].files.receiving.is_none());
+}
+
+/// Tells a node without a snapshot that so many bytes are free, and that its segments have 1 MiB.
+fn leave_free(cluster: &mut Cluster, node: NodeId, free_bytes: u64) {
+    let mut usage = DiskUsage::default();
+    usage.free_bytes = Some(free_bytes);
+    usage.segment_bytes = 1 << 20;
+    usage.written_bytes = cluster.nodes[&node].written_bytes;
+    cluster.input(node, Input::DiskUsage(Box::new(usage)));
+    cluster.run_ms(100);
+}
+
+fn last_index(cluster: &Cluster, node: NodeId) -> u64 {
+    cluster.nodes[&node].router.group().raft().last().index.0
+}
+
+#[test]
+fn a_follower_drops_a_command_that_exceeds_its_grant_and_asks_again_once_it_fits() {
+    let mut cluster = Cluster::upgraded(3);
+    let [leader, short, _] = cluster.roles();
+    leave_free(&mut cluster, short, 7 << 20);
+    assert!(is_stored(&cluster.call(leader, 1, set("large", &"x".repeat(3 << 20)))));
+    cluster.run_ms(100);
+    assert!(last_index(&cluster, short) < last_index(&cluster, leader));
+
+    leave_free(&mut cluster, short, 11 << 20);
+    assert_eq!(last_index(&cluster, short), last_index(&cluster, leader));
+}
+
+/// The download would fill the disk, and fail.
+#[test]
+fn an_offer_that_does_not_fit_waits_until_the_follower_has_room() {
+    let (mut cluster, _, late) = with_a_late_follower();
+    let measure = |cluster: &mut Cluster, free_bytes| {
+        let mut usage = DiskUsage::default();
+        usage.free_bytes = Some(free_bytes);
+        cluster.input(late, Input::DiskUsage(Box::new(usage)));
+    };
+    measure(&mut cluster, 10);
+    cluster.run_ms(3000);
+    assert_eq!(cluster.nodes[&late].files.begun, 0);
+
+    measure(&mut cluster, 1 << 30);
+    cluster.run_until("the snapshot", |cluster| cluster.nodes[&late].files.received == 1);
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use raftcache::raft::NodeId;
-use raftcache::replica::group::{Config, DiskUsage, Input};
+use raftcache::replica::group::{Config, Input};
 use raftcache::request::{Availability, ErrorKind, Reply};
 use raftcache::util::format::Format;
 
@@ -104,29 +104,6 @@ fn nodes_with_equal_work_seldom_take_their_snapshots_at_the_same_time() {
 }
 
 /// Such a snapshot would fill the disk, and fail the writes for which the log still has room.
-#[test]
-fn a_snapshot_that_does_not_fit_waits_for_a_much_longer_replay() {
-    let writes_until_snapshot = |free_bytes| {
-        let mut cluster =
-            Cluster::with(1, |it| it.snapshot_replay_time = Duration::from_micros(100));
-        cluster.run_ms(200);
-        assert!(is_stored(&cluster.call(id(1), 1, set("k", "v"))));
-        let mut usage = DiskUsage::default();
-        usage.free_bytes = free_bytes;
-        cluster.input(id(1), Input::DiskUsage(Box::new(usage)));
-
-        let has_snapshot_after_write = |_: &u32| {
-            assert!(is_stored(&cluster.call(id(1), 1, set("k", "v"))));
-            snapshots_written(&cluster, id(1)) > 0
-        };
-        (1..1000).find(has_snapshot_after_write).unwrap()
-    };
-
-    let with_room = writes_until_snapshot(None);
-    let without_room = writes_until_snapshot(Some(1));
-    assert!(without_room > 2 * with_room, "{without_room} and {with_room}");
-}
-
 #[test]
 fn a_node_that_is_killed_during_a_long_replay_does_not_begin_it_again() {
     let mut cluster = with_set(1, Format::V3, |_| {});

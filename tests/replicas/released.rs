@@ -129,7 +129,7 @@ impl Node {
                 router,
                 feed: JournalFeed::default(),
                 journal: JournalWorker::new(opened.wal),
-                inbox: Vec::new(),
+                inbox: vec![Input::DiskUsage(Box::default())],
             },
         )
     }

@@ -4,6 +4,7 @@
 //! joins. Meanwhile, few bytes may be sent twice.
 
 mod tests;
+pub mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 

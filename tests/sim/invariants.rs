@@ -231,6 +231,9 @@ impl Invariants {
             self.peak_data_bytes.max(process.router.group().fsm().memory_bytes());
         self.check_resources(machine, process, plan, trace);
         self.check_disk(number, machine, process, plan, now);
+        if let Some(volume) = plan.volume {
+            volume.check_room_for_snapshots(machine, process, plan);
+        }
     }
 
     /// Checks that a node's queues, data set and log stay within their limits.

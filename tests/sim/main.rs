@@ -308,6 +308,9 @@ impl World {
         if self.plan.has_shards() {
             return self.run_shards();
         }
+        if let Some(volume) = self.plan.volume {
+            return self.run_on_small_volumes(volume);
+        }
         if self.plan.has_bulk_load {
             return self.run_at_half_capacity();
         }

@@ -7,6 +7,7 @@ use raftcache::util::format::{Feature, Format};
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 
+use super::capacity::volumes::Volume;
 use super::load::Load;
 use super::rates::Rates;
 use super::shards::Disaster;
@@ -175,6 +176,9 @@ pub const LOAD_SEEDS: u64 = SLOW_APPLY_SEEDS / 2;
 /// From this seed on, up to the next kind, clients use half of what slow links and disks can carry.
 pub const BULK_SEEDS: u64 = LOAD_SEEDS / 2;
 
+/// From this seed on, up to the next kind, the nodes have small volumes.
+pub const VOLUME_SEEDS: u64 = BULK_SEEDS / 2;
+
 /// Below this seed, also among those with shards, links and disks carry any number of bytes in no
 /// time. The list of mutants names some of those seeds, so their plans stay as they are.
 pub const UNLISTED_SEEDS: u64 = 1_000_000;
@@ -220,6 +224,8 @@ pub struct Plan {
     pub rates: Option<Rates>,
     /// Whether clients use half of the capacity, also after the faults.
     pub has_bulk_load: bool,
+    /// `None` if the volumes have no limit.
+    pub volume: Option<Volume>,
     pub faults: Vec<Fault>,
     pub load: Option<Load>,
     wants_collections: bool,
@@ -409,6 +415,7 @@ impl Plan {
             sync_us: if rng.random_bool(0.3) { (500, 30 * MS) } else { (80, 800) },
             rates: None,
             has_bulk_load: false,
+            volume: None,
             faults,
             load: None,
             disaster: None,
@@ -451,6 +458,9 @@ impl Plan {
             plan.start = Start::staying_in(plan.start.format.max(Format::V2));
         }
 
+        if (VOLUME_SEEDS..BULK_SEEDS).contains(&seed) {
+            return plan.with_small_volumes(rng, seed);
+        }
         if (BULK_SEEDS..LOAD_SEEDS).contains(&seed) {
             let link = rng.random_range(80_000..300_000);
             plan = plan.with_bulk_load(Rates { link, disk: rng.random_range(700_000..3_000_000) });

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use super::plan::{BULK_SEEDS, LOAD_SEEDS, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS, UNLISTED_SEEDS};
+use super::plan::{
+    BULK_SEEDS, LOAD_SEEDS, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS, UNLISTED_SEEDS, VOLUME_SEEDS,
+};
 use super::tiers::few_or_all;
 use super::{Outcome, load, run, setting, shards};
 
@@ -131,7 +133,7 @@ struct Kind {
 }
 
 /// The kinds of a run with `count` plain seeds from `first` on.
-fn kinds(first: u64, count: u64) -> [Kind; 6] {
+fn kinds(first: u64, count: u64) -> [Kind; 7] {
     // The first tier leaves the other kinds to the second.
     let tenth = few_or_all(count / 10, count.div_ceil(10));
     let kind = |name, first, count, percent| Kind {
@@ -148,12 +150,13 @@ fn kinds(first: u64, count: u64) -> [Kind; 6] {
     let shard_count = setting("SHARD_SEEDS").unwrap_or(tenth);
     let load_count = setting("LOAD_SEEDS").unwrap_or(tenth);
     let bulk_count = setting("BULK_SEEDS").unwrap_or(tenth);
+    let volume_count = setting("VOLUME_SEEDS").unwrap_or(tenth);
     [
         Kind { events: &EVENT_KINDS, enough_seeds: 1000, ..kind("plain", first, count, 35) },
         Kind {
             events: &shards::EVENT_KINDS,
             enough_seeds,
-            ..kind("with shards", SHARD_SEEDS + first, shard_count, 45)
+            ..kind("with shards", SHARD_SEEDS + first, shard_count, 40)
         },
         Kind {
             events: &["pauses within entries"],
@@ -165,6 +168,7 @@ fn kinds(first: u64, count: u64) -> [Kind; 6] {
             ..kind("with load", LOAD_SEEDS + first, load_count, 5)
         },
         kind("with slow links and disks", BULK_SEEDS + first, bulk_count, 5),
+        kind("with small volumes", VOLUME_SEEDS + first, volume_count, 5),
         // Some mutants show only in these, so their rules are checked only if these run.
         kind("with links of any speed", first % UNLISTED_SEEDS, tenth, 5),
     ]

@@ -23,10 +23,10 @@
 //! With some [mutants], the disk lies: it reports success for a sync that it
 //! skipped, or that failed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use bytes::Bytes;
 use raftcache::util::mutants::{self, Mutant};
@@ -190,6 +190,9 @@ struct Machine {
     start: State,
     state: State,
     history: Vec<Operation>,
+    /// The size of the volume, which a crash doesn't change; `None` if it has no limit.
+    volume_bytes: Option<u64>,
+    /// The part of the volume that other programs leave to this one; `None` if they take nothing.
     capacity_bytes: Option<u64>,
     /// The number of syncs that still succeed, and the error of the next one.
     failing_sync: Option<(u64, io::ErrorKind)>,
@@ -197,8 +200,8 @@ struct Machine {
     unreadable: Vec<(usize, u64)>,
     read_bytes: usize,
     written_bytes: usize,
-    /// Each open file holds a clone, which counts them.
-    open: Arc<()>,
+    /// The inode of each file that was opened. The pointer is dead once that file is closed.
+    opened: Vec<Weak<usize>>,
 }
 
 impl Machine {
@@ -215,8 +218,20 @@ impl Machine {
         self.state.visible.get(name).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
+    fn open_inodes(&self) -> impl Iterator<Item = usize> {
+        self.opened.iter().filter_map(Weak::upgrade).map(|inode| *inode)
+    }
+
+    /// A removed file keeps its space for as long as it is open.
     fn used_bytes(&self) -> u64 {
-        self.state.visible.values().map(|&inode| self.state.inodes[inode].cache.len() as u64).sum()
+        let named = self.state.visible.values().copied();
+        let inodes: BTreeSet<usize> = named.chain(self.open_inodes()).collect();
+        inodes.into_iter().map(|inode| self.state.inodes[inode].cache.len() as u64).sum()
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        let limit_bytes = self.capacity_bytes.into_iter().chain(self.volume_bytes).min()?;
+        Some(limit_bytes.saturating_sub(self.used_bytes()))
     }
 
     /// Counts down to the sync that has to fail, and returns its error.
@@ -305,21 +320,26 @@ impl FaultyDisk {
         for operation in &machine.history[..at] {
             state.apply(operation);
         }
-        Self::found_after(state, crash)
+        Self::found_after(state, crash, machine.volume_bytes)
     }
 
-    fn found_after(state: State, crash: Crash) -> Self {
-        let machine = Machine::new(state.crash(crash));
+    fn found_after(state: State, crash: Crash, volume_bytes: Option<u64>) -> Self {
+        let machine = Machine { volume_bytes, ..Machine::new(state.crash(crash)) };
         Self { machine: Arc::new(Mutex::new(machine)) }
     }
 
     /// The disk as it is found after a crash at this moment.
     pub fn crash(&self, crash: Crash) -> Self {
-        let state = self.machine().state.clone();
-        Self::found_after(state, crash)
+        let machine = self.machine();
+        Self::found_after(machine.state.clone(), crash, machine.volume_bytes)
     }
 
-    /// Limits the size of all files together. `None` means no limit.
+    /// Sets the size of the volume. `None` means no limit.
+    pub fn set_volume(&self, bytes: Option<u64>) {
+        self.machine().volume_bytes = bytes;
+    }
+
+    /// Lets other programs take all of the volume but these bytes. `None` deletes their files.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.machine().capacity_bytes = bytes;
     }
@@ -341,7 +361,7 @@ impl FaultyDisk {
 
     /// The number of open files.
     pub fn open_files(&self) -> usize {
-        Arc::strong_count(&self.machine().open) - 1
+        self.machine().open_inodes().count()
     }
 
     /// Lets `count` more syncs succeed, and then fails one. Syncs of the directory count, too.
@@ -405,8 +425,11 @@ impl Disk for FaultyDisk {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        let machine = self.machine();
-        Some(machine.capacity_bytes?.saturating_sub(machine.used_bytes()))
+        self.machine().free_bytes()
+    }
+
+    fn volume_bytes(&self) -> Option<u64> {
+        self.machine().volume_bytes
     }
 
     fn create(&self, name: &str) -> io::Result<FaultyFile> {
@@ -415,9 +438,12 @@ impl Disk for FaultyDisk {
     }
 
     fn open(&self, name: &str) -> io::Result<FaultyFile> {
-        let machine = self.machine();
+        let mut machine = self.machine();
         let inode = machine.inode(name)?;
-        Ok(FaultyFile { disk: self.clone(), inode, _open: Arc::clone(&machine.open) })
+        let open = Arc::new(inode);
+        machine.opened.retain(|file| file.strong_count() > 0);
+        machine.opened.push(Arc::downgrade(&open));
+        Ok(FaultyFile { disk: self.clone(), inode, _open: open })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -450,7 +476,7 @@ impl Disk for FaultyDisk {
 pub struct FaultyFile {
     disk: FaultyDisk,
     inode: usize,
-    _open: Arc<()>,
+    _open: Arc<usize>,
 }
 
 impl DiskFile for FaultyFile {
@@ -489,10 +515,7 @@ impl DiskFile for FaultyFile {
         let mut machine = self.disk.machine();
         let size = machine.state.inodes[self.inode].cache.len() as u64;
         let growth = (offset + bytes.len() as u64).saturating_sub(size);
-        if let Some(capacity) = machine.capacity_bytes
-            && growth > 0
-            && machine.used_bytes() + growth > capacity
-        {
+        if growth > 0 && machine.free_bytes().is_some_and(|free_bytes| growth > free_bytes) {
             return Err(io::ErrorKind::StorageFull.into());
         }
 

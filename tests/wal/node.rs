@@ -65,7 +65,7 @@ pub struct Node {
     /// Whether the node is told the free space. Without that, it fills its disk as version 0.6 does.
     pub knows_free_space: bool,
     inbox: Vec<Input>,
-    now_ms: u64,
+    pub now_ms: u64,
     requests: u64,
 }
 
@@ -122,6 +122,15 @@ impl Node {
         let disk = FaultyDisk::default();
         disk.set_capacity(Some(bytes));
         let mut node = Self::open(&disk, snapshot_log_bytes);
+        node.run_ms(10);
+        node
+    }
+
+    /// Starts a new node on a volume of this size, which has no other files.
+    pub fn on_volume_of(bytes: u64) -> Self {
+        let disk = FaultyDisk::default();
+        disk.set_volume(Some(bytes));
+        let mut node = Self::open(&disk, NEVER);
         node.run_ms(10);
         node
     }
@@ -216,10 +225,6 @@ impl Node {
             Reply::Status(status) => Status::clone(&status),
             other => panic!("{other:?}"),
         }
-    }
-
-    pub fn is_taking_snapshot(&self) -> bool {
-        !self.snapshot_jobs.is_empty()
     }
 
     pub fn snapshots_written(&self) -> u64 {

@@ -12,6 +12,9 @@ const KEYS: u64 = 150;
 const DATA_BYTES: u64 = KEYS * VALUE_BYTES;
 const LARGE_DISK: u64 = 1 << 30;
 
+/// The volume on which no write may fail.
+const PROMISED_VOLUME: u64 = 3 * DATA_BYTES + 16 * SEGMENT_BYTES;
+
 /// The space that a lone write takes in the log.
 const BATCH_BYTES: u64 = 4096;
 
@@ -72,7 +75,7 @@ fn the_padding_of_lone_writes_counts_towards_a_snapshot_also_across_restarts() {
 #[test]
 fn a_small_disk_refuses_no_write_and_each_snapshot_frees_a_good_part_of_it() {
     let writes = few_or_all(6, 30) * KEYS;
-    let mut node = Node::on_disk_of(3 * DATA_BYTES + 5 * SEGMENT_BYTES, NEVER);
+    let mut node = Node::on_volume_of(PROMISED_VOLUME);
     write(&mut node, 0..writes);
 
     let log_bytes = writes * BATCH_BYTES;
@@ -135,22 +138,80 @@ fn a_slow_snapshot_that_just_fits_on_a_full_disk_is_finished() {
     write(&mut node, writes..writes + 10);
 }
 
+/// A node that waited until it is short would have no grant left for these writes.
 #[test]
-fn writes_that_fit_into_the_prepared_segments_do_not_wait_for_a_snapshot() {
-    let mut node = Node::on_disk_of(LARGE_DISK, NEVER);
-    write(&mut node, 0..KEYS);
-    node.run_ms(400);
-    node.snapshot_job_ms = 1000;
-    node.leave_free(DATA_BYTES + SEGMENT_BYTES / 2);
+fn a_snapshot_begins_early_enough_that_no_write_waits_for_it() {
+    let mut node = Node::on_volume_of(PROMISED_VOLUME);
+    node.snapshot_job_ms = 8;
+    for seed in 0..6 * KEYS {
+        let began_ms = node.now_ms;
+        write(&mut node, seed..seed + 1);
+        assert!(node.now_ms - began_ms <= 2, "write {seed} has waited");
+    }
+    assert!(node.snapshots_written() >= 3);
+}
 
-    node.run_ms(200);
-    assert!(node.is_taking_snapshot());
-    write(&mut node, 0..5);
-    assert!(node.is_taking_snapshot());
+/// The last snapshot says nothing about the next one, if the new values don't compress.
+#[test]
+fn data_that_stops_compressing_does_not_fill_the_disk() {
+    let mut node = Node::on_volume_of(PROMISED_VOLUME);
+    for number in 0..3 * KEYS {
+        let zeros = Command::set(key(number % KEYS), vec![0; VALUE_BYTES as usize]);
+        assert!(matches!(node.call(Request::run(zeros)), Reply::Answers(_)));
+    }
+    assert!(node.router.counts().last_snapshot_bytes < DATA_BYTES / 4);
+    write(&mut node, 0..4 * KEYS);
 }
 
 #[test]
-fn a_snapshot_is_estimated_from_the_last_file_so_that_compressed_data_fits() {
+fn a_large_value_waits_for_room_and_one_that_cannot_fit_is_refused_alone() {
+    let mut node = Node::on_volume_of(PROMISED_VOLUME);
+    let large = |count| {
+        let value: Vec<u8> = (0..count).flat_map(value).collect();
+        Request::run(Command::set(key(KEYS), value))
+    };
+    for round in 0..8 {
+        write(&mut node, 0..KEYS + 17 * round);
+        let reply = node.call(large(KEYS / 2));
+        assert!(matches!(reply, Reply::Answers(_)), "{round}: {reply:?}");
+
+        let reply = node.call(large(3 * KEYS));
+        assert!(matches!(reply, Reply::Error(ErrorKind::DiskFull, _)), "{round}: {reply:?}");
+        assert_eq!(node.status().warnings, [""; 0], "{round}");
+    }
+}
+
+/// Their entries are tiny, so the size of the log doesn't show that they enlarge the next snapshot.
+#[test]
+fn copies_are_refused_before_their_snapshot_outgrows_the_volume() {
+    let mut node = Node::on_volume_of(PROMISED_VOLUME);
+    write(&mut node, 0..KEYS);
+
+    let copy = |number| {
+        let to = key(KEYS + number);
+        Request::run(Command::Copy { from: key(number % KEYS), to, replace: true })
+    };
+    let replies = node.pipeline((0..5 * KEYS).map(copy).collect());
+    assert!(matches!(replies[0], Reply::Answers(_)), "{:?}", replies[0]);
+    assert!(matches!(replies.last(), Some(Reply::Error(ErrorKind::DiskFull, _))));
+    assert!(2 * node.status().memory_bytes < PROMISED_VOLUME);
+}
+
+/// Before its first measurement and during its replay, a node once took entries without any limit.
+#[test]
+fn a_start_grants_no_more_than_a_running_node() {
+    let mut node = Node::on_volume_of(PROMISED_VOLUME);
+    write(&mut node, 0..KEYS);
+
+    let mut node = Node::open(&node.disk.crash(Crash::Killed), NEVER);
+    let set = |seed| Request::run(Command::set(key(seed % KEYS), value(seed)));
+    for reply in node.pipeline((0..6 * KEYS).map(set).collect()) {
+        assert!(matches!(reply, Reply::Answers(_)), "{reply:?}");
+    }
+}
+
+#[test]
+fn the_bound_begins_at_the_last_file_so_that_compressed_data_fits() {
     let mut node = Node::on_disk_of(12 * SEGMENT_BYTES, NEVER);
     let zeros = vec![0; 20_000];
     for number in 0..200 {
@@ -166,7 +227,7 @@ fn a_node_with_room_gives_up_nothing() {
     write_until_snapshots(&mut node, 3);
     let used_bytes = node.disk.used_bytes();
 
-    node.leave_free(DATA_BYTES + 5 * SEGMENT_BYTES);
+    node.leave_free(DATA_BYTES + 7 * SEGMENT_BYTES);
     node.run_ms(1000);
     assert_eq!(node.snapshot_files().len(), 2);
     assert!(node.disk.used_bytes() >= used_bytes);
@@ -179,20 +240,13 @@ fn a_foreign_file_causes_no_loop_of_snapshots_and_the_missing_bytes_are_enough()
 
     // The other program takes whatever the node frees. A snapshot would still fit, but the few writes
     // give it nothing to free.
-    let next = next + 5;
-    for seed in next - 5..next {
+    for _ in 0..10 {
         node.leave_free(DATA_BYTES + SEGMENT_BYTES);
         node.run_ms(500);
-        write(&mut node, seed..seed + 1);
     }
     assert_eq!((node.snapshots_written(), node.snapshot_files().len()), (3, 1));
-
-    // No snapshot fits any more, but the log still does.
-    node.leave_free(3 * SEGMENT_BYTES);
     let refused = write_until_full(&mut node, next);
-    let writes_per_segment = SEGMENT_BYTES / BATCH_BYTES - 3;
-    assert!(refused - next >= 3 * writes_per_segment, "{}", refused - next);
-    assert_eq!(node.snapshots_written(), 3);
+    assert_eq!((refused, node.snapshots_written()), (next, 3));
 
     node.run_ms(500);
     let missing_bytes = missing_bytes(&mut node).expect("a warning");
@@ -258,7 +312,7 @@ fn a_full_directory_frees_itself_or_resumes_once_the_missing_bytes_are_free() {
     for snapshots in 0..=2 {
         let (disk, writes) = full_directory(snapshots);
         let mut node = Node::open(&disk, NEVER);
-        node.run_ms(1000);
+        node.run_ms(2000);
 
         // Without a snapshot, the node has nothing to give up.
         let missing_bytes = missing_bytes(&mut node);
@@ -355,4 +409,20 @@ fn the_fallback_is_given_up_only_for_the_newest_snapshot_and_not_the_log_after_i
     wal.give_up_fallback(EntryId::new(1, 6)).unwrap();
     assert_eq!((wal.occupied_bytes(), wal.fallback_bytes()), (occupied_bytes - fallback_bytes, 0));
     assert_eq!(wal.first(), Index(7));
+}
+
+/// Later entries in its segment would keep a large batch on the disk after the snapshot that covers it.
+#[test]
+fn a_snapshot_frees_the_segment_of_a_large_batch() {
+    let mut node = Node::on_disk_of(LARGE_DISK, NEVER);
+    let large: Vec<u8> = (0..KEYS).flat_map(value).collect();
+    node.call(Request::run(Command::set(key(0), large)));
+    assert_eq!(node.call(Request::Backup(BackupStep::Begin)), Reply::Done);
+    node.run_ms(100);
+    write(&mut node, 1..3);
+
+    node.leave_free(0);
+    node.run_ms(500);
+    assert_eq!(node.snapshots_written(), 1);
+    assert!(node.disk.used_bytes() < DATA_BYTES + 3 * SEGMENT_BYTES, "{:?}", node.disk.list());
 }

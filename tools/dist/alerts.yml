@@ -92,10 +92,7 @@ groups:
           summary: "The data of {{ $labels.instance }} is near its limit, and no keys are evicted."
           description: Raise --max-memory-bytes, delete keys, or let them be evicted.
       - alert: RaftcacheDiskNearlyFull
-        # A node writes its next snapshot before it deletes an old one.
-        expr: >-
-          raftcache_disk_free_bytes < 0.15 * raftcache_disk_size_bytes
-          or raftcache_disk_free_bytes < 2 * raftcache_last_snapshot_bytes
+        expr: raftcache_disk_free_bytes < 0.15 * raftcache_disk_size_bytes
         for: 5m
         labels: {severity: warning}
         annotations:

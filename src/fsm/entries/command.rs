@@ -115,7 +115,7 @@ pub enum Action {
 
 impl Action {
     /// Estimates the length of the action's encoding. The result is often too high.
-    fn size_bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         match self {
             Self::Run { batch, .. } => batch.size_bytes(),
             Self::Scripted { batch, reply, .. } => batch.size_bytes() + reply.len(),

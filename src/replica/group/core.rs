@@ -167,6 +167,10 @@ pub struct Core {
     /// The outputs that the router has not taken yet.
     pub outputs: VecDeque<Output>,
     pub draft: Draft,
+    /// The size of the largest write that waits for a grant of disk space, or 0.
+    pub awaited_grant_bytes: u64,
+    /// The size beyond which a write is refused, because this node can't free that much disk space.
+    pub reachable_grant_bytes: u64,
     backlog: Backlog,
     ceiling: Ceiling,
     allowance: Allowance,
@@ -178,7 +182,11 @@ pub struct Core {
 }
 
 impl Core {
-    pub fn new(config: Config, raft: Raft, fsm: Fsm) -> Self {
+    pub fn new(config: Config, mut raft: Raft, fsm: Fsm) -> Self {
+        // No command is appended before the journal has measured the disk.
+        let is_full = false;
+        raft.set_grant(0, is_full);
+
         let applied = raft.applied();
         assert_eq!(applied.index.0, fsm.applied(), "Raft and the state start from one snapshot");
 
@@ -209,6 +217,8 @@ impl Core {
             out: Effects::default(),
             outputs: VecDeque::new(),
             draft: Draft::default(),
+            awaited_grant_bytes: 0,
+            reachable_grant_bytes: u64::MAX,
             command_arena: Arena::default(),
             last_probe: 0,
             config,
@@ -248,7 +258,7 @@ impl Core {
     /// Whether this node takes and applies entries, as a follower must to reach a read index.
     #[inline]
     pub fn can_reach_read_index(&self) -> bool {
-        let takes_entries = self.raft.has_room() && !self.raft.holds_commands();
+        let takes_entries = self.raft.has_room() && !self.raft.awaits_grant();
         takes_entries && !self.raft.is_loading() && !self.is_paced()
     }
 

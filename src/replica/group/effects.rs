@@ -190,6 +190,10 @@ pub(crate) enum GroupInput {
 pub struct DiskUsage {
     /// The bytes that may still be written; `None` if the system doesn't tell.
     pub free_bytes: Option<u64>,
+    /// The size of the volume; `None` if the system doesn't tell.
+    pub volume_bytes: Option<u64>,
+    /// The size of the snapshots that are being written or received, or aren't listed yet.
+    pub unlisted_bytes: u64,
     /// The size of the history.
     pub history_bytes: u64,
     /// The size of all segments, and of the snapshots that the journal lists.
@@ -293,6 +297,8 @@ pub struct Effects {
     pub gives_up_fallback: Option<EntryId>,
     /// Whether the journal must take no disk space in advance, because a snapshot needs it.
     pub spares_disk: bool,
+    /// Whether the journal has to measure the disk, because little of it is left.
+    pub measures_disk: bool,
     /// When the next turn is due, even without an input.
     pub wake_at: Option<Time>,
     /// The inputs that can wait until then.

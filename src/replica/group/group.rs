@@ -153,7 +153,7 @@ impl Group {
                 self.snapshots.own.on_journal_changed(core, written_bytes);
                 self.update_journal(now.time, journal_bytes, room_bytes);
             }
-            GroupInput::DiskUsage(usage) => self.snapshots.on_disk_usage(core, *usage),
+            GroupInput::DiskUsage(usage) => self.snapshots.on_disk_usage(core, now.time, *usage),
             GroupInput::Fetched { fetch, read } => core.raft.entries_read(now.time, fetch, read),
             GroupInput::Probed { id, found } => self.tasks.on_probed(core, id, found),
             GroupInput::JoinedCluster(cluster) => core.config.cluster = Some(cluster),
@@ -191,9 +191,9 @@ impl Group {
 
     fn update_journal(&mut self, now: Time, journal_bytes: u64, room_bytes: u64) {
         self.snapshots.own.journal_bytes = journal_bytes;
-        let had_room = self.core.raft.has_room();
+        let had_room = self.core.raft.journal_has_room();
         self.core.raft.set_room(now, room_bytes);
-        match (had_room, self.core.raft.has_room()) {
+        match (had_room, self.core.raft.journal_has_room()) {
             (true, false) => log::warn!(
                 "{} has a full disk, so it stores only what it must: free space",
                 self.core.config.name
@@ -457,7 +457,7 @@ impl Group {
             core.outputs.push_back(Output::Unavailable(error));
         }
 
-        has_more_work |= self.snapshots.own.guard_disk_space(core);
+        has_more_work |= self.snapshots.budget_disk(core, now.time);
 
         // The leader chooses the keys to evict, but doesn't see the reads of its followers.
         if let Some(hashes) = core.take_uses_for_leader(now.time)

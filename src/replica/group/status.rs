@@ -288,7 +288,12 @@ impl Group {
 
     /// The free disk space that this node needs for its next snapshot.
     pub(crate) fn needed_disk_bytes(&self) -> u64 {
-        self.snapshots.own.disk.needed_bytes()
+        self.snapshots.own.disk.least_free_bytes()
+    }
+
+    /// Whether this node is full, or has no room for the leader's snapshot.
+    pub(crate) fn lacks_disk_space(&self) -> bool {
+        !self.core.raft.has_room() || self.snapshots.warning().is_some()
     }
 
     /// The keys by which other shards know this one.

@@ -42,5 +42,8 @@ impl JournalFeed {
         if let Some(checked) = effects.gives_up_fallback.take() {
             submit(JournalJob::GiveUpFallback(checked));
         }
+        if std::mem::take(&mut effects.measures_disk) {
+            submit(JournalJob::Measure);
+        }
     }
 }

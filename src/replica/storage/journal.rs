@@ -31,6 +31,13 @@ const PIECE_BYTES: usize = 1 << 20;
 /// The disk's usage is reported after a quarter of a segment was written, or after this many bytes.
 const MAX_UNMEASURED_BYTES: u64 = 4 << 20;
 
+/// Segments shrink so that the free space and the node's files have room for this many of them. A node
+/// keeps a few segments free, which must not be most of a disk that other programs have nearly filled.
+const LEAST_SEGMENTS: u64 = 32;
+
+/// They don't shrink below this size.
+const SMALLEST_SEGMENT_BYTES: u64 = 256 << 10;
+
 /// A job for the journal.
 pub enum JournalJob {
     /// Make a write durable, after all earlier ones.
@@ -49,6 +56,8 @@ pub enum JournalJob {
     GiveUpFallback(EntryId),
     /// Take no disk space in advance, because a snapshot needs it. `false` ends that.
     SpareDisk(bool),
+    /// Report the usage of the disk, once the file system shows all changes so far.
+    Measure,
 }
 
 /// The journal, and the jobs that are not done yet.
@@ -101,6 +110,11 @@ impl<D: Disk> JournalWorker<D> {
         }
     }
 
+    /// The journal.
+    pub fn wal(&self) -> &Wal<D> {
+        &self.wal
+    }
+
     /// Reports the size of the log and the free space. The group needs both when it starts;
     /// later, the worker reports changes by itself.
     pub fn report_space(&mut self, report: &mut impl FnMut(Input)) {
@@ -115,15 +129,30 @@ impl<D: Disk> JournalWorker<D> {
     /// Reports what the node occupies on its disk, and what is free. The worker does that after its
     /// own changes. The caller repeats it regularly, because other programs change the disk too.
     pub fn report_usage(&mut self, report: &mut impl FnMut(Input)) {
-        let segment_bytes = self.wal.config().segment_bytes;
+        // The snapshot thread may change these files meanwhile. No byte must count as free twice.
+        let earlier_unlisted_bytes = self.wal.unlisted_snapshot_bytes();
+        let free_bytes = self.wal.disk().free_bytes();
+        let unlisted_bytes = match earlier_unlisted_bytes {
+            0 => 0,
+            bytes => bytes.min(self.wal.unlisted_snapshot_bytes()),
+        };
+        let history_bytes = self.wal.disk().archived_bytes();
+        let journal_bytes = self.wal.occupied_bytes();
+
+        let own_bytes = unlisted_bytes + history_bytes + journal_bytes;
+        let share_bytes = free_bytes.unwrap_or(u64::MAX).saturating_add(own_bytes) / LEAST_SEGMENTS;
+        let largest_bytes = 1 << share_bytes.max(SMALLEST_SEGMENT_BYTES).ilog2();
+        let segment_bytes = self.wal.config().segment_bytes.min(largest_bytes);
+        self.wal.limit_segments(segment_bytes);
+
         let interval_bytes = (segment_bytes / 4).min(MAX_UNMEASURED_BYTES);
         self.usage_due_at_bytes = self.wal.written_bytes() + interval_bytes;
-
-        let disk = self.wal.disk();
         report(Input::DiskUsage(Box::new(DiskUsage {
-            free_bytes: disk.free_bytes(),
-            history_bytes: disk.archived_bytes(),
-            journal_bytes: self.wal.occupied_bytes(),
+            free_bytes,
+            volume_bytes: self.wal.disk().volume_bytes(),
+            unlisted_bytes,
+            history_bytes,
+            journal_bytes,
             unused_bytes: self.wal.unused_bytes(),
             written_bytes: self.wal.written_bytes(),
             pinned_bytes: self.wal.pinned_bytes(),
@@ -167,6 +196,10 @@ impl<D: Disk> JournalWorker<D> {
                 self.wal.spare_disk(is_sparing);
                 self.idle_work = IdleWork::NotDue;
                 self.full_retry = FULL_RETRY;
+            }
+            JournalJob::Measure => {
+                self.wal.disk().settle_free_bytes();
+                self.note_usage_changed();
             }
         }
         Ok(())

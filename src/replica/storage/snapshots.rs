@@ -203,6 +203,7 @@ impl<D: Disk> SnapshotWorker<D> {
                 self.machine_bytes = machine_bytes;
                 report(self.receive(last, size_bytes)?);
             }
+            SnapshotJob::AbandonReceived => self.abandon_receiving(),
             // If this fails, a later compaction or the next start deletes the file.
             SnapshotJob::Remove(last) => drop(self.disk.remove(&snapshot_file::name(last))),
             SnapshotJob::Drop(fsm) => drop(fsm),
@@ -310,7 +311,11 @@ impl<D: Disk> SnapshotWorker<D> {
             Ok(true) => return SnapshotReport::Verifying(last),
             Ok(false) => Verdict::Intact,
             Err(error) => {
-                log::error!("the node keeps its older snapshot and log: {error}");
+                let cause = error.without_rebuild_advice();
+                log::error!(
+                    "the node keeps its older snapshot and log until it has written a new snapshot: \
+                     {cause}; check the disk"
+                );
                 if matches!(error, WalError::Io { .. }) {
                     Verdict::Unknown
                 } else {
@@ -325,7 +330,11 @@ impl<D: Disk> SnapshotWorker<D> {
     fn verify_part(&mut self, last: EntryId) -> Result<bool> {
         let mut reader = match self.verifying.take() {
             Some(reader) => reader,
-            None => SnapshotReader::open(&self.disk, self.cluster, last)?,
+            None => {
+                // The next start will read the disk, and not the pages that this process has written.
+                self.disk.forget_cache(&snapshot_file::name(last));
+                SnapshotReader::open(&self.disk, self.cluster, last)?
+            }
         };
 
         let end = reader.read_bytes() + VERIFIED_CHUNKS * self.config.chunk_bytes as u64;

@@ -55,10 +55,10 @@ catalogue! {
         => "Free space on the file system of the data directory, or enlarge it.";
     DiskTooSmall = disk_too_small(missing_bytes), Warning:
         "the disk is too small"
-        " for the next snapshot, without which the log fills it: free {missing_bytes} bytes, or \
-         enlarge the volume"
+        " for the next snapshot, without which the log fills it: free {missing_bytes} bytes, \
+         enlarge the volume, or delete keys"
         => "Free at least the bytes that are named, or enlarge the volume. Deleting keys helps \
-            too, until the disk is full. The node has already given up all that it can do without.";
+            too. The node has already given up all that it can do without.";
     NotVoting = not_voting(), Critical:
         "this node doesn't vote"
         " until a majority has confirmed that its disk has lost nothing: start the members that \
@@ -79,6 +79,14 @@ catalogue! {
         "the history is shorter" " than --history asks for: {advice}"
         => "Raise --history-bytes, or free space if the disk is nearly full.";
 
+    DataInMemory = data_in_memory(dir), Notice:
+        "the data directory is in memory"
+        ", so its files take memory and survive no reboot: move {dir} from tmpfs to a disk"
+        => "Put the data directory on a disk. Its files can take several times the data set.";
+    OldCopiesTakeSpace = old_copies_take_space(bytes, dir), Warning:
+        "old copies of the data take disk space"
+        " that this node lacks: delete old-* in or beside {dir} to free {bytes} bytes"
+        => "Delete the old copies, which are named old-*, or move them to another volume.";
     RepairsNearlyUsedUp = repairs_nearly_used_up(dir), Notice:
         "this node can repair itself only once more"
         ", because it keeps an old copy of its data: delete old-* in {dir} once you don't need it"
@@ -109,7 +117,8 @@ catalogue! {
         => "Read the log of each such member, and start it again. If it runs, check its peer port.";
     MajorityDisksFull = majority_disks_full(), Warning:
         "too many members have a full disk" ": writes are refused until space is freed"
-        => "Free disk space on a majority of the voters. Until then, writes are refused.";
+        => "Free disk space on a majority of the voters, or delete keys. Until then, writes that \
+            add data are refused.";
     MajorityDisksStale = majority_disks_stale(option, name), Warning:
         "so many disks have lost entries"
         " or conflict that no majority is left, and no node can be rebuilt: stop all nodes, \

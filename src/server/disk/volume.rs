@@ -1,8 +1,10 @@
-//! Fits the settings of a node to the size of its volume, and says if that is too small for them.
+//! Fits the settings of a node to the size of its volume, and says what is wrong with that volume.
 
+use std::fs;
 use std::path::{Path, absolute};
 
 use crate::os;
+use crate::request::warnings::{self, Warning};
 use crate::server::config::ServerConfig;
 
 /// The default of `--segment-bytes`.
@@ -31,6 +33,49 @@ pub fn fit_settings(config: &mut ServerConfig) {
     }
 }
 
+/// The warnings about the volume of a data directory. `lacks_space` says whether the node is full.
+pub fn warnings(dir: &Path, lacks_space: bool) -> Vec<Warning> {
+    let mut found = Vec::new();
+    if os::is_in_memory(dir) {
+        found.push(warnings::data_in_memory(dir.display()));
+    }
+    if lacks_space {
+        found.extend(about_old_copies(dir));
+    }
+    found
+}
+
+/// Names the space of the old copies on the volume of a data directory, if there are any.
+fn about_old_copies(dir: &Path) -> Option<Warning> {
+    let dir = dir.canonicalize().ok()?;
+    let device = |path: &Path| os::file_id(path).ok().map(|id| id.device);
+    let mut bytes = bytes_of_folders(&dir, "old-");
+    if let (Some(parent), Some(name)) = (dir.parent(), dir.file_name())
+        && device(parent) == device(&dir)
+    {
+        bytes += bytes_of_folders(parent, &format!("{}.old-", name.display()));
+    }
+    (bytes > 0).then(|| warnings::old_copies_take_space(bytes, dir.display()))
+}
+
+/// The size of the files in the folders of `parent` whose names begin like this. It follows no links.
+fn bytes_of_folders(parent: &Path, prefix: &str) -> u64 {
+    let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
+    let is_named = |entry: &fs::DirEntry| entry.file_name().to_string_lossy().starts_with(prefix);
+    let mut pending: Vec<_> = entries(parent).filter(is_named).collect();
+
+    let mut bytes = 0;
+    while let Some(entry) = pending.pop() {
+        let Ok(metadata) = entry.metadata() else { continue };
+        if metadata.is_dir() {
+            pending.extend(entries(&entry.path()));
+        } else {
+            bytes += metadata.len();
+        }
+    }
+    bytes
+}
+
 /// The size of the file system on which a directory is, or will be created.
 fn size_bytes(dir: &Path) -> Option<u64> {
     let space = absolute(dir).ok()?.ancestors().find_map(os::disk_space)?;
@@ -45,10 +90,10 @@ fn segment_bytes(flag_bytes: u64, volume_bytes: u64) -> u64 {
     1 << share_bytes.clamp(SMALLEST_SEGMENT_BYTES, USUAL_SEGMENT_BYTES).ilog2()
 }
 
-/// The least that a node needs: two snapshots, and as much as one for the log between them. That log
-/// takes at least two segments, besides two to spare, the current one and the prepared one.
+/// The least that a node needs: two snapshots, and as much as one for the log between them. It is
+/// full with less than seven segments for that log.
 fn least_bytes(data_bytes: u64, segment_bytes: u64) -> u64 {
-    let log_bytes = data_bytes.max(6 * segment_bytes);
+    let log_bytes = data_bytes.max(7 * segment_bytes);
     data_bytes.saturating_mul(2).saturating_add(log_bytes)
 }
 
@@ -61,6 +106,21 @@ mod tests {
         let default_for = |mib: u64| segment_bytes(USUAL_SEGMENT_BYTES, mib << 20) >> 10;
         assert_eq!([1, 64, 1000, 4096, 1 << 20].map(default_for), [256, 1024, 8192, 65536, 65536]);
         assert_eq!(segment_bytes(32 << 20, 64 << 20), 32 << 20);
+    }
+
+    #[test]
+    fn old_copies_count_in_and_beside_the_directory() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("data");
+        fs::create_dir(&dir).unwrap();
+        assert_eq!(about_old_copies(&dir), None);
+
+        for (folder, bytes) in [("data/old-1/history", 100), ("data.old-2", 20), ("other", 3)] {
+            fs::create_dir_all(temp.path().join(folder)).unwrap();
+            fs::write(temp.path().join(folder).join("file"), vec![0; bytes]).unwrap();
+        }
+        let warning = about_old_copies(&dir).unwrap().to_string();
+        assert!(warning.contains("old-*") && warning.contains("free 120 bytes"), "{warning}");
     }
 
     #[test]

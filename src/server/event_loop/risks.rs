@@ -17,7 +17,7 @@ use crate::replica::router::Router;
 use crate::request::security::LoginMode;
 use crate::request::warnings::{self, Level, Warning};
 use crate::server::config::Settings;
-use crate::server::disk::set_aside;
+use crate::server::disk::{set_aside, volume};
 use crate::server::frontend::Shared;
 use crate::server::lifecycle::handle::is_only_member;
 use crate::server::lifecycle::rebuild::MAX_OLD_COPIES;
@@ -185,8 +185,8 @@ impl ImportWatch {
     }
 }
 
-/// Counts the old copies in the data directory, for as long as the node runs. This is a task of its own,
-/// because the disk may hang.
+/// Looks at the data directory and its old copies, for as long as the node runs. This is a task of its
+/// own, because the disk may hang.
 pub async fn watch_repairs(settings: Settings, router: Rc<RefCell<Router>>, shared: Arc<Shared>) {
     loop {
         let dir = settings.data_dir.clone();
@@ -203,6 +203,11 @@ pub async fn watch_repairs(settings: Settings, router: Rc<RefCell<Router>>, shar
         } else if could_repair && count + 1 == MAX_OLD_COPIES {
             found.push(warnings::repairs_nearly_used_up(dir));
         }
+
+        let dir = settings.data_dir.clone();
+        let lacks_space = router.borrow().group().lacks_disk_space();
+        let of_volume = spawn_blocking(move || volume::warnings(&dir, lacks_space)).await;
+        found.extend(of_volume.unwrap_or_default());
 
         shared.set_warnings("repairs", found);
         sleep(DIRECTORY_INTERVAL).await;

@@ -452,6 +452,20 @@ mutants_of_replication_and! {
     WritesTakeReservedSpace,
     /// The next segment is prepared in the space that a snapshot needs.
     SegmentTakesReservedSpace,
+    /// The bound of the next snapshot leaves out the log that has overwritten keys.
+    NewLogCompressesLikeOld,
+    /// A node keeps room for its next snapshot, but not for the one after it.
+    SecondSnapshotIgnored,
+    /// A follower stores commands that exceed its grant.
+    FollowerIgnoresGrant,
+    /// A write needs no grant for the data that it copies.
+    CopiesNeedNoGrant,
+    /// On a small volume, a snapshot begins only when the node is short.
+    SnapshotBeginsLate,
+    /// A short node lets a backup keep a deleted snapshot open.
+    DeletedFilesStayOpen,
+    /// The file of a download that has timed out isn't deleted.
+    AbandonedDownloadStays,
     /// A start doesn't know the memberships in the part of the log that it leaves on the disk.
     StartMissesMembers,
     /// A start doesn't know the changes of users in that part.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use raftcache::client::Error;
 use raftcache::request::{Consistency, ErrorKind, RoleName};
 
+use super::disasters::shell;
 use crate::support::processes::churn::{COMPACTING, Data};
 use crate::support::processes::disk::is_permitted;
 use crate::support::processes::{Cluster, Node, eventually};
@@ -131,4 +132,25 @@ fn one_full_disk_of_three_does_not_stop_the_others() {
     SOME.write(&mut user, 5);
     cluster.wait_caught_up();
     cluster.assert_equal_state_hashes();
+}
+
+#[test]
+fn a_directory_in_memory_has_a_notice_and_a_full_node_names_its_old_copies() {
+    if !is_permitted() {
+        return;
+    }
+    let cluster = Cluster::on_disks(&[Some(DISK)], &[]);
+    let node = &cluster.nodes[0];
+    let old = node.data_dir.join("old-1");
+    let mut plant = std::process::Command::new("sh");
+    plant.args(["-c", "mkdir $0 && head -c 12345 /dev/zero > $0/snapshot"]).arg(old);
+    assert!(node.disk().inside(&plant).status().unwrap().success());
+
+    eventually("the notice", || {
+        let status = shell(&cluster, "cachecli status", 0);
+        assert!(!status.contains("take disk space"), "{status}");
+        if status.contains("the data directory is in memory") { Ok(()) } else { Err(status) }
+    });
+    node.disk().fill();
+    node.wait_warning("to free 12345 bytes");
 }

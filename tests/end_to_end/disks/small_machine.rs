@@ -2,6 +2,7 @@
 //!
 //! The long tests are the step `small` of `make verify`. Each turns a nearly full data set over under
 //! one kind of load, with a crash, a join and a restore. `SECONDS_PER_LOAD` repeats that for so long.
+//! Each load also runs with the default flags for the disk, and a follower that restarts behind it.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -37,10 +38,23 @@ const SMALL_DISK_BYTES: u64 = 3 * LIMIT_BYTES;
 struct Load {
     clients: u64,
     pipeline: u64,
+    /// The average size of a value.
     value_bytes: u64,
+    /// Whether most values are small, and a few are very large.
+    is_mixed: bool,
 }
 
 impl Load {
+    fn bytes_of_value(self, key: u64) -> u64 {
+        match key % 100 {
+            _ if !self.is_mixed => self.value_bytes,
+            // The last hundred keys may be incomplete, so the large value comes last.
+            99 => self.value_bytes * 50,
+            0..50 => self.value_bytes / 50,
+            _ => self.value_bytes,
+        }
+    }
+
     /// The number of keys that fill nine tenths of the limit.
     fn keys(self) -> u64 {
         LIMIT_BYTES * 9 / 10 / (self.value_bytes + 80)
@@ -62,6 +76,10 @@ struct Writers {
 }
 
 impl Writers {
+    fn new(load: Load) -> Self {
+        Self { load, writes: 0.into(), stops: false.into(), is_paced: false.into() }
+    }
+
     /// Writes until `stops` is set. Only then may the connection break.
     fn write(&self, address: &str) {
         let result = self.write_until_stopped(address);
@@ -69,13 +87,14 @@ impl Writers {
     }
 
     fn write_until_stopped(&self, address: &str) -> io::Result<()> {
-        let Load { pipeline, value_bytes, .. } = self.load;
+        let pipeline = self.load.pipeline;
         let mut stream = BufReader::new(TcpStream::connect(address)?);
         while !self.stops.load(Relaxed) {
             let first = self.writes.fetch_add(pipeline, Relaxed);
             let set = |number: u64| {
-                let key = (number % self.load.keys()).to_string();
-                command(&[b"SET".to_vec(), key.into_bytes(), noise(value_bytes as usize, number)])
+                let key = number % self.load.keys();
+                let value = noise(self.load.bytes_of_value(key) as usize, number);
+                command(&[b"SET".to_vec(), key.to_string().into_bytes(), value])
             };
             let requests: Vec<_> = (first..first + pipeline).map(set).collect();
             stream.get_mut().write_all(&requests.concat())?;
@@ -217,7 +236,7 @@ fn restore(cluster: &mut Cluster, disk_bytes: u64) -> usize {
 }
 
 fn live_on_disk_of(disk_bytes: u64, load: Load) {
-    let writers = Writers { load, writes: 0.into(), stops: false.into(), is_paced: false.into() };
+    let writers = Writers::new(load);
     let mut cluster = Cluster::empty(&FLAGS);
     cluster.add();
     give_machine(&mut cluster.nodes[0], disk_bytes);
@@ -241,6 +260,43 @@ fn live_on_disk_of(disk_bytes: u64, load: Load) {
     );
 }
 
+/// A follower once stored all that the leader sent during its replay, and had no room for a snapshot then.
+fn restart_follower_with_default_flags(load: Load) {
+    let writers = Writers::new(load);
+    let mut cluster = Cluster::empty(&["--max-memory-bytes=48mb", "--request-timeout-ms=60000"]);
+    for number in 0..3 {
+        if number == 0 {
+            cluster.add()
+        } else {
+            cluster.add_joining()
+        };
+        // By default, such a volume has segments of 2 MiB.
+        cluster.nodes[number].use_disk_of(&(SMALL_DISK_BYTES + 16 * 2 * MIB).to_string());
+        cluster.nodes[number].start_afresh();
+        cluster.wait_voter(number);
+    }
+    cluster.hold_leader();
+
+    let address = cluster.nodes[0].address.clone();
+    writers.during(&address, |wait_for_writes| {
+        wait_for_writes(2 * load.keys());
+        cluster.nodes[2].kill9();
+        wait_for_writes(load.keys() / 2);
+        cluster.nodes[2].start();
+        wait_for_writes(2 * load.keys());
+    });
+    cluster.wait_caught_up();
+
+    for node in &cluster.nodes {
+        let log = node.log();
+        assert!(
+            !log.contains("disk is too small") && !log.contains("disk is full"),
+            "{}",
+            node.name
+        );
+    }
+}
+
 fn live_under(load: Load) {
     if !is_permitted() {
         return;
@@ -251,6 +307,7 @@ fn live_under(load: Load) {
     loop {
         live_on_disk_of(USUAL_DISK_BYTES, load);
         live_on_disk_of(SMALL_DISK_BYTES, load);
+        restart_follower_with_default_flags(load);
         if started_at.elapsed().as_secs() >= seconds {
             return;
         }
@@ -260,25 +317,31 @@ fn live_under(load: Load) {
 #[test]
 #[ignore = "takes long: run `make verify ONLY=small`"]
 fn under_one_slow_client() {
-    live_under(Load { clients: 1, pipeline: 1, value_bytes: 1000 });
+    live_under(Load { clients: 1, pipeline: 1, value_bytes: 1000, is_mixed: false });
 }
 
 #[test]
 #[ignore = "takes long: run `make verify ONLY=small`"]
 fn under_many_clients_without_pipelines() {
-    live_under(Load { clients: 32, pipeline: 1, value_bytes: 600 });
+    live_under(Load { clients: 32, pipeline: 1, value_bytes: 600, is_mixed: false });
 }
 
 #[test]
 #[ignore = "takes long: run `make verify ONLY=small`"]
 fn under_pipelines() {
-    live_under(Load { clients: 8, pipeline: 100, value_bytes: 300 });
+    live_under(Load { clients: 8, pipeline: 100, value_bytes: 300, is_mixed: false });
 }
 
 #[test]
 #[ignore = "takes long: run `make verify ONLY=small`"]
 fn under_large_values() {
-    live_under(Load { clients: 2, pipeline: 1, value_bytes: 500_000 });
+    live_under(Load { clients: 2, pipeline: 1, value_bytes: 500_000, is_mixed: false });
+}
+
+#[test]
+#[ignore = "takes long: run `make verify ONLY=small`"]
+fn under_mixed_values() {
+    live_under(Load { clients: 4, pipeline: 10, value_bytes: 10_000, is_mixed: true });
 }
 
 #[test]
@@ -303,11 +366,11 @@ fn the_start_and_the_status_say_that_a_machine_is_too_small_for_its_limit() {
     // The status goes by the limit in force, and by the actual data.
     let mut client = RespClient::to(&node.address);
     assert_eq!(client.ask(&["CONFIG", "SET", "maxmemory", "50mb"]).text(), "+OK");
-    for number in 0..90 {
-        node.user().set(&number.to_string(), noise(100_000, number)).unwrap();
-    }
-    let status = node.wait_warning("the disk is too small");
-    assert_eq!(status.warnings.len(), 1, "{status:?}");
+    let is_refused =
+        |&number: &u64| node.user().set(&number.to_string(), noise(100_000, number)).is_err();
+    let keys = (0..90).find(is_refused).expect("two snapshots of 9 MB don't fit");
+    assert!(keys > 60, "{keys}");
+    node.wait_warning("the disk is too small");
 
     eventually("INFO accounts for the whole disk", || {
         let info = client.ask(&["INFO", "raftcache"]).text();

@@ -41,6 +41,7 @@ impl World {
     }
 
     pub(super) fn begin_journal_work(&mut self, machine: usize, epoch: u64) {
+        self.share_volume(machine);
         let Some(process) = self.process(machine, epoch) else { return };
         let Some(journal) = &mut process.journal else { return };
         if journal.reports.is_some() || journal.queue.is_empty() {
@@ -80,6 +81,7 @@ impl World {
     }
 
     pub(super) fn journal_idle(&mut self, machine: usize, epoch: u64) {
+        self.share_volume(machine);
         let Some(process) = self.process(machine, epoch) else { return };
         let Some(journal) = &mut process.journal else { return };
         if journal.reports.is_some() || journal.worker.idle_timeout().is_none() {
@@ -94,6 +96,7 @@ impl World {
     }
 
     pub(super) fn begin_snapshot_work(&mut self, machine: usize, epoch: u64) {
+        self.share_volume(machine);
         let Some(process) = self.process(machine, epoch) else { return };
         let Some(snapshots) = &mut process.snapshots else { return };
         if snapshots.reports.is_some() {

@@ -27,6 +27,7 @@ impl World {
         self.replace_refused_version(number);
         self.machines[number].epoch = self.next_number();
         let machine = &mut self.machines[number];
+        machine.disk.set_volume(self.plan.volume.map(|volume| volume.bytes));
         let operations_before = machine.disk.operations();
         let mut process =
             match boot(machine, &self.plan, self.shard, (node, cluster, seed), self.now) {

@@ -1,4 +1,4 @@
-//! Whether there is room for a write: in memory, in the leader's backlog, and on the disks.
+//! Whether there is room for a write: in memory, and in the leader's backlog.
 //!
 //! The leader checks the [`Cost`] of the write together with its backlog. A write waits only for
 //! what will happen without it: entries are applied, keys expire, or keys are evicted.
@@ -13,37 +13,27 @@
 //! | A write whose bound doesn't fit gets a dry run. | Its true growth is then known. |
 //! | Behind a write that waits for memory, all writes that add data wait too. | They would take the memory that is freed for it. |
 
+use super::disk::needs_dry_run;
 use crate::fsm::Growth;
 use crate::fsm::costs::forecast::{Basis, Cost, Reserve};
-use crate::raft::ProposeError;
 use crate::replica::group::capacity::victims;
 use crate::replica::group::core::Core;
-use crate::replica::group::requests::pending::NO_LEADER;
 use crate::replica::group::time::log_clock::Now;
-use crate::request::ErrorKind;
-
-const DISK_FULL: &str = "disk full, not applied: free disk space on the nodes (reads still work)";
 
 /// The reason for refusing a write for which there is no memory.
 pub const OUT_OF_MEMORY: &str =
     "out of memory, not applied: delete keys or raise --max-memory-bytes";
-
-/// About the size of the largest entry.
-const MAX_ENTRY_BYTES: u64 = 32 << 20;
-
-/// The error for a write that is not admitted.
-type Refusal = (ErrorKind, &'static str);
 
 /// The leader's decision on a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// It may be proposed.
     Admit,
-    /// It waits until the backlog is smaller, or until a snapshot has freed memory or disk space.
+    /// It waits until the backlog is smaller, or until a snapshot has freed memory.
     WaitForWork,
     /// It waits until memory is freed, or until the pending writes have shown their true size.
     WaitForMemory,
-    /// Its bounds don't fit into memory or the limits, but it may fit. It needs a dry run first.
+    /// Its bounds don't fit into memory, the disk or the limits, but it may fit. It needs a dry run first.
     Try,
     /// There is no memory for it.
     Refuse,
@@ -54,14 +44,13 @@ pub fn check_write(core: &Core, now: Now, cost: Cost) -> Verdict {
     let is_busy = cost.work_bytes > 0
         && (core.backlog().is_full_for(cost.work_bytes)
             || core.snapshot_holds_write()
-            || core.raft.holds_commands()
             || core.backlog().is_overdue(&core.config, core.raft.commit(), now.time));
     if is_busy {
         return Verdict::WaitForWork;
     }
 
     match check_memory(core, cost) {
-        Verdict::Admit if cost.may_exceed_limit => Verdict::Try,
+        Verdict::Admit if cost.may_exceed_limit || needs_dry_run(core, cost) => Verdict::Try,
         verdict => verdict,
     }
 }
@@ -145,38 +134,4 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
 
 fn wait_or_refuse(may_fit_later: bool) -> Verdict {
     if may_fit_later { Verdict::WaitForMemory } else { Verdict::Refuse }
-}
-
-/// Checks that a majority has disk space for writes.
-pub fn check_disks(core: &Core, now: Now) -> Result<(), Refusal> {
-    if core.leads && !core.raft.majority_has_room(now.time) {
-        return Err((ErrorKind::DiskFull, DISK_FULL));
-    }
-    Ok(())
-}
-
-/// Checks that the log has room for the entry of a write, on the disks and in memory.
-pub fn check_log(core: &Core, now: Now, growth_bytes: u64) -> Result<(), Refusal> {
-    check_disks(core, now)?;
-    // A write takes about as many bytes in the log as it adds to the data set, but no more than a
-    // batch may have.
-    let unapplied_bytes = core.writes.entry_bytes() + growth_bytes.min(MAX_ENTRY_BYTES) as usize;
-    if unapplied_bytes > core.config.max_pending_bytes && !core.writes.is_empty() {
-        return Err((ErrorKind::Busy, "too many pending writes, not applied: retry later"));
-    }
-    Ok(())
-}
-
-/// The error that a client gets when its write could not be proposed.
-pub fn explain(error: ProposeError) -> Refusal {
-    match error {
-        ProposeError::NotLeader | ProposeError::Transferring => (ErrorKind::NoLeader, NO_LEADER),
-        ProposeError::DiskFull => (ErrorKind::DiskFull, DISK_FULL),
-        ProposeError::DiskLags => {
-            (ErrorKind::DiskFull, "the leader's disk is too slow, not applied: retry later")
-        }
-        ProposeError::LogFull => {
-            (ErrorKind::Busy, "the followers are too slow, not applied: retry later")
-        }
-    }
 }

@@ -15,12 +15,14 @@
 //! | `without_entry` | answers a write that changes nothing |
 //! | `prepare` | admits a write by its estimate, or after its scripts or its dry run |
 //! | `estimate`, `transactions` | the cost of a write, and whether a transaction may exceed a limit |
-//! | `memory` | compares a cost with the memory, the backlog and the disks |
+//! | `memory` | compares a cost with the memory and the backlog |
+//! | `disk` | lets a write wait for disk space, or refuses it |
 //! | `own_removals` | lets a write wait for the memory that its own pipeline frees |
 //! | `propose` | appends an admitted write to the log, or starts another request |
 
 mod arrival;
 mod bundles;
+pub(super) mod disk;
 mod estimate;
 pub(super) mod memory;
 pub(crate) mod offer;

@@ -93,6 +93,7 @@ impl Group {
     /// Notes that the router is about to try all queued requests again, in their order.
     pub(crate) fn begin_retries(&mut self) {
         self.core.forget_wanted_memory();
+        self.core.awaited_grant_bytes = 0;
     }
 
     /// Whether the queued requests have to wait for the next turn, because scripts took this one.

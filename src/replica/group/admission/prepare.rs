@@ -1,7 +1,8 @@
 //! Admits a write: by its estimate, or after its scripts or its dry run have shown its true cost.
 
+use super::disk::{check_disks, check_grant};
 use super::estimate::{cost_before_scripts, estimate};
-use super::memory::{OUT_OF_MEMORY, Verdict, check_disks, check_memory, check_write};
+use super::memory::{OUT_OF_MEMORY, Verdict, check_memory, check_write};
 use super::route::Position;
 use super::{bundles, transactions};
 use crate::fsm::Proposal;
@@ -90,6 +91,7 @@ impl Group {
         let mut cost = estimate(core, pending);
         let mut verdict = verdict_or_split(core, now, cost, position)?;
         if verdict == Verdict::Admit {
+            check_grant(core, now, pending, cost, || pending.request.size_bytes())?;
             return Ok(Admission::Estimated(cost));
         }
 
@@ -102,18 +104,18 @@ impl Group {
             cost.basis = Basis::Final;
             verdict = check_memory(core, cost);
         }
-        enforce(core, pending, verdict, cost)?;
+        enforce(core, now, pending, verdict, cost)?;
         Ok(Admission::Estimated(cost))
     }
 
     /// Begins the scripts of a batch, if a short write could proceed.
     fn admit_scripts(&mut self, now: Now, pending: &mut PendingRequest) -> Stage<Admission> {
         let core = &mut self.core;
+        let cost = cost_before_scripts(batch_in(pending));
         check_before_waiting(core, now, pending)?;
 
         // In a full cache, a script may still read and remove. Its own commands are refused one by
         // one.
-        let cost = cost_before_scripts(batch_in(pending));
         let verdict = check_write(core, now, cost);
         let is_full = verdict == Verdict::Refuse;
         if is_full {
@@ -122,7 +124,7 @@ impl Group {
 
         let core = &mut self.core;
         if !is_full || argument_bytes(batch_in(pending)) > 0 {
-            enforce(core, pending, verdict, cost)?;
+            enforce(core, now, pending, verdict, cost)?;
         }
 
         self.speculation.begin_scripts(core, now, pending, batch_in(pending), is_full)?;
@@ -167,7 +169,7 @@ impl Group {
                 if transactions::is_transaction(batch, &pending.claim.calls) {
                     transactions::check_reply(core, &pending.claim.calls, &reply)?;
                 }
-                enforce(core, pending, check_memory(core, cost), cost)?;
+                enforce(core, now, pending, check_memory(core, cost), cost)?;
                 Ok(Admission::Tried { cost, stamp_ms })
             }
             Tried::Skipped => Ok(Admission::Estimated(Cost::NOTHING)),
@@ -179,7 +181,7 @@ impl Group {
                 if verdict == Verdict::Refuse {
                     return Err(NotTaken::error(ErrorKind::OutOfMemory, TOO_LONG_TO_TRY));
                 }
-                enforce(core, pending, verdict, cost)?;
+                enforce(core, now, pending, verdict, cost)?;
                 Ok(Admission::Estimated(cost))
             }
             Tried::TooLarge => Err(NotTaken::error(ErrorKind::OutOfMemory, OUT_OF_MEMORY)),
@@ -203,7 +205,9 @@ impl Group {
         if verdict == Verdict::Refuse {
             return Err(out_of_memory(batch_in(pending)).into());
         }
-        enforce(core, pending, verdict, cost)?;
+        enforce(core, now, pending, verdict, cost)?;
+        // The entry has what the scripts wrote, which may be far more than the request.
+        check_grant(core, now, pending, cost, || proposal.action.size_bytes())?;
         Ok(Admission::Scripted { cost, proposal: Box::new(proposal) })
     }
 }
@@ -262,6 +266,9 @@ fn check_last_cost(
     let verdict = verdict_or_split(core, now, cost, position)?;
     match reason_to_wait(core, verdict, cost) {
         Some(reason) => Err(reason.into()),
+        None if cost.basis == Basis::Final => {
+            check_grant(core, now, pending, cost, || pending.request.size_bytes())
+        }
         None => Ok(()),
     }
 }
@@ -291,7 +298,13 @@ fn check_after_scripts(core: &Core, cost: Cost) -> Verdict {
 }
 
 /// Carries out the last verdict on a write.
-fn enforce(core: &mut Core, pending: &mut PendingRequest, verdict: Verdict, cost: Cost) -> Stage {
+fn enforce(
+    core: &mut Core,
+    now: Now,
+    pending: &mut PendingRequest,
+    verdict: Verdict,
+    cost: Cost,
+) -> Stage {
     if let Some(reason) = reason_to_wait(core, verdict, cost) {
         pending.cost = Some(Box::new(cost));
         return Err(reason.into());
@@ -299,7 +312,12 @@ fn enforce(core: &mut Core, pending: &mut PendingRequest, verdict: Verdict, cost
     if verdict != Verdict::Admit {
         return Err(NotTaken::error(ErrorKind::OutOfMemory, OUT_OF_MEMORY));
     }
-    Ok(())
+
+    let granted = check_grant(core, now, pending, cost, || pending.request.size_bytes());
+    if granted.is_err() {
+        pending.cost = Some(Box::new(cost));
+    }
+    granted
 }
 
 /// The reason for which a verdict makes its write wait, if it does.

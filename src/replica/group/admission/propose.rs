@@ -1,6 +1,6 @@
 //! Appends an admitted write to the log, or starts a request that needs no entry.
 
-use super::memory::{check_log, explain};
+use super::disk::{check_log, explain};
 use super::own_removals::may_remove;
 use super::prepare::Admission;
 use crate::acl::{Calls, Claim};

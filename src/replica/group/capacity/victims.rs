@@ -99,6 +99,7 @@ pub fn is_due(core: &Core, now: Now) -> bool {
     let needs_more = is_allowed(core)
         && is_short_of_memory(core)
         && may_choose(core)
+        && !core.raft.awaits_grant()
         && core.raft.majority_has_room(now.time);
     needs_more || (core.evictions().has_chosen() && !core.is_log_held())
 }

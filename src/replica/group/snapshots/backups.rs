@@ -51,6 +51,12 @@ struct Backup {
 }
 
 impl Backup {
+    fn copies_other_than(&self, snapshot: Option<SnapshotInfo>) -> bool {
+        matches!(self.stage, Stage::Copying(file) if Some(file) != snapshot)
+    }
+}
+
+impl Backup {
     /// Whether a step may begin now. Only reads may follow each other without a reply.
     fn takes(&self, step: BackupStep) -> bool {
         let is_read = matches!((self.stage, step), (Stage::Copying(_), BackupStep::Read(_)));
@@ -145,9 +151,6 @@ impl Backups {
         let failure = own.failure.take();
         // The loop finds the index again that the next snapshot has to cover. 0 asks for none.
         own.backup_since = Index(0);
-        if own.disk.missing_bytes().is_some() {
-            self.fail_copies_of_older_files(core, own.newest);
-        }
 
         for backup in self.0.values_mut() {
             if let Stage::CatchingUp(read) = backup.stage
@@ -183,10 +186,15 @@ impl Backups {
         }
     }
 
+    /// Whether a backup copies another file than the `newest` snapshot.
+    pub fn copy_older_files(&self, newest: Option<SnapshotInfo>) -> bool {
+        self.0.values().any(|backup| backup.copies_other_than(newest))
+    }
+
     /// Closes the files that are older than the `newest` snapshot, so that their space is freed.
-    fn fail_copies_of_older_files(&mut self, core: &mut Core, newest: Option<SnapshotInfo>) {
+    pub fn fail_copies_of_older_files(&mut self, core: &mut Core, newest: Option<SnapshotInfo>) {
         for (&connection, backup) in &mut self.0 {
-            if !matches!(backup.stage, Stage::Copying(file) if Some(file) != newest) {
+            if !backup.copies_other_than(newest) {
                 continue;
             }
 

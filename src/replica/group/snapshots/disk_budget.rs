@@ -1,96 +1,116 @@
-//! Keeps room on the disk for the next snapshot, because only a snapshot lets the log shrink.
+//! Keeps the log from taking the disk space of the next snapshot, which alone can shrink it.
 //!
-//! A node is *short* if its free bytes are fewer than its next snapshot, the log that arrives while
-//! that is written, and two segments. The history counts as free, because it makes room by itself. A
-//! short node takes the first of these steps that applies, and measures again:
+//! The *spare* bytes are those that are free beyond what the snapshots [need](super::disk_needs), and
+//! beyond the segments that the journal prepares. In every turn, Raft gets a *grant* of half of them,
+//! because a command takes its size in the log, and may add as much to the next snapshot. A command
+//! that exceeds the grant waits. What Raft has accepted is written, whatever a later measurement says.
+//! Otherwise a node could apply an entry that it can't store, and its snapshot would wait for its log.
 //!
-//! 1. It gives up the log that it keeps for its peers.
-//! 2. It verifies its newest snapshot, and gives up the *fallback*: the older snapshot, and the log
-//!    before the newest.
-//! 3. It takes a snapshot, if that fits and frees more than it takes. Step 2 then follows again.
-//! 4. It warns, and takes writes until the disk is full.
+//! A node is *short* if its grant is below a segment, or below a command that waits. It then takes the
+//! first [`Step`] that applies, and measures again. The history is no step: it counts as free, because
+//! it makes room by itself.
 //!
-//! More log may arrive during these steps than was expected. Writes then wait until the node has freed
-//! its space. Otherwise they would take that of the snapshot, and no later one would fit either. For the
-//! same reason, a node that isn't short appends only a part of its spare bytes between two measurements.
+//! A short node without a step is *full*, until it isn't short any more. Ordinary grants leave two
+//! segments free, which a full node grants too. As long as its keys don't grow, it also grants what the
+//! journal has allocated already, and what no snapshot can use. So deletes and expiry go on beside a
+//! foreign file, and on a volume that an earlier version has filled.
 
+use std::time::Duration;
+
+use super::disk_needs::{SECTOR_BYTES, Sizes};
 use super::jobs::Verdict;
-use crate::raft::EntryId;
+use crate::raft::{EntryId, Time};
 use crate::replica::group::effects::DiskUsage;
 
-/// A snapshot may be larger than its estimate by one part in this many.
-const ESTIMATE_ERROR_DIVISOR: u64 = 32;
+/// The number of segments that only a full node grants.
+const RESERVED_SEGMENTS: u64 = 2;
 
-/// The facts about a node that decide on its next step.
-#[derive(Debug, Clone, Copy, Default)]
+/// A turn gets one of this many parts of the grant, and more only for a command that waits. Nodes that
+/// share a volume get the same entries at the same time, and see each other's only in the next measurement.
+const PARTS_OF_GRANT: u64 = 4;
+
+/// A node isn't full before this time after its last step. The space of a file that it has closed shows
+/// only in a later measurement.
+const SETTLING_TIME: Duration = Duration::from_secs(1);
+
+/// The time between two measurements that a node asks for, and the time while it is full.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
+const MEASURE_INTERVAL_IF_FULL: Duration = Duration::from_secs(1);
+
+/// The pause before a file that couldn't be opened is verified again.
+const VERIFY_AGAIN: Duration = Duration::from_secs(5);
+
+/// What a node is doing, as far as that decides on its next step.
+#[derive(Debug, Clone, Copy)]
 pub struct Situation {
-    /// The size of the data set in a snapshot before compression.
-    pub data_bytes: u64,
-    /// The size of the newest snapshot file, if there is one.
-    pub file_bytes: Option<u64>,
-    /// The size of the log between that snapshot and the applied entry; 0 if no entry follows it.
-    pub log_bytes: u64,
-    /// The size of the entries that wait for the disk.
-    pub unsynced_bytes: u64,
-    /// The size of the leader's snapshot, if that didn't fit.
-    pub refused_bytes: u64,
-    /// Whether the node is still applying the log that it found at its start.
-    pub is_starting: bool,
+    pub now: Time,
+    pub sizes: Sizes,
+    /// The last entry of the newest snapshot.
+    pub newest: Option<EntryId>,
+    /// The journal's written bytes, once it has stored all entries that Raft has accepted.
+    pub written_bytes: u64,
+    /// The size of the command that waits at this leader, or 0.
+    pub waiting_bytes: u64,
+    /// The size of the command that this follower has dropped, or 0.
+    pub dropped_bytes: u64,
+    /// Whether a script or a dry run holds back other writes. Its entry may need the whole grant.
+    pub is_log_held: bool,
+    /// Whether the unapplied entries are going to be applied without further ones.
+    pub is_applying: bool,
+    /// Whether the node can trust its state, and so can take a snapshot.
+    pub is_trusted: bool,
+    /// Whether the journal got the space for its next segment when it last tried.
+    pub journal_has_room: bool,
+    pub transfers: Transfers,
 }
 
-/// The size of a snapshot file, and that of its data before compression.
-#[derive(Debug, Clone, Copy)]
-struct Sample {
-    file_bytes: u64,
-    data_bytes: u64,
+/// What transfers and backups need and hold.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Transfers {
+    /// The size of the leader's snapshot that this node needs, or 0.
+    pub offered_bytes: u64,
+    pub is_receiving: bool,
+    /// Whether a transfer or a backup has another file open than the newest snapshot.
+    pub holds_older_file: bool,
 }
 
-/// The log that has arrived during the last own snapshot, and the size of that snapshot.
-#[derive(Debug, Clone, Copy)]
-struct Arrival {
-    log_bytes: u64,
-    file_bytes: u64,
-}
-
-/// The progress with giving up the fallback. Each variant names the newest snapshot at the time.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Fallback {
-    #[default]
-    Kept,
-    Verifying,
-    /// The newest snapshot is intact, and the journal was told to delete the fallback.
-    GivenUp(EntryId),
-    /// The newest snapshot is damaged, so the fallback stays.
-    Needed(EntryId),
-}
-
-/// A step that the caller has to take.
+/// What a short node does to free itself, in the order in which it tries them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Verify the file of this snapshot, and pass the result to [`DiskBudget::on_verified`].
+    /// It gives up the log that it keeps for its peers.
+    Unpin,
+    /// It verifies the file of the newest snapshot, and passes the result to [`DiskBudget::on_verified`].
     Verify(EntryId),
-    /// Let the journal keep only this snapshot.
+    /// It gives up the *fallback*: the older snapshot, and the log before this one.
     GiveUpFallback(EntryId),
+    /// It takes a snapshot, even if the bound doesn't fit, because the data may compress.
+    Snapshot,
+    /// It ends the transfers and backups of deleted snapshots, which aren't free while they are open.
+    CloseOlderFiles,
+    /// It waits for a snapshot, a download, the pause after a failed snapshot, or the entries that will
+    /// make a snapshot worthwhile.
+    Wait,
 }
 
-/// The effect on the disk of the steps that the node is about to take.
-#[derive(Debug, Clone, Copy)]
-struct Plan {
-    /// The size of the snapshot that it writes first, if any.
-    taken_bytes: u64,
-    /// The size of the files that it can delete afterwards.
-    freed_bytes: u64,
-    /// The size of the snapshot after that.
-    next_bytes: u64,
+/// What is known about the file of a snapshot, which each variant names.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Verification {
+    #[default]
+    None,
+    Running(EntryId),
+    Intact(EntryId),
+    Damaged(EntryId),
+    /// The file couldn't be opened, and is tried again at this time.
+    Postponed(EntryId, Time),
 }
 
-/// The space for the log while a snapshot is written, and until the node has deleted what it replaces.
+/// A snapshot that has failed for lack of space.
 #[derive(Debug, Clone, Copy)]
-struct Reservation {
-    /// The size that the journal's files may reach.
-    journal_limit_bytes: u64,
-    /// Whether writes have had to wait.
-    was_exhausted: bool,
+struct Failure {
+    /// The size that its file had reached.
+    written_bytes: u64,
+    data_bytes: u64,
+    retry_at: Time,
 }
 
 /// See the [module](self).
@@ -98,24 +118,44 @@ struct Reservation {
 pub struct DiskBudget {
     /// The last measurement.
     usage: DiskUsage,
-    /// Whether the next one may have been made before an unfinished snapshot was deleted.
-    may_be_stale: bool,
-    sample: Option<Sample>,
-    arrival: Option<Arrival>,
-    /// The size of the largest recent batch, and about that of the largest recent entry. Both are halved
-    /// with each snapshot.
-    largest_batch_bytes: u64,
-    largest_entry_bytes: u64,
-    fallback: Fallback,
-    reservation: Option<Reservation>,
-    /// The size of the commands that a node which isn't short may append until the next measurement.
-    burst_bytes: Option<u64>,
+    is_measured: bool,
+    /// The time at which the node last asked for a measurement, and what it had written by then.
+    asked_at: Time,
+    asked_at_bytes: u64,
     needed_bytes: u64,
+    /// This is negative if even the needed bytes aren't free.
+    spare_bytes: i64,
     is_short: bool,
-    /// Whether the node is deleting files, or verifying a snapshot for that.
-    is_freeing: bool,
-    wants_snapshot: bool,
+    step: Option<Step>,
+    /// The last time at which a step was running.
+    stepped_at: Option<Time>,
+    verification: Verification,
+    failure: Option<Failure>,
+    /// The bytes that a full node lacks; `None` if it isn't full.
     missing_bytes: Option<u64>,
+    /// The size that keys and unapplied entries may reach in the space that is allocated already.
+    ceiling_bytes: u64,
+    /// The least that the journal has occupied since the node became full.
+    least_journal_bytes: u64,
+    spares_disk: bool,
+}
+
+/// What a node may append from now on.
+#[derive(Debug, Clone, Copy)]
+pub struct Grant {
+    /// The size of the commands that it may append.
+    pub bytes: u64,
+    /// The most that this could become through its steps. A larger command needn't wait.
+    pub reachable_bytes: u64,
+}
+
+/// The result of a turn.
+#[derive(Debug, Default)]
+pub struct Decision {
+    /// `None` lets Raft use up the last grant.
+    pub grant: Option<Grant>,
+    /// The step that the caller has to begin.
+    pub new_step: Option<Step>,
 }
 
 impl DiskBudget {
@@ -130,256 +170,432 @@ impl DiskBudget {
     }
 
     /// The free bytes below which the node is short.
-    pub fn needed_bytes(&self) -> u64 {
-        self.needed_bytes
+    pub fn least_free_bytes(&self) -> u64 {
+        self.needed_bytes + self.prepared_bytes() + self.spare_for(self.usage.segment_bytes)
     }
 
     pub fn is_short(&self) -> bool {
         self.is_short
     }
 
-    /// Whether the node is about to free space, for which a snapshot has to wait.
-    pub fn is_freeing(&self) -> bool {
-        self.is_freeing
-    }
-
-    /// Whether the node has to take a snapshot now, because it is short.
-    pub fn wants_snapshot(&self) -> bool {
-        self.wants_snapshot
-    }
-
-    /// The bytes that the operator has to free, if the node can't help itself.
+    /// The bytes that the operator has to free, if the node is full.
     pub fn missing_bytes(&self) -> Option<u64> {
         self.missing_bytes
     }
 
-    /// Notes a measurement. Returns false if it may include the file of an abandoned snapshot.
-    pub fn on_usage(&mut self, usage: DiskUsage) -> bool {
+    pub fn is_full(&self) -> bool {
+        self.missing_bytes.is_some()
+    }
+
+    /// The step that is running or due.
+    pub fn step(&self) -> Option<Step> {
+        self.step
+    }
+
+    /// Whether the node lets others on its volume go first, because its snapshot has failed.
+    pub fn is_pausing(&self, now: Time) -> bool {
+        self.failure.is_some_and(|failure| now < failure.retry_at)
+    }
+
+    /// Whether the node is about to delete files, for which a snapshot has to wait.
+    pub fn is_freeing(&self) -> bool {
+        matches!(self.step, Some(Step::Unpin | Step::Verify(_) | Step::GiveUpFallback(_)))
+    }
+
+    /// Whether the journal must not prepare its next segment in advance.
+    pub fn spares_disk(&self) -> bool {
+        self.spares_disk
+    }
+
+    /// Whether a snapshot of this size fits beside all that is needed.
+    pub fn can_spare(&self, bytes: u64) -> bool {
+        self.spare_bytes >= signed(bytes)
+    }
+
+    /// Whether the leader's snapshot fits now, beside a running one of this node.
+    pub fn fits_download(&self, size_bytes: u64, sizes: &Sizes) -> bool {
+        size_bytes.saturating_add(sizes.running_bytes()) <= self.available_bytes()
+    }
+
+    /// Whether a snapshot is due, because the log has taken half of what two snapshots leave of the
+    /// space. The other half is for the writes that arrive while it is written.
+    pub fn is_log_large(&self, sizes: &Sizes, percent_early: u64) -> bool {
+        let DiskUsage { journal_bytes, fallback_bytes, unused_bytes, segment_bytes, .. } =
+            self.usage;
+        let usable_bytes = self.available_bytes().saturating_add(journal_bytes);
+        let half_bytes = usable_bytes.saturating_sub(2 * sizes.bound_bytes()) / 2;
+        let limit_bytes = half_bytes - half_bytes / 100 * percent_early;
+
+        // The files also have the ends of segments that no batch has fitted into.
+        let other_bytes = fallback_bytes + unused_bytes + sizes.file_bytes + sizes.unapplied_bytes;
+        let log_bytes = journal_bytes.saturating_sub(other_bytes);
+        log_bytes > limit_bytes && sizes.applied_log_bytes > sizes.worthwhile_bytes(segment_bytes)
+    }
+
+    pub fn on_usage(&mut self, usage: DiskUsage) {
         self.usage = usage;
-        self.burst_bytes = None;
-        !std::mem::take(&mut self.may_be_stale)
+        self.is_measured = true;
+
+        // Another segment may have become deletable, so the same step begins again.
+        if matches!(self.step, Some(Step::GiveUpFallback(_))) {
+            self.step = None;
+        }
     }
 
-    pub fn on_batch(&mut self, bytes: u64, entries: u64) {
-        self.largest_batch_bytes = self.largest_batch_bytes.max(bytes);
-        self.largest_entry_bytes = self.largest_entry_bytes.max(bytes / entries.max(1));
-    }
-
-    /// Notes the newest snapshot, from which the size of the next one is estimated.
-    pub fn on_file(&mut self, file_bytes: u64, data_bytes: u64) {
-        self.sample = Some(Sample { file_bytes, data_bytes });
-    }
-
-    /// The free bytes, with those of the history. A node that doesn't know them is never short.
-    fn available_bytes(&self) -> u64 {
-        self.usage.free_bytes.unwrap_or(u64::MAX).saturating_add(self.usage.history_bytes)
-    }
-
-    /// Estimates the size of a snapshot of this much data. Without an earlier file, it assumes that
-    /// the data can't be compressed.
-    fn snapshot_bytes(&self, data_bytes: u64) -> u64 {
-        let Some(sample) = self.sample else { return data_bytes };
-
-        // The file of a nearly empty node is larger than its data, because of its header.
-        let compressed_bytes = sample.file_bytes.min(sample.data_bytes);
-        let header_bytes = sample.file_bytes - compressed_bytes;
-        header_bytes + scale(data_bytes, compressed_bytes, sample.data_bytes)
-    }
-
-    /// Estimates the log that arrives while a snapshot of this size is written.
-    fn arriving_bytes(&self, snapshot_bytes: u64) -> u64 {
-        // The time of a much smaller snapshot says little, because it went mostly into its syncs.
-        let like_last = |Arrival { log_bytes, file_bytes }| {
-            scale(log_bytes, snapshot_bytes.min(2 * file_bytes), file_bytes)
+    /// Notes the result of a [`Step::Verify`]. Returns whether the fallback will be given up.
+    pub fn on_verified(&mut self, now: Time, last: EntryId, verdict: Verdict) -> bool {
+        self.verification = match verdict {
+            Verdict::Intact if self.is_short => Verification::Intact(last),
+            // The file may be damaged by the time that the node is short again.
+            Verdict::Intact => Verification::None,
+            Verdict::Damaged => Verification::Damaged(last),
+            Verdict::Unknown => Verification::Postponed(last, now + VERIFY_AGAIN),
         };
-
-        // One batch may arrive before the node has noticed that it is short.
-        self.arrival.map_or(0, like_last).max(self.largest_batch_bytes)
+        self.verification == Verification::Intact(last)
     }
 
-    /// Whether a snapshot of this much data is expected to fit.
-    pub fn fits(&self, data_bytes: u64) -> bool {
-        self.snapshot_bytes(data_bytes) <= self.available_bytes()
+    /// Notes a complete snapshot of this node.
+    pub fn on_written(&mut self) {
+        self.failure = None;
     }
 
-    /// Judges the last measurement, which must not have been made beside an unfinished snapshot.
-    pub fn decide(&mut self, situation: Situation) -> Option<Step> {
-        let available_bytes = self.available_bytes().saturating_sub(situation.unsynced_bytes);
-        let own_bytes = self.snapshot_bytes(situation.data_bytes);
-        let least_bytes = own_bytes.max(situation.refused_bytes) + 2 * self.usage.segment_bytes;
+    /// Notes that the disk was full after `written_bytes` of a snapshot of this much data. A node that
+    /// needs the space may try again at `retry_at`.
+    pub fn on_not_written(&mut self, written_bytes: u64, data_bytes: u64, retry_at: Time) {
+        self.failure = Some(Failure { written_bytes, data_bytes, retry_at });
+    }
 
-        // The last measured entry isn't applied yet, and the next one may enlarge the snapshot too.
-        let error_bytes = own_bytes / ESTIMATE_ERROR_DIVISOR + 2 * self.largest_entry_bytes;
-        self.needed_bytes = least_bytes + error_bytes + self.arriving_bytes(own_bytes);
-        self.is_short = available_bytes < self.needed_bytes;
-        self.wants_snapshot = false;
-        self.release();
-        if !self.is_short {
-            // Commands may take twice their size in segments, and enlarge the snapshot as well. A quarter
-            // is at least half of a segment, so the journal measures again before it is used up.
-            self.burst_bytes = Some((self.available_bytes() - own_bytes) / 4);
-            self.missing_bytes = None;
-            return None;
+    /// Returns whether the journal has to measure the disk now. It does so by itself as the log grows,
+    /// but near the limit, the node also has to see what is freed, and what the system reports late.
+    pub fn take_measure_request(&mut self, now: Time) -> bool {
+        let written_bytes = self.usage.written_bytes + self.usage.unlisted_bytes;
+        let new_bytes = written_bytes.abs_diff(self.asked_at_bytes);
+        let is_near_limit = self.is_short || signed(new_bytes) > self.spare_bytes / 4;
+        let interval = if self.is_full() { MEASURE_INTERVAL_IF_FULL } else { MEASURE_INTERVAL };
+        if !is_near_limit || now.since(self.asked_at) < interval {
+            return false;
         }
 
-        // A short node pins nothing, so the journal is about to delete these bytes and to report again.
-        let is_waiting = self.usage.pinned_bytes > 0 || self.fallback == Fallback::Verifying;
-        let step = if is_waiting { None } else { self.next_step_for_fallback() };
-        if is_waiting || step.is_some() {
-            // The fallback includes the pinned log.
-            let freed_bytes = self.usage.fallback_bytes.max(self.usage.pinned_bytes);
-            self.is_freeing = true;
-            self.reserve(Plan { taken_bytes: 0, freed_bytes, next_bytes: own_bytes });
-            return step;
+        self.asked_at = now;
+        self.asked_at_bytes = written_bytes;
+        true
+    }
+
+    /// Decides on the grant and the next step, from the last measurement and what was appended since.
+    pub fn decide(&mut self, situation: &Situation) -> Decision {
+        // The journal measures again as soon as it has listed a new snapshot.
+        let is_outdated =
+            self.usage.free_bytes.is_some() && self.usage.newest_snapshot != situation.newest;
+        if !self.is_measured || is_outdated {
+            return Decision::default();
         }
 
-        // The snapshot may not begin at once, as after one that has failed.
-        self.wants_snapshot = self.fits(situation.data_bytes) && self.is_gain(situation, own_bytes);
-        if self.wants_snapshot {
-            self.reserve_for_snapshot(situation);
-        }
+        self.needed_bytes = self.needed_with_download(situation);
+        self.spare_bytes = self.room_bytes(situation) - signed(self.needed_bytes);
+        let least_bytes = self.usage.segment_bytes.max(situation.dropped_bytes);
+        self.is_short = !self.can_spare(self.spare_for(least_bytes.max(situation.waiting_bytes)));
 
-        // A starting node doesn't have all its data yet, so it would name too few bytes.
-        let is_helpless = !self.wants_snapshot && !situation.is_starting;
-        let lacks_bytes = is_helpless && available_bytes < least_bytes;
-        self.missing_bytes = lacks_bytes.then(|| least_bytes - available_bytes);
-        None
-    }
+        let new_step = self.choose_step(situation);
+        self.decide_whether_full(situation, least_bytes);
 
-    fn next_step_for_fallback(&mut self) -> Option<Step> {
-        let newest = self.usage.newest_snapshot.filter(|_| self.usage.fallback_bytes > 0)?;
-        match self.fallback {
-            Fallback::GivenUp(verified) if verified == newest => Some(Step::GiveUpFallback(newest)),
-            Fallback::Needed(damaged) if damaged == newest => None,
-            _ => {
-                self.fallback = Fallback::Verifying;
-                Some(Step::Verify(newest))
-            }
-        }
-    }
+        // A journal that has found the disk full has to try again, or it would never have room.
+        let may_spare = situation.sizes.running.is_some() || situation.journal_has_room;
+        let has_no_segment = self.available_bytes() < self.needed_bytes + self.usage.segment_bytes;
+        self.spares_disk = may_spare && has_no_segment;
 
-    /// Whether a snapshot of `own_bytes` frees more than it takes, once its fallback is given up.
-    fn is_gain(&self, situation: Situation, own_bytes: u64) -> bool {
-        // Only a first snapshot shows how well the data compresses, and it can't begin a loop.
-        if situation.file_bytes.is_none() {
-            return situation.log_bytes > own_bytes / 2;
-        }
-        situation.log_bytes > 0 && self.replaced_bytes(situation) > own_bytes
-    }
-
-    /// Notes the result of a [`Step::Verify`]. Returns whether the fallback has to be given up now.
-    pub fn on_verified(&mut self, last: EntryId, verdict: Verdict) -> bool {
-        self.fallback = match verdict {
-            Verdict::Intact if self.is_short => Fallback::GivenUp(last),
-            Verdict::Intact | Verdict::Unknown => Fallback::Kept,
-            Verdict::Damaged => Fallback::Needed(last),
-        };
-        self.fallback == Fallback::GivenUp(last)
-    }
-
-    /// Reserves the space for a snapshot that begins, unless it isn't expected to fit anyway.
-    pub fn on_begun(&mut self, situation: Situation) {
-        self.wants_snapshot = false;
-        self.reserve_for_snapshot(situation);
-    }
-
-    fn reserve_for_snapshot(&mut self, situation: Situation) {
-        let own_bytes = self.snapshot_bytes(situation.data_bytes);
-        let freed_bytes = self.replaced_bytes(situation);
-        self.reserve(Plan { taken_bytes: own_bytes, freed_bytes, next_bytes: own_bytes });
-    }
-
-    /// The bytes that a new snapshot frees, once its fallback is given up. The segment in which it
-    /// ends isn't deleted.
-    fn replaced_bytes(&self, situation: Situation) -> u64 {
-        let files_bytes = situation.file_bytes.unwrap_or(0) + self.usage.fallback_bytes;
-        (files_bytes + situation.log_bytes).saturating_sub(self.usage.segment_bytes)
-    }
-
-    /// Limits the journal so that the plan can be carried out, if it can now.
-    fn reserve(&mut self, Plan { taken_bytes, freed_bytes, next_bytes }: Plan) {
-        self.reservation = None;
-        let Some(spare_bytes) = self.available_bytes().checked_sub(taken_bytes) else { return };
-        let spare_bytes = spare_bytes.saturating_sub(taken_bytes / ESTIMATE_ERROR_DIVISOR);
-
-        // The next snapshot has to fit afterwards, although the log may enlarge it by its own size.
-        let later_bytes = spare_bytes.saturating_add(freed_bytes).saturating_sub(next_bytes);
-        let log_bytes = spare_bytes.min(later_bytes / 2);
-        let journal_limit_bytes = self.usage.journal_bytes.saturating_add(log_bytes);
-        self.reservation = Some(Reservation { journal_limit_bytes, was_exhausted: false });
-    }
-
-    /// The number of further segments that the reservation allows; `None` without one.
-    fn further_segments(&self) -> Option<u64> {
-        let spare_bytes =
-            self.reservation?.journal_limit_bytes.saturating_sub(self.usage.journal_bytes);
-        spare_bytes.checked_div(self.usage.segment_bytes)
-    }
-
-    /// Whether the journal must not prepare its next segment in advance. It may have prepared one since
-    /// the last measurement.
-    pub fn is_nearly_exhausted(&self) -> bool {
-        self.further_segments().is_some_and(|segments| segments <= 1)
-    }
-
-    /// The size of the commands that may still be appended, once the journal has written so many bytes.
-    /// `None` is no limit.
-    pub fn command_quota(&mut self, written_bytes: u64) -> Option<u64> {
-        let DiskUsage { unused_bytes, segment_bytes, .. } = self.usage;
-        let unmeasured_bytes = written_bytes.saturating_sub(self.usage.written_bytes);
-        let Some(further_segments) = self.further_segments() else {
-            return self.burst_bytes.map(|bytes| bytes.saturating_sub(unmeasured_bytes));
-        };
-
-        // Large batches may leave half of a segment unused.
-        let room_bytes = unused_bytes + further_segments * (segment_bytes / 2);
-        // The last command may exceed the quota, and the node's own entries never wait for it.
-        let margin_bytes = self.largest_batch_bytes + segment_bytes / 8;
-        let quota_bytes = room_bytes.saturating_sub(unmeasured_bytes + margin_bytes);
-
-        self.reservation.as_mut()?.was_exhausted |= quota_bytes == 0;
-        Some(quota_bytes)
-    }
-
-    /// Ends the reservation, because no further space is about to be freed.
-    pub fn release(&mut self) {
-        self.is_freeing = false;
-        self.reservation = None;
-    }
-
-    /// Notes that a snapshot was given up.
-    pub fn on_abandoned(&mut self) {
-        self.release();
-        self.may_be_stale = true;
-    }
-
-    /// Notes a complete snapshot of this node, during which `arrived_bytes` of log were written.
-    pub fn on_written(&mut self, file_bytes: u64, data_bytes: u64, mut arrived_bytes: u64) {
-        // More would have arrived if no write had had to wait.
-        if self.reservation.is_some_and(|reservation| reservation.was_exhausted) {
-            arrived_bytes *= 2;
-        }
-
-        self.arrival = Some(Arrival { log_bytes: arrived_bytes, file_bytes });
-        self.largest_batch_bytes /= 2;
-        self.largest_entry_bytes /= 2;
-        self.on_file(file_bytes, data_bytes);
-    }
-
-    /// Notes that the disk was full after `written_bytes` of a snapshot. If that exceeds the estimate,
-    /// the data compresses less than it did.
-    pub fn on_not_written(&mut self, written_bytes: u64, data_bytes: u64) {
-        self.on_abandoned();
-        let least_bytes = written_bytes + written_bytes / 8;
-        if least_bytes > self.snapshot_bytes(data_bytes) {
-            self.on_file(least_bytes, data_bytes);
-        }
+        let bytes = self.grant_bytes(situation);
+        let reachable_bytes = self.reachable_bytes(situation, bytes);
+        Decision { grant: Some(Grant { bytes, reachable_bytes }), new_step }
     }
 }
 
-/// Multiplies a size by a fraction. A denominator of 0 leaves it as it is.
-fn scale(bytes: u64, numerator: u64, denominator: u64) -> u64 {
-    let product = u128::from(bytes) * u128::from(numerator);
-    let scaled = product.checked_div(u128::from(denominator));
-    scaled.map_or(bytes, |scaled| u64::try_from(scaled).unwrap_or(u64::MAX))
+/// The sizes.
+impl DiskBudget {
+    /// The free bytes, with those of the history and of unfinished snapshots. A node that doesn't know
+    /// them is never short.
+    fn available_bytes(&self) -> u64 {
+        let DiskUsage { free_bytes, history_bytes, unlisted_bytes, .. } = self.usage;
+        free_bytes.unwrap_or(u64::MAX).saturating_add(history_bytes + unlisted_bytes)
+    }
+
+    /// The most that the journal allocates ahead of its batches: the current segment, the next one, and
+    /// the reserve for votes in a segment that a large batch has begun.
+    fn prepared_bytes(&self) -> u64 {
+        self.usage.segment_bytes * 9 / 4
+    }
+
+    fn unmeasured_bytes(&self, situation: &Situation) -> u64 {
+        situation.written_bytes.saturating_sub(self.usage.written_bytes)
+    }
+
+    /// What is still available once the journal has stored the accepted entries, and has prepared for more.
+    fn room_bytes(&self, situation: &Situation) -> i64 {
+        let journal_bytes = self.unmeasured_bytes(situation) + self.prepared_bytes();
+        let taken_bytes = journal_bytes.saturating_sub(self.usage.unused_bytes);
+        signed(self.available_bytes()) - signed(taken_bytes)
+    }
+
+    /// The needed bytes, with room for an offered snapshot unless no step could make that fit.
+    fn needed_with_download(&self, Situation { sizes, transfers, .. }: &Situation) -> u64 {
+        let needed_bytes = sizes.needed_bytes(self.usage.segment_bytes);
+        let usable_bytes = self.available_bytes().saturating_add(self.usage.journal_bytes);
+        let kept_bytes = sizes.file_bytes.min(sizes.bound_bytes());
+        if transfers.offered_bytes > usable_bytes.saturating_sub(kept_bytes) {
+            return needed_bytes;
+        }
+        needed_bytes.max(transfers.offered_bytes.saturating_add(sizes.running_bytes()))
+    }
+
+    /// The spare bytes that an ordinary grant of this size takes.
+    fn spare_for(&self, grant_bytes: u64) -> u64 {
+        grant_bytes.saturating_mul(2).saturating_add(RESERVED_SEGMENTS * self.usage.segment_bytes)
+    }
+
+    /// The grant that the spare bytes give, if so many more are freed.
+    fn grant_with(&self, freed_bytes: u64) -> u64 {
+        let reserved_bytes = if self.is_full() { 0 } else { self.spare_for(0) };
+        unsigned(self.spare_bytes + signed(freed_bytes) - signed(reserved_bytes)) / 2
+    }
+
+    /// The available bytes that a full node can give to further segments without harm.
+    fn expendable_bytes(&self, sizes: &Sizes) -> u64 {
+        let available_bytes = self.available_bytes();
+        let beside_needed_bytes = available_bytes.saturating_sub(self.needed_bytes);
+        let Some(volume_bytes) = self.usage.volume_bytes else { return beside_needed_bytes };
+
+        // This is what would be available without foreign files. The segment stands for the small
+        // files, and for what the file system takes itself.
+        let DiskUsage { journal_bytes, segment_bytes, .. } = self.usage;
+        let alone_bytes = volume_bytes.saturating_sub(journal_bytes + segment_bytes);
+
+        // No snapshot can fit, so there is no room to keep. Only deletes can make some.
+        if self.has_failed(sizes) && alone_bytes < sizes.bound_bytes() {
+            return available_bytes;
+        }
+        // Without a segment of log, no snapshot would be tried, and nothing would ever change.
+        if alone_bytes < self.needed_bytes && sizes.applied_log_bytes <= segment_bytes {
+            return beside_needed_bytes.max(segment_bytes.min(available_bytes));
+        }
+        // A foreign file has the room of the snapshot, which only has to fit once that is gone. But the
+        // file may belong to another node, which needs the rest to free anything.
+        if available_bytes < sizes.bound_bytes() {
+            let limit_bytes = self.least_journal_bytes + RESERVED_SEGMENTS * segment_bytes;
+            let left_bytes = limit_bytes.saturating_sub(journal_bytes).min(available_bytes);
+            return alone_bytes.saturating_sub(self.needed_bytes).min(left_bytes);
+        }
+        beside_needed_bytes
+    }
+
+    fn grant_bytes(&mut self, situation: &Situation) -> u64 {
+        // Writes would time out while a large file is verified. A running snapshot can't wait for that.
+        let is_writing = situation.sizes.running.is_some() || situation.transfers.is_receiving;
+        let freed_bytes =
+            if self.is_freeing() && !is_writing { self.deletable_bytes(situation) } else { 0 };
+        let whole_bytes = self.grant_with(freed_bytes).min(unsigned(self.room_bytes(situation)));
+        let awaited_bytes = situation.waiting_bytes.max(situation.dropped_bytes);
+        let parts = if situation.is_log_held { 1 } else { PARTS_OF_GRANT };
+        let bytes = whole_bytes.min(whole_bytes / parts + awaited_bytes);
+
+        let growth_bytes = self.usage.segment_bytes / 4;
+        let key_bytes = key_bytes(&situation.sizes);
+        if !self.is_full() || self.can_spare(growth_bytes) {
+            self.ceiling_bytes = key_bytes + growth_bytes;
+        }
+        if !self.is_full() {
+            return bytes;
+        }
+
+        let below_ceiling_bytes = self.ceiling_bytes.saturating_sub(key_bytes);
+        bytes.max(self.harmless_bytes(situation).min(below_ceiling_bytes))
+    }
+
+    /// The log that takes no space of the next snapshot, as long as it doesn't enlarge that.
+    fn harmless_bytes(&self, situation: &Situation) -> u64 {
+        let expendable_bytes = self.expendable_bytes(&situation.sizes);
+        let further_bytes = expendable_bytes - expendable_bytes % self.usage.segment_bytes.max(1);
+        let padding_bytes = 2 * SECTOR_BYTES;
+        let space_bytes = further_bytes.saturating_add(self.usage.unused_bytes);
+        space_bytes.saturating_sub(self.unmeasured_bytes(situation) + padding_bytes)
+    }
+
+    /// An optimistic estimate of the grant after all steps. If it is too high, a command only waits
+    /// until they are done.
+    fn reachable_bytes(&self, situation: &Situation, grant_bytes: u64) -> u64 {
+        let Situation { sizes, transfers, .. } = situation;
+        let mut freed_bytes = self.deletable_bytes(situation) + 2 * sizes.unapplied_bytes;
+        if transfers.holds_older_file {
+            freed_bytes += sizes.file_bytes;
+        }
+        // A change counts in the log, and up to three times in the needed bytes.
+        if !self.has_failed(sizes) && self.is_snapshot_useful(situation) {
+            freed_bytes += 4 * sizes.changed_bytes();
+        }
+
+        // A smaller command waits until the node has freed itself, or is full and has no step left.
+        let is_helpless = self.is_full() && !self.has_promising_step(sizes);
+        let least_bytes = if is_helpless { 0 } else { self.usage.segment_bytes };
+        let after_applying_bytes = grant_bytes + sizes.unapplied_bytes;
+        self.grant_with(freed_bytes).max(least_bytes).max(after_applying_bytes)
+    }
+
+    /// The bytes that the node can delete without a snapshot. The fallback includes the pinned log.
+    fn deletable_bytes(&self, situation: &Situation) -> u64 {
+        let fallback_bytes =
+            if self.needs_fallback(situation) { 0 } else { self.usage.fallback_bytes };
+        fallback_bytes.max(self.usage.pinned_bytes)
+    }
+}
+
+/// The steps.
+impl DiskBudget {
+    /// Sets the step. Returns it if it has to begin now.
+    fn choose_step(&mut self, situation: &Situation) -> Option<Step> {
+        let before = self.step.take();
+        if !self.is_short {
+            self.failure.take_if(|failure| situation.now >= failure.retry_at);
+            return None;
+        }
+
+        self.step = self.next_step(situation);
+        if let Some(Step::Verify(last)) = self.step {
+            let running = Verification::Running(last);
+            let was_running = std::mem::replace(&mut self.verification, running) == running;
+            return self.step.filter(|_| !was_running);
+        }
+        self.step.filter(|_| self.step != before)
+    }
+
+    fn next_step(&self, situation: &Situation) -> Option<Step> {
+        let Situation { sizes, transfers, .. } = situation;
+        // A short node pins nothing, so the journal is about to delete these bytes.
+        if self.usage.pinned_bytes > 0 {
+            return Some(Step::Unpin);
+        }
+        if let Some(step) = self.step_for_fallback(situation) {
+            return Some(step);
+        }
+
+        let is_writing = sizes.running.is_some() || transfers.is_receiving;
+        let can_begin = self.is_snapshot_useful(situation) && self.may_succeed(sizes);
+        let can_close = transfers.holds_older_file && self.usage.fallback_bytes == 0;
+        // No write waits for a whole snapshot so that a backup can go on.
+        let can_put_off_closing = (is_writing || can_begin) && self.grant_with(0) > 0;
+        if can_close && !can_put_off_closing {
+            return Some(Step::CloseOlderFiles);
+        }
+        if is_writing {
+            return Some(Step::Wait);
+        }
+        if can_begin {
+            return Some(if self.is_pausing(situation.now) { Step::Wait } else { Step::Snapshot });
+        }
+
+        let log_bytes = sizes.applied_log_bytes + sizes.unapplied_bytes;
+        let will_be_useful = log_bytes > self.worthwhile_bytes(sizes);
+        (situation.is_applying && will_be_useful).then_some(Step::Wait)
+    }
+
+    fn step_for_fallback(&self, situation: &Situation) -> Option<Step> {
+        if let Verification::Running(last) = self.verification {
+            return Some(Step::Verify(last));
+        }
+        if self.usage.fallback_bytes == 0 || self.needs_fallback(situation) {
+            return None;
+        }
+
+        let newest = situation.newest?;
+        let is_intact = self.verification == Verification::Intact(newest);
+        Some(if is_intact { Step::GiveUpFallback(newest) } else { Step::Verify(newest) })
+    }
+
+    /// Whether the newest snapshot has failed its verification.
+    fn needs_fallback(&self, situation: &Situation) -> bool {
+        match self.verification {
+            Verification::Damaged(last) => Some(last) == situation.newest,
+            Verification::Postponed(last, until) => {
+                Some(last) == situation.newest && situation.now < until
+            }
+            Verification::None | Verification::Running(_) | Verification::Intact(_) => false,
+        }
+    }
+
+    /// A full node has no room for much more log, so each segment is worth a snapshot.
+    fn worthwhile_bytes(&self, sizes: &Sizes) -> u64 {
+        let segment_bytes = self.usage.segment_bytes;
+        if self.is_full() { segment_bytes } else { sizes.worthwhile_bytes(segment_bytes) }
+    }
+
+    fn is_snapshot_useful(&self, situation: &Situation) -> bool {
+        let Situation { sizes, newest, .. } = situation;
+        // During a replay, the data grows long before a snapshot would cover any log.
+        if !situation.is_trusted || sizes.applied_log_bytes == 0 {
+            return false;
+        }
+
+        let is_damaged =
+            newest.is_some_and(|last| self.verification == Verification::Damaged(last));
+        is_damaged || sizes.changed_bytes() > self.worthwhile_bytes(sizes)
+    }
+
+    /// Whether a step is worth waiting for. A snapshot that has failed before isn't.
+    fn has_promising_step(&self, sizes: &Sizes) -> bool {
+        self.is_freeing() || (self.step.is_some() && !self.has_failed(sizes))
+    }
+
+    /// Whether a snapshot has failed for lack of space, and its bound still doesn't fit.
+    fn has_failed(&self, sizes: &Sizes) -> bool {
+        self.failure.is_some() && sizes.bound_bytes() > self.available_bytes()
+    }
+
+    /// Whether anything has changed since a snapshot has failed. Each attempt fills the disk for a moment.
+    fn may_succeed(&self, sizes: &Sizes) -> bool {
+        let Some(failure) = self.failure else { return true };
+        let available_bytes = self.available_bytes();
+        sizes.bound_bytes() <= available_bytes
+            || available_bytes > failure.written_bytes + self.prepared_bytes()
+            || sizes.data_bytes < failure.data_bytes
+    }
+
+    /// A command that waits at the leader makes no node full, because it can be refused alone.
+    fn decide_whether_full(&mut self, situation: &Situation, least_bytes: u64) {
+        if self.has_promising_step(&situation.sizes) {
+            self.stepped_at = Some(situation.now);
+        }
+        let has_settled = self.stepped_at.is_none_or(|at| situation.now >= at + SETTLING_TIME);
+        // A node stays full during its steps. Otherwise each snapshot would make deletes wait, and move
+        // the leadership.
+        if !self.is_full() && !has_settled {
+            return;
+        }
+
+        let lacking_bytes = unsigned(signed(self.spare_for(least_bytes)) - self.spare_bytes);
+        if lacking_bytes == 0 {
+            self.missing_bytes = None;
+            return;
+        }
+        if !self.is_full() {
+            self.ceiling_bytes = key_bytes(&situation.sizes) + self.usage.segment_bytes / 4;
+            self.least_journal_bytes = u64::MAX;
+        }
+        self.least_journal_bytes = self.least_journal_bytes.min(self.usage.journal_bytes);
+
+        // Without room for the log up to the next snapshot, the node would soon be full again.
+        let log_bytes = situation.sizes.worthwhile_bytes(self.usage.segment_bytes);
+        self.missing_bytes = Some(lacking_bytes + 2 * log_bytes);
+    }
+}
+
+/// The most that the keys take once the whole log is applied. Sessions don't count, because our clients
+/// open one before they delete.
+fn key_bytes(sizes: &Sizes) -> u64 {
+    sizes.data_bytes.saturating_sub(sizes.sessions_bytes) + sizes.unapplied_bytes
+}
+
+/// Converts a size, and limits it so that a few of them can be added.
+fn signed(bytes: u64) -> i64 {
+    bytes.min(1 << 60).cast_signed()
+}
+
+fn unsigned(bytes: i64) -> u64 {
+    bytes.max(0).cast_unsigned()
 }

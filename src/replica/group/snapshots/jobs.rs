@@ -96,6 +96,8 @@ pub enum SnapshotJob {
         /// The content of the chunk.
         bytes: Bytes,
     },
+    /// Delete the unfinished file of another node's snapshot.
+    AbandonReceived,
     /// Delete the file of a received snapshot with this last entry, because the node doesn't use it.
     Remove(EntryId),
     /// Free the memory of a replaced state, which takes a while.

@@ -19,8 +19,6 @@ struct Place {
 /// See the [module](self). All sizes are the journal's written bytes at some time.
 #[derive(Debug, Default)]
 pub struct LogGrowth {
-    /// The last durable entry.
-    last: Index,
     /// The size now.
     written_bytes: u64,
     /// The size up to the applied entry.
@@ -32,16 +30,12 @@ pub struct LogGrowth {
 }
 
 impl LogGrowth {
-    /// Notes that the journal ends with the entry `last`. Returns the bytes that it has added.
-    pub fn on_written(&mut self, last: Index, written_bytes: u64) -> u64 {
+    /// Notes that the journal ends with the entry `last`.
+    pub fn on_written(&mut self, last: Index, written_bytes: u64) {
         // Entries that were replaced are freed together with those that replace them.
         while self.unapplied.pop_back_if(|place| place.last >= last).is_some() {}
         self.unapplied.push_back(Place { last, written_bytes });
-
-        let added_bytes = written_bytes - self.written_bytes;
-        self.last = last;
         self.written_bytes = written_bytes;
-        added_bytes
     }
 
     /// Follows the applied entry.
@@ -54,10 +48,6 @@ impl LogGrowth {
     /// Notes a new snapshot, which was begun when [`Self::applied_bytes`] had this value.
     pub fn on_covered(&mut self, applied_bytes: u64) {
         self.covered_bytes = applied_bytes;
-    }
-
-    pub fn last(&self) -> Index {
-        self.last
     }
 
     pub fn written_bytes(&self) -> u64 {
@@ -82,7 +72,7 @@ mod tests {
     fn only_the_batches_between_the_snapshot_and_the_applied_entry_count() {
         let mut log = LogGrowth::default();
         for index in 1..=10 {
-            assert_eq!(log.on_written(Index(index), index * 4096), 4096);
+            log.on_written(Index(index), index * 4096);
         }
         log.on_applied(Index(3));
         assert_eq!(log.uncovered_bytes(), 3 * 4096);

@@ -4,7 +4,8 @@
 //! the state machine when a received snapshot is installed.
 
 pub(super) mod backups;
-mod disk_budget;
+pub(super) mod disk_budget;
+mod disk_needs;
 mod download;
 pub(super) mod jobs;
 mod log_growth;

@@ -11,12 +11,14 @@
 //! minute. The next one begins after 5 seconds, once the disk works. From the third on, each may stop
 //! writes for twice as long. So on a disk that is only slow, one of them finishes.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-use super::disk_budget::{DiskBudget, Situation, Step};
+use super::disk_budget::{DiskBudget, Situation, Step, Transfers};
+use super::disk_needs::{Running, SECTOR_BYTES, Sizes};
 use super::jobs::{SnapshotInfo, SnapshotJob, Verdict};
 use super::log_growth::LogGrowth;
 use super::replay::loading_time;
@@ -31,6 +33,10 @@ use crate::request::warnings::{self, Warning};
 /// How long to wait after a failed snapshot before the next one starts.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
+/// On a small volume, a node waits a random time within this range instead, because writes would wait.
+/// Nodes that share a volume then take turns.
+const URGENT_RETRY_DELAYS: Range<Duration> = Duration::from_millis(100)..Duration::from_secs(1);
+
 /// A disk that has written no piece for this long hangs.
 const HANGS_AFTER: Duration = Duration::from_secs(60);
 
@@ -44,9 +50,6 @@ const PIECES_BESIDE_TRANSFER: usize = 2;
 /// A snapshot comes early by a random part of its limits, up to this many percent.
 const MAX_PERCENT_EARLY: u64 = 25;
 
-/// A snapshot that isn't expected to fit is tried once the replay takes this many times its limit.
-const REPLAYS_WITHOUT_ROOM: u32 = 3;
-
 /// A snapshot of this node's own state that is not finished.
 #[derive(Debug, Clone, Copy)]
 struct OwnSnapshot {
@@ -56,9 +59,9 @@ struct OwnSnapshot {
     replay_time: Duration,
     /// The size of its data before compression.
     data_bytes: u64,
-    /// The journal's written bytes up to its last entry, and in all when it began.
+    /// The journal's written bytes up to its last entry.
     covered_bytes: u64,
-    written_bytes: u64,
+    sizes: Running,
     /// The time since which it has stopped all writes.
     stops_writes_since: Option<Time>,
     /// Whether the state machine has handed out all pieces.
@@ -76,8 +79,8 @@ pub struct OwnSnapshots {
     pub journal_bytes: u64,
     log: LogGrowth,
     pub disk: DiskBudget,
-    /// The commit index at the start, once the disk has been measured.
-    start_commit: Option<Index>,
+    /// The size of the data in the newest snapshot before compression.
+    newest_data_bytes: u64,
     /// The index of the newest snapshot, and about its size before compression. The work of a
     /// snapshot goes by this size.
     uncompressed: Option<(Index, u64)>,
@@ -92,7 +95,9 @@ pub struct OwnSnapshots {
     disk_worked_at: Time,
     /// The number of snapshots that were too costly since the last one has finished.
     abandoned: u32,
+    /// The end of the pause after a snapshot that was given up, and after one that didn't fit.
     rest_until: Time,
+    lacks_space_until: Time,
     /// Whether the journal has yet to list the last own snapshot, and to delete what that replaces.
     /// Until then, the disk may have no room for another one.
     awaits_compaction: bool,
@@ -107,110 +112,143 @@ pub struct OwnSnapshots {
 impl OwnSnapshots {
     /// Begins with the snapshot from which `fsm` was restored, if any.
     pub fn new(newest: Option<SnapshotInfo>, fsm: &Fsm) -> Self {
-        let mut disk = DiskBudget::default();
-        if let Some(newest) = newest {
-            disk.on_file(newest.size_bytes, fsm.uncompressed_bytes());
-        }
-        Self { newest, disk, ..Self::default() }
+        let newest_data_bytes = if newest.is_some() { fsm.uncompressed_bytes() } else { 0 };
+        Self { newest, newest_data_bytes, ..Self::default() }
     }
 
     /// Whether the journal since the last snapshot takes about as much of the disk as the setting and
     /// as that snapshot. So the work stays in proportion to the writes. The size of the last snapshot
-    /// counts only up to half of the data set's limit, which keeps a start short.
+    /// counts only up to half of the data set's limit, which keeps a start short. On a small volume,
+    /// a snapshot is due earlier.
     fn is_journal_large(&self, core: &Core) -> bool {
         let uncompressed_bytes = self.uncompressed.map_or(0, |(_, bytes)| bytes);
         let last_bytes = self.newest.map_or(0, |newest| newest.size_bytes.max(uncompressed_bytes));
         let max_bytes = core.config.memory.bytes.max(core.fsm.memory_bytes()) / 2;
         let limit_bytes = core.config.snapshot_log_bytes.max(last_bytes.min(max_bytes));
         let limit_bytes = limit_bytes - limit_bytes / 100 * self.percent_early;
-        if self.log.uncovered_bytes() <= limit_bytes {
-            return false;
-        }
-
-        // A snapshot that doesn't fit fills the disk for a moment, and writes may fail meanwhile. But
-        // the estimate may be too high. So the node tries anyway once the entries alone are that large.
-        self.disk.fits(core.fsm.uncompressed_bytes()) || self.journal_bytes > limit_bytes
-    }
-
-    /// Whether the disk is full, so that an attempt costs no write, and a snapshot may free space.
-    fn is_last_resort(&self, core: &Core) -> bool {
-        let has_no_estimate = self.newest.is_none() && self.disk.is_short();
-        has_no_estimate && !core.raft.has_room() && self.log.uncovered_bytes() > 0
+        self.log.uncovered_bytes() > limit_bytes
+            || self.disk.is_log_large(&self.sizes(core), self.percent_early)
     }
 
     /// Notes that a batch has become durable, with which the journal has written so many bytes.
     pub fn on_batch(&mut self, core: &Core, written_bytes: u64) {
-        let last = core.raft.durable_index();
-        let entries = last.0.saturating_sub(self.log.last().0);
-        let batch_bytes = self.log.on_written(last, written_bytes);
-        self.disk.on_batch(batch_bytes, entries);
+        self.log.on_written(core.raft.durable_index(), written_bytes);
     }
 
     /// Notes that the journal was opened or compacted, or that its free space has changed.
     pub fn on_journal_changed(&mut self, core: &Core, written_bytes: u64) {
         self.awaits_compaction = false;
+        self.note_log_at_start(core, written_bytes);
+    }
 
-        // The few uncommitted entries at a start must not keep the rest of the log from counting. On a
+    /// Notes a measurement of the disk.
+    pub fn on_disk_usage(&mut self, core: &Core, usage: DiskUsage) {
+        self.note_log_at_start(core, usage.written_bytes);
+        self.disk.on_usage(usage);
+    }
+
+    fn note_log_at_start(&mut self, core: &Core, written_bytes: u64) {
+        if self.log.written_bytes() > 0 {
+            return;
+        }
+
+        // The uncommitted entries at a start must not keep the rest of the log from counting. On a
         // full disk, they may never be applied.
-        if self.log.written_bytes() == 0 {
-            self.log.on_written(core.raft.commit(), written_bytes);
+        let commit = core.raft.commit();
+        let durable = core.raft.durable_index();
+        let stored = core.raft.entries_after(commit).take_while(|entry| entry.id.index <= durable);
+        let uncommitted_bytes: u64 = stored.map(|entry| entry.size() as u64).sum();
+        self.log.on_written(commit, written_bytes.saturating_sub(uncommitted_bytes));
+        if durable > commit {
+            self.log.on_written(durable, written_bytes);
         }
     }
 
-    /// Notes a measurement of the disk, and frees space if the node is short. `refused_bytes` is the
-    /// size of a snapshot of the leader that didn't fit.
-    pub fn on_disk_usage(&mut self, core: &mut Core, usage: DiskUsage, refused_bytes: u64) {
-        let is_current = self.disk.on_usage(usage);
-
-        // An unfinished snapshot takes the very space that was kept for it. And a finished one frees
-        // nothing until the journal lists it.
-        let is_writing = self.current.is_some() || self.pieces_in_flight > 0;
-        let is_listed = usage.newest_snapshot == self.newest.map(|newest| newest.last);
-        if is_current && is_listed && !is_writing {
-            self.free_disk(core, refused_bytes);
-        }
+    /// The journal's written bytes, once it has stored all entries that Raft has accepted.
+    fn accepted_bytes(&self, core: &Core) -> u64 {
+        let unsynced_bytes = core.raft.unsynced_stored_bytes();
+        self.log.written_bytes() + unsynced_bytes.next_multiple_of(SECTOR_BYTES)
     }
 
-    fn situation(&self, core: &Core) -> Situation {
+    fn sizes(&self, core: &Core) -> Sizes {
         let is_covered = self.newest.is_some_and(|newest| newest.last.index >= core.applied.index);
-        Situation {
+        let mut sizes = Sizes {
             data_bytes: core.fsm.uncompressed_bytes(),
-            file_bytes: self.newest.map(|newest| newest.size_bytes),
-            log_bytes: if is_covered { 0 } else { self.log.uncovered_bytes() },
-            unsynced_bytes: core.raft.unsynced_bytes() as u64,
-            ..Situation::default()
+            sessions_bytes: core.fsm.sessions_bytes(),
+            earlier_data_bytes: self.newest_data_bytes,
+            file_bytes: self.newest.map_or(0, |newest| newest.size_bytes),
+            applied_log_bytes: if is_covered { 0 } else { self.log.uncovered_bytes() },
+            unapplied_bytes: self.accepted_bytes(core) - self.log.applied_bytes(),
+            running: self.current.map(|own| own.sizes),
+        };
+
+        // A wrong state says nothing about the size of the right one.
+        if core.fault.is_some() {
+            sizes.data_bytes = sizes.file_bytes + sizes.applied_log_bytes;
+            sizes.earlier_data_bytes = sizes.data_bytes;
         }
+        sizes
     }
 
-    fn free_disk(&mut self, core: &mut Core, refused_bytes: u64) {
+    /// Whether the leader's snapshot fits on the disk now.
+    pub fn fits_download(&self, core: &Core, size_bytes: u64) -> bool {
+        self.disk.fits_download(size_bytes, &self.sizes(core))
+    }
+
+    /// Gives Raft its grant. Returns the step with which a short node has to begin.
+    pub fn grant_disk_space(
+        &mut self,
+        core: &mut Core,
+        now: Time,
+        transfers: Transfers,
+    ) -> Option<Step> {
         self.log.on_applied(core.applied.index);
-        let was_lacking = self.disk.missing_bytes().is_some();
-        let is_starting = core.applied.index < *self.start_commit.get_or_insert(core.raft.commit());
-        let situation = Situation { refused_bytes, is_starting, ..self.situation(core) };
-        let step = self.disk.decide(situation);
+        let raft = &core.raft;
+        let dropped_bytes = raft.dropped_bytes();
+        let is_trusted = core.fault.is_none();
+        // A commit may need the very entry that a follower has dropped.
+        let is_stuck = dropped_bytes > 0
+            && core.applied.index == raft.commit()
+            && raft.durable_index() == raft.last().index;
+        let situation = Situation {
+            now,
+            sizes: self.sizes(core),
+            newest: self.newest.map(|newest| newest.last),
+            written_bytes: self.accepted_bytes(core),
+            waiting_bytes: if core.leads { core.awaited_grant_bytes } else { 0 },
+            dropped_bytes,
+            is_log_held: core.is_log_held(),
+            is_applying: is_trusted && core.applied < raft.last() && !is_stuck,
+            is_trusted,
+            journal_has_room: raft.journal_has_room(),
+            transfers,
+        };
 
-        match step {
-            Some(Step::Verify(last)) => core.out.snapshots.push(SnapshotJob::Verify(last)),
-            Some(Step::GiveUpFallback(last)) => core.out.gives_up_fallback = Some(last),
-            None => {}
+        let was_full = self.disk.is_full();
+        let decision = self.disk.decide(&situation);
+        if let Some(grant) = decision.grant {
+            core.raft.set_grant(grant.bytes, self.disk.is_full());
+            core.reachable_grant_bytes = grant.reachable_bytes;
         }
-        if !was_lacking && let Some(warning) = self.disk_warning() {
-            let name = &core.config.name;
-            log::warn!(
-                "{name}: {warning}; the figure grows with the log, so see `cachecli status`"
-            );
+        core.out.spares_disk = self.disk.spares_disk();
+        core.out.measures_disk |= self.disk.take_measure_request(now);
+
+        let name = &core.config.name;
+        if !was_full && let Some(warning) = self.disk_warning() {
+            log::warn!("{name}: {warning}");
         }
+        if was_full && !self.disk.is_full() {
+            log::info!("{name} has room for its next snapshot again");
+        }
+        decision.new_step
     }
 
-    /// Gives up the fallback if the newest snapshot is intact, and the node is still short.
-    pub fn on_verified(&mut self, core: &mut Core, last: EntryId, verdict: Verdict) {
-        let gives_up_fallback = self.disk.on_verified(last, verdict);
+    /// Notes whether the newest snapshot is intact, so that a short node can give up the older one.
+    pub fn on_verified(&mut self, core: &Core, now: Time, last: EntryId, verdict: Verdict) {
+        let gives_up_fallback = self.disk.on_verified(now, last, verdict);
         if gives_up_fallback {
             let name = &core.config.name;
             log::info!("{name} is short of disk space, so it keeps only the snapshot at {last}");
-            core.out.gives_up_fallback = Some(last);
-        } else if self.current.is_none() {
-            self.disk.release();
         }
     }
 
@@ -224,9 +262,7 @@ impl OwnSnapshots {
         self.covered_replay_time = core.replay_time.total();
         self.log.on_applied(core.applied.index);
         self.log.on_covered(self.log.applied_bytes());
-        if let Some(newest) = self.newest {
-            self.disk.on_file(newest.size_bytes, core.fsm.uncompressed_bytes());
-        }
+        self.newest_data_bytes = core.fsm.uncompressed_bytes();
     }
 
     /// Whether a start would take longer to apply the entries since the last snapshot than the
@@ -236,12 +272,27 @@ impl OwnSnapshots {
         let replay_time = core.replay_time.total() - self.covered_replay_time;
         let limit = core.config.snapshot_replay_time.saturating_add(loading_time(&core.fsm));
         let limit = limit - limit / 100 * self.percent_early as u32;
-        if replay_time < limit {
+        replay_time >= limit
+    }
+
+    /// Whether this node wants a snapshot for its own sake.
+    fn is_due(&self, core: &Core, is_receiving: bool) -> bool {
+        if self.disk.is_short() {
+            return self.disk.step() == Some(Step::Snapshot);
+        }
+        if is_receiving && !self.disk.can_spare(self.sizes(core).bound_bytes()) {
             return false;
         }
+        self.is_journal_large(core) || self.is_replay_long(core)
+    }
 
-        // A longer start is better than writes that fail for a snapshot that probably doesn't fit.
-        self.disk.fits(core.fsm.uncompressed_bytes()) || replay_time / REPLAYS_WITHOUT_ROOM >= limit
+    /// Whether the last snapshot has failed too recently. After a lack of space, a node that needs the
+    /// next one to free its disk only makes a short pause.
+    fn is_resting(&self, core: &Core, now: Time) -> bool {
+        let is_urgent =
+            self.disk.is_short() || self.disk.is_log_large(&self.sizes(core), self.percent_early);
+        let lacked_space = now < self.lacks_space_until && !is_urgent;
+        now < self.rest_until || lacked_space || self.disk.is_pausing(now)
     }
 
     /// Starts a snapshot if one is due, or if a backup or a follower needs one. `is_receiving` says
@@ -260,9 +311,7 @@ impl OwnSnapshots {
 
         let is_needed = newest < self.backup_since
             || (newest < self.needed_since && self.needed_since <= core.applied.index);
-        let is_short = !is_receiving && (self.disk.wants_snapshot() || self.is_last_resort(core));
-        let is_due =
-            is_needed || is_short || self.is_journal_large(core) || self.is_replay_long(core);
+        let is_due = is_needed || self.is_due(core, is_receiving);
         let is_incomplete = core.fsm.is_applying() || core.raft.is_loading();
         let is_busy = self.current.is_some()
             || self.pieces_in_flight > 0
@@ -270,12 +319,12 @@ impl OwnSnapshots {
             || self.disk.is_freeing()
             || is_incomplete;
         let last = core.raft.applied();
-        if !is_due || is_busy || newest >= last.index || now < self.rest_until {
+        if !is_due || is_busy || newest >= last.index || self.is_resting(core, now) {
             return;
         }
         // A full disk may never store the snapshot's last entry. The file could then not be finished,
         // and would take the space that the journal waits for.
-        if !core.raft.has_room() && core.raft.durable_index() < last.index {
+        if !core.raft.journal_has_room() && core.raft.durable_index() < last.index {
             return;
         }
 
@@ -285,15 +334,14 @@ impl OwnSnapshots {
         log::info!("{} takes a snapshot at {last}", core.config.name);
         core.out.snapshots.push(SnapshotJob::Begin { meta, head });
 
-        let situation = self.situation(core);
-        self.disk.on_begun(situation);
+        let sizes = self.sizes(core);
         self.current = Some(OwnSnapshot {
             last,
             begun: now,
             replay_time: core.replay_time.total(),
-            data_bytes: situation.data_bytes,
+            data_bytes: sizes.data_bytes,
             covered_bytes: self.log.applied_bytes(),
-            written_bytes: self.log.written_bytes(),
+            sizes: sizes.begin(),
             stops_writes_since: None,
             is_complete: false,
             is_finishing: false,
@@ -327,23 +375,6 @@ impl OwnSnapshots {
 
         // Writes may wait for the memory that was just freed.
         has_more || core.snapshot_usage() < usage_before
-    }
-
-    /// Keeps the log from taking the disk space of the snapshot. Returns whether writes that have
-    /// waited for that may proceed.
-    pub fn guard_disk_space(&mut self, core: &mut Core) -> bool {
-        // A node with a fault doesn't continue its snapshot, but still has to store entries.
-        let is_working = core.fault.is_none();
-        core.out.spares_disk = is_working && self.disk.is_nearly_exhausted();
-
-        // A full disk refuses writes, which tells their clients more than a timeout would.
-        let written_bytes = self.log.written_bytes() + core.raft.unsynced_bytes() as u64;
-        let quota_bytes = self.disk.command_quota(written_bytes);
-        let quota_bytes = quota_bytes.filter(|_| is_working && core.raft.has_room());
-
-        let held_commands = core.raft.holds_commands();
-        core.raft.set_command_quota(quota_bytes.unwrap_or(u64::MAX));
-        held_commands && !core.raft.holds_commands()
     }
 
     /// Hands out the next pieces, or finishes the file. Returns whether there is more for the next turn.
@@ -417,7 +448,6 @@ impl OwnSnapshots {
         if self.current.take().is_some() {
             core.fsm.abandon_snapshot();
             core.out.snapshots.push(SnapshotJob::Abandon);
-            self.disk.on_abandoned();
         }
     }
 
@@ -435,27 +465,27 @@ impl OwnSnapshots {
         self.disk_worked_at = now;
         core.counts.snapshots_written += 1;
         core.counts.last_snapshot_took = now.since(own.begun);
-        let arrived_bytes = self.log.written_bytes() - own.written_bytes;
-        self.disk.on_written(size_bytes, own.data_bytes, arrived_bytes);
+        self.disk.on_written();
 
         // A snapshot that was received in the meantime may be newer.
         if self.newest.is_none_or(|newest| newest.last.index < last.index) {
             self.newest = Some(SnapshotInfo { last, size_bytes });
+            self.newest_data_bytes = own.data_bytes;
             self.covered_replay_time = own.replay_time;
             self.log.on_covered(own.covered_bytes);
             core.out.snapshot_taken = Some(last);
             self.awaits_compaction = true;
-        } else {
-            self.disk.release();
         }
     }
 
     pub fn on_not_written(&mut self, core: &mut Core, now: Time, written_bytes: u64) {
         core.fsm.abandon_snapshot();
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(core.raft.seed() ^ now.micros());
+        let retry_at = now + rng.random_range(URGENT_RETRY_DELAYS);
         if let Some(own) = self.current.take() {
-            self.disk.on_not_written(written_bytes, own.data_bytes);
+            self.disk.on_not_written(written_bytes, own.data_bytes, retry_at);
         }
+        self.lacks_space_until = now + RETRY_DELAY;
         self.failure = Some(ErrorKind::DiskFull);
-        self.rest_until = now + RETRY_DELAY;
     }
 }

@@ -12,12 +12,14 @@
 //! - *Loading:* if so, the node drops its keys and loads the new ones, a few pieces per turn. So it
 //!   never holds both.
 //! - *Requesting:* a follower may want a snapshot that its log doesn't need; see `wanted`.
-//! - *Refusing:* after a snapshot didn't fit on the disk, the node ignores offers for a while, and
-//!   twice as long each time. Otherwise the leader would fill that disk again and again.
+//! - *Refusing:* a snapshot that doesn't fit on the disk waits while the node frees space; see
+//!   `disk_space`. If that doesn't help, the node ignores offers for a while, and twice as long each
+//!   time.
 //!
 //! A chunk has 1 MiB. The wait after a snapshot that didn't fit grows from 2 seconds to 5 minutes,
 //! and the part that has arrived is deleted.
 
+mod disk_space;
 mod loading;
 
 use std::collections::BTreeMap;
@@ -27,14 +29,13 @@ use bytes::Bytes;
 
 use super::backups::Backups;
 use super::download::Download;
-use super::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport, Verdict};
+use super::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
 use super::skip;
 use super::take::OwnSnapshots;
 use crate::fsm::{Fsm, Restore};
 use crate::raft::{EntryId, Index, NodeId, SnapshotMeta, Term, Time};
 use crate::replica::group::capacity::outgrown::{Outgrown, replica_machine_bytes};
 use crate::replica::group::core::Core;
-use crate::replica::group::effects::DiskUsage;
 use crate::replica::group::integrity::state_check::StateChecks;
 use crate::replica::group::members::lag::Lag;
 use crate::replica::group::messages::PeerMessage;
@@ -110,6 +111,8 @@ pub struct Snapshots {
     pub(in crate::replica::group) outgrown: Outgrown,
     sending: BTreeMap<NodeId, Sending>,
     receiving: Option<Receiving>,
+    /// The last offer that had to wait for disk space, and its time.
+    waiting_offer: Option<(SnapshotInfo, Time)>,
     refusal: Option<Refusal>,
     /// The state of the snapshot that is being loaded; `None` also after a piece was invalid.
     loading: Option<Box<Restore>>,
@@ -138,12 +141,6 @@ impl Snapshots {
         after_snapshots.chain(core.raft.pinned(now)).min()
     }
 
-    /// Notes a measurement of the disk.
-    pub fn on_disk_usage(&mut self, core: &mut Core, usage: DiskUsage) {
-        let refused_bytes = self.refusal.map_or(0, |refusal| refusal.snapshot.size_bytes);
-        self.own.on_disk_usage(core, usage, refused_bytes);
-    }
-
     /// Says that this node needs a snapshot which doesn't fit on its disk, if so.
     pub fn warning(&self) -> Option<Warning> {
         let Refusal { snapshot, length, .. } = self.refusal?;
@@ -164,35 +161,6 @@ impl Snapshots {
         self.repeat_offers_or_end_transfers(core, now.time);
         self.request_snapshot_and_chunks(core, now.time);
         has_more
-    }
-
-    /// Lets a short node give up its fallback, once no transfer has an older snapshot open.
-    fn on_verified(&mut self, core: &mut Core, now: Time, last: EntryId, verdict: Verdict) {
-        if verdict == Verdict::Intact && self.own.disk.is_short() {
-            // If the journal deleted a file that is still open, its next measurement would miss that
-            // space. The worker runs its jobs in order, so a second verdict shows that it is closed.
-            let is_closing = self.offer_newest_instead(core, now);
-            if is_closing {
-                core.out.snapshots.push(SnapshotJob::Verify(last));
-                return;
-            }
-        }
-        self.own.on_verified(core, last, verdict);
-    }
-
-    /// Ends the transfers of older snapshots, because the log after them is about to be deleted.
-    /// Returns whether there was one.
-    fn offer_newest_instead(&mut self, core: &mut Core, now: Time) -> bool {
-        let Some(newest) = self.own.newest else { return false };
-        let mut has_ended = false;
-        for (&node, sending) in &mut self.sending {
-            if sending.snapshot != newest && !sending.has_arrived {
-                *sending = Sending::new(newest, sending.is_repair, now);
-                core.out.snapshots.push(SnapshotJob::Close(node));
-                has_ended = true;
-            }
-        }
-        has_ended
     }
 
     /// Decides whether a snapshot is quicker than applying this follower's backlog.
@@ -295,7 +263,14 @@ impl Snapshots {
             self.end_sending(core, node);
         }
         if !core.wanted_snapshot.replaces_state() {
-            self.receiving = None;
+            self.give_up_download(core);
+        }
+    }
+
+    /// Ends the download, and deletes its file. The worker does that itself for each end that it reports.
+    fn give_up_download(&mut self, core: &mut Core) {
+        if self.receiving.take().is_some() {
+            core.out.snapshots.push(SnapshotJob::AbandonReceived);
         }
     }
 
@@ -313,7 +288,7 @@ impl Snapshots {
         let Some(receiving) = &mut self.receiving else { return };
         if now.since(receiving.last_contact_at) >= TRANSFER_TIMEOUT {
             let sender = receiving.from;
-            self.receiving = None;
+            self.give_up_download(core);
             log::warn!(
                 "{} gives up receiving a snapshot, because {} sent nothing for {} s: it waits for \
                  another offer",
@@ -419,6 +394,13 @@ impl Snapshots {
             return;
         }
 
+        // The file of an earlier download counts as free, because this one replaces it.
+        if !self.own.fits_download(core, size_bytes) {
+            self.give_up_download(core);
+            return self.await_disk_space(core, now, offered);
+        }
+
+        self.waiting_offer = None;
         let download = Download::new(size_bytes, now);
         self.receiving =
             Some(Receiving { from, term, last, size_bytes, download, last_contact_at: now });
@@ -447,7 +429,7 @@ impl Snapshots {
             }
             SnapshotReport::Verifying(last) => core.out.snapshots.push(SnapshotJob::Verify(last)),
             SnapshotReport::Verified { last, verdict } => {
-                self.on_verified(core, now.time, last, verdict);
+                self.own.on_verified(core, now.time, last, verdict);
             }
             // If the snapshot was given up, its state may have been replaced already.
             SnapshotReport::Damaged(last) if self.own.is_taking(last) => {
@@ -486,7 +468,12 @@ impl Snapshots {
             SnapshotReport::NotReceived(last) => {
                 self.receiving.take_if(|receiving| receiving.last == last);
             }
-            SnapshotReport::NoSpace(snapshot) => self.refuse_offers(core, now.time, snapshot),
+            SnapshotReport::NoSpace(snapshot) => {
+                let ended = self.receiving.take_if(|receiving| receiving.last == snapshot.last);
+                if ended.is_some() {
+                    self.refuse_offers(core, now.time, snapshot);
+                }
+            }
             SnapshotReport::NoMemory { last, memory_bytes } => {
                 self.receiving.take_if(|receiving| receiving.last == last);
                 self.outgrown.on_large_snapshot(core, last.index, memory_bytes);
@@ -558,11 +545,6 @@ impl Snapshots {
     }
 
     fn refuse_offers(&mut self, core: &Core, now: Time, snapshot: SnapshotInfo) {
-        let ended = self.receiving.take_if(|receiving| receiving.last == snapshot.last);
-        if ended.is_none() {
-            return;
-        }
-
         let length = self.refusal.map_or(FIRST_REFUSAL, |last| 2 * last.length);
         let length = length.min(core.config.longest_snapshot_refusal);
         self.refusal = Some(Refusal { snapshot, since: now, length });

@@ -25,7 +25,7 @@ use crate::lua::Stop;
 use crate::lua::clock::ScriptClock;
 use crate::lua::stack::{MAX_ENTRY_BYTES, Need, Resume, Setting, Stack, too_large};
 use crate::raft::Time;
-use crate::replica::group::admission::memory::check_log;
+use crate::replica::group::admission::disk::check_log;
 use crate::replica::group::core::Core;
 use crate::replica::group::requests::pending::{NotTaken, PendingRequest, Stage, Wait};
 use crate::replica::group::time::log_clock::Now;

@@ -118,7 +118,7 @@ pub fn send(core: &mut Core, now: Now, envelope: Envelope) {
 
 /// Proposes ticks if keys are due, or if a read waits for a log time that no entry in the log has.
 pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
-    if !core.leads || core.clock.undecided_until.is_some() || core.is_log_held() {
+    if !can_tick(core) || core.clock.undecided_until.is_some() {
         return;
     }
 
@@ -150,10 +150,17 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
 
     core.clock.ticked_at = now.time;
     for _ in 0..count {
+        if core.raft.awaits_grant() {
+            return;
+        }
         if let Some(entry) = core.propose(now, Action::Tick) {
             core.clock.last_tick = entry.index;
         }
     }
+}
+
+fn can_tick(core: &Core) -> bool {
+    core.leads && !core.is_log_held() && !core.raft.awaits_grant()
 }
 
 fn tick_interval(core: &Core, now: Now) -> Duration {
@@ -176,7 +183,7 @@ fn next_tick_ms(core: &Core) -> Option<u64> {
 
 /// The time at which this leader has to propose the next tick.
 pub fn next_tick_at(core: &Core, now: Now) -> Option<Time> {
-    if !core.leads || core.is_log_held() {
+    if !can_tick(core) {
         return None;
     }
     let due_at = core.clock.time_of(now, next_tick_ms(core)?)?;

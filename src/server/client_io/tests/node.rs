@@ -100,7 +100,7 @@ impl Node {
             io_threads,
             threads: threads.into_iter().map(|thread| (thread, Step::HandOver)).collect(),
             speeds,
-            reports: Vec::new(),
+            reports: vec![Input::DiskUsage(Box::default())],
             outputs: None,
         };
         node.settle();

@@ -1,0 +1,96 @@
+//! Whether the disks and the log have room for a write.
+//!
+//! A write has to fit into the leader's [grant](crate::replica::group::snapshots::disk_budget), with its
+//! entry and with all that it and the backlog may add to the data. If it doesn't, it waits while the
+//! leader can still free enough space. Otherwise it is refused, and smaller writes go on.
+
+use crate::fsm::costs::forecast::{Basis, Cost};
+use crate::raft::ProposeError;
+use crate::replica::group::core::Core;
+use crate::replica::group::requests::pending::{NO_LEADER, NotTaken, PendingRequest, Stage, Wait};
+use crate::replica::group::time::log_clock::Now;
+use crate::request::{ErrorKind, Reply};
+
+const DISK_FULL: &str = "disk full, not applied: free disk space on the nodes (reads still work)";
+
+/// About the size of the largest entry.
+const MAX_ENTRY_BYTES: u64 = 32 << 20;
+
+/// The error for a write that is not admitted.
+type Refusal = (ErrorKind, &'static str);
+
+/// Checks that a majority has disk space for writes.
+pub fn check_disks(core: &Core, now: Now) -> Result<(), Refusal> {
+    if core.leads && !core.raft.majority_has_room(now.time) {
+        return Err((ErrorKind::DiskFull, DISK_FULL));
+    }
+    Ok(())
+}
+
+/// Whether only the bound of a write exceeds the grant, so that a dry run may show that it fits.
+#[inline]
+pub fn needs_dry_run(core: &Core, Cost { growth, basis, .. }: Cost) -> bool {
+    let grant_bytes = core.raft.grant_bytes();
+    let may_fit = growth.likely_bytes <= grant_bytes && grant_bytes > 0;
+    growth.max_bytes > grant_bytes && may_fit && basis != Basis::Final
+}
+
+/// Checks that a write fits into the grant. `entry_bytes` estimates the size of its entry.
+#[inline]
+pub fn check_grant(
+    core: &mut Core,
+    now: Now,
+    pending: &PendingRequest,
+    cost: Cost,
+    entry_bytes: impl FnOnce() -> usize,
+) -> Stage {
+    let left_bytes = core.raft.grant_bytes().saturating_sub(core.backlog().growth().max_bytes);
+    // On a roomy disk, this saves measuring the entry.
+    if cost.growth.max_bytes.max(2 * MAX_ENTRY_BYTES) <= left_bytes {
+        return Ok(());
+    }
+    let entry_bytes = entry_bytes() as u64;
+    if cost.growth.max_bytes.max(entry_bytes) <= left_bytes {
+        return Ok(());
+    }
+
+    // A write that will be refused anyway must not make the leader give up files.
+    pending.claim.check(core.users(), &pending.request).map_err(Reply::from)?;
+    check_disks(core, now).map_err(|(kind, reason)| NotTaken::error(kind, reason))?;
+
+    // A bound may be far too high. The write gets a dry run once its likely growth fits.
+    let is_final = cost.basis == Basis::Final;
+    let growth_bytes = if is_final { cost.growth.max_bytes } else { cost.growth.likely_bytes };
+    let bytes = growth_bytes.max(entry_bytes);
+    if bytes > core.reachable_grant_bytes {
+        return Err(NotTaken::error(ErrorKind::DiskFull, DISK_FULL));
+    }
+    core.awaited_grant_bytes = core.awaited_grant_bytes.max(bytes);
+    Err(Wait::Backlog.into())
+}
+
+/// Checks that the log has room for the entry of a write, on the disks and in memory.
+pub fn check_log(core: &Core, now: Now, growth_bytes: u64) -> Result<(), Refusal> {
+    check_disks(core, now)?;
+    // A write takes about as many bytes in the log as it adds to the data set, but no more than a
+    // batch may have.
+    let unapplied_bytes = core.writes.entry_bytes() + growth_bytes.min(MAX_ENTRY_BYTES) as usize;
+    if unapplied_bytes > core.config.max_pending_bytes && !core.writes.is_empty() {
+        return Err((ErrorKind::Busy, "too many pending writes, not applied: retry later"));
+    }
+    Ok(())
+}
+
+/// The error that a client gets when its write could not be proposed.
+pub fn explain(error: ProposeError) -> Refusal {
+    match error {
+        ProposeError::NotLeader | ProposeError::Transferring => (ErrorKind::NoLeader, NO_LEADER),
+        ProposeError::DiskFull => (ErrorKind::DiskFull, DISK_FULL),
+        ProposeError::DiskLags => {
+            (ErrorKind::DiskFull, "the leader's disk is too slow, not applied: retry later")
+        }
+        ProposeError::LogFull => {
+            (ErrorKind::Busy, "the followers are too slow, not applied: retry later")
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Carries out what the [budget](crate::replica::group::snapshots::disk_budget) of the disk decides, and
+//! tells it what transfers and backups need and hold.
+
+use super::{Sending, Snapshots, TRANSFER_TIMEOUT};
+use crate::raft::Time;
+use crate::replica::group::core::Core;
+use crate::replica::group::effects::DiskUsage;
+use crate::replica::group::snapshots::disk_budget::{Step, Transfers};
+use crate::replica::group::snapshots::jobs::{SnapshotInfo, SnapshotJob};
+
+impl Snapshots {
+    /// Notes a measurement of the disk. It counts for the inputs that follow it in this turn.
+    pub fn on_disk_usage(&mut self, core: &mut Core, now: Time, usage: DiskUsage) {
+        self.own.on_disk_usage(core, usage);
+        self.budget_disk(core, now);
+    }
+
+    /// Gives Raft its grant, and begins the next step of a short node. Returns whether there is more for
+    /// the next turn: a command that has waited, or a snapshot.
+    pub fn budget_disk(&mut self, core: &mut Core, now: Time) -> bool {
+        self.waiting_offer.take_if(|(_, offered_at)| now.since(*offered_at) >= TRANSFER_TIMEOUT);
+        let awaited_bytes = core.awaited_grant_bytes.max(core.raft.dropped_bytes()).max(1);
+        let was_waiting = core.raft.grant_bytes() < awaited_bytes;
+
+        let new_step = self.own.grant_disk_space(core, now, self.transfers());
+        match new_step {
+            Some(Step::Verify(last)) => core.out.snapshots.push(SnapshotJob::Verify(last)),
+            Some(Step::GiveUpFallback(last)) => {
+                // A follower couldn't continue from an older snapshot without the log after it.
+                self.offer_newest_instead(core, now);
+                core.out.gives_up_fallback = Some(last);
+            }
+            Some(Step::CloseOlderFiles) => {
+                log::warn!(
+                    "{} ends the backups and transfers of deleted snapshots, because it needs their \
+                     disk space: enlarge the volume, or make them faster",
+                    core.config.name
+                );
+                self.offer_newest_instead(core, now);
+                self.backups.fail_copies_of_older_files(core, self.own.newest);
+            }
+            Some(Step::Unpin | Step::Snapshot | Step::Wait) | None => {}
+        }
+
+        let may_proceed = was_waiting && core.raft.grant_bytes() >= awaited_bytes;
+        may_proceed || new_step == Some(Step::Snapshot)
+    }
+
+    fn transfers(&self) -> Transfers {
+        let received_bytes = self.receiving.as_ref().map(|receiving| receiving.size_bytes);
+        let waiting_bytes = self.waiting_offer.map(|(offered, _)| offered.size_bytes);
+        let newest = self.own.newest;
+        let is_older = |sending: &Sending| !sending.has_arrived && Some(sending.snapshot) != newest;
+        Transfers {
+            offered_bytes: received_bytes.or(waiting_bytes).unwrap_or(0),
+            is_receiving: self.receiving.is_some(),
+            holds_older_file: self.sending.values().any(is_older)
+                || self.backups.copy_older_files(newest),
+        }
+    }
+
+    /// Lets an offer that doesn't fit wait until the leader repeats it. The first one makes this node
+    /// short. If no step is left at a later one, offers are refused.
+    pub(super) fn await_disk_space(&mut self, core: &Core, now: Time, offered: SnapshotInfo) {
+        let has_waited = self.waiting_offer.replace((offered, now)).is_some();
+        if has_waited && self.own.disk.step().is_none() {
+            self.refuse_offers(core, now, offered);
+        }
+    }
+
+    /// Ends the transfers of older snapshots.
+    fn offer_newest_instead(&mut self, core: &mut Core, now: Time) {
+        let Some(newest) = self.own.newest else { return };
+        for (&node, sending) in &mut self.sending {
+            if sending.snapshot != newest && !sending.has_arrived {
+                *sending = Sending::new(newest, sending.is_repair, now);
+                core.out.snapshots.push(SnapshotJob::Close(node));
+            }
+        }
+    }
+}
