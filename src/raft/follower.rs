@@ -220,7 +220,8 @@ impl Follower {
         core.send(from, Message::HeartbeatResponse(response));
 
         // Otherwise the leader would blame its link for the entries that this node has dropped.
-        if self.drops_entries() {
+        // And it would send a full node no entries, although only the deletes among them can free it.
+        if self.drops_entries() || (core.is_full && core.journal_has_room()) {
             self.report_delivery(core, from);
         }
     }

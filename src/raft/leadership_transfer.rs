@@ -115,6 +115,16 @@ impl Leader {
         core.has_room() && (all_have_room || core.voters().all(has_room) || majority_stores())
     }
 
+    /// Whether this node and a majority store commands that add no data, even if they are full.
+    pub(super) fn majority_takes_deletes(&self, core: &Core, now: Time) -> bool {
+        let takes_deletes = |progress: &Progress| {
+            let has_no_grant = !progress.has_room && progress.drops_entries;
+            progress.wants_entries(now, core.config.election_timeout_max) && !has_no_grant
+        };
+        let own = core.journal_has_room();
+        self.majority_has_room(core, now) || (own && self.has_quorum(core, now, own, takes_deletes))
+    }
+
     /// The reason why this leader can commit nothing, if another one could. The text ends with advice.
     ///
     /// The time limit is two election timeouts. It doubles whenever a term ends like this, up to

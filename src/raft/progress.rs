@@ -77,6 +77,8 @@ pub struct Progress {
     pub(super) delivered_at: Time,
     /// Whether it has said that it drops the entries which arrive.
     pub(super) drops_entries: bool,
+    /// The time of its last delivery report that came while it had no room.
+    pub(super) reported_full_at: Option<Time>,
     /// What it had stored when it last said so, and since when it has said so at that index.
     pub(super) last_drop: Option<(Index, Time)>,
     /// Whether the journal is reading entries for it.
@@ -171,6 +173,7 @@ impl Progress {
             is_paused: false,
             delivered_at: now,
             drops_entries: false,
+            reported_full_at: None,
             last_drop: None,
             is_fetching: false,
             fetched: None,
@@ -206,6 +209,11 @@ impl Progress {
     /// Whether it would store the next entries, if they arrived.
     pub(super) fn takes_entries(&self) -> bool {
         self.has_room && !self.rolled_back && !matches!(self.state, State::Snapshot { .. })
+    }
+
+    /// Whether it has room, or has shown within `timeout` that it wants entries although it is full.
+    pub(super) fn wants_entries(&self, now: Time, timeout: Duration) -> bool {
+        self.has_room || self.reported_full_at.is_some_and(|at| now.since(at) <= timeout)
     }
 
     /// Whether the leader can send another append now.

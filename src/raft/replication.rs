@@ -136,6 +136,9 @@ impl Leader {
         let Some(progress) = self.progress.get_mut(&from) else { return };
         progress.delivered_at = now;
         progress.drops_entries = drops_entries;
+        if !progress.has_room {
+            progress.reported_full_at = Some(now);
+        }
         if drops_entries && progress.last_drop.is_none_or(|(index, _)| index < progress.matched) {
             progress.last_drop = Some((progress.matched, now));
         }
@@ -196,7 +199,7 @@ impl Leader {
             if progress.batch_until.is_some() {
                 continue;
             }
-            if majority_has_room && !progress.has_room {
+            if majority_has_room && !progress.wants_entries(now, core.config.election_timeout_max) {
                 // The majority has room without this follower. The little that fits on its disk is
                 // kept for a time when it is needed.
                 continue;

@@ -294,6 +294,11 @@ impl Raft {
         matches!(&self.role, Role::Leader(leader) if leader.majority_has_room(&self.core, now))
     }
 
+    /// Whether this node leads, and it and a majority store commands that add no data.
+    pub(crate) fn majority_takes_deletes(&self, now: Time) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.majority_takes_deletes(&self.core, now))
+    }
+
     /// Whether a node's disk is known to be full. Only a leader knows that of other nodes.
     pub fn is_full(&self, node: NodeId) -> bool {
         if node == self.id() {

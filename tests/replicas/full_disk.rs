@@ -7,7 +7,7 @@ use crate::{error, get, is_stored, set, set_for, value};
 use raftcache::fsm::{Fsm, Limits, Restore};
 use raftcache::raft::{EntryId, NodeId, Payload, SnapshotMeta, WriteSeq};
 use raftcache::replica::group::{DiskUsage, Input, SnapshotReport};
-use raftcache::request::{ErrorKind, Expiry, Reply, Request};
+use raftcache::request::{Command, ErrorKind, Expiry, Key, Reply, Request};
 
 fn fill(cluster: &mut Cluster, node: u128, room_bytes: u64) {
     cluster.nodes.get_mut(&id(node)).expect("the node runs").set_room(room_bytes);
@@ -617,6 +617,51 @@ fn a_follower_drops_a_command_that_exceeds_its_grant_and_asks_again_once_it_fits
 
     leave_free(&mut cluster, short, 11 << 20);
     assert_eq!(last_index(&cluster, short), last_index(&cluster, leader));
+}
+
+fn delete(key: &str) -> Request {
+    Request::run(Command::Delete(Key::new(key.to_owned())))
+}
+
+/// Otherwise it would never get the deletes that end its shortage.
+#[test]
+fn a_full_follower_still_gets_entries_while_the_majority_has_room() {
+    let mut cluster = Cluster::upgraded(3);
+    let [leader, full, _] = cluster.roles();
+    assert!(is_stored(&cluster.call(leader, 1, set("k", "v"))));
+    leave_free(&mut cluster, full, 5 << 20);
+    assert!(cluster.nodes[&leader].router.group().raft().is_full(full));
+
+    cluster.call(leader, 1, delete("k"));
+    cluster.run_ms(100);
+    assert_eq!(cluster.nodes[&full].router.group().fsm().keys(), 0);
+}
+
+#[test]
+fn full_nodes_take_deletes_at_each_node_unless_their_journals_have_no_room() {
+    let mut cluster = Cluster::upgraded(3);
+    let nodes = cluster.roles();
+    let [leader, one, another] = nodes;
+    for key in ["0", "1", "2", "last"] {
+        assert!(is_stored(&cluster.call(leader, 1, set(key, "v"))));
+    }
+    for node in [one, another, leader] {
+        leave_free(&mut cluster, node, 5 << 20);
+    }
+
+    for (number, node) in nodes.into_iter().enumerate() {
+        let refused = cluster.send(node, 2, set("new", "v"));
+        let deleted = cluster.send(node, 2, delete(&number.to_string()));
+        assert_eq!(error(&cluster.wait_for(refused)).0, ErrorKind::DiskFull);
+        assert!(matches!(cluster.wait_for(deleted), Reply::Answers(_)), "at {node}");
+    }
+    assert_eq!(cluster.nodes[&leader].router.group().fsm().keys(), 1);
+
+    for node in [one, another] {
+        fill(&mut cluster, node.0, 2000);
+    }
+    cluster.run_ms(1000);
+    assert_eq!(error(&cluster.call(leader, 1, delete("last"))).0, ErrorKind::DiskFull);
 }
 
 /// The download would fill the disk, and fail.

@@ -1,7 +1,7 @@
 //! A node lives within its disk, and frees itself when it is short of space.
 
 use raftcache::raft::{DiskWrite, Entry, EntryId, HardState, Index, Payload, Term, WriteSeq};
-use raftcache::request::{BackupStep, Command, ErrorKind, Reply, Request};
+use raftcache::request::{BackupStep, Batch, Command, ErrorKind, Expiry, Reply, Request};
 use raftcache::wal::{self, Disk, SnapshotWriter, Wal};
 
 use crate::faulty_disk::{Crash, FaultyDisk};
@@ -425,4 +425,123 @@ fn a_snapshot_frees_the_segment_of_a_large_batch() {
     node.run_ms(500);
     assert_eq!(node.snapshots_written(), 1);
     assert!(node.disk.used_bytes() < DATA_BYTES + 3 * SEGMENT_BYTES, "{:?}", node.disk.list());
+}
+
+fn delete(node: &mut Node, number: u64) -> Reply {
+    node.call(Request::run(Command::Delete(key(number))))
+}
+
+/// Adds keys until the node refuses one, and returns their number.
+fn outgrow(node: &mut Node) -> u64 {
+    let is_refused = |&number: &u64| node.try_set(number, number).is_err();
+    (0..).find(is_refused).unwrap()
+}
+
+#[test]
+fn data_that_outgrows_its_volume_is_refused_and_lone_deletes_empty_it() {
+    let mut node = Node::on_volume_of(PROMISED_VOLUME);
+    // Their deletes take twenty segments of log, and free next to nothing.
+    let small_keys = 10_000..10_000 + 20 * SEGMENT_BYTES / BATCH_BYTES;
+    node.pipeline(
+        small_keys.clone().map(|number| Request::run(Command::set(key(number), ""))).collect(),
+    );
+
+    let keys = outgrow(&mut node);
+    assert!(keys > KEYS && missing_bytes(&mut node).is_some(), "{keys}");
+    assert!(matches!(node.try_set(0, 0), Err(Reply::Error(ErrorKind::DiskFull, _))));
+    assert!(!matches!(node.call(Request::OpenSession), Reply::Error(..)));
+    assert_eq!(node.call(Request::Backup(BackupStep::Begin)), Reply::Done);
+
+    for number in small_keys {
+        let reply = delete(&mut node, number);
+        assert!(matches!(reply, Reply::Answers(_)), "{number}: {reply:?}");
+    }
+    for number in 0..keys {
+        let reply = delete(&mut node, number);
+        assert!(matches!(reply, Reply::Answers(_)), "{number}: {reply:?}");
+    }
+    write(&mut node, 0..2 * KEYS);
+    assert_eq!(node.status().warnings, [""; 0]);
+}
+
+#[test]
+fn a_node_takes_deletes_and_expires_keys_beside_a_foreign_file_that_leaves_nothing() {
+    let mut node = Node::on_volume_of(PROMISED_VOLUME);
+    write(&mut node, 0..KEYS);
+    node.call(Request::run(Command::Expire { key: key(0), expiry: Expiry::AfterMs(4000) }));
+    for _ in 0..10 {
+        node.run_ms(500);
+        node.leave_free(0);
+    }
+
+    assert!(missing_bytes(&mut node).is_some());
+    assert_eq!(node.get(0), None);
+    assert!(matches!(delete(&mut node, 1), Reply::Answers(_)));
+
+    node.disk.set_capacity(None);
+    node.run_ms(1000);
+    write(&mut node, 0..2 * KEYS);
+}
+
+/// Earlier versions let the data take so much of a volume that no snapshot fits.
+#[test]
+fn deletes_get_all_free_bytes_of_a_volume_on_which_no_snapshot_can_fit() {
+    let mut node = Node::on_disk_of(LARGE_DISK, NEVER);
+    let set = |seed| Request::run(Command::set(key(seed), value(seed)));
+    node.pipeline((0..4 * KEYS).map(set).collect());
+
+    let disk = node.disk.crash(Crash::Kept);
+    disk.set_volume(Some(disk.used_bytes() + 2 * DATA_BYTES));
+    let mut node = Node::open(&disk, NEVER);
+    node.run_ms(2000);
+    assert!(matches!(node.try_set(0, 0), Err(Reply::Error(ErrorKind::DiskFull, _))));
+
+    // These deletes take more log than the journal has prepared.
+    for first in (0..4 * KEYS).step_by(10) {
+        let deletes = (first..first + 10).map(|number| Command::Delete(key(number)));
+        let batch = Batch::all(deletes.collect());
+        let reply =
+            node.call(Request::Run { batch, consistency: Default::default(), session: None });
+        assert!(matches!(reply, Reply::Answers(_)), "{first}: {reply:?}");
+    }
+    node.run_ms(2000);
+    write(&mut node, 0..KEYS);
+}
+
+#[track_caller]
+fn delete_for_segments(node: &mut Node, count: u64) {
+    for number in 0..count * SEGMENT_BYTES / BATCH_BYTES {
+        let reply = delete(node, number);
+        assert!(matches!(reply, Reply::Answers(_)), "{number}: {reply:?}");
+    }
+}
+
+/// The tail of its segment is all that such a node could grant without taking the room of a snapshot.
+#[test]
+fn a_node_whose_only_snapshot_takes_most_of_its_volume_takes_small_deletes() {
+    let mut node = Node::on_disk_of(LARGE_DISK, NEVER);
+    let set = |seed| Request::run(Command::set(key(seed), value(seed)));
+    node.pipeline((0..4 * KEYS).map(set).collect());
+    node.call(Request::Backup(BackupStep::Begin));
+    node.run_ms(500);
+    node.leave_free(0);
+    node.run_ms(500);
+
+    let disk = node.disk.crash(Crash::Kept);
+    disk.set_volume(Some(disk.used_bytes() + 2 * DATA_BYTES));
+    let mut node = Node::open(&disk, NEVER);
+    node.run_ms(2000);
+    delete_for_segments(&mut node, 5);
+}
+
+#[test]
+fn deletes_get_two_segments_beside_a_foreign_file_that_has_the_room_of_the_snapshot() {
+    let mut node = Node::on_volume_of(10 * PROMISED_VOLUME);
+    let set = |seed| Request::run(Command::set(key(seed), value(seed)));
+    node.pipeline((0..4 * KEYS).map(set).collect());
+    node.leave_free(2 * DATA_BYTES);
+    node.run_ms(3000);
+
+    assert!(missing_bytes(&mut node).is_some());
+    delete_for_segments(&mut node, 2);
 }

@@ -466,6 +466,12 @@ mutants_of_replication_and! {
     DeletedFilesStayOpen,
     /// The file of a download that has timed out isn't deleted.
     AbandonedDownloadStays,
+    /// A full node refuses deletes too.
+    FullNodeRefusesDeletes,
+    /// A full follower gets no entries while the majority has room.
+    FullFollowerStarves,
+    /// A node keeps its free space for a snapshot that can't fit on its volume.
+    FilledVolumeGrantsNothing,
     /// A start doesn't know the memberships in the part of the log that it leaves on the disk.
     StartMissesMembers,
     /// A start doesn't know the changes of users in that part.

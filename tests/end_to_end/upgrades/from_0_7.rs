@@ -1,6 +1,8 @@
 //! This version beside version 0.7, which has format 6.
 
 use super::*;
+use crate::support::processes::churn::noise;
+use crate::support::processes::disk::is_permitted;
 
 const RELEASE: Release = Release {
     version: "0.7.0",
@@ -66,4 +68,90 @@ fn this_version_restores_and_relinks_each_shard_from_a_backup_of_the_release() {
 #[ignore = "needs version 0.7: run `make upgrades RELEASE=0.7`"]
 fn cachecli_of_both_versions_gives_the_same_verdicts_on_a_cluster_of_either() {
     verdicts::compare_both_tools();
+}
+
+/// Starts a node with this program on a volume of 16 MiB, and adds keys until it refuses one. Returns
+/// the number of keys too.
+fn filled_by(program: PathBuf) -> (Cluster, u64) {
+    let mut cluster = Cluster::empty(&[]);
+    cluster.add();
+    let node = &mut cluster.nodes[0];
+    node.use_disk_of("16m");
+    node.program = program;
+    node.start_afresh();
+    cluster.wait_serving(0);
+
+    // While a node waits for room, it may refuse a write as busy first.
+    let mut user = cluster.user();
+    let mut keys = 0;
+    eventually("the disk is full", || {
+        loop {
+            match user.set(&keys.to_string(), noise(100_000, keys)) {
+                Ok(_) => keys += 1,
+                Err(error) if error.to_string().contains("disk full") => return Ok(()),
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+    });
+    (cluster, keys)
+}
+
+#[track_caller]
+fn restart_and_read(cluster: &mut Cluster, program: PathBuf, keys: u64) {
+    cluster.nodes[0].program = program;
+    cluster.nodes[0].restart();
+    cluster.wait_serving(0);
+
+    let mut user = cluster.user();
+    for number in 0..keys {
+        assert_eq!(user.get(&number.to_string()).unwrap().unwrap(), noise(100_000, number));
+    }
+}
+
+/// Deletes all keys but the first ten, and overwrites those until the log has exceeded the volume.
+fn delete_and_write(cluster: &Cluster, keys: u64) {
+    let mut client = RespClient::to(&cluster.nodes[0].address);
+    for number in 10..keys {
+        eventually("a key is deleted", || {
+            let reply = client.ask(&["DEL", &number.to_string()]).text();
+            if reply.starts_with(':') { Ok(()) } else { Err(reply) }
+        });
+    }
+
+    let mut user = cluster.user();
+    eventually("writes resume", || user.set("new", "").map_err(|error| error.to_string()));
+    for number in (0..10).cycle().take(200) {
+        user.set_patiently(&number.to_string(), noise(100_000, number));
+    }
+}
+
+#[test]
+#[ignore = "needs version 0.7: run `make upgrades RELEASE=0.7`"]
+fn a_volume_that_the_release_has_filled_opens_and_takes_deletes_with_a_little_more_space() {
+    if !is_permitted() {
+        return;
+    }
+    let (mut cluster, keys) = filled_by(released("cached"));
+    assert!(keys > 90, "two snapshots of {keys} keys would fit");
+    restart_and_read(&mut cluster, CACHED.into(), keys);
+    cluster.nodes[0].wait_warning("the disk is too small");
+
+    // The release has left no free byte. This is far less than a snapshot of all keys.
+    cluster.nodes[0].disk().enlarge(19 << 20);
+    delete_and_write(&cluster, keys);
+    restart_and_read(&mut cluster, released("cached"), 10);
+}
+
+#[test]
+#[ignore = "needs version 0.7: run `make upgrades RELEASE=0.7`"]
+fn the_release_opens_a_volume_that_this_version_has_filled_and_one_that_it_has_emptied() {
+    if !is_permitted() {
+        return;
+    }
+    let (mut cluster, keys) = filled_by(CACHED.into());
+    restart_and_read(&mut cluster, released("cached"), keys);
+
+    restart_and_read(&mut cluster, CACHED.into(), keys);
+    delete_and_write(&cluster, keys);
+    restart_and_read(&mut cluster, released("cached"), 10);
 }

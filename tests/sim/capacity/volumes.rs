@@ -112,7 +112,7 @@ impl Plan {
             bytes: 0,
             is_shared,
             value_bytes: rng.random_range(8_000..30_000),
-            is_outgrown: false,
+            is_outgrown: seed.is_multiple_of(2) && !is_shared,
         };
         let data_bytes: u64 = (0..KEYS).map(|number| volume.bytes_of_value(number) + 100).sum();
         let sharers = if volume.is_shared { nodes as u64 } else { 1 };

@@ -5,7 +5,8 @@
 //! does that while the bundle is in its queue, where it has had no effect.
 //!
 //! The leader can't split a forwarded bundle, because the follower expects one entry and one reply.
-//! So a bundle is forwarded only if none of its writes can be refused for its memory or its slot.
+//! So a bundle is forwarded only if none of its writes can be refused for its memory or its slot,
+//! and if this node's disk isn't full, as the leader's would then probably be.
 
 use super::memory::Verdict;
 use crate::raft::NodeId;
@@ -14,6 +15,7 @@ use crate::replica::group::core::Core;
 use crate::replica::group::group::Group;
 use crate::replica::group::requests::pending::{NotTaken, PendingRequest, Stage, batch_of};
 use crate::replica::group::requests::ticket::Ticket;
+use crate::replica::group::time::log_clock::Now;
 
 /// With less room for keys, eviction may fail to make room for several small writes at once.
 const LEAST_EVICTABLE_BYTES: u64 = 8 << 20;
@@ -26,7 +28,8 @@ impl Group {
 
     /// Whether any leader could take a bundle whole.
     pub(crate) fn may_forward_bundle(&self, ticket: Ticket) -> bool {
-        !ticket.is_numbered_by_shards() && has_memory_for_small_writes(&self.core)
+        let has_room = self.core.raft.has_room() && has_memory_for_small_writes(&self.core);
+        has_room && !ticket.is_numbered_by_shards()
     }
 
     /// Checks that a bundle of an own client can go to the node that executes it.
@@ -41,7 +44,12 @@ impl Group {
 }
 
 /// Checks that the verdict on a bundle would also be that on each of its writes.
-pub(super) fn check_verdict(core: &Core, verdict: Verdict) -> Stage {
+pub(super) fn check_verdict(core: &Core, now: Now, verdict: Verdict) -> Stage {
+    // Full disks still take the deletes among them.
+    if !core.raft.majority_has_room(now.time) {
+        return Err(NotTaken::Split);
+    }
+
     match verdict {
         Verdict::Admit | Verdict::WaitForWork => Ok(()),
         Verdict::WaitForMemory if has_memory_for_small_writes(core) => Ok(()),

@@ -3,13 +3,16 @@
 //! A write has to fit into the leader's [grant](crate::replica::group::snapshots::disk_budget), with its
 //! entry and with all that it and the backlog may add to the data. If it doesn't, it waits while the
 //! leader can still free enough space. Otherwise it is refused, and smaller writes go on.
+//!
+//! While the leader or a majority is full, it admits only writes that can't enlarge the data, and new
+//! sessions. So clients can delete what has outgrown the disks.
 
 use crate::fsm::costs::forecast::{Basis, Cost};
 use crate::raft::ProposeError;
 use crate::replica::group::core::Core;
 use crate::replica::group::requests::pending::{NO_LEADER, NotTaken, PendingRequest, Stage, Wait};
 use crate::replica::group::time::log_clock::Now;
-use crate::request::{ErrorKind, Reply};
+use crate::request::{ErrorKind, Reply, Request};
 
 const DISK_FULL: &str = "disk full, not applied: free disk space on the nodes (reads still work)";
 
@@ -19,9 +22,21 @@ const MAX_ENTRY_BYTES: u64 = 32 << 20;
 /// The error for a write that is not admitted.
 type Refusal = (ErrorKind, &'static str);
 
-/// Checks that a majority has disk space for writes.
-pub fn check_disks(core: &Core, now: Now) -> Result<(), Refusal> {
-    if core.leads && !core.raft.majority_has_room(now.time) {
+/// Whether a write may enlarge the data. Sessions don't count, because our clients open one before
+/// they delete.
+#[inline]
+pub fn adds_data(request: &Request, cost: Cost) -> bool {
+    cost.growth.max_bytes > 0 && !matches!(request, Request::OpenSession)
+}
+
+/// Checks that a majority has disk space for a write.
+pub fn check_disks(core: &Core, now: Now, adds_data: bool) -> Result<(), Refusal> {
+    let has_space = if adds_data {
+        core.raft.majority_has_room(now.time)
+    } else {
+        core.raft.majority_takes_deletes(now.time)
+    };
+    if core.leads && !has_space {
         return Err((ErrorKind::DiskFull, DISK_FULL));
     }
     Ok(())
@@ -56,7 +71,8 @@ pub fn check_grant(
 
     // A write that will be refused anyway must not make the leader give up files.
     pending.claim.check(core.users(), &pending.request).map_err(Reply::from)?;
-    check_disks(core, now).map_err(|(kind, reason)| NotTaken::error(kind, reason))?;
+    check_disks(core, now, adds_data(&pending.request, cost))
+        .map_err(|(kind, reason)| NotTaken::error(kind, reason))?;
 
     // A bound may be far too high. The write gets a dry run once its likely growth fits.
     let is_final = cost.basis == Basis::Final;
@@ -70,8 +86,8 @@ pub fn check_grant(
 }
 
 /// Checks that the log has room for the entry of a write, on the disks and in memory.
-pub fn check_log(core: &Core, now: Now, growth_bytes: u64) -> Result<(), Refusal> {
-    check_disks(core, now)?;
+pub fn check_log(core: &Core, now: Now, growth_bytes: u64, adds_data: bool) -> Result<(), Refusal> {
+    check_disks(core, now, adds_data)?;
     // A write takes about as many bytes in the log as it adds to the data set, but no more than a
     // batch may have.
     let unapplied_bytes = core.writes.entry_bytes() + growth_bytes.min(MAX_ENTRY_BYTES) as usize;

@@ -1,6 +1,6 @@
 //! Admits a write: by its estimate, or after its scripts or its dry run have shown its true cost.
 
-use super::disk::{check_disks, check_grant};
+use super::disk::{adds_data, check_disks, check_grant};
 use super::estimate::{cost_before_scripts, estimate};
 use super::memory::{OUT_OF_MEMORY, Verdict, check_memory, check_write};
 use super::route::Position;
@@ -95,7 +95,7 @@ impl Group {
             return Ok(Admission::Estimated(cost));
         }
 
-        check_before_waiting(core, now, pending)?;
+        check_before_waiting(core, now, pending, cost)?;
         if verdict == Verdict::Try {
             if let Some(batch) = batch_of(&pending.request) {
                 self.speculation.begin_dry_run(core, pending.ticket, batch, cost)?;
@@ -112,7 +112,7 @@ impl Group {
     fn admit_scripts(&mut self, now: Now, pending: &mut PendingRequest) -> Stage<Admission> {
         let core = &mut self.core;
         let cost = cost_before_scripts(batch_in(pending));
-        check_before_waiting(core, now, pending)?;
+        check_before_waiting(core, now, pending, cost)?;
 
         // In a full cache, a script may still read and remove. Its own commands are refused one by
         // one.
@@ -277,15 +277,16 @@ fn check_last_cost(
 fn verdict_or_split(core: &Core, now: Now, cost: Cost, position: &Position) -> Stage<Verdict> {
     let verdict = check_write(core, now, cost);
     if position.is_own_bundle {
-        bundles::check_verdict(core, verdict)?;
+        bundles::check_verdict(core, now, verdict)?;
     }
     Ok(verdict)
 }
 
 /// Ends a write that will be refused anyway. It must neither wait nor make the leader evict keys.
-fn check_before_waiting(core: &Core, now: Now, pending: &PendingRequest) -> Stage {
+fn check_before_waiting(core: &Core, now: Now, pending: &PendingRequest, cost: Cost) -> Stage {
     pending.claim.check(core.users(), &pending.request).map_err(Reply::from)?;
-    check_disks(core, now).map_err(|(kind, reason)| NotTaken::error(kind, reason))
+    check_disks(core, now, adds_data(&pending.request, cost))
+        .map_err(|(kind, reason)| NotTaken::error(kind, reason))
 }
 
 /// Decides whether to admit a batch whose scripts have run. It began as a short write, and may have

@@ -100,7 +100,7 @@ pub fn is_due(core: &Core, now: Now) -> bool {
         && is_short_of_memory(core)
         && may_choose(core)
         && !core.raft.awaits_grant()
-        && core.raft.majority_has_room(now.time);
+        && core.raft.majority_takes_deletes(now.time);
     needs_more || (core.evictions().has_chosen() && !core.is_log_held())
 }
 

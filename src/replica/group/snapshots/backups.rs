@@ -124,7 +124,7 @@ impl Backups {
             let reason = format!("this node serves {MAX_BACKUPS} backups already: retry later");
             return core.refuse(ticket, ErrorKind::Busy, &reason);
         }
-        if !core.raft.has_room() {
+        if !core.raft.journal_has_room() {
             return core.refuse(ticket, ErrorKind::DiskFull, DISK_FULL);
         }
 

@@ -51,7 +51,8 @@ impl Speculation {
         self.check_turn()?;
         let write_id = write_id_of(core, &pending.request)?;
         check_batch(pending, batch)?;
-        check_log(core, now, argument_bytes(batch))
+        let adds_data = true;
+        check_log(core, now, argument_bytes(batch), adds_data)
             .map_err(|(kind, reason)| NotTaken::error(kind, reason))?;
         self.open_stack(core, batch)?;
 

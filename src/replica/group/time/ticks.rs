@@ -131,7 +131,7 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
     }
 
     let has_waited = now.time.since(core.clock.ticked_at) >= tick_interval(core, now);
-    let has_disk_space = core.raft.majority_has_room(now.time);
+    let has_disk_space = core.raft.majority_takes_deletes(now.time);
     // Writes may wait for the memory of the expired keys.
     let is_urgent = is_key_due && has_disk_space && is_short_of_memory(core);
     let is_round_due = is_urgent || (is_key_due && has_waited);
@@ -139,12 +139,17 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
         return;
     }
 
-    // One tick is enough for a read. With full disks, a round also has only one.
+    // One tick is enough for a read. Without space for deletes, a round also has only one.
     let mut count = 1;
     if is_round_due && has_disk_space {
         let work_bytes = core.take_work_since_ticks();
         let for_writes = (work_bytes / WORK_PER_TICK_BYTES).min(MAX_TICKS as u64) as usize;
-        let most = if is_urgent { MAX_TICKS } else { (USUAL_TICKS + for_writes).min(MAX_TICKS) };
+        let is_rare = !core.raft.majority_has_room(now.time);
+        let most = if is_urgent || is_rare {
+            MAX_TICKS
+        } else {
+            (USUAL_TICKS + for_writes).min(MAX_TICKS)
+        };
         count = core.fsm.entries_to_expire(log_time).clamp(1, most);
     }
 
