@@ -114,18 +114,54 @@ pub fn plant<D: Disk, F: DiskFile>(
     copied
 }
 
+/// The name of a complete seed, until it is known that the disk has room for its copy.
+const UNCHECKED_SEED: &str = "restored-unchecked.tmp";
+
+/// What a new cluster writes beside its snapshot: its first segment of up to 2 MiB, and small files.
+const BOOTSTRAP_BYTES: u64 = (2 << 20) + (64 << 10);
+
+/// The bytes that the disk lacks to bootstrap a cluster from a seed of this size.
+pub(crate) fn missing_for_bootstrap(disk: &impl Disk, seed_bytes: u64) -> u64 {
+    disk.settle_free_bytes();
+    (seed_bytes + BOOTSTRAP_BYTES).saturating_sub(disk.free_bytes().unwrap_or(u64::MAX))
+}
+
 /// Applies the whole journal of a stopped member, and stores the result as the seed. Entries that
 /// the member doesn't know to be committed count too, because they may have been acknowledged.
+///
+/// If the seed doesn't fit, the member gives up its older snapshot. The next start copies the seed, if
+/// necessary in place of the old files. Without room for that, this fails with [`WalError::Full`].
 pub fn plant_journal<D: Disk>(disk: &D, config: wal::Config) -> Result<Fsm> {
     let cluster = config.cluster;
-    let (wal, snapshot) = Wal::recover(disk.clone(), config, super::restore)?;
+    let (mut wal, snapshot) = Wal::recover(disk.clone(), config, super::restore)?;
+    let loaded = snapshot.as_ref().map(|(meta, _)| meta.last);
 
     let mut replay = Replay::new(snapshot);
     for entry in wal.tail() {
         replay.apply(entry?).map_err(|what| WalError::damaged(disk.path(""), 0, what))?;
     }
 
-    replay.write(disk, cluster, UNFINISHED_SEED, SEED)?;
+    // Loading the snapshot has shown that it is intact.
+    let mut written = replay.write(disk, cluster, UNFINISHED_SEED, UNCHECKED_SEED);
+    if matches!(written, Err(WalError::Full { .. }))
+        && let Some(last) = loaded.filter(|_| wal.fallback_bytes() > 0)
+    {
+        wal.give_up_fallback(last)?;
+        written = replay.write(disk, cluster, UNFINISHED_SEED, UNCHECKED_SEED);
+    }
+    written?;
+
+    // Only the file shows how well the data compresses.
+    let path = || disk.path(SEED);
+    let failure = |what| move |source| WalError::Io { what, file: path(), source };
+    let seed_bytes = disk.size_of(UNCHECKED_SEED).map_err(failure("get the size"))?;
+    if missing_for_bootstrap(disk, seed_bytes) > wal.occupied_bytes() {
+        disk.remove(UNCHECKED_SEED).map_err(failure("remove"))?;
+        return Err(WalError::Full { file: path() });
+    }
+
+    disk.rename(UNCHECKED_SEED, SEED).map_err(failure("rename"))?;
+    disk.sync_dir().map_err(|source| WalError::Sync { file: path(), source })?;
     Ok(replay.fsm)
 }
 

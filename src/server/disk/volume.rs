@@ -6,6 +6,8 @@ use std::path::{Path, absolute};
 use crate::os;
 use crate::request::warnings::{self, Warning};
 use crate::server::config::ServerConfig;
+use crate::server::system::platform;
+use crate::wal::{Disk, SnapshotReader, StdDisk, WalError, snapshot_file};
 
 /// The default of `--segment-bytes`.
 const USUAL_SEGMENT_BYTES: u64 = 64 << 20;
@@ -43,6 +45,50 @@ pub fn warnings(dir: &Path, lacks_space: bool) -> Vec<Warning> {
         found.extend(about_old_copies(dir));
     }
     found
+}
+
+/// Checks that a damaged directory leaves room for the leader's snapshot, and for the node's own next
+/// one. If not, it keeps only one snapshot, an intact one if there is any. A leader has agreed that the
+/// other nodes have all its data.
+pub fn make_room_for_repair(disk: &StdDisk) {
+    let mut names = disk.list().unwrap_or_default();
+    names.retain(|name| snapshot_file::id(name).is_some());
+    names.sort();
+    let sizes = names.iter().map(|name| disk.size_of(name).unwrap_or(0));
+    let needed_bytes = 2 * sizes.max().unwrap_or(0);
+    let missing_bytes = || {
+        disk.settle_free_bytes();
+        needed_bytes.saturating_sub(platform::free_disk_bytes(disk.root()).unwrap_or(u64::MAX))
+    };
+    if missing_bytes() == 0 {
+        return;
+    }
+
+    let kept = names.iter().rfind(|name| is_intact(disk, name)).or(names.last());
+    for name in names.iter().filter(|&name| Some(name) != kept) {
+        if disk.remove(name).is_ok() {
+            log::warn!("deleted {}, to make room for the repair", disk.path(name));
+        }
+    }
+
+    let missing_bytes = missing_bytes();
+    if missing_bytes > 0 {
+        log::warn!(
+            "the repair may lack {missing_bytes} bytes of disk space: delete old-* in {}, or enlarge \
+             the volume",
+            disk.root().display()
+        );
+    }
+}
+
+fn is_intact(disk: &StdDisk, name: &str) -> bool {
+    let Ok(file) = disk.open(name) else { return false };
+    let check = || {
+        let mut reader = SnapshotReader::of_file(file, disk.path(name))?;
+        while reader.check_next_block()? {}
+        Ok::<(), WalError>(())
+    };
+    check().is_ok()
 }
 
 /// Names the space of the old copies on the volume of a data directory, if there are any.

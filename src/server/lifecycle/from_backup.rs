@@ -26,7 +26,7 @@ use crate::server::disk::{read_progress, rebuilt};
 use crate::server::error::StartError;
 use crate::server::system::platform;
 use crate::util::encoding::Wire;
-use crate::wal::{self, Disk, Identity, SnapshotReader, StdDisk, WalError};
+use crate::wal::{self, Disk, Identity, SnapshotReader, StdDisk, WalError, segment, snapshot_file};
 
 /// The header of a seed.
 pub(crate) struct Seed {
@@ -143,6 +143,7 @@ pub fn found_cluster(
     backup: u64,
 ) -> io::Result<(Opened<StdDisk>, KeyRing)> {
     let cluster = ClusterId((platform::random_u128() << 64) | u128::from(backup));
+    make_room(disk)?;
     let write = || write_cluster(settings, disk, node, cluster);
     let (mut identity, ring) = replace_seed(settings, disk, write)?;
 
@@ -151,6 +152,24 @@ pub fn found_cluster(
     let open = || storage::open(disk, &mut identity, journal, first_entries);
     let opened = read_progress::log_during(&settings.name, disk, open).map_err(explain)?;
     Ok((opened, ring))
+}
+
+/// Deletes the snapshots and then the segments of a recovered member, the oldest first, until the copy of
+/// the seed fits. The seed has all their data.
+fn make_room(disk: &StdDisk) -> io::Result<()> {
+    let mut names = disk.list()?;
+    names.retain(|name| snapshot_file::id(name).is_some() || segment::number(name).is_some());
+    names.sort_by_key(|name| (snapshot_file::id(name).is_none(), name.clone()));
+
+    let seed_bytes = disk.size_of(SEED)?;
+    for name in names {
+        if backup::missing_for_bootstrap(disk, seed_bytes) == 0 {
+            break;
+        }
+        log::warn!("deleting {}, to make room for the recovered data", disk.path(&name));
+        disk.remove(&name)?;
+    }
+    Ok(())
 }
 
 /// Writes the files of a new cluster with the seed's data, a new node key, and this node as its

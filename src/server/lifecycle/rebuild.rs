@@ -21,7 +21,7 @@ use crate::replica::lifecycle::plan::{Course, Defect, plan_rebuild, plan_start};
 use crate::request::RebuildReason;
 use crate::server::config::Settings;
 use crate::server::disk::key_file::KeyFile;
-use crate::server::disk::set_aside;
+use crate::server::disk::{set_aside, volume};
 use crate::server::error::StartError;
 use crate::server::peers::Peers;
 use crate::server::peers::auth::access::Access;
@@ -130,6 +130,8 @@ fn repair(
     let disk = StdDisk::open(dir)?;
     await_approval(&disk)?;
     log::warn!("{}: repairing this node from its peers, because of this: {cause}", settings.name);
+
+    volume::make_room_for_repair(&disk);
 
     // The files move within the directory, so that the mark is there at every moment.
     directory::mark_rebuilt(settings)?;

@@ -25,7 +25,8 @@ use crate::server::config::Flags;
 use crate::server::disk::acknowledged_file;
 use crate::server::disk::set_aside::{own_names, unexpected_file};
 use crate::server::lifecycle::{from_backup, old_members};
-use crate::wal::{self, Identity, StdDisk, Wal};
+use crate::server::system::platform;
+use crate::wal::{self, Disk, Identity, StdDisk, SystemCalls, Wal};
 
 /// Prepare a new cluster with the data of a backup.
 ///
@@ -171,6 +172,9 @@ impl StoppedMember<'_> {
     }
 }
 
+const LOSES_OLD_FILES: &str = " The disk is short of space, so the start deletes old snapshots and \
+    segments instead of keeping them in old-*. To keep them, free space first.";
+
 impl Recover {
     /// Writes the seed. Returns what the operator has to do next, or what is wrong.
     pub fn run(self) -> Result<String, String> {
@@ -200,7 +204,17 @@ impl Recover {
         check_none_answers(best, &all)?;
 
         let planted = backup::plant_journal(&best.disk, best.journal.clone());
+        if matches!(planted, Err(wal::WalError::Full { .. })) {
+            return Err(format!(
+                "{dir} is not recovered, because its disk needs room for a snapshot of the \
+                 data: free space, enlarge the volume, or copy the directory to a larger one"
+            ));
+        }
         let (fsm, next_steps) = finish(&best.disk, planted)?;
+
+        let seed_bytes = best.disk.size_of(SEED).unwrap_or(0);
+        let is_tight = backup::missing_for_bootstrap(&best.disk, seed_bytes) > 0;
+        let room = if is_tight { LOSES_OLD_FILES } else { "" };
 
         let keys = fsm.keys();
         let access = describe_access(fsm.users());
@@ -210,7 +224,7 @@ impl Recover {
         let name = &best.name;
         let index = best.last.index;
         Ok(format!(
-            "{dir}, the directory of {name:?}, is recovered: {keys} keys, up to index {index}.{later}{role} \
+            "{dir}, the directory of {name:?}, is recovered: {keys} keys, up to index {index}.{later}{role}{room} \
              {next_steps}{access}"
         ))
     }
@@ -280,8 +294,9 @@ fn check_none_answers(best: &StoppedMember, stopped: &[StoppedMember]) -> Result
 }
 
 fn lock(dir: &Path) -> Result<StdDisk, String> {
-    let disk =
-        StdDisk::open(dir).map_err(|error| format!("cannot use {}: {error}", dir.display()))?;
+    let calls = SystemCalls { free_bytes: platform::free_disk_bytes, ..SystemCalls::default() };
+    let disk = StdDisk::open_with(dir, calls)
+        .map_err(|error| format!("cannot use {}: {error}", dir.display()))?;
     hand_over(dir, StdDisk::LOCK)?;
     Ok(disk)
 }

@@ -5,9 +5,9 @@ use raftcache::client::Error;
 use raftcache::request::{Consistency, ErrorKind, RoleName};
 
 use super::disasters::shell;
-use crate::support::processes::churn::{COMPACTING, Data};
+use crate::support::processes::churn::{COMPACTING, Data, noise};
 use crate::support::processes::disk::is_permitted;
-use crate::support::processes::{Cluster, Node, eventually};
+use crate::support::processes::{Cluster, Node, cached, eventually};
 use crate::support::tools;
 
 /// The size of the disk.
@@ -153,4 +153,78 @@ fn a_directory_in_memory_has_a_notice_and_a_full_node_names_its_old_copies() {
     });
     node.disk().fill();
     node.wait_warning("to free 12345 bytes");
+}
+
+/// Fills a volume of 64 MiB, except for the room of a few small files.
+fn leave_a_little(node: &Node) {
+    node.disk().fill();
+    node.disk().enlarge((64 << 20) + (256 << 10));
+}
+
+/// `cached recover` writes a file of the size of the data beside the old ones, and the start copies it.
+#[test]
+fn a_recovery_needs_no_room_for_a_second_copy_and_refuses_without_room_for_the_first() {
+    if !is_permitted() {
+        return;
+    }
+    let mut cluster = Cluster::on_disks(&[Some("64m")], &[]);
+    for round in 0..2 {
+        for number in 0..50 {
+            cluster.user().set_patiently(&number.to_string(), noise(100_000, number));
+        }
+        shell(&cluster, &format!("cachecli backup {round}.backup"), 0);
+    }
+
+    let node = &mut cluster.nodes[0];
+    node.kill9();
+    let mut recover = cached();
+    recover.args(["recover", "--unsafe-new-cluster", "--data-dir"]).arg(&node.data_dir);
+    let count = |prefix| node.disk().names().iter().filter(|name| name.starts_with(prefix)).count();
+    assert_eq!(count("snapshot-"), 2);
+
+    // The older snapshot and its log make room for the seed, and the newer one for its copy.
+    node.disk().fill();
+    let output = node.disk().inside(&recover).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!((count("snapshot-"), count("restor")), (1, 1));
+    leave_a_little(node);
+    node.start();
+    cluster.wait_serving(0);
+    assert_eq!(cluster.user().get("49").unwrap().unwrap(), noise(100_000, 49));
+
+    // The new cluster has only one snapshot.
+    let node = &mut cluster.nodes[0];
+    node.wait_log("to make room for the recovered data");
+    node.kill9();
+    node.disk().fill();
+    let output = node.disk().inside(&recover).output().unwrap();
+    assert!(format!("{output:?}").contains("is not recovered"), "{output:?}");
+    assert!(!node.disk().names().iter().any(|name| name.starts_with("restor")));
+}
+
+#[test]
+fn a_repair_on_a_small_volume_keeps_only_the_intact_snapshot() {
+    if !is_permitted() {
+        return;
+    }
+    let mut cluster = Cluster::on_disks(&[Some("64m"), None, None], &[]);
+    for round in 0..2 {
+        for number in 0..20 {
+            cluster.user().set_patiently(&number.to_string(), noise(100_000, number));
+        }
+        let address = &cluster.nodes[0].address;
+        shell(&cluster, &format!("cachecli --addr {address} backup {round}.backup"), 0);
+    }
+
+    let node = &mut cluster.nodes[0];
+    node.kill9();
+    let names = node.disk().names();
+    let newest = names.iter().filter(|name| name.starts_with("snapshot-")).max().unwrap();
+    let mut damage = std::process::Command::new("sh");
+    damage.args(["-c", "cd $0 && truncate -s -1 $1 journal-0*"]).arg(&node.data_dir).arg(newest);
+    assert!(node.disk().inside(&damage).status().unwrap().success());
+
+    leave_a_little(node);
+    node.start();
+    node.wait_log(&format!("{newest}, to make room for the repair"));
 }
