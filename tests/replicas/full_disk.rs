@@ -7,7 +7,7 @@ use crate::{error, get, is_stored, set, set_for, value};
 use raftcache::fsm::{Fsm, Limits, Restore};
 use raftcache::raft::{EntryId, NodeId, Payload, SnapshotMeta, WriteSeq};
 use raftcache::replica::group::{DiskUsage, Input, SnapshotReport};
-use raftcache::request::{ErrorKind, Expiry, Reply, Request};
+use raftcache::request::{Command, ErrorKind, Expiry, Key, Reply, Request};
 
 fn fill(cluster: &mut Cluster, node: u128, room_bytes: u64) {
     cluster.nodes.get_mut(&id(node)).expect("the node runs").set_room(room_bytes);
@@ -548,8 +548,8 @@ fn a_short_leader_gives_up_the_log_for_its_peers_before_its_older_snapshot() {
         let node = &cluster.nodes[&leader];
         (node.pinned.is_some(), node.files.verified > 0)
     };
-    assert_eq!(measure(3 << 20, 0, 1000), (true, false));
-    assert_eq!(measure(1 << 20, 2 << 20, 1000), (true, false), "the history goes first");
+    assert_eq!(measure(7 << 20, 0, 1000), (true, false));
+    assert_eq!(measure(1 << 20, 6 << 20, 1000), (true, false), "the history goes first");
     assert_eq!(measure(1 << 20, 0, 1000), (false, false));
     assert_eq!(measure(1 << 20, 0, 0), (false, true));
 }
@@ -575,13 +575,110 @@ fn become_short_during_a_transfer(is_newest_damaged: bool) -> Files {
     cluster.take_snapshot_files(leader)
 }
 
-/// The journal deletes the older snapshot right after the last verdict, and measures the disk. The space
-/// of a file that was still open would be missing, so the node would stop protecting its next snapshot.
+/// The space of a deleted file isn't free while it is open.
 #[test]
-fn a_short_leader_closes_its_older_snapshot_before_that_is_deleted() {
+fn a_short_leader_closes_its_older_snapshot_when_that_is_deleted() {
     let files = become_short_during_a_transfer(false);
-    assert!(files.verified > 0);
-    assert!(!files.has_verified_beside_older);
+    assert_eq!((files.verified, files.sending.len()), (1, 0));
+}
+
+#[test]
+fn a_download_whose_sender_is_silent_is_deleted() {
+    let (mut cluster, _, late) = with_a_late_follower();
+    cluster.run_until("a download", |cluster| cluster.nodes[&late].files.receiving.is_some());
+    cluster.loses_snapshot_messages = true;
+    cluster.run_ms(11_000);
+    assert_eq!(cluster.nodes[&late].files.received, 0);
+    assert!(cluster.nodes[&late].files.receiving.is_none());
+}
+
+/// Tells a node without a snapshot that so many bytes are free, and that its segments have 1 MiB.
+fn leave_free(cluster: &mut Cluster, node: NodeId, free_bytes: u64) {
+    let mut usage = DiskUsage::default();
+    usage.free_bytes = Some(free_bytes);
+    usage.segment_bytes = 1 << 20;
+    usage.written_bytes = cluster.nodes[&node].written_bytes;
+    cluster.input(node, Input::DiskUsage(Box::new(usage)));
+    cluster.run_ms(100);
+}
+
+fn last_index(cluster: &Cluster, node: NodeId) -> u64 {
+    cluster.nodes[&node].router.group().raft().last().index.0
+}
+
+#[test]
+fn a_follower_drops_a_command_that_exceeds_its_grant_and_asks_again_once_it_fits() {
+    let mut cluster = Cluster::upgraded(3);
+    let [leader, short, _] = cluster.roles();
+    leave_free(&mut cluster, short, 7 << 20);
+    assert!(is_stored(&cluster.call(leader, 1, set("large", &"x".repeat(3 << 20)))));
+    cluster.run_ms(100);
+    assert!(last_index(&cluster, short) < last_index(&cluster, leader));
+
+    leave_free(&mut cluster, short, 11 << 20);
+    assert_eq!(last_index(&cluster, short), last_index(&cluster, leader));
+}
+
+fn delete(key: &str) -> Request {
+    Request::run(Command::Delete(Key::new(key.to_owned())))
+}
+
+/// Otherwise it would never get the deletes that end its shortage.
+#[test]
+fn a_full_follower_still_gets_entries_while_the_majority_has_room() {
+    let mut cluster = Cluster::upgraded(3);
+    let [leader, full, _] = cluster.roles();
+    assert!(is_stored(&cluster.call(leader, 1, set("k", "v"))));
+    leave_free(&mut cluster, full, 5 << 20);
+    assert!(cluster.nodes[&leader].router.group().raft().is_full(full));
+
+    cluster.call(leader, 1, delete("k"));
+    cluster.run_ms(100);
+    assert_eq!(cluster.nodes[&full].router.group().fsm().keys(), 0);
+}
+
+#[test]
+fn full_nodes_take_deletes_at_each_node_unless_their_journals_have_no_room() {
+    let mut cluster = Cluster::upgraded(3);
+    let nodes = cluster.roles();
+    let [leader, one, another] = nodes;
+    for key in ["0", "1", "2", "last"] {
+        assert!(is_stored(&cluster.call(leader, 1, set(key, "v"))));
+    }
+    for node in [one, another, leader] {
+        leave_free(&mut cluster, node, 5 << 20);
+    }
+
+    for (number, node) in nodes.into_iter().enumerate() {
+        let refused = cluster.send(node, 2, set("new", "v"));
+        let deleted = cluster.send(node, 2, delete(&number.to_string()));
+        assert_eq!(error(&cluster.wait_for(refused)).0, ErrorKind::DiskFull);
+        assert!(matches!(cluster.wait_for(deleted), Reply::Answers(_)), "at {node}");
+    }
+    assert_eq!(cluster.nodes[&leader].router.group().fsm().keys(), 1);
+
+    for node in [one, another] {
+        fill(&mut cluster, node.0, 2000);
+    }
+    cluster.run_ms(1000);
+    assert_eq!(error(&cluster.call(leader, 1, delete("last"))).0, ErrorKind::DiskFull);
+}
+
+/// The download would fill the disk, and fail.
+#[test]
+fn an_offer_that_does_not_fit_waits_until_the_follower_has_room() {
+    let (mut cluster, _, late) = with_a_late_follower();
+    let measure = |cluster: &mut Cluster, free_bytes| {
+        let mut usage = DiskUsage::default();
+        usage.free_bytes = Some(free_bytes);
+        cluster.input(late, Input::DiskUsage(Box::new(usage)));
+    };
+    measure(&mut cluster, 10);
+    cluster.run_ms(3000);
+    assert_eq!(cluster.nodes[&late].files.begun, 0);
+
+    measure(&mut cluster, 1 << 30);
+    cluster.run_until("the snapshot", |cluster| cluster.nodes[&late].files.received == 1);
 }
 
 #[test]

@@ -191,6 +191,10 @@ pub(crate) enum GroupInput {
 pub struct DiskUsage {
     /// The bytes that may still be written; `None` if the system doesn't tell.
     pub free_bytes: Option<u64>,
+    /// The size of the volume; `None` if the system doesn't tell.
+    pub volume_bytes: Option<u64>,
+    /// The size of the snapshots that are being written or received, or aren't listed yet.
+    pub unlisted_bytes: u64,
     /// The size of the history.
     pub history_bytes: u64,
     /// The size of all segments, and of the snapshots that the journal lists.
@@ -297,6 +301,8 @@ pub struct Effects {
     /// The record of passwords that the node has to store, if it has changed. The next start gets it in
     /// [`Requirepass`](super::Requirepass).
     pub password_record: Option<Record>,
+    /// Whether the journal has to measure the disk, because little of it is left.
+    pub measures_disk: bool,
     /// When the next turn is due, even without an input.
     pub wake_at: Option<Time>,
     /// The inputs that can wait until then.

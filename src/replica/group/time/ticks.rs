@@ -118,7 +118,7 @@ pub fn send(core: &mut Core, now: Now, envelope: Envelope) {
 
 /// Proposes ticks if keys are due, or if a read waits for a log time that no entry in the log has.
 pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
-    if !core.leads || core.clock.undecided_until.is_some() || core.is_log_held() {
+    if !can_tick(core) || core.clock.undecided_until.is_some() {
         return;
     }
 
@@ -131,7 +131,7 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
     }
 
     let has_waited = now.time.since(core.clock.ticked_at) >= tick_interval(core, now);
-    let has_disk_space = core.raft.majority_has_room(now.time);
+    let has_disk_space = core.raft.majority_takes_deletes(now.time);
     // Writes may wait for the memory of the expired keys.
     let is_urgent = is_key_due && has_disk_space && is_short_of_memory(core);
     let is_round_due = is_urgent || (is_key_due && has_waited);
@@ -139,21 +139,33 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
         return;
     }
 
-    // One tick is enough for a read. With full disks, a round also has only one.
+    // One tick is enough for a read. Without space for deletes, a round also has only one.
     let mut count = 1;
     if is_round_due && has_disk_space {
         let work_bytes = core.take_work_since_ticks();
         let for_writes = (work_bytes / WORK_PER_TICK_BYTES).min(MAX_TICKS as u64) as usize;
-        let most = if is_urgent { MAX_TICKS } else { (USUAL_TICKS + for_writes).min(MAX_TICKS) };
+        let is_rare = !core.raft.majority_has_room(now.time);
+        let most = if is_urgent || is_rare {
+            MAX_TICKS
+        } else {
+            (USUAL_TICKS + for_writes).min(MAX_TICKS)
+        };
         count = core.fsm.entries_to_expire(log_time).clamp(1, most);
     }
 
     core.clock.ticked_at = now.time;
     for _ in 0..count {
+        if core.raft.awaits_grant() {
+            return;
+        }
         if let Some(entry) = core.propose(now, Action::Tick) {
             core.clock.last_tick = entry.index;
         }
     }
+}
+
+fn can_tick(core: &Core) -> bool {
+    core.leads && !core.is_log_held() && !core.raft.awaits_grant()
 }
 
 fn tick_interval(core: &Core, now: Now) -> Duration {
@@ -176,7 +188,7 @@ fn next_tick_ms(core: &Core) -> Option<u64> {
 
 /// The time at which this leader has to propose the next tick.
 pub fn next_tick_at(core: &Core, now: Now) -> Option<Time> {
-    if !core.leads || core.is_log_held() {
+    if !can_tick(core) {
         return None;
     }
     let due_at = core.clock.time_of(now, next_tick_ms(core)?)?;
