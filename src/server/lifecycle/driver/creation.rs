@@ -72,7 +72,9 @@ impl Driver {
             if let Some(mut record) = record {
                 record.node = node.0;
                 record.passwords.cluster = ring.cluster;
-                record.save(&settings.data_dir)?;
+                if let Err(error) = record.save(&settings.data_dir) {
+                    log::warn!("cannot keep the record of earlier passwords: {error}");
+                }
             }
             io::Result::Ok((opened, ring))
         };
