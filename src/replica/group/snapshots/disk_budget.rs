@@ -37,6 +37,10 @@ const SETTLING_TIME: Duration = Duration::from_secs(1);
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 const MEASURE_INTERVAL_IF_FULL: Duration = Duration::from_secs(1);
 
+/// After this many snapshots in a row have found the disk full, writes don't wait for the next one,
+/// whatever the measurement says. A full btrfs, for example, reports free bytes that no new file gets.
+const MAX_ATTEMPTS: u32 = 3;
+
 /// The pause before a file that couldn't be opened is verified again.
 const VERIFY_AGAIN: Duration = Duration::from_secs(5);
 
@@ -111,6 +115,8 @@ struct Failure {
     written_bytes: u64,
     data_bytes: u64,
     retry_at: Time,
+    /// The number of snapshots that have failed in a row.
+    attempts: u32,
 }
 
 /// See the [module](self).
@@ -262,7 +268,8 @@ impl DiskBudget {
     /// Notes that the disk was full after `written_bytes` of a snapshot of this much data. A node that
     /// needs the space may try again at `retry_at`.
     pub fn on_not_written(&mut self, written_bytes: u64, data_bytes: u64, retry_at: Time) {
-        self.failure = Some(Failure { written_bytes, data_bytes, retry_at });
+        let attempts = self.failure.map_or(1, |failure| failure.attempts.saturating_add(1));
+        self.failure = Some(Failure { written_bytes, data_bytes, retry_at, attempts });
     }
 
     /// Returns whether the journal has to measure the disk now. It does so by itself as the log grows,
@@ -542,9 +549,10 @@ impl DiskBudget {
         self.is_freeing() || (self.step.is_some() && !self.has_failed(sizes))
     }
 
-    /// Whether a snapshot has failed for lack of space, and its bound still doesn't fit.
+    /// Whether a snapshot has failed for lack of space, and the next one is likely to fail too.
     fn has_failed(&self, sizes: &Sizes) -> bool {
-        self.failure.is_some() && sizes.bound_bytes() > self.available_bytes()
+        let seems_to_fit = sizes.bound_bytes() <= self.available_bytes();
+        self.failure.is_some_and(|failure| !seems_to_fit || failure.attempts >= MAX_ATTEMPTS)
     }
 
     /// Whether anything has changed since a snapshot has failed. Each attempt fills the disk for a moment.
