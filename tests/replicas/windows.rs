@@ -62,6 +62,7 @@ fn large_reads_wait_for_their_client_and_keep_a_later_write_out_of_the_log() {
         Request::run(call("HGETALL hash")),
         Request::run(call("HGETEX hash FIELDS 1 large")),
         together(vec![call("HSET other a b"), call("HVALS hash")]),
+        Request::run(call("EVAL return(redis.call('GET',KEYS[1])) 1 string")),
     ];
     for read in reads {
         for role in 0..2 {

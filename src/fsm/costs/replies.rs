@@ -10,7 +10,8 @@
 //! | a string | its size |
 //! | elements that are read | the size of their collection while that is small and the client has room; otherwise the read is tried |
 //! | elements that a write returns | their number, times the average size |
-//! | that of a script or of SCAN | nothing, because the data doesn't foretell it; the front end paces these |
+//! | that of a script | the large strings in its declared keys; the front end paces the rest, which the data doesn't foretell |
+//! | that of SCAN | nothing; the front end paces it |
 
 use std::collections::VecDeque;
 
@@ -36,6 +37,9 @@ const SMALL_BYTES: usize = 64 << 10;
 
 /// The size that a script is expected to store in each of its declared keys, at least.
 const SCRIPT_WRITE_BYTES: usize = 64 << 10;
+
+/// The most that is expected in the reply of a script. Many only read a few bits of a large string.
+const SCRIPT_REPLY_BYTES: usize = 256 << 10;
 
 /// The size that a script without declared keys is expected to store in any key. A window then takes
 /// 256 reads.
@@ -186,7 +190,8 @@ impl ReplyForecast<'_> {
                 offsets_between(*from, *to, self.string_bytes(key)).len()
             }
             Command::Many(many) if many.verb() == Verb::Get => self.strings_bytes(many),
-            Command::Call(call) if !call.is_script() && call.returns_data() => {
+            Command::Call(call) if call.is_script() => self.reply_to_script(call),
+            Command::Call(call) if call.returns_data() => {
                 let stored_bytes = match call.is_write() {
                     true => self.reply_to_write(call),
                     false => self.reply_to_read(call),
@@ -365,6 +370,20 @@ impl ReplyForecast<'_> {
             let Content::Rows(_, rows) = item.object().content else { return 0 };
             (bytes / rows.len().max(1)).saturating_mul(count).min(bytes)
         })
+    }
+
+    /// The size of the large strings that a script declares, and so may return.
+    fn reply_to_script(&self, call: &Call) -> usize {
+        let mut bytes = 0;
+        for (key, _) in call.named_keys().iter().take(MAX_LISTED_KEYS) {
+            let stored_bytes = self.measure(key, |item| item.string_len());
+            let key_bytes = stored_bytes.max(self.unapplied(key).largest_bytes);
+            // An earlier script is only assumed to store this much.
+            if key_bytes > SCRIPT_WRITE_BYTES {
+                bytes += key_bytes.min(SCRIPT_REPLY_BYTES);
+            }
+        }
+        bytes.min(SCRIPT_REPLY_BYTES)
     }
 
     /// The size of the reply to a call that only reads, as of the state.

@@ -77,7 +77,7 @@ impl Group {
 fn may_return_data(command: &Command) -> bool {
     match command {
         Command::Set { .. } => false,
-        Command::Call(call) => !call.is_script() && call.returns_data(),
+        Command::Call(call) => call.is_script() || call.returns_data(),
         _ => true,
     }
 }

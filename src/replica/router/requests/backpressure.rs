@@ -9,8 +9,8 @@
 //! connection. While the window is full, further requests are *paused*, reads and writes alike.
 //!
 //! The estimate goes by the data, and by the connection's earlier writes to the same keys. The replies
-//! that the data doesn't foretell, such as those of scripts, count nothing here. The front end paces
-//! them.
+//! that the data doesn't foretell, such as most of those of scripts, count nothing here. The front end
+//! paces them.
 //!
 //! The front end is told the first paused request. It stops decoding, and *resumes* the connection
 //! once the client has taken the replies before that request. If these replies turn out to be small,
