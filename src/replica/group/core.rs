@@ -464,6 +464,16 @@ impl Core {
         self.backlog.wanted_bytes = None;
     }
 
+    /// Notes a write that waits for room in the backlog.
+    pub fn want_work(&mut self, work_bytes: u64) {
+        self.backlog.is_long_write_waiting |= self.backlog.is_long(work_bytes);
+    }
+
+    /// Forgets the writes that wait for the backlog, unless a script keeps them from saying so again.
+    pub fn forget_wanted_work(&mut self) {
+        self.backlog.is_long_write_waiting &= self.is_log_held();
+    }
+
     /// How much of its allowance the running snapshot uses.
     #[inline]
     pub fn snapshot_usage(&self) -> Usage {

@@ -93,6 +93,7 @@ impl Group {
     /// Notes that the router is about to try all queued requests again, in their order.
     pub(crate) fn begin_retries(&mut self) {
         self.core.forget_wanted_memory();
+        self.core.forget_wanted_work();
         self.core.awaited_grant_bytes = 0;
     }
 

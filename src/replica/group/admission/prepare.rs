@@ -201,7 +201,7 @@ impl Group {
 
         let core = &mut self.core;
         let (proposal, cost) = self.speculation.proposal(core, batch_in(pending), &reply)?;
-        let verdict = check_after_scripts(core, cost);
+        let verdict = check_after_scripts(core, pending, cost);
         if verdict == Verdict::Refuse {
             return Err(out_of_memory(batch_in(pending)).into());
         }
@@ -291,8 +291,11 @@ fn check_before_waiting(core: &Core, now: Now, pending: &PendingRequest, cost: C
 
 /// Decides whether to admit a batch whose scripts have run. It began as a short write, and may have
 /// become a long one.
-fn check_after_scripts(core: &Core, cost: Cost) -> Verdict {
-    if core.backlog().is_long(cost.work_bytes) && core.backlog().is_full_for(cost.work_bytes) {
+fn check_after_scripts(core: &Core, pending: &PendingRequest, cost: Cost) -> Verdict {
+    let backlog = core.backlog();
+    let has_waited = pending.cost.is_some();
+    let gives_way = backlog.is_long_write_waiting && !has_waited;
+    if backlog.is_long(cost.work_bytes) && (gives_way || backlog.is_full_for(cost.work_bytes)) {
         return Verdict::WaitForWork;
     }
     check_memory(core, cost)
@@ -324,7 +327,10 @@ fn enforce(
 /// The reason for which a verdict makes its write wait, if it does.
 fn reason_to_wait(core: &mut Core, verdict: Verdict, cost: Cost) -> Option<Wait> {
     match verdict {
-        Verdict::WaitForWork => Some(Wait::Backlog),
+        Verdict::WaitForWork => {
+            core.want_work(cost.work_bytes);
+            Some(Wait::Backlog)
+        }
         Verdict::WaitForMemory => {
             core.want_memory(cost.growth.likely_bytes);
             Some(Wait::Memory)

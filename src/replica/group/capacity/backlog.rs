@@ -15,6 +15,7 @@
 //! |---|---|
 //! | Uncommitted entries count. | A burst arrives within one turn. |
 //! | A connection whose request has passed moves to the end of the queue. | One pipeline would starve the other clients. |
+//! | A script that turns out to be long gives way once to a waiting long write. | It has begun as a short one, and would take all room that becomes free while it runs. |
 //! | Where the keys give a high bound, the command runs on clones for a few thousand steps. | LREM on a long list mostly ends at once. |
 //! | Removing elements counts as no work. | The writes that added them have counted. |
 //! | Ticks, evictions, and changes of members, users and settings pass. | They are needed to end an overload. |
@@ -60,6 +61,8 @@ pub struct Backlog {
     pub forecast: Forecast,
     /// The likely growth of the first write in the router's queue that waits for memory.
     pub wanted_bytes: Option<u64>,
+    /// Whether a long write in the router's queue waits for room in its account.
+    pub is_long_write_waiting: bool,
     /// The work that was proposed since the last ticks. It is an upper bound on how many expiry
     /// times were set since then.
     pub work_since_ticks_bytes: u64,
@@ -79,6 +82,7 @@ impl Backlog {
             account_bytes: (config.max_backlog_bytes as u64).div_ceil(2),
             forecast: Forecast::default(),
             wanted_bytes: None,
+            is_long_write_waiting: false,
             work_since_ticks_bytes: 0,
         }
     }
