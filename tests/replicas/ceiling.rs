@@ -1,5 +1,6 @@
 //! No write takes the data set beyond its ceiling, and a full cache can still be used and emptied.
 
+use raftcache::replica::group::Input;
 use raftcache::request::{
     Answer, Batch, Call, Command, Condition, Consistency, ErrorKind, EvictionPolicy, Expiry, Guard,
     Key, MemoryChange, MemoryLimit, Reply, Request, SessionStamp, Value,
@@ -61,7 +62,15 @@ fn is_out_of_memory(reply: &Reply) -> bool {
 fn done(cluster: &mut Cluster, writes: impl IntoIterator<Item = Request>) -> usize {
     let [leader, ..] = cluster.roles();
     let sent = Vec::from_iter(writes.into_iter().map(|write| cluster.send(leader, 1, write)));
-    sent.into_iter().filter(|&asked| !is_out_of_memory(&cluster.wait_for(asked))).count()
+    let mut count = 0;
+    for asked in sent {
+        // After large replies, a pipeline waits until its client has taken them.
+        if cluster.held.contains(&asked) {
+            cluster.input(leader, Input::Resume(asked.1));
+        }
+        count += usize::from(!is_out_of_memory(&cluster.wait_for(asked)));
+    }
+    count
 }
 
 fn integer(cluster: &mut Cluster, line: &str) -> i64 {

@@ -146,7 +146,9 @@ impl World {
         let victim = self.rng.random_range(0..self.plan.shards);
         let mut backup = self.copy_disks(victim);
         if self.rng.random_bool(0.5) {
-            // Later, most clusters have a password already.
+            // Later, most clusters have a password already. Without the record of its first start,
+            // which takes a moment to write, a node couldn't tell which password the edit replaces.
+            self.pass(SECOND);
             self.roll_out_new_password();
         }
         self.operate_amid_faults();

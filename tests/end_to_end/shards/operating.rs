@@ -298,7 +298,7 @@ fn a_shard_whose_members_all_get_a_first_password_names_a_way_out_that_works() {
     };
 
     restart(&mut shards, true);
-    shards.all.nodes[1].wait_log("while a member of this one has its earlier settings");
+    shards.all.nodes[1].wait_log("at the first shard, and then `cachecli passwd --require`");
     restart(&mut shards, false);
     shards.leader(1);
     for line in ["passwd", "passwd --require"] {
@@ -336,7 +336,7 @@ fn an_edited_password_reaches_a_shard_whose_members_all_have_it_already() {
         node.flags.push("--requirepass=new".to_owned());
     }
     shards.all.nodes[1].start();
-    shards.all.nodes[1].wait_log("give it to the first shard");
+    shards.all.nodes[1].wait_log("give every member the password that your clients should use");
     shards.all.nodes[0].start();
 
     eventually("the second shard serves its key", || {
