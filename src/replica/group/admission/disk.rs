@@ -14,7 +14,12 @@ use crate::replica::group::requests::pending::{NO_LEADER, NotTaken, PendingReque
 use crate::replica::group::time::log_clock::Now;
 use crate::request::{ErrorKind, Reply, Request};
 
-const DISK_FULL: &str = "disk full, not applied: free disk space on the nodes (reads still work)";
+const DISK_FULL: &str =
+    "disk full, not applied: free disk space on the nodes, or delete keys (reads still work)";
+
+/// The error for a write that adds no data, but whose entry doesn't fit.
+const NO_ROOM_FOR_DELETE: &str =
+    "disk full, not applied: free disk space on the nodes, or delete fewer keys at a time";
 
 /// About the size of the largest entry.
 const MAX_ENTRY_BYTES: u64 = 32 << 20;
@@ -79,7 +84,8 @@ pub fn check_grant(
     let growth_bytes = if is_final { cost.growth.max_bytes } else { cost.growth.likely_bytes };
     let bytes = growth_bytes.max(entry_bytes);
     if bytes > core.reachable_grant_bytes {
-        return Err(NotTaken::error(ErrorKind::DiskFull, DISK_FULL));
+        let reason = if adds_data(&pending.request, cost) { DISK_FULL } else { NO_ROOM_FOR_DELETE };
+        return Err(NotTaken::error(ErrorKind::DiskFull, reason));
     }
     core.awaited_grant_bytes = core.awaited_grant_bytes.max(bytes);
     Err(Wait::Backlog.into())
