@@ -374,6 +374,11 @@ impl ReplyForecast<'_> {
 
     /// The size of the large strings that a script declares, and so may return.
     fn reply_to_script(&self, call: &Call) -> usize {
+        // Without the state, every key would count as large.
+        if self.fsm.is_none() {
+            return 0;
+        }
+
         let mut bytes = 0;
         for (key, _) in call.named_keys().iter().take(MAX_LISTED_KEYS) {
             let stored_bytes = self.measure(key, |item| item.string_len());

@@ -201,7 +201,10 @@ impl Group {
 
         let core = &mut self.core;
         let (proposal, cost) = self.speculation.proposal(core, batch_in(pending), &reply)?;
-        let verdict = check_after_scripts(core, pending, cost);
+        let verdict = match self.speculation.gives_way(core, pending, cost) {
+            true => Verdict::WaitForWork,
+            false => check_after_scripts(core, cost),
+        };
         if verdict == Verdict::Refuse {
             return Err(out_of_memory(batch_in(pending)).into());
         }
@@ -291,11 +294,8 @@ fn check_before_waiting(core: &Core, now: Now, pending: &PendingRequest, cost: C
 
 /// Decides whether to admit a batch whose scripts have run. It began as a short write, and may have
 /// become a long one.
-fn check_after_scripts(core: &Core, pending: &PendingRequest, cost: Cost) -> Verdict {
-    let backlog = core.backlog();
-    let has_waited = pending.cost.is_some();
-    let gives_way = backlog.is_long_write_waiting && !has_waited;
-    if backlog.is_long(cost.work_bytes) && (gives_way || backlog.is_full_for(cost.work_bytes)) {
+fn check_after_scripts(core: &Core, cost: Cost) -> Verdict {
+    if core.backlog().is_long(cost.work_bytes) && core.backlog().is_full_for(cost.work_bytes) {
         return Verdict::WaitForWork;
     }
     check_memory(core, cost)

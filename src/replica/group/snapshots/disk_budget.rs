@@ -376,7 +376,7 @@ impl DiskBudget {
         let alone_bytes = volume_bytes.saturating_sub(journal_bytes + segment_bytes);
 
         // No snapshot can fit, so there is no room to keep. Only deletes can make some.
-        if self.has_failed(sizes) && alone_bytes < sizes.bound_bytes() {
+        if self.failure.is_some() && available_bytes.max(alone_bytes) < sizes.bound_bytes() {
             return available_bytes;
         }
         // Without a segment of log, no snapshot would be tried, and nothing would ever change.

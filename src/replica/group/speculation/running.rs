@@ -12,7 +12,7 @@ use crate::lua::stack::{Need, Stack};
 use crate::raft::{EntryId, Index, Payload, Term, Time};
 use crate::replica::group::core::Core;
 use crate::replica::group::requests::long_calls::Work;
-use crate::replica::group::requests::pending::{Stage, Wait};
+use crate::replica::group::requests::pending::{PendingRequest, Stage, Wait};
 use crate::replica::group::requests::ticket::Ticket;
 use crate::request::SessionStamp;
 use crate::request::shards::Place;
@@ -149,6 +149,20 @@ impl Speculation {
             return Err(Wait::Script.into());
         }
         Ok(())
+    }
+
+    /// Decides whether finished scripts with this cost have to run again, after a long write that
+    /// waits. That happens once, and only if their request has the time for it.
+    pub fn gives_way(&mut self, core: &Core, pending: &PendingRequest, cost: Cost) -> bool {
+        let backlog = core.backlog();
+        let is_long = |cost: &Cost| backlog.is_long(cost.work_bytes);
+        let has_waited = pending.cost.as_deref().is_some_and(is_long);
+        let has_time = self.stopwatch.spent < time_limit(core) / 2;
+        let gives_way = backlog.is_long_write_waiting && is_long(&cost) && !has_waited && has_time;
+
+        // The other write may have been tried already in this turn.
+        self.turn.wants_next |= gives_way;
+        gives_way
     }
 
     /// Makes a request the log holder, and brings the speculative state up to the last entry.
