@@ -199,7 +199,8 @@ impl Leader {
             if progress.batch_until.is_some() {
                 continue;
             }
-            if majority_has_room && !progress.wants_entries(now, core.config.election_timeout_max) {
+            if majority_has_room && !progress.wants_entries(now, 2 * core.config.heartbeat_interval)
+            {
                 // The majority has room without this follower. The little that fits on its disk is
                 // kept for a time when it is needed.
                 continue;

@@ -308,7 +308,10 @@ impl DiskBudget {
         // A journal that has found the disk full has to try again, or it would never have room.
         let may_spare = situation.sizes.running.is_some() || situation.journal_has_room;
         let has_no_segment = self.available_bytes() < self.needed_bytes + self.usage.segment_bytes;
-        self.spares_disk = may_spare && has_no_segment;
+        // If the next segment can't fit anyway, the journal has to learn that before its last one is used
+        // up. It keeps that one for catching up with a new leader, on which reads depend.
+        let can_prepare = self.available_bytes() >= self.usage.segment_bytes;
+        self.spares_disk = may_spare && has_no_segment && can_prepare;
 
         let bytes = self.grant_bytes(situation);
         let reachable_bytes = self.reachable_bytes(situation, bytes);
