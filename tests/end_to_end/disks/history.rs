@@ -75,7 +75,11 @@ fn a_flush_under_load_is_undone_long_after_its_segment_was_compacted() {
     before.verify(&mut cluster.user(), Consistency::Linearizable);
     says(&cluster, "cachecli import --verify by-index --match 'before:*'", 0, "0 differ");
 
-    says(&cluster, "cachecli status", 0, "history: node3 reaches back to 20");
+    // A thread finds out how far the history reaches, and this test may be quicker than its first look.
+    eventually("the status shows the history", || {
+        let status = shell(&cluster, "cachecli status", 0);
+        if status.contains("history: node3 reaches back to 20") { Ok(()) } else { Err(status) }
+    });
     let metrics =
         "exec 3<>/dev/tcp/${3/:/\\/}; printf 'GET /metrics HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3";
     says(&cluster, metrics, 0, "\nraftcache_history_since_timestamp_seconds 1");
