@@ -202,7 +202,8 @@ impl Leader {
             if majority_has_room && !progress.wants_entries(now, 2 * core.config.heartbeat_interval)
             {
                 // The majority has room without this follower. The little that fits on its disk is
-                // kept for a time when it is needed.
+                // kept for a time when it is needed. A full follower asks for entries after each
+                // heartbeat, so the leader stops sending soon after it has stopped asking.
                 continue;
             }
 

@@ -10,8 +10,8 @@
 //! | a string | its size |
 //! | elements that are read | the size of their collection while that is small and the client has room; otherwise the read is tried |
 //! | elements that a write returns | their number, times the average size |
-//! | that of a script | the large strings in its declared keys; the front end paces the rest, which the data doesn't foretell |
-//! | that of SCAN | nothing; the front end paces it |
+//! | the reply of a script | the large strings in its declared keys; the front end paces the rest, which the data doesn't foretell |
+//! | the reply of SCAN | nothing; the front end paces it |
 
 use std::collections::VecDeque;
 

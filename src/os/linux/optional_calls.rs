@@ -12,7 +12,7 @@ use rustix::process::{DumpableBehavior, Pid, WaitOptions, set_dumpable_behavior,
 pub(super) struct OptionalCall {
     /// The name by which a filter allows it.
     name: &'static str,
-    /// What happens without it.
+    /// What the node loses if the system forbids this call.
     consequence: &'static str,
     /// Makes the call. It must not allocate or lock, because it also runs right after a fork.
     call: fn() -> i32,
