@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use raftcache::client::Trust;
 
 use super::Site;
-use crate::support::processes::{PATIENCE, cached};
+use crate::support::processes::{PATIENCE, cached, eventually};
 use crate::support::tools;
 
 const CA: &str = "basicConstraints=critical,CA:TRUE|keyUsage=critical,keyCertSign";
@@ -71,8 +71,16 @@ fn start(site: &mut Site, trusted: &[&str], more_flags: &str) {
     site.run(command);
 }
 
-/// Returns the reply to the PING of a client that trusts only `root`, and has this certificate.
+/// Returns the reply to the PING of a client that trusts only `root`, and has this certificate. A node
+/// listens before it has elected itself, so this waits until it has loaded its data.
 fn ping(site: &Site, name: &str) -> String {
+    eventually("the node has loaded its data", || {
+        let reply = ping_once(site, name);
+        if reply.starts_with("-LOADING") { Err(reply) } else { Ok(reply) }
+    })
+}
+
+fn ping_once(site: &Site, name: &str) -> String {
     let files = ["crt", "key"].map(|kind| site.path(&format!("{name}.{kind}")));
     let trust = Trust::authority(site.path("root.crt")).unwrap();
     let trust = trust.with_certificate(&files[0], &files[1]).unwrap();
