@@ -86,7 +86,9 @@ fn a_job_from_before_an_installed_snapshot_is_ignored() {
 fn reads_of_a_bitmap_between_two_writes_are_not_all_copied_in_one_turn() {
     let mut cluster = with_large_set();
     let [leader, ..] = cluster.roles();
-    cluster.send(leader, 1, call("SETBIT b 80000 1"));
+    // Another client makes the bitmap, so the reads aren't expected to be large, and don't pause.
+    cluster.send(leader, 2, call("SETBIT b 80000 1"));
+    cluster.send(leader, 1, call("SETBIT other 1 1"));
     let reads = [(); 200].map(|()| cluster.send(leader, 1, get("b")));
     cluster.call(leader, 1, call("SETBIT b 1 1"));
     assert_eq!(cluster.reply(reads[150]), None);

@@ -254,10 +254,25 @@ fn a_client_that_reads_nothing_gets_few_of_600_large_replies() {
             client.send(&vec![read.to_owned(); 600]);
             client.run_ms(5000);
 
-            // A window of 4 MiB takes five of them.
+            // A window takes two of them. The socket takes the first window, so a second follows.
             let made = client.reply_bytes / LARGE_BYTES;
-            assert!((1..=5).contains(&made), "{made} replies to {read} at the {place:?}");
+            assert!((1..=4).contains(&made), "{made} replies to {read} at the {place:?}");
         }
+    }
+}
+
+#[test]
+fn a_client_that_reads_nothing_gets_one_mebibyte_of_medium_replies() {
+    for place in [Place::Leader, Place::Follower] {
+        let value = "x".repeat(10_000);
+        let client = &mut connect(place, ReadMode::Lease, vec![set("string", &value)]);
+        client.send(&["INCR n".to_owned()]);
+        client.send(&vec!["GET string".to_owned(); 1000]);
+        client.run_ms(1000);
+
+        // The socket takes the first MiB, and the node holds the second.
+        let made = client.reply_bytes / value.len();
+        assert!((100..=2 * 106).contains(&made), "{made} replies at the {place:?}");
     }
 }
 
@@ -276,7 +291,7 @@ fn reads_wait_behind_many_small_additions_and_behind_a_script_without_keys() {
     let additions = vec![format!("APPEND new {}", "x".repeat(100)); 500];
     let script = vec!["EVAL redis.call('SET','new',string.rep('x',50000)) 0".to_owned()];
 
-    for (writes, most) in [(additions, 84), (script, 256)] {
+    for (writes, most) in [(additions, 45), (script, 256)] {
         let client = &mut connect(Place::Follower, ReadMode::Lease, Vec::new());
         client.send(&writes);
         client.send(&vec!["GET new".to_owned(); 500]);

@@ -348,7 +348,7 @@ fn a_leader_refuses_the_writes_behind_an_unknown_one_for_good() {
 fn a_resume_before_the_replies_is_not_lost() {
     let mut cluster = start();
     let follower = cluster.follower();
-    cluster.call(follower, 0, set("page", &"x".repeat(500_000)));
+    cluster.call(follower, 0, set("page", &"x".repeat(125_000)));
     cluster.run_ms(200);
     let asked = send_all(&mut cluster, follower, vec![get("page"); 12]);
     cluster.run_ms(1);

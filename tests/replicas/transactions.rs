@@ -90,8 +90,9 @@ fn the_leader_counts_the_writes_that_are_not_yet_applied() {
     let [leader, ..] = cluster.roles();
     let push = Request::run(call(&format!("RPUSH list {}", "x".repeat(1 << 20))));
     let drain = || together([vec![call("LRANGE list 0 -1"); 60], vec![delete("list")]].concat());
-    let sent = [push, drain(), Request::run(call("LPOP list")), drain()];
-    let sent = sent.map(|request| cluster.send(leader, 1, request));
+    // One connection would pause behind the large replies, until the earlier writes are applied.
+    let sent = [(1, push), (2, drain()), (3, Request::run(call("LPOP list"))), (4, drain())];
+    let sent = sent.map(|(connection, request)| cluster.send(leader, connection, request));
     let [_, refused, popped, emptied] = sent.map(|asked| cluster.wait_for(asked));
     assert_eq!(error(&refused).0, ErrorKind::Invalid);
     assert!(popped.size_bytes() > 1 << 20);

@@ -30,20 +30,22 @@ use crate::types::{Content, Flags};
 const HUGE_BYTES: usize = 64 << 20;
 
 /// The size that is expected of a value while the state can't be read.
-const UNKNOWN_BYTES: usize = 256 << 10;
+const UNKNOWN_BYTES: usize = 64 << 10;
 
 /// A call whose reply can exceed this size is measured.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// The size that a script is expected to store in each of its declared keys, at least.
-const SCRIPT_WRITE_BYTES: usize = 64 << 10;
+/// The size that a script is expected to store in each of its declared keys, at least. A window
+/// then takes 64 reads of such a key.
+const SCRIPT_WRITE_BYTES: usize = 16 << 10;
 
-/// The most that is expected in the reply of a script. Many only read a few bits of a large string.
-const SCRIPT_REPLY_BYTES: usize = 256 << 10;
+/// The size that is expected of the reply of a script that declares a large string. It isn't the size
+/// of the string, because many scripts only read a few bits.
+const SCRIPT_REPLY_BYTES: usize = 64 << 10;
 
 /// The size that a script without declared keys is expected to store in any key. A window then takes
 /// 256 reads.
-const UNDECLARED_WRITE_BYTES: usize = 16 << 10;
+const UNDECLARED_WRITE_BYTES: usize = 4 << 10;
 
 /// A request that writes less isn't recorded, unless it can only add. The others mostly overwrite a
 /// field or a score, so their sum would pause the reads of a key that never grows.
@@ -372,23 +374,20 @@ impl ReplyForecast<'_> {
         })
     }
 
-    /// The size of the large strings that a script declares, and so may return.
+    /// The size of the reply to a script. It counts only if the script declares a large string.
     fn reply_to_script(&self, call: &Call) -> usize {
         // Without the state, every key would count as large.
         if self.fsm.is_none() {
             return 0;
         }
 
-        let mut bytes = 0;
         for (key, _) in call.named_keys().iter().take(MAX_LISTED_KEYS) {
             let stored_bytes = self.measure(key, |item| item.string_len());
-            let key_bytes = stored_bytes.max(self.unapplied(key).largest_bytes);
-            // An earlier script is only assumed to store this much.
-            if key_bytes > SCRIPT_WRITE_BYTES {
-                bytes += key_bytes.min(SCRIPT_REPLY_BYTES);
+            if stored_bytes.max(self.unapplied(key).largest_bytes) > SCRIPT_REPLY_BYTES {
+                return SCRIPT_REPLY_BYTES;
             }
         }
-        bytes.min(SCRIPT_REPLY_BYTES)
+        0
     }
 
     /// The size of the reply to a call that only reads, as of the state.

@@ -35,12 +35,18 @@ use crate::replica::group::requests::pending::{PendingRequest, batch_of};
 use crate::replica::group::{Group, Ticket};
 use crate::request::{Reply, Request};
 
-/// A request begins only while the requests in flight before it, and their expected replies, are
-/// each smaller than this.
-const WINDOW_BYTES: usize = 4 << 20;
+/// A request begins only while the requests in flight before it are smaller than this.
+const WINDOW_REQUEST_BYTES: usize = 4 << 20;
 
-/// The size of a window while all connections together have much in flight.
+/// Their expected replies have to be smaller than this, too. A client that doesn't read keeps them,
+/// so this is the size of unread replies at which the front end stops decoding.
+const WINDOW_REPLY_BYTES: usize = 1 << 20;
+
+/// Both sizes of a window while all connections together have much in flight.
 const NARROW_WINDOW_BYTES: usize = 256 << 10;
+
+/// A single reply is charged at most this much, so that a few huge estimates don't narrow all windows.
+const MAX_ESTIMATE_BYTES: usize = 4 << 20;
 
 /// Windows are narrow while the expected replies of all connections reach this size.
 const ALL_REPLIES_BYTES: usize = 64 << 20;
@@ -86,10 +92,6 @@ impl Sizes {
         self.requests -= other.requests;
         self.request_bytes -= other.request_bytes;
         self.reply_bytes -= other.reply_bytes;
-    }
-
-    fn are_below(self, limit_bytes: usize) -> bool {
-        self.request_bytes < limit_bytes && self.reply_bytes < limit_bytes
     }
 }
 
@@ -207,8 +209,11 @@ impl Window {
         let all_requests_bytes = group.config().max_pending_bytes / ALL_REQUESTS_DIVISOR;
         let is_scarce = totals.charged.reply_bytes >= ALL_REPLIES_BYTES
             || totals.charged.request_bytes >= all_requests_bytes;
-        let window_bytes = if is_scarce { NARROW_WINDOW_BYTES } else { WINDOW_BYTES };
-        if !self.charged.are_below(window_bytes) {
+        let max_request_bytes = if is_scarce { NARROW_WINDOW_BYTES } else { WINDOW_REQUEST_BYTES };
+        let max_reply_bytes = if is_scarce { NARROW_WINDOW_BYTES } else { WINDOW_REPLY_BYTES };
+        if self.charged.request_bytes >= max_request_bytes
+            || self.charged.reply_bytes >= max_reply_bytes
+        {
             return false;
         }
         // Tiny writes reach the limit on pending requests long before that on their bytes.
@@ -217,7 +222,7 @@ impl Window {
         }
 
         // Rough estimates may take half of the window. The rest is left to measured ones.
-        let spare_bytes = (window_bytes / 2).saturating_sub(self.charged.reply_bytes);
+        let spare_bytes = (max_reply_bytes / 2).saturating_sub(self.charged.reply_bytes);
         let sizes = Sizes {
             requests: count_requests(group, pending),
             request_bytes: pending.request.size_bytes(),
@@ -284,7 +289,7 @@ impl Window {
         if bytes > 0 && claim.blocking_call(request).is_some() {
             return 0;
         }
-        bytes.min(WINDOW_BYTES)
+        bytes.min(MAX_ESTIMATE_BYTES)
     }
 
     /// Forgets the writes that the state shows by now. `next` is the request that is about to begin.
@@ -359,7 +364,7 @@ impl Window {
     /// Whether the replies have exceeded their estimates by a whole window.
     #[inline]
     pub fn is_overrun(&self) -> bool {
-        self.excess_bytes >= WINDOW_BYTES
+        self.excess_bytes >= WINDOW_REPLY_BYTES
     }
 
     /// Takes back the last reads of an overrun window, as far as they still wait in the group.
@@ -389,7 +394,7 @@ impl Window {
     /// estimates.
     pub fn can_go_on(&self) -> bool {
         !self.awaits_client()
-            && self.charged.request_bytes < WINDOW_BYTES / 2
+            && self.charged.request_bytes < WINDOW_REQUEST_BYTES / 2
             && self.charged.reply_bytes < SMALL_REPLIES_BYTES
     }
 
