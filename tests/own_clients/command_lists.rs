@@ -6,7 +6,7 @@ use std::net::TcpStream;
 
 use bytes::Bytes;
 use raftcache::protocol::calls::{Effect, declaration_of};
-use raftcache::request::Category;
+use raftcache::request::{Category, Key};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
@@ -97,7 +97,8 @@ fn treatment_of(client: &mut Proxied, call: &[String]) -> Treatment {
     match (seen.requests, seen.stamps.len()) {
         (3, 2) => Treatment::Read,
         (3, 3) => Treatment::Either,
-        (4, 4) => Treatment::Write,
+        // Both writes are cancelled, and the second is sent again.
+        (5, 5) => Treatment::Write,
         _ => panic!("{}: {commands}: {seen:?}", client.driver.name),
     }
 }
@@ -149,6 +150,8 @@ fn the_clients_know_the_reads_and_the_writes_of_a_node() {
             let args = as_bytes(call);
             let is_data_read = declaration_of(&args).unwrap().is_in(Category::Read);
             let allowed: &[_] = match Effect::of(&args).unwrap() {
+                // No cancellation reaches all shards.
+                Effect::Write if call[0].starts_with("flush") => &[Treatment::Either],
                 Effect::Write => &[Treatment::Write],
                 Effect::Read if is_data_read => &[Treatment::Read],
                 // The help is the same wherever it stands.
@@ -172,4 +175,51 @@ fn the_clients_know_the_reads_and_the_writes_of_a_node() {
             assert_eq!(treatment_of(client, &words), expected, "{name}: {call}");
         }
     });
+}
+
+/// With shards, a cancellation with another key would miss the stored reply, and the write would be
+/// executed twice.
+#[test]
+fn a_cancellation_names_the_key_of_its_write_and_finds_the_stored_reply() {
+    let cluster = Cluster::one(&["--request-timeout-ms=60000"]);
+    let has_session = true;
+    let mut clients = Proxied::start_all(&cluster.nodes[0].address, has_session);
+    clients.retain(|client| client.driver.pipelines_stamped_writes());
+
+    let mut calls = samples();
+    calls.retain(|call| Effect::of(&as_bytes(call)) == Some(Effect::Write));
+    calls.retain(|call| call[0] != "getex" && !call[0].starts_with("flush"));
+    for line in ["set k v nx get", "msetex 2 a 1 b 2", "bitop and a b", "zmpop 1 a min"] {
+        calls.push(line.split(' ').map(str::to_owned).collect());
+    }
+
+    // The samples share their keys, so the clients take turns.
+    for client in &mut clients {
+        let name = client.driver.name.clone();
+        let mut found_count = 0;
+        for mut call in calls.clone() {
+            let args = as_bytes(&call);
+            let mut keys = declaration_of(&args).unwrap().keys_of(args.len(), |at| &args[at]);
+            // A message has no key, and belongs to the first shard, as database 1 does.
+            let (position, db) = keys.next().map_or((1, 1), |(position, _)| (position, 0));
+            call[position].clone_from(&name);
+
+            let commands = format!("{} INCRBY,counter,1", call.join(","));
+            let expected = client.driver.pipeline(&commands);
+            client.expect(Plan::default(), "FLUSHALL", "OK");
+            let plan = Plan::cutting(Cut::Replies(0));
+            let (outcomes, seen) = client.under(plan, |driver| driver.pipeline(&commands));
+            client.expect(Plan::default(), "FLUSHALL", "OK");
+
+            let key = Key { db, name: name.clone().into() };
+            assert_eq!(seen.keys_without_effect[0], key, "{name}: {call:?}");
+
+            // Many samples have arguments that their command refuses.
+            if !expected.starts_with("failed") {
+                assert_eq!(outcomes, expected, "{name}: {call:?}");
+                found_count += 1;
+            }
+        }
+        assert!(found_count > calls.len() / 2, "{name}: {found_count} of {}", calls.len());
+    }
 }

@@ -13,7 +13,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::drivers::{Driver, concurrently};
-use crate::proxy::{Cut, Fault, NO_LEADER, Plan, Proxied, Seen};
+use crate::proxy::{Cut, Fault, NO_LEADER, OUT_OF_MEMORY, Plan, Proxied, Seen};
 use crate::support::processes::{Cluster, User};
 
 /// The number of pipelines of each client before the node is rolled back, and again after that.
@@ -81,7 +81,7 @@ impl History {
                 self.check_executions(number, step.outcome)?;
             }
             if let Outcome::Value(value) = step.outcome {
-                self.check_order(number, value, driver)?;
+                self.check_order(number, value)?;
             }
         }
         Ok(())
@@ -117,13 +117,7 @@ impl History {
 
     /// Checks that a result has the writes before its request, and none of those behind it. The proxy
     /// delays no request, so that holds for writes with an unknown outcome too.
-    fn check_order(&self, number: usize, value: u64, driver: &Driver) -> Result<(), String> {
-        // If a cut hides that a node has refused a stamped write, that may follow the writes behind it.
-        let may_be_reordered = driver.pipelines_stamped_writes() && self.seen.lost_errors > 0;
-        if self.steps[number].is_write && may_be_reordered {
-            return Ok(());
-        }
-
+    fn check_order(&self, number: usize, value: u64) -> Result<(), String> {
         for other in 0..self.steps.len() {
             let count = executions(value, other);
             if other < number {
@@ -147,6 +141,7 @@ struct Totals {
     failed_reads: usize,
     cuts: usize,
     errors: usize,
+    lost_errors: usize,
     expired: usize,
     displaced: usize,
 }
@@ -164,6 +159,7 @@ impl Totals {
         }
         self.cuts += seen.cuts;
         self.errors += seen.errors;
+        self.lost_errors += seen.lost_errors;
         self.expired += seen.expired;
         self.displaced += seen.displaced;
     }
@@ -191,13 +187,18 @@ impl Subject {
             let request = self.rng.random_range(0..requests);
             let request_bytes = self.rng.random_range(0..requests * REQUEST_BYTES);
             let reply_bytes = self.rng.random_range(0..requests * REPLY_BYTES);
-            match self.rng.random_range(0..20) {
+            match self.rng.random_range(0..22) {
                 0..5 => plan.cuts.push_back(Cut::Requests(request_bytes)),
                 5..10 => plan.cuts.push_back(Cut::Replies(reply_bytes)),
                 10..13 => _ = plan.faults.insert(request, Fault::Refusal(NO_LEADER)),
                 13..15 => _ = plan.faults.insert(request, Fault::Unknown("timed out")),
                 15..19 => _ = plan.faults.insert(request, Fault::SessionEnds),
-                _ => _ = plan.faults.insert(request, Fault::Rival),
+                19 => _ = plan.faults.insert(request, Fault::Rival),
+                // The client doesn't learn of this refusal.
+                _ => {
+                    plan.faults.insert(request, Fault::Refusal(OUT_OF_MEMORY));
+                    plan.cuts.push_back(Cut::Replies(request * REPLY_BYTES / 2));
+                }
             }
         }
         plan
@@ -252,6 +253,8 @@ impl Subject {
         let summary = format!("SEED={}: {name}: {totals:?}", self.seed);
         println!("{summary}");
         assert!(totals.cuts > 0 && totals.errors > 0, "{summary}");
+        let is_pipelined = self.client.driver.pipelines_stamped_writes();
+        assert!(!is_pipelined || totals.lost_errors > 0, "{summary}");
         assert!(!has_session || (totals.expired > 0 && totals.displaced > 0), "{summary}");
 
         let max_unknown =

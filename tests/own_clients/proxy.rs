@@ -8,7 +8,7 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-use raftcache::request::SessionStamp;
+use raftcache::request::{Key, SessionStamp};
 
 use crate::drivers::Driver;
 use crate::support::processes::PATIENCE;
@@ -19,6 +19,10 @@ const STAMPED: [u8; 2] = [0x1f, 0x02];
 /// The positions of the session and of the sequence number in a stamped request.
 const SESSION_AT: usize = 6;
 const SEQUENCE_AT: usize = 14;
+const WRITE_AT: usize = 22;
+
+/// The beginning of a batch with one guard.
+const GUARDED_BATCH: [u8; 6] = [0x1e, 0, 1, 0, 0, 0];
 
 const DONE: u8 = 1;
 pub const NO_LEADER: u8 = 4;
@@ -74,6 +78,8 @@ impl Plan {
 pub struct Seen {
     pub requests: usize,
     pub stamps: Vec<SessionStamp>,
+    /// The keys of the stamped writes without effect, which are cancellations or releases.
+    pub keys_without_effect: Vec<Key>,
     pub opened_sessions: usize,
     pub cuts: usize,
     /// The errors that the proxy has made up.
@@ -227,6 +233,7 @@ impl State {
         if let Some(stamp) = stamp {
             self.session = Some(stamp.session);
             self.seen.stamps.push(stamp);
+            self.seen.keys_without_effect.extend(key_of_failing_guard(&request[WRITE_AT..]));
         }
 
         match (fault, stamp) {
@@ -274,6 +281,15 @@ impl State {
         let status = read_bytes(node, 1).unwrap();
         read_frame(node, &status).unwrap()
     }
+}
+
+/// The key of a write's guard, if that demands a version which no key has.
+fn key_of_failing_guard(write: &[u8]) -> Option<Key> {
+    let (&db, rest) = write.strip_prefix(&GUARDED_BATCH)?.split_first()?;
+    let (length, rest) = rest.split_first_chunk()?;
+    let (name, rest) = rest.split_at(u32::from_le_bytes(*length) as usize);
+    let fails = number_at(rest, 0) == u64::MAX;
+    fails.then(|| Key { db, name: name.to_vec().into() })
 }
 
 fn number_at(frame: &[u8], at: usize) -> u64 {

@@ -79,7 +79,8 @@ fn a_first_pipeline_of_writes_is_sent_at_once_and_survives_a_lost_reply() {
     with_each_client(|client| {
         let plan = Plan::cutting(Cut::Replies(OPENED_SESSION_BYTES));
         let seen = client.expect(plan, "RPUSH,KEY,a RPUSH,KEY,b LPOP,KEY DEL,KEY", "1 2 a 1");
-        let repeated = if client.driver.pipelines_stamped_writes() { 4 } else { 1 };
+        // Each write of a pipeline is cancelled before it is sent again.
+        let repeated = if client.driver.pipelines_stamped_writes() { 2 * 4 } else { 1 };
         assert_eq!((seen.cuts, seen.stamps.len()), (1, 4 + repeated));
     });
 }
@@ -101,12 +102,44 @@ fn a_write_is_not_repeated_behind_a_later_one_that_has_run() {
             client.expect(no_fault(), "GETDEL,KEY", "new");
         }
 
-        // Neither arrives. Then the first is refused, and the reply to the second is lost.
-        const REFUSAL_BYTES: usize = 12;
-        let cuts = [Cut::Requests(0), Cut::Replies(REFUSAL_BYTES)].into();
-        let plan = Plan { cuts, ..Plan::of([(0, Fault::Refusal(NO_LEADER))]) };
-        client.expect(plan, commands, "unknown OK");
-        client.expect(no_fault(), "GET,KEY", "new");
+        // The first is refused, the second is executed, and both replies are lost.
+        let cuts = [Cut::Replies(0)].into();
+        let plan = Plan { cuts, ..Plan::of([(0, Fault::Refusal(OUT_OF_MEMORY))]) };
+        client.expect(plan, commands, "failed OK");
+        client.expect(no_fault(), "GETDEL,KEY", "new");
+    });
+}
+
+#[test]
+fn writes_that_never_arrived_are_executed_once_although_their_cancellations_are_lost() {
+    with_each_client(|client| {
+        if !client.driver.pipelines_stamped_writes() {
+            return;
+        }
+        client.expect(no_fault(), INCR, "1");
+
+        // The first cancellation has its reply, and the other two have none.
+        const GUARD_FAILED_BYTES: usize = 26;
+        let cuts = [Cut::Requests(0), Cut::Replies(GUARD_FAILED_BYTES)].into();
+        let seen = client.expect(Plan { cuts, ..no_fault() }, &[INCR; 3].join(" "), "2 3 4");
+        assert_eq!((seen.cuts, seen.keys_without_effect.len()), (2, 3 + 2));
+    });
+}
+
+#[test]
+fn a_write_whose_cancellation_fails_has_an_unknown_outcome_and_holds_up_no_other() {
+    const NO_PERMISSION: u8 = 19;
+    with_each_client(|client| {
+        if !client.driver.pipelines_stamped_writes() {
+            return;
+        }
+        client.expect(no_fault(), "DEL,KEY", "0");
+
+        for fault in [Fault::Refusal(NO_PERMISSION), Fault::Unknown("the reply was dropped")] {
+            let plan = Plan { cuts: [Cut::Replies(0)].into(), ..Plan::of([(2, fault)]) };
+            client.expect(plan, &[INCR; 2].join(" "), "unknown 2");
+            client.expect(no_fault(), "GETDEL,KEY", "2");
+        }
     });
 }
 

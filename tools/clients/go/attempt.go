@@ -6,16 +6,17 @@ import "strings"
 
 // attempt is a request, and what came of it at the addresses tried so far.
 type attempt struct {
-	asked, request *Request
-	uncertain      bool // it may have taken effect, so only a result is certain
-	settled        bool // no more attempts
-	outcome        Outcome
-	session        *clientSession // the client's own session, if the request has its stamp
-	sentCount      int            // how often it was sent with its present stamp
-	mayHaveRun     bool           // it was executed, or may have been
-	hasRun         bool           // a reply shows that it was executed
-	lacksOutcome   bool           // its last attempt had no reply, or an unknown outcome
-	isBelowWindow  bool
+	asked, request   *Request
+	uncertain        bool // it may have taken effect, so only a result is certain
+	settled          bool // no more attempts
+	outcome          Outcome
+	session          *clientSession // the client's own session, if the request has its stamp
+	sentCount        int            // how often it was sent with its present stamp
+	mayHaveRun       bool           // it was executed, or may have been
+	hasRun           bool           // a reply shows that it was executed
+	isBeingCancelled bool           // its cancellation has no result yet
+	isStored         bool           // its cancellation has found its stored reply
+	isBelowWindow    bool
 }
 
 func newAttempt(q *Request) *attempt {
@@ -42,7 +43,6 @@ func (a *attempt) repeatable() bool { return a.request.kind == read || a.request
 func (a *attempt) lost(why string) {
 	a.sentCount++
 	a.mayHaveRun = true
-	a.lacksOutcome = true
 	a.uncertain = a.uncertain || a.request.kind != read
 	a.settled = !a.repeatable()
 	a.failed(&Unreachable{why})
@@ -51,7 +51,6 @@ func (a *attempt) lost(why string) {
 func (a *attempt) answered(outcome Outcome, size uint64) {
 	a.sentCount++
 	a.outcome, a.settled = outcome, true
-	_, a.lacksOutcome = outcome.Err.(*OutcomeUnknown)
 	anotherMayDo := false
 	switch err := outcome.Err.(type) {
 	case nil:
@@ -90,6 +89,51 @@ func (a *attempt) failed(err error) {
 	a.outcome = Outcome{Err: err}
 }
 
+func (a *attempt) stamp(session *clientSession) {
+	a.session = session
+	a.request = session.stamp(a.asked)
+}
+
+func (a *attempt) lacksOutcome() bool { return a.request.kind != read && a.mayHaveRun && !a.hasRun }
+
+// cancellation returns a write without effect that has the same stamp, and reaches the same shard.
+// Only one of the two is ever executed, and the other gets its reply.
+//
+// It returns nil if the stamp is the caller's, or if the shard isn't known.
+func (a *attempt) cancellation() *Request {
+	if a.session == nil {
+		return nil
+	}
+	key, ok := a.asked.keyOfShard()
+	if !ok {
+		return nil
+	}
+
+	q := withoutEffect(key)
+	q.form = anyResult
+	stamp := &reader{rest: a.request.fields}
+	return Stamped(stamp.u64(), stamp.u64(), q)
+}
+
+// takeCancellation records what its cancellation has shown.
+func (a *attempt) takeCancellation(cancellation *attempt) {
+	switch {
+	case isRefused(cancellation.outcome.Err, GuardFailed):
+		session := a.session
+		*a = *newAttempt(a.asked)
+		a.stamp(session)
+		a.failed(&Unreachable{"the write had not been executed when its reply was lost"})
+	case cancellation.hasRun:
+		a.isBeingCancelled = false
+		a.isStored = true
+	default:
+		a.sentCount++
+		a.isBelowWindow = cancellation.isBelowWindow
+		a.settled = cancellation.settled
+		a.failed(cancellation.outcome.Err)
+	}
+}
+
 // isResult returns whether executing a request can give this refusal. A script that ends with an
 // error is Invalid, and keeps its earlier writes.
 func isResult(k Kind) bool {
@@ -121,26 +165,49 @@ func (a *attempt) mayChangeSession(later laterRequests) bool {
 
 // laterRequests is what has become of the requests behind one. Each that isn't a known read counts
 // as a write.
-type laterRequests struct{ anyMayHaveRun, writeMayHaveRun, writeHasRun, writeLacksOutcome bool }
+type laterRequests struct{ anyMayHaveRun, writeMayHaveRun, writeHasRun bool }
 
 func (l *laterRequests) add(a *attempt) {
 	l.anyMayHaveRun = l.anyMayHaveRun || a.mayHaveRun
 	if a.request.kind != read {
 		l.writeMayHaveRun = l.writeMayHaveRun || a.mayHaveRun
 		l.writeHasRun = l.writeHasRun || a.hasRun
-		l.writeLacksOutcome = l.writeLacksOutcome || a.lacksOutcome
 	}
 }
 
-// forbidsRetry returns whether another attempt would take effect after a later write.
-//
-// Writes that all lack their replies are sent again. Those that have run get their stored replies,
-// and the others run in their order.
+// forbidsRetry returns whether another attempt could take effect after a later write.
 func (l *laterRequests) forbidsRetry(a *attempt) bool {
-	if l.writeHasRun || (l.writeLacksOutcome && !a.lacksOutcome) {
-		return true
+	if a.isStored || !l.writeMayHaveRun {
+		return false
 	}
-	return l.writeMayHaveRun && (!a.mayHaveRun || a.asked.mayBeRead())
+	// A cancellation will show which of the writes have run.
+	canBeCancelled := a.lacksOutcome() && a.cancellation() != nil
+	return l.writeHasRun || !canBeCancelled
+}
+
+// beginCancellations returns the writes that have to be cancelled before anything is sent again, and
+// their cancellations. If several writes lack their outcomes, one may have been refused although a
+// later one was executed. Its repetition would then take effect after that later write.
+func beginCancellations(attempts []*attempt) (writes, cancellations []*attempt) {
+	var lacking []*attempt
+	for _, a := range attempts {
+		if a.lacksOutcome() {
+			lacking = append(lacking, a)
+		}
+	}
+
+	for _, a := range unsettled(lacking) {
+		isNeeded := a.isBeingCancelled || (len(lacking) > 1 && !a.isStored)
+		if !isNeeded {
+			continue
+		}
+		if q := a.cancellation(); q != nil {
+			a.isBeingCancelled = true
+			writes = append(writes, a)
+			cancellations = append(cancellations, newAttempt(q))
+		}
+	}
+	return writes, cancellations
 }
 
 // reopenReadsBehindWrites drops the results of the reads behind a write that is about to be sent

@@ -2,10 +2,7 @@ package raftcache
 
 // Which commands of Redis are reads, and which are writes.
 
-import (
-	"bytes"
-	"strings"
-)
+import "strings"
 
 // The commands that only read, whatever their arguments are.
 var readingCommands = namesIn(`
@@ -32,10 +29,6 @@ var writingCommands = namesIn(`
 	xgroup xreadgroup xsetid xtrim zadd zdiffstore zincrby zinterstore zmpop zpopmax zpopmin
 	zrangestore zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore
 `)
-
-var opCall = []byte{0x1f, 0x20}
-
-const stampBytes = 16
 
 func namesIn(text string) map[string]bool {
 	names := map[string]bool{}
@@ -66,14 +59,23 @@ func (q *Request) withTrueKind() *Request {
 	return &reading
 }
 
-// mayBeRead returns whether a node may execute a request anew each time. It ignores the stamp of a read.
-func (q *Request) mayBeRead() bool {
-	if q.kind == stampedWrite && bytes.HasPrefix(q.fields[stampBytes:], opCall) {
-		q = &Request{fields: q.fields[stampBytes+len(opCall):], form: callResult, kind: write}
+// keyOfShard returns a key in the shard that stores the reply to a write. A clear has none, because
+// it reaches all shards. Neither has an unknown command, which may be a read.
+func (q *Request) keyOfShard() (Key, bool) {
+	if q.form != callResult {
+		return q.firstKey()
 	}
-	if q.kind != write || q.form != callResult {
-		return q.kind == read
+
+	name, words := q.splitCall()
+	if name == "publish" || name == "spublish" {
+		channel := words.string()
+		if len(channel) > keyBytes {
+			channel = channel[:keyBytes]
+		}
+		return Key{DB: dbOfFirstShard, Name: channel}, true
 	}
-	name, _ := q.splitCall()
-	return q.isKnownRead() || !writingCommands[name]
+	if !writingCommands[name] {
+		return Key{}, false
+	}
+	return q.firstKey()
 }

@@ -22,8 +22,7 @@
 //   - *Refused: a node refused the request, with a kind and a message, and nothing took effect;
 //   - *OutcomeUnknown: the write may or may not have taken effect.
 //
-// The version of an absent key is 0. A request of a pipeline keeps its place, or fails; the
-// protocol's section "Retries in a pipeline" has the one exception.
+// The version of an absent key is 0. A request of a pipeline keeps its place, or fails.
 //
 // Several goroutines can share a client; their requests take turns. It has no connection
 // pool and no contexts, and it doesn't wait for a leader.
@@ -247,8 +246,7 @@ func (c *Client) stamp(attempts []*attempt) error {
 			}
 			c.session = newSession(opening.outcome.Value.(uint64))
 		}
-		a.session = c.session
-		a.request = c.session.stamp(a.asked)
+		a.stamp(c.session)
 	}
 	return nil
 }
@@ -272,6 +270,8 @@ func (c *Client) run(attempts []*attempt) {
 			for _, a := range unsettled(attempts) {
 				a.unreached(err.Error())
 			}
+		} else if !c.cancelWrites(attempts) {
+			hasFailed = true
 		} else {
 			reopenReadsBehindWrites(attempts)
 			giveUpBeforeWrites(attempts)
@@ -289,6 +289,24 @@ func (c *Client) run(attempts []*attempt) {
 			c.at = (c.at + 1) % len(c.addresses)
 		}
 	}
+}
+
+// cancelWrites finds out which of the writes without an outcome have run. It returns false if the
+// next node has to be asked.
+func (c *Client) cancelWrites(attempts []*attempt) bool {
+	writes, cancellations := beginCancellations(attempts)
+	if len(writes) == 0 {
+		return true
+	}
+
+	isConnected := c.conn.exchange(cancellations, c.options.Timeout) == nil
+	serves := isConnected && len(unsettled(cancellations)) < len(cancellations)
+	for i, cancellation := range cancellations {
+		// One dropped reply, or one shard that is down, must not hold up the other writes.
+		cancellation.settled = cancellation.settled || serves
+		writes[i].takeCancellation(cancellation)
+	}
+	return serves
 }
 
 func cannotServe(err error) bool { return isRefused(err, NoLeader) || isRefused(err, NotServing) }

@@ -80,6 +80,7 @@ const (
 	nodeStatus
 	list
 	callResult
+	anyResult
 )
 
 func (q *Request) read(f form, r *reader) any {
@@ -112,6 +113,8 @@ func (q *Request) read(f form, r *reader) any {
 		return r.result(1)
 	case list:
 		return q.outcomes(r)
+	case anyResult:
+		r.all()
 	}
 	return nil
 }
@@ -217,7 +220,7 @@ func (q *Request) outcome(f form, status byte, payload []byte) (Outcome, error) 
 	switch _, refused := kinds[Kind(status)]; {
 	case status == 0:
 		return Outcome{}, errMalformed
-	case status == 1:
+	case status == 1 || (status == 9 && f == anyResult):
 		result = q.read(f, r)
 	case status == 3 && (f == item || f == timeLeft || f == plainValue):
 	case status == 9 && f == stored:

@@ -23,6 +23,9 @@ const (
 	maxReleaseKeys  = 16
 	releaseTimeout  = 250 * time.Millisecond
 	noSuchVersion   = math.MaxUint64
+
+	// With shards, the first one has the keys of this database. It also publishes all messages.
+	dbOfFirstShard = 1
 )
 
 // clientSession is the session that a client has opened for itself.
@@ -66,16 +69,20 @@ func (s *clientSession) needsRelease() bool {
 	return s.storedBytes > releaseAboveBytes && len(s.keys) > 0
 }
 
-// release returns the writes that move the window past all stored replies. They have no effect,
-// because their guard fails. They share a number, so each shard executes only one.
+// release returns the writes that move the window past all stored replies. They share a number, so
+// each shard executes only one.
 //
 // The session must not be used again: a later write with that number would get their reply.
 func (s *clientSession) release() (writes []*Request) {
 	for key := range s.keys {
-		q := Batch(Linearizable, []Guard{{key, noSuchVersion}}, Delete(key))
-		writes = append(writes, Stamped(s.id, s.last+window, q))
+		writes = append(writes, Stamped(s.id, s.last+window, withoutEffect(key)))
 	}
 	return writes
+}
+
+// withoutEffect returns a write that has no effect, because its guard fails.
+func withoutEffect(key Key) *Request {
+	return Batch(Linearizable, []Guard{{key, noSuchVersion}}, Delete(key))
 }
 
 const opMSet, opCount, opClear, opBatch = 0x1b, 0x1c, 0x1d, 0x1e
@@ -110,13 +117,13 @@ func (q *Request) splitCall() (string, *reader) {
 	return strings.ToLower(words.string()), words
 }
 
-// firstKeyOfCall knows the commands with large replies. A wrong guess for another only spoils a release.
+// firstKeyOfCall knows the writes of this version. A wrong guess for another only spoils a release.
 func (q *Request) firstKeyOfCall() (Key, bool) {
 	name, words := q.splitCall()
 	switch name {
 	case "flushall", "flushdb", "publish", "spublish":
 		return Key{}, false
-	case "lmpop", "zmpop":
+	case "bitop", "lmpop", "msetex", "xgroup", "zmpop":
 		words.bytes()
 	case "xreadgroup":
 		for words.err == nil {

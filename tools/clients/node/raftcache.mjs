@@ -24,8 +24,7 @@
 //
 // A key or value is a Buffer, or a string for its UTF-8; `{ name, db }` is a key of another
 // database. Integers of 64 bits and more are BigInt. Times are in milliseconds. The version
-// of an absent key is 0n. A request of a pipeline keeps its place, or fails; the protocol's
-// section "Retries in a pipeline" has the one exception.
+// of an absent key is 0n. A request of a pipeline keeps its place, or fails.
 //
 // A client has no connection pool and doesn't wait for a leader.
 
@@ -103,6 +102,8 @@ const stored = (reader) => ({ stored: true, version: reader.u64() });
 const session = (reader) => reader.u64();
 const item = (reader) => ({ version: reader.u64(), value: reader.rest() });
 const plainValue = (reader) => reader.rest();
+/** @type {(reader: Reader) => void} */
+const anyResult = (reader) => { reader.rest(); };
 const listOf = (forms) => (reader) => {
   if (reader.u32() !== forms.length) throw new Malformed('not as many replies as commands');
   return forms.map((form) => outcome(form, reader.u8(), reader.bytes()));
@@ -159,7 +160,7 @@ function outcome(form, status, payload) {
   if (status === 0) throw new Malformed('status 0');
   const reader = new Reader(payload);
   let result;
-  if (status === 1) result = form(reader);
+  if (status === 1 || (status === 9 && form === anyResult)) result = form(reader);
   else if (status === 3 && [item, timeLeft, plainValue].includes(form)) result = null;
   else if (status === 9 && form === stored) result = { stored: false, version: reader.u64() };
   // The status of a later version doesn't say whether the request took effect.
@@ -441,9 +442,12 @@ const LARGE_REPLY_BYTES = 256;
 const MAX_RELEASE_KEYS = 16;
 const RELEASE_TIMEOUT_MS = 250;
 const NO_SUCH_VERSION = 2n ** 64n - 1n;
+/** With shards, the first one has the keys of this database. It also publishes all messages. */
+const DB_OF_FIRST_SHARD = 1;
 
 const OPCODES = { mset: 0x1b, count: 0x1c, clear: 0x1d, batch: 0x1e };
 const FLUSHES = ['flushall', 'flushdb'];
+const PUBLISHES = ['publish', 'spublish'];
 
 /** @typedef {{ name: Buffer, db: number }} Key */
 
@@ -479,16 +483,16 @@ function firstKey(write) {
 }
 
 /**
- * Knows the commands with large replies. A wrong guess for another only spoils a release.
+ * Knows the writes of this version. A wrong guess for another only spoils a release.
  * @type {(call: Request) => Key | null}
  */
 function firstKeyOfCall(call) {
   const words = wordsOf(call);
   const command = lowerCase(words[0]);
-  if ([...FLUSHES, 'publish', 'spublish'].includes(command)) return null;
+  if ([...FLUSHES, ...PUBLISHES].includes(command)) return null;
 
   let index = 1;
-  if (command.endsWith('mpop')) index = 2;
+  if (['bitop', 'lmpop', 'msetex', 'xgroup', 'zmpop'].includes(command)) index = 2;
   if (command === 'xreadgroup') index = words.findIndex((word) => lowerCase(word) === 'streams') + 1;
   const name = words[index];
   return name === undefined || name.length > LIMITS.key ? null : { db: call.fields[2], name };
@@ -499,6 +503,12 @@ function firstKeyOfCall(call) {
  * @type {(write: Request) => boolean}
  */
 const isClear = (write) => (isCall(write) ? FLUSHES.includes(lowerCase(wordsOf(write)[0])) : firstKey(write) === null);
+
+/**
+ * Returns a write that has no effect, because its guard fails.
+ * @type {(key: Key) => Request}
+ */
+const withoutEffect = (key) => request.batch([request.delete(key)], [[key, NO_SUCH_VERSION]]);
 
 /** An open session: the numbers of its writes, and the release of its stored replies. */
 class Session {
@@ -540,15 +550,14 @@ class Session {
   get needsRelease() { return this.#storedBytes > RELEASE_ABOVE_BYTES && this.#keys.length > 0; }
 
   /**
-   * Returns the writes that move the window past all stored replies. They have no effect, because their guard fails.
-   * They share a number, so each shard executes only one.
+   * Returns the writes that move the window past all stored replies. They share a number, so each shard executes
+   * only one.
    *
    * The session must not be used again: a later write with that number would get their reply.
    * @type {() => Request[]}
    */
   release() {
-    const writes = this.#keys.map((key) => request.batch([request.delete(key)], [[key, NO_SUCH_VERSION]]));
-    return writes.map((write) => request.stamped(this.#id, this.#last + WINDOW, write));
+    return this.#keys.map((key) => request.stamped(this.#id, this.#last + WINDOW, withoutEffect(key)));
   }
 }
 
@@ -580,9 +589,6 @@ const WRITING_COMMANDS = namesIn(`
   zremrangebyscore zunionstore
 `);
 
-const CALL = Buffer.from([0x1f, 0x20]);
-const STAMP_BYTES = 16;
-
 /** @type {(call: Request) => boolean} */
 function isKnownRead(call) {
   const name = nameOf(call);
@@ -612,16 +618,19 @@ function withTrueKind(one) {
 }
 
 /**
- * Whether a node may execute a request anew each time. It ignores the stamp of a read.
- * @type {(one: Request) => boolean}
+ * A key in the shard that stores the reply to a write. A clear has none, because it reaches all shards. Neither has an
+ * unknown command, which may be a read.
+ * @type {(write: Request) => Key | null}
  */
-function mayBeRead(one) {
-  const fieldsAt = STAMP_BYTES + CALL.length;
-  if (one.kind === STAMPED && CALL.equals(one.fields.subarray(STAMP_BYTES, fieldsAt))) {
-    return mayBeRead(new Request(CALL, [one.fields.subarray(fieldsAt)], one.form, WRITE));
+function keyOfShard(write) {
+  if (!isCall(write)) return firstKey(write);
+
+  const name = nameOf(write);
+  if (PUBLISHES.includes(name)) {
+    const [, channel = Buffer.alloc(0)] = wordsOf(write);
+    return { db: DB_OF_FIRST_SHARD, name: channel.subarray(0, LIMITS.key) };
   }
-  if (one.kind !== WRITE || !isCall(one)) return one.kind === READ;
-  return isKnownRead(one) || !WRITING_COMMANDS.has(nameOf(one));
+  return WRITING_COMMANDS.has(name) ? firstKey(write) : null;
 }
 
 /**
@@ -755,6 +764,9 @@ class Connection {
   }
 }
 
+/** @type {(outcome: any, kind: string) => boolean} */
+const isRefused = (outcome, kind) => outcome?.kind === kind;
+
 /** @type {(outcome: any) => boolean} */
 const cannotServe = (outcome) => ['no leader', 'not serving'].includes(outcome?.kind);
 
@@ -782,8 +794,10 @@ class Attempt {
   mayHaveRun = false;
   /** Whether a reply shows that it was executed. */
   hasRun = false;
-  /** Whether its last attempt had no reply, or an unknown outcome. */
-  lacksOutcome = false;
+  /** Whether its cancellation has no result yet. */
+  isBeingCancelled = false;
+  /** Whether its cancellation has found its stored reply. */
+  isStored = false;
   isBelowWindow = false;
 
   constructor(asked) { this.asked = this.request = withTrueKind(asked); }
@@ -794,7 +808,6 @@ class Attempt {
   lost(why) {
     this.sentCount += 1;
     this.mayHaveRun = true;
-    this.lacksOutcome = true;
     this.uncertain ||= this.request.kind !== READ;
     this.settled = !this.repeatable;
     this.failed(new Unreachable(why));
@@ -803,7 +816,6 @@ class Attempt {
   answered(result, replyBytes) {
     this.sentCount += 1;
     this.outcome = result;
-    this.lacksOutcome = result instanceof OutcomeUnknown;
     this.settled = true;
     if (!(result instanceof CacheError)) {
       this.mayHaveRun = true;
@@ -836,6 +848,45 @@ class Attempt {
     this.settled = true;
   }
 
+  get lacksOutcome() { return this.request.kind !== READ && this.mayHaveRun && !this.hasRun; }
+
+  /**
+   * Returns a write without effect that has the same stamp, and reaches the same shard. Only one of the two is ever
+   * executed, and the other gets its reply.
+   *
+   * A write has none if its stamp is the caller's, or if its shard isn't known.
+   * @type {() => Request | null}
+   */
+  cancellation() {
+    const key = this.session === null ? null : keyOfShard(this.asked);
+    if (key === null) return null;
+
+    const stamp = new Reader(this.request.fields);
+    const { head, fields } = withoutEffect(key);
+    return request.stamped(stamp.u64(), stamp.u64(), new Request(head, [fields], anyResult, WRITE));
+  }
+
+  /**
+   * Records what its cancellation has shown.
+   * @type {(cancellation: Attempt) => void}
+   */
+  takeCancellation(cancellation) {
+    const { session } = this;
+    if (session !== null && isRefused(cancellation.outcome, 'guard failed')) {
+      this.removeStamp();
+      this.stamp(session);
+      this.failed(new Unreachable('the write had not been executed when its reply was lost'));
+    } else if (cancellation.hasRun) {
+      this.isBeingCancelled = false;
+      this.isStored = true;
+    } else {
+      this.sentCount += 1;
+      this.isBelowWindow = cancellation.isBelowWindow;
+      this.settled = cancellation.settled;
+      this.failed(cancellation.outcome);
+    }
+  }
+
   /**
    * Whether the outcome of a write shows that its session must not be used again. A shard in which the session has
    * ended refuses its part of each clear, which makes that unknown.
@@ -858,13 +909,19 @@ class Attempt {
     return this.outcome?.kind === 'session expired';
   }
 
-  /** Prepares a write that was not executed for another session. */
+  /** @type {(session: Session) => void} */
+  stamp(session) {
+    this.session = session;
+    this.request = session.stamp(this.asked);
+  }
+
+  /** Prepares a write that was not executed for another stamp. */
   removeStamp() {
     this.request = this.asked;
     this.session = null;
     this.sentCount = 0;
     this.uncertain = this.mayHaveRun = this.isBelowWindow = this.settled = false;
-    this.lacksOutcome = false;
+    this.isBeingCancelled = false;
   }
 }
 
@@ -873,7 +930,6 @@ class Later {
   anyMayHaveRun = false;
   writeMayHaveRun = false;
   writeHasRun = false;
-  writeLacksOutcome = false;
 
   /** @type {(attempt: Attempt) => void} */
   add(attempt) {
@@ -881,23 +937,40 @@ class Later {
     if (attempt.request.kind === READ) return;
     this.writeMayHaveRun ||= attempt.mayHaveRun;
     this.writeHasRun ||= attempt.hasRun;
-    this.writeLacksOutcome ||= attempt.lacksOutcome;
   }
 
   /**
-   * Whether another attempt would take effect after a later write.
-   *
-   * Writes that all lack their replies are sent again. Those that have run get their stored replies, and the others run
-   * in their order.
+   * Whether another attempt could take effect after a later write.
    * @type {(attempt: Attempt) => boolean}
    */
   forbidsRetry(attempt) {
-    if (this.writeHasRun || (this.writeLacksOutcome && !attempt.lacksOutcome)) return true;
-    return this.writeMayHaveRun && (!attempt.mayHaveRun || mayBeRead(attempt.asked));
+    if (attempt.isStored || !this.writeMayHaveRun) return false;
+    // A cancellation will show which of the writes have run.
+    const canBeCancelled = attempt.lacksOutcome && attempt.cancellation() !== null;
+    return this.writeHasRun || !canBeCancelled;
   }
 }
 
 const unsettled = (attempts) => attempts.filter((attempt) => !attempt.settled);
+
+/**
+ * Returns the writes that have to be cancelled before anything is sent again, each with its cancellation. If several
+ * writes lack their outcomes, one may have been refused although a later one was executed. Its repetition would then
+ * take effect after that later write.
+ * @type {(attempts: Attempt[]) => { write: Attempt, cancellation: Attempt }[]}
+ */
+function beginCancellations(attempts) {
+  const lacking = attempts.filter((attempt) => attempt.lacksOutcome);
+  const pairs = [];
+  for (const write of unsettled(lacking)) {
+    const isNeeded = write.isBeingCancelled || (lacking.length > 1 && !write.isStored);
+    const cancellation = isNeeded ? write.cancellation() : null;
+    if (cancellation === null) continue;
+    write.isBeingCancelled = true;
+    pairs.push({ write, cancellation: new Attempt(cancellation) });
+  }
+  return pairs;
+}
 
 /**
  * Drops the results of the reads behind a write that is about to be sent again. They may lack its effect, so these
@@ -1131,8 +1204,7 @@ export class Client {
         if (opening.outcome instanceof CacheError) return opening.outcome;
         this.#session = new Session(opening.outcome);
       }
-      attempt.session = this.#session;
-      attempt.request = this.#session.stamp(attempt.asked);
+      attempt.stamp(this.#session);
     }
     return null;
   }
@@ -1175,13 +1247,43 @@ export class Client {
 
   /** Returns whether the node has answered, and can serve. */
   async #exchange(attempts) {
+    const connection = this.#connection;
+    if (!await this.#cancelWrites(connection, attempts)) return false;
+
     reopenReadsBehindWrites(attempts);
     giveUpBeforeWrites(attempts);
     const sent = unsettled(attempts);
-    const connection = this.#connection;
-    connection.send(sent.map((attempt) => attempt.request));
+    const isConnected = await this.#send(connection, sent);
+    giveUpBeforeWrites(attempts);
+    // A login ends with its user. The next call logs in again, on a new connection.
+    if (sent.some((attempt) => attempt.outcome?.kind === 'no auth')) this.#disconnect();
+    return isConnected && !sent.some((attempt) => cannotServe(attempt.outcome));
+  }
+
+  /**
+   * Finds out which of the writes without an outcome have run. Returns false if the next node has to be asked.
+   * @type {(connection: Connection, attempts: Attempt[]) => Promise<boolean>}
+   */
+  async #cancelWrites(connection, attempts) {
+    const pairs = beginCancellations(attempts);
+    if (pairs.length === 0) return true;
+
+    const cancellations = pairs.map((pair) => pair.cancellation);
+    const isConnected = await this.#send(connection, cancellations);
+    const serves = isConnected && cancellations.some((cancellation) => cancellation.settled);
+    for (const { write, cancellation } of pairs) {
+      // One dropped reply, or one shard that is down, must not hold up the other writes.
+      cancellation.settled ||= serves;
+      write.takeCancellation(cancellation);
+    }
+    return serves;
+  }
+
+  /** Sends requests, and records their outcomes. Returns whether the connection still works. */
+  async #send(connection, attempts) {
+    connection.send(attempts.map((attempt) => attempt.request));
     let why = null;
-    for (const attempt of sent) {
+    for (const attempt of attempts) {
       try {
         if (why === null) attempt.answered(await connection.receive(attempt.request), connection.lastReplyBytes);
       } catch (error) {
@@ -1190,10 +1292,7 @@ export class Client {
       }
       if (why !== null) attempt.lost(why);
     }
-    giveUpBeforeWrites(attempts);
-    // A login ends with its user. The next call logs in again, on a new connection.
-    if (sent.some((attempt) => attempt.outcome?.kind === 'no auth')) this.#disconnect();
-    return why === null && !sent.some((attempt) => cannotServe(attempt.outcome));
+    return why === null;
   }
 }
 

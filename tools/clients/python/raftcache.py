@@ -22,7 +22,7 @@ these to every write. So there are three errors:
 
 A key or value is bytes, or str for its UTF-8; `Key(name, db)` is a key of another database.
 Times are in milliseconds. The `version` of an absent key is 0. A request of a pipeline keeps its
-place, or fails; the protocol's section "Retries in a pipeline" has the one exception.
+place, or fails.
 
 Threads can share a client; their requests take turns. In a forked process, and in a copy, it opens
 a connection and a session of its own. It has no connection pool and doesn't wait for a leader.
@@ -140,6 +140,10 @@ def _item(reader: _Reader) -> Item: return Item(version=reader.number("Q"), valu
 def _stored(reader: _Reader) -> SetResult: return SetResult(True, reader.number("Q"))  # fmt: skip
 
 
+def _any_result(reader: _Reader) -> None:
+    reader.rest()
+
+
 def _list(forms: list) -> Form:
     def read(reader: _Reader) -> list:
         if reader.number("I") != len(forms):
@@ -200,7 +204,7 @@ def _outcome(form: Form, status: int, payload: bytes) -> Any:
     reader = _Reader(payload)
     if status == 0:
         raise Malformed("status 0")
-    if status == 1:
+    if status == 1 or (status == 9 and form is _any_result):
         result = form(reader)
     elif status == 3 and form in (_item, _ttl, _bytes):
         result = None
@@ -526,6 +530,9 @@ _LARGE_REPLY_BYTES = 256
 _MAX_RELEASE_KEYS = 16
 _RELEASE_TIMEOUT_S = 0.25
 _NO_SUCH_VERSION = 2**64 - 1
+_STAMP_BYTES = 16
+# With shards, the first one has the keys of this database. It also publishes all messages.
+_DB_OF_FIRST_SHARD = 1
 
 _COUNT, _CLEAR, _MSET, _BATCH, _CALL = b"\x1c", b"\x1d", b"\x1b", b"\x1e", b"\x1f\x20"
 
@@ -556,13 +563,13 @@ def _words_of(call: Request) -> Iterator[bytes]:
 
 
 def _first_key_of_call(call: Request) -> Optional[Key]:
-    """Knows the commands with large replies. A wrong guess for another only spoils a release."""
+    """Knows the writes of this version. A wrong guess for another only spoils a release."""
     words = _words_of(call)
     name = next(words, b"").lower()
     if name in (b"flushall", b"flushdb", b"publish", b"spublish"):
         return None
 
-    if name.endswith(b"mpop"):
+    if name in (b"bitop", b"lmpop", b"msetex", b"xgroup", b"zmpop"):
         next(words, None)
     if name == b"xreadgroup":
         words = itertools.dropwhile(lambda word: word.lower() != b"streams", words)
@@ -576,6 +583,11 @@ def _is_clear(write: Request) -> bool:
     if write.head == _CALL:
         return next(_words_of(write), b"").lower() in (b"flushall", b"flushdb")
     return _first_key(write) is None
+
+
+def _without_effect(key: Key) -> Request:
+    """Returns a write that has no effect, because its guard fails."""
+    return batch([delete(key)], [(key, _NO_SUCH_VERSION)])
 
 
 class _Session:
@@ -607,13 +619,12 @@ class _Session:
         return self._stored_bytes > _RELEASE_ABOVE_BYTES and bool(self._keys)
 
     def release(self) -> list[Request]:
-        """Returns the writes that move the window past all stored replies. They have no effect,
-        because their guard fails. They share a number, so each shard executes only one.
+        """Returns the writes that move the window past all stored replies. They share a number, so
+        each shard executes only one.
 
         The session must not be used again: a later write with that number would get their reply."""
         last = next(self._sequences) - 1
-        writes = [batch([delete(key)], [(key, _NO_SUCH_VERSION)]) for key in self._keys]
-        return [stamped(self._id, last + _WINDOW, write) for write in writes]
+        return [stamped(self._id, last + _WINDOW, _without_effect(key)) for key in self._keys]
 
 
 # -- Reads and writes ---------------------------------------------------------
@@ -644,8 +655,6 @@ _WRITING_COMMANDS = frozenset(b"""
     zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore
 """.split())  # fmt: skip
 
-_STAMP_BYTES = 16
-
 
 def _is_known_read(call: Request) -> bool:
     words = _words_of(call)
@@ -663,13 +672,17 @@ def _with_true_kind(request: Request) -> Request:
     return request
 
 
-def _may_be_read(request: Request) -> bool:
-    """Whether a node may execute a request anew each time. It ignores the stamp of a read."""
-    if request.kind == STAMPED and request.fields.startswith(_CALL, _STAMP_BYTES):
-        request = Request(_CALL, request.fields[_STAMP_BYTES + len(_CALL) :], request.form, WRITE)
-    if request.head != _CALL or request.kind != WRITE:
-        return request.kind == READ
-    return _is_known_read(request) or next(_words_of(request), b"").lower() not in _WRITING_COMMANDS
+def _key_of_shard(write: Request) -> Optional[Key]:
+    """A key in the shard that stores the reply to a write. A clear has none, because it reaches all
+    shards. Neither has an unknown command, which may be a read."""
+    if write.head != _CALL:
+        return _first_key(write)
+
+    words = _words_of(write)
+    name = next(words, b"").lower()
+    if name in (b"publish", b"spublish"):
+        return Key(next(words, b"")[:KEY_BYTES], _DB_OF_FIRST_SHARD)
+    return _first_key(write) if name in _WRITING_COMMANDS else None
 
 
 # -- The client ---------------------------------------------------------------
@@ -799,7 +812,8 @@ class _Attempt:
         self.sent_count = 0  # how often it was sent with its present stamp
         self.may_have_run = False  # it was executed, or may have been
         self.has_run = False  # a reply shows that it was executed
-        self.lacks_outcome = False  # its last attempt had no reply, or an unknown outcome
+        self.is_being_cancelled = False  # its cancellation has no result yet
+        self.is_stored = False  # its cancellation has found its stored reply
         self.is_below_window = False
 
     def repeatable(self) -> bool:
@@ -809,14 +823,12 @@ class _Attempt:
         """Records that the connection failed after the request was sent."""
         self.sent_count += 1
         self.may_have_run = True
-        self.lacks_outcome = True
         self.uncertain |= self.request.kind != READ
         self.settled = not self.repeatable()
         self.failed(Unreachable(why))
 
     def answered(self, outcome: Any, reply_bytes: int) -> None:
         self.sent_count += 1
-        self.lacks_outcome = isinstance(outcome, OutcomeUnknown)
         if not isinstance(outcome, Error):
             self.outcome, self.settled, self.may_have_run = outcome, True, True
             self.has_run = True
@@ -847,6 +859,36 @@ class _Attempt:
         self.failed(error)
         self.settled = True
 
+    def lacks_outcome(self) -> bool:
+        return self.request.kind != READ and self.may_have_run and not self.has_run
+
+    def cancellation(self) -> Optional[Request]:
+        """Returns a write without effect that has the same stamp, and reaches the same shard. Only
+        one of the two is ever executed, and the other gets its reply.
+
+        A write has none if its stamp is the caller's, or if its shard isn't known."""
+        key = _key_of_shard(self.asked) if self.session else None
+        if key is None:
+            return None
+        session, sequence = struct.unpack("<QQ", self.request.fields[:_STAMP_BYTES])
+        return stamped(session, sequence, _without_effect(key)._replace(form=_any_result))
+
+    def take_cancellation(self, cancellation: _Attempt) -> None:
+        """Records what its cancellation has shown."""
+        if self.session and _is_refused(cancellation.outcome, "guard failed"):
+            session = self.session
+            self.remove_stamp()
+            self.stamp(session)
+            self.failed(Unreachable("the write had not been executed when its reply was lost"))
+        elif cancellation.has_run:
+            self.is_being_cancelled = False
+            self.is_stored = True
+        else:
+            self.sent_count += 1
+            self.is_below_window = cancellation.is_below_window
+            self.settled = cancellation.settled
+            self.failed(cancellation.outcome)
+
     def ends_session(self) -> bool:
         """Whether the outcome of a write shows that its session must not be used again. A shard in
         which the session has ended refuses its part of each clear, which makes that unknown."""
@@ -865,12 +907,16 @@ class _Attempt:
             return self.sent_count == 1 and not later.any_may_have_run and not _is_clear(self.asked)
         return _is_refused(self.outcome, "session expired")
 
+    def stamp(self, session: _Session) -> None:
+        self.session = session
+        self.request = session.stamp(self.asked)
+
     def remove_stamp(self) -> None:
-        """Prepares a write that was not executed for another session."""
+        """Prepares a write that was not executed for another stamp."""
         self.request, self.session = self.asked, None
         self.sent_count = 0
         self.uncertain = self.may_have_run = self.is_below_window = self.settled = False
-        self.lacks_outcome = False
+        self.is_being_cancelled = False
 
 
 class _Later:
@@ -880,23 +926,35 @@ class _Later:
         self.any_may_have_run = False
         self.write_may_have_run = False
         self.write_has_run = False
-        self.write_lacks_outcome = False
 
     def add(self, attempt: _Attempt) -> None:
         self.any_may_have_run |= attempt.may_have_run
         if attempt.request.kind != READ:
             self.write_may_have_run |= attempt.may_have_run
             self.write_has_run |= attempt.has_run
-            self.write_lacks_outcome |= attempt.lacks_outcome
 
     def forbids_retry(self, attempt: _Attempt) -> bool:
-        """Whether another attempt would take effect after a later write.
+        """Whether another attempt could take effect after a later write."""
+        if attempt.is_stored or not self.write_may_have_run:
+            return False
+        # A cancellation will show which of the writes have run.
+        can_be_cancelled = attempt.lacks_outcome() and attempt.cancellation() is not None
+        return self.write_has_run or not can_be_cancelled
 
-        Writes that all lack their replies are sent again. Those that have run get their stored
-        replies, and the others run in their order."""
-        if self.write_has_run or (self.write_lacks_outcome and not attempt.lacks_outcome):
-            return True
-        return self.write_may_have_run and (not attempt.may_have_run or _may_be_read(attempt.asked))
+
+def _begin_cancellations(attempts: list[_Attempt]) -> list[tuple[_Attempt, _Attempt]]:
+    """Returns the writes that have to be cancelled before anything is sent again, each with its
+    cancellation. If several writes lack their outcomes, one may have been refused although a later
+    one was executed. Its repetition would then take effect after that later write."""
+    lacking = [attempt for attempt in attempts if attempt.lacks_outcome()]
+    pairs = []
+    for write in _unsettled(lacking):
+        is_needed = write.is_being_cancelled or (len(lacking) > 1 and not write.is_stored)
+        request = write.cancellation() if is_needed else None
+        if request is not None:
+            write.is_being_cancelled = True
+            pairs.append((write, _Attempt(request)))
+    return pairs
 
 
 def _reopen_reads_behind_writes(attempts: list[_Attempt]) -> None:
@@ -1088,8 +1146,7 @@ class Client:
                 session = self._session
                 if session is None:
                     session = self._session = _Session(self._open_session())
-                attempt.session = session
-                attempt.request = session.stamp(attempt.asked)
+                attempt.stamp(session)
 
     def _open_session(self) -> int:
         attempt = _Attempt(open_session())
@@ -1141,12 +1198,45 @@ class Client:
 
     def _exchange(self, connection: _Connection, attempts: list) -> bool:
         """Returns whether the node has answered, and can serve."""
+        if not self._cancel_writes(connection, attempts):
+            connection.close()
+            return False
+
         _reopen_reads_behind_writes(attempts)
         _give_up_before_writes(attempts)
-        sent, why = _unsettled(attempts), None
-        for attempt in sent:
+        sent = _unsettled(attempts)
+        is_connected = self._send(connection, sent)
+        _give_up_before_writes(attempts)
+        if is_connected:
+            self._connection = connection
+        # A login ends with its user. The next call logs in again, on a new connection.
+        if any(_is_refused(attempt.outcome, "no auth") for attempt in sent):
+            self._disconnect()
+        return is_connected and not any(_cannot_serve(attempt.outcome) for attempt in sent)
+
+    def _cancel_writes(self, connection: _Connection, attempts: list[_Attempt]) -> bool:
+        """Finds out which of the writes without an outcome have run. Returns false if the next node
+        has to be asked."""
+        pairs = _begin_cancellations(attempts)
+        if not pairs:
+            return True
+
+        cancellations = [cancellation for _, cancellation in pairs]
+        is_connected = self._send(connection, cancellations)
+        serves = is_connected and any(cancellation.settled for cancellation in cancellations)
+        for write, cancellation in pairs:
+            # One dropped reply, or one shard that is down, must not hold up the other writes.
+            cancellation.settled |= serves
+            write.take_cancellation(cancellation)
+        return serves
+
+    def _send(self, connection: _Connection, attempts: list[_Attempt]) -> bool:
+        """Sends requests, and records their outcomes. Returns whether the connection still works."""
+        for attempt in attempts:
             connection.send(attempt.request)
-        for attempt in sent:
+
+        why = None
+        for attempt in attempts:
             if why is None:
                 try:
                     outcome = connection.receive(attempt.request)
@@ -1156,13 +1246,7 @@ class Client:
                     why = f"{self._addresses[self._at]}: {error}"
                     connection.close()
             attempt.lost(why)
-        _give_up_before_writes(attempts)
-        if why is None:
-            self._connection = connection
-        # A login ends with its user. The next call logs in again, on a new connection.
-        if any(_is_refused(attempt.outcome, "no auth") for attempt in sent):
-            self._disconnect()
-        return why is None and not any(_cannot_serve(attempt.outcome) for attempt in sent)
+        return why is None
 
 
 def _cannot_serve(outcome: Any) -> bool:
