@@ -1,9 +1,11 @@
 //! The group itself: it passes each input to the part that handles it, and has the steps of a turn.
 
+use super::admission::victims;
 use super::auth::key_rotation;
 use super::auth::passwords::Passwords;
+use super::capacity::backlog::Backlog;
+use super::capacity::headroom;
 use super::capacity::settings::Memory;
-use super::capacity::{headroom, victims};
 use super::config::Config;
 use super::core::Core;
 use super::effects::{CanWait, Effects, GroupInput, Output, RunEvent};
@@ -14,7 +16,7 @@ use super::members::lag::Lag;
 use super::members::replacement::Replacements;
 use super::members::stopping::Stopping;
 use super::members::tasks::Tasks;
-use super::members::{removal, upgrade};
+use super::members::{memory_reports, removal, upgrade};
 use super::messages::{GroupMessage, PeerMessage};
 use super::requests::apply::Applier;
 use super::requests::interests::Interests;
@@ -55,6 +57,10 @@ pub struct Group {
     applier: Applier,
     start_progress: StartProgress,
     stopping: Option<Stopping>,
+    /// Whether the node serves no keys because a shard expects another cluster at its address.
+    pub(super) awaits_link: bool,
+    /// Whether a snapshot has replaced the state since the router last took the events.
+    has_skipped_events: bool,
 }
 
 /// What one step of a turn leaves to the next.
@@ -76,9 +82,10 @@ impl Group {
     /// state of the newest snapshot.
     pub fn new(config: Config, raft: Raft, fsm: Fsm, newest: Option<SnapshotInfo>) -> Self {
         let snapshots = Snapshots::new(newest, &fsm);
+        let memory = Memory::new(&config);
         let mut core = Core::new(config, raft, fsm);
-        let memory = Memory::new(&core);
-        core.update_memory_peak_and_limit();
+        core.counts.peak_memory_bytes = core.fsm.memory_bytes();
+        core.capacity.follow(&core.fsm, core.applied.index);
 
         Self {
             state_checks: StateChecks::of(core.raft.applied_membership()),
@@ -97,6 +104,8 @@ impl Group {
             lag: Lag::default(),
             applier: Applier::default(),
             stopping: None,
+            awaits_link: false,
+            has_skipped_events: false,
         }
     }
 
@@ -142,7 +151,9 @@ impl Group {
                 core.raft.connection_closed(now.time, node);
             }
             GroupInput::BytesArrived(node) => core.raft.bytes_arrived(node),
-            GroupInput::FreeMemory(bytes) => core.follow_free_memory(bytes),
+            GroupInput::FreeMemory(bytes) => {
+                core.capacity.allowance.follow_free_memory(&core.fsm, bytes)
+            }
             GroupInput::Durable { seq, journal_bytes, written_bytes, room_bytes } => {
                 core.raft.durable(seq);
                 self.snapshots.own.on_batch(core, written_bytes);
@@ -172,10 +183,10 @@ impl Group {
                 }
             },
             GroupInput::MemoryLimit(limit) => {
-                let is_resized = limit.bytes != core.config.memory.bytes;
+                let is_resized = limit.bytes != core.capacity.limit.bytes;
                 let bytes = is_resized.then_some(limit.bytes);
                 let change = MemoryChange { bytes, eviction: Some(limit.eviction) };
-                self.memory.change_own(core, change);
+                self.memory.change_own(&mut core.capacity, &core.fsm, change);
             }
             GroupInput::ClockSynchronised(is_synchronised) => {
                 self.wall_clocks.is_unsynchronised = !is_synchronised
@@ -183,7 +194,7 @@ impl Group {
             GroupInput::AwaitLink(awaits_link) => {
                 // `shards relink` takes a cluster without a shard name for the first shard too.
                 core.config.shard = awaits_link.then(|| FIRST_NAME.to_owned());
-                core.awaits_link = awaits_link;
+                self.awaits_link = awaits_link;
             }
             GroupInput::Stop => self.stopping = Some(Stopping::HandingOver),
         }
@@ -242,7 +253,10 @@ impl Group {
             GroupMessage::WallClock(reading) => {
                 self.wall_clocks.on_reading(core, now.time, from, reading)
             }
-            GroupMessage::Memory(report) => self.memory.on_report(core, from, report),
+            GroupMessage::Memory(report) if core.leads => {
+                self.memory.on_report(&core.raft, from, report)
+            }
+            GroupMessage::Memory(_) => {}
             GroupMessage::Report(report) => {
                 removal::tell_if_removed(core, from);
                 self.instances.on_report(core, from, &report);
@@ -251,9 +265,13 @@ impl Group {
             // A process instance with a stale disk doesn't answer, so that it is replaced by one
             // whose disk may be intact.
             GroupMessage::RunQuestion(_) if self.rollback_check.acknowledged_indexes().is_lost => {}
-            GroupMessage::RunQuestion(number) => core.send(from, PeerMessage::RunAnswer(number)),
+            GroupMessage::RunQuestion(number) => {
+                core.outputs.send(from, PeerMessage::RunAnswer(number))
+            }
             GroupMessage::RunAnswer(number) => self.instances.on_answer(now.time, from, number),
-            GroupMessage::ReadKeys(hashes) => core.note_uses_of_follower(now.time, &hashes),
+            GroupMessage::ReadKeys(hashes) => {
+                core.capacity.evictions.note_read_keys(&hashes, &mut core.fsm, now.time)
+            }
             GroupMessage::Removed => core.raft.note_removed(),
             // Only `lag` needs these.
             GroupMessage::Problems(_) | GroupMessage::Applied(_) => {}
@@ -273,7 +291,7 @@ impl Group {
         let core = &mut self.core;
         let leads = matches!(core.raft.role(), Role::Leader(_));
         if leads != core.leads {
-            core.reset_backlog();
+            core.capacity.backlog = Backlog::new(&core.config);
         }
         if leads && !core.leads {
             ticks::start_leading(core, now);
@@ -285,7 +303,7 @@ impl Group {
             if knows_log_time {
                 core.clock.leader_log_time = (core.raft.term(), core.log_time_ms(now));
             }
-            core.outputs.push_back(Output::SteppedDown);
+            core.outputs.queue.push_back(Output::SteppedDown);
             if self.stopping == Some(Stopping::HandingOver) {
                 self.stopping = Some(Stopping::HandedOver(now.time));
             }
@@ -321,11 +339,11 @@ impl Group {
         self.tasks.take_next_steps(core, now.time, &self.memory, stops);
         self.replacements.take_next_steps(core, now.time);
         self.passwords.compare_with_members(core, now);
-        self.memory.report_or_propose_settings(core, now);
+        memory_reports::report_or_propose_settings(core, &mut self.memory, now);
         ticks::tick(core, &self.queues.reads, now);
         victims::evict(core, now);
 
-        core.end_forecast_turn();
+        core.capacity.backlog.forecast.end_turn();
         self.speculation.on_decided();
         Turn { ready: core.raft.ready(now.time), has_more_work: false }
     }
@@ -370,7 +388,7 @@ impl Group {
         let core = &mut self.core;
         self.snapshots.restore(core, last);
         self.queues.on_restored(core);
-        core.has_skipped_events = true;
+        self.has_skipped_events = true;
         self.state_checks.on_state_replaced(core);
 
         // The users that were known at the start stand in only until the state has caught up.
@@ -380,7 +398,7 @@ impl Group {
     /// Applies this turn's share of the entries, and records events if the router wants any.
     fn apply_committed(&mut self, now: Now, turn: &mut Turn, listener: &mut dyn Listener) {
         let Self { core, queues, state_checks, applier, .. } = self;
-        core.fsm.listen(core.interests.any());
+        core.fsm.listen(applier.interests.any());
         // This node may send more classes of keyspace notifications than the cluster has enabled.
         core.fsm.set_own_classes(core.config.own_classes);
 
@@ -393,7 +411,8 @@ impl Group {
     /// Follows what applying may have changed: the data's size, the lag and the cluster's settings.
     fn adapt_to_applied_state(&mut self, now: Time) {
         let core = &mut self.core;
-        core.update_memory_peak_and_limit();
+        core.counts.peak_memory_bytes = core.counts.peak_memory_bytes.max(core.fsm.memory_bytes());
+        core.capacity.follow(&core.fsm, core.applied.index);
         self.snapshots.outgrown.stop_replica_if_too_small(core);
         self.lag.measure_and_react(core, now);
         self.start_progress.log_if_due(core, now);
@@ -416,7 +435,7 @@ impl Group {
     /// Says whether the next entries have to record their events.
     pub(crate) fn listen(&mut self, interests: Interests) {
         self.core.fsm.omit_changes(!interests.keys);
-        self.core.interests = interests;
+        self.applier.interests = interests;
         let watches_commits = interests.any() && self.core.fsm.format().has(Feature::PubSub);
         self.core.raft.watch_commits(watches_commits);
     }
@@ -424,8 +443,8 @@ impl Group {
     /// Removes the events of the finished entries.
     pub(crate) fn take_events(&mut self) -> Vec<Event> {
         let mut events = self.core.fsm.take_events();
-        if self.core.has_skipped_events {
-            self.core.has_skipped_events = false;
+        if self.has_skipped_events {
+            self.has_skipped_events = false;
             events.insert(0, Event::Gap);
         }
         events
@@ -439,14 +458,14 @@ impl Group {
         has_more_work |= core.fsm.reclaim(RECLAIM_KEYS_PER_TURN);
         // The draft of a large entry has to survive a turn that had no time for its request.
         if self.speculation.is_turn_full() {
-            core.draft.keep();
+            core.proposals.draft.keep();
         }
-        has_more_work |= core.draft.end_turn();
+        has_more_work |= core.proposals.draft.end_turn();
         has_more_work |= self.speculation.end_turn(core, RECLAIM_KEYS_PER_TURN);
         has_more_work |= victims::is_due(core, now);
         has_more_work |= core.raft.has_new_reads() && core.raft.fault().is_none();
         if let Some(query) = self.queues.long_calls.end_turn(now.time) {
-            core.out.work.push(query);
+            core.outputs.effects.work.push(query);
         }
 
         if let Some(fault) = core.raft.fault() {
@@ -459,18 +478,18 @@ impl Group {
             core.raft.suspend();
             self.snapshots.give_up_transfers(core);
             self.queues.end_all(core, &error);
-            core.outputs.push_back(Output::Unavailable(error));
+            core.outputs.queue.push_back(Output::Unavailable(error));
         }
 
         has_more_work |= self.snapshots.budget_disk(core, now.time);
 
         // The leader chooses the keys to evict, but doesn't see the reads of its followers.
-        if let Some(hashes) = core.take_uses_for_leader(now.time)
+        if let Some(hashes) = core.capacity.evictions.take_read_keys(now.time)
             && let Some(leader) = core.raft.leader()
             && !core.leads
             && core.fsm.format().has(Feature::FollowerReadHints)
         {
-            core.send(leader, PeerMessage::ReadKeys(hashes));
+            core.outputs.send(leader, PeerMessage::ReadKeys(hashes));
         }
         self.rollback_check.send_reports(core, &self.instances, now.time, &ready.messages);
         for envelope in ready.messages {
@@ -488,7 +507,7 @@ impl Group {
             wake_at: if has_more_work { Some(now.time) } else { self.wake_at(now) },
             can_wait: self.can_wait(),
             drained: has_stopped && self.pending_requests() == 0,
-            ..std::mem::take(&mut self.core.out)
+            ..std::mem::take(&mut self.core.outputs.effects)
         }
     }
 
@@ -507,7 +526,7 @@ impl Group {
         let times = [
             Some(self.core.raft.wake_at()),
             ticks::next_tick_at(&self.core, now),
-            self.core.writes.deadline(),
+            self.core.proposals.writes.deadline(),
             self.queues.reads.deadline(),
             self.tasks.deadlines().min(),
             self.snapshots.wake_at(),
@@ -522,7 +541,10 @@ impl Group {
     /// Number of requests that wait in the group.
     pub(super) fn pending_requests(&self) -> usize {
         let others = self.tasks.deadlines().len() + self.snapshots.backups.deadlines().count();
-        self.core.writes.len() + self.queues.reads.len() + self.queues.long_calls.len() + others
+        self.core.proposals.writes.len()
+            + self.queues.reads.len()
+            + self.queues.long_calls.len()
+            + others
     }
 
     /// Whether this node stops, and its clients may not know yet that it has handed leadership over.
@@ -544,12 +566,12 @@ impl Group {
 
     #[inline]
     pub(crate) fn has_output(&self) -> bool {
-        !self.core.outputs.is_empty()
+        !self.core.outputs.queue.is_empty()
     }
 
     /// Removes the oldest output.
     pub(crate) fn next_output(&mut self) -> Option<Output> {
-        self.core.outputs.pop_front()
+        self.core.outputs.queue.pop_front()
     }
 
     /// Whether this node executes the requests that were forwarded to the leader of this term. A

@@ -17,14 +17,14 @@ pub fn check_turn(group: &Group, effects: &Effects) {
 
     // Only the end of a batch releases the log, so a holder without one would stop all writes.
     assert_eq!(
-        group.core.is_log_held(),
+        group.core.proposals.is_log_held(),
         group.speculation.is_running(),
         "the log must be held exactly while a batch runs"
     );
 
     // A node with a fault applies no entries and serves no reads, so these could never succeed.
     if effects.fault.is_some() {
-        let count = group.core.writes.len() + group.queues.reads.len();
+        let count = group.core.proposals.writes.len() + group.queues.reads.len();
         assert_eq!(count, 0, "a node that doesn't serve must end its reads and writes");
     }
 }
@@ -38,17 +38,17 @@ pub fn scan(group: &Group) {
 
 /// The tickets of the pending writes and of the waiting reads.
 pub fn tickets(group: &Group) -> impl Iterator<Item = Ticket> {
-    let writes = group.core.writes.iter().map(|(_, write)| write.ticket);
+    let writes = group.core.proposals.writes.iter().map(|(_, write)| write.ticket);
     writes.chain(group.queues.reads.iter().map(|read| read.ticket))
 }
 
 /// The request that holds back other writes, if there is one.
 pub fn log_holder(group: &Group) -> Option<Ticket> {
-    group.core.log_holder()
+    group.core.proposals.log_holder
 }
 
 fn check_writes(core: &Core) {
-    let writes = &core.writes;
+    let writes = &core.proposals.writes;
 
     // A write is found by a binary search, and an entry has only one reply to give.
     let positions = writes.iter().map(|(entry, _)| (entry.index, entry.term));
@@ -81,7 +81,7 @@ fn check_writes(core: &Core) {
 }
 
 fn check_backlog(core: &Core) {
-    let backlog = core.backlog();
+    let backlog = &core.capacity.backlog;
     let mut growth = Growth::default();
     let mut work_bytes = 0;
     for (index, cost) in backlog.costs() {

@@ -15,7 +15,7 @@
 //!
 //! | place | content |
 //! |---|---|
-//! | `group`, `status` | the steps of a turn, which pass each input to its part; what operators are told |
+//! | `group`, `status`, `counts` | the steps of a turn, which pass each input to its part; what operators are told |
 //! | `admission/` | whether a request can proceed, and whether a write may enter the log |
 //! | `speculation/` | scripts and dry runs, which run before they have an entry |
 //! | `requests/` | the order of admitted requests, serving reads and applying writes |
@@ -27,7 +27,7 @@
 //! | `auth/` | node keys, and the password that a node was started with |
 //! | `invariants` | what must hold after every turn |
 //! | `core` | the state that all these parts share |
-//! | `effects`, `pushes`, `messages`, `config` | the inputs and effects of a turn, messages for clients and between nodes, settings |
+//! | `effects`, `outputs`, `pushes`, `messages`, `config` | the inputs and effects of a turn, messages for clients and between nodes, settings |
 //!
 //! A folder has both plain data that `core` holds, and rules that work on `core`. So the order of
 //! imports is one of files, not of folders; `tests/repository/tidy.rs` checks it for circles.
@@ -39,6 +39,7 @@ mod auth;
 pub mod capacity;
 mod config;
 mod core;
+mod counts;
 mod effects;
 #[expect(clippy::module_inception, reason = "the group itself is what the module is named for")]
 mod group;
@@ -46,6 +47,7 @@ pub mod integrity;
 pub(crate) mod invariants;
 mod members;
 mod messages;
+mod outputs;
 mod pushes;
 pub(crate) mod requests;
 mod snapshots;
@@ -57,7 +59,6 @@ mod tunnels;
 #[doc(hidden)]
 pub use crate::old_paths::group::*;
 
-pub use self::core::Counts;
 pub use crate::fsm::Origin;
 pub(crate) use crate::fsm::data::store::DefragCursor;
 pub use crate::lua::stack::Interpreter;
@@ -65,6 +66,7 @@ pub use auth::key_holders::{KeyReport, Recipient, Visit};
 pub use auth::key_ring::{KeyChange, KeyRing, NodeKey, Stamp};
 pub use auth::key_rotation::KeyWork;
 pub use config::{Config, Requirepass};
+pub use counts::Counts;
 pub use effects::{ARRIVAL_BYTES, CanWait, DiskUsage, Effects, Input, RunEvent};
 pub(crate) use effects::{GroupInput, Outcome, Output};
 pub use group::Group;

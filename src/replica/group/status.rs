@@ -6,7 +6,7 @@ use super::auth::key_rotation::{self, KeyWork};
 use super::capacity::headroom;
 use super::capacity::settings::explain_too_small;
 use super::config::Config;
-use super::core::Counts;
+use super::counts::Counts;
 use super::effects::Effects;
 use super::group::Group;
 use super::integrity::acknowledged::{AcknowledgedIndexes, Run};
@@ -52,7 +52,7 @@ impl Group {
 
     /// The memory limit of the data set.
     pub fn memory_limit(&self) -> MemoryLimit {
-        self.core.config.memory
+        self.core.capacity.limit
     }
 
     /// Whether all entries of the log are applied, apart from memory settings that this node has
@@ -66,7 +66,7 @@ impl Group {
     /// Whether the node has its shard name from [`Input::AwaitLink`](super::Input::AwaitLink), and
     /// not from a flag.
     pub(crate) fn awaits_link(&self) -> bool {
-        self.core.awaits_link
+        self.awaits_link
     }
 
     /// The consensus module, read-only.
@@ -174,12 +174,14 @@ impl Group {
     /// Warns if the data set is too large for this machine.
     pub(crate) fn fix_memory_limit(&mut self) {
         let Config { name, machine_limit_bytes, .. } = &self.core.config;
-        if let Some(reason) = explain_too_small(&self.core, name, *machine_limit_bytes) {
+        if let Some(reason) =
+            explain_too_small(&self.core.fsm, &self.core.capacity, name, *machine_limit_bytes)
+        {
             log::warn!("{reason}");
         }
 
-        let Config { name, memory, default_memory_bytes, .. } = &mut self.core.config;
-        let Some(default_bytes) = default_memory_bytes.take() else { return };
+        let Some(default_bytes) = self.core.capacity.default_limit_bytes.take() else { return };
+        let memory = self.core.capacity.limit;
         if memory.bytes > default_bytes {
             log::warn!(
                 "{name} holds more data than the default limit of {default_bytes} bytes, so its \
@@ -251,7 +253,7 @@ impl Group {
             notifies_all_shards: self.core.fsm.notifies_all_shards(),
             noted_backup_ms: self.core.fsm.last_backup_ms(),
             forwarded,
-            evicted: self.core.evictions().evicted,
+            evicted: self.core.capacity.evictions.evicted,
             elections: self.core.raft.elections(),
             last_snapshot_bytes: self.snapshots.own.newest.map_or(0, |newest| newest.size_bytes),
             disk_used_bytes: self.snapshots.own.disk.occupied_bytes(),
@@ -328,7 +330,7 @@ impl Group {
             log_bytes: self.snapshots.own.journal_bytes,
             keys: self.core.fsm.keys(),
             memory_bytes: self.core.fsm.memory_bytes(),
-            memory_limit_bytes: self.core.config.memory.bytes,
+            memory_limit_bytes: self.core.capacity.limit.bytes,
             state_hash: self.core.fsm.contents_hash(),
             log_time_ms: to_wall_ms(self.core.log_time_ms(now), self.core.fsm.wall_offset_ms()),
             clock_offset_ms: self.clock_error_ms(now),
@@ -379,7 +381,7 @@ impl Group {
             warnings.push(warnings::majority_disks_full());
         }
 
-        let MemoryLimit { bytes: limit_bytes, eviction } = self.core.config.memory;
+        let MemoryLimit { bytes: limit_bytes, eviction } = self.core.capacity.limit;
         let percent_of_limit = |bytes: u64| bytes.saturating_mul(100) / limit_bytes.max(1);
         let percent = percent_of_limit(self.core.fsm.memory_bytes());
         // A cache that may evict any key is meant to be full.
@@ -418,7 +420,7 @@ impl Group {
         warnings.extend(self.rollback_check.warnings(&self.core, now.time));
         warnings.extend(self.instances.warnings(&self.core));
         warnings.extend(self.replacements.warnings(&self.core));
-        warnings.extend(self.memory.warnings(&self.core));
+        warnings.extend(self.memory.warnings(&self.core.raft, &self.core.fsm, &self.core.capacity));
         warnings.extend(self.passwords.warnings(&self.core, now.time));
         warnings.extend(key_rotation::warning(&self.core));
         if let Some(letters) = self.sent_classes().never_sent() {
@@ -452,7 +454,7 @@ impl Group {
             return Reply::Answers(vec![Answer::Item(None)]);
         }
 
-        let usage = self.core.key_usage(now.time, key);
+        let usage = self.core.capacity.evictions.usage_of(key, &self.core.fsm, now.time);
         Reply::Answers(usage.map(|number| Answer::Integer(number.into())).into())
     }
 }

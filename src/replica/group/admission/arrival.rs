@@ -50,7 +50,7 @@ impl Group {
             // This node then connects to the new address at once, because electing a leader may
             // take that member's vote.
             Request::Join { peer_address, .. } if self.core.raft.leader().is_none() => {
-                self.core.probe(peer_address.clone(), None);
+                self.core.outputs.probe(peer_address.clone(), None);
                 Ok(())
             }
             _ => Ok(()),

@@ -10,7 +10,6 @@
 
 use super::memory::Verdict;
 use crate::raft::NodeId;
-use crate::replica::group::capacity::victims;
 use crate::replica::group::core::Core;
 use crate::replica::group::group::Group;
 use crate::replica::group::requests::pending::{NotTaken, PendingRequest, Stage, batch_of};
@@ -60,11 +59,11 @@ pub(super) fn check_verdict(core: &Core, now: Now, verdict: Verdict) -> Stage {
 /// Whether no small write will be refused for lack of memory, whatever is pending. That is so far
 /// below the limit, and in a cache that can evict any key.
 fn has_memory_for_small_writes(core: &Core) -> bool {
-    let Core { fsm, config, .. } = core;
-    let can_always_evict = victims::is_allowed(core)
-        && !config.memory.eviction.is_volatile()
-        && fsm.sessions_bytes() + LEAST_EVICTABLE_BYTES <= config.memory.bytes;
-    can_always_evict || fsm.fits(2 * config.max_pending_bytes as u64, 0, config.memory.bytes)
+    let Core { fsm, config, capacity, .. } = core;
+    let can_always_evict = capacity.allows_eviction(fsm)
+        && !capacity.limit.eviction.is_volatile()
+        && fsm.sessions_bytes() + LEAST_EVICTABLE_BYTES <= capacity.limit.bytes;
+    can_always_evict || fsm.fits(2 * config.max_pending_bytes as u64, 0, capacity.limit.bytes)
 }
 
 /// Whether this shard will serve all slots of a bundle when the next entry is applied.
@@ -79,6 +78,6 @@ fn will_serve_slots(core: &Core, pending: &PendingRequest) -> bool {
 /// Whether no slot is moving, and no unapplied entry can change the slots that this shard serves.
 fn are_slots_settled(core: &Core) -> bool {
     let has_unapplied_change =
-        core.applied.term < core.raft.term() || core.applied < core.last_slot_change;
+        core.applied.term < core.raft.term() || core.applied < core.proposals.last_slot_change;
     !has_unapplied_change && core.fsm.shard_state().is_none_or(|own| own.map.open_move().is_none())
 }

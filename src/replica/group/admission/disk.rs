@@ -64,7 +64,8 @@ pub fn check_grant(
     cost: Cost,
     entry_bytes: impl FnOnce() -> usize,
 ) -> Stage {
-    let left_bytes = core.raft.grant_bytes().saturating_sub(core.backlog().growth().max_bytes);
+    let left_bytes =
+        core.raft.grant_bytes().saturating_sub(core.capacity.backlog.growth().max_bytes);
     // On a roomy disk, this saves measuring the entry.
     if cost.growth.max_bytes.max(2 * MAX_ENTRY_BYTES) <= left_bytes {
         return Ok(());
@@ -83,11 +84,11 @@ pub fn check_grant(
     let is_final = cost.basis == Basis::Final;
     let growth_bytes = if is_final { cost.growth.max_bytes } else { cost.growth.likely_bytes };
     let bytes = growth_bytes.max(entry_bytes);
-    if bytes > core.reachable_grant_bytes {
+    if bytes > core.capacity.reachable_grant_bytes {
         let reason = if adds_data(&pending.request, cost) { DISK_FULL } else { NO_ROOM_FOR_DELETE };
         return Err(NotTaken::error(ErrorKind::DiskFull, reason));
     }
-    core.awaited_grant_bytes = core.awaited_grant_bytes.max(bytes);
+    core.capacity.awaited_grant_bytes = core.capacity.awaited_grant_bytes.max(bytes);
     Err(Wait::Backlog.into())
 }
 
@@ -96,8 +97,9 @@ pub fn check_log(core: &Core, now: Now, growth_bytes: u64, adds_data: bool) -> R
     check_disks(core, now, adds_data)?;
     // A write takes about as many bytes in the log as it adds to the data set, but no more than a
     // batch may have.
-    let unapplied_bytes = core.writes.entry_bytes() + growth_bytes.min(MAX_ENTRY_BYTES) as usize;
-    if unapplied_bytes > core.config.max_pending_bytes && !core.writes.is_empty() {
+    let unapplied_bytes =
+        core.proposals.writes.entry_bytes() + growth_bytes.min(MAX_ENTRY_BYTES) as usize;
+    if unapplied_bytes > core.config.max_pending_bytes && !core.proposals.writes.is_empty() {
         return Err((ErrorKind::Busy, "too many pending writes, not applied: retry later"));
     }
     Ok(())

@@ -19,8 +19,8 @@ pub fn estimate(core: &mut Core, pending: &PendingRequest) -> Cost {
             let cost = if transactions::is_transaction(batch, &pending.claim.calls) {
                 transactions::estimate(core, batch, &pending.claim.calls)
             } else {
-                let measuring = core.backlog().measuring(&core.config);
-                core.estimate_cost(batch, measuring)
+                let measuring = core.capacity.backlog.measuring(&core.config);
+                core.capacity.backlog.forecast.cost(&core.fsm, batch, measuring)
             };
             if matches!(pending.claim.calls, Calls::Exempt) {
                 return Cost { work_bytes: 0, ..cost };

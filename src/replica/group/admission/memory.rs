@@ -16,7 +16,7 @@
 use super::disk::needs_dry_run;
 use crate::fsm::Growth;
 use crate::fsm::costs::forecast::{Basis, Cost, Reserve};
-use crate::replica::group::capacity::victims;
+use crate::replica::group::capacity::state::has_expired_data;
 use crate::replica::group::core::Core;
 use crate::replica::group::time::log_clock::Now;
 
@@ -42,9 +42,9 @@ pub enum Verdict {
 /// Decides whether the next write is admitted.
 pub fn check_write(core: &Core, now: Now, cost: Cost) -> Verdict {
     let is_busy = cost.work_bytes > 0
-        && (core.backlog().is_full_for(cost.work_bytes)
-            || core.snapshot_holds_write()
-            || core.backlog().is_overdue(&core.config, core.raft.commit(), now.time));
+        && (core.capacity.backlog.is_full_for(cost.work_bytes)
+            || core.capacity.allowance.holds_write(&core.fsm, core.proposals.writes.len())
+            || core.capacity.backlog.is_overdue(&core.config, core.raft.commit(), now.time));
     if is_busy {
         return Verdict::WaitForWork;
     }
@@ -65,13 +65,13 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
         return Verdict::Admit;
     }
     // Without this rule, small writes would take the memory that is freed for a large one.
-    if core.backlog().wanted_bytes.is_some() && reserve < Reserve::Whole {
+    if core.capacity.backlog.wanted_bytes.is_some() && reserve < Reserve::Whole {
         return Verdict::WaitForMemory;
     }
 
-    let limit_bytes = core.config.memory.bytes;
+    let limit_bytes = core.capacity.limit.bytes;
     let used_bytes = core.fsm.memory_bytes();
-    let pending = core.backlog().growth();
+    let pending = core.capacity.backlog.growth();
     let worst_total_bytes = used_bytes + pending.max_bytes + max_bytes;
     if worst_total_bytes <= limit_bytes {
         return Verdict::Admit;
@@ -79,9 +79,9 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
 
     // Eviction takes time, so with it the data set may be somewhat above the limit before writes
     // have to wait.
-    let can_evict = victims::can_evict(core);
+    let can_evict = core.capacity.can_evict(&core.fsm, core.applied);
     let soft_limit_bytes =
-        if can_evict { core.ceiling().eviction_bytes(&core.config) } else { limit_bytes };
+        if can_evict { core.capacity.ceiling.eviction_bytes(limit_bytes) } else { limit_bytes };
     // No key is evicted for a write that wouldn't fit even into an empty data set.
     let is_too_large = core.fsm.sessions_bytes() + likely_bytes > limit_bytes;
 
@@ -96,13 +96,14 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
         let likely_total_bytes = used_bytes + pending.likely_bytes + likely_bytes;
         if !can_evict && likely_total_bytes > limit_bytes {
             // The pending writes may only overwrite keys, or store some that the policy can evict.
-            let may_help = used_bytes + likely_bytes <= limit_bytes || victims::is_allowed(core);
-            let awaits_writes = may_help && core.backlog().adds_data();
-            return wait_or_refuse(awaits_writes || victims::is_any_due(core));
+            let may_help = used_bytes + likely_bytes <= limit_bytes
+                || core.capacity.allows_eviction(&core.fsm);
+            let awaits_writes = may_help && core.capacity.backlog.adds_data();
+            return wait_or_refuse(awaits_writes || has_expired_data(&core.fsm));
         }
         // The likely total leaves out the results that pending writes will store. Their true size
         // is known once they are applied.
-        if !can_evict && likely_total_bytes + core.backlog().result_bytes() > limit_bytes {
+        if !can_evict && likely_total_bytes + core.capacity.backlog.result_bytes() > limit_bytes {
             return Verdict::WaitForMemory;
         }
     }
@@ -115,7 +116,7 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
 
     // Then the upper bound has to fit below the ceiling. If it wouldn't even without the pending
     // writes, a dry run may find a lower one.
-    let ceiling_bytes = core.ceiling().bytes_for(&core.config, reserve, can_evict);
+    let ceiling_bytes = core.capacity.ceiling.bytes_for(limit_bytes, reserve, can_evict);
     if worst_total_bytes <= ceiling_bytes {
         return Verdict::Admit;
     }
@@ -129,7 +130,7 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
     let fits_after_evictions =
         can_evict && !is_too_large && unsure_bytes <= ceiling_bytes - limit_bytes;
     let fits_after_backlog = used_bytes + max_bytes <= ceiling_bytes;
-    wait_or_refuse(fits_after_evictions || fits_after_backlog || victims::is_any_due(core))
+    wait_or_refuse(fits_after_evictions || fits_after_backlog || has_expired_data(&core.fsm))
 }
 
 fn wait_or_refuse(may_fit_later: bool) -> Verdict {

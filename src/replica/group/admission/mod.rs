@@ -16,6 +16,7 @@
 //! | `prepare` | admits a write by its estimate, or after its scripts or its dry run |
 //! | `estimate`, `transactions` | the cost of a write, and whether a transaction may exceed a limit |
 //! | `memory` | compares a cost with the memory and the backlog |
+//! | `victims` | evicts keys when the memory doesn't suffice |
 //! | `disk` | lets a write wait for disk space, or refuses it |
 //! | `own_removals` | lets a write wait for the memory that its own pipeline frees |
 //! | `propose` | appends an admitted write to the log, or starts another request |
@@ -31,4 +32,5 @@ mod prepare;
 mod propose;
 pub(crate) mod route;
 mod transactions;
+pub(super) mod victims;
 mod without_entry;

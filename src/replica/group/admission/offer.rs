@@ -74,13 +74,13 @@ impl Group {
 
     /// Whether a queued request holds back other writes, for its scripts or its dry run.
     pub(crate) fn is_running(&self, ticket: Ticket) -> bool {
-        self.core.log_holder() == Some(ticket)
+        self.core.proposals.log_holder == Some(ticket)
     }
 
     /// Whether a request is a write that can't proceed in this turn, because of other requests'
     /// scripts.
     pub(crate) fn waits_for_scripts(&self, pending: &PendingRequest) -> bool {
-        let has_to_wait = match self.core.log_holder() {
+        let has_to_wait = match self.core.proposals.log_holder {
             Some(holder) => holder != pending.ticket,
             None => self.speculation.is_turn_full(),
         };
@@ -92,9 +92,11 @@ impl Group {
 
     /// Notes that the router is about to try all queued requests again, in their order.
     pub(crate) fn begin_retries(&mut self) {
-        self.core.forget_wanted_memory();
-        self.core.forget_wanted_work();
-        self.core.awaited_grant_bytes = 0;
+        // A write that still has to wait says so again, unless a script keeps it from being tried.
+        let capacity = &mut self.core.capacity;
+        capacity.backlog.wanted_bytes = None;
+        capacity.backlog.is_long_write_waiting &= self.core.proposals.is_log_held();
+        capacity.awaited_grant_bytes = 0;
     }
 
     /// Whether the queued requests have to wait for the next turn, because scripts took this one.

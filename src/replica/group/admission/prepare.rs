@@ -51,17 +51,17 @@ impl Group {
         }
         // A long list of keys is copied into its future entry over several turns.
         if let Some(many) = batch_of(&pending.request).and_then(Batch::many)
-            && self.core.draft.prepare(many.list())
+            && self.core.proposals.draft.prepare(many.list())
         {
             return Err(Wait::LargeEntry.into());
         }
-        if self.core.log_holder().is_some_and(|holder| holder != pending.ticket) {
+        if self.core.proposals.log_holder.is_some_and(|holder| holder != pending.ticket) {
             return Err(Wait::Script.into());
         }
 
         self.speculation.follow_term(&mut self.core);
         // Only this request itself can be the log holder here.
-        if self.core.is_log_held() {
+        if self.core.proposals.is_log_held() {
             return self.continue_speculation(now, pending);
         }
 
@@ -162,7 +162,7 @@ impl Group {
         let tried = tried.ok_or(Wait::Script)?;
         // The result isn't needed. The call records which keys the batch enlarges, for later
         // estimates.
-        core.estimate_cost(batch, Measuring::NEVER);
+        core.capacity.backlog.forecast.cost(&core.fsm, batch, Measuring::NEVER);
 
         match tried {
             Tried::Measured { cost, reply, stamp_ms } => {
@@ -223,7 +223,7 @@ fn batch_in(pending: &PendingRequest) -> &Batch {
 /// before it has to be applied. Those of earlier terms are.
 fn check_seal(core: &Core, pending: &PendingRequest) -> Stage {
     let Some(table) = pending.claim.dedup_table else { return Ok(()) };
-    if core.applied < core.last_seal {
+    if core.applied < core.proposals.last_seal {
         return Err(Wait::Seal.into());
     }
     if !core.fsm.is_dedup_table_open(table.get()) {
@@ -295,7 +295,9 @@ fn check_before_waiting(core: &Core, now: Now, pending: &PendingRequest, cost: C
 /// Decides whether to admit a batch whose scripts have run. It began as a short write, and may have
 /// become a long one.
 fn check_after_scripts(core: &Core, cost: Cost) -> Verdict {
-    if core.backlog().is_long(cost.work_bytes) && core.backlog().is_full_for(cost.work_bytes) {
+    if core.capacity.backlog.is_long(cost.work_bytes)
+        && core.capacity.backlog.is_full_for(cost.work_bytes)
+    {
         return Verdict::WaitForWork;
     }
     check_memory(core, cost)
@@ -326,13 +328,15 @@ fn enforce(
 
 /// The reason for which a verdict makes its write wait, if it does.
 fn reason_to_wait(core: &mut Core, verdict: Verdict, cost: Cost) -> Option<Wait> {
+    let backlog = &mut core.capacity.backlog;
     match verdict {
         Verdict::WaitForWork => {
-            core.want_work(cost.work_bytes);
+            backlog.is_long_write_waiting |= backlog.is_long(cost.work_bytes);
             Some(Wait::Backlog)
         }
         Verdict::WaitForMemory => {
-            core.want_memory(cost.growth.likely_bytes);
+            // Keys are evicted only for the first write that waits.
+            backlog.wanted_bytes.get_or_insert(cost.growth.likely_bytes);
             Some(Wait::Memory)
         }
         Verdict::Admit | Verdict::Try | Verdict::Refuse => None,

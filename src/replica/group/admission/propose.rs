@@ -3,12 +3,12 @@
 use super::disk::{adds_data, check_log, explain};
 use super::own_removals::may_remove;
 use super::prepare::Admission;
+use super::victims;
 use crate::acl::{Calls, Claim};
 use crate::fsm::costs::forecast::Cost;
 use crate::fsm::speculative::preview::dry_run;
 use crate::fsm::{Action, Origin, Proposal};
 use crate::raft::{EntryId, Time};
-use crate::replica::group::capacity::victims;
 use crate::replica::group::group::Group;
 use crate::replica::group::requests::pending::{PendingRequest, batch_of, reads_of};
 use crate::replica::group::requests::ticket::Ticket;
@@ -170,7 +170,7 @@ impl Group {
             }
             // Until the cluster has replicated settings, each node has its own.
             Request::Configure(change) if self.core.fsm.memory_settings().is_none() => {
-                self.memory.change_own(&mut self.core, change.memory);
+                self.memory.change_own(&mut self.core.capacity, &self.core.fsm, change.memory);
                 self.core.reply(ticket, Reply::Done);
             }
             Request::Configure(change) => return Some(Action::Configure(change)),
@@ -230,12 +230,12 @@ impl Group {
         };
 
         if seals_dedup_tables {
-            core.last_seal = entry;
+            core.proposals.last_seal = entry;
         }
         if changes_slots {
-            core.last_slot_change = entry;
+            core.proposals.last_slot_change = entry;
         }
-        core.add_to_backlog(entry.index, now.time, cost);
+        core.capacity.backlog.add(entry.index, now.time, cost);
 
         let queue = queues.open(ticket);
         queue.last_write = entry;
@@ -249,7 +249,9 @@ impl Group {
         let entry_bytes = command.len();
         let original = scripts.map_or(Original::Entry(command), Original::Scripts);
         let original = claim.map(|claim| (original, claim));
-        core.writes.insert(entry, PendingWrite { ticket, deadline, entry_bytes, original, reader });
+        core.proposals
+            .writes
+            .insert(entry, PendingWrite { ticket, deadline, entry_bytes, original, reader });
         Some(entry)
     }
 }

@@ -52,7 +52,9 @@ pub fn reply_limit_bytes(core: &Core, calls: &Calls) -> usize {
 /// Estimates the cost of a transaction, and whether it may exceed a limit.
 pub fn estimate(core: &mut Core, batch: &Batch, calls: &Calls) -> Cost {
     let limit_bytes = reply_limit_bytes(core, calls);
-    let mut cost = core.estimate_cost_with_limits(batch, limit_bytes);
+    let backlog = &mut core.capacity.backlog;
+    let measuring = backlog.measuring(&core.config);
+    let mut cost = backlog.forecast.cost_with_limits(&core.fsm, batch, measuring, limit_bytes);
     // The bounds know neither the entries of earlier leaders, nor the keys of a slot that arrives.
     let misses_writes = core.applied.term < core.raft.term() || core.fsm.refuses(batch);
     cost.may_exceed_limit |= misses_writes || answer_limits::applies_to(calls);

@@ -34,7 +34,6 @@ use crate::acl::Calls;
 use crate::fsm::costs::growth::growth_bytes;
 use crate::fsm::without_effect::always_has_effect;
 use crate::raft::{ReadId, Time};
-use crate::replica::group::capacity::victims;
 use crate::replica::group::group::Group;
 use crate::replica::group::requests::pending::{
     KeptReply, NotTaken, PendingRequest, Shortcut, Stage, Wait, is_logged_write,
@@ -259,8 +258,8 @@ impl Group {
         let Self { core, queues, speculation, .. } = self;
         let growth_bytes = if batch.has_script() { 0 } else { growth_bytes(batch) };
         let has_memory = growth_bytes == 0
-            || victims::can_evict(core)
-            || core.fsm.fits(growth_bytes, 0, core.config.memory.bytes);
+            || core.capacity.can_evict(&core.fsm, core.applied)
+            || core.fsm.fits(growth_bytes, 0, core.capacity.limit.bytes);
         let is_allowed = pending.claim.check(core.users(), &pending.request).is_ok();
         if !has_memory || !is_allowed || batch.format() > core.fsm.format() {
             return None;

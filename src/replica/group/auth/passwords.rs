@@ -96,7 +96,7 @@ impl Passwords {
 
         let Some(tag) = self.own_tag(core) else { return };
         for node in core.other_members() {
-            core.send(node, PeerMessage::PasswordTag(tag));
+            core.outputs.send(node, PeerMessage::PasswordTag(tag));
         }
 
         let decides = core.leads && decides_users(core);

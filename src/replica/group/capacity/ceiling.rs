@@ -9,59 +9,64 @@
 //! the data set has had since. Each node follows the base, so a failover grants no new reserve.
 
 use crate::fsm::costs::forecast::Reserve;
-use crate::replica::group::config::Config;
 
 /// The reserve is at least the base divided by this, and eviction lags by at most as much.
 const RESERVE_DIVISOR: u64 = 8;
 
 /// See the [module](self).
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Ceiling {
     /// The memory limit, or the size of the data set while that comes down to it.
     base_bytes: u64,
-}
-
-fn reserve_bytes(config: &Config, base_bytes: u64) -> u64 {
-    (base_bytes / RESERVE_DIVISOR).max(config.memory_reserve_bytes)
+    /// The reserve of a small limit.
+    least_reserve_bytes: u64,
 }
 
 impl Ceiling {
+    pub fn new(least_reserve_bytes: u64) -> Self {
+        Self { base_bytes: 0, least_reserve_bytes }
+    }
+
+    fn reserve_bytes(&self, base_bytes: u64) -> u64 {
+        (base_bytes / RESERVE_DIVISOR).max(self.least_reserve_bytes)
+    }
+
     /// Follows the limit and the size of the data set. The replies that sessions keep have limits
     /// of their own and can pass the ceiling, so they never raise the base.
-    pub fn follow(&mut self, config: &Config, used_bytes: u64, sessions_bytes: u64) {
-        self.base_bytes = self.base_bytes.min(used_bytes).max(config.memory.bytes);
-        let is_above = used_bytes.saturating_sub(sessions_bytes) > self.whole_bytes(config);
+    pub fn follow(&mut self, limit_bytes: u64, used_bytes: u64, sessions_bytes: u64) {
+        self.base_bytes = self.base_bytes.min(used_bytes).max(limit_bytes);
+        let is_above = used_bytes.saturating_sub(sessions_bytes) > self.whole_bytes();
         if is_above {
             self.base_bytes = self.base_bytes.max(used_bytes);
         }
     }
 
-    fn whole_bytes(&self, config: &Config) -> u64 {
-        self.base_bytes.saturating_add(reserve_bytes(config, self.base_bytes))
+    fn whole_bytes(&self) -> u64 {
+        self.base_bytes.saturating_add(self.reserve_bytes(self.base_bytes))
     }
 
     /// The size that the data set may reach by a write with this claim on the reserve. While keys
     /// can be evicted, all writes count from the base, so that they continue below a lowered limit.
-    pub fn bytes_for(&self, config: &Config, reserve: Reserve, can_evict: bool) -> u64 {
+    pub fn bytes_for(&self, limit_bytes: u64, reserve: Reserve, can_evict: bool) -> u64 {
         if reserve == Reserve::Whole {
-            return self.whole_bytes(config);
+            return self.whole_bytes();
         }
         let counts_from_base = can_evict || reserve == Reserve::HalfAboveBase;
-        let base_bytes = if counts_from_base { self.base_bytes } else { config.memory.bytes };
-        base_bytes.saturating_add(reserve_bytes(config, base_bytes) / 2)
+        let base_bytes = if counts_from_base { self.base_bytes } else { limit_bytes };
+        base_bytes.saturating_add(self.reserve_bytes(base_bytes) / 2)
     }
 
     /// The size above which writes that add data wait for evictions.
-    pub fn eviction_bytes(&self, config: &Config) -> u64 {
+    pub fn eviction_bytes(&self, limit_bytes: u64) -> u64 {
         let eighth_bytes = self.base_bytes.saturating_add(self.base_bytes / RESERVE_DIVISOR);
         let can_evict = true;
-        eighth_bytes.min(self.bytes_for(config, Reserve::None, can_evict))
+        eighth_bytes.min(self.bytes_for(limit_bytes, Reserve::None, can_evict))
     }
 
     /// The most that a script or a transaction may add while it runs on the speculative state: the
     /// room that is left above `used_bytes`, or the reserve, for which keys may still be evicted.
-    pub fn room_for_speculation(&self, config: &Config, used_bytes: u64) -> u64 {
-        let room_bytes = self.whole_bytes(config).saturating_sub(used_bytes);
-        room_bytes.max(reserve_bytes(config, self.base_bytes))
+    pub fn room_for_speculation(&self, used_bytes: u64) -> u64 {
+        let room_bytes = self.whole_bytes().saturating_sub(used_bytes);
+        room_bytes.max(self.reserve_bytes(self.base_bytes))
     }
 }

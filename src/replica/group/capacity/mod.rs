@@ -5,13 +5,13 @@
 //!
 //! | file | content |
 //! |---|---|
+//! | `state` | the memory limit, and the parts below |
 //! | `backlog` | the growth and the work of the entries that the leader hasn't applied |
 //! | `allowance` | the memory that a snapshot may take, and how writes slow down beyond it |
 //! | `headroom` | how buffers follow the memory that the limit leaves free |
 //! | `ceiling` | how far each kind of write may take the data set beyond its limit |
-//! | `victims`, [`eviction`], [`key_usage`] | when keys are evicted; which ones; how much each is used |
+//! | [`eviction`], [`key_usage`] | which keys are evicted; how much each is used |
 //! | `settings` | the limit and the policy of the cluster |
-//! | `outgrown` | what a read replica does if its machine is too small |
 
 pub(super) mod allowance;
 pub(super) mod backlog;
@@ -19,6 +19,5 @@ pub(super) mod ceiling;
 pub mod eviction;
 pub(crate) mod headroom;
 pub mod key_usage;
-pub(super) mod outgrown;
 pub(super) mod settings;
-pub(super) mod victims;
+pub(super) mod state;

@@ -10,7 +10,7 @@
 //!   data set doesn't count, because adding or shrinking a machine must never evict keys.
 //!
 //! Read replicas don't count for any of this. One whose machine is too small stops serving; see
-//! `outgrown`.
+//! `snapshots/outgrown.rs`.
 //!
 //! The state also holds the flags that were last adopted, so that a restart doesn't undo a CONFIG
 //! SET.
@@ -18,15 +18,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::fsm::{Action, MemorySettings};
-use crate::raft::{EntryId, NodeId, Term, Time};
-use crate::replica::group::core::Core;
-use crate::replica::group::messages::{MemoryReport, Peer, PeerMessage};
+use super::state::Capacity;
+use crate::fsm::{Fsm, MemorySettings};
+use crate::raft::{EntryId, NodeId, Raft, Term, Time};
+use crate::replica::group::config::Config;
+use crate::replica::group::messages::{MemoryReport, Peer};
 use crate::replica::group::requests::pending::{Step, refused};
-use crate::replica::group::time::log_clock::Now;
 use crate::request::warnings::{self, Warning};
 use crate::request::{MemoryChange, MemoryValues};
-use crate::util::format::Feature;
 
 /// The time between two reports of a follower, and between two checks of the leader.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -48,9 +47,8 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Reads this node's flags. The replicated settings must not have replaced them yet.
-    pub fn new(core: &Core) -> Self {
-        let config = &core.config;
+    /// Reads this node's flags.
+    pub fn new(config: &Config) -> Self {
         let bytes = config.default_memory_bytes.is_none().then_some(config.memory.bytes);
         let flags = MemoryValues { bytes, eviction: config.memory.eviction };
         Self {
@@ -64,23 +62,23 @@ impl Memory {
     }
 
     /// Changes the settings of this node alone, unless the cluster has its own.
-    pub fn change_own(&mut self, core: &mut Core, change: MemoryChange) {
-        if core.fsm.memory_settings().is_some() {
+    pub fn change_own(&mut self, capacity: &mut Capacity, fsm: &Fsm, change: MemoryChange) {
+        if fsm.memory_settings().is_some() {
             return;
         }
 
         self.own_values = self.own_values.changed(change);
         // A change of the policy alone leaves the default limit in force.
         if let Some(bytes) = change.bytes {
-            core.config.default_memory_bytes = None;
-            core.config.memory.bytes = bytes;
+            capacity.default_limit_bytes = None;
+            capacity.limit.bytes = bytes;
         }
-        core.set_eviction_policy(self.own_values.eviction);
+        capacity.set_policy(self.own_values.eviction);
     }
 
-    /// Notes the report of a member. A new one is checked in this turn.
-    pub fn on_report(&mut self, core: &Core, from: NodeId, report: MemoryReport) {
-        if !core.leads || !core.raft.membership().contains(from) {
+    /// Notes the report of a member to its leader. A new one is checked in this turn.
+    pub fn on_report(&mut self, raft: &Raft, from: NodeId, report: MemoryReport) {
+        if !raft.membership().contains(from) {
             return;
         }
 
@@ -95,75 +93,70 @@ impl Memory {
         self.reports.remove(&node);
     }
 
-    /// As a follower, sends this node's report. As the leader, proposes settings that have changed.
-    pub fn report_or_propose_settings(&mut self, core: &mut Core, now: Now) {
-        let is_due = self.last_term != core.raft.term() || self.next_at <= now.time;
-        // The first settings follow the entry of an upgrade at once, so that they are those of the
-        // leader that was asked for it.
-        let format = || if core.leads { core.latest_format() } else { core.fsm.format() };
-        if !is_due
-            || !format().has(Feature::ClusterSettings)
-            || !core.is_current()
-            || core.fault.is_some()
-        {
-            return;
-        }
-
-        if core.leads {
-            // The new settings are computed from the applied ones, so only one entry is in flight.
-            if self.proposed > core.applied {
-                return;
-            }
-            if let Some(settings) = self.new_settings(core) {
-                let Some(entry) = core.propose(now, Action::UpdateMemory(settings)) else { return };
-                self.proposed = entry;
-            }
-        } else {
-            self.reports.clear();
-            if let Some(leader) = core.raft.leader() {
-                core.send(leader, PeerMessage::Memory(self.own));
-            }
-        }
-
-        self.last_term = core.raft.term();
-        self.next_at = now.time + INTERVAL;
+    /// Whether a follower has to report, or the leader has to check the settings.
+    pub fn is_due(&self, term: Term, now: Time) -> bool {
+        self.last_term != term || self.next_at <= now
     }
 
-    fn report_of(&self, core: &Core, node: NodeId) -> Option<MemoryReport> {
-        if node == core.raft.id() { Some(self.own) } else { self.reports.get(&node).copied() }
+    /// Notes that the report or the check is done.
+    pub fn rest(&mut self, term: Term, now: Time) {
+        self.last_term = term;
+        self.next_at = now + INTERVAL;
+    }
+
+    /// Returns the report for the leader. A follower keeps no reports of other members.
+    pub fn take_own_report(&mut self) -> MemoryReport {
+        self.reports.clear();
+        self.own
+    }
+
+    fn report_of(&self, raft: &Raft, node: NodeId) -> Option<MemoryReport> {
+        if node == raft.id() { Some(self.own) } else { self.reports.get(&node).copied() }
     }
 
     /// The settings that the cluster should have, if it has others or none.
-    fn new_settings(&self, core: &Core) -> Option<MemorySettings> {
-        let old = core.fsm.memory_settings();
+    pub fn new_settings(
+        &self,
+        raft: &Raft,
+        fsm: &Fsm,
+        capacity: &Capacity,
+    ) -> Option<MemorySettings> {
+        let old = fsm.memory_settings();
         let first = MemorySettings {
             values: self.own_values,
             flags: self.own.flags,
-            machine_bytes: self.own.machine_bytes.max(core.config.memory.bytes),
+            machine_bytes: self.own.machine_bytes.max(capacity.limit.bytes),
         };
 
-        let members = core.raft.membership().iter().map(|(node, _)| node);
-        let counted = members.filter(|&node| counts_for_settings(core, node));
-        let reports: Vec<_> = counted.map(|node| self.report_of(core, node)).collect();
-        let new = by_reports(old.unwrap_or(first), &reports, held_bytes(core));
+        let members = raft.membership().iter().map(|(node, _)| node);
+        let counted = members.filter(|&node| counts_for_settings(raft, node));
+        let reports: Vec<_> = counted.map(|node| self.report_of(raft, node)).collect();
+        let new = by_reports(old.unwrap_or(first), &reports, capacity.held_bytes(fsm));
         (old != Some(new)).then_some(new)
     }
 
     /// Holds back the promotion of a read replica until it has reported its memory, and refuses it if
     /// that is too small.
-    pub fn check_promotion(&self, core: &Core, node: NodeId) -> Option<Step> {
-        let Some(report) = self.report_of(core, node) else { return Some(Step::Wait) };
-        explain_much_too_small(core, &core.raft.name_of(node), report.machine_bytes).map(refused)
+    pub fn check_promotion(
+        &self,
+        raft: &Raft,
+        fsm: &Fsm,
+        capacity: &Capacity,
+        node: NodeId,
+    ) -> Option<Step> {
+        let Some(report) = self.report_of(raft, node) else { return Some(Step::Wait) };
+        explain_much_too_small(fsm, capacity, &raft.name_of(node), report.machine_bytes)
+            .map(refused)
     }
 
     /// Names the members whose flags have no effect, and those whose machines are too small. A
     /// follower knows only its own report.
-    pub fn warnings(&self, core: &Core) -> Vec<Warning> {
-        let Some(settings) = core.fsm.memory_settings() else { return Vec::new() };
+    pub fn warnings(&self, raft: &Raft, fsm: &Fsm, capacity: &Capacity) -> Vec<Warning> {
+        let Some(settings) = fsm.memory_settings() else { return Vec::new() };
         let mut warnings = Vec::new();
-        for (node, member) in core.raft.membership().iter() {
-            let Some(report) = self.report_of(core, node) else { continue };
-            if !counts_for_settings(core, node) {
+        for (node, member) in raft.membership().iter() {
+            let Some(report) = self.report_of(raft, node) else { continue };
+            if !counts_for_settings(raft, node) {
                 // A read replica that is too small says so itself.
                 continue;
             }
@@ -172,7 +165,7 @@ impl Memory {
             if report.flags != settings.flags {
                 warnings.push(warnings::memory_flags_differ(name, report.flags, settings.flags));
             }
-            if let Some(reason) = explain_too_small(core, name, report.machine_bytes) {
+            if let Some(reason) = explain_too_small(fsm, capacity, name, report.machine_bytes) {
                 warnings.push(reason);
             } else if let Some(bytes) = settings.values.bytes
                 && report.machine_bytes == settings.machine_bytes
@@ -187,38 +180,43 @@ impl Memory {
     }
 }
 
-fn counts_for_settings(core: &Core, node: NodeId) -> bool {
-    !core.raft.membership().is_read_replica(node)
+fn counts_for_settings(raft: &Raft, node: NodeId) -> bool {
+    !raft.membership().is_read_replica(node)
 }
 
 /// Says why a node can't become a member, if its machine is too small for the data set. A node that
 /// is rebuilt has given up its copy already, so it is let back in.
-pub fn check_newcomer(core: &Core, peer: &Peer) -> Option<String> {
+pub fn check_newcomer(fsm: &Fsm, capacity: &Capacity, peer: &Peer) -> Option<String> {
     let bytes = peer.machine_limit_bytes.filter(|_| !peer.rebuild)?;
-    explain_much_too_small(core, &peer.name, bytes)
+    explain_much_too_small(fsm, capacity, &peer.name, bytes)
 }
 
 /// Machines of one type differ a little, and a full cache must be able to use any of them.
-pub(super) fn with_tolerance(machine_bytes: u64) -> u64 {
+pub fn with_tolerance(machine_bytes: u64) -> u64 {
     machine_bytes.saturating_add(machine_bytes / 32)
 }
 
 /// Says what to do if a machine is too small for the data set even with the tolerance.
-fn explain_much_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<String> {
-    explain_too_small(core, name, with_tolerance(machine_bytes))?;
-    explain_too_small(core, name, machine_bytes).map(String::from)
+fn explain_much_too_small(
+    fsm: &Fsm,
+    capacity: &Capacity,
+    name: &str,
+    machine_bytes: u64,
+) -> Option<String> {
+    explain_too_small(fsm, capacity, name, with_tolerance(machine_bytes))?;
+    explain_too_small(fsm, capacity, name, machine_bytes).map(String::from)
 }
 
 /// Says what to do if the limit of a machine is too small for the data set.
-pub fn explain_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<Warning> {
-    let held_bytes = held_bytes(core);
-    let is_too_small = core.fsm.memory_settings()?.is_too_small(machine_bytes, held_bytes);
+pub fn explain_too_small(
+    fsm: &Fsm,
+    capacity: &Capacity,
+    name: &str,
+    machine_bytes: u64,
+) -> Option<Warning> {
+    let held_bytes = capacity.held_bytes(fsm);
+    let is_too_small = fsm.memory_settings()?.is_too_small(machine_bytes, held_bytes);
     is_too_small.then(|| warnings::machine_too_small(name, machine_bytes, held_bytes))
-}
-
-/// The size of the data set once the pending writes are applied.
-pub(super) fn held_bytes(core: &Core) -> u64 {
-    core.fsm.memory_bytes().saturating_add(core.backlog().growth().likely_bytes)
 }
 
 /// Updates the flags and the machine's limit by the reports of all members. A report is `None` if

@@ -153,7 +153,7 @@ impl ProcessInstances {
         });
         if now >= question.repeat_at {
             question.repeat_at = now + REPEAT_INTERVAL;
-            core.send(node, PeerMessage::RunQuestion(question.number));
+            core.outputs.send(node, PeerMessage::RunQuestion(question.number));
         }
     }
 
@@ -205,7 +205,7 @@ impl ProcessInstances {
 
     fn close(&mut self, core: &mut Core, node: NodeId) {
         if let Some(run) = self.of(node) {
-            core.out.closed_runs.push((node, run));
+            core.outputs.effects.closed_runs.push((node, run));
         }
         self.forget(node);
     }

@@ -441,7 +441,7 @@ fn send_report(core: &mut Core, now: Time, to: NodeId, report: Report) {
     if has_diverged(core) && core.latest_format().has(Feature::DivergenceReports) {
         report.silent.push(core.raft.id());
     }
-    core.send(to, PeerMessage::Report(Box::new(report)));
+    core.outputs.send(to, PeerMessage::Report(Box::new(report)));
 }
 
 fn has_diverged(core: &Core) -> bool {

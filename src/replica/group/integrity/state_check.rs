@@ -267,7 +267,7 @@ impl StateChecks {
             // The verdict may arrive after more entries are applied.
             self.note_sample(index, hash);
         }
-        core.send(to, PeerMessage::State(StateMessage::Answer { index, hash }));
+        core.outputs.send(to, PeerMessage::State(StateMessage::Answer { index, hash }));
     }
 
     /// Continues the state check if this node leads.
@@ -331,7 +331,7 @@ impl StateChecks {
         check.sent = now;
         let index = check.index;
         for node in core.other_members() {
-            core.send(node, PeerMessage::State(StateMessage::Ask { index }));
+            core.outputs.send(node, PeerMessage::State(StateMessage::Ask { index }));
         }
     }
 
@@ -397,7 +397,8 @@ impl StateChecks {
             if node == id {
                 self.on_verdict(core, index, Some(own), verdict);
             } else {
-                core.send(node, PeerMessage::State(StateMessage::Verdict { index, hash: verdict }));
+                core.outputs
+                    .send(node, PeerMessage::State(StateMessage::Verdict { index, hash: verdict }));
             }
         }
     }

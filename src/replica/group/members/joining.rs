@@ -163,10 +163,10 @@ impl Joining {
         // stop at that entry of the log, perhaps as a voter that the majority needs.
         let is_removed = core.raft.has_removed(peer.node);
         if is_removed {
-            core.outputs.push_back(Output::FormerMember(peer.node, address.clone()));
+            core.outputs.queue.push_back(Output::FormerMember(peer.node, address.clone()));
             tell_if_removed(core, peer.node);
         } else if !peer.member {
-            return check_newcomer(core, peer).map(refused);
+            return check_newcomer(&core.fsm, &core.capacity, peer).map(refused);
         }
 
         // Either this node has recorded the removal, or the node itself remembers that it was a

@@ -222,7 +222,7 @@ impl Lag {
         let is_sound = core.fault.is_none() && !core.raft.is_loading() && !core.raft.is_removed();
         if has_others && is_sound {
             for node in core.other_members() {
-                core.send(node, PeerMessage::Applied(core.applied.index));
+                core.outputs.send(node, PeerMessage::Applied(core.applied.index));
             }
         }
     }

@@ -10,7 +10,7 @@
 //! | A node that is rebuilt gets the role of its predecessor. Any other replacement must ask for it. | A forgotten flag must not change the number of voters. | `joining.rs` |
 //! | No further one joins a cluster of 27 members. | A replacement needs a free place, and dead read replicas keep theirs. | `places.rs` |
 //! | It is promoted only if it serves, keeps up, and has room for the data. | As a voter, it enlarges the majority at once. | here |
-//! | Its machine and its flags don't count for the memory limit. It stops serving instead. | It must not cause evictions or refusals. | `capacity/settings.rs`, `capacity/outgrown.rs` |
+//! | Its machine and its flags don't count for the memory limit. It stops serving instead. | It must not cause evictions or refusals. | `capacity/settings.rs`, `snapshots/outgrown.rs` |
 //! | It gets new entries in batches, unless its clients wait for them. | Each append costs the leader CPU time, and no commit waits for this one. | `raft/replication.rs` |
 //! | No pop waits for its blocked clients. | It may be slow or far away. | `replica/router/blocking/fairness.rs` |
 //!
@@ -58,7 +58,7 @@ pub fn promote(
     if !core.raft.is_ready_to_vote(node, now) {
         return Step::Blocked(format!("{name} lags behind: wait until it has caught up"));
     }
-    if let Some(step) = memory.check_promotion(core, node) {
+    if let Some(step) = memory.check_promotion(&core.raft, &core.fsm, &core.capacity, node) {
         return step;
     }
 

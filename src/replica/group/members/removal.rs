@@ -78,6 +78,6 @@ pub fn propose_change(core: &mut Core, now: Time, change: &Change) -> Step {
 /// unable to catch up. Version 0.1 doesn't know this message.
 pub fn tell_if_removed(core: &mut Core, node: NodeId) {
     if core.fsm.format().has(Feature::RecordedRemovals) && core.raft.has_removed(node) {
-        core.send(node, PeerMessage::Removed);
+        core.outputs.send(node, PeerMessage::Removed);
     }
 }

@@ -42,7 +42,7 @@ impl Stopping {
         if !has_started {
             *self = Self::NoSuccessor;
             let error = Reply::Error(ErrorKind::NoLeader, NO_LEADER.to_owned());
-            core.outputs.push_back(Output::Unavailable(error));
+            core.outputs.queue.push_back(Output::Unavailable(error));
         }
     }
 

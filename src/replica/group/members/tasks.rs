@@ -182,7 +182,7 @@ impl Tasks {
             if task.has_effect {
                 core.refuse(task.pending.ticket, ErrorKind::Unknown, OUTCOME_UNKNOWN);
             } else if !task.is_transferring() {
-                core.outputs.push_back(Output::Returned(Box::new(task.pending)));
+                core.outputs.queue.push_back(Output::Returned(Box::new(task.pending)));
             } else if let Some(leader) = leader {
                 finish_transfer(core, &task, leader);
             } else {
@@ -235,7 +235,7 @@ fn take_step(core: &mut Core, now: Time, task: &mut Task, memory: &Memory, stops
             if probe.is_none() {
                 let invites = joining.is_invited && joining.replaces.is_none();
                 let invited_name = invites.then(|| joining.name.clone());
-                *probe = Some(core.probe(joining.address.clone(), invited_name));
+                *probe = Some(core.outputs.probe(joining.address.clone(), invited_name));
             }
             Step::Wait
         }

@@ -186,7 +186,7 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
     if let Some(step) = await_members(core) {
         return step;
     }
-    if core.is_log_held() {
+    if core.proposals.is_log_held() {
         return Step::Wait;
     }
     match core.raft.propose_format(to) {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::applying::Applying;
+use super::interests::Interests;
 use super::listener::{BetweenEntries, Listener};
 use super::queues::ConnectionQueues;
 use super::ticket::Ticket;
@@ -37,6 +38,8 @@ const MAX_PROPOSAL_TIMES: usize = 1024;
 /// Applies entries, and measures how long they took since their proposal.
 #[derive(Debug, Default)]
 pub struct Applier {
+    /// The events that the router wants.
+    pub interests: Interests,
     /// The entry that is applied in part, so that it is decoded only once.
     unfinished: Option<Proposal>,
     /// For each turn with proposals that are not applied yet, the last entry and the time.
@@ -72,7 +75,7 @@ impl Applier {
         while work_bytes < max_bytes && core.raft.has_committed() && !core.fsm.awaits_job() {
             // A follower pauses while its own snapshot keeps too much memory.
             if core.holds_entries() {
-                core.note_paced();
+                core.capacity.allowance.paced_until = core.raft.commit();
                 break;
             }
             if prefetched == 0 {
@@ -91,7 +94,7 @@ impl Applier {
 
             work_bytes += mark_applied(core, state_checks);
             let id = core.applied;
-            core.settle_victims(&reply);
+            core.capacity.evictions.on_applied(core.applied, &reply);
             state_checks.sample_state(core, id.index);
             queues.on_applied(core, reply);
             if core.fsm.events().len() > first_event {
@@ -110,9 +113,9 @@ impl Applier {
             core.clock.follow(now, core.fsm.log_time_ms());
         }
 
-        core.out.slowest_commit = self.take_slowest_commit(core, now.time);
+        core.outputs.effects.slowest_commit = self.take_slowest_commit(core, now.time);
         if let Some(work) = queues.long_calls.next_for_entry(&mut core.fsm) {
-            core.out.work.push(work);
+            core.outputs.effects.work.push(work);
         }
         core.replay_time.end_turn(now.time, core.fsm.awaits_job());
         core.raft.has_committed()
@@ -146,7 +149,7 @@ impl Applier {
 
         let proposal = match self.unfinished.take() {
             Some(unfinished) => unfinished,
-            None => begin(core, queues, now, id, command, listener)?,
+            None => self.begin(core, queues, now, id, command, listener)?,
         };
         let finished_before = core.fsm.finished_commands().unwrap_or_default();
         // A long list of keys enlarges the log by itself, which is no reason to catch up. Its keys
@@ -159,12 +162,12 @@ impl Applier {
         };
 
         // If the write also reads keys, the node that has its request counts the hits and misses.
-        let reader = core.writes.get(id).and_then(|write| write.reader.clone());
+        let reader = core.proposals.writes.get(id).and_then(|write| write.reader.clone());
         if reader.is_some() {
             core.fsm.lookups().begin();
         }
         let reply = core.fsm.apply_part(id.index.0, &proposal, max_bytes);
-        core.out.applied_bytes += core.fsm.last_work_bytes();
+        core.outputs.effects.applied_bytes += core.fsm.last_work_bytes();
         debug_assert!(
             core.config.planted_panic.as_ref().is_none_or(|key| core.fsm.find(key).is_none()),
             "the key for which a test has planted a panic is written"
@@ -195,6 +198,47 @@ impl Applier {
         reply
     }
 
+    /// Decodes an entry, and serves the reads that its connection sent before it. If it can't be
+    /// decoded, this node stops serving.
+    fn begin(
+        &self,
+        core: &mut Core,
+        queues: &mut ConnectionQueues,
+        now: Now,
+        id: EntryId,
+        command: Bytes,
+        listener: &mut dyn Listener,
+    ) -> Option<Proposal> {
+        let is_own =
+            |origin: &Origin| origin.node == core.raft.id().0 && origin.run == core.config.run.0;
+        let own_forward = Origin::of(&command).filter(is_own);
+        let proposal = match Proposal::decode(command) {
+            Ok(proposal) => proposal,
+            Err(error) => {
+                core.fail(format!(
+                    "can't decode entry {id} ({error}): run one version on all nodes"
+                ));
+                return None;
+            }
+        };
+
+        queues.serve_reads_before(core, now, id, proposal.stamp_ms);
+        // If this node has forwarded the write and has no reply yet, it takes the request back from the
+        // router, and answers it with the result of applying the entry.
+        if let Some(origin) = own_forward
+            && let Some(reclaimed) = listener.reclaim(origin.number, id)
+        {
+            queues.reclaim(core, now, id, proposal.stamp_ms, reclaimed);
+        }
+
+        let writer = if self.interests.writers { writer_of(core, id, own_forward) } else { None };
+        core.fsm.set_writer(writer);
+        if self.interests.entries {
+            core.fsm.mark_entry(id.index.0, proposal.stamp_ms);
+        }
+        Some(proposal)
+    }
+
     /// Notes when the newest entries of the log were proposed.
     fn record_proposal_time(&mut self, core: &Core, now: Time) {
         let last = core.raft.last().index;
@@ -221,50 +265,12 @@ impl Applier {
     }
 }
 
-/// Decodes an entry, and serves the reads that its connection sent before it. If it can't be
-/// decoded, this node stops serving.
-fn begin(
-    core: &mut Core,
-    queues: &mut ConnectionQueues,
-    now: Now,
-    id: EntryId,
-    command: Bytes,
-    listener: &mut dyn Listener,
-) -> Option<Proposal> {
-    let is_own =
-        |origin: &Origin| origin.node == core.raft.id().0 && origin.run == core.config.run.0;
-    let own_forward = Origin::of(&command).filter(is_own);
-    let proposal = match Proposal::decode(command) {
-        Ok(proposal) => proposal,
-        Err(error) => {
-            core.fail(format!("can't decode entry {id} ({error}): run one version on all nodes"));
-            return None;
-        }
-    };
-
-    queues.serve_reads_before(core, now, id, proposal.stamp_ms);
-    // If this node has forwarded the write and has no reply yet, it takes the request back from the
-    // router, and answers it with the result of applying the entry.
-    if let Some(origin) = own_forward
-        && let Some(reclaimed) = listener.reclaim(origin.number, id)
-    {
-        queues.reclaim(core, now, id, proposal.stamp_ms, reclaimed);
-    }
-
-    let writer = if core.interests.writers { writer_of(core, id, own_forward) } else { None };
-    core.fsm.set_writer(writer);
-    if core.interests.entries {
-        core.fsm.mark_entry(id.index.0, proposal.stamp_ms);
-    }
-    Some(proposal)
-}
-
 /// The request that has made an entry, if this node has forwarded or proposed it.
 fn writer_of(core: &Core, id: EntryId, own_forward: Option<Origin>) -> Option<Writer> {
     if let Some(origin) = own_forward {
         return Some(Writer::Forward(origin.number));
     }
-    let Ticket { connection, number } = core.writes.get(id)?.ticket;
+    let Ticket { connection, number } = core.proposals.writes.get(id)?.ticket;
     Some(Writer::Request { connection, number })
 }
 
@@ -319,12 +325,12 @@ fn log_change(core: &Core, index: Index, action: &Action, reply: Option<&Reply>)
 /// Tells the eviction about the writes that have just been applied. They begin with command
 /// `first`, and if that is a `Many`, at offset `at` of its list.
 fn note_use(core: &mut Core, now: Time, commands: &[Command], (first, mut at): (usize, usize)) {
-    if !core.evictions().notes_use() {
+    if !core.capacity.evictions.notes_use() {
         return;
     }
 
     let (last, last_at) = core.fsm.finished_commands().unwrap_or((commands.len(), 0));
-    core.note_written_keys(now, &commands[first..last]);
+    core.capacity.evictions.note_writes(&commands[first..last], &mut core.fsm, now);
 
     // The keys of a `Many` are noted one by one. The command `last` is applied up to `last_at`.
     for (place, command) in (first..last + 1).zip(&commands[first..]) {
@@ -332,7 +338,7 @@ fn note_use(core: &mut Core, now: Time, commands: &[Command], (first, mut at): (
             && (place < last || at < last_at)
             && let Some(command) = Command::next_of(many, &mut at)
         {
-            core.note_written_keys(now, &[command]);
+            core.capacity.evictions.note_writes(&[command], &mut core.fsm, now);
         }
         at = 0;
     }

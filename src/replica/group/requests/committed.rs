@@ -16,7 +16,8 @@ impl Group {
 
     /// The pending writes that are committed, and whose deadline is at this time or before it.
     pub(crate) fn committed_writes_due_by(&self, time: Time) -> impl Iterator<Item = Ticket> {
-        let due = self.core.writes.iter().filter(move |(_, write)| write.deadline <= time);
+        let due =
+            self.core.proposals.writes.iter().filter(move |(_, write)| write.deadline <= time);
         let committed = due.filter(|(entry, _)| is_committed(&self.core.raft, *entry));
         committed.map(|(_, write)| write.ticket)
     }

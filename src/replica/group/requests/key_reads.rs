@@ -93,7 +93,7 @@ impl Core {
     /// Notes the uses of the reads in a batch that the leader will execute.
     pub fn note_forwarded_reads(&mut self, now: Time, batch: &Batch, claim: &Claim) {
         let has_reads = || !batch.commands.iter().all(Command::changes_keys);
-        if !self.evictions().notes_use()
+        if !self.capacity.evictions.notes_use()
             || !has_reads()
             || claim.check_batch(self.users(), batch).is_err()
         {
@@ -104,7 +104,9 @@ impl Core {
             if !command.changes_keys()
                 && self.row_of(command, called).reads_are_uses(claim.no_touch)
             {
-                command.each_read_key(&mut |key| self.note_key_use(now, key));
+                command.each_read_key(&mut |key| {
+                    self.capacity.evictions.note_use_of(key, &mut self.fsm, now)
+                });
             }
         }
     }
@@ -119,12 +121,12 @@ impl Core {
     /// Notes a use that has no entry, here and for the leader.
     #[inline]
     fn note_use(&mut self, now: Time, key: &Key) {
-        if !self.evictions().notes_use() {
+        if !self.capacity.evictions.notes_use() {
             return;
         }
-        self.note_key_use(now, key);
+        self.capacity.evictions.note_use_of(key, &mut self.fsm, now);
         if !self.leads {
-            self.keep_use_for_leader(key);
+            self.capacity.evictions.keep_for_leader(key, &self.fsm);
         }
     }
 

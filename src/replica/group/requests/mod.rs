@@ -19,6 +19,7 @@ pub(super) mod long_calls;
 mod order;
 pub(crate) mod pacing;
 pub(crate) mod pending;
+pub(super) mod proposals;
 pub(super) mod queues;
 pub(super) mod reads;
 pub(super) mod start_progress;

@@ -17,7 +17,7 @@ impl Group {
 
     fn pending_write_of(&self, connection: u64) -> Option<EntryId> {
         let entry = self.queues.active.get(&connection)?.last_write;
-        let write = self.core.writes.get(entry)?;
+        let write = self.core.proposals.writes.get(entry)?;
         (write.ticket.connection == connection).then_some(entry)
     }
 
@@ -26,7 +26,8 @@ impl Group {
     pub(in crate::replica::group) fn has_write_of_former_term(&self, ticket: Ticket) -> bool {
         let core = &self.core;
         // Applying the first entry of a term settles the writes of all earlier ones.
-        if !core.writes.has_own() || (core.leads && core.applied.term == core.raft.term()) {
+        if !core.proposals.writes.has_own() || (core.leads && core.applied.term == core.raft.term())
+        {
             return false;
         }
         self.pending_write_of(ticket.connection).is_some_and(|entry| {
@@ -41,7 +42,7 @@ impl Group {
     pub(in crate::replica::group) fn can_take_back_reads(&self, ticket: Ticket) -> bool {
         // The reads behind a linearizable one have a read index too.
         let first = self.queues.reads.of(ticket.connection).next();
-        first.is_none_or(|read| read.read_id.is_some() && self.core.writes.is_empty())
+        first.is_none_or(|read| read.read_id.is_some() && self.core.proposals.writes.is_empty())
     }
 
     /// Removes the pending reads before a request that has to be forwarded.
@@ -53,7 +54,7 @@ impl Group {
     /// Removes the waiting reads of this node's own clients, in order.
     pub(crate) fn take_back_all_reads(&mut self) -> Vec<PendingRequest> {
         // A former leader can still have a write that was sent after the reads.
-        if !self.core.writes.is_empty() {
+        if !self.core.proposals.writes.is_empty() {
             return Vec::new();
         }
 

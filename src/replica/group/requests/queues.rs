@@ -122,7 +122,7 @@ impl ConnectionQueues {
         if self.reads.len() == 0 {
             return;
         }
-        let Some(write) = core.writes.get(entry) else { return };
+        let Some(write) = core.proposals.writes.get(entry) else { return };
         let ticket = write.ticket;
         while let Some(read) = self.reads.pop_before(ticket) {
             self.execute_read(core, now, &read, stamp_ms);
@@ -148,7 +148,7 @@ impl ConnectionQueues {
         let queue = self.open(ticket);
         queue.last_write = queue.last_write.max(entry);
         self.last_appended = self.last_appended.max(entry);
-        core.writes.insert(
+        core.proposals.writes.insert(
             entry,
             PendingWrite { ticket, deadline, entry_bytes: 0, original: None, reader: None },
         );
@@ -235,7 +235,7 @@ impl ConnectionQueues {
 
     /// Ends the writes whose outcome is known now that an entry is applied, with this reply.
     pub fn on_applied(&mut self, core: &mut Core, reply: Reply) {
-        let settled = core.writes.take_settled(core.applied);
+        let settled = core.proposals.writes.take_settled(core.applied);
         for write in settled.replaced {
             self.give_back(core, write);
         }
@@ -252,11 +252,11 @@ impl ConnectionQueues {
         let request = write.into_request();
         match request {
             Some(pending) => {
-                core.outputs.push_back(Output::Returned(Box::new(pending)));
+                core.outputs.queue.push_back(Output::Returned(Box::new(pending)));
                 // The reads of the connection have to keep their places before and behind the
                 // write.
                 for read in self.reads.take_all_of(ticket.connection) {
-                    core.outputs.push_back(Output::Returned(Box::new(read.into_request())));
+                    core.outputs.queue.push_back(Output::Returned(Box::new(read.into_request())));
                 }
             }
             None if !self.reads.has_any_of(ticket.connection) => {
@@ -271,7 +271,7 @@ impl ConnectionQueues {
 
     /// Ends the writes whose entries a snapshot has replaced, and the reads sent before them.
     pub fn on_restored(&mut self, core: &mut Core) {
-        let skipped = core.writes.take_skipped(core.applied);
+        let skipped = core.proposals.writes.take_skipped(core.applied);
         // These reads were sent before a write that the snapshot may contain. They would see it.
         let tickets = skipped.iter().map(|(_, write)| write.ticket);
         for Read { ticket, .. } in self.reads.take_before_writes(tickets) {
@@ -282,7 +282,8 @@ impl ConnectionQueues {
 
     /// Ends the requests whose deadline has passed.
     pub fn expire(&mut self, core: &mut Core, now: Time) {
-        let expired = core.writes.take_expired(now, |entry| is_committed(&core.raft, entry));
+        let expired =
+            core.proposals.writes.take_expired(now, |entry| is_committed(&core.raft, entry));
         self.abandon(core, expired);
         while let Some((ticket, reply)) = self.long_calls.next_expired(now) {
             core.reply(ticket, reply);
@@ -296,7 +297,7 @@ impl ConnectionQueues {
             if read.ticket.source() == Source::Peer && !follower_waits {
                 return None;
             }
-            let write = core.writes.get(read.after)?;
+            let write = core.proposals.writes.get(read.after)?;
             (write.ticket.connection == read.ticket.connection).then_some(later)
         };
         for Read { ticket, .. } in self.reads.take_expired(now, postponed) {
@@ -311,7 +312,7 @@ impl ConnectionQueues {
 
     /// Ends all requests. The reads get this error.
     pub fn end_all(&mut self, core: &mut Core, error: &Reply) {
-        let all = core.writes.take_all();
+        let all = core.proposals.writes.take_all();
         self.abandon(core, all);
         for Read { ticket, .. } in self.reads.take(|_| true) {
             core.end_request(ticket, Outcome::Reply(error.clone()));
@@ -326,7 +327,7 @@ impl ConnectionQueues {
             let outcome = match write.into_request().map(|pending| pending.request) {
                 Some(Request::Run { batch, .. }) if batch.only_reads() => Outcome::Overtaken,
                 Some(Request::Run { batch, .. }) => {
-                    core.outputs.push_back(Output::Abandoned(ticket, batch, entry));
+                    core.outputs.queue.push_back(Output::Abandoned(ticket, batch, entry));
                     Outcome::Unknown
                 }
                 _ => Outcome::Unknown,

@@ -99,7 +99,11 @@ impl Backups {
             (Stage::Failed(kind, reason), _) => core.refuse(ticket, kind, reason),
             (Stage::Copying(SnapshotInfo { last, .. }), BackupStep::Read(offset)) => {
                 backup.pending.push_back(pending);
-                core.out.snapshots.push(SnapshotJob::ReadBackup { connection, last, offset });
+                core.outputs.effects.snapshots.push(SnapshotJob::ReadBackup {
+                    connection,
+                    last,
+                    offset,
+                });
             }
             // The snapshot isn't ready. An empty chunk makes the client ask again.
             (_, BackupStep::Read(_)) => core.reply(ticket, Reply::Backup(Box::default())),
@@ -136,7 +140,7 @@ impl Backups {
     /// Ends the backup of a connection, if it has one.
     pub fn end(&mut self, core: &mut Core, connection: u64) {
         if self.0.remove(&connection).is_some() {
-            core.out.snapshots.push(SnapshotJob::CloseBackup(connection));
+            core.outputs.effects.snapshots.push(SnapshotJob::CloseBackup(connection));
         }
     }
 
@@ -199,7 +203,7 @@ impl Backups {
             }
 
             backup.stage = Stage::Failed(ErrorKind::DiskFull, DISK_FULL);
-            core.out.snapshots.push(SnapshotJob::CloseBackup(connection));
+            core.outputs.effects.snapshots.push(SnapshotJob::CloseBackup(connection));
             for step in backup.pending.drain(..) {
                 core.refuse(step.ticket, ErrorKind::DiskFull, DISK_FULL);
             }

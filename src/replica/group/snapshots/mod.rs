@@ -9,6 +9,7 @@ mod disk_needs;
 mod download;
 pub(super) mod jobs;
 mod log_growth;
+mod outgrown;
 pub(super) mod replay;
 mod skip;
 pub(super) mod take;

@@ -33,7 +33,7 @@ pub fn wish(core: &Core, now: Time, lag: &Lag) -> Option<Wish> {
     let is_quicker = waited >= SKIP_AFTER + loading_time(&core.fsm) * STEPS_OF_TRANSFER;
     // A former leader has writes of its own clients in the backlog. A snapshot would hide their
     // results, and with them the elements that they pop.
-    let has_pending_writes = core.writes.has_own();
+    let has_pending_writes = core.proposals.writes.has_own();
     if !is_quicker || !follows || has_pending_writes || since <= core.applied.index {
         return None;
     }

@@ -123,7 +123,7 @@ impl OwnSnapshots {
     fn is_journal_large(&self, core: &Core) -> bool {
         let uncompressed_bytes = self.uncompressed.map_or(0, |(_, bytes)| bytes);
         let last_bytes = self.newest.map_or(0, |newest| newest.size_bytes.max(uncompressed_bytes));
-        let max_bytes = core.config.memory.bytes.max(core.fsm.memory_bytes()) / 2;
+        let max_bytes = core.capacity.limit.bytes.max(core.fsm.memory_bytes()) / 2;
         let limit_bytes = core.config.snapshot_log_bytes.max(last_bytes.min(max_bytes));
         let limit_bytes = limit_bytes - limit_bytes / 100 * self.percent_early;
         self.log.uncovered_bytes() > limit_bytes
@@ -215,9 +215,9 @@ impl OwnSnapshots {
             sizes: self.sizes(core),
             newest: self.newest.map(|newest| newest.last),
             written_bytes: self.accepted_bytes(core),
-            waiting_bytes: if core.leads { core.awaited_grant_bytes } else { 0 },
+            waiting_bytes: if core.leads { core.capacity.awaited_grant_bytes } else { 0 },
             dropped_bytes,
-            is_log_held: core.is_log_held(),
+            is_log_held: core.proposals.is_log_held(),
             is_applying: is_trusted && core.applied < raft.last() && !is_stuck,
             is_trusted,
             journal_has_room: raft.journal_has_room(),
@@ -228,10 +228,10 @@ impl OwnSnapshots {
         let decision = self.disk.decide(&situation);
         if let Some(grant) = decision.grant {
             core.raft.set_grant(grant.bytes, self.disk.is_full());
-            core.reachable_grant_bytes = grant.reachable_bytes;
+            core.capacity.reachable_grant_bytes = grant.reachable_bytes;
         }
-        core.out.spares_disk = self.disk.spares_disk();
-        core.out.measures_disk |= self.disk.take_measure_request(now);
+        core.outputs.effects.spares_disk = self.disk.spares_disk();
+        core.outputs.effects.measures_disk |= self.disk.take_measure_request(now);
 
         let name = &core.config.name;
         if !was_full && let Some(warning) = self.disk_warning() {
@@ -332,7 +332,7 @@ impl OwnSnapshots {
         let meta = SnapshotMeta { last, membership };
         let head = Box::new(core.fsm.begin_snapshot());
         log::info!("{} takes a snapshot at {last}", core.config.name);
-        core.out.snapshots.push(SnapshotJob::Begin { meta, head });
+        core.outputs.effects.snapshots.push(SnapshotJob::Begin { meta, head });
 
         let sizes = self.sizes(core);
         self.current = Some(OwnSnapshot {
@@ -355,7 +355,7 @@ impl OwnSnapshots {
             self.disk_worked_at = now;
         }
 
-        let usage_before = core.snapshot_usage();
+        let usage_before = core.capacity.allowance.usage(&core.fsm);
         let mut max_in_flight = core.config.snapshot_pieces_under_way;
         if is_sending {
             max_in_flight = max_in_flight.min(PIECES_BESIDE_TRANSFER);
@@ -374,7 +374,7 @@ impl OwnSnapshots {
         }
 
         // Writes may wait for the memory that was just freed.
-        has_more || core.snapshot_usage() < usage_before
+        has_more || core.capacity.allowance.usage(&core.fsm) < usage_before
     }
 
     /// Hands out the next pieces, or finishes the file. Returns whether there is more for the next turn.
@@ -384,7 +384,7 @@ impl OwnSnapshots {
             let durable = core.raft.durable_index();
             if !own.is_finishing && durable >= own.last.index {
                 own.is_finishing = true;
-                core.out.snapshots.push(SnapshotJob::Finish(durable));
+                core.outputs.effects.snapshots.push(SnapshotJob::Finish(durable));
             }
             return false;
         }
@@ -393,7 +393,7 @@ impl OwnSnapshots {
             match core.fsm.next_snapshot_piece(core.config.snapshot_piece_keys) {
                 SnapshotProgress::Piece(piece) => {
                     self.pieces_in_flight += 1;
-                    core.out.snapshots.push(SnapshotJob::Piece(piece));
+                    core.outputs.effects.snapshots.push(SnapshotJob::Piece(piece));
                     // Writes may have filled more pieces. They are taken in the same turn, or they
                     // would pile up beside a fast disk.
                     if !core.fsm.is_snapshot_piece_ready() {
@@ -416,7 +416,7 @@ impl OwnSnapshots {
     /// Whether the snapshot has stopped all writes for too long, or can't keep its memory in bounds.
     fn is_too_costly(&mut self, core: &Core, now: Time) -> bool {
         let Some(own) = &mut self.current else { return false };
-        let usage = core.snapshot_usage();
+        let usage = core.capacity.allowance.usage(&core.fsm);
         if usage < Usage::QuarterBeyond && !core.holds_entries() {
             own.stops_writes_since = None;
             return false;
@@ -447,7 +447,7 @@ impl OwnSnapshots {
     pub fn abandon(&mut self, core: &mut Core) {
         if self.current.take().is_some() {
             core.fsm.abandon_snapshot();
-            core.out.snapshots.push(SnapshotJob::Abandon);
+            core.outputs.effects.snapshots.push(SnapshotJob::Abandon);
         }
     }
 
@@ -473,7 +473,7 @@ impl OwnSnapshots {
             self.newest_data_bytes = own.data_bytes;
             self.covered_replay_time = own.replay_time;
             self.log.on_covered(own.covered_bytes);
-            core.out.snapshot_taken = Some(last);
+            core.outputs.effects.snapshot_taken = Some(last);
             self.awaits_compaction = true;
         }
     }

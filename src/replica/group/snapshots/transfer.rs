@@ -30,11 +30,11 @@ use bytes::Bytes;
 use super::backups::Backups;
 use super::download::Download;
 use super::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
+use super::outgrown::{Outgrown, replica_machine_bytes};
 use super::skip;
 use super::take::OwnSnapshots;
 use crate::fsm::{Fsm, Restore};
 use crate::raft::{EntryId, Index, NodeId, SnapshotMeta, Term, Time};
-use crate::replica::group::capacity::outgrown::{Outgrown, replica_machine_bytes};
 use crate::replica::group::core::Core;
 use crate::replica::group::integrity::state_check::StateChecks;
 use crate::replica::group::members::lag::Lag;
@@ -224,7 +224,7 @@ impl Snapshots {
                 sending.offered_at = now;
                 if !sending.has_arrived {
                     sending.has_arrived = true;
-                    core.out.snapshots.push(SnapshotJob::Close(node));
+                    core.outputs.effects.snapshots.push(SnapshotJob::Close(node));
                 }
                 if core.raft.heard_lately(node, now) {
                     sending.last_contact_at = now;
@@ -241,7 +241,7 @@ impl Snapshots {
                 sending.offered_at = now;
                 let SnapshotInfo { last, size_bytes } = sending.snapshot;
                 let offer = SnapshotMessage::Offer { last, size_bytes };
-                core.send(node, PeerMessage::Snapshot(offer));
+                core.outputs.send(node, PeerMessage::Snapshot(offer));
             }
         }
 
@@ -252,7 +252,7 @@ impl Snapshots {
 
     fn end_sending(&mut self, core: &mut Core, node: NodeId) {
         self.sending.remove(&node);
-        core.out.snapshots.push(SnapshotJob::Close(node));
+        core.outputs.effects.snapshots.push(SnapshotJob::Close(node));
         core.raft.snapshot_ended(node);
     }
 
@@ -270,7 +270,7 @@ impl Snapshots {
     /// Ends the download, and deletes its file. The worker does that itself for each end that it reports.
     fn give_up_download(&mut self, core: &mut Core) {
         if self.receiving.take().is_some() {
-            core.out.snapshots.push(SnapshotJob::AbandonReceived);
+            core.outputs.effects.snapshots.push(SnapshotJob::AbandonReceived);
         }
     }
 
@@ -282,7 +282,7 @@ impl Snapshots {
             && !self.refuses_offers(now)
             && let Some((leader, request)) = core.wanted_snapshot.take_request(&core.raft, now)
         {
-            core.send(leader, request);
+            core.outputs.send(leader, request);
         }
 
         let Some(receiving) = &mut self.receiving else { return };
@@ -301,7 +301,7 @@ impl Snapshots {
 
         for offset in receiving.download.take_requests(now) {
             let request = SnapshotMessage::RequestChunk { last: receiving.last, offset };
-            core.send(receiving.from, PeerMessage::Snapshot(request));
+            core.outputs.send(receiving.from, PeerMessage::Snapshot(request));
         }
     }
 
@@ -335,7 +335,11 @@ impl Snapshots {
                     receiving.last_contact_at = now.time;
                     receiving.download.on_chunk(now.time, offset, bytes);
                     while let Some((offset, bytes)) = receiving.download.take_chunk() {
-                        core.out.snapshots.push(SnapshotJob::StoreChunk { last, offset, bytes });
+                        core.outputs.effects.snapshots.push(SnapshotJob::StoreChunk {
+                            last,
+                            offset,
+                            bytes,
+                        });
                     }
                 }
             }
@@ -372,13 +376,13 @@ impl Snapshots {
             && newest != sending.snapshot
         {
             *sending = Sending::new(newest, sending.is_repair, now);
-            core.out.snapshots.push(SnapshotJob::Close(from));
+            core.outputs.effects.snapshots.push(SnapshotJob::Close(from));
             return;
         }
 
         // While the follower asks for chunks, the offer needn't be repeated.
         sending.offered_at = now;
-        core.out.snapshots.push(SnapshotJob::Read { to: from, last, offset });
+        core.outputs.effects.snapshots.push(SnapshotJob::Read { to: from, last, offset });
     }
 
     /// Starts or continues to receive an offered snapshot.
@@ -405,7 +409,11 @@ impl Snapshots {
         self.receiving =
             Some(Receiving { from, term, last, size_bytes, download, last_contact_at: now });
         let machine_bytes = replica_machine_bytes(core);
-        core.out.snapshots.push(SnapshotJob::Receive { last, size_bytes, machine_bytes });
+        core.outputs.effects.snapshots.push(SnapshotJob::Receive {
+            last,
+            size_bytes,
+            machine_bytes,
+        });
     }
 
     /// Handles the result of a job.
@@ -427,7 +435,9 @@ impl Snapshots {
             SnapshotReport::NotWritten { written_bytes } => {
                 self.own.on_not_written(core, now.time, written_bytes);
             }
-            SnapshotReport::Verifying(last) => core.out.snapshots.push(SnapshotJob::Verify(last)),
+            SnapshotReport::Verifying(last) => {
+                core.outputs.effects.snapshots.push(SnapshotJob::Verify(last))
+            }
             SnapshotReport::Verified { last, verdict } => {
                 self.own.on_verified(core, now.time, last, verdict);
             }
@@ -499,7 +509,7 @@ impl Snapshots {
         }
 
         let chunk = SnapshotMessage::Chunk { last, offset, bytes };
-        core.send(to, PeerMessage::Snapshot(chunk));
+        core.outputs.send(to, PeerMessage::Snapshot(chunk));
     }
 
     /// Hands a received snapshot to Raft, and prepares to load it if Raft takes it over.
@@ -540,7 +550,7 @@ impl Snapshots {
     fn remove_unused(&self, core: &mut Core, last: EntryId) {
         let is_newer = self.own.newest.is_none_or(|newest| newest.last.index < last.index);
         if is_newer && !self.own.is_taking(last) {
-            core.out.snapshots.push(SnapshotJob::Remove(last));
+            core.outputs.effects.snapshots.push(SnapshotJob::Remove(last));
         }
     }
 

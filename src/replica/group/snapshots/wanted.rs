@@ -3,7 +3,7 @@
 //! | reason | decided in | the wish lasts |
 //! |---|---|---|
 //! | Its state is wrong | `integrity/state_check.rs` | until the state is replaced |
-//! | A past state doesn't fit on this read replica | `capacity/outgrown.rs` | the same, unless the present one doesn't fit either |
+//! | A past state doesn't fit on this read replica | `outgrown.rs` | the same, unless the present one doesn't fit either |
 //! | It applies entries too slowly | `skip.rs` | while that is so |
 
 use std::time::Duration;

@@ -41,7 +41,7 @@ impl Speculation {
         call.definition().has(Flags::READ_ONLY)
             && batch.guards.is_empty()
             && !core.leads
-            && !core.is_log_held()
+            && !core.proposals.is_log_held()
             && now >= self.attempts.paused_until
     }
 

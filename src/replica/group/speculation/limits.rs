@@ -39,8 +39,8 @@ pub fn check_commands(core: &Core, batch: &Batch, place: Option<Place>) -> Resul
 /// Whether the running batch has added more than memory can be found for. It then has to stop,
 /// because the speculative state itself takes that memory on the leader.
 pub fn is_too_large(core: &Core, speculative: &SpeculativeState) -> bool {
-    let used_bytes = core.fsm.memory_bytes() + core.backlog().growth().likely_bytes;
-    speculative.changes.peak_bytes > core.ceiling().room_for_speculation(&core.config, used_bytes)
+    let used_bytes = core.capacity.held_bytes(&core.fsm);
+    speculative.changes.peak_bytes > core.capacity.ceiling.room_for_speculation(used_bytes)
 }
 
 /// Checks everything that the running batch has changed so far.

@@ -154,7 +154,7 @@ impl Speculation {
     /// Decides whether finished scripts with this cost have to run again, after a long write that
     /// waits. That happens once, and only if their request has the time for it.
     pub fn gives_way(&mut self, core: &Core, pending: &PendingRequest, cost: Cost) -> bool {
-        let backlog = core.backlog();
+        let backlog = &core.capacity.backlog;
         let is_long = |cost: &Cost| backlog.is_long(cost.work_bytes);
         let has_waited = pending.cost.as_deref().is_some_and(is_long);
         let has_time = self.stopwatch.spent < time_limit(core) / 2;
@@ -170,7 +170,7 @@ impl Speculation {
         self.is_in_use = true;
         self.running = Some(running);
         self.stopwatch = Stopwatch::default();
-        core.hold_log(ticket);
+        core.proposals.log_holder = Some(ticket);
 
         self.speculative.release(&core.fsm);
         let mut budget_bytes = core.config.applied_bytes_per_turn;
@@ -200,7 +200,7 @@ impl Speculation {
 
         self.speculative.end(entry.map(|entry| entry.index.0), is_certain);
         self.job = None;
-        core.release_log();
+        core.proposals.log_holder = None;
     }
 
     /// Ends the running batch, if there is one, and discards its changes.
@@ -255,7 +255,7 @@ impl Speculation {
             && let Some(job) = self.job.take()
         {
             self.is_worker_busy = true;
-            core.out.work.push(Work::of_script(job));
+            core.outputs.effects.work.push(Work::of_script(job));
         }
         self.is_held = wants_next || self.running.is_some();
 

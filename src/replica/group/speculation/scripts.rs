@@ -310,7 +310,7 @@ fn proposal_of(
     }
 
     // The growth is known, but later estimates need to know which keys have it.
-    let estimate = core.estimate_cost(&batch, Measuring::NEVER);
+    let estimate = core.capacity.backlog.forecast.cost(&core.fsm, &batch, Measuring::NEVER);
     let reserve =
         if changes.drains() { Reserve::Whole } else { estimate.reserve.max(Reserve::Half) };
 

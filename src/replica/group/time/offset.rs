@@ -118,7 +118,7 @@ impl WallClocks {
                 if node == core.raft.id() {
                     self.on_reading(core, now.time, node, own);
                 } else {
-                    core.send(node, PeerMessage::WallClock(own));
+                    core.outputs.send(node, PeerMessage::WallClock(own));
                 }
             }
         }

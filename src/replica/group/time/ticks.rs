@@ -16,7 +16,7 @@ use crate::fsm::execution::call::ROW_COST_BYTES;
 use crate::fsm::{Action, MAX_EXPIRED_PER_ENTRY};
 use crate::raft::message::VoteResponse;
 use crate::raft::{Envelope, Index, Message, NodeId, Time};
-use crate::replica::group::capacity::victims::{is_any_due, is_short_of_memory};
+use crate::replica::group::capacity::state::has_expired_data;
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::replica::group::requests::reads::Reads;
@@ -113,7 +113,7 @@ pub fn send(core: &mut Core, now: Now, envelope: Envelope) {
         }
         _ => None,
     };
-    core.send(envelope.to, PeerMessage::Raft { envelope, clock });
+    core.outputs.send(envelope.to, PeerMessage::Raft { envelope, clock });
 }
 
 /// Proposes ticks if keys are due, or if a read waits for a log time that no entry in the log has.
@@ -133,7 +133,7 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
     let has_waited = now.time.since(core.clock.ticked_at) >= tick_interval(core, now);
     let has_disk_space = core.raft.majority_takes_deletes(now.time);
     // Writes may wait for the memory of the expired keys.
-    let is_urgent = is_key_due && has_disk_space && is_short_of_memory(core);
+    let is_urgent = is_key_due && has_disk_space && core.capacity.is_full(&core.fsm);
     let is_round_due = is_urgent || (is_key_due && has_waited);
     if !is_read_waiting && !is_round_due {
         return;
@@ -142,7 +142,7 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
     // One tick is enough for a read. Without space for deletes, a round also has only one.
     let mut count = 1;
     if is_round_due && has_disk_space {
-        let work_bytes = core.take_work_since_ticks();
+        let work_bytes = std::mem::take(&mut core.capacity.backlog.work_since_ticks_bytes);
         let for_writes = (work_bytes / WORK_PER_TICK_BYTES).min(MAX_TICKS as u64) as usize;
         let is_rare = !core.raft.majority_has_room(now.time);
         let most = if is_urgent || is_rare {
@@ -165,7 +165,7 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
 }
 
 fn can_tick(core: &Core) -> bool {
-    core.leads && !core.is_log_held() && !core.raft.awaits_grant()
+    core.leads && !core.proposals.is_log_held() && !core.raft.awaits_grant()
 }
 
 fn tick_interval(core: &Core, now: Now) -> Duration {
@@ -182,7 +182,7 @@ fn unapplied_stamp_ms(core: &Core) -> u64 {
 /// no key has an expiry time.
 fn next_tick_ms(core: &Core) -> Option<u64> {
     let due_ms = core.fsm.next_deadline_ms()?;
-    let needs_round = is_any_due(core) && core.clock.last_tick <= core.applied.index;
+    let needs_round = has_expired_data(&core.fsm) && core.clock.last_tick <= core.applied.index;
     (needs_round || due_ms > unapplied_stamp_ms(core)).then_some(due_ms)
 }
 

@@ -19,16 +19,18 @@ impl Snapshots {
     /// the next turn: a command that has waited, or a snapshot.
     pub fn budget_disk(&mut self, core: &mut Core, now: Time) -> bool {
         self.waiting_offer.take_if(|(_, offered_at)| now.since(*offered_at) >= TRANSFER_TIMEOUT);
-        let awaited_bytes = core.awaited_grant_bytes.max(core.raft.dropped_bytes()).max(1);
+        let awaited_bytes = core.capacity.awaited_grant_bytes.max(core.raft.dropped_bytes()).max(1);
         let was_waiting = core.raft.grant_bytes() < awaited_bytes;
 
         let new_step = self.own.grant_disk_space(core, now, self.transfers());
         match new_step {
-            Some(Step::Verify(last)) => core.out.snapshots.push(SnapshotJob::Verify(last)),
+            Some(Step::Verify(last)) => {
+                core.outputs.effects.snapshots.push(SnapshotJob::Verify(last))
+            }
             Some(Step::GiveUpFallback(last)) => {
                 // A follower couldn't continue from an older snapshot without the log after it.
                 self.offer_newest_instead(core, now);
-                core.out.gives_up_fallback = Some(last);
+                core.outputs.effects.gives_up_fallback = Some(last);
             }
             Some(Step::CloseOlderFiles) => {
                 log::warn!(
@@ -74,7 +76,7 @@ impl Snapshots {
         for (&node, sending) in &mut self.sending {
             if sending.snapshot != newest && !sending.has_arrived {
                 *sending = Sending::new(newest, sending.is_repair, now);
-                core.out.snapshots.push(SnapshotJob::Close(node));
+                core.outputs.effects.snapshots.push(SnapshotJob::Close(node));
             }
         }
     }

@@ -24,9 +24,12 @@ impl Snapshots {
         log::info!("{} has installed the snapshot at {last}, and loads it", core.config.name);
 
         let old = std::mem::replace(&mut core.fsm, fsm);
-        core.out.snapshots.extend([SnapshotJob::Drop(Box::new(old)), SnapshotJob::Load(last)]);
+        core.outputs
+            .effects
+            .snapshots
+            .extend([SnapshotJob::Drop(Box::new(old)), SnapshotJob::Load(last)]);
         core.applied = last;
-        core.forget_skipped_victims();
+        core.capacity.evictions.on_skipped(core.applied);
         self.own.on_installed(core);
     }
 
@@ -48,7 +51,7 @@ impl Snapshots {
             }
         }
         if !is_last {
-            return core.out.snapshots.push(SnapshotJob::Load(core.applied));
+            return core.outputs.effects.snapshots.push(SnapshotJob::Load(core.applied));
         }
 
         core.raft.set_loading(now, false);

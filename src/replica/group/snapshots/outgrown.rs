@@ -9,10 +9,10 @@
 //! fits. It does so only once after each start. Otherwise a data set that swings around its limit
 //! would keep the leader writing snapshots.
 
-use super::settings::{held_bytes, with_tolerance};
+use super::wanted::Wish;
 use crate::raft::Index;
+use crate::replica::group::capacity::settings::with_tolerance;
 use crate::replica::group::core::Core;
-use crate::replica::group::snapshots::wanted::Wish;
 
 /// What a node remembers about states that didn't fit.
 #[derive(Debug, Default)]
@@ -28,9 +28,9 @@ impl Outgrown {
         if let Some(machine_bytes) = replica_machine_bytes(core)
             && let Some(settings) = core.fsm.memory_settings()
             && core.fault.is_none()
-            && settings.is_too_small(machine_bytes, held_bytes(core))
+            && settings.is_too_small(machine_bytes, core.capacity.held_bytes(&core.fsm))
         {
-            stop_serving(core, held_bytes(core));
+            stop_serving(core, core.capacity.held_bytes(&core.fsm));
             self.index = Some(core.applied.index);
         }
 

@@ -1,0 +1,41 @@
+//! Carries the members' flags and machine limits to the leader, and its new memory settings into the
+//! log. [`settings`](crate::replica::group::capacity::settings) has the rules.
+
+use crate::fsm::Action;
+use crate::replica::group::capacity::settings::Memory;
+use crate::replica::group::core::Core;
+use crate::replica::group::messages::PeerMessage;
+use crate::replica::group::time::log_clock::Now;
+use crate::util::format::Feature;
+
+/// As a follower, sends this node's report. As the leader, proposes settings that have changed.
+pub fn report_or_propose_settings(core: &mut Core, memory: &mut Memory, now: Now) {
+    // The first settings follow the entry of an upgrade at once, so that they are the settings of
+    // the leader that was asked for it.
+    let format = || if core.leads { core.latest_format() } else { core.fsm.format() };
+    if !memory.is_due(core.raft.term(), now.time)
+        || !format().has(Feature::ClusterSettings)
+        || !core.is_current()
+        || core.fault.is_some()
+    {
+        return;
+    }
+
+    if core.leads {
+        // The new settings are computed from the applied ones, so only one entry is in flight.
+        if memory.proposed > core.applied {
+            return;
+        }
+        if let Some(settings) = memory.new_settings(&core.raft, &core.fsm, &core.capacity) {
+            let Some(entry) = core.propose(now, Action::UpdateMemory(settings)) else { return };
+            memory.proposed = entry;
+        }
+    } else {
+        let report = memory.take_own_report();
+        if let Some(leader) = core.raft.leader() {
+            core.outputs.send(leader, PeerMessage::Memory(report));
+        }
+    }
+
+    memory.rest(core.raft.term(), now.time);
+}
