@@ -1,4 +1,21 @@
 //! Decides from the answers of all `--join` addresses what a node does. These are pure functions.
+//!
+//! | an empty node finds | it decides |
+//! |---|---|
+//! | itself and other nodes, all empty and all waiting for the same nodes | The node with the smallest identity creates the cluster. All are voters from the first entry, so no write is acknowledged before a majority stores it. |
+//! | members of one cluster | It joins that cluster. |
+//! | members of two clusters | It joins neither. |
+//! | a silent address, and no cluster | It waits, because that node may hold the data. |
+//! | an address that leads to several nodes, or two that lead to one node | It waits. Such a list can only join a cluster. |
+//! | only itself, only other nodes, or a node that may not bootstrap | It waits for a cluster, and creates none. |
+//! | a restored node | It waits for that node's cluster. |
+//!
+//! A member that was never written to moves to the cluster that it finds. So does a node whose cluster's
+//! creator lost its disk before any other node had the first entry.
+//!
+//! A restored node gives up for good once another cluster has had a leader for a second. An old cluster
+//! that requires authentication doesn't show its leader, so it is assumed to have one while most of its
+//! voters answer. A listed node that has data and refuses the password may have a leader too.
 
 mod restoring;
 

@@ -18,6 +18,10 @@
 //!
 //! A node that has long had no leader can't know the master. Lettuce asks no second sentinel, so such
 //! a node names *stand-ins*: the other voters in turn, each of which takes writes if it has a leader.
+//! It leaves out the voters that had long been down when it lost the leader, and the voters that it still
+//! reaches, unless no voter would remain. Only GET-MASTER-ADDR-BY-NAME and MASTER name a stand-in, and only
+//! on a connection that wasn't told a master or a stand-in before. Otherwise clients such as Redisson would
+//! take each stand-in for a failover.
 //!
 //! Below format 5 there are no reports, and each node chooses for itself by the same rule.
 
