@@ -51,7 +51,7 @@
 //! | see the four modules alone survive a power cut | `tests/wal/a_write.rs` |
 //! | get an overview of the rest | `src/docs/internals/design.md` |
 //! | find the file that answers a question | `src/docs/internals/code-map.md` |
-//! | look up one of the project's own names | `src/docs/internals/source-names.md` |
+//! | look up one of the project's own names | `src/docs/reference/glossary.md` |
 //! | add a command or a flag | `src/docs/internals/contributing.md` |
 //!
 //! # For programs

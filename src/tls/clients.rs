@@ -6,6 +6,18 @@
 //!
 //! webpki checks the chain. But it takes any certificate for a root, and ignores key usages. So it gets
 //! only the certificates that may issue those of clients.
+//!
+//! The rules follow OpenSSL, and so Redis:
+//!
+//! - Any usages that a client's certificate lists include `clientAuth`, `digitalSignature` or `keyAgreement`,
+//!   and the Netscape type `client`.
+//! - A CA, in the file or in a chain, has `CA:TRUE`. A root without that extension is accepted if it has
+//!   version 1, `keyCertSign` or the Netscape type `sslCA`. Any usages that a CA lists include `keyCertSign`
+//!   and `clientAuth`.
+//! - A self-signed client certificate that is itself in the file is *pinned*, and needs no issuer.
+//!
+//! A CA in the file is also accepted, with a warning, in three cases that Redis refuses: it has expired, it has
+//! `anyExtendedKeyUsage` instead of `clientAuth`, or it is an intermediate with `keyCertSign` but no `CA:TRUE`.
 
 use std::sync::Arc;
 

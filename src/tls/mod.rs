@@ -13,7 +13,6 @@
 //! | this one | has the flags, and the certificate that is in use |
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operate/tls.md"))]
-#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/reference/certificates.md"))]
 
 mod ca;
 mod clients;
