@@ -4,6 +4,9 @@
 //! differs may be an edit, but also the outdated file of one member. The rule is that one node's file
 //! changes only that node: it admits its password at its own ports, and the cluster gets that password
 //! once all members have it. A [`Record`] of earlier passwords keeps a retired one from coming back.
+//!
+//! The record has salted hashes of the node's last password, and of the last 16 other passwords that its
+//! user has gained. It survives a rebuild and `cached recover`, but not a restore.
 
 use super::users::Users;
 use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash, Rule, SecurityChange};

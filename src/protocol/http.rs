@@ -13,6 +13,19 @@
 //! | `json` | reads and writes JSON |
 //! | `page` | puts the page at `/ui` together |
 //!
+//! A proxy and the node must never disagree about where a request ends. So the node answers with 400 and
+//! closes the connection if a request
+//!
+//! - has both `Content-Length` and `Transfer-Encoding`, or two different lengths,
+//! - has white space before the colon of a header, or a header that continues on the next line,
+//! - has no `Host` (unless it is HTTP/1.0), two, or one that isn't `HOST` or `HOST:PORT`,
+//! - has invalid chunks.
+//!
+//! It also closes the connection after 414, 417, 431 and 505, after 501 for a `Transfer-Encoding`, after 403
+//! for a browser, and after 413 for a body that is too large as a whole. If the head alone shows another
+//! error, such as an unknown path, it closes the connection only if the body is over 16 KiB or waits for
+//! `100 Continue`.
+//!
 //! The rest of this text is the reference for users, `src/docs/reference/http.md`.
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/reference/http.md"))]

@@ -3,6 +3,25 @@
 //! Pitfall: the effect has to be the same in every case, even if a command fails. A failed command
 //! ends a script, and a `Chain`, but neither a batch nor a `When`. There, the commands after one
 //! that can fail must have no effect if it fails.
+//!
+//! | purpose | libraries |
+//! |---|---|
+//! | releasing and extending locks | redis-py and valkey-py (also reacquiring), `redlock` 4 and 5 for JavaScript (also acquiring), pottery (also the remaining time), redsync, ioredis-lock, redis-semaphore |
+//! | releasing locks | redlock-py, aioredlock (also locking and the remaining time), phpredis' sessions, Laravel, aiocache |
+//! | caches | Laravel's `Cache::add`, aiocache's compare-and-set, django-redis' `incr` |
+//! | rate limits | limits and Flask-Limiter (fixed window), rate-limit-redis 3 to 6 (increment, get), rate-limiter-flexible (increment) |
+//!
+//! In a cluster without Lua, `EVAL` also recognises a script whose comments, white space or quotes differ.
+//! A script that runs as its equivalent differs from Redis in these ways:
+//!
+//! | command | difference from Redis |
+//! |---|---|
+//! | `SCRIPT LOAD`, `EVAL` | Only this connection knows such a variant by its digest, and it remembers the last 128. Elsewhere `EVALSHA` returns `NOSCRIPT`. |
+//! | `EVAL_RO`, `EVALSHA_RO` | They refuse a script that could write before they run it. |
+//! | all | Fewer keys or arguments than the script uses are an error. |
+//! | extending a redis-py lock | The added time has to be a whole number below 2^53, even if the lock isn't held. |
+//! | rate-limit-redis, rate-limiter-flexible | The window has to be a positive whole number below 2^53. Otherwise nothing is counted. |
+//! | limits | The amount has to be below 2^53. |
 
 use bytes::Bytes;
 

@@ -2,6 +2,105 @@
 //!
 //! The length of a frame follows its opcode, so the frame is taken from the input as a whole. Keys
 //! and values share the memory of the connection's buffer.
+//!
+//! The manual has the layouts of the requests on keys. The other layouts follow here, in the manual's notation.
+//!
+//! # Cluster requests
+//!
+//! ```text
+//! JOIN     1f 03 | length | string name | string peer address
+//! LEAVE    1f 04 | length | string name or address
+//! MEMBERS  1f 05 | length
+//! TRANSFER 1f 06 | length | string name
+//! STATUS   1f 07 | length
+//! VERSION  1f 08 | length
+//! UPGRADE  1f 09 | length | u8: 1 only check, 0 upgrade
+//! REPLACE  1f 0d | length | string name or address | string peer address
+//! FOUND    1f 0e | length | count | string address, for each
+//! PROBLEMS 1f 10 | length
+//! PROMOTE  1f 11 | length | string name or address
+//! REPLICAS 1f 12 | length
+//! ```
+//!
+//! `info.rs` has the payloads of MEMBERS, REPLICAS, STATUS, VERSION and PROBLEMS. The payload of UPGRADE is the
+//! old and the new format, a `u8` each, which are equal if there was nothing to do. The other replies are empty.
+//! PROBLEMS needs a node of version 0.3, and PROMOTE and REPLICAS need 0.5.
+//!
+//! # Backups
+//!
+//! ```text
+//! BACKUP   1f 0f | length | step u8: 0 begin, 1 read, 2 finish | u64 offset, present only for read
+//! payload of read: u64 size of the backup | length | chunk
+//! ```
+//!
+//! Take all steps on one connection, each after the reply to the one before. After *begin*, the backup
+//! holds every write that was acknowledged earlier. *Read* returns up to 1 MiB; while the node still
+//! takes its snapshot or its disk is busy, the size is 0, so ask again a little later. *Finish* tells
+//! the node that the backup is stored, for its metrics. A backup ends with its connection, or after ten
+//! minutes without progress; a read at its size returns an empty chunk and keeps it. A node serves at
+//! most four at once.
+//!
+//! After the first chunk, up to 16 reads may be in flight. All chunks but the last have the size of the
+//! first. A node before 0.6 refuses such a read as invalid; then ask for one chunk at a time.
+//!
+//! # Security requests
+//!
+//! ```text
+//! SECURITY 1f 0b | length
+//! payload  login u8: 0 open, 1 optional, 2 required
+//!          | u64 connected clients whose last request was served without a valid password
+//!          | u64 such requests since the node's start | u64 refused logins since then
+//!          | u8: 1 if nodes must use TLS with each other
+//!          | u8: 1 if the node has a certificate, and then i64 days until it or its CA expires
+//!          | …
+//!
+//! SECURE   1f 0c | length | change
+//! payload  i64 number of deleted users
+//! ```
+//!
+//! The counts are those of the node that replies, and include the client that asks. A *hash* is the 32
+//! bytes of a password's SHA-256. The Rust client sends these requests with `security` and `secure`.
+//!
+//! | change | meaning |
+//! |---|---|
+//! | `00`, string name, count, rules | create or change a user, with all rules or none |
+//! | `01`, count, string names | delete users |
+//! | `02`, hash | give a cluster without authentication an optional password |
+//! | `03` | require that password |
+//! | `04` | generate a new node key |
+//! | `05`, `u8` | 1 requires TLS between nodes, 0 makes it optional |
+//!
+//! | rule | in ACL SETUSER |
+//! |---|---|
+//! | `00 01`, `00 00` | `on`, `off` |
+//! | `01`, `02`, `03` | `reset`, `nopass`, `resetpass` |
+//! | `04` or `05`, hash | `#hash` or `!hash` |
+//! | `06`, `u8` read, `u8` write, value | `~pattern`, `%R~pattern`, `%W~pattern` |
+//! | `08`, value | `&pattern` |
+//! | `07`, `09` | `resetkeys`, `resetchannels` |
+//! | `0a 01` or `0a 00`, target | `+` or `-`. The target is `00` for `@all`, `01` and a string for a category, or `02` and a string for a command |
+//!
+//! # Operations
+//!
+//! OPERATION is an older way to send INCREX, in which a value type and a number name the command. This is
+//! `INCREX k LBOUND 0 UBOUND 9`:
+//!
+//! ```text
+//! OPERATION 0f | 45 00 00 00 | 00          | 00   | 00     | 01 00 00 00 | 00 01 00 00 00 6b
+//!           op | length      | consistency | type | number | key count   | key k
+//!         | 34 00 00 00         | 00   | 01 00 … | 00 00 … | 09 00 … | 00       | 01     | 00
+//!           length of arguments | kind | amount  | lower   | upper   | SATURATE | expiry | ENX
+//! reply     01     | 17 00 00 00 | 06 02 00 00 00 | 01 01 00 … | 01 01 00 …
+//!           status | length      | list of two    | integer 1  | integer 1
+//! ```
+//!
+//! | type, number | command | keys | arguments |
+//! |---|---|---|---|
+//! | 0, 0 | INCREX | 1 | Kind `u8`: 0 for integers within 64 bits, 1 for decimal numbers within ±10^20, in units of 10^-17. Amount, lower and upper bound: signed numbers of 16 bytes. SATURATE, 0 or 1. Expiry. ENX, 0 or 1. |
+//!
+//! - An unknown type or number, or keys or arguments that don't suit the command, get status 2 for the
+//!   whole request. The connection stays open.
+//! - Only the Rust client sends operations: `Client::run_operation`.
 
 use bytes::{Buf, Bytes, BytesMut};
 

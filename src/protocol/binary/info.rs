@@ -1,7 +1,38 @@
-//! The payloads of MEMBERS, STATUS and VERSION, whose layouts are in the reference.
+//! The payloads of MEMBERS, STATUS, VERSION and PROBLEMS. REPLICAS has the same payload as MEMBERS.
 //!
-//! Later versions may append fields, so a reader skips what follows those that it knows. They change
-//! the version byte only if a field gets another meaning.
+//! ```text
+//! members  version u8 = 1 | count | for each: length, member
+//! member   string name | u128 node | string peer address | string client address
+//!          | flags u8: 1 voter, 2 leader, 4 with the next field
+//!          | u64 index of the last log entry on its disk; only the leader knows it | …
+//!
+//! status   version u8 = 1 | string name | u128 node | u128 cluster
+//!          | role u8: 0 follower, 1 candidate, 2 leader, 3 learner, 4 joining
+//!          | string name of the leader, empty if there is none
+//!          | u64 term
+//!          | u64 index of the last log entry | u64 … of the last one on this node's disk
+//!          | u64 … committed | u64 … applied
+//!          | u64 bytes of the write-ahead log since the last snapshot | u64 keys
+//!          | u64 bytes of data in memory | u64 limit on them
+//!          | u64 hash of the data | u64 time of the cluster, ms since 1970
+//!          | i64 how far that is ahead of this node's clock, ms
+//!          | length, members | count | string warning, for each
+//!          | …
+//!
+//! version  version u8 = 1 | u8 cluster format | u8 highest format that the node reads
+//!          | string version of its binary | …
+//!
+//! problems count | problem, for each | …
+//! problem  u8: 0 broken, 1 down or catching up, 2 only a warning
+//!          | u128 node | u128 other end of the link, or the node again | string text
+//! ```
+//!
+//! `u128 node` and `u128 cluster` are random numbers that identify the node's data directory and the
+//! cluster. The cluster is 0 as long as the node hasn't joined one.
+//!
+//! Later versions may append fields where a diagram ends with `…`, so a reader skips what follows the fields
+//! that it knows. The version byte changes only if a field gets another meaning, so a reader refuses a version
+//! that it doesn't know.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

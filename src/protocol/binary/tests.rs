@@ -328,7 +328,7 @@ fn golden_replies_are_encoded_and_decoded() {
     }
 }
 
-/// `INCREX k LBOUND 0 UBOUND 9`, as `reference/binary-protocol.md` shows it.
+/// `INCREX k LBOUND 0 UBOUND 9`, as the opening comment of `decode.rs` shows it.
 const INCREX: &str = "0f 45000000 00 0000 01000000 00010000006b 34000000 00
     01000000000000000000000000000000 00000000000000000000000000000000
     09000000000000000000000000000000 00 01 00";
