@@ -1,3 +1,7 @@
+# An unknown value fails `helm install`, but is only a warning in `helm upgrade`. `helm template`, which
+# Argo CD uses, can't tell an install from an upgrade. So it accepts unknown values, and any characters
+# in the release's name. `helm install --dry-run=server` checks the values and the name.
+
 # The image that you have built from tools/dist/Containerfile, with its registry and tag.
 image: ""
 imagePullSecrets: []
@@ -49,7 +53,9 @@ tolerations: []
 podAnnotations: {}
 clusterDomain: cluster.local
 
-# The beginning of all names, in place of the release's name. Another one gives a new, empty cluster.
+# The beginning of all names, instead of the release's name. Changing it gives a new, empty cluster.
+# You need it unless the release's name begins with a letter, has no dot, and has at most 52 characters,
+# or 45 with backups or shards.
 fullnameOverride: ""
 # Further labels of all objects and pods.
 labels: {}
@@ -68,13 +74,13 @@ serviceMonitor:
   enabled: false
   labels: {}
 
-# Without a place or a claim, there are no backups.
+# Without `place` or `claim`, there are no backups.
 backup:
-  # A place of rclone, such as s3:bucket/cache, and the Secret whose key rclone.conf defines it.
+  # A destination for rclone, such as s3:bucket/cache, and the Secret whose key rclone.conf defines it.
   place: ""
   rcloneSecret: raftcache-rclone
   keepDays: 14
-  # The number of newest backups that stay at the place whatever their age. null means 7. Any other
+  # The number of newest backups that stay at the destination whatever their age. null means 7. Any other
   # value needs an image of 0.5 or later.
   keepAtLeast: null
   # An existing PersistentVolumeClaim, which gets one backup for each day of the week.
