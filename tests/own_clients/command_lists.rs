@@ -189,7 +189,15 @@ fn a_cancellation_names_the_key_of_its_write_and_finds_the_stored_reply() {
     let mut calls = samples();
     calls.retain(|call| Effect::of(&as_bytes(call)) == Some(Effect::Write));
     calls.retain(|call| call[0] != "getex" && !call[0].starts_with("flush"));
-    for line in ["set k v nx get", "msetex 2 a 1 b 2", "bitop and a b", "zmpop 1 a min"] {
+    for line in [
+        "set k v nx get",
+        "msetex 2 a 1 b 2",
+        "bitop and a b",
+        "zmpop 1 a min",
+        "xreadgroup group streams c streams k >",
+        "xreadgroup count 1 GROUP g STREAMS noack Streams k >",
+        "xreadgroup group group group streams k >",
+    ] {
         calls.push(line.split(' ').map(str::to_owned).collect());
     }
 
@@ -222,4 +230,36 @@ fn a_cancellation_names_the_key_of_its_write_and_finds_the_stored_reply() {
         }
         assert!(found_count > calls.len() / 2, "{name}: {found_count} of {}", calls.len());
     }
+}
+
+/// A follower reports an unknown outcome if the leader's reply has another number of answers than the
+/// request has commands. So writes of several keys didn't survive a lost reply there.
+#[test]
+fn a_cancellation_at_a_follower_finds_the_stored_reply_to_a_write_of_several_keys() {
+    const MAX_COMMANDS: usize = 10_000;
+    let cluster = Cluster::of(3, &["--request-timeout-ms=60000"]);
+    let follower = (cluster.hold_leader() + 1) % 3;
+    let has_session = true;
+    let mut clients = Proxied::start_all(&cluster.nodes[follower].address, has_session);
+    clients.retain(|client| client.driver.pipelines_stamped_writes());
+
+    // A follower that applies the entry before the leader replies doesn't count the answers. So each
+    // write is tried several times.
+    let mut writes = Vec::new();
+    for _ in 0..5 {
+        writes.push(("MSET,KEY,1,a,2,b,3 del,KEY,c UNLINK,KEY,c,d".to_owned(), "OK 1 0"));
+        writes.push(("pairs,KEY,a,b batch,KEY,a,b".to_owned(), "3 3"));
+    }
+    for key_count in [MAX_COMMANDS, MAX_COMMANDS + 1] {
+        writes.push((format!("DEL{}", ",c".repeat(key_count)), "0"));
+    }
+
+    concurrently(&mut clients, |client| {
+        client.expect(Plan::default(), "DEL,KEY", "0");
+        for (commands, expected) in &writes {
+            let plan = Plan::cutting(Cut::Replies(0));
+            let seen = client.expect(plan, &format!("{commands} DEL,c"), &format!("{expected} 0"));
+            assert_eq!(seen.keys_without_effect.len(), commands.split(' ').count() + 1);
+        }
+    });
 }

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `increment a b` | It increments these keys concurrently |
 //! | `pipeline INCRBY,a,4 GET,a clear` | It sends these commands as a pipeline, with the effect that is the default, or else `WritesKeys`. `clear` is the request of that name, for database 0 |
+//! | `pipeline pairs,a,b batch,a,b` | It sets these keys with the request MSET, or with a BATCH that has a guard. The result is the number of answers. The driver for Rust lacks these two |
 //! | `close` | It closes |
 
 use std::io::{BufRead, BufReader, Write};

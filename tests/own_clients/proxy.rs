@@ -46,6 +46,8 @@ pub enum Fault {
     Refusal(u8),
     /// It is executed, and gets status 5 with this text.
     Unknown(&'static str),
+    /// It gets status 5, and reaches the node only before the request with this number.
+    DelayedUntil(usize),
     /// The client's session ends before it.
     SessionEnds,
     /// If it is stamped, another client writes in its session before it.
@@ -90,6 +92,8 @@ pub struct Seen {
     pub expired: usize,
     /// The writes that the node has found below the window.
     pub displaced: usize,
+    /// The delayed requests that have reached the node.
+    pub delayed: usize,
 }
 
 #[derive(Default)]
@@ -101,6 +105,8 @@ struct State {
     /// The session of the last stamped request.
     session: Option<u64>,
     ended_sessions: BTreeSet<u64>,
+    /// The delayed requests, each under the number of the request that it precedes.
+    delayed: BTreeMap<usize, Vec<u8>>,
 }
 
 /// A client behind its own proxy.
@@ -224,6 +230,11 @@ impl State {
     }
 
     fn answer(&mut self, mut request: Vec<u8>) -> Vec<u8> {
+        if let Some(delayed) = self.delayed.remove(&self.seen.requests) {
+            self.forward(&delayed);
+            self.seen.delayed += 1;
+        }
+
         let fault = self.plan.faults.remove(&self.seen.requests);
         self.seen.requests += 1;
         let stamp = request.starts_with(&STAMPED).then(|| SessionStamp {
@@ -238,6 +249,10 @@ impl State {
 
         match (fault, stamp) {
             (Some(Fault::Refusal(status)), _) => return self.make_error(status, "refused"),
+            (Some(Fault::DelayedUntil(number)), _) => {
+                self.delayed.insert(number, request);
+                return self.make_error(UNKNOWN, "delayed");
+            }
             (Some(Fault::SessionEnds), _) => self.ended_sessions.extend(self.session),
             (Some(Fault::Rival), Some(stamp)) => self.write_as_rival(stamp),
             _ => {}

@@ -111,6 +111,29 @@ fn a_write_is_not_repeated_behind_a_later_one_that_has_run() {
 }
 
 #[test]
+fn a_write_that_is_still_in_flight_does_not_follow_a_later_one() {
+    with_each_client(|client| {
+        if !client.driver.pipelines_stamped_writes() {
+            return;
+        }
+        client.expect(no_fault(), INCR, "1");
+
+        // Only the first write lacks its outcome. The next node refuses the first request that it
+        // gets, and its replies are lost.
+        const ERROR_BYTES: usize = 12;
+        let faults = [
+            (0, Fault::DelayedUntil(4)),
+            (1, Fault::Refusal(NO_LEADER)),
+            (2, Fault::Refusal(OUT_OF_MEMORY)),
+        ];
+        let plan = Plan { cuts: [Cut::Replies(2 * ERROR_BYTES)].into(), ..Plan::of(faults) };
+        let seen = client.expect(plan, "SET,KEY,old SET,KEY,new", "OK OK");
+        assert_eq!((seen.cuts, seen.delayed), (1, 1));
+        client.expect(no_fault(), "GET,KEY", "new");
+    });
+}
+
+#[test]
 fn writes_that_never_arrived_are_executed_once_although_their_cancellations_are_lost() {
     with_each_client(|client| {
         if !client.driver.pipelines_stamped_writes() {

@@ -16,7 +16,25 @@ func requestFor(command string) *raftcache.Request {
 	if command == "clear" {
 		return raftcache.Clear(0)
 	}
-	return raftcache.Command(0, raftcache.Linearizable, raftcache.WritesKeys, strings.Split(command, ",")...)
+
+	words := strings.Split(command, ",")
+	switch words[0] {
+	case "pairs":
+		var pairs []raftcache.Pair
+		for _, key := range words[1:] {
+			pairs = append(pairs, raftcache.Pair{Key: raftcache.K(key), Value: []byte("1")})
+		}
+		return raftcache.MSet(pairs...)
+	case "batch":
+		var writes []*raftcache.Request
+		for _, key := range words[1:] {
+			writes = append(writes, raftcache.Set(raftcache.K(key), []byte("1"), raftcache.SetOptions{}))
+		}
+		guards := []raftcache.Guard{{Key: raftcache.K("absent")}}
+		return raftcache.Batch(raftcache.Linearizable, guards, writes...)
+	default:
+		return raftcache.Command(0, raftcache.Linearizable, raftcache.WritesKeys, words...)
+	}
 }
 
 func describe(outcome raftcache.Outcome) string {
@@ -31,6 +49,8 @@ func describe(outcome raftcache.Outcome) string {
 		return "nil"
 	case []byte:
 		return string(value)
+	case []raftcache.Outcome:
+		return fmt.Sprint(len(value))
 	default:
 		return fmt.Sprint(value)
 	}

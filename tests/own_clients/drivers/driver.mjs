@@ -9,12 +9,17 @@ const cache = new Client(addresses, { session: mode === 'session', timeoutMs: Nu
 /** @type {(command: string) => import('../../../tools/clients/node/raftcache.mjs').Request} */
 function requestFor(command) {
   if (command === 'clear') return request.clear(0);
-  return request.command(command.split(','));
+
+  const [name, ...args] = command.split(',');
+  if (name === 'pairs') return request.mset(args.map((key) => [key, '1']));
+  if (name === 'batch') return request.batch(args.map((key) => request.set(key, '1')), [['absent', 0]]);
+  return request.command([name, ...args]);
 }
 
 /** @type {(outcome: unknown) => string} */
 function describe(outcome) {
   if (outcome instanceof OutcomeUnknown) return 'unknown';
+  if (Array.isArray(outcome)) return `${outcome.length}`;
   return outcome instanceof CacheError ? 'failed' : `${outcome ?? 'nil'}`;
 }
 

@@ -12,7 +12,13 @@ cache = raftcache.Client(addresses, session=mode == "session", timeout_s=int(tim
 def request_for(command: str) -> raftcache.Request:
     if command == "clear":
         return raftcache.clear(0)
-    return raftcache.command(*command.split(","))
+
+    name, *arguments = command.split(",")
+    if name == "pairs":
+        return raftcache.mset((key, "1") for key in arguments)
+    if name == "batch":
+        return raftcache.batch([raftcache.set(key, "1") for key in arguments], [("absent", 0)])
+    return raftcache.command(name, *arguments)
 
 
 def describe(outcome: object) -> str:
@@ -22,6 +28,8 @@ def describe(outcome: object) -> str:
         return "failed"
     if outcome is None:
         return "nil"
+    if isinstance(outcome, list):
+        return str(len(outcome))
     return outcome.decode() if isinstance(outcome, bytes) else str(outcome)
 
 

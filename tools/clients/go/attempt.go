@@ -96,6 +96,11 @@ func (a *attempt) stamp(session *clientSession) {
 
 func (a *attempt) lacksOutcome() bool { return a.request.kind != read && a.mayHaveRun && !a.hasRun }
 
+// isOpenWrite returns whether it is a write that lacks its outcome, or is still to be sent.
+func (a *attempt) isOpenWrite() bool {
+	return a.lacksOutcome() || (a.request.kind != read && !a.settled)
+}
+
 // cancellation returns a write without effect that has the same stamp, and reaches the same shard.
 // Only one of the two is ever executed, and the other gets its reply.
 //
@@ -109,7 +114,13 @@ func (a *attempt) cancellation() *Request {
 		return nil
 	}
 
-	q := withoutEffect(key)
+	// A follower passes a stored reply on only if it has one answer for each command.
+	commandCount := a.asked.commandCount()
+	if commandCount*len(key.Name) > maxCancellationBytes {
+		commandCount = 1
+	}
+
+	q := withoutEffect(key, commandCount)
 	q.form = anyResult
 	stamp := &reader{rest: a.request.fields}
 	return Stamped(stamp.u64(), stamp.u64(), q)
@@ -186,18 +197,21 @@ func (l *laterRequests) forbidsRetry(a *attempt) bool {
 }
 
 // beginCancellations returns the writes that have to be cancelled before anything is sent again, and
-// their cancellations. If several writes lack their outcomes, one may have been refused although a
-// later one was executed. Its repetition would then take effect after that later write.
+// their cancellations. A write without an outcome may have been refused, or may still be in flight.
+// Unless it is the only open write, it could then take effect after a later one.
 func beginCancellations(attempts []*attempt) (writes, cancellations []*attempt) {
-	var lacking []*attempt
+	var openWrites []*attempt
 	for _, a := range attempts {
-		if a.lacksOutcome() {
-			lacking = append(lacking, a)
+		if a.isOpenWrite() {
+			openWrites = append(openWrites, a)
 		}
 	}
 
-	for _, a := range unsettled(lacking) {
-		isNeeded := a.isBeingCancelled || (len(lacking) > 1 && !a.isStored)
+	for _, a := range unsettled(openWrites) {
+		if a.isStored || !a.lacksOutcome() {
+			continue
+		}
+		isNeeded := a.isBeingCancelled || len(openWrites) > 1
 		if !isNeeded {
 			continue
 		}

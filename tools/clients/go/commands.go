@@ -79,3 +79,33 @@ func (q *Request) keyOfShard() (Key, bool) {
 	}
 	return q.firstKey()
 }
+
+// commandCount returns the number of commands that a node makes of a write. Its stored reply has as
+// many answers.
+func (q *Request) commandCount() int {
+	if q.form == list {
+		return len(q.forms)
+	}
+	if q.form != callResult {
+		return 1
+	}
+
+	name, arguments := q.splitCall()
+	argumentCount := 0
+	for ; len(arguments.rest) > 0 && arguments.err == nil; argumentCount++ {
+		arguments.bytes()
+	}
+
+	keyCount := 1
+	switch name {
+	case "del", "unlink":
+		keyCount = argumentCount
+	case "mset":
+		keyCount = argumentCount / 2
+	}
+	// A node packs a longer list into one command.
+	if keyCount < 1 || keyCount > batchCommands {
+		return 1
+	}
+	return keyCount
+}

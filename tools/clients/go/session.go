@@ -24,6 +24,9 @@ const (
 	releaseTimeout  = 250 * time.Millisecond
 	noSuchVersion   = math.MaxUint64
 
+	// The keys of a cancellation take at most this much, so that it stays within the limit of a request.
+	maxCancellationBytes = requestBytes / 2
+
 	// With shards, the first one has the keys of this database. It also publishes all messages.
 	dbOfFirstShard = 1
 )
@@ -75,14 +78,18 @@ func (s *clientSession) needsRelease() bool {
 // The session must not be used again: a later write with that number would get their reply.
 func (s *clientSession) release() (writes []*Request) {
 	for key := range s.keys {
-		writes = append(writes, Stamped(s.id, s.last+window, withoutEffect(key)))
+		writes = append(writes, Stamped(s.id, s.last+window, withoutEffect(key, 1)))
 	}
 	return writes
 }
 
 // withoutEffect returns a write that has no effect, because its guard fails.
-func withoutEffect(key Key) *Request {
-	return Batch(Linearizable, []Guard{{key, noSuchVersion}}, Delete(key))
+func withoutEffect(key Key, commandCount int) *Request {
+	commands := make([]*Request, commandCount)
+	for i := range commands {
+		commands[i] = Delete(key)
+	}
+	return Batch(Linearizable, []Guard{{key, noSuchVersion}}, commands...)
 }
 
 const opMSet, opCount, opClear, opBatch = 0x1b, 0x1c, 0x1d, 0x1e
@@ -117,7 +124,9 @@ func (q *Request) splitCall() (string, *reader) {
 	return strings.ToLower(words.string()), words
 }
 
-// firstKeyOfCall knows the writes of this version. A wrong guess for another only spoils a release.
+// firstKeyOfCall knows the writes of this version. For them the key has to be right, because a
+// cancellation in another shard would miss the stored reply. A wrong guess for another command only
+// spoils a release.
 func (q *Request) firstKeyOfCall() (Key, bool) {
 	name, words := q.splitCall()
 	switch name {
@@ -126,14 +135,23 @@ func (q *Request) firstKeyOfCall() (Key, bool) {
 	case "bitop", "lmpop", "msetex", "xgroup", "zmpop":
 		words.bytes()
 	case "xreadgroup":
-		for words.err == nil {
-			if strings.EqualFold(words.string(), "streams") {
-				break
-			}
-		}
+		skipOptionsOfXReadGroup(words)
 	}
 	key := Key{DB: q.fields[2], Name: words.string()}
 	return key, words.err == nil && len(key.Name) <= keyBytes
+}
+
+func skipOptionsOfXReadGroup(words *reader) {
+	for words.err == nil {
+		switch strings.ToLower(words.string()) {
+		case "streams":
+			return
+		case "group":
+			// The group or the consumer may be named "streams" too.
+			words.bytes()
+			words.bytes()
+		}
+	}
 }
 
 // isClear returns whether a write clears databases, which each shard does by itself.

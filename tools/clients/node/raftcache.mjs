@@ -483,7 +483,8 @@ function firstKey(write) {
 }
 
 /**
- * Knows the writes of this version. A wrong guess for another only spoils a release.
+ * Knows the writes of this version. For them the key has to be right, because a cancellation in another shard would
+ * miss the stored reply. A wrong guess for another command only spoils a release.
  * @type {(call: Request) => Key | null}
  */
 function firstKeyOfCall(call) {
@@ -493,9 +494,22 @@ function firstKeyOfCall(call) {
 
   let index = 1;
   if (['bitop', 'lmpop', 'msetex', 'xgroup', 'zmpop'].includes(command)) index = 2;
-  if (command === 'xreadgroup') index = words.findIndex((word) => lowerCase(word) === 'streams') + 1;
+  if (command === 'xreadgroup') index = indexOfFirstStream(words);
   const name = words[index];
   return name === undefined || name.length > LIMITS.key ? null : { db: call.fields[2], name };
+}
+
+/**
+ * The position behind the options of XREADGROUP.
+ * @type {(words: Buffer[]) => number}
+ */
+function indexOfFirstStream(words) {
+  let index = 1;
+  while (index < words.length && lowerCase(words[index]) !== 'streams') {
+    // The group or the consumer may be named "streams" too.
+    index += lowerCase(words[index]) === 'group' ? 3 : 1;
+  }
+  return index + 1;
 }
 
 /**
@@ -506,9 +520,14 @@ const isClear = (write) => (isCall(write) ? FLUSHES.includes(lowerCase(wordsOf(w
 
 /**
  * Returns a write that has no effect, because its guard fails.
- * @type {(key: Key) => Request}
+ * @type {(key: Key, commandCount?: number) => Request}
  */
-const withoutEffect = (key) => request.batch([request.delete(key)], [[key, NO_SUCH_VERSION]]);
+function withoutEffect(key, commandCount = 1) {
+  return request.batch(Array(commandCount).fill(request.delete(key)), [[key, NO_SUCH_VERSION]]);
+}
+
+/** The keys of a cancellation take at most this much, so that it stays within the limit of a request. */
+const MAX_CANCELLATION_BYTES = LIMITS.request / 2;
 
 /** An open session: the numbers of its writes, and the release of its stored replies. */
 class Session {
@@ -631,6 +650,34 @@ function keyOfShard(write) {
     return { db: DB_OF_FIRST_SHARD, name: channel.subarray(0, LIMITS.key) };
   }
   return WRITING_COMMANDS.has(name) ? firstKey(write) : null;
+}
+
+/**
+ * The number of commands that a node makes of a write. Its stored reply has as many answers.
+ * @type {(write: Request) => number}
+ */
+function commandCountOf(write) {
+  const fields = new Reader(write.fields);
+  const [opcode] = write.head;
+  if (opcode === OPCODES.mset) return fields.u32();
+  if (opcode === OPCODES.batch) {
+    fields.u8();
+    for (let guardsLeft = fields.u32(); guardsLeft > 0; guardsLeft -= 1) {
+      fields.u8();
+      fields.bytes();
+      fields.u64();
+    }
+    return fields.u32();
+  }
+  if (!isCall(write)) return 1;
+
+  const name = nameOf(write);
+  const argumentCount = wordsOf(write).length - 1;
+  let keyCount = 1;
+  if (name === 'del' || name === 'unlink') keyCount = argumentCount;
+  if (name === 'mset') keyCount = Math.floor(argumentCount / 2);
+  // A node packs a longer list into one command.
+  return keyCount >= 1 && keyCount <= LIMITS.commands ? keyCount : 1;
 }
 
 /**
@@ -850,6 +897,9 @@ class Attempt {
 
   get lacksOutcome() { return this.request.kind !== READ && this.mayHaveRun && !this.hasRun; }
 
+  /** Whether it is a write that lacks its outcome, or is still to be sent. */
+  get isOpenWrite() { return this.lacksOutcome || (this.request.kind !== READ && !this.settled); }
+
   /**
    * Returns a write without effect that has the same stamp, and reaches the same shard. Only one of the two is ever
    * executed, and the other gets its reply.
@@ -861,8 +911,12 @@ class Attempt {
     const key = this.session === null ? null : keyOfShard(this.asked);
     if (key === null) return null;
 
+    // A follower passes a stored reply on only if it has one answer for each command.
+    let commandCount = commandCountOf(this.asked);
+    if (commandCount * key.name.length > MAX_CANCELLATION_BYTES) commandCount = 1;
+
     const stamp = new Reader(this.request.fields);
-    const { head, fields } = withoutEffect(key);
+    const { head, fields } = withoutEffect(key, commandCount);
     return request.stamped(stamp.u64(), stamp.u64(), new Request(head, [fields], anyResult, WRITE));
   }
 
@@ -954,16 +1008,17 @@ class Later {
 const unsettled = (attempts) => attempts.filter((attempt) => !attempt.settled);
 
 /**
- * Returns the writes that have to be cancelled before anything is sent again, each with its cancellation. If several
- * writes lack their outcomes, one may have been refused although a later one was executed. Its repetition would then
- * take effect after that later write.
+ * Returns the writes that have to be cancelled before anything is sent again, each with its cancellation. A write
+ * without an outcome may have been refused, or may still be in flight. Unless it is the only open write, it could then
+ * take effect after a later one.
  * @type {(attempts: Attempt[]) => { write: Attempt, cancellation: Attempt }[]}
  */
 function beginCancellations(attempts) {
-  const lacking = attempts.filter((attempt) => attempt.lacksOutcome);
+  const openWrites = attempts.filter((attempt) => attempt.isOpenWrite);
   const pairs = [];
-  for (const write of unsettled(lacking)) {
-    const isNeeded = write.isBeingCancelled || (lacking.length > 1 && !write.isStored);
+  for (const write of unsettled(openWrites)) {
+    if (write.isStored || !write.lacksOutcome) continue;
+    const isNeeded = write.isBeingCancelled || openWrites.length > 1;
     const cancellation = isNeeded ? write.cancellation() : null;
     if (cancellation === null) continue;
     write.isBeingCancelled = true;

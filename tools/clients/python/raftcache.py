@@ -531,6 +531,8 @@ _MAX_RELEASE_KEYS = 16
 _RELEASE_TIMEOUT_S = 0.25
 _NO_SUCH_VERSION = 2**64 - 1
 _STAMP_BYTES = 16
+# The keys of a cancellation take at most this much, so that it stays within the limit of a request.
+_MAX_CANCELLATION_BYTES = REQUEST_BYTES // 2
 # With shards, the first one has the keys of this database. It also publishes all messages.
 _DB_OF_FIRST_SHARD = 1
 
@@ -563,7 +565,8 @@ def _words_of(call: Request) -> Iterator[bytes]:
 
 
 def _first_key_of_call(call: Request) -> Optional[Key]:
-    """Knows the writes of this version. A wrong guess for another only spoils a release."""
+    """Knows the writes of this version. For them the key has to be right, because a cancellation in
+    another shard would miss the stored reply. A wrong guess for another command only spoils a release."""
     words = _words_of(call)
     name = next(words, b"").lower()
     if name in (b"flushall", b"flushdb", b"publish", b"spublish"):
@@ -572,10 +575,19 @@ def _first_key_of_call(call: Request) -> Optional[Key]:
     if name in (b"bitop", b"lmpop", b"msetex", b"xgroup", b"zmpop"):
         next(words, None)
     if name == b"xreadgroup":
-        words = itertools.dropwhile(lambda word: word.lower() != b"streams", words)
-        next(words, None)
+        _skip_options_of_xreadgroup(words)
     key = next(words, None)
     return None if key is None or len(key) > KEY_BYTES else Key(key, call.fields[2])
+
+
+def _skip_options_of_xreadgroup(words: Iterator[bytes]) -> None:
+    for option in map(bytes.lower, words):
+        if option == b"streams":
+            return
+        # The group or the consumer may be named "streams" too.
+        if option == b"group":
+            next(words, None)
+            next(words, None)
 
 
 def _is_clear(write: Request) -> bool:
@@ -585,9 +597,9 @@ def _is_clear(write: Request) -> bool:
     return _first_key(write) is None
 
 
-def _without_effect(key: Key) -> Request:
+def _without_effect(key: Key, command_count: int = 1) -> Request:
     """Returns a write that has no effect, because its guard fails."""
-    return batch([delete(key)], [(key, _NO_SUCH_VERSION)])
+    return batch([delete(key)] * command_count, [(key, _NO_SUCH_VERSION)])
 
 
 class _Session:
@@ -683,6 +695,31 @@ def _key_of_shard(write: Request) -> Optional[Key]:
     if name in (b"publish", b"spublish"):
         return Key(next(words, b"")[:KEY_BYTES], _DB_OF_FIRST_SHARD)
     return _first_key(write) if name in _WRITING_COMMANDS else None
+
+
+def _command_count(write: Request) -> int:
+    """The number of commands that a node makes of a write. Its stored reply has as many answers."""
+    fields = _Reader(write.fields)
+    if write.head == _MSET:
+        return fields.number("I")
+    if write.head == _BATCH:
+        fields.take(1)
+        for _ in range(fields.number("I")):
+            fields.take(1)
+            fields.data()
+            fields.number("Q")
+        return fields.number("I")
+    if write.head != _CALL:
+        return 1
+
+    name, *arguments = _words_of(write)
+    key_count = 1
+    if name.lower() in (b"del", b"unlink"):
+        key_count = len(arguments)
+    if name.lower() == b"mset":
+        key_count = len(arguments) // 2
+    # A node packs a longer list into one command.
+    return key_count if 1 <= key_count <= BATCH_COMMANDS else 1
 
 
 # -- The client ---------------------------------------------------------------
@@ -862,6 +899,10 @@ class _Attempt:
     def lacks_outcome(self) -> bool:
         return self.request.kind != READ and self.may_have_run and not self.has_run
 
+    def is_open_write(self) -> bool:
+        """Whether it is a write that lacks its outcome, or is still to be sent."""
+        return self.lacks_outcome() or (self.request.kind != READ and not self.settled)
+
     def cancellation(self) -> Optional[Request]:
         """Returns a write without effect that has the same stamp, and reaches the same shard. Only
         one of the two is ever executed, and the other gets its reply.
@@ -870,8 +911,15 @@ class _Attempt:
         key = _key_of_shard(self.asked) if self.session else None
         if key is None:
             return None
+
+        # A follower passes a stored reply on only if it has one answer for each command.
+        command_count = _command_count(self.asked)
+        if command_count * len(key.name) > _MAX_CANCELLATION_BYTES:
+            command_count = 1
+
+        write = _without_effect(key, command_count)._replace(form=_any_result)
         session, sequence = struct.unpack("<QQ", self.request.fields[:_STAMP_BYTES])
-        return stamped(session, sequence, _without_effect(key)._replace(form=_any_result))
+        return stamped(session, sequence, write)
 
     def take_cancellation(self, cancellation: _Attempt) -> None:
         """Records what its cancellation has shown."""
@@ -944,12 +992,14 @@ class _Later:
 
 def _begin_cancellations(attempts: list[_Attempt]) -> list[tuple[_Attempt, _Attempt]]:
     """Returns the writes that have to be cancelled before anything is sent again, each with its
-    cancellation. If several writes lack their outcomes, one may have been refused although a later
-    one was executed. Its repetition would then take effect after that later write."""
-    lacking = [attempt for attempt in attempts if attempt.lacks_outcome()]
+    cancellation. A write without an outcome may have been refused, or may still be in flight. Unless
+    it is the only open write, it could then take effect after a later one."""
+    open_writes = [attempt for attempt in attempts if attempt.is_open_write()]
     pairs = []
-    for write in _unsettled(lacking):
-        is_needed = write.is_being_cancelled or (len(lacking) > 1 and not write.is_stored)
+    for write in _unsettled(open_writes):
+        if write.is_stored or not write.lacks_outcome():
+            continue
+        is_needed = write.is_being_cancelled or len(open_writes) > 1
         request = write.cancellation() if is_needed else None
         if request is not None:
             write.is_being_cancelled = True
