@@ -516,6 +516,7 @@ fn a_cluster_that_panics_in_the_middle_of_a_batch_comes_back_with_all_acknowledg
     written.verify(&mut cluster.user(), Consistency::Linearizable);
     assert_eq!(shell(&cluster, "cachecli call exists first poison last", 0), "1\n");
     assert!(find(&cluster, "old/node1", "--key poison").contains("set  db0"));
+    cluster.nodes.iter().for_each(Node::wait_clean_status);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::fs;
 
 use super::client_certificates::{APP, cachecli, prepare, wait_voters};
 use super::{assert_has, wait_for};
-use crate::support::processes::{Cluster, Node};
+use crate::support::processes::{Cluster, Node, eventually};
 
 #[test]
 fn cert_keeps_the_hosts_or_warns_and_warns_of_another_ca() {
@@ -58,5 +58,9 @@ fn a_ca_is_replaced_while_clients_connect() {
     // A new link has to work too.
     cluster.nodes[1].restart();
     wait_voters(&cluster, 1, 2);
-    assert_has(&cachecli(&cluster, &format!("{APP} status"), 0), "certificates: node1 9");
+    eventually("a clean status", || {
+        let status = cachecli(&cluster, &format!("{APP} status"), 0);
+        let is_clean = status.contains("certificates: node1 9") && !status.contains("warning");
+        if is_clean { Ok(()) } else { Err(status) }
+    });
 }

@@ -14,7 +14,7 @@ use rand::{RngExt, SeedableRng};
 use super::lost_disks::lose_disk;
 use super::{Shards, ask, check};
 use crate::disks::disasters::shell;
-use crate::support::processes::eventually;
+use crate::support::processes::{Node, eventually};
 
 const NAMES: [&str; 3] = ["first", "b", "c"];
 const KEYS: usize = 1500;
@@ -66,6 +66,7 @@ fn lose_with_each_seed(victim: usize, resize: Resize) {
         disaster.recover();
         disaster.check_keys();
         disaster.check_users_and_functions();
+        disaster.check_status();
     }
 }
 
@@ -147,6 +148,12 @@ impl Disaster {
 
         let expected = if self.victim == 0 { "old" } else { "new" };
         check(client, &format!("SELECT 1 => +OK\nGET other => ${expected}"));
+    }
+
+    /// A shard that has left the map warns until it is stopped, so only the listed shards are asked.
+    fn check_status(&self) {
+        let listed = self.shards.map(0).shards.len();
+        self.shards.all.nodes[..listed].iter().for_each(Node::wait_clean_status);
     }
 
     /// Asks each shard of the map, and runs the function on a key of its own.

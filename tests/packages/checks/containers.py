@@ -18,7 +18,7 @@ from pathlib import Path
 
 import yaml
 from kubernetes_api import Object, start_api
-from machines import ROOT, Machine, Network, run, wait_for
+from machines import ROOT, Machine, Network, run, wait_for, wait_for_clean_status
 from s3 import start_s3
 
 DIST = ROOT / "tools/dist"
@@ -212,6 +212,12 @@ class Chart(Cluster):
             names = list(group)
             self.assert_voters(self.pods[names[0]], names)
 
+    def status(self) -> str:
+        return run(*self.pods["cache-0"].command(["sh", "-c", "cachecli status 2>&1"]))
+
+    def assert_clean_status(self) -> None:
+        wait_for_clean_status(self.status)
+
     def update(self, *values: str) -> None:
         """Replaces one pod after the other as soon as the last is ready. Each write has to succeed."""
         for name in sorted(self.pods, reverse=True):
@@ -312,6 +318,7 @@ class Chart(Cluster):
         self.update(values, "--is-upgrade")
         self.pods["cache-0"].exec("cachecli upgrade")
         self.pods["cache-0"].exec("cachecli read --keys 100")
+        self.assert_clean_status()
 
     def test_a_new_pod_is_ready_only_once_every_living_voter_reaches_it(self) -> None:
         self.settle("passwordSecret=")
@@ -361,7 +368,12 @@ class Chart(Cluster):
         with self.assertRaisesRegex(AssertionError, "name an empty directory"):
             repair("cached restore -", at="cache-0", emptied=[])
         repair("cached restore -", at="cache-0", emptied=["cache-0", "cache-1", "cache-2"])
+        self.assert_clean_status()
         repair("cached recover --unsafe-new-cluster", at="cache-1", emptied=["cache-0", "cache-2"])
+        # The procedure ends with deleting the old files, of which the status has a notice.
+        wait_for("the notice", lambda: "keeps an old copy" in self.status())
+        shutil.rmtree("data-cache-1/old-1")
+        self.assert_clean_status()
 
     def test_growing_to_five_restarts_no_pod(self) -> None:
         three, five = (render(f"replicas={count}")["StatefulSet/cache"]["spec"] for count in (3, 5))
@@ -387,12 +399,14 @@ class Chart(Cluster):
 
         for count in 4, 5:
             self.settle(values, f"replicas={count}")
+            self.assert_clean_status()
         # The first node to leave is the leader.
         first.exec("cachecli transfer cache-4")
         for count in 4, 3:
             first.exec(f"cachecli leave cache-{count}")
             wait_for("the end of the removed node", self.pods[f"cache-{count}"].has_ended)
             self.settle(values, f"replicas={count}")
+            self.assert_clean_status()
 
         # With its old volume, a removed node stays out.
         self.apply(values, "replicas=4")
@@ -413,6 +427,7 @@ class Chart(Cluster):
         self.run_job(self.objects["CronJob/cache-backup"]["spec"]["jobTemplate"])
         [backup] = Path("backups").glob("cache-???.backup")
         self.assertIn("100 keys", run("cachecli", "backup", "--check", backup))
+        self.assert_clean_status()
 
     def test_client_certificates_need_tls_and_a_closed_port_for_nodes(self) -> None:
         for wrong in "tls.secret=", "tls.clients=optional", "passwordSecret=":
@@ -439,6 +454,7 @@ class Chart(Cluster):
         first = self.pods["cache-0"]
         first.exec("cachecli read --keys 100")
         first.exec("cachecli can-stop cache-2 --wait 1m")
+        self.assert_clean_status()
         with self.assertRaisesRegex(AssertionError, "exit code [34]"):
             first.exec("env -u CACHECLI_TLS_CERT -u CACHECLI_TLS_KEY cachecli get greeting")
 
@@ -460,6 +476,7 @@ class Chart(Cluster):
         self.assertEqual((new.probe("liveness"), new.probe("readiness")), (True, False))
         self.settle(values, "shards=3")
         new.exec("cachecli read --keys 100")
+        self.assert_clean_status()
 
         first.exec("cachecli shards remove shard3")
         wait_for("a pod that isn't ready", lambda: not new.probe("readiness"))
@@ -467,6 +484,7 @@ class Chart(Cluster):
         self.remove_pods()
         self.settle(values, "shards=2")
         self.pods["cache-shard2-0"].exec("cachecli read --keys 100")
+        self.assert_clean_status()
 
         # The second backup replaces the first, as it does after a week.
         for _ in range(2):

@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import re
 import subprocess
 import time
 import unittest
@@ -33,6 +34,17 @@ def wait_for(what: str, condition: Callable[[], object]) -> None:
             reason = str(error)
         time.sleep(0.1)
     raise AssertionError(f"gave up waiting for {what}\n{reason}")
+
+
+def wait_for_clean_status(status: Callable[[], str]) -> None:
+    """Waits until this output of `cachecli status` has a leader, and neither a warning nor a notice."""
+
+    def is_clean() -> bool:
+        text = status()
+        assert " leader " in text and not re.search("warning|notice|unreachable", text), text
+        return True
+
+    wait_for("a clean status", is_clean)
 
 
 class Machine:

@@ -12,7 +12,7 @@ import unittest
 from functools import partial
 from pathlib import Path
 
-from machines import ROOT, Machine, Network, run, wait_for
+from machines import ROOT, Machine, Network, run, wait_for, wait_for_clean_status
 from s3 import start_s3
 
 BUILT = Path(os.environ["TARGET"], "dist")
@@ -122,11 +122,7 @@ class Package(Network):
                 self.assertEqual(set(calls), {"daemon-reload"})
 
     def assert_clean_status(self) -> None:
-        def is_clean() -> bool:
-            self.assertNotRegex(self.status(), "warning|notice")
-            return True
-
-        wait_for("a clean status", is_clean)
+        wait_for_clean_status(self.status)
         self.assertIn("guards: --tls only, --peer-tls only, --tls-ca", self.status())
 
     def status(self) -> str:
@@ -226,14 +222,17 @@ class Package(Network):
         self.assertIn("--peer-listen", a("man cached"))
 
         self.undo_a_flush()
+        self.assert_clean_status()
         self.follow(commands_in(block("operate/backup.md", "Backups", "console")))
         start_s3(self)
         a(f"cp {self.work}/rclone.conf .")
         self.follow(commands_in(block("operate/backup.md", "Nightly backups", "console")))
+        self.assert_clean_status()
         self.scrape()
         self.restart_behind_the_balancer()
         self.assert_clean_status()
         self.lose_all_nodes()
+        self.assert_clean_status()
 
         # An upgrade keeps the process and its settings, and a purge keeps the data.
         a("cachecli seed --keys 1000; rm calls")

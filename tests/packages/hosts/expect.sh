@@ -14,6 +14,14 @@ wait_for() {
     done
 }
 
+# is_clean COMMAND…: fails unless this `cachecli status` shows a leader, and neither a warning nor a notice.
+is_clean() {
+    local output
+    output=$("$@" 2>&1) && [[ $output =~ leader && ! $output =~ warning|notice|unreachable ]] && return
+    echo "expected a clean status from: $*"$'\n'"$output"
+    return 1
+}
+
 # expect TEXT COMMAND…: fails unless the command succeeds and prints a match of this expression.
 expect() {
     local output

@@ -40,6 +40,7 @@ upgrade() {
     systemctl restart cached
     wait_for cachecli upgrade
     expect 'history: .* reaches back' cachecli status
+    wait_for is_clean cachecli status
 }
 
 back_up() {
@@ -70,6 +71,7 @@ restore() {
     rclone cat --include first.backup s3:bucket/cache | cached restore - --data-dir /var/lib/cached
     systemctl start cached
     wait_for cachecli read --keys 1000
+    wait_for is_clean cachecli status
 }
 
 remove() {

@@ -336,6 +336,14 @@ impl Node {
         })
     }
 
+    /// Waits for a status without a warning, with which each procedure of the manual has to end.
+    pub fn wait_clean_status(&self) {
+        eventually("a clean status", || {
+            let warnings = self.user().status().map_err(|error| error.to_string())?.warnings;
+            if warnings.is_empty() { Ok(()) } else { Err(warnings.join("\n")) }
+        });
+    }
+
     /// How often the node has set its data aside.
     pub fn count_set_aside(&self) -> usize {
         self.log().matches("the old data directory is ").count()

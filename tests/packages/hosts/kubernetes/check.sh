@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # check.sh [STEP…]: follows src/docs/operate/kubernetes.md in the cluster of cluster.sh, and runs its blocks as
-# printed. Each step goes on from the one before it.
+# printed. Each step goes on from the one before it, and has to end with a clean status.
 set -Eeuo pipefail
 here=$(realpath "$(dirname "$0")")
 # shellcheck source=tests/packages/hosts/expect.sh
@@ -224,6 +224,7 @@ lose_the_majority() {
     follow 'A majority is lost'
     wait_for_pods
     verify
+    follow 'A majority is lost' 2
 }
 
 # undo_a_flush HEADING: deletes all keys, and follows that section with the index of this entry.
@@ -294,4 +295,5 @@ follow Disasters
 for step in "$@"; do
     echo "==== kubernetes, after $SECONDS s: $step"
     "$step"
+    wait_for is_clean client status
 done
