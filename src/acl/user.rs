@@ -31,8 +31,8 @@ pub enum Denial {
     KeysWithheld,
     /// The node is about to replace this password with its edited `requirepass`.
     #[error(
-        "LOADING this node is replacing this password with that of its edited requirepass: log in \
-         with that one"
+        "LOADING this node is replacing this password with its edited requirepass: log in with the \
+         new password"
     )]
     BeingReplaced,
     /// The user with this name may not run this command.

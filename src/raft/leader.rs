@@ -221,8 +221,8 @@ impl Leader {
             let majority_heard_at = reached_by_majority(heard_at).flatten();
             if majority_heard_at.is_none_or(|at| at < self.quorum_checked_at) {
                 log::warn!(
-                    "{} stops leading, because it can't reach a majority of the nodes. The others \
-                     elect a new leader if they can reach each other",
+                    "{} stops leading, because it can't reach a majority of the nodes. The other \
+                     nodes elect a new leader if they can reach each other",
                     core.own_name()
                 );
                 return false;

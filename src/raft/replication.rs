@@ -97,7 +97,7 @@ impl Leader {
             if durable < acknowledged && !progress.rolled_back {
                 log::error!(
                     "{name} has lost acknowledged entries: its disk had them up to {acknowledged}, \
-                     and now only up to {durable}. It no longer counts for commits; restart it \
+                     and now only up to {durable}. It no longer helps to commit; restart it \
                      with an empty data directory, --rebuild and --join",
                     name = core.name_of(from),
                 );

@@ -33,8 +33,8 @@ use super::pem::{PemFile, parse};
 use super::verify::{Peer, is_issuer, names, reason};
 use super::{TlsError, provider};
 
-const IS_CA: &str = "it is a CA certificate, which counts only if it is self-signed, in date, valid \
-                     for clients, and itself in the node's --tls-client-ca";
+const IS_CA: &str = "it is a CA certificate, which is accepted only if it is self-signed, in date, \
+                     valid for clients, and itself in the node's --tls-client-ca";
 
 const OLD_VERSION: &str = "only X.509 version 3 is supported: issue it again with an extension, such \
                            as extendedKeyUsage=clientAuth";

@@ -364,7 +364,7 @@ pub enum Command {
         #[arg(value_parser = node)]
         name: String,
     },
-    /// Put a waiting node in the place of a member, at once
+    /// Replace a member by a waiting node, at once
     ///
     /// A member that still runs stays until the new node has caught up.
     Replace {

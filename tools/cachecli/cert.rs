@@ -147,7 +147,7 @@ pub fn run(plan @ Cert { nodes, clients, dir, days }: &Cert) -> Outcome {
         text += &format!("\nClients:\n  cachecli --tls-ca {ca} status");
     } else {
         text += &format!(
-            "\nNodes demand such a certificate with --tls-client-ca FILE. Make that file a copy of\n\
+            "\nNodes require such a certificate with --tls-client-ca FILE. Make that file a copy of\n\
              {ca}, and use it for nothing else, so that you can withdraw these certificates."
         );
     }

@@ -98,7 +98,7 @@ pub struct Import {
     /// redis://USER:PASSWORD@HOST:PORT, rediss://… for TLS, an RDB file, a backup, or - for standard
     /// input
     ///
-    /// The address may be that of a sentinel, or of any node of a Redis Cluster. A file may be
+    /// The address may also name a sentinel, or any node of a Redis Cluster. A file may be
     /// compressed with gzip, and the backups of shards are in a directory. CACHECLI_SOURCE_PASSWORD
     /// can hold the password.
     #[arg(required_unless_present = "finish")]

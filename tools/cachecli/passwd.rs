@@ -169,7 +169,7 @@ async fn name_local_passwords(session: &mut Session) -> String {
         return String::new();
     }
     format!(
-        "\nThese members also admit the password of their own requirepass, which the cluster doesn't \
+        "\nThese members also accept the password of their own requirepass, which the cluster doesn't \
          have: {}. Give every member the password that your clients should use, and restart those \
          that you change.",
         names.join(", ")

@@ -6,8 +6,8 @@ use crate::replica::group::Group;
 use crate::request::shards::{FIRST_NAME, Settings, Shard, Slots};
 use crate::request::warnings::{self, Warning};
 
-const CALLED: &str = "another cluster calls this node, which may have lost its disk, not applied: use \
-    another node, and see the status of this one";
+const CALLED: &str = "another cluster contacts this node, which may have lost its disk, not applied: \
+    use another node, and see the status of this one";
 
 /// The reason why a cluster that should be a shard isn't one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

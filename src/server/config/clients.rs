@@ -56,7 +56,7 @@ pub struct ClientFlags {
           value_parser = value_parser!(u8).range(1..=64))]
     io_threads: Option<u8>,
 
-    /// The master's name for clients of Sentinel.
+    /// The master's name for Sentinel clients.
     ///
     /// Give all nodes the same name.
     #[arg(long, env = "CACHED_SENTINEL_NAME", default_value = DEFAULT_NAME, value_name = "NAME",
@@ -71,7 +71,7 @@ pub struct ClientFlags {
           value_parser = |text: &str| parse_address("--listen-sentinel", text))]
     pub(super) listen_sentinel: Option<String>,
 
-    /// An address for clients of Redis Cluster.
+    /// An address for Redis Cluster clients.
     ///
     /// They are sent to this port at the host of --advertise. Give every node one.
     #[arg(long, env = "CACHED_LISTEN_CLUSTER", value_name = "HOST:PORT",
@@ -80,14 +80,14 @@ pub struct ClientFlags {
 
     /// The sentinel port that clients are told.
     ///
-    /// Behind a port mapping, give the outer port, such as :36379. The host is that of --advertise.
+    /// Behind a port mapping, give the outer port, such as :36379. The host comes from --advertise.
     #[arg(long, env = "CACHED_ADVERTISE_SENTINEL", value_name = ":PORT", requires = "listen_sentinel",
           value_parser = |text: &str| parse_address("--advertise-sentinel", text))]
     pub(super) advertise_sentinel: Option<String>,
 
     /// The cluster port that clients are told.
     ///
-    /// Behind a port mapping, give the outer port, such as :17001. The host is that of --advertise.
+    /// Behind a port mapping, give the outer port, such as :17001. The host comes from --advertise.
     #[arg(long, env = "CACHED_ADVERTISE_CLUSTER", value_name = ":PORT", requires = "listen_cluster",
           value_parser = |text: &str| parse_address("--advertise-cluster", text))]
     pub(super) advertise_cluster: Option<String>,

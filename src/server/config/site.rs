@@ -32,7 +32,7 @@ pub struct SiteFlags {
     #[arg(help_heading = "Security", requires_if("only", "tls_ca"), hide_possible_values = true)]
     peer_tls: TlsMode,
 
-    /// Demand a client certificate of this CA, as PEM.
+    /// Require client certificates from this CA (PEM).
     ///
     /// The file may hold several CAs, and is read again when it changes. This implies `--tls only`,
     /// and in a cluster needs a password or `--peer-tls only`. Users still log in by password. Only
@@ -44,7 +44,7 @@ pub struct SiteFlags {
     /// Join as a member that never votes.
     ///
     /// A read replica has all data and serves all requests, but doesn't enlarge the majority. It
-    /// needs --join. The flag counts only at the first join; `cachecli promote` makes the node a
+    /// needs --join. The flag applies only at the first join; `cachecli promote` makes the node a
     /// voter later.
     #[arg(long, env = "CACHED_READ_REPLICA", value_parser = FalseyValueParser::new())]
     #[arg(help_heading = "Cluster")]
@@ -69,7 +69,7 @@ impl SiteFlags {
             return Ok(());
         }
         Err("with --join or --shard, --tls-client-ca also needs a password or --peer-tls only: \
-             otherwise a caller without a certificate could join as a node, and would get all data"
+             otherwise anyone without a certificate could join as a node, and would get all data"
             .to_owned())
     }
 }

@@ -37,8 +37,9 @@ pub struct ListHistory {
 
     /// Lists only this command, such as flushall or del. Can be given several times.
     ///
-    /// The log stores some commands as others, so `unlink` finds each `del`. `script` finds
-    /// everything that scripts have written, and `acl`, `config` and `shards` find such changes.
+    /// The log stores some commands as others, so `unlink` finds each `del`, evictions included.
+    /// `script` finds everything that scripts have written, and `function`, `acl`, `config` and `shards`
+    /// find such changes.
     #[arg(long, value_name = "NAME", value_parser = parse_command)]
     command: Vec<String>,
 

@@ -172,7 +172,7 @@ impl StoppedMember<'_> {
     }
 }
 
-const LOSES_OLD_FILES: &str = " The disk is short of space, so the start deletes old snapshots and \
+const LOSES_OLD_FILES: &str = " The disk is low on space, so the start deletes old snapshots and \
     segments instead of keeping them in old-*. To keep them, free space first.";
 
 impl Recover {

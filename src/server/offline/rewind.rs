@@ -32,8 +32,8 @@ pub struct Rewind {
     #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]
     data_dir: PathBuf,
 
-    /// The first write to leave out: its place as `cached history` shows it, such as 8173 or 8173.2,
-    /// a time such as 2026-12-29T14:05:00Z, or an age such as 10m.
+    /// The first write to leave out: its position as `cached history` shows it, such as 8173 or
+    /// 8173.2, a time such as 2026-12-29T14:05:00Z, or an age such as 10m.
     #[arg(long, value_name = "INDEX|TIME", value_parser = parse_moment)]
     before: Moment,
 

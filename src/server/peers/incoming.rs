@@ -361,7 +361,7 @@ fn explain(hello: &Hello, refusal: Refusal, peers: &Peers) -> String {
         }
         (Refusal::WrongAddressee(_), _, Some(to)) => format!(
             "it expects {} at this address. If that node has moved, start it again, so that it \
-             tells the others its address",
+             tells its peers its address",
             peers.describe(to)
         ),
         (refusal, ..) => refusal.to_string(),

@@ -88,7 +88,7 @@ fn with_a_password_it_serves_no_data_until_it_is_told_to_join() {
         let node = &cluster.nodes[0];
         let mut client = connect(node, Some(PASSWORD));
         for reply in [set(&mut client, "b"), client.ask(&["GET", "lock"]).text()] {
-            assert!(reply.starts_with("-CLUSTERDOWN another cluster calls"), "{reply}");
+            assert!(reply.starts_with("-CLUSTERDOWN another cluster contacts"), "{reply}");
         }
         eventually("PING fails", || match client.ask(&["PING"]).text() {
             reply if reply.starts_with("-MASTERDOWN") => Ok(()),
@@ -97,7 +97,7 @@ fn with_a_password_it_serves_no_data_until_it_is_told_to_join() {
         // With a second member, the new cluster would no longer count as unused.
         let join =
             Request::Join { name: "new".to_owned(), peer_address: node.peer_address.clone() };
-        assert!(call(node, join).unwrap_err().contains("another cluster calls"));
+        assert!(call(node, join).unwrap_err().contains("another cluster contacts"));
         let said = shell(&cluster, "cachecli --password-file node1.password status", 4);
         assert!(said.contains("not serving: the member") && said.contains("--join"), "{said}");
         cluster.nodes[0].kill9();

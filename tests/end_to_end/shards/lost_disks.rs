@@ -10,7 +10,7 @@ use crate::security::node_key::{PASSWORD, start, wait_voter};
 use crate::support::processes::{Node, eventually};
 use crate::support::resp_client::RespClient;
 
-const REFUSAL: &str = "-CLUSTERDOWN another cluster calls";
+const REFUSAL: &str = "-CLUSTERDOWN another cluster contacts";
 
 pub fn lose_disk(node: &mut Node) {
     node.kill9();

@@ -32,7 +32,7 @@ impl Place {
         // The name of a remote doesn't show its kind. An alias may even stand for a local folder.
         let described = rclone::run(rclone::command(&["backend", "features"]).arg(place))?;
         let described: Value = serde_json::from_str(&described).map_err(|error| {
-            io::Error::other(format!("rclone's description of the place isn't JSON: {error}"))
+            io::Error::other(format!("rclone's description of the destination isn't JSON: {error}"))
         })?;
         let root = described["Root"].as_str().unwrap_or_default();
 

@@ -27,7 +27,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Upload {
-    /// Also copy the backup to this place of rclone, such as s3:bucket/cache, and verify it there.
+    /// Also copy the backup to this rclone destination, such as s3:bucket/cache, and verify it there.
     /// The bucket or the folder has to exist
     #[arg(long = "upload", value_name = "PLACE", conflicts_with_all = ["check", "one_shard"],
           value_parser = parse_place)]

@@ -126,9 +126,9 @@ pub async fn common_of(shard: &mut Contact) -> Result<Common, Failure> {
     let answer = answer.map_err(|error| of_shard(shard, error))?;
     answer.and_then(Common::read).ok_or_else(|| {
         refused(format!(
-            "an empty first shard has to get the users and functions of the others, but the node at {} \
-             doesn't show them: name one that runs version 0.7 or later, or restore the first shard \
-             from its backup",
+            "an empty first shard has to get the users and functions of the other shards, but the \
+             node at {} doesn't show them: name a node that runs version 0.7 or later, or restore the \
+             first shard from its backup",
             shard.client.address()
         ))
     })

@@ -36,7 +36,7 @@ pub struct Relink {
     #[arg(required = true, value_parser = |text: &str| list(text, address))]
     addresses: Vec<List<String>>,
     /// Let slots begin empty whose keys are lost, and continue without a shard that has no slots, or
-    /// that calls and isn't named
+    /// that contacts a named shard but isn't named itself
     #[arg(long)]
     force: bool,
     /// Only check the shards, and say what would be lost
@@ -125,8 +125,8 @@ impl Plan {
         checks::check_security(&mut all).await?;
         if let Some(caller) = callers.first().filter(|_| !is_forced) {
             return Err(refused(format!(
-                "{caller}. Its calls count for 10 s after that. With --force, it keeps serving beside \
-                 the linked shards"
+                "{caller}. If you stop it, wait 10 s. With --force, it keeps serving beside the \
+                 linked shards"
             )));
         }
 

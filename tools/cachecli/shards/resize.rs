@@ -22,8 +22,8 @@ const RESTRICTIONS: &str = "While the cluster has more than one shard:
 - The databases 1 to 15 stay whole in the first shard.
 The manual's page operate/shards.md has the full list.";
 
-const NOTIFICATIONS: &str = "keyspace notifications are on, and a subscriber gets only those of its \
-    node's shard: for those of all shards, run `CONFIG SET notify-all-shards yes`";
+const NOTIFICATIONS: &str = "keyspace notifications are on, and a subscriber gets them only from its \
+    node's shard: to get them from all shards, run `CONFIG SET notify-all-shards yes`";
 
 /// Adds the clusters at these addresses as shards, and waits until the slots are balanced. Naming a
 /// shard that is leaving makes it active again. `is_forced` skips the check that the keys fit.

@@ -195,7 +195,7 @@ pub async fn run(session: &mut Session) -> Outcome {
     let is_healthy = rows.iter().all(|row| row.fault().is_none());
     let of_first = rows.first().and_then(|row| row.details.as_ref());
     let note = if was_restored {
-        "this shard was restored, so the table is that of its backup: run `cachecli shards relink`"
+        "this shard was restored, so the table comes from its backup: run `cachecli shards relink`"
     } else if map.get(own).is_some_and(|shard| shard.stage == Stage::Gone) {
         "this shard is removed, so the table is out of date: stop its nodes"
     } else {

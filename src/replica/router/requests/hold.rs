@@ -7,8 +7,8 @@
 use crate::raft::Time;
 use crate::request::{Availability, ErrorKind, Reply};
 
-const REFUSAL: &str = "another cluster calls this node, which may have lost its disk, not applied: \
-                       use another node, and see the status of this one";
+const REFUSAL: &str = "another cluster contacts this node, which may have lost its disk, not \
+                       applied: use another node, and see the status of this one";
 
 /// The treatment of requests while the node can't rely on its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -44,7 +44,7 @@ pub enum RewindError {
     BeyondEnd(Index),
     /// The entry with this index is no bundle, or has fewer writes.
     #[error(
-        "entry {0} has no such separate write: use a place as `cached history` shows it, or \
+        "entry {0} has no such separate write: use a position as `cached history` shows it, or \
          --before {0}"
     )]
     NoSuchWrite(Index),

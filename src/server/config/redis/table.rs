@@ -112,7 +112,7 @@ pub const TABLE: &[Row] = &[
     row(
         "cluster-enabled",
         Refused(&["no"]),
-        "remove it, and give clients of Redis Cluster a port with `--listen-cluster`",
+        "remove it, and give Redis Cluster clients a port with `--listen-cluster`",
     ),
     row("loadmodule", Refused(&[]), "there are no modules; remove it if no client uses the module"),
     row(

@@ -30,7 +30,7 @@ const DELAY: Duration = Duration::from_millis(50);
 const STEP_TIME: Duration = Duration::from_millis(20);
 
 const NO_PASSWORD: &str = "the cluster requires authentication, and the node has no password: give \
-                           it that of a user with +join in CACHED_PASSWORD or --password-file";
+                           it the password of a user with +join in CACHED_PASSWORD or --password-file";
 
 const WRONG_PASSWORD: &str = "the node's password is wrong, or its user lacks +join: correct \
                               CACHED_PASSWORD, --password-file or CACHED_USER";
