@@ -1,11 +1,6 @@
 //! Properties that hold for every codec. There are no sockets: a state machine executes the
 //! requests at once.
 
-#![expect(unsafe_code, reason = "memory is counted by a global allocator")]
-
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
-
 use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -21,48 +16,8 @@ use raftcache::request::{
 };
 
 use crate::client::{Client, all};
+use crate::counted_memory::peak_memory;
 use crate::suite::{Call, Exchange, Outcome, scenarios};
-
-/// Counts the bytes that each thread has allocated and not freed.
-struct CountingAllocator;
-
-thread_local! {
-    static ALLOCATED: Cell<isize> = const { Cell::new(0) };
-    static PEAK: Cell<isize> = const { Cell::new(0) };
-}
-
-fn count(bytes: isize) {
-    let memory = ALLOCATED.get() + bytes;
-    ALLOCATED.set(memory);
-    PEAK.set(PEAK.get().max(memory));
-}
-
-// SAFETY: every call is passed on to the system's allocator with the same arguments. The counters
-// are plain numbers of the thread, so using them neither allocates nor panics.
-unsafe impl GlobalAlloc for CountingAllocator {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count(layout.size() as isize);
-        // SAFETY: the caller keeps the contract of this function, which is the same.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        count(-(layout.size() as isize));
-        // SAFETY: the caller keeps the contract of this function, which is the same.
-        unsafe { System.dealloc(pointer, layout) }
-    }
-}
-
-#[global_allocator]
-static ALLOCATOR: CountingAllocator = CountingAllocator;
-
-/// Calls a function. Returns its result and the most memory that it held at a time.
-fn peak_memory<T>(function: impl FnOnce() -> T) -> (T, usize) {
-    let before = ALLOCATED.get();
-    PEAK.set(before);
-    let result = function();
-    (result, usize::try_from(PEAK.get() - before).expect("the peak is at least the initial value"))
-}
 
 /// A node that serves one connection. It has no log, no sockets and no clock.
 struct Node {

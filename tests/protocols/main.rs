@@ -16,6 +16,8 @@ mod binary;
 mod client;
 mod client_limits;
 mod codecs;
+#[path = "../support/counted_memory.rs"]
+mod counted_memory;
 mod http;
 mod peer_links;
 #[path = "../support/properties.rs"]

@@ -204,7 +204,7 @@ fn a_bundle_that_does_not_fit_is_split_in_its_place() {
     let leader = cluster.leader().unwrap();
     let replies = run(&mut cluster, leader, overflowing_writes());
 
-    assert_eq!(replies[0], replies[31], "the first bundle fits, so it has one version");
+    assert_eq!(replies[0], replies[29], "the first bundle fits, so it has one version");
     assert_only_surplus_refused(&replies);
 }
 

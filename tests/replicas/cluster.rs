@@ -14,7 +14,7 @@ use raftcache::raft::{
 };
 use raftcache::replica::group::{
     AcknowledgedIndexes, ClockNote, Config, Effects, Group, Input, Now, Peer, PeerMessage, Probe,
-    Run, RunEvent, Ticket, Work,
+    Run, RunEvent, SharedPush, Ticket, Work,
 };
 use raftcache::replica::router::{Invariants, Router};
 use raftcache::request::security::PasswordHash;
@@ -55,6 +55,8 @@ pub struct Cluster {
     pub replies: BTreeMap<(NodeId, Ticket), Reply>,
     /// The bytes that each connection was pushed, in RESP3.
     pub pushed: BTreeMap<(NodeId, u64), Vec<u8>>,
+    /// The pushes as they are, if a test has real front ends. They don't reach `pushed` then.
+    pub shared_pushes: Option<Vec<SharedPush>>,
     /// The connections of clients that their nodes have closed.
     pub closed: BTreeSet<(NodeId, u64)>,
     /// The requests that wait for their clients, in the order in which they were paused.
@@ -182,6 +184,7 @@ impl Cluster {
             nodes: BTreeMap::new(),
             replies: BTreeMap::new(),
             pushed: BTreeMap::new(),
+            shared_pushes: None,
             closed: BTreeSet::new(),
             held: VecDeque::new(),
             cut_links: BTreeSet::new(),
@@ -541,7 +544,10 @@ impl Cluster {
         self.route(id, effects);
     }
 
-    fn route(&mut self, id: NodeId, effects: Effects) {
+    fn route(&mut self, id: NodeId, mut effects: Effects) {
+        if let Some(pushes) = &mut self.shared_pushes {
+            pushes.append(&mut effects.pushes);
+        }
         for push in effects.pushes.into_iter().filter(|push| push.confirms.is_none()) {
             push.to
                 .iter()

@@ -86,11 +86,11 @@ impl Sockets for OneSocket {
     fn stop_listening(&mut self) {}
 }
 
-/// A router with the simulated clocks. The front end's own clock stands still.
-struct SimulatedHost<'a> {
-    router: &'a mut Router,
-    now: Now,
-    instant: Instant,
+/// A router with the simulated clocks, and the time of its front end.
+pub struct SimulatedHost<'a> {
+    pub router: &'a mut Router,
+    pub now: Now,
+    pub instant: Instant,
 }
 
 impl Host for SimulatedHost<'_> {

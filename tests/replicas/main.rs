@@ -10,6 +10,7 @@ mod backlog;
 mod backups;
 mod blocking;
 mod bundles;
+mod bursts;
 mod ceiling;
 mod chaos;
 mod clocks;
@@ -18,6 +19,8 @@ mod cluster_port;
 mod collections;
 mod commits;
 mod connections;
+#[path = "../support/counted_memory.rs"]
+mod counted_memory;
 mod eviction;
 mod failover;
 mod failures;

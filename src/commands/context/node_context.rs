@@ -176,6 +176,8 @@ pub struct ClientSettings {
     pub keepalive_s: u32,
     /// Bytes of unread replies at which a connection is closed.
     pub output_limit_bytes: usize,
+    /// Bytes of unread messages at which a subscriber is closed; `None` for the default.
+    pub subscriber_limit_bytes: Option<usize>,
 }
 
 /// A CLIENT PAUSE: requests of clients wait until it ends.

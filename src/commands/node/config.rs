@@ -63,13 +63,16 @@ fn settings(
         .slowlog_threshold
         .map_or(-1, |least| i64::try_from(least.as_micros()).unwrap_or(i64::MAX));
     let needs_no_password = call.node.users().default_user().needs_no_password;
-    let ClientSettings { idle_timeout_s, keepalive_s, output_limit_bytes } =
+    let ClientSettings { idle_timeout_s, keepalive_s, output_limit_bytes, subscriber_limit_bytes } =
         node_info.client_settings;
+    let subscriber_limit_bytes = subscriber_limit_bytes.unwrap_or(MAX_PUSHED_BYTES);
 
     // A value is made only if it is wanted, because most calls ask for one setting.
     let effective: [(&str, &dyn Fn() -> String); _] = [
         ("client-output-buffer-limit", &|| {
-            format!("normal {output_limit_bytes} 0 0 slave 0 0 0 pubsub {MAX_PUSHED_BYTES} 0 0")
+            format!(
+                "normal {output_limit_bytes} 0 0 slave 0 0 0 pubsub {subscriber_limit_bytes} 0 0"
+            )
         }),
         ("databases", &|| DATABASES.to_string()),
         ("election-timeout-ms", &|| node_info.election_timeout.as_millis().to_string()),
@@ -357,8 +360,8 @@ pub fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool
     Ok(true)
 }
 
-/// Takes the hard limit of normal clients from a list of classes, each with its hard limit, its soft
-/// limit and its seconds. There are no other clients, and no soft limits.
+/// Takes the hard limits of normal clients and subscribers from a list of classes, each with its hard
+/// limit, its soft limit and its seconds. There are no other clients, and no soft limits.
 fn set_output_limit(list: &str, clients: &mut ClientSettings) -> Result<(), &'static str> {
     const MAX_ARGS: usize = 16;
     let args: Vec<&str> = list.splitn(MAX_ARGS + 1, ' ').collect();
@@ -374,9 +377,11 @@ fn set_output_limit(list: &str, clients: &mut ClientSettings) -> Result<(), &'st
                 "Error in hard, soft or soft_seconds setting in buffer limit configuration.",
             );
         };
+        let hard_bytes = usize::try_from(hard).unwrap_or(usize::MAX);
         match &class.to_lowercase()[..] {
-            "normal" => clients.output_limit_bytes = usize::try_from(hard).unwrap_or(usize::MAX),
-            "slave" | "replica" | "pubsub" => {}
+            "normal" => clients.output_limit_bytes = hard_bytes,
+            "pubsub" => clients.subscriber_limit_bytes = Some(hard_bytes),
+            "slave" | "replica" => {}
             _ => return Err("Invalid client class specified in buffer limit configuration."),
         }
     }

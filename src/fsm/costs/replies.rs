@@ -12,6 +12,9 @@
 //! | elements that a write returns | their number, times the average size |
 //! | the reply of a script | the large strings in its declared keys; the front end paces the rest, which the data doesn't foretell |
 //! | the reply of SCAN | nothing; the front end paces it |
+//!
+//! A window needs to know only whether a reply is large, and counts a read that it can't measure as
+//! huge. A node that reserves memory for a reply counts such a read as the size of its keys.
 
 use std::collections::VecDeque;
 
@@ -169,6 +172,28 @@ impl Fsm {
         }
         bytes
     }
+
+    /// Estimates the memory that the reply to a batch takes. A read of elements counts as the size of
+    /// its keys, unless it can be tried within `rows`. See also [`Self::forecast_reply`].
+    pub(crate) fn reply_memory(
+        &self,
+        batch: &Batch,
+        own_writes: &mut OwnWrites,
+        rows: Option<&mut usize>,
+        large_writes: &LargeWrites,
+        is_loading: bool,
+    ) -> usize {
+        let mut forecast = ReplyForecast {
+            fsm: (!is_loading && !self.is_applying()).then_some(self),
+            large_writes: Some(large_writes),
+            small_write_bytes: SMALL_WRITE_BYTES,
+            own_writes,
+            rows,
+            spare_bytes: 0,
+        };
+        let commands = batch.commands.iter().flat_map(Command::steps);
+        commands.map(|command| forecast.memory_bytes(command)).fold(0, usize::saturating_add)
+    }
 }
 
 /// The estimate for one request, which follows its commands. See also [`ForecastContext`].
@@ -201,6 +226,27 @@ impl ReplyForecast<'_> {
                 stored_bytes.max(self.unapplied_bytes_in_reply(call))
             }
             _ => 0,
+        }
+    }
+
+    /// The memory of the reply to a command. The first keys of a long list stand for all of them.
+    fn memory_bytes(&mut self, command: &Command) -> usize {
+        match command {
+            Command::Many(many) if many.verb() == Verb::Get => {
+                let mut bytes = 0;
+                for command in Command::all_of(many).take(MAX_LISTED_KEYS) {
+                    command.each_key(&mut |key| bytes += self.string_bytes(key).min(HUGE_BYTES));
+                }
+                extrapolate(bytes, many.count())
+            }
+            Command::Call(call) if call.returns_data() && !call.is_write() && !call.is_script() => {
+                let keys = call.keys();
+                let first_keys = &keys[..keys.len().min(MAX_LISTED_KEYS)];
+                let keys_bytes = extrapolate(self.stored_bytes(first_keys), keys.len());
+                let stored_bytes = self.try_read(call).unwrap_or(keys_bytes);
+                stored_bytes.max(self.unapplied_bytes_in_reply(call))
+            }
+            _ => self.reply_bytes(command),
         }
     }
 
@@ -393,8 +439,12 @@ impl ReplyForecast<'_> {
     /// The size of the reply to a call that only reads, as of the state.
     fn reply_to_read(&mut self, call: &Call) -> usize {
         let bytes = self.stored_bytes(call.keys());
-        let Some(fsm) = self.fsm else { return bytes };
-        let Some(rows) = self.rows.as_deref_mut() else { return bytes.min(SMALL_BYTES) };
+        if self.fsm.is_none() {
+            return bytes;
+        }
+        if self.rows.is_none() {
+            return bytes.min(SMALL_BYTES);
+        }
 
         // Each argument behind the key may name the same element again, and a random choice may
         // repeat one any number of times.
@@ -405,11 +455,19 @@ impl ReplyForecast<'_> {
             return most_bytes;
         }
 
-        match fsm.view(0).try_query(&Batch::of(Command::Call(call.clone())), 0, rows) {
-            Ok(reply) => reply.size_bytes(),
-            Err(_) if is_small => most_bytes,
-            Err(_) => HUGE_BYTES,
+        match self.try_read(call) {
+            Some(reply_bytes) => reply_bytes,
+            None if is_small => most_bytes,
+            None => HUGE_BYTES,
         }
+    }
+
+    /// Executes a read, and returns the size of its reply; `None` if there are too few rows for that.
+    fn try_read(&mut self, call: &Call) -> Option<usize> {
+        let rows = self.rows.as_deref_mut()?;
+        let batch = Batch::of(Command::Call(call.clone()));
+        let reply = self.fsm?.view(0).try_query(&batch, 0, rows).ok()?;
+        Some(reply.size_bytes())
     }
 
     /// The size of the reply to a call that writes, as of the state. Trying it would copy rows, so
@@ -422,4 +480,9 @@ impl ReplyForecast<'_> {
             .map(|(key, _)| self.elements_bytes(key, elements))
             .sum()
     }
+}
+
+/// The size of `count` keys, given the size of the first [`MAX_LISTED_KEYS`] of them.
+fn extrapolate(first_bytes: usize, count: usize) -> usize {
+    first_bytes.saturating_mul(count.max(MAX_LISTED_KEYS)) / MAX_LISTED_KEYS
 }

@@ -7,6 +7,7 @@ use super::auth::key_holders::KeyReport;
 use super::integrity::acknowledged::Run;
 use super::messages::{Peer, PeerMessage, Probe};
 use super::pushes::SharedPush;
+use super::requests::buffers::ClientBuffers;
 use super::requests::long_calls::Work;
 use super::requests::pending::PendingRequest;
 use super::requests::ticket::Ticket;
@@ -90,6 +91,8 @@ pub enum Input {
     LinkLost(NodeId),
     /// At least [`ARRIVAL_BYTES`] more have arrived on this node's present connection for entries.
     BytesArrived(NodeId),
+    /// The buffers of this node's clients take this much memory.
+    Buffers(ClientBuffers),
     /// The machine, or the container, has this many bytes of memory free.
     FreeMemory(u64),
     /// A write is durable, and so are all writes before it.

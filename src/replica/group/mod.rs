@@ -80,6 +80,7 @@ pub use messages::{
     SentinelReport, StateMessage,
 };
 pub use pushes::SharedPush;
+pub use requests::buffers::ClientBuffers;
 pub use requests::lease_reads::ReadPermit;
 pub use requests::long_calls::READ_REPLY_BYTES_PER_TURN;
 pub use requests::long_calls::Work;

@@ -10,6 +10,7 @@ use super::requests::backpressure::Sizes;
 use super::requests::connection::{Connection, Load};
 use super::requests::connections::Connections;
 use super::router::Router;
+use crate::replica::group::requests::buffers::if_large;
 use crate::replica::group::{self, Effects, Input, Source, Ticket};
 use crate::replica::shards;
 
@@ -192,6 +193,7 @@ fn check_loads(connections: &Connections) {
             let load = if place < connection.waiting_count() { &mut waiting } else { &mut paused };
             load.count += 1;
             load.bytes += pending.request.size_bytes();
+            load.large_bytes += if_large(pending.request.size_bytes());
             load.resends += usize::from(pending.has_come_back);
         }
     }

@@ -46,6 +46,7 @@
 //! | earlier requests of its connection, whose order could otherwise be lost | `OwnForwards`, `OwnWrite`, `OwnReads`, `Redirection` |
 //! | requests of other connections that have to come first | `UnknownWrite`, `EarlierWrites`, `OlderWaiter` |
 //! | its read index, if it is a write that changes nothing | `ReadIndex` |
+//! | memory at this node, if it or its reply is large | `LargeRequest`, `LargeReply` |
 //! | room at the leader | `Backlog`, `Memory`, `Script` |
 //! | work that takes several turns | `LargeEntry`, `LongEntry` |
 //!

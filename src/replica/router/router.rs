@@ -196,6 +196,7 @@ impl Router {
         let needs_turn = connections.has_queued(connection)
             || self.forwarding.of(connections, connection).count > 0
             || self.hold.is_some()
+            || !connections.bursts.lets_reads_skip_turn(&connections.totals)
             || unsettled.holds_back(request)
             || Watches::concern(claim, batch)
             || !self.shards.lets_pass(connection, batch);

@@ -145,9 +145,8 @@ impl Router {
             }
             Input::Resume(ticket) => self.clients.connections.resume(ticket),
             Input::Held { ticket, failed } => self.clients.connections.note_held(ticket, failed),
-            // Only the sharding layer needs this. Within a shard, a failure cuts off the later
-            // writes whether or not the client has hung up.
-            Input::HungUp { .. } => {}
+            Input::HungUp { connection } => self.clients.connections.note_hang_up(connection),
+            Input::Buffers(buffers) => self.set_buffers(buffers),
             Input::Unblock(connection, how) => self.unblock(connection, how),
             Input::ClusterClient(connection) => self.add_cluster_client(connection),
             Input::Failover(master) => self.sentinel.fail_over(&self.group, now.time, master),

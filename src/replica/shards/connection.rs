@@ -35,8 +35,9 @@ use super::route::{Client, Finish, KnownSession, Way};
 use super::task::{Principal, Target, Task, TaskContext, poll, run_call};
 use crate::raft::Time;
 use crate::replica::group::Ticket;
+use crate::replica::group::requests::buffers::LARGE_BYTES;
 use crate::replica::group::requests::cutoff::Cutoff;
-use crate::replica::group::requests::pending::{PendingRequest, is_logged_write};
+use crate::replica::group::requests::pending::{PendingRequest, TOO_MANY_PENDING, is_logged_write};
 use crate::request::shards::{ShardId, elsewhere};
 use crate::request::{ErrorKind, Reply};
 use crate::types::Unblock;
@@ -431,7 +432,7 @@ impl Connection {
         &mut self,
         ledger: &Ledger,
         shared: &Rc<RefCell<Net>>,
-        pending: PendingRequest,
+        mut pending: PendingRequest,
         unlisted: Option<&str>,
     ) -> Step {
         let net = &mut shared.borrow_mut();
@@ -443,6 +444,13 @@ impl Connection {
         // No blocking command begins for a client that has hung up.
         if self.block_of(pending.ticket).is_some_and(|block| block.ending == Some(Unblock::Close)) {
             return Step::Fails(pending, unreachable());
+        }
+
+        if ledger.holds_back(&pending) {
+            if !self.has_hung_up {
+                pending.restart_timeout(ledger.large_progress_at, net.timeout);
+            }
+            return self.await_room(net, pending);
         }
 
         // The router may still have a request of this client from before this node knew of shards.
@@ -489,6 +497,18 @@ impl Connection {
         }
     }
 
+    /// Lets a large request wait for earlier ones of other clients, until its deadline.
+    fn await_room(&mut self, net: &mut Net, pending: PendingRequest) -> Step {
+        if net.now < pending.deadline {
+            net.watch(pending.ticket.connection, pending.deadline);
+            return Step::Waits(pending);
+        }
+
+        let busy = Reply::Error(ErrorKind::Busy, TOO_MANY_PENDING.to_owned());
+        self.cut_off(Scope::All, &pending, &busy);
+        Step::Fails(pending, busy)
+    }
+
     /// Sends a request to its shard, unless it has to wait or fail.
     fn send(
         &mut self,
@@ -510,7 +530,9 @@ impl Connection {
         if !is_reachable || net.awaits_write_id(shard, &pending.request, &pending.claim) {
             // Requests wait for an unreachable shard only while half of this layer's memory is
             // free. A shard that has just died must not take the memory that the others need.
-            let may_wait = is_reachable || (!is_down && ledger.bytes < ledger.limit_bytes / 2);
+            let is_large = pending.request.size_bytes() >= LARGE_BYTES;
+            let used_bytes = if is_large { ledger.bytes } else { ledger.small_bytes() };
+            let may_wait = is_reachable || (!is_down && used_bytes < ledger.limit_bytes / 2);
             if may_wait && net.now < pending.deadline {
                 return Step::Delayed(pending, unreachable());
             }

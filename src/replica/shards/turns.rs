@@ -17,7 +17,7 @@ use crate::acl::Claim;
 use crate::raft::NodeId;
 use crate::replica::group::requests::pending::PendingRequest;
 use crate::replica::group::{
-    Counts, Effects, Group, Input, Now, SharedPush, Source, Ticket, TunnelEnd,
+    ClientBuffers, Counts, Effects, Group, Input, Now, SharedPush, Source, Ticket, TunnelEnd,
 };
 use crate::request::call::pubsub::changes_of;
 use crate::request::client_list::ClientList;
@@ -68,6 +68,11 @@ fn needs_routes(group: &Group) -> bool {
 }
 
 impl Shards {
+    /// Takes a measurement of the buffers of this node's clients.
+    pub fn set_buffers(&mut self, buffers: ClientBuffers) {
+        self.ledger.buffers = buffers;
+    }
+
     /// The warnings for the node's status.
     pub fn warnings(&self, group: &Group) -> Vec<Warning> {
         warnings::all(group, &self.net.borrow())
@@ -300,6 +305,7 @@ impl Shards {
             }
             Input::HungUp { connection } => {
                 self.connections.entry(connection).or_default().has_hung_up = true;
+                self.net.borrow_mut().local.push(Input::HungUp { connection });
             }
             Input::ConnectionClosed { connection } => self.close(group, connection),
             // This node is the guest of the tunnels that it has opened, and the host of the others.
@@ -321,7 +327,7 @@ impl Shards {
         let may_be_refused =
             matches!(request, Request::Run { .. }) && changes_of(&request).is_none();
         let connection = self.connections.entry(ticket.connection).or_default();
-        if self.ledger.bytes >= self.ledger.limit_bytes && may_be_refused {
+        if may_be_refused && !self.ledger.has_room_for(request.size_bytes()) {
             return connection.refuse(&mut self.ledger, ticket);
         }
 

@@ -27,6 +27,8 @@ use crate::server::queues::bell::Bell;
 #[derive(Default)]
 pub struct Mail {
     pub outputs: Vec<Output>,
+    /// The size of the replies among them. They count as buffers until a round has taken them.
+    pub reply_bytes: usize,
     /// Reads that were served. The thread that has allocated them frees them, which is cheaper.
     pub served: Vec<Input>,
 }
@@ -146,6 +148,7 @@ impl Exchange {
 
             let mailbox = &mut mailboxes.by_thread[position];
             mailbox.mail.outputs.append(&mut mail.outputs);
+            mailbox.mail.reply_bytes += mail.reply_bytes;
             if mailbox.mail.served.is_empty() {
                 std::mem::swap(&mut mailbox.mail.served, &mut mail.served);
             }

@@ -94,7 +94,9 @@ impl<S: Sockets> IoThread<S> {
         if let Some(renewed_at) = self.host.exchange.view.checked_at() {
             self.host.silence.note_round(Instant::now(), renewed_at);
         }
+        let reply_bytes = std::mem::take(&mut self.mail.reply_bytes);
         self.frontend.deliver(self.mail.outputs.drain(..), &mut self.host);
+        self.frontend.shared().note_delivered(reply_bytes);
     }
 }
 

@@ -100,21 +100,35 @@ impl IoThreads {
 
         // All these requests have arrived by now, so they can share a permit.
         let mut permit = ReadPermit::NotChecked;
-        let mut room_bytes = READ_REPLY_BYTES_PER_TURN;
+        let first_room_bytes = self.room_for_reads();
+        let mut room_bytes = first_room_bytes;
         let mut all_mail = self.empty_mail();
         for (mail, mut inputs) in all_mail.iter_mut().zip(by_thread) {
             let replies = self.serve_reads(&mut inputs, &mut permit, &mut room_bytes, router);
             if !replies.is_empty() {
-                *mail = Mail { outputs: vec![Output::Replies(replies)], served: inputs };
+                let reply_bytes = size_of_replies(&replies);
+                *mail =
+                    Mail { outputs: vec![Output::Replies(replies)], reply_bytes, served: inputs };
             }
         }
 
         // A client that has its reply finds its read among the hits and misses.
-        if room_bytes < READ_REPLY_BYTES_PER_TURN {
+        if room_bytes < first_room_bytes {
             self.exchange.view.renew_counts(router);
         }
-        self.exchange.leave_mail(all_mail);
+        self.leave_mail(all_mail);
         Ok(())
+    }
+
+    /// The size of the replies that reads may get without a turn. The router learns only in a turn
+    /// that the buffers have filled.
+    fn room_for_reads(&self) -> usize {
+        if self.shared.buffers().has_ample_room(0) { READ_REPLY_BYTES_PER_TURN } else { 0 }
+    }
+
+    fn leave_mail(&self, all_mail: Vec<Mail>) {
+        self.shared.note_mailed(all_mail.iter().map(|mail| mail.reply_bytes).sum());
+        self.exchange.leave_mail(all_mail);
     }
 
     /// Serves reads until their replies have used up `room_bytes`, and returns the replies. The
@@ -187,10 +201,13 @@ impl IoThreads {
         !self.waiting.is_empty()
     }
 
-    /// Moves the waiting inputs into the empty list of a turn.
+    /// Moves the waiting inputs into the empty list of a turn, behind a new measurement of the buffers.
     pub fn take_inputs(&mut self, inputs: &mut Vec<Input>) {
         self.waiting_connections.clear();
         mem::swap(inputs, &mut self.waiting);
+        if let Some(buffers) = self.shared.changed_buffers() {
+            inputs.insert(0, Input::Buffers(buffers));
+        }
     }
 
     /// Gives the outputs of a turn to the threads that they concern, and renews the threads' view
@@ -207,7 +224,7 @@ impl IoThreads {
 
         // The view comes first, so that a client that has its reply can't see an older state.
         self.view_due_at = self.exchange.view.renew(router, has_status);
-        self.exchange.leave_mail(all_mail);
+        self.leave_mail(all_mail);
 
         // The threads wait for the first turn, because they can't check logins without its users.
         self.exchange.has_begun.get_or_init(|| ());
@@ -244,6 +261,7 @@ impl IoThreads {
             Output::Replies(replies) => {
                 for (mail, share) in all_mail.iter_mut().zip(self.divide(replies)) {
                     if !share.is_empty() {
+                        mail.reply_bytes += size_of_replies(&share);
                         mail.outputs.push(Output::Replies(share));
                     }
                 }
@@ -262,6 +280,10 @@ impl IoThreads {
         }
         shares
     }
+}
+
+fn size_of_replies(replies: &[(Ticket, Reply)]) -> usize {
+    replies.iter().map(|(_, reply)| reply.size_bytes()).sum()
 }
 
 #[cfg(test)]

@@ -94,6 +94,7 @@ impl EventLoop {
         for frontend in &mut frontends {
             frontend.set_restrictions(settings.extras.disabled_commands(), is_protected);
             frontend.set_latency_settings(settings.extras.tunables.latency);
+            frontend.set_subscriber_limit(settings.extras.tunables.clients.subscriber_limit_bytes);
         }
         let shared = Arc::clone(frontends[0].shared());
         shared.guards.get_or_init(|| settings.guards());

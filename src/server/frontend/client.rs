@@ -29,6 +29,10 @@ pub struct Client {
     pub traffic: Traffic,
     /// The memory that its connection used at the end of its last round.
     pub buffers: Buffers,
+    /// The part of that memory which it shares with no other connection.
+    pub own_bytes: usize,
+    /// Whether it has neither read nor sent for a second, although the node waits for that.
+    pub has_stalled: bool,
     /// The name, library and state of the client.
     pub description: ClientDescription,
     /// Whether it has sent MONITOR.
@@ -57,6 +61,8 @@ impl Client {
             was_served_at_once: false,
             traffic: Traffic::default(),
             buffers: Buffers::default(),
+            own_bytes: 0,
+            has_stalled: false,
             description: ClientDescription::default(),
             is_monitor: false,
             awaits_catch_up: false,

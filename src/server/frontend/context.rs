@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use log::LevelFilter;
 use parking_lot::MutexGuard;
 
@@ -88,17 +89,20 @@ impl Context<'_> {
 
     /// Tells the other front ends how many bytes the buffers of this one hold.
     pub fn publish_buffered_bytes(&self) {
-        self.shared.members[self.position]
-            .buffered_bytes
-            .store(self.common.buffered_bytes, Relaxed);
+        self.shared.members[self.position].usage.store(self.common.usage);
     }
 
     /// Bytes in the buffers of all connections of the node.
     pub fn buffered_bytes(&self) -> usize {
         let members = self.shared.members.iter().enumerate();
         let others = members.filter(|&(position, _)| position != self.position);
-        let elsewhere: usize = others.map(|(_, other)| other.buffered_bytes.load(Relaxed)).sum();
-        self.common.buffered_bytes + elsewhere
+        let elsewhere: usize = others.map(|(_, other)| other.usage.load().total_bytes()).sum();
+        self.common.usage.total_bytes() + elsewhere + self.shared.shared_parts.usage().total_bytes()
+    }
+
+    /// Counts a large value or message for the connection, for as long as the result exists.
+    pub fn hold_shared(&self, bytes: Bytes) -> Bytes {
+        self.shared.shared_parts.hold(self.id, bytes)
     }
 
     /// Reads the clock again.
@@ -231,6 +235,7 @@ impl NodeContext for Context<'_> {
                 idle_timeout_s: common.limits.idle_timeout.as_secs() as u32,
                 keepalive_s: common.limits.keepalive.as_secs() as u32,
                 output_limit_bytes: common.limits.output_limit_bytes,
+                subscriber_limit_bytes: common.raised_subscriber_limit_bytes,
             },
             evicted: counts.evicted.saturating_sub(common.counts_at_reset.evicted),
             subscribers: counts.subscribers,
@@ -539,7 +544,9 @@ impl NodeContext for Context<'_> {
     }
 
     fn set_client_settings(&mut self, settings: ClientSettings) {
-        self.visit_all(|Common { limits, woken, clients, budget, .. }| {
+        self.visit_all(|common| {
+            common.set_subscriber_limit(settings.subscriber_limit_bytes);
+            let Common { limits, woken, clients, budget, .. } = common;
             limits.idle_timeout = Duration::from_secs(settings.idle_timeout_s.into());
             limits.set_output_limit(settings.output_limit_bytes);
             // Each connection sets its timer again.

@@ -23,15 +23,18 @@ pub struct ClientLimits {
     pub output_pause_bytes: usize,
     /// Bytes of unread replies at which a connection is closed.
     pub output_limit_bytes: usize,
-    /// Bytes of incomplete requests and unread replies of all connections together. Beyond this
-    /// total, the connection with the largest buffers is paused, and then closed.
+    /// Bytes of incomplete requests and unread replies of all connections together. Large reads wait
+    /// at half of this total. Beyond it, stalled clients are closed, and then the connection with the
+    /// largest buffers is paused and closed.
     pub buffers_total_bytes: usize,
     /// Work for clients between two turns, in decoded commands. A kilobyte read or written counts
     /// as much as a command, and so does a microsecond of encoding. Each front end gets a part.
     pub work_per_turn: usize,
-    /// Maximum time in which a client with unread replies neither reads nor sends.
+    /// Maximum time in which a client with unread replies neither reads nor sends. A client of RESP
+    /// that has logged in may pause for longer, until its memory is needed.
     pub slow_reader_timeout: Duration,
-    /// Maximum time in which nothing more of an incomplete request arrives.
+    /// Maximum time in which nothing more of an incomplete request arrives. Such a client may pause
+    /// for longer here too.
     pub partial_request_timeout: Duration,
     /// The time after which a connection without requests is closed; zero for never.
     pub idle_timeout: Duration,

@@ -40,12 +40,14 @@
 //! | `thread_state` | holds what the connections of one front end have in common |
 //! | `node_state` | holds what all front ends of a node share |
 //! | `context` | gives a connection and its codec access to these three |
+//! | `buffers` | counts the memory that the buffers of all clients take |
 //! | `limits` | lists what one client, and all of them together, may demand |
 //! | `host` | says what the front end needs from its thread |
 //! | `worker` | runs slow jobs of connections on another thread |
 //!
 //! The files have no cyclic imports; `tests/repository/tidy.rs` checks that.
 
+mod buffers;
 mod client;
 mod context;
 mod host;
@@ -145,7 +147,8 @@ impl<S: Sockets> Frontend<S> {
     pub fn for_each(all: Vec<S>, limits: &ClientLimits, port: u16) -> Vec<Self> {
         let work_per_turn = limits.work_per_turn.div_ceil(all.len());
         let common = || Common::new(ClientLimits { work_per_turn, ..limits.clone() }, port);
-        let shared = Arc::new(Shared::new(all.iter().map(|sockets| (common(), sockets.wake()))));
+        let members = all.iter().map(|sockets| (common(), sockets.wake()));
+        let shared = Arc::new(Shared::new(members, limits.buffers_total_bytes));
 
         let create = |(position, sockets)| Self {
             sockets,
@@ -209,6 +212,11 @@ impl<S: Sockets> Frontend<S> {
         self.shared.slow_log.lock().set_settings(settings);
     }
 
+    /// Sets the hard limit of `client-output-buffer-limit` for subscribers.
+    pub(crate) fn set_subscriber_limit(&mut self, bytes: Option<usize>) {
+        self.common().set_subscriber_limit(bytes);
+    }
+
     /// Sets the commands that the node refuses, and whether protected mode keeps it on loopback.
     pub(crate) fn set_restrictions(&mut self, disabled: DisabledCommands, is_protected: bool) {
         self.common().disabled_commands = disabled;
@@ -259,8 +267,11 @@ impl<S: Sockets> Frontend<S> {
         })
     }
 
-    /// Moves the new inputs to the end of `queue`.
+    /// Moves the new inputs to the end of `queue`, behind a new measurement of the buffers.
     pub fn take_inputs(&mut self, queue: &mut Vec<Input>) {
+        if let Some(buffers) = self.shared.changed_buffers() {
+            queue.push(Input::Buffers(buffers));
+        }
         match queue.is_empty() {
             true => std::mem::swap(queue, &mut self.common().inputs),
             false => queue.append(&mut self.common().inputs),
@@ -316,7 +327,7 @@ impl<S: Sockets> Frontend<S> {
                 Output::Replies(replies) => {
                     self.connections.set_replies(replies, &mut cx.common, shared)
                 }
-                Output::Push(push) => self.connections.push(&push, &mut cx.common),
+                Output::Push(push) => self.connections.push(&push, &mut cx),
                 Output::Users(users) => self.connections.set_users(users, &mut cx),
                 Output::Paused(ticket) => self.connections.pause(ticket, &mut cx.common),
                 Output::ServedAtOnce(id) => cx.common.note_served_at_once(id),
@@ -334,7 +345,7 @@ impl<S: Sockets> Frontend<S> {
         // This follows the outputs, so that a monitor whose login has just ended gets no lines.
         shared.monitors.fetch(&mut cx.common, || cx.host.is_caught_up());
         for push in std::mem::take(&mut cx.common.pushes) {
-            self.connections.push(&push, &mut cx.common);
+            self.connections.push(&push, &mut cx);
         }
 
         cx.common.woken.append(&mut self.ready);

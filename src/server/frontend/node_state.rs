@@ -8,13 +8,14 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::OnceLock;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 
+use super::buffers::{PublishedUsage, SharedParts, Usage};
 use super::logins::failures::FailedLogins;
 use super::net::sockets::Wake;
 use super::reports::metrics::Durations;
@@ -25,6 +26,8 @@ use crate::commands::context::time::later_than;
 use crate::os::DiskSpace;
 use crate::protocol::denial_log::DenialLog;
 use crate::protocol::slow_log::SlowLog;
+use crate::replica::group::ClientBuffers;
+use crate::replica::group::requests::buffers::LARGE_BYTES;
 use crate::request::client_list::NamedClient;
 use crate::request::guards::Guards;
 use crate::request::notification::SETTING as EVENTS_SETTING;
@@ -44,8 +47,8 @@ pub(super) struct Member {
     pub common: Mutex<Common>,
     /// Makes its thread run a round.
     pub wake: Wake,
-    /// Bytes in the buffers of its connections at the end of its last round.
-    pub buffered_bytes: AtomicUsize,
+    /// The memory of its connections at the end of its last round.
+    pub usage: PublishedUsage,
 }
 
 /// The state of all front ends of a node.
@@ -57,6 +60,13 @@ pub struct Shared {
     pub(super) editing: Mutex<()>,
     /// While the buffers exceed their total: the time at which a pause is no longer enough.
     pub(super) overflow_ends_at: Mutex<Option<Instant>>,
+    /// The size that the buffers of all clients may have together.
+    budget_bytes: usize,
+    pub(super) shared_parts: Arc<SharedParts>,
+    /// The size of the replies that are on their way to I/O threads.
+    mailed_bytes: AtomicUsize,
+    /// The last measurement of the buffers that the router has got.
+    reported_buffers: Mutex<ClientBuffers>,
     pub(super) started_at: Instant,
     pub(super) monitors: Monitors,
     pub(crate) named: NamedClients,
@@ -87,14 +97,21 @@ pub struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(members: impl Iterator<Item = (Common, Wake)>) -> Self {
-        let member =
-            |(common, wake)| Member { common: Mutex::new(common), wake, buffered_bytes: 0.into() };
+    pub(super) fn new(members: impl Iterator<Item = (Common, Wake)>, budget_bytes: usize) -> Self {
+        let member = |(common, wake)| Member {
+            common: Mutex::new(common),
+            wake,
+            usage: PublishedUsage::default(),
+        };
         Self {
             members: members.map(member).collect(),
             visit: Mutex::default(),
             editing: Mutex::default(),
             overflow_ends_at: Mutex::default(),
+            budget_bytes,
+            shared_parts: Arc::default(),
+            mailed_bytes: 0.into(),
+            reported_buffers: Mutex::default(),
             started_at: Instant::now(),
             monitors: Monitors::default(),
             named: NamedClients::default(),
@@ -158,6 +175,46 @@ impl Shared {
     /// Describes the named connections. The caller must not be in a round of a front end.
     pub(crate) fn named_clients(&self, now: Instant) -> Vec<NamedClient> {
         named_clients::describe(self.members.iter().map(|member| &member.common), now)
+    }
+
+    /// Counts replies that are on their way to an I/O thread, which may be far behind.
+    pub(crate) fn note_mailed(&self, bytes: usize) {
+        if bytes > 0 {
+            self.mailed_bytes.fetch_add(bytes, Relaxed);
+        }
+    }
+
+    /// Notes that a round has taken such replies, and counts them for their connections.
+    pub(crate) fn note_delivered(&self, bytes: usize) {
+        if bytes > 0 {
+            self.mailed_bytes.fetch_sub(bytes, Release);
+        }
+    }
+
+    /// Measures the buffers of all clients. Small changes don't show.
+    pub fn buffers(&self) -> ClientBuffers {
+        // The mail comes first. Replies that leave it meanwhile then count twice, and are never missed.
+        let mut usage =
+            Usage { draining_bytes: self.mailed_bytes.load(Acquire), ..Usage::default() };
+        usage.add(self.shared_parts.usage());
+        for member in &self.members {
+            usage.add(member.usage.load());
+        }
+
+        let rounded = |bytes: usize| bytes - bytes % LARGE_BYTES;
+        ClientBuffers {
+            budget_bytes: self.budget_bytes,
+            input_bytes: rounded(usage.input_bytes),
+            draining_bytes: rounded(usage.draining_bytes),
+            stalled_bytes: rounded(usage.stalled_bytes),
+        }
+    }
+
+    /// Measures the buffers for the next turn. Returns `None` if the router has this result already.
+    pub(crate) fn changed_buffers(&self) -> Option<ClientBuffers> {
+        let buffers = self.buffers();
+        let reported = std::mem::replace(&mut *self.reported_buffers.lock(), buffers);
+        (buffers != reported).then_some(buffers)
     }
 
     /// Number of open connections.
@@ -281,7 +338,7 @@ mod tests {
 
     #[test]
     fn the_notice_about_save_ends_two_days_after_the_last_one() {
-        let shared = Shared::new(std::iter::empty());
+        let shared = Shared::new(std::iter::empty(), 0);
         let start = Instant::now();
         let hour = |count: u64| start + Duration::from_secs(3600 * count);
         assert!(!shared.has_ignored_save(start));

@@ -11,4 +11,5 @@ mod outputs;
 mod plain_lines;
 mod serving;
 mod several;
+mod stalls;
 mod waiting;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::buffers::Usage;
 use super::client::Client;
 use super::limits::ClientLimits;
 use super::logins::gate::Logins;
@@ -20,6 +21,7 @@ use crate::protocol::node_context::ClientCounts;
 use crate::protocol::slow_log::LatencySettings;
 use crate::replica::group::{Counts, Input, SharedPush};
 use crate::request::Reply;
+use crate::request::event::MAX_PUSHED_BYTES;
 use crate::tls::Tls;
 use crate::types::Unblock;
 
@@ -35,8 +37,10 @@ pub struct Common {
     pub inputs: Vec<Input>,
     /// Work that clients may still cause before the next turn, in commands.
     pub budget: usize,
-    /// Bytes in the buffers of all connections.
-    pub buffered_bytes: usize,
+    /// The memory of all its connections.
+    pub usage: Usage,
+    /// Bytes of unread messages at which a subscriber is closed, if that is more than by default.
+    pub raised_subscriber_limit_bytes: Option<usize>,
     /// The connection that isn't read or decoded, because the total limit on buffers is exceeded
     /// and its own are the largest.
     pub paused: Option<u64>,
@@ -98,6 +102,14 @@ impl Common {
     /// Starts without clients. INFO and CONFIG GET show `port`.
     pub fn new(limits: ClientLimits, port: u16) -> Self {
         Self { budget: limits.work_per_turn, limits, port, ..Self::default() }
+    }
+
+    /// Takes the hard limit of `client-output-buffer-limit` for `pubsub`. It can only raise the
+    /// default, up to the budget of all buffers, which 0 stands for.
+    pub fn set_subscriber_limit(&mut self, bytes: Option<usize>) {
+        let most_bytes = self.limits.buffers_total_bytes;
+        let bytes = bytes.map(|bytes| if bytes == 0 { most_bytes } else { bytes.min(most_bytes) });
+        self.raised_subscriber_limit_bytes = bytes.filter(|&bytes| bytes > MAX_PUSHED_BYTES);
     }
 
     /// Adds a client that has just connected.

@@ -270,6 +270,20 @@ mutants_of_replication_and! {
     WindowNeverFull,
     /// All writes of a pipeline begin at once, however large they are.
     RequestBytesUncounted,
+    /// The large requests of all connections proceed at once.
+    LargeRequestsUnreserved,
+    /// The large reads of all connections proceed at once.
+    LargeRepliesUnreserved,
+    /// A large read passes a larger one that waits for memory.
+    SmallerReadStarvesLarger,
+    /// A read waits for other clients to take their replies, even without a majority.
+    ReadWaitsOnWithoutMajority,
+    /// The timeout of a waiting write begins anew, although its client has hung up.
+    AbandonedWriteWaitsOn,
+    /// A value or a message takes memory for each client that gets it.
+    SharedPartCountsForEach,
+    /// The replies on their way to an I/O thread don't count as buffers.
+    MailedRepliesUncounted,
     /// A write enters the log while earlier reads of its connection are held.
     WriteOvertakesHeldReads,
     /// A paused connection continues although its client hasn't taken its replies.

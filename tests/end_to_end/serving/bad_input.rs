@@ -172,6 +172,10 @@ fn incomplete_requests_have_a_common_limit() {
         }
         clients.push(wire);
         assert_served(&mut user);
+        // A client counts as stalled after a second, and stalled ones are closed before all others.
+        if number == LARGEST {
+            std::thread::sleep(std::time::Duration::from_secs(2));
+        }
         let closed = clients.iter().position(|wire| !is_open(wire));
         assert!(closed.is_none() || !is_open(&clients[LARGEST]), "{closed:?} was closed first");
     }

@@ -3,6 +3,7 @@
 mod applications;
 mod bad_input;
 mod blocking;
+pub mod bursts;
 mod collections;
 mod eviction;
 mod failover;

@@ -372,6 +372,13 @@ fn a_read_does_not_overtake_the_subscription_to_the_channel_with_its_name() {
 }
 
 #[test]
+fn a_burst_of_large_writes_waits_for_all_shards() {
+    let shards = Shards::start(2, 1, &["--request-timeout-ms=60000"]);
+    shards.add(1);
+    crate::serving::bursts::check_burst_of_writes(|| shards.client(0));
+}
+
+#[test]
 fn a_blocking_pop_that_has_waited_for_its_turn_finds_what_is_there() {
     let shards = two();
     let [other, worker] = &mut [0; 2].map(|shard| shards.client(shard));

@@ -22,7 +22,7 @@ const NO_ROOM_FOR_DELETE: &str =
     "disk full, not applied: free disk space on the nodes, or delete fewer keys at a time";
 
 /// About the size of the largest entry.
-const MAX_ENTRY_BYTES: u64 = 32 << 20;
+pub const MAX_ENTRY_BYTES: u64 = 32 << 20;
 
 /// The error for a write that is not admitted.
 type Refusal = (ErrorKind, &'static str);
@@ -90,19 +90,6 @@ pub fn check_grant(
     }
     core.capacity.awaited_grant_bytes = core.capacity.awaited_grant_bytes.max(bytes);
     Err(Wait::Backlog.into())
-}
-
-/// Checks that the log has room for the entry of a write, on the disks and in memory.
-pub fn check_log(core: &Core, now: Now, growth_bytes: u64, adds_data: bool) -> Result<(), Refusal> {
-    check_disks(core, now, adds_data)?;
-    // A write takes about as many bytes in the log as it adds to the data set, but no more than a
-    // batch may have.
-    let unapplied_bytes =
-        core.proposals.writes.entry_bytes() + growth_bytes.min(MAX_ENTRY_BYTES) as usize;
-    if unapplied_bytes > core.config.max_pending_bytes && !core.proposals.writes.is_empty() {
-        return Err((ErrorKind::Busy, "too many pending writes, not applied: retry later"));
-    }
-    Ok(())
 }
 
 /// The error that a client gets when its write could not be proposed.

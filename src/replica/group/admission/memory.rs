@@ -13,7 +13,7 @@
 //! | A write whose bound doesn't fit gets a dry run. | Its true growth is then known. |
 //! | Behind a write that waits for memory, all writes that add data wait too. | They would take the memory that is freed for it. |
 
-use super::disk::needs_dry_run;
+use super::disk::{MAX_ENTRY_BYTES, needs_dry_run};
 use crate::fsm::Growth;
 use crate::fsm::costs::forecast::{Basis, Cost, Reserve};
 use crate::replica::group::capacity::state::has_expired_data;
@@ -43,6 +43,7 @@ pub enum Verdict {
 pub fn check_write(core: &Core, now: Now, cost: Cost) -> Verdict {
     let is_busy = cost.work_bytes > 0
         && (core.capacity.backlog.is_full_for(cost.work_bytes)
+            || is_log_full_for(core, cost)
             || core.capacity.allowance.holds_write(&core.fsm, core.proposals.writes.len())
             || core.capacity.backlog.is_overdue(&core.config, core.raft.commit(), now.time));
     if is_busy {
@@ -53,6 +54,15 @@ pub fn check_write(core: &Core, now: Now, cost: Cost) -> Verdict {
         Verdict::Admit if cost.may_exceed_limit || needs_dry_run(core, cost) => Verdict::Try,
         verdict => verdict,
     }
+}
+
+/// Whether the entries that aren't applied leave too little memory for the entry of a write.
+fn is_log_full_for(core: &Core, cost: Cost) -> bool {
+    // A write takes about as many bytes in the log as it adds to the data set, but no more than a
+    // batch may have.
+    let entry_bytes = cost.growth.likely_bytes.min(MAX_ENTRY_BYTES) as usize;
+    let writes = &core.proposals.writes;
+    !writes.is_empty() && writes.entry_bytes() + entry_bytes > core.config.max_pending_bytes
 }
 
 /// Checks whether there is enough memory for the next write.

@@ -1,6 +1,6 @@
 //! Appends an admitted write to the log, or starts a request that needs no entry.
 
-use super::disk::{adds_data, check_log, explain};
+use super::disk::{adds_data, check_disks, explain};
 use super::own_removals::may_remove;
 use super::prepare::Admission;
 use super::victims;
@@ -91,8 +91,7 @@ impl Group {
 
         let adds_data = adds_data(&pending.request, cost);
         let action = self.start_unless_write(now, pending)?;
-        if let Err((kind, reason)) = check_log(&self.core, now, cost.growth.likely_bytes, adds_data)
-        {
+        if let Err((kind, reason)) = check_disks(&self.core, now, adds_data) {
             self.core.refuse(write.ticket, kind, reason);
             return None;
         }

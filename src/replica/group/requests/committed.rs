@@ -14,6 +14,15 @@ impl Group {
         leads_with_majority(&self.core, now)
     }
 
+    /// A recent time at which this node or its leader surely had a majority. A leader notices a loss
+    /// only after the longest election timeout, so it is that much before now.
+    pub(crate) fn had_majority_at(&self, now: Time) -> Option<Time> {
+        let raft = &self.core.raft;
+        let has_majority = self.leads_with_majority(now) || raft.hears_leader(now);
+        let since_start = now.since(Time::ZERO).saturating_sub(2 * raft.election_timeout());
+        has_majority.then(|| Time::ZERO + since_start)
+    }
+
     /// The pending writes that are committed, and whose deadline is at this time or before it.
     pub(crate) fn committed_writes_due_by(&self, time: Time) -> impl Iterator<Item = Ticket> {
         let due =

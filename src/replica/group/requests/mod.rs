@@ -6,6 +6,7 @@
 pub(super) mod apply;
 pub(crate) mod applying;
 pub(super) mod await_durable;
+pub(crate) mod buffers;
 pub(super) mod committed;
 pub(crate) mod cutoff;
 pub(crate) mod deadlines;

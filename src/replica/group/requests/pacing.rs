@@ -39,6 +39,22 @@ impl Group {
         self.core.fsm.forecast_reply(batch, context, &self.queues.large_writes, is_loading)
     }
 
+    /// Whether the state can be read for an estimate.
+    pub(crate) fn can_measure_replies(&self) -> bool {
+        !self.core.raft.is_loading() && !self.core.fsm.is_applying()
+    }
+
+    /// Estimates the memory that the reply to a batch takes. With `rows`, its reads are tried.
+    pub(crate) fn reply_memory(
+        &self,
+        batch: &Batch,
+        own_writes: &mut OwnWrites,
+        rows: Option<&mut usize>,
+    ) -> usize {
+        let is_loading = self.core.raft.is_loading();
+        self.core.fsm.reply_memory(batch, own_writes, rows, &self.queues.large_writes, is_loading)
+    }
+
     /// Records the large writes among the entries that were appended since the last call and aren't
     /// applied yet.
     fn find_large_writes(&mut self) {

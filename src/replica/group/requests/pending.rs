@@ -80,6 +80,19 @@ pub struct PendingRequest {
     pub(crate) has_come_back: bool,
     /// Whether this write has lacked memory, and waits for earlier removals of its connection.
     pub(crate) awaits_removals: bool,
+    /// Whether it has to reserve memory before it is dispatched.
+    pub(crate) reservation: Reservation,
+}
+
+/// Whether a request has to reserve memory, because it or its reply may be large.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reservation {
+    /// It is small, or it has its reservation.
+    NotNeeded,
+    /// It needs one, and only the size of its keys is known.
+    Unmeasured,
+    /// It needs one, with this many bytes for its reply.
+    Measured(u32),
 }
 
 impl PendingRequest {
@@ -96,6 +109,7 @@ impl PendingRequest {
             shortcut: None,
             has_come_back: false,
             awaits_removals: false,
+            reservation: Reservation::NotNeeded,
         }
     }
 
@@ -230,6 +244,10 @@ pub enum Wait {
     EarlierWrites,
     /// It is a write that seems to change nothing, and its read index isn't applied.
     ReadIndex,
+    /// It is large, and this node has its share of large requests in flight.
+    LargeRequest,
+    /// Its reply is large, and the buffers of the clients have no room for it.
+    LargeReply,
     /// It is a blocking pop, and the element is due to an older waiter.
     OlderWaiter,
     /// It has come from another shard, and a pending entry may seal its deduplication table.

@@ -18,14 +18,13 @@ use super::limits::{OUT_OF_MEMORY, check_changes, check_commands};
 use super::running::{Running, ScriptState, Speculation, slice_of, time_limit};
 use crate::acl::{Calls, Claim};
 use crate::fsm::costs::forecast::{Cost, Measuring, Reserve};
-use crate::fsm::costs::growth::argument_bytes;
 use crate::fsm::speculative::preview::{Delay, SpeculativeState};
 use crate::fsm::{Action, Proposal, to_wall_ms};
 use crate::lua::Stop;
 use crate::lua::clock::ScriptClock;
 use crate::lua::stack::{MAX_ENTRY_BYTES, Need, Resume, Setting, Stack, too_large};
 use crate::raft::Time;
-use crate::replica::group::admission::disk::check_log;
+use crate::replica::group::admission::disk::check_disks;
 use crate::replica::group::core::Core;
 use crate::replica::group::requests::pending::{NotTaken, PendingRequest, Stage, Wait};
 use crate::replica::group::time::log_clock::Now;
@@ -52,7 +51,7 @@ impl Speculation {
         let write_id = write_id_of(core, &pending.request)?;
         check_batch(pending, batch)?;
         let adds_data = true;
-        check_log(core, now, argument_bytes(batch), adds_data)
+        check_disks(core, now, adds_data)
             .map_err(|(kind, reason)| NotTaken::error(kind, reason))?;
         self.open_stack(core, batch)?;
 

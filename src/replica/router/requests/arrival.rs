@@ -3,6 +3,7 @@
 use super::replies::Clients;
 use super::timeouts::Start;
 use crate::acl::Claim;
+use crate::replica::group::requests::buffers::{ClientBuffers, if_large};
 use crate::replica::group::requests::pending::{PendingRequest, TOO_MANY_PENDING, no_leader};
 use crate::replica::group::{Now, Ticket};
 use crate::replica::router::router::Router;
@@ -30,8 +31,8 @@ impl Router {
         let request = attempt.unwrap_or(request);
 
         let timeout = self.group.config().request_timeout;
-        let pending = PendingRequest::arriving(ticket, request, claim, now.time, timeout);
-        if connections.admit(&mut self.group, &pending) {
+        let mut pending = PendingRequest::arriving(ticket, request, claim, now.time, timeout);
+        if connections.admit(&mut self.group, &mut pending) {
             self.begin(now, pending);
         } else {
             self.pause(pending);
@@ -44,13 +45,21 @@ impl Router {
         self.shards.add_cluster_client(connection);
     }
 
+    /// Takes a measurement of the buffers of this node's clients.
+    pub(in crate::replica::router) fn set_buffers(&mut self, buffers: ClientBuffers) {
+        self.clients.connections.bursts.buffers = buffers;
+        self.shards.set_buffers(buffers);
+    }
+
     fn pause(&mut self, pending: PendingRequest) {
         let Clients { waiters, connections, .. } = &mut self.clients;
         // A front end decodes for one more turn before it learns of a pause. With very many
         // clients, that adds up. UNSUBSCRIBE never fails, and a waiter would repeat its attempt out
         // of order.
         let limit_bytes = PAUSED_FACTOR.saturating_mul(self.group.config().max_pending_bytes);
-        if connections.loads.paused.bytes >= limit_bytes
+        let paused = connections.loads.paused;
+        let is_large = paused.bytes >= limit_bytes && if_large(pending.request.size_bytes()) > 0;
+        if (is_large || paused.small_bytes() >= limit_bytes)
             && changes_of(&pending.request).is_none()
             && !waiters.has(pending.ticket)
         {

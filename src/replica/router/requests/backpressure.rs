@@ -24,16 +24,20 @@
 //! then makes at most 16 MiB of their replies, and leaves the other calls to a worker thread. If
 //! the client doesn't keep up with these, the limits on its buffers close its connection.
 //!
+//! A window admits any first request. The large ones then wait for memory in [`bursts`](super::bursts).
+//!
 //! Work isn't charged, because only the leader can estimate it. The leader lets a write wait while its
 //! backlog is full, and the [timeouts](super::timeouts) leave out the time behind own requests.
 
 use std::collections::VecDeque;
 
 use crate::raft::EntryId;
+use crate::replica::group::requests::buffers::LARGE_BYTES;
+use crate::replica::group::requests::cutoff::Cutoff;
 use crate::replica::group::requests::pacing::{ForecastContext, OwnWrites};
-use crate::replica::group::requests::pending::{PendingRequest, batch_of};
+use crate::replica::group::requests::pending::{PendingRequest, Reservation, batch_of};
 use crate::replica::group::{Group, Ticket};
-use crate::request::{Reply, Request};
+use crate::request::{Batch, Reply, Request};
 
 /// A request begins only while the requests in flight before it are smaller than this.
 const WINDOW_REQUEST_BYTES: usize = 4 << 20;
@@ -70,6 +74,9 @@ const UNTAKEN_BYTES: usize = 1 << 20;
 /// The estimates of a turn may use the rows of this many long calls. Further reads count as large.
 const ESTIMATE_CALLS_PER_TURN: usize = 8;
 
+/// A read that would otherwise wait for memory gets at least this part of the rows of a long call.
+const FEWEST_ROWS_DIVISOR: usize = 8;
+
 /// An idle connection keeps memory for this many requests.
 const KEPT_REQUESTS: usize = 16;
 
@@ -79,6 +86,10 @@ pub struct Sizes {
     requests: usize,
     request_bytes: usize,
     reply_bytes: usize,
+    /// The memory that is [reserved](super::bursts) for large requests.
+    pub reserved_request_bytes: usize,
+    /// The memory that is reserved for large replies.
+    pub reserved_reply_bytes: usize,
 }
 
 impl Sizes {
@@ -86,12 +97,16 @@ impl Sizes {
         self.requests += other.requests;
         self.request_bytes += other.request_bytes;
         self.reply_bytes += other.reply_bytes;
+        self.reserved_request_bytes += other.reserved_request_bytes;
+        self.reserved_reply_bytes += other.reserved_reply_bytes;
     }
 
     fn remove(&mut self, other: Self) {
         self.requests -= other.requests;
         self.request_bytes -= other.request_bytes;
         self.reply_bytes -= other.reply_bytes;
+        self.reserved_request_bytes -= other.reserved_request_bytes;
+        self.reserved_reply_bytes -= other.reserved_reply_bytes;
     }
 }
 
@@ -139,12 +154,21 @@ impl Default for OlderWrites {
     }
 }
 
+/// The kinds of reservations whose requests have ended without a failure.
+#[derive(Debug, Default)]
+pub struct Succeeded {
+    pub has_large_request: bool,
+    pub has_large_reply: bool,
+}
+
 /// The sums over all windows.
 #[derive(Debug, Default)]
 pub struct Totals {
     charged: Sizes,
     /// The rows that estimates have used in this turn.
     pub tried_rows: usize,
+    /// The successes of this turn.
+    pub succeeded: Succeeded,
 }
 
 impl Totals {
@@ -157,6 +181,13 @@ impl Totals {
     #[inline]
     pub fn has_share_in_flight(&self, group: &Group) -> bool {
         self.charged.requests >= share_of_requests(group)
+    }
+
+    /// The rows that the next estimate may use, which are the stored elements of collections. They
+    /// shrink as the estimates of this turn use them.
+    #[inline]
+    fn granted_rows(&self, group: &Group) -> usize {
+        group.config().short_rows().saturating_sub(self.tried_rows / ESTIMATE_CALLS_PER_TURN)
     }
 }
 
@@ -204,7 +235,7 @@ impl Window {
         &mut self,
         totals: &mut Totals,
         group: &mut Group,
-        pending: &PendingRequest,
+        pending: &mut PendingRequest,
     ) -> bool {
         let all_requests_bytes = group.config().max_pending_bytes / ALL_REQUESTS_DIVISOR;
         let is_scarce = totals.charged.reply_bytes >= ALL_REPLIES_BYTES
@@ -227,11 +258,59 @@ impl Window {
             requests: count_requests(group, pending),
             request_bytes: pending.request.size_bytes(),
             reply_bytes: self.forecast_reply(totals, group, pending, spare_bytes),
+            ..Sizes::default()
         };
         self.charges.push_back(Charge { number: pending.ticket.number, sizes });
         self.charged.add(sizes);
         totals.charged.add(sizes);
+
+        if sizes.request_bytes.max(sizes.reply_bytes) >= LARGE_BYTES {
+            pending.reservation = Reservation::Unmeasured;
+        }
         true
+    }
+
+    /// The position of the charge of a request that has begun.
+    fn place_of(&self, number: u64) -> usize {
+        let place = self.charges.binary_search_by_key(&number, |charge| charge.number);
+        place.expect("a begun request has a charge")
+    }
+
+    /// The size of a request that has begun.
+    pub fn request_bytes_of(&self, number: u64) -> usize {
+        self.charges[self.place_of(number)].sizes.request_bytes
+    }
+
+    /// The size that the reply to a batch may have, by the sizes of its keys.
+    pub fn bound_reply(&mut self, group: &Group, batch: &Batch) -> usize {
+        group.reply_memory(batch, &mut self.own_writes, None)
+    }
+
+    /// Measures the reply to a batch, or returns its bound if that takes too many rows.
+    pub fn measure_reply(&mut self, totals: &mut Totals, group: &Group, batch: &Batch) -> usize {
+        // Without the minimum, a burst of long reads would make a short one count as large.
+        let fewest_rows = group.config().short_rows() / FEWEST_ROWS_DIVISOR;
+        let granted_rows = totals.granted_rows(group).max(fewest_rows);
+
+        let mut rows_left = granted_rows;
+        let bytes = group.reply_memory(batch, &mut self.own_writes, Some(&mut rows_left));
+        totals.tried_rows += granted_rows - rows_left;
+        bytes
+    }
+
+    /// Adds a reservation to the charge of a request.
+    pub fn reserve(
+        &mut self,
+        totals: &mut Totals,
+        number: u64,
+        reserved_request_bytes: usize,
+        reserved_reply_bytes: usize,
+    ) {
+        let reserved = Sizes { reserved_request_bytes, reserved_reply_bytes, ..Sizes::default() };
+        let place = self.place_of(number);
+        self.charges[place].sizes.add(reserved);
+        self.charged.add(reserved);
+        totals.charged.add(reserved);
     }
 
     /// Replaces the charge of a bundle with one for each of its writes, whose replies are all small.
@@ -243,7 +322,7 @@ impl Window {
 
         for (place, write) in (first..).zip(writes) {
             let request_bytes = write.request.size_bytes();
-            let sizes = Sizes { requests: 1, request_bytes, reply_bytes: 0 };
+            let sizes = Sizes { requests: 1, request_bytes, ..Sizes::default() };
             self.charges.insert(place, Charge { number: write.ticket.number, sizes });
             self.charged.add(sizes);
             totals.charged.add(sizes);
@@ -270,11 +349,9 @@ impl Window {
         let Request::Run { batch, .. } = request else { return 0 };
 
         // The estimate may execute a read to measure its reply. That doubles the work, which a
-        // client without a pipeline shouldn't pay. The budget is in rows, the stored elements of
-        // collections, and shrinks as the estimates of this turn use it.
+        // client without a pipeline shouldn't pay.
         let tries_reads = !is_first || self.announced.is_some();
-        let granted_rows =
-            group.config().short_rows().saturating_sub(totals.tried_rows / ESTIMATE_CALLS_PER_TURN);
+        let granted_rows = totals.granted_rows(group);
         let mut rows_left = granted_rows;
         let context = ForecastContext {
             own_writes: &mut self.own_writes,
@@ -349,6 +426,11 @@ impl Window {
 
         self.charged.remove(sizes);
         totals.charged.remove(sizes);
+        let is_reserved = sizes.reserved_request_bytes + sizes.reserved_reply_bytes > 0;
+        if is_reserved && !Cutoff::is_caused_by(reply) {
+            totals.succeeded.has_large_request |= sizes.reserved_request_bytes > 0;
+            totals.succeeded.has_large_reply |= sizes.reserved_reply_bytes > 0;
+        }
 
         // Nothing depends on the size of the last reply of a pipeline.
         if is_paused || !self.charges.is_empty() {

@@ -27,6 +27,7 @@ use smallvec::SmallVec;
 use super::backpressure::NARROW_WINDOW_REQUESTS;
 use super::replies::Clients;
 use crate::acl::{Calls, Claim};
+use crate::replica::group::requests::buffers::LARGE_BYTES;
 use crate::replica::group::requests::pending::{PendingRequest, reads_of};
 use crate::replica::group::{Group, Input, Source, Ticket};
 use crate::request::shards::moved::Moved;
@@ -41,6 +42,9 @@ const MAX_COMMANDS: usize = 32;
 
 /// The largest size of a command. A larger one would gain little.
 const MAX_COMMAND_BYTES: usize = 2200;
+
+/// The largest size of all its commands. A large request would wait in a [burst](super::bursts).
+const MAX_BUNDLE_BYTES: usize = LARGE_BYTES - MAX_COMMAND_BYTES;
 
 /// The bundles without a reply, by the ticket of the first command.
 #[derive(Debug, Default)]
@@ -191,6 +195,7 @@ fn count_sharing(group: &Group, clients: &Clients, first: &Input, rest: &[Input]
     let mut streams = WrittenStreams::default();
     let limit = max_commands(group, clients, *first_ticket);
     let mut count = 0;
+    let mut bytes = 0;
     for input in std::iter::once(first).chain(rest).take(limit) {
         let Input::Request { ticket, request, claim } = input else { break };
         let next_ticket = Ticket { number: first_ticket.number + count as u64, ..*first_ticket };
@@ -199,7 +204,8 @@ fn count_sharing(group: &Group, clients: &Clients, first: &Input, rest: &[Input]
         }
 
         let Some(command) = small_write_in(group, request, claim) else { break };
-        if !streams.admit(command) {
+        bytes += command.size_bytes();
+        if bytes > MAX_BUNDLE_BYTES || !streams.admit(command) {
             break;
         }
         count += 1;

@@ -18,6 +18,7 @@ use super::backpressure::Window;
 use super::queued_writes::{Exit, QueuedWrites, Record};
 use crate::raft::Time;
 use crate::replica::group::admission::route::Older;
+use crate::replica::group::requests::buffers::if_large;
 use crate::replica::group::requests::cutoff::Cutoff;
 use crate::replica::group::requests::pending::{PendingRequest, Wait};
 use crate::replica::router::forwarding::relay::Path;
@@ -27,6 +28,8 @@ use crate::replica::router::forwarding::relay::Path;
 pub struct Load {
     pub count: usize,
     pub bytes: usize,
+    /// The part of these bytes that large requests take.
+    pub large_bytes: usize,
     /// The number of writes among them that wait to be sent again.
     pub resends: usize,
 }
@@ -43,15 +46,23 @@ pub struct Loads {
 }
 
 impl Load {
+    /// The memory of the requests that aren't large.
+    #[inline]
+    pub fn small_bytes(&self) -> usize {
+        self.bytes - self.large_bytes
+    }
+
     fn add(&mut self, queued: &Queued) {
         self.count += 1;
         self.bytes += queued.bytes;
+        self.large_bytes += if_large(queued.bytes);
         self.resends += usize::from(queued.is_resend);
     }
 
     fn remove(&mut self, queued: &Queued) {
         self.count -= 1;
         self.bytes -= queued.bytes;
+        self.large_bytes -= if_large(queued.bytes);
         self.resends -= usize::from(queued.is_resend);
     }
 }
@@ -128,6 +139,8 @@ pub struct Connection {
     pub forwarded: Forwarded,
     /// The time at which a request last ended without a failure, or the client last resumed.
     pub progress_at: Time,
+    /// Whether the client has closed its sending side, so that it may be gone.
+    pub has_hung_up: bool,
     /// The number of the last request that has arrived.
     pub last_number: u64,
     /// The requests behind the last one that has failed.
@@ -184,9 +197,15 @@ impl Connection {
         self.queue.iter_mut().take(self.mark).map(|queued| &mut queued.pending)
     }
 
+    /// The begun request that is next, and the window that has its charge.
+    pub fn first_with_window(&mut self) -> Option<(&mut PendingRequest, &mut Window)> {
+        let first = self.queue.front_mut().filter(|_| self.mark > 0)?;
+        Some((&mut first.pending, &mut self.window))
+    }
+
     /// The first paused request, and the window into which it has to fit.
-    pub fn first_paused(&mut self) -> Option<(&PendingRequest, &mut Window)> {
-        Some((&self.queue.get(self.mark)?.pending, &mut self.window))
+    pub fn first_paused(&mut self) -> Option<(&mut PendingRequest, &mut Window)> {
+        Some((&mut self.queue.get_mut(self.mark)?.pending, &mut self.window))
     }
 
     /// Adds a begun request. It is usually the newest, but one that is sent again gets its old place.

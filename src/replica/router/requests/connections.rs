@@ -9,6 +9,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use super::backpressure::Totals;
+use super::bursts::{Bursts, Progress};
 use super::connection::{Connection, Forwarded, Loads};
 use super::queued_writes::Exit;
 use crate::raft::Time;
@@ -26,6 +27,7 @@ pub struct Connections {
     table: HashMap<u64, Connection, FixedState>,
     pub loads: Loads,
     pub totals: Totals,
+    pub bursts: Bursts,
     /// The connections with begun requests, in the order in which they are tried. One whose
     /// requests have left stays in the list until the end of the turn.
     waiting: Vec<u64>,
@@ -96,7 +98,7 @@ impl Connections {
 
     /// Notes a new request, and charges it to its window. Returns false if it has to be paused.
     #[inline]
-    pub fn admit(&mut self, group: &mut Group, pending: &PendingRequest) -> bool {
+    pub fn admit(&mut self, group: &mut Group, pending: &mut PendingRequest) -> bool {
         let Ticket { connection, number } = pending.ticket;
         if !pending.ticket.source().is_own_client() {
             return true;
@@ -112,6 +114,40 @@ impl Connections {
         }
 
         !connection.is_paused() && connection.window.charge(&mut self.totals, group, pending)
+    }
+
+    /// Reserves the memory for a large request that isn't queued, or says why it has to wait.
+    pub fn reserve(&mut self, group: &Group, pending: &mut PendingRequest) -> Result<(), Wait> {
+        let connection = self.table.get_mut(&pending.ticket.connection);
+        let window = &mut connection.expect("its arrival has made a record").window;
+        self.bursts.reserve(group, self.now, &mut self.totals, window, pending)
+    }
+
+    /// Reserves the memory for the first request of a connection. Returns false if it has to wait.
+    pub fn reserve_for_first(&mut self, group: &Group, id: u64) -> bool {
+        let connection = self.table.get_mut(&id).expect("the connection has a request");
+        let (first, window) = connection.first_with_window().expect("that request has begun");
+        let Err(reason) = self.bursts.reserve(group, self.now, &mut self.totals, window, first)
+        else {
+            return true;
+        };
+        connection.waits_for = reason;
+        false
+    }
+
+    /// Whether a further large request may begin, although others wait.
+    pub fn has_room_for_large(&self, group: &Group) -> bool {
+        let Loads { waiting, paused, .. } = &self.loads;
+        let room_bytes =
+            self.bursts.buffers.bytes_for_requests().saturating_sub(paused.large_bytes);
+        waiting.large_bytes < room_bytes.max(group.config().max_pending_bytes)
+    }
+
+    /// Notes that a client has closed its sending side.
+    pub fn note_hang_up(&mut self, id: u64) {
+        if let Some(connection) = self.table.get_mut(&id) {
+            connection.has_hung_up = true;
+        }
     }
 
     /// Queues a request that wasn't admitted.
@@ -286,6 +322,10 @@ impl Connections {
         }
 
         self.unlist_idle();
+        let progress = self.bursts.end_turn(group, self.now, &mut self.totals);
+        if progress != Progress::default() {
+            self.restart_timeouts(&progress);
+        }
         if !self.idle_writers.is_empty() {
             self.free_records_of_writes(group);
         }
@@ -314,6 +354,20 @@ impl Connections {
         }
         if connection.window.is_idle_with_many_writes() {
             self.idle_writers.insert(id);
+        }
+    }
+
+    /// Restarts the timeouts of the requests that wait for memory. The client of another shard's node
+    /// has its deadline there, and this node wouldn't see it hang up.
+    fn restart_timeouts(&mut self, progress: &Progress) {
+        for &id in &self.waiting {
+            let connection = self.table.get_mut(&id).expect("a listed connection has a record");
+            if let Some(at) = progress.at(connection.waits_for)
+                && Source::of(id) == Source::Client
+                && !connection.has_hung_up
+            {
+                connection.progress_at = connection.progress_at.max(at);
+            }
         }
     }
 

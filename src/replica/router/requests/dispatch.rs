@@ -13,13 +13,15 @@ use super::timeouts::Start;
 use crate::acl::Claim;
 use crate::raft::Time;
 use crate::replica::group::admission::route::Older;
+use crate::replica::group::requests::buffers::if_large;
 use crate::replica::group::requests::pending::{
-    NotTaken, PendingRequest, Wait, is_logged_write, no_leader, reads_of,
+    NotTaken, PendingRequest, Reservation, TOO_MANY_PENDING, Wait, is_logged_write, no_leader,
+    reads_of,
 };
 use crate::replica::group::{Now, Source, Ticket};
 use crate::replica::router::forwarding::relay::Path;
 use crate::replica::router::router::Router;
-use crate::request::{Reply, Request};
+use crate::request::{ErrorKind, Reply, Request};
 
 impl Router {
     /// Accepts a request that the router has just made itself.
@@ -47,13 +49,27 @@ impl Router {
             Some(Hold::Refuse) => return clients.reply(group, ticket, hold::refusal()),
         }
 
+        // Large requests have a limit of their own, so that no small one is refused for their bytes.
         let waiting = clients.connections.loads.waiting;
+        if waiting.large_bytes > 0
+            && !clients.connections.has_room_for_large(group)
+            && if_large(pending.request.size_bytes()) > 0
+        {
+            let busy = Reply::Error(ErrorKind::Busy, TOO_MANY_PENDING.to_owned());
+            return clients.reply(group, ticket, busy);
+        }
+
         let count = waiting.count + forwarding.sent.len();
-        let bytes = waiting.bytes + forwarding.sent.bytes() + clients.unsettled.bytes();
+        let bytes = waiting.small_bytes() + forwarding.sent.bytes() + clients.unsettled.bytes();
         // An empty write frees memory, so the limits don't hold it up.
         let load = if ticket.source() == Source::Settling { (0, 0) } else { (count, bytes) };
         if let Err((kind, reason)) = group.admit(&pending.request, load) {
             return clients.reply(group, ticket, Reply::Error(kind, reason));
+        }
+
+        // A blocking command would keep its reservation for as long as it waits.
+        if pending.reservation != Reservation::NotNeeded && clients.waiters.has(ticket) {
+            pending.reservation = Reservation::NotNeeded;
         }
 
         // The shortcut notes which writes were ahead of the request, so it is made on arrival.
@@ -96,6 +112,12 @@ impl Router {
         let path = self.path();
         self.forwarding.inquire(&self.group, &mut self.clients, now.time, path);
 
+        if pending.reservation != Reservation::NotNeeded
+            && let Err(reason) = self.clients.connections.reserve(&self.group, &mut pending)
+        {
+            return self.clients.connections.queue(pending, Some(reason));
+        }
+
         let deadline = pending.deadline;
         let (group, connections, view) = self.split_for(pending.ticket.connection, path);
         let older = match pending.shortcut {
@@ -134,6 +156,12 @@ impl Router {
         let is_overtaken = first.ticket.number <= connection.forwarded.last_inquired
             && connection.forwarded.is_overtaken(first);
         let is_unwanted = is_overtaken || self.clients.waiters.is_unblocked(first.ticket);
+
+        if first.reservation != Reservation::NotNeeded
+            && !self.clients.connections.reserve_for_first(&self.group, id)
+        {
+            return false;
+        }
 
         let (group, connections, view) = self.split_for(id, path);
         let connection = connections.get_mut(id).expect("the connection has a request");
@@ -225,11 +253,14 @@ impl Router {
 
         let is_any_waiting = self.clients.connections.loads.waiting.count > 0;
         let is_stopped = self.are_queues_stopped();
+        // Without a leader, only a stale read can proceed, and it waits for nothing but memory.
+        let may_any_proceed = path.is_some() || self.clients.connections.bursts.is_reply_waiting();
         // The first write that waits for memory is found again in each pass.
         if !is_any_waiting || !is_stopped {
             self.group.begin_retries();
+            self.clients.connections.bursts.begin_retries();
         }
-        if !is_any_waiting || path.is_none() || is_stopped {
+        if !is_any_waiting || !may_any_proceed || is_stopped {
             return false;
         }
 
@@ -269,6 +300,9 @@ impl Router {
         // don't count, because they reach the leader in order.
         if connection.forwarded.count > 0 {
             connection.waits_for = Wait::OwnForwards;
+            return false;
+        }
+        if path.is_none() && connection.waits_for != Wait::LargeReply {
             return false;
         }
         // A turn runs few scripts. Trying all the others would take longer than running those.

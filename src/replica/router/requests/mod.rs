@@ -11,6 +11,7 @@
 //! | `connection`, `connections` | the record of a connection with its queue, and the table of all records |
 //! | `queued_writes` | the keys that the requests in all queues write |
 //! | `backpressure` | limits how much a connection has in flight |
+//! | `bursts` | lets the large requests of all connections wait for memory |
 //! | `timeouts` | ends the requests that have waited too long |
 //! | `unsettled` | the answered writes whose effect this node hasn't seen, such as those that ended UNKNOWN |
 //! | `hold` | holds back all requests while the node may have lost its disk |
@@ -19,6 +20,7 @@
 pub(super) mod arrival;
 pub(super) mod backpressure;
 pub(super) mod bundles;
+pub(super) mod bursts;
 pub(super) mod cluster_port;
 pub(super) mod connection;
 pub(super) mod connections;

@@ -138,7 +138,7 @@ impl Timeouts {
             });
             [end_of_first(group, connection, serves_since), retry_at.filter(|&at| at > now)]
         });
-        times.flatten().min()
+        times.flatten().chain(connections.bursts.wake_at(now)).min()
     }
 
     /// The time since which this node leads, if a majority also responds to it.

@@ -1,4 +1,5 @@
-//! Tests of the order between I/O threads. A seed chooses which thread takes the next step.
+//! Tests of I/O threads. A seed chooses which thread takes the next step.
 
+mod bursts;
 mod node;
 mod order;

@@ -88,8 +88,12 @@ fn lone_router() -> Router {
 
 impl Node {
     pub fn start(seed: u64) -> Self {
+        Self::with(seed, &ClientLimits::default())
+    }
+
+    pub fn with(seed: u64, limits: &ClientLimits) -> Self {
         let sockets = (0..THREADS).map(|_| FakeSockets::default()).collect();
-        let frontends = Frontend::for_each(sockets, &ClientLimits::default(), 1);
+        let frontends = Frontend::for_each(sockets, limits, 1);
         let (io_threads, threads) = IoThreads::new(frontends, Bell::default());
 
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
@@ -150,6 +154,21 @@ impl Node {
                 self.step_of(position);
             }
         }
+    }
+
+    /// Lets the threads read and hand over their requests, and then only the ordering thread run.
+    /// Returns the memory that the router takes the replies to have.
+    pub fn run_ahead_of_threads(&mut self) -> usize {
+        for (thread, _) in &mut self.threads {
+            thread.wait(Duration::ZERO).unwrap();
+            assert!(thread.take_mail());
+            thread.run_round();
+            thread.hand_over();
+        }
+        for _ in 0..200 {
+            self.step_of_ordering_thread();
+        }
+        self.threads[0].0.frontend.shared().buffers().draining_bytes
     }
 
     fn step(&mut self) {

@@ -11,17 +11,21 @@
 //! client hasn't read yet. So after the last reply the connection *lingers*: it closes only its
 //! sending side, and for a while it reads and discards what the client still sends.
 
+mod memory;
+mod timeouts;
+
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
 
 use bytes::Buf;
 
+use self::timeouts::Waits;
 use super::encryption::Encryption;
 use super::sockets::{Readiness, Socket, is_still_readable, unless_blocked};
 use crate::protocol::Protocol;
-use crate::protocol::node_context::{Buffers, NodeContext};
-use crate::request::event::MAX_PUSHED_BYTES;
+use crate::protocol::node_context::NodeContext;
 use crate::request::tracking::Note;
+use crate::server::frontend::buffers::Usage;
 use crate::server::frontend::context::Context;
 use crate::server::frontend::pipeline::pipeline::{BUFFER_BYTES, Pipeline};
 
@@ -104,8 +108,12 @@ pub struct Connection {
     awaits_notices: bool,
     /// The time of the connection's entry in the list of timers.
     pub timer: Option<Instant>,
-    /// This connection's share of the bytes that are counted for all connections.
-    pub buffered_bytes: usize,
+    /// Bytes of its requests and replies, with those that it shares.
+    buffered_bytes: usize,
+    /// Its share of the memory that is counted for all connections.
+    usage: Usage,
+    /// Whether its client counts as stalled.
+    has_stalled: bool,
     /// Whether the last byte has been read that the client will send, or that is discarded.
     is_input_over: bool,
     lingering: Option<Lingering>,
@@ -122,25 +130,6 @@ struct Lingering {
     discarded_bytes: usize,
 }
 
-/// The times since which a connection has been waiting. `None` if it doesn't wait.
-#[derive(Default)]
-struct Waits {
-    /// For more of a request, or for any byte while it lingers.
-    input: Option<Instant>,
-    /// For the client to read its replies. Each write and each read resets it.
-    output: Option<Instant>,
-    /// For room in a full socket. Only a write resets it.
-    room: Option<Instant>,
-    /// For a stalled request of a client that has hung up.
-    stalled: Option<Instant>,
-    /// For the next request.
-    idle: Option<Instant>,
-    /// For a line that shows which protocol the first plain lines belong to.
-    lines: Option<Instant>,
-    /// For the first login.
-    login: Option<Instant>,
-}
-
 /// The times at which a connection needs another round even if nothing happens. `None` means never.
 struct Deadlines {
     /// A client that has read nothing until then counts as jammed.
@@ -149,6 +138,8 @@ struct Deadlines {
     delay: Option<Instant>,
     /// The plain lines stop waiting for a line that shows their protocol.
     look_ahead: Option<Instant>,
+    /// The node checks whether a client with large buffers has stalled.
+    stall: Option<Instant>,
     /// The connection is closed, unless it has made progress.
     close: Option<Instant>,
 }
@@ -156,7 +147,8 @@ struct Deadlines {
 impl Deadlines {
     #[inline]
     fn earliest(&self) -> Option<Instant> {
-        earlier(earlier(self.jam, self.delay), earlier(self.look_ahead, self.close))
+        let of_client = earlier(earlier(self.jam, self.stall), self.close);
+        earlier(of_client, earlier(self.delay, self.look_ahead))
     }
 }
 
@@ -174,6 +166,8 @@ impl Connection {
             awaits_notices: false,
             timer: None,
             buffered_bytes: 0,
+            usage: Usage::default(),
+            has_stalled: false,
             is_input_over: false,
             lingering: None,
             waits: Waits::default(),
@@ -206,8 +200,11 @@ impl Connection {
             }
         }
 
-        // If the process was paused, the awaited bytes may have arrived without a report.
-        self.ready.is_readable |= self.timer.is_some_and(|at| at <= cx.now);
+        if self.timer.is_some_and(|at| at <= cx.now) {
+            // If the process was paused, the awaited bytes may have arrived without a report.
+            self.ready.is_readable |= self.wants_input(cx);
+            self.try_full_socket(cx);
+        }
         if let Some(tls) = &mut self.tls {
             tls.resume(&mut self.pipeline, cx)?;
             self.note_tls_end();
@@ -231,7 +228,7 @@ impl Connection {
 
         // Only a write shows that the socket is still full. A jam lifts the limit on unread replies,
         // so it has to be known before paused requests are resumed.
-        let jam = self.check_jam(cx)?;
+        let jam = self.check_jam(cx);
         self.pipeline.resume_if_taken(cx);
 
         // The end of a delay may leave requests to decode, and the look-ahead waits only without any.
@@ -255,8 +252,10 @@ impl Connection {
         self.count_buffers(cx);
         self.awaits_notices = false;
 
-        // This comes last, because each step above can change what the connection waits for.
+        // These come last, because each step above can change what the connection waits for.
         let close = self.close_deadline(cx);
+        let stall = self.check_stall(cx);
+        self.count_usage(cx);
         if close.is_some_and(|at| at <= cx.now) {
             let timeout = cx.common.limits.slow_reader_timeout;
             if self.waits.output.is_some_and(|since| since + timeout <= cx.now) {
@@ -264,7 +263,7 @@ impl Connection {
             }
             return Err(ErrorKind::TimedOut.into());
         }
-        Ok(Deadlines { jam, delay, look_ahead, close }.earliest())
+        Ok(Deadlines { jam, delay, look_ahead, stall, close }.earliest())
     }
 
     /// Ends the connection after its last reply, or lets it linger if the client may still be sending.
@@ -297,27 +296,34 @@ impl Connection {
 
     /// Notes whether the client and the node wait for each other. If that isn't clear yet, returns
     /// when it will be.
-    fn check_jam(&mut self, cx: &mut Context) -> io::Result<Option<Instant>> {
+    fn check_jam(&mut self, cx: &mut Context) -> Option<Instant> {
         self.pipeline.is_jammed = false;
-        let Some(full_since) = self.waits.room else { return Ok(None) };
+        let full_since = self.waits.room?;
         let is_still_sending = self.ready.is_readable && !self.ready.has_hung_up;
         let has_room = cx.has_login()
             && self.pipeline.waiting_bytes() < cx.common.limits.buffers_per_client_bytes();
         if !is_still_sending || has_room {
-            return Ok(None);
+            return None;
         }
         if cx.now < full_since + JAM_TIMEOUT {
-            return Ok(Some(full_since + JAM_TIMEOUT));
+            return Some(full_since + JAM_TIMEOUT);
         }
 
-        // Linux reports room only when a third of its buffer is free. A write finds less.
-        self.ready.is_writable = true;
-        self.write(cx)?;
+        self.try_full_socket(cx);
         self.pipeline.is_jammed = !self.ready.is_writable;
 
         // A client without a login gets no memory for more refusals.
         self.pipeline.is_closing |= self.pipeline.is_jammed && !cx.has_login();
-        Ok(None)
+        None
+    }
+
+    /// Writes to a socket that was full, to see whether its client reads slowly. Linux reports room
+    /// only when a third of its buffer is free, but a write finds less.
+    fn try_full_socket(&mut self, cx: &mut Context) {
+        if self.waits.room.is_some() {
+            self.ready.is_writable = true;
+            self.send(cx);
+        }
     }
 
     /// Handles a failed call on the socket. That ends only the replies.
@@ -565,12 +571,21 @@ impl Connection {
         }
 
         self.pipeline.encode(cx);
-        let mut output = &mut self.pipeline.output;
         if let Some(tls) = &mut self.tls {
-            tls.encrypt(output)?;
-            output.free_if_larger(BUFFER_BYTES);
-            output = &mut tls.output;
+            tls.encrypt(&mut self.pipeline.output)?;
+            self.pipeline.output.free_if_larger(BUFFER_BYTES);
         }
+        self.send(cx);
+        Ok(())
+    }
+
+    /// Writes to the socket once, if there are bytes that are ready for it.
+    #[inline]
+    fn send(&mut self, cx: &mut Context) {
+        let output = match &mut self.tls {
+            Some(tls) => &mut tls.output,
+            None => &mut self.pipeline.output,
+        };
 
         if self.ready.has_failed {
             // The replies can't reach the client any more, so they are discarded.
@@ -582,12 +597,9 @@ impl Connection {
                 Ok(None) => {
                     self.ready.is_writable = false;
                     self.waits.room.get_or_insert(cx.now);
-                    return Ok(());
+                    return;
                 }
-                Err(error) => {
-                    self.give_up_replies(&error, cx);
-                    return Ok(());
-                }
+                Err(error) => return self.give_up_replies(&error, cx),
             };
             self.waits.room = None;
             cx.spend_bytes(count);
@@ -596,81 +608,6 @@ impl Connection {
             self.waits.output = None;
         }
         output.free_if_larger(BUFFER_BYTES);
-        Ok(())
-    }
-
-    /// Updates this connection's share of the bytes in all buffers. Ends the connection if its
-    /// unread replies exceed their limit.
-    fn count_buffers(&mut self, cx: &mut Context) {
-        let in_tls = self.tls.as_ref().map_or(0, |tls| tls.buffered_bytes());
-        let total_bytes = self.pipeline.buffered_bytes() + in_tls;
-        let before = std::mem::replace(&mut self.buffered_bytes, total_bytes);
-        let input_bytes = self.pipeline.input.len();
-        let output_bytes = self.pipeline.unsent_bytes();
-        if total_bytes != before {
-            cx.common.buffered_bytes = cx.common.buffered_bytes + total_bytes - before;
-            cx.client().buffers = Buffers { input_bytes, output_bytes, total_bytes };
-        }
-
-        let limit = cx.common.limits.output_limit_bytes;
-        if output_bytes > limit {
-            log::warn!(
-                "closing the connection of {cx}: it has more than {limit} bytes of unread replies; \
-                 it should send fewer requests"
-            );
-        } else if self.pipeline.pushed_bytes() > MAX_PUSHED_BYTES {
-            log::warn!("closing the connection of {cx}: it reads its messages too slowly");
-        } else {
-            return;
-        }
-        cx.common.info.evicted_clients += 1;
-        cx.common.info.slow_readers += 1;
-        self.has_ended = true;
-    }
-
-    /// Starts and stops the timeouts in [`Waits`]. Returns the time at which the connection is
-    /// closed unless it makes progress.
-    fn close_deadline(&mut self, cx: &Context) -> Option<Instant> {
-        let pipeline = &self.pipeline;
-        let limits = &cx.common.limits;
-        let input_timeout = match (self.lingering, &pipeline.codec) {
-            (Some(_), _) => FAREWELL_TIMEOUT,
-            (None, None) => FIRST_LINE_TIMEOUT,
-            (None, Some(_)) => limits.partial_request_timeout,
-        };
-        let output_timeout =
-            if cx.common.is_stopping { FAREWELL_TIMEOUT } else { limits.slow_reader_timeout };
-
-        let has_input = !pipeline.input.is_empty()
-            || self.tls.as_ref().is_some_and(|tls| tls.has_partial_record());
-        // If the pipeline has room, the input that is left in it is an incomplete request.
-        let is_partial = (has_input && pipeline.has_room(limits))
-            || self.tls.as_ref().is_some_and(|tls| tls.is_handshaking());
-        let has_unsent = self.has_unsent();
-        let is_abandoned = self.ready.has_hung_up && pipeline.is_stalled();
-        let is_idle = !limits.idle_timeout.is_zero()
-            && pipeline.is_idle()
-            && !has_unsent
-            && !cx.common.clients[&cx.id].is_monitor
-            && !cx.common.clients[&cx.id].description.is_subscriber();
-
-        // While the connection waits for a new budget, the delay isn't the client's fault.
-        let is_served = cx.has_budget() || !self.has_work(cx);
-        let lingers_until = self.lingering.map(|lingering| lingering.until);
-        let mut deadline = earlier(lingers_until, pipeline.gives_up_at());
-        // Each wait keeps its start for as long as its condition holds.
-        let mut update_wait = |since: &mut Option<Instant>, is_waiting: bool, timeout: Duration| {
-            *since = (is_waiting && is_served).then(|| since.unwrap_or(cx.now));
-            deadline = earlier(deadline, since.map(|since| since + timeout));
-        };
-        update_wait(&mut self.waits.input, is_partial || self.lingering.is_some(), input_timeout);
-        update_wait(&mut self.waits.output, has_unsent, output_timeout);
-        update_wait(&mut self.waits.stalled, is_abandoned, HANG_UP_TIMEOUT);
-        update_wait(&mut self.waits.idle, is_idle, limits.idle_timeout);
-
-        let needs_login = !cx.has_login() && !cx.common.clients[&cx.id].gate.had_login;
-        self.waits.login = needs_login.then(|| self.waits.login.unwrap_or(cx.now));
-        earlier(deadline, self.waits.login.map(|since| since + LOGIN_TIMEOUT))
     }
 }
 

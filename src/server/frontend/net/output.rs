@@ -7,9 +7,7 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::sockets::Socket;
 use crate::request::{Answer, Reply};
-
-/// A smaller value is copied, which takes less time than sharing it.
-const SHARED_FROM_BYTES: usize = 8 << 10;
+use crate::server::frontend::buffers::SHARED_FROM_BYTES;
 
 /// The largest number of parts in one write.
 const PARTS_PER_WRITE: usize = 64;
@@ -21,12 +19,23 @@ pub fn large_value(reply: &Reply) -> Option<&Bytes> {
     (item.value.len() >= SHARED_FROM_BYTES).then_some(&item.value)
 }
 
+/// A shared value, or the bytes before one.
+struct Part {
+    bytes: Bytes,
+    is_shared: bool,
+}
+
 /// A queue of bytes, in which large values stay shared with the data set.
 #[derive(Default)]
 pub struct OutputQueue {
     /// The shared values, and the bytes before the last of them. None is empty.
-    parts: VecDeque<Bytes>,
+    parts: VecDeque<Part>,
     parts_bytes: usize,
+    /// The size of the shared values among the parts.
+    shared_bytes: usize,
+    /// The largest size of the other bytes, since there were none. Their memory is freed only when the
+    /// last of them is sent.
+    peak_own_bytes: usize,
     /// The bytes behind the parts. Codecs append to it.
     pub buffer: BytesMut,
 }
@@ -35,14 +44,24 @@ impl OutputQueue {
     /// Inserts a value at an offset of the buffer, without copying it.
     pub fn share(&mut self, at: usize, value: Bytes) {
         self.parts_bytes += at + value.len();
-        let parts = [self.buffer.split_to(at).freeze(), value];
-        self.parts.extend(parts.into_iter().filter(|part| !part.is_empty()));
+        self.shared_bytes += value.len();
+
+        let before = Part { bytes: self.buffer.split_to(at).freeze(), is_shared: false };
+        let parts = [before, Part { bytes: value, is_shared: true }];
+        self.parts.extend(parts.into_iter().filter(|part| !part.bytes.is_empty()));
     }
 
-    /// Appends encoded bytes. Large ones stay shared with the other receivers of their message.
-    pub fn append(&mut self, bytes: Bytes) {
+    /// The memory of the bytes that aren't shared.
+    #[inline]
+    pub fn own_bytes(&self) -> usize {
+        self.peak_own_bytes.max(self.remaining() - self.shared_bytes)
+    }
+
+    /// Appends encoded bytes. Large ones stay shared with the other receivers of their message, and
+    /// `hold` counts them.
+    pub fn append(&mut self, bytes: Bytes, hold: impl FnOnce(Bytes) -> Bytes) {
         if bytes.len() >= SHARED_FROM_BYTES {
-            self.share(self.buffer.len(), bytes);
+            self.share(self.buffer.len(), hold(bytes));
         } else {
             self.buffer.extend_from_slice(&bytes);
         }
@@ -60,7 +79,7 @@ impl OutputQueue {
         let count = if self.parts.is_empty() {
             socket.send(&self.buffer[..self.buffer.len().min(max_bytes)])?
         } else {
-            let parts = self.parts.iter().map(|part| &part[..]).chain([&self.buffer[..]]);
+            let parts = self.parts.iter().map(|part| &part.bytes[..]).chain([&self.buffer[..]]);
             let slices = parts.take(PARTS_PER_WRITE).map(|part| {
                 let count = part.len().min(max_bytes);
                 max_bytes -= count;
@@ -80,17 +99,26 @@ impl Buf for OutputQueue {
     }
 
     fn chunk(&self) -> &[u8] {
-        self.parts.front().map_or(&self.buffer, |part| part)
+        self.parts.front().map_or(&self.buffer, |part| &part.bytes)
     }
 
     fn advance(&mut self, mut count: usize) {
-        self.parts_bytes = self.parts_bytes.saturating_sub(count);
-        while let Some(part) = self.parts.pop_front_if(|part| part.len() <= count) {
-            count -= part.len();
+        self.peak_own_bytes = self.own_bytes();
+
+        while let Some(part) = self.parts.front_mut().filter(|_| count > 0) {
+            let taken = count.min(part.bytes.len());
+            part.bytes.advance(taken);
+            count -= taken;
+            self.parts_bytes -= taken;
+            if part.is_shared {
+                self.shared_bytes -= taken;
+            }
+            self.parts.pop_front_if(|part| part.bytes.is_empty());
         }
-        match self.parts.front_mut() {
-            Some(part) => part.advance(count),
-            None => self.buffer.advance(count),
+        self.buffer.advance(count);
+
+        if self.remaining() == self.shared_bytes {
+            self.peak_own_bytes = 0;
         }
     }
 }
@@ -98,6 +126,16 @@ impl Buf for OutputQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_sent_part_of_a_reply_counts_until_its_memory_is_freed() {
+        let mut output = OutputQueue { buffer: BytesMut::zeroed(1000), ..OutputQueue::default() };
+        output.share(1000, "value".into());
+        output.advance(999);
+        assert_eq!((output.own_bytes(), output.remaining()), (1000, 6));
+        output.advance(2);
+        assert_eq!((output.own_bytes(), output.remaining()), (0, 4));
+    }
 
     #[test]
     fn a_buffer_that_a_reply_has_filled_to_its_end_is_freed() {

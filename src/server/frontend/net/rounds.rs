@@ -10,6 +10,7 @@ use crate::acl::Users;
 use crate::commands::state::Port;
 use crate::protocol::Protocol;
 use crate::protocol::node_context::NodeContext;
+use crate::replica::group::requests::buffers::LARGE_BYTES;
 use crate::replica::group::{Input, SharedPush, Ticket};
 use crate::request::Reply;
 use crate::server::frontend::context::Context;
@@ -36,6 +37,16 @@ const KEEPS_ROLES: &str = "SE.Redis";
 
 /// Times at which connections are woken, at most one for each.
 type Timers = BTreeSet<(Instant, u64)>;
+
+/// A connection that may be closed for its memory. The greatest one is closed first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Holder {
+    /// Whether its client has stalled, and closing it frees a large amount.
+    is_stalled_and_large: bool,
+    /// Its own memory, and its share of the shared parts.
+    bytes: usize,
+    id: u64,
+}
 
 /// The open connections, and the order in which they are served.
 #[derive(Default)]
@@ -115,13 +126,14 @@ impl Connections {
         }
     }
 
-    pub fn push(&mut self, push: &SharedPush, common: &mut Common) {
-        for id in push.to.iter() {
-            let Some(connection) = self.open.get_mut(id) else { continue };
-            connection.pipeline.push(push, || common.blocked.contains(id));
+    pub fn push(&mut self, push: &SharedPush, cx: &mut Context) {
+        for &id in push.to.iter() {
+            let Some(connection) = self.open.get_mut(&id) else { continue };
+            cx.id = id;
+            connection.pipeline.push(push, cx);
             if !connection.is_woken_by_push {
                 connection.is_woken_by_push = true;
-                common.woken.push(*id);
+                cx.common.woken.push(id);
             }
         }
     }
@@ -221,8 +233,9 @@ impl Connections {
         }
     }
 
-    /// Pauses the connection with the largest buffers while all buffers together exceed their
-    /// total. Closes it if that lasts, or if the others grow by a further share meanwhile.
+    /// Closes stalled clients while all buffers together exceed their total, and then pauses the
+    /// connection with the largest buffers. Closes it if that lasts, or if the others grow by a
+    /// further share meanwhile.
     fn limit_buffers(&mut self, cx: &mut Context) {
         let paused = self.relieve_buffers(cx);
         cx.publish_buffered_bytes();
@@ -259,14 +272,9 @@ impl Connections {
             return None;
         }
 
-        let mut largest_first = BinaryHeap::new();
-        cx.visit_all(|common| {
-            let clients = common.clients.iter();
-            largest_first.extend(clients.map(|(&id, client)| (client.buffers.total_bytes, id)));
-        });
-
+        let mut holders = holders_of_memory(cx);
         while cx.buffered_bytes() > total {
-            let (_, id) = largest_first.pop()?;
+            let Holder { is_stalled_and_large, id, .. } = holders.pop()?;
             if !self.open.contains_key(&id) {
                 // The front end of that connection comes to the same result in its next round.
                 cx.publish_buffered_bytes();
@@ -274,15 +282,23 @@ impl Connections {
                 return None;
             }
 
-            let ends_at = *shared.overflow_ends_at.lock().get_or_insert(cx.now + OVERFLOW_TIMEOUT);
-            if cx.now < ends_at && cx.buffered_bytes() <= total + share {
-                return Some((id, ends_at));
+            // A pause would change nothing for a stalled client.
+            if !is_stalled_and_large {
+                let ends_at =
+                    *shared.overflow_ends_at.lock().get_or_insert(cx.now + OVERFLOW_TIMEOUT);
+                if cx.now < ends_at && cx.buffered_bytes() <= total + share {
+                    return Some((id, ends_at));
+                }
             }
 
+            let reason = match is_stalled_and_large {
+                true => "it has stopped reading or sending",
+                false => "it has the largest buffers",
+            };
             self.visit(id, cx, |connection, cx| {
                 log::warn!(
-                    "closing the connection of {cx}: it has the largest buffers, and the \
-                     requests and replies of all clients together exceed {} MiB",
+                    "closing the connection of {cx}: {reason}, and the requests and replies of \
+                     all clients together exceed {} MiB",
                     total >> 20
                 );
                 cx.common.info.evicted_clients += 1;
@@ -312,7 +328,7 @@ impl Connections {
         }
 
         set_timer(&mut self.timers, id, connection, None);
-        cx.common.buffered_bytes -= connection.buffered_bytes;
+        connection.forget_usage(cx);
         cx.set_monitor(false);
         if !cx.client().description.name.is_empty() {
             cx.shared.named.note_change();
@@ -323,6 +339,20 @@ impl Connections {
         self.ended.push_back(connection.end());
         None
     }
+}
+
+/// All connections of the node, in the order in which they are closed for their memory.
+fn holders_of_memory(cx: &mut Context) -> BinaryHeap<Holder> {
+    let shared_bytes = cx.shared.shared_parts.bytes_by_connection();
+    let mut holders = BinaryHeap::new();
+    cx.visit_all(|common| {
+        for (&id, client) in &common.clients {
+            let bytes = client.own_bytes + shared_bytes.get(&id).unwrap_or(&0);
+            let is_stalled_and_large = client.has_stalled && bytes >= LARGE_BYTES;
+            holders.push(Holder { is_stalled_and_large, bytes, id });
+        }
+    });
+    holders
 }
 
 fn set_timer(timers: &mut Timers, id: u64, connection: &mut Connection, at: Option<Instant>) {

@@ -70,6 +70,12 @@ impl Failure {
         self.taken_bytes > 0
     }
 
+    /// The bytes of the next request that have left the input.
+    #[inline]
+    pub fn taken_bytes(&self) -> usize {
+        self.taken_bytes
+    }
+
     /// Notes that the next request begins with the first byte of the input.
     #[inline]
     pub fn end_request(&mut self) {

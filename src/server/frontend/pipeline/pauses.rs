@@ -20,6 +20,11 @@ impl Pipeline {
         self.pauses.push(Pause { number, is_resumed: false });
     }
 
+    /// An upper bound on the size of the requests that the router keeps until the client reads.
+    pub fn paused_bytes(&self) -> usize {
+        if self.pauses.is_empty() { 0 } else { self.passed_on_bytes }
+    }
+
     /// Tells the router about each held request before which all replies are encoded, if the output
     /// has room for more.
     #[inline]

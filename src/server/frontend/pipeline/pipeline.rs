@@ -7,7 +7,7 @@
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 use super::codecs::{authorize_request, check_text_set};
 use super::delays::Delayed;
@@ -24,6 +24,7 @@ use crate::replica::group::requests::pending::reads_of;
 use crate::replica::group::{ReadPermit, SharedPush, Ticket};
 use crate::request::shards::Slots;
 use crate::request::{Command, Reply, Request, expected, spare};
+use crate::server::frontend::buffers::SHARED_FROM_BYTES;
 use crate::server::frontend::context::{BYTES_PER_COMMAND, Context};
 use crate::server::frontend::limits::ClientLimits;
 use crate::server::frontend::net::output::{OutputQueue, large_value};
@@ -82,6 +83,8 @@ pub struct Pipeline {
     /// Whether the last request had to wait for a turn. Then the next ones probably will too, so
     /// loading their keys in advance is left to that turn.
     was_passed_on: bool,
+    /// The size of the requests that were passed on, since none was unanswered.
+    pub(super) passed_on_bytes: usize,
     /// An error that ends the connection. The client gets it after all replies.
     farewell: Option<ProtocolError>,
     /// Whether the client has sent bytes that aren't RESP, as opposed to a request that is too large.
@@ -333,6 +336,11 @@ impl Pipeline {
         }
 
         self.was_passed_on = true;
+        if self.replies.unanswered == 1 {
+            self.passed_on_bytes = 0;
+        }
+        self.passed_on_bytes += self.failure.taken_bytes();
+
         let ticket = Ticket { connection: cx.id, number };
         self.pass_on(ticket, request, claim, cx);
     }
@@ -358,7 +366,7 @@ impl Pipeline {
 
     /// Sends messages behind the replies to all decoded requests, but not behind a blocked one. An
     /// invalidation names a reply that it has to precede.
-    pub fn push(&mut self, push: &SharedPush, is_blocked: impl FnOnce() -> bool) {
+    pub fn push(&mut self, push: &SharedPush, cx: &Context) {
         let Some((_, codec)) = &self.codec else { return };
         let Some(resp3) = codec.pushes_resp3() else { return };
         if !push.lost_slots.is_empty() {
@@ -377,7 +385,12 @@ impl Pipeline {
             return;
         }
 
-        let parts = [message, &push.tail];
+        let counted = |part: &Bytes| match part.len() >= SHARED_FROM_BYTES {
+            true => cx.hold_shared(part.clone()),
+            false => part.clone(),
+        };
+        let parts = [counted(message), counted(&push.tail)];
+        let is_blocked = || cx.common.blocked.contains(&cx.id);
         match push.precedes {
             Some(number) => self.replies.push_before(number, parts),
             None => self.replies.push(parts, || self.blocking.is_some() || is_blocked()),
@@ -420,7 +433,9 @@ impl Pipeline {
             && let Some(slot) = self.replies.pop()
         {
             match slot.reply.expect("the slot has a reply") {
-                SlotReply::Encoded(bytes) => self.output.append(bytes),
+                SlotReply::Encoded(bytes) => {
+                    self.output.append(bytes, |bytes| cx.hold_shared(bytes))
+                }
                 SlotReply::Reply(reply) => {
                     let is_single = matches!(&reply, Reply::Answers(answers) if answers.len() == 1);
                     may_be_slow |= !is_single || slot.bytes > BYTES_PER_COMMAND;
@@ -517,6 +532,12 @@ impl Pipeline {
         self.output.remaining() + self.replies.bytes + self.replies.pushed_bytes
     }
 
+    /// The memory of these replies and messages, without the shared parts.
+    #[inline]
+    pub fn own_unsent_bytes(&self) -> usize {
+        self.output.own_bytes() + self.replies.bytes + self.replies.pushed_own_bytes
+    }
+
     /// Bytes of all requests and replies that the pipeline holds.
     pub fn buffered_bytes(&self) -> usize {
         self.waiting_bytes() + self.codec.as_ref().map_or(0, |(_, codec)| codec.buffered_bytes())
@@ -556,7 +577,7 @@ fn encode_reply(
     if let Some(value) = large_value(reply)
         && let Some(at) = codec.encode_around(value.len(), &mut output.buffer)
     {
-        output.share(at, value.clone());
+        output.share(at, cx.hold_shared(value.clone()));
     } else {
         let next = codec.encode_with(reply, &mut output.buffer, cx);
         if let Some(request) = next {

@@ -23,6 +23,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use crate::request::{Command, Reply, Request, Verb};
+use crate::server::frontend::buffers::SHARED_FROM_BYTES;
 
 /// The size that is expected of the first value that is guessed.
 const FIRST_VALUE_BYTES: usize = 256 << 10;
@@ -106,6 +107,8 @@ pub struct ReplyQueue {
     pushed: VecDeque<(u64, Bytes)>,
     /// Bytes of these messages.
     pub pushed_bytes: usize,
+    /// Their memory without the shared parts. The place of a tiny message is larger than its text.
+    pub pushed_own_bytes: usize,
     /// The requests that end subscriptions and have not taken effect. Messages pass their replies.
     pub removals: VecDeque<u64>,
     /// The number after that of the last slot that continues a request. A message before it could
@@ -201,19 +204,19 @@ impl ReplyQueue {
 
     /// Adds the parts of a message behind all replies, or before the last if that is missing and may
     /// be passed.
-    pub fn push(&mut self, parts: [&Bytes; 2], may_pass: impl FnOnce() -> bool) {
+    pub fn push(&mut self, parts: [Bytes; 2], may_pass: impl FnOnce() -> bool) {
         let passes = self.slots.back().is_some_and(|slot| slot.reply.is_none()) && may_pass();
         let before = self.first_number + self.slots.len() as u64 - u64::from(passes);
         self.insert(self.removals.front().copied().unwrap_or(before), parts);
     }
 
     /// Adds the parts of a message before the reply to a request, or first if that is encoded.
-    pub fn push_before(&mut self, number: u64, parts: [&Bytes; 2]) {
+    pub fn push_before(&mut self, number: u64, parts: [Bytes; 2]) {
         self.insert(number.max(self.after_continued), parts);
     }
 
     /// Adds a message after all other messages that precede the same reply.
-    fn insert(&mut self, before: u64, parts: [&Bytes; 2]) {
+    fn insert(&mut self, before: u64, parts: [Bytes; 2]) {
         let before = before.max(self.first_number);
         let mut at = self.pushed.len();
         if self.pushed.back().is_some_and(|(last, _)| *last > before) {
@@ -222,7 +225,8 @@ impl ReplyQueue {
 
         for part in parts.into_iter().rev().filter(|part| !part.is_empty()) {
             self.pushed_bytes += part.len();
-            self.pushed.insert(at, (before, part.clone()));
+            self.pushed_own_bytes += own_bytes_of(&part);
+            self.pushed.insert(at, (before, part));
         }
     }
 
@@ -245,6 +249,7 @@ impl ReplyQueue {
         let due = self.pushed.pop_front_if(|(before, _)| *before <= self.first_number);
         if let Some((_, message)) = due {
             self.pushed_bytes -= message.len();
+            self.pushed_own_bytes -= own_bytes_of(&message);
             if self.pushed.is_empty() {
                 self.pushed.shrink_to(KEPT_SLOTS);
             }
@@ -266,6 +271,12 @@ impl ReplyQueue {
         }
         Some(slot)
     }
+}
+
+/// The memory that a part of a pushed message takes for each of its receivers.
+fn own_bytes_of(part: &Bytes) -> usize {
+    let text_bytes = if part.len() < SHARED_FROM_BYTES { part.len() } else { 0 };
+    size_of::<(u64, Bytes)>() + text_bytes
 }
 
 #[cfg(test)]
@@ -293,9 +304,9 @@ mod tests {
     #[test]
     fn an_invalidation_stands_right_before_the_reply_that_it_names() {
         let queue = &mut with_slots(3);
-        queue.push([&"m".into(), &"M".into()], || false);
-        queue.push_before(1, [&"a".into(), &"A".into()]);
-        queue.push_before(0, [&"b".into(), &Bytes::new()]);
+        queue.push(["m".into(), "M".into()], || false);
+        queue.push_before(1, ["a".into(), "A".into()]);
+        queue.push_before(0, ["b".into(), Bytes::new()]);
         let sent = [0, 1, 2].map(|number| answer(queue, number));
         assert_eq!(sent, ["b0aA", "1", "2mM"]);
     }
@@ -306,7 +317,7 @@ mod tests {
         answer(queue, 0);
         queue.postpone_pushed();
         queue.add_slot(Unforeseen::default(), Label::default(), None);
-        queue.push_before(0, [&"a".into(), &Bytes::new()]);
+        queue.push_before(0, ["a".into(), Bytes::new()]);
         assert_eq!(answer(queue, 1), "1a");
     }
 }

@@ -39,7 +39,7 @@ fn a_client_that_does_not_close_is_disconnected() {
     let mut server = Server::start();
     let silent = server.connect("QUIT\n".to_owned() + &"x".repeat(9000));
     assert_eq!(server.read_to_close(&silent), "Success\n");
-    assert_eq!(server.frontend.common().buffered_bytes, 0, "ignored requests are freed");
+    assert_eq!(server.frontend.common().usage.total_bytes(), 0, "ignored requests are freed");
     server.assert_closes_after(&silent, FAREWELL_TIMEOUT);
 
     server.connect("QUIT\n").write(vec![b'x'; 65 << 20]);

@@ -1,5 +1,7 @@
 //! TLS on sockets that fill up at a known byte, and with a clock that the test moves.
 
+use std::time::Duration;
+
 use std::fs;
 
 use super::fake::{End, RESP_PING, Server};
@@ -47,7 +49,7 @@ fn the_last_encrypted_bytes_wait_for_room_in_the_socket() {
         let mut data = vec![];
         for is_full in [true, false] {
             server.settle();
-            assert_eq!(server.frontend.common().buffered_bytes > 0, is_full);
+            assert_eq!(server.frontend.common().usage.total_bytes() > 0, is_full);
             session.decrypt(&client.read_bytes(), &mut data).unwrap();
         }
         assert!(data.len() > 1 << 20 && data.ends_with(end.as_bytes()));
@@ -70,7 +72,9 @@ fn stalled_handshakes_and_slow_readers_time_out() {
     let client = server.connect([0x16, 3, 1]);
     server.assert_closes_after(&client, FIRST_LINE_TIMEOUT);
 
-    server.set("k", 1 << 20);
+    // The reply takes more than a quarter of the budget.
+    server.frontend.common().limits.buffers_total_bytes = 16 << 20;
+    server.set("k", 8 << 20);
     let (client, _) = connect(&mut server, &trust, "GET k\r\n");
     server.assert_closes_after(&client, ClientLimits::default().slow_reader_timeout);
     server.assert_all_closed();
@@ -90,7 +94,9 @@ fn half_a_record_times_out_and_every_end_has_an_alert() {
     let timeout = ClientLimits::default().partial_request_timeout;
     for sent in [1, 5, 20] {
         let (client, mut session) = connect(&mut server, &trust, "");
+        server.frontend.common().limits.idle_timeout = Duration::ZERO;
         server.wait(2 * timeout);
+        server.frontend.common().limits.idle_timeout = timeout;
         let mut records = vec![];
         for _ in 0..2 {
             session.encrypt(b"PING\r\n", &mut records).unwrap();

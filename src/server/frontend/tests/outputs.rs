@@ -217,6 +217,7 @@ fn a_paused_connection_is_resumed_once_its_client_has_taken_the_earlier_replies(
             server.frontend.take_inputs(&mut inputs);
             server.frontend.renew_budget();
         }
+        inputs.retain(|input| !matches!(input, Input::Buffers(_)));
         inputs
     };
     assert!(inputs(&mut server).is_empty());

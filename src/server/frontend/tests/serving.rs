@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::fake::{RESP_PING, Server};
 use crate::replica::group::Input;
 use crate::request::{Availability, Command, Request};
+use crate::server::frontend::net::connection::JAM_TIMEOUT;
 use crate::server::frontend::net::excess::REFUSAL_WAIT;
 use crate::server::frontend::net::rounds::CONNECTIONS_PER_ROUND;
 use crate::server::frontend::{
@@ -255,7 +256,7 @@ fn a_client_may_send_its_whole_pipeline_before_it_reads() {
         client.hang_up();
         server.settle();
         assert!(client.wire().requests.is_empty(), "{pair:?}");
-        assert!(server.frontend.common().buffered_bytes < limits.buffers_per_client_bytes());
+        assert!(server.frontend.common().usage.total_bytes() < limits.buffers_per_client_bytes());
         assert_eq!(server.read_to_close(&client).len(), count * reply_bytes);
     }
 }
@@ -267,10 +268,15 @@ fn a_client_that_never_reads_is_read_only_up_to_its_share() {
     server.set("a", 1000);
     let client = server.connect("GET a\n".repeat(2 << 20));
     server.settle();
-    let held = server.frontend.common().buffered_bytes;
+    let held = server.frontend.common().usage.total_bytes();
     // The last read and the replies to the last 1,024 requests come on top of the share.
     assert!((4 << 20..(5 << 20) + (256 << 10)).contains(&held), "{held}");
-    server.assert_closes_after(&client, limits.slow_reader_timeout);
+    server.wait(JAM_TIMEOUT - Duration::from_millis(1));
+    assert!(!client.is_closed());
+
+    // Its replies then grow beyond the budget, and it has stalled.
+    server.wait(limits.slow_reader_timeout - JAM_TIMEOUT);
+    server.assert_all_closed();
 }
 
 #[test]

@@ -75,8 +75,8 @@ fn the_client_with_the_largest_buffers_is_closed_although_another_front_end_fill
     assert!(was_woken(&b));
 
     for _ in 0..2 {
-        a.wait(OVERFLOW_TIMEOUT);
         b.wait(OVERFLOW_TIMEOUT);
+        a.wait(OVERFLOW_TIMEOUT);
     }
     assert_eq!((largest.is_closed(), last.is_closed()), (true, false));
 }

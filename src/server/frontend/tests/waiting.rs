@@ -59,8 +59,8 @@ fn a_client_may_disconnect_between_two_steps_of_a_request() {
 /// complete the next request. Its time begins when the node reads again.
 #[test]
 fn the_time_for_a_request_begins_when_the_node_reads_it() {
-    let mut server = Server::start();
-    let timeout = ClientLimits::default().partial_request_timeout;
+    let timeout = Duration::from_secs(30);
+    let mut server = Server::with(ClientLimits { idle_timeout: timeout, ..Default::default() });
     let client = server.connect("*2\r\n$5\r\nWATCH\r\n$1\r\nk\r\n*1\r\n$4\r\nPI");
     let watch = server.take_requests();
 
