@@ -552,6 +552,11 @@ impl Group {
         self.stopping.is_some_and(|stopping| stopping.has_news_for_clients(&self.core, now))
     }
 
+    /// The time of the last backup that this process has served, in milliseconds since 1970, or 0.
+    pub(crate) fn last_backup_ms(&self) -> u64 {
+        self.core.counts.last_backup_ms
+    }
+
     /// Whether this node refuses writes, because it stops and no other voter can take over.
     pub(crate) fn refuses_writes(&self) -> bool {
         self.stopping == Some(Stopping::NoSuccessor)

@@ -108,6 +108,7 @@
 //! | `blocking` | clients in a blocking command |
 //! | `pubsub` | subscriptions and messages |
 //! | `tracking` | clients that cache or watch keys |
+//! | `own_changes` | the requests that this node makes by itself |
 //! | `health` | whether this node and the other members can serve |
 //! | `invariants` | what must hold after every turn |
 
@@ -117,6 +118,7 @@ mod health;
 mod invariants;
 mod listeners;
 mod outbox;
+mod own_changes;
 mod pubsub;
 mod requests;
 #[expect(clippy::module_inception, reason = "the router itself is what the module is named for")]

@@ -8,6 +8,7 @@ use super::forwarding::forward::Forwarding;
 use super::forwarding::relay::{Path, Pathfinder};
 use super::health::readiness::{self, Monitor};
 use super::health::sentinel::Sentinel;
+use super::own_changes::OwnChanges;
 use super::pubsub::subscribers::Subscribers;
 use super::requests::bundles::Bundles;
 use super::requests::hold::{self, Hold};
@@ -40,6 +41,7 @@ pub struct Router {
     pub(super) shards: Shards,
     pub(super) bundles: Bundles,
     pub(super) prefetch: Prefetch,
+    pub(super) own_changes: OwnChanges,
     pub(super) hold: Option<Hold>,
     history_since_ms: u64,
 }
@@ -63,6 +65,7 @@ impl Router {
             shards: Shards::default(),
             bundles: Bundles::default(),
             prefetch: Prefetch::default(),
+            own_changes: OwnChanges::default(),
             hold: None,
             history_since_ms: 0,
         }

@@ -31,6 +31,7 @@ impl Router {
         self.inbox.extend(arrived);
         let now = read_clock();
         self.begin_turn(now);
+        self.own_changes.add_requests(&self.group, now.time, &mut self.inbox);
 
         // If the kernel has news about the wall clock, the check waits a turn, so that it knows of it.
         if !self.inbox.iter().any(|input| matches!(input, Input::ClockSynchronised(_))) {
@@ -62,6 +63,7 @@ impl Router {
 
         // Nothing adds a reply or a message after this.
         self.collect_effects(now, &mut effects);
+        self.own_changes.take_replies(&mut effects.replies);
         effects
     }
 

@@ -40,7 +40,6 @@
 //! 6. The front end finds the connection by the ticket, encodes the reply and writes it to the
 //!    socket, still within that turn.
 
-mod backup_notes;
 mod cluster_changes;
 mod free_memory;
 pub(super) mod like_redis;

@@ -12,7 +12,7 @@ use tokio::task::spawn_local;
 use super::like_redis::Watch;
 use super::risks::{self, Exposure};
 use super::turn_timer::TurnTimer;
-use super::{EventLoop, backup_notes, free_memory};
+use super::{EventLoop, free_memory};
 use crate::replica::group::{Group, Input, Peer, Ticket};
 use crate::replica::lifecycle::machine::Beginning;
 use crate::replica::router::Router;
@@ -152,7 +152,6 @@ impl EventLoop {
             spawn_local(key_rotation::replace_exposed_key(router(), Rc::clone(&self.own_requests)));
         }
         spawn_local(client_lists::run(router(), peers(), Arc::clone(&self.shared)));
-        spawn_local(backup_notes::run(router(), Rc::clone(&self.own_requests)));
         Ok(())
     }
 

@@ -31,7 +31,7 @@ pub(crate) enum Source {
     Shard,
     /// The empty reads by which this node catches up for its clients.
     CatchUp,
-    /// The tasks of the server.
+    /// The tasks of the server, and the changes that the router asks for by itself.
     Node,
     /// The changes of this node's subscriptions.
     Subscriptions,
@@ -50,12 +50,16 @@ impl Ticket {
     pub(crate) const SETTLING: u64 = FIRST_OF_NODE + 2;
     /// The connection of [`Source::Subscriptions`].
     pub(crate) const SUBSCRIPTIONS: u64 = FIRST_OF_NODE + 3;
+    /// The connection of the changes that the router asks for by itself.
+    pub(crate) const OWN_CHANGES: u64 = FIRST_OF_NODE + 4;
 
     /// The sharding layer numbers its connections and its requests from here on.
     pub(crate) const FIRST_OF_SHARDS: u64 = 1 << 60;
     /// The tasks of the server number their requests from here on. A catch-up for a client has the
     /// number of that client's connection, which is lower.
     pub(crate) const FIRST_OWN_NUMBER: u64 = FIRST_OF_NODE;
+    /// The router numbers its own changes from here on, which no task of the server reaches.
+    pub(crate) const FIRST_NUMBER_OF_OWN_CHANGES: u64 = Self::FIRST_OWN_NUMBER + (1 << 61);
 
     /// The sender of the request.
     #[inline]
