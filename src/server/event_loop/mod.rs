@@ -7,7 +7,7 @@
 //!  clients ------------requests-----> front end -+
 //!  other nodes --------messages-----> inbox ---->+--> turn --> replies, messages to other nodes
 //!  disk threads -------reports------------------>+        \--> jobs for the disk threads
-//!  tasks --------------other inputs-> inbox ---->+
+//!  tasks, timers ------other inputs-> inbox ---->+
 //! ```
 //!
 //! One poll waits for all of these, and for the time at which the next turn is due. It has the
@@ -43,9 +43,11 @@
 mod cluster_changes;
 mod free_memory;
 pub(super) mod like_redis;
+mod periodic;
 mod risks;
 mod start;
 pub(super) mod tasks;
+mod timers;
 pub mod turn_timer;
 
 use std::cell::RefCell;
@@ -77,14 +79,14 @@ use crate::replica::group::{Effects, Group, Input};
 use crate::replica::router::Router;
 use crate::replica::storage::JournalFeed;
 use crate::server::frontend::{Output, Shared};
+use periodic::Periodic;
 use tasks::Tasks;
 use turn_timer::TurnTimer;
 
 #[doc(hidden)]
 pub use crate::old_paths::event_loop::*;
 
-/// Maximum time that a stopping node waits until all requests are answered. This is also the
-/// maximum time between two turns.
+/// Maximum time that a stopping node waits until all requests are answered.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum time that a stopping node waits until the other nodes have received its last messages.
@@ -116,6 +118,7 @@ pub(super) struct EventLoop {
     /// The hash of the users that the front ends have.
     users_hash: u64,
     own_requests: Rc<OwnRequests>,
+    periodic: Periodic,
     feed: JournalFeed,
     turn_timer: TurnTimer,
     /// The time at which a stopping node exits, even if requests are unanswered. `None` until it is
@@ -167,7 +170,8 @@ impl EventLoop {
                 // sort them now.
                 platform::sort_freed_memory();
             }
-            self.wait_for_turn(Instant::now() + wait.min(STOP_TIMEOUT), &tasks)?;
+            let turn_at = Instant::now() + wait.min(STOP_TIMEOUT);
+            self.wait_for_turn(turn_at.min(self.periodic.wake_at()), &tasks)?;
             // The task above has already begun the stop. An error means that it couldn't wait for
             // signals.
             if let Some(result) = signal.take() {
@@ -262,6 +266,7 @@ impl EventLoop {
             self.take_bootstrap_requests();
         }
 
+        self.periodic.run_timers(self.router.borrow().group());
         let mut effects = self.run_router(reports);
         self.inbox.can_wait.set(effects.can_wait);
         self.reports.let_wait(effects.can_wait);

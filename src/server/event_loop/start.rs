@@ -9,10 +9,11 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::task::spawn_local;
 
+use super::EventLoop;
 use super::like_redis::Watch;
+use super::periodic::Periodic;
 use super::risks::{self, Exposure};
 use super::turn_timer::TurnTimer;
-use super::{EventLoop, free_memory};
 use crate::replica::group::{Group, Input, Peer, Ticket};
 use crate::replica::lifecycle::machine::Beginning;
 use crate::replica::router::Router;
@@ -109,6 +110,7 @@ impl EventLoop {
         let sockets = Sockets::new(front_ends.sockets().registry()?);
         let peers = parts.connect_peers(own, disk.clone(), keys, sockets);
         let driver = parts.start_lifecycle(&peers, remembered);
+        let periodic = Periodic::new(Rc::clone(&peers));
 
         Ok(Self {
             settings: settings.clone(),
@@ -129,6 +131,7 @@ impl EventLoop {
             outputs: Vec::new(),
             // This is the hash of the initial users, with which the front ends start.
             users_hash: 0,
+            periodic,
             feed: JournalFeed::default(),
             turn_timer: TurnTimer::start(),
             stop_by: None,
@@ -168,7 +171,6 @@ impl EventLoop {
     }
 
     fn watch_memory(&self) {
-        spawn_local(free_memory::report(Rc::clone(&self.router), Rc::clone(&self.inbox)));
         spawn_local(unused_memory::return_it(Rc::clone(&self.router), Arc::clone(&self.shared)));
     }
 

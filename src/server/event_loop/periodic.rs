@@ -1,0 +1,55 @@
+//! The work of the [timers](super::timers), which the event loop does just before a turn.
+//!
+//! It reads the group, and never changes it: a measurement reaches the router as an input of that
+//! turn. I/O that may block runs as a [`Job`], which gets the values that it needs.
+
+use std::rc::Rc;
+
+use tokio::time::Instant;
+
+use super::free_memory;
+use super::timers::{Timer, TimerTable};
+use crate::replica::group::Group;
+use crate::server::peers::Peers;
+use crate::server::queues::job::Job;
+
+/// The timers, and what their work remembers from one time to the next.
+pub(super) struct Periodic {
+    timers: TimerTable,
+    peers: Rc<Peers>,
+    free_memory: Job<()>,
+}
+
+impl Periodic {
+    /// All timers expire before the first turn.
+    pub fn new(peers: Rc<Peers>) -> Self {
+        Self { free_memory: Job::default(), timers: TimerTable::new(Instant::now()), peers }
+    }
+
+    /// The time at which a turn is needed for a timer.
+    pub fn wake_at(&self) -> Instant {
+        self.timers.wake_at()
+    }
+
+    /// Does the work of the timers that are due.
+    pub fn run_timers(&mut self, group: &Group) {
+        let now = Instant::now();
+        while let Some(timer) = self.timers.next_expired(now) {
+            self.on_timer(timer, group);
+        }
+    }
+
+    fn on_timer(&mut self, timer: Timer, group: &Group) {
+        match timer {
+            Timer::FreeMemory => self.measure_free_memory(group),
+        }
+    }
+
+    /// Measures the free memory, if a snapshot may need some.
+    fn measure_free_memory(&mut self, group: &Group) {
+        // Reading the statistics of all control groups is a third of an idle node's system calls.
+        if free_memory::may_be_needed(group.fsm()) {
+            self.free_memory.start(free_memory::report(Rc::clone(&self.peers.inbox)));
+        }
+    }
+}
