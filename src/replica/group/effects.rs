@@ -19,7 +19,7 @@ use crate::raft::message::{AppendResponse, Message};
 use crate::raft::{ClusterId, DiskWrite, Entry, EntryId, Fetch, Index, NodeId, Time, WriteSeq};
 use crate::request::client_list::ClientList;
 use crate::request::tracking::Note;
-use crate::request::{Batch, MemoryLimit, Reply, Request};
+use crate::request::{Batch, MemoryLimit, Problem, Reply, Request};
 use crate::util::format::Program;
 
 /// The bytes that show that a connection carries large packets. A jumbo frame has about half as many.
@@ -95,6 +95,13 @@ pub enum Input {
     Buffers(ClientBuffers),
     /// The machine, or the container, has this many bytes of memory free.
     FreeMemory(u64),
+    /// The latest results of the server's checks of links, names, the certificate and an idle disk.
+    Checked {
+        /// The problems that they have found.
+        problems: Vec<Problem>,
+        /// The other members with which this node has been connected in both directions.
+        linked: Vec<NodeId>,
+    },
     /// A write is durable, and so are all writes before it.
     Durable {
         /// The number of the write.

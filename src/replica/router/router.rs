@@ -17,7 +17,7 @@ use super::requests::replies::Clients;
 use super::requests::timeouts::Timeouts;
 use super::tracking::watches::Watches;
 use crate::acl::Claim;
-use crate::raft::{NodeId, Time};
+use crate::raft::Time;
 use crate::replica::group::requests::pending::reads_of;
 use crate::replica::group::{Counts, DefragCursor, Group, Input, Now, ReadPermit};
 use crate::replica::shards::{self, Shards};
@@ -132,11 +132,6 @@ impl Router {
     /// Takes the results of the server's checks of links, names, the certificate and an idle disk.
     pub fn set_checked(&mut self, problems: Vec<Problem>) {
         self.monitor.problems.checked = problems;
-    }
-
-    /// Takes the other members with which this node has been connected in both directions.
-    pub(crate) fn set_linked(&mut self, now: Time, linked: &[NodeId]) {
-        self.monitor.note_linked(&self.group, &self.clients.remote.peers, now, linked);
     }
 
     /// Takes the time from which on the node's history has all states, or 0 if there is none.

@@ -158,6 +158,13 @@ impl Router {
             Input::Peer { from, .. } if self.group.ignores(from) => {}
             Input::Peer { from, message } => self.on_peer(now, from, message),
 
+            // The server has measured these.
+            Input::Checked { problems, linked } => {
+                self.set_checked(problems);
+                let peers = &self.clients.remote.peers;
+                self.monitor.note_linked(&self.group, peers, now.time, &linked);
+            }
+
             // These concern the router first, and then the group.
             Input::ConnectionClosed { connection } => {
                 self.close(now, connection);

@@ -10,7 +10,10 @@ use tokio::time::Instant;
 use super::free_memory;
 use super::timers::{Timer, TimerTable};
 use crate::replica::group::Group;
+use crate::server::config::Settings;
+use crate::server::disk::clock_file;
 use crate::server::peers::Peers;
+use crate::server::peers::checks::Checks;
 use crate::server::queues::job::Job;
 
 /// The timers, and what their work remembers from one time to the next.
@@ -18,12 +21,18 @@ pub(super) struct Periodic {
     timers: TimerTable,
     peers: Rc<Peers>,
     free_memory: Job<()>,
+    checks: Checks,
 }
 
 impl Periodic {
     /// All timers expire before the first turn.
-    pub fn new(peers: Rc<Peers>) -> Self {
-        Self { free_memory: Job::default(), timers: TimerTable::new(Instant::now()), peers }
+    pub fn new(settings: &Settings, peers: Rc<Peers>) -> Self {
+        Self {
+            free_memory: Job::default(),
+            checks: Checks::new(settings.tls.clone(), settings.data_dir.join(clock_file::NAME)),
+            timers: TimerTable::new(Instant::now()),
+            peers,
+        }
     }
 
     /// The time at which a turn is needed for a timer.
@@ -42,6 +51,7 @@ impl Periodic {
     fn on_timer(&mut self, timer: Timer, group: &Group) {
         match timer {
             Timer::FreeMemory => self.measure_free_memory(group),
+            Timer::Checks => self.checks.report(group.raft(), &self.peers),
         }
     }
 

@@ -9,10 +9,13 @@ use tokio::time::Instant;
 pub(super) enum Timer {
     /// Measures the free memory of the machine.
     FreeMemory,
+    /// Starts the checks of the other members and the disk that are due, and reports their results.
+    Checks,
 }
 
 /// The interval of each timer. Timers that are due together expire in this order.
-const INTERVALS: &[(Timer, Duration)] = &[(Timer::FreeMemory, Duration::from_secs(1))];
+const INTERVALS: &[(Timer, Duration)] =
+    &[(Timer::FreeMemory, Duration::from_secs(1)), (Timer::Checks, Duration::from_millis(100))];
 
 /// A timer may expire this late. That is longer than the usual interval of heartbeats, so it mostly
 /// expires before a turn that is due anyway, and an idle node doesn't wake up for it.

@@ -4,7 +4,6 @@
 //! an idle cluster writes nothing. So each node regularly makes a new connection to every other
 //! member, and syncs a file while its journal is idle. The router gets the results.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
@@ -12,23 +11,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
-use tokio::time::{Instant, sleep};
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::Instant;
 
 use super::dial::{TlsProblem, dial_member};
 use super::{Peers, names};
 use crate::os;
-use crate::raft::{Index, NodeId};
-use crate::replica::group::{Peer, Run};
+use crate::raft::{Index, NodeId, Raft};
+use crate::replica::group::{Input, Peer, Run};
 use crate::replica::peer::LinkClass;
-use crate::replica::router::{Router, STALLED_AFTER, stalled};
+use crate::replica::router::{STALLED_AFTER, stalled};
 use crate::request::warnings::{self, Warning};
 use crate::request::{Problem, Severity};
-use crate::server::system::platform;
+use crate::server::queues::job::Job;
 use crate::tls::Tls;
-
-/// The time between two looks at the members and at the results.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The time between two checks of a member, or of an idle disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,7 +32,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The checks of one member.
 #[derive(Default)]
 struct Check {
-    task: Option<JoinHandle<Vec<Problem>>>,
+    probe: Job<Vec<Problem>>,
     /// When the last check began, and the member's process instance that was connected then.
     begun: Option<(Instant, Option<Run>)>,
     found: Vec<Problem>,
@@ -54,28 +50,33 @@ struct DiskCheck {
     durable: Index,
 }
 
-/// Checks the other members, the disk and the certificate, and gives the router the problems, until
-/// the node stops. `file` is one in the data directory that is written regularly.
-pub async fn run(
-    router: Rc<RefCell<Router>>,
-    peers: Rc<Peers>,
+/// The checks of the other members, of the disk and of the certificate.
+pub struct Checks {
+    members: BTreeMap<NodeId, Check>,
+    disk: DiskCheck,
     tls: Option<Arc<Tls>>,
-    file: PathBuf,
-) {
-    let own = peers.own();
-    let mut checks = BTreeMap::<NodeId, Check>::new();
-    let mut disk = DiskCheck { file, sync: None, begun_at: Instant::now(), durable: Index(0) };
+}
 
-    while !peers.lifecycle.is_stopping() {
-        let members: Vec<_> =
-            router.borrow().group().raft().membership().iter().map(|(node, _)| node).collect();
-        checks.retain(|node, _| members.contains(node));
+impl Checks {
+    /// `file` is one in the data directory that is written regularly.
+    pub fn new(tls: Option<Arc<Tls>>, file: PathBuf) -> Self {
+        let disk = DiskCheck { file, sync: None, begun_at: Instant::now(), durable: Index(0) };
+        Self { members: BTreeMap::new(), disk, tls }
+    }
+
+    /// Starts the checks that are due, and submits the latest results. A stopping node checks nothing.
+    pub fn report(&mut self, raft: &Raft, peers: &Rc<Peers>) {
+        if peers.lifecycle.is_stopping() {
+            return;
+        }
+        let members = raft.membership();
+        self.members.retain(|&node, _| members.contains(node));
 
         let mut problems = Vec::new();
         let mut linked = Vec::new();
-        for node in members.into_iter().filter(|&node| node != own.node) {
-            let check = checks.entry(node).or_default();
-            check.probe_if_due(&peers, node).await;
+        for (node, _) in members.iter().filter(|&(node, _)| node != raft.id()) {
+            let check = self.members.entry(node).or_default();
+            check.probe_if_due(peers, node);
             problems.extend_from_slice(&check.found);
             let is_linked_both_ways =
                 check.has_connected && peers.announced.borrow().contains_key(&node);
@@ -84,16 +85,11 @@ pub async fn run(
             }
         }
 
-        if let Some(problem) = disk.sync_if_due(&router.borrow(), own.node) {
-            problems.push(problem);
+        problems.extend(self.disk.sync_if_due(raft));
+        if let Some(tls) = &self.tls {
+            problems.extend(check_certificate(tls, &peers.own(), peers));
         }
-        if let Some(tls) = &tls {
-            problems.extend(check_certificate(tls, &own, &peers));
-        }
-
-        router.borrow_mut().set_checked(problems);
-        router.borrow_mut().set_linked(platform::now().time, &linked);
-        sleep(LOOK_INTERVAL).await;
+        peers.inbox.submit(Input::Checked { problems, linked });
     }
 }
 
@@ -114,11 +110,10 @@ fn check_certificate(tls: &Tls, own: &Peer, peers: &Peers) -> Vec<Problem> {
 
 impl DiskCheck {
     /// Begins the next sync if it is due. Returns a problem if the last one hangs.
-    fn sync_if_due(&mut self, router: &Router, own: NodeId) -> Option<Problem> {
-        let raft = router.group().raft();
+    fn sync_if_due(&mut self, raft: &Raft) -> Option<Problem> {
         if self.sync.as_ref().is_some_and(|sync| !sync.is_finished()) {
             let hangs = self.begun_at.elapsed() >= STALLED_AFTER;
-            return hangs.then(|| stalled(raft, own));
+            return hangs.then(|| stalled(raft, raft.id()));
         }
         if self.begun_at.elapsed() < CHECK_INTERVAL {
             return None;
@@ -140,9 +135,9 @@ impl DiskCheck {
 impl Check {
     /// Takes the result of a check, and begins the next one if it is due. It is due at once if the
     /// member has connected or disconnected.
-    async fn probe_if_due(&mut self, peers: &Rc<Peers>, node: NodeId) {
-        if let Some(task) = self.task.take_if(|task| task.is_finished()) {
-            self.found = task.await.unwrap_or_default();
+    fn probe_if_due(&mut self, peers: &Rc<Peers>, node: NodeId) {
+        if let Some(found) = self.probe.take_result() {
+            self.found = found;
             self.has_connected =
                 self.found.iter().all(|problem| problem.severity != Severity::Broken);
         }
@@ -151,9 +146,9 @@ impl Check {
         let is_due = self
             .begun
             .is_none_or(|(at, checked_run)| checked_run != run || at.elapsed() >= CHECK_INTERVAL);
-        if is_due && self.task.is_none() {
+        if is_due && !self.probe.is_running() {
             self.begun = Some((Instant::now(), run));
-            self.task = Some(spawn_local(check_member(Rc::clone(peers), node)));
+            self.probe.start(check_member(Rc::clone(peers), node));
         }
     }
 }

@@ -1,5 +1,8 @@
 //! I/O that the event loop starts, and whose result it takes later without waiting.
 
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+
 use tokio::task::{JoinHandle, spawn_local};
 
 /// A place for one task. So a disk or a peer that hangs can't make tasks pile up.
@@ -24,5 +27,14 @@ impl<T: 'static> Job<T> {
     /// Whether a task was started, and hasn't finished.
     pub fn is_running(&self) -> bool {
         self.task.as_ref().is_some_and(|task| !task.is_finished())
+    }
+
+    /// Returns the result of a task that has finished, once. A task that has panicked has none.
+    pub fn take_result(&mut self) -> Option<T> {
+        let task = self.task.take_if(|task| task.is_finished())?;
+        match pin!(task).poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(result) => result.ok(),
+            Poll::Pending => None,
+        }
     }
 }
