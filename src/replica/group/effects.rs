@@ -102,6 +102,8 @@ pub enum Input {
         /// The other members with which this node has been connected in both directions.
         linked: Vec<NodeId>,
     },
+    /// The named connections of this node have changed, or their list has to be sent again.
+    OwnClients(Arc<ClientList>),
     /// A write is durable, and so are all writes before it.
     Durable {
         /// The number of the write.

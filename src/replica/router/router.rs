@@ -19,13 +19,13 @@ use super::tracking::watches::Watches;
 use crate::acl::Claim;
 use crate::raft::Time;
 use crate::replica::group::requests::pending::reads_of;
-use crate::replica::group::{Counts, DefragCursor, Group, Input, Now, ReadPermit};
+use crate::replica::group::{Counts, DefragCursor, Group, Input, Now, PeerMessage, ReadPermit};
 use crate::replica::shards::{self, Shards};
 use crate::request::client_list::ClientList;
 use crate::request::directory::Directory;
 use crate::request::shards::SLOTS;
 use crate::request::{Availability, Health, Problem, Reply, Request, Status};
-use crate::util::format::Format;
+use crate::util::format::{Feature, Format};
 
 /// A node without its disk, its sockets and its clocks. See the [module](super).
 pub struct Router {
@@ -154,9 +154,16 @@ impl Router {
         self.pathfinder.path(self.group.raft())
     }
 
-    /// Takes the named connections of this node, for the CLIENT LIST of other shards.
-    pub(crate) fn set_own_clients(&mut self, list: Arc<ClientList>) {
-        self.shards.hold_clients(self.group.raft().id(), list);
+    /// Sends the named connections of this node to the other members, and keeps them for the CLIENT
+    /// LIST of other shards.
+    pub(super) fn share_own_clients(&mut self, list: Arc<ClientList>) {
+        let raft = self.group.raft();
+        if self.group.fsm().format().has(Feature::ClientLists) {
+            for (node, _) in raft.membership().iter().filter(|&(node, _)| node != raft.id()) {
+                self.clients.outbox.messages.push((node, PeerMessage::Clients(Arc::clone(&list))));
+            }
+        }
+        self.shards.hold_clients(raft.id(), list);
     }
 
     /// Sets or ends the hold. A turn has to follow, which answers or dispatches the requests that

@@ -164,6 +164,7 @@ impl Router {
                 let peers = &self.clients.remote.peers;
                 self.monitor.note_linked(&self.group, peers, now.time, &linked);
             }
+            Input::OwnClients(list) => self.share_own_clients(list),
 
             // These concern the router first, and then the group.
             Input::ConnectionClosed { connection } => {

@@ -43,6 +43,7 @@
 mod cluster_changes;
 mod free_memory;
 pub(super) mod like_redis;
+mod named_clients;
 mod periodic;
 mod risks;
 mod start;

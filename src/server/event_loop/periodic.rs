@@ -4,14 +4,17 @@
 //! turn. I/O that may block runs as a [`Job`], which gets the values that it needs.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use tokio::time::Instant;
 
 use super::free_memory;
+use super::named_clients::NamedClients;
 use super::timers::{Timer, TimerTable};
-use crate::replica::group::Group;
+use crate::replica::group::{Group, Input};
 use crate::server::config::Settings;
 use crate::server::disk::clock_file;
+use crate::server::frontend::Shared;
 use crate::server::peers::Peers;
 use crate::server::peers::checks::Checks;
 use crate::server::queues::job::Job;
@@ -20,18 +23,22 @@ use crate::server::queues::job::Job;
 pub(super) struct Periodic {
     timers: TimerTable,
     peers: Rc<Peers>,
+    shared: Arc<Shared>,
     free_memory: Job<()>,
     checks: Checks,
+    named_clients: NamedClients,
 }
 
 impl Periodic {
     /// All timers expire before the first turn.
-    pub fn new(settings: &Settings, peers: Rc<Peers>) -> Self {
+    pub fn new(settings: &Settings, peers: Rc<Peers>, shared: Arc<Shared>) -> Self {
         Self {
             free_memory: Job::default(),
             checks: Checks::new(settings.tls.clone(), settings.data_dir.join(clock_file::NAME)),
+            named_clients: NamedClients::default(),
             timers: TimerTable::new(Instant::now()),
             peers,
+            shared,
         }
     }
 
@@ -52,6 +59,7 @@ impl Periodic {
         match timer {
             Timer::FreeMemory => self.measure_free_memory(group),
             Timer::Checks => self.checks.report(group.raft(), &self.peers),
+            Timer::NamedClients => self.send_named_clients(group),
         }
     }
 
@@ -61,5 +69,12 @@ impl Periodic {
         if free_memory::may_be_needed(group.fsm()) {
             self.free_memory.start(free_memory::report(Rc::clone(&self.peers.inbox)));
         }
+    }
+
+    fn send_named_clients(&mut self, group: &Group) {
+        if let Some(list) = self.named_clients.list_if_due(group, &self.shared) {
+            self.peers.inbox.submit(Input::OwnClients(list));
+        }
+        self.timers.set(Timer::NamedClients, Instant::now() + self.named_clients.pause());
     }
 }

@@ -38,7 +38,7 @@ use crate::server::offline::password_reset;
 use crate::server::peers::auth::access::Access;
 use crate::server::peers::auth::key_rotation;
 use crate::server::peers::sockets::Sockets;
-use crate::server::peers::{Peers, client_lists, incoming};
+use crate::server::peers::{Peers, incoming};
 use crate::server::queues::disk_reports::Reports;
 use crate::server::queues::inbox::Inbox;
 use crate::server::system::unused_memory;
@@ -110,7 +110,7 @@ impl EventLoop {
         let sockets = Sockets::new(front_ends.sockets().registry()?);
         let peers = parts.connect_peers(own, disk.clone(), keys, sockets);
         let driver = parts.start_lifecycle(&peers, remembered);
-        let periodic = Periodic::new(settings, Rc::clone(&peers));
+        let periodic = Periodic::new(settings, Rc::clone(&peers), Arc::clone(&shared));
 
         Ok(Self {
             settings: settings.clone(),
@@ -152,7 +152,6 @@ impl EventLoop {
         if self.settings.demands_password() {
             spawn_local(key_rotation::replace_exposed_key(router(), Rc::clone(&self.own_requests)));
         }
-        spawn_local(client_lists::run(router(), peers(), Arc::clone(&self.shared)));
         Ok(())
     }
 

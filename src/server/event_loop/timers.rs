@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::named_clients;
+
 /// Work that the event loop does regularly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Timer {
@@ -11,11 +13,16 @@ pub(super) enum Timer {
     FreeMemory,
     /// Starts the checks of the other members and the disk that are due, and reports their results.
     Checks,
+    /// Sends the list of named connections, if it has changed.
+    NamedClients,
 }
 
 /// The interval of each timer. Timers that are due together expire in this order.
-const INTERVALS: &[(Timer, Duration)] =
-    &[(Timer::FreeMemory, Duration::from_secs(1)), (Timer::Checks, Duration::from_millis(100))];
+const INTERVALS: &[(Timer, Duration)] = &[
+    (Timer::FreeMemory, Duration::from_secs(1)),
+    (Timer::Checks, Duration::from_millis(100)),
+    (Timer::NamedClients, named_clients::PAUSE),
+];
 
 /// A timer may expire this late. That is longer than the usual interval of heartbeats, so it mostly
 /// expires before a turn that is due anyway, and an idle node doesn't wake up for it.

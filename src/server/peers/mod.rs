@@ -24,7 +24,6 @@
 
 pub mod auth;
 pub(crate) mod checks;
-pub(crate) mod client_lists;
 pub mod dial;
 mod frame_queue;
 pub(crate) mod hooks;
