@@ -104,6 +104,8 @@ pub enum Input {
     },
     /// The named connections of this node have changed, or their list has to be sent again.
     OwnClients(Arc<ClientList>),
+    /// The node's history has all states from this time on, in milliseconds since 1970; 0 if it has none.
+    HistorySince(u64),
     /// A write is durable, and so are all writes before it.
     Durable {
         /// The number of the write.

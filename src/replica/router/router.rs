@@ -43,7 +43,8 @@ pub struct Router {
     pub(super) prefetch: Prefetch,
     pub(super) own_changes: OwnChanges,
     pub(super) hold: Option<Hold>,
-    history_since_ms: u64,
+    /// See [`Input::HistorySince`].
+    pub(super) history_since_ms: u64,
 }
 
 impl Router {
@@ -132,11 +133,6 @@ impl Router {
     /// Takes the results of the server's checks of links, names, the certificate and an idle disk.
     pub fn set_checked(&mut self, problems: Vec<Problem>) {
         self.monitor.problems.checked = problems;
-    }
-
-    /// Takes the time from which on the node's history has all states, or 0 if there is none.
-    pub(crate) fn set_history_since(&mut self, wall_ms: u64) {
-        self.history_since_ms = wall_ms;
     }
 
     pub(super) fn status(&self, now: Now) -> Status {

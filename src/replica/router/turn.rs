@@ -165,6 +165,7 @@ impl Router {
                 self.monitor.note_linked(&self.group, peers, now.time, &linked);
             }
             Input::OwnClients(list) => self.share_own_clients(list),
+            Input::HistorySince(wall_ms) => self.history_since_ms = wall_ms,
 
             // These concern the router first, and then the group.
             Input::ConnectionClosed { connection } => {

@@ -12,11 +12,9 @@
 //!
 //! A write that finds the disk full deletes history itself, and tries again.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirEntry, File};
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -29,14 +27,13 @@ use super::discard;
 use super::folder::PlainFile;
 use crate::os;
 use crate::raft::Index;
-use crate::replica::router::Router;
+use crate::replica::group::Group;
 use crate::replica::storage::backup::head_of;
 use crate::replica::storage::history::FOLDER;
 use crate::replica::storage::history::retention::{
     self, Inventory, Limits, Plan, Segment, Snapshot,
 };
 use crate::request::warnings::{self, Warning};
-use crate::server::frontend::Shared;
 use crate::server::system::platform;
 use crate::wal::archive::Archive;
 use crate::wal::segment::{self, Header};
@@ -125,18 +122,22 @@ impl Keeper {
         Some(keeper)
     }
 
-    /// Compares the clocks, and tells the status how far the history reaches, while the node runs.
-    pub async fn report(self: Arc<Self>, router: Rc<RefCell<Router>>, shared: Arc<Shared>) {
-        loop {
-            let now = platform::now();
-            let agrees = router.borrow().group().has_agreeing_clock(now);
-            self.agreed_now_ms.store(if agrees { now.wall_ms } else { 0 }, Relaxed);
+    /// Compares the clocks, and notes the disk space that the group needs.
+    pub(crate) fn observe(&self, group: &Group) {
+        let now = platform::now();
+        let agrees = group.has_agreeing_clock(now);
+        self.agreed_now_ms.store(if agrees { now.wall_ms } else { 0 }, Relaxed);
+        self.needed_bytes.store(group.needed_disk_bytes(), Relaxed);
+    }
 
-            self.needed_bytes.store(router.borrow().group().needed_disk_bytes(), Relaxed);
-            router.borrow_mut().set_history_since(self.since_ms.load(Relaxed));
-            shared.set_warnings("history", Vec::from_iter(self.shortfall.lock().clone()));
-            tokio::time::sleep(INTERVAL / 2).await;
-        }
+    /// The time from which on all states are within reach, in milliseconds since 1970, or 0.
+    pub(crate) fn since_ms(&self) -> u64 {
+        self.since_ms.load(Relaxed)
+    }
+
+    /// The warning that a lack of room has cut the history short, if it has.
+    pub(crate) fn warning(&self) -> Option<Warning> {
+        self.shortfall.lock().clone()
     }
 
     /// Deletes what is too old or too much. It leaves the node room for its next snapshot.

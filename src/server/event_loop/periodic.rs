@@ -14,6 +14,7 @@ use super::timers::{Timer, TimerTable};
 use crate::replica::group::{Group, Input};
 use crate::server::config::Settings;
 use crate::server::disk::clock_file;
+use crate::server::disk::history::Keeper;
 use crate::server::frontend::Shared;
 use crate::server::peers::Peers;
 use crate::server::peers::checks::Checks;
@@ -27,15 +28,22 @@ pub(super) struct Periodic {
     free_memory: Job<()>,
     checks: Checks,
     named_clients: NamedClients,
+    history: Option<Arc<Keeper>>,
 }
 
 impl Periodic {
     /// All timers expire before the first turn.
-    pub fn new(settings: &Settings, peers: Rc<Peers>, shared: Arc<Shared>) -> Self {
+    pub fn new(
+        settings: &Settings,
+        peers: Rc<Peers>,
+        shared: Arc<Shared>,
+        history: Option<Arc<Keeper>>,
+    ) -> Self {
         Self {
             free_memory: Job::default(),
             checks: Checks::new(settings.tls.clone(), settings.data_dir.join(clock_file::NAME)),
             named_clients: NamedClients::default(),
+            history,
             timers: TimerTable::new(Instant::now()),
             peers,
             shared,
@@ -60,6 +68,7 @@ impl Periodic {
             Timer::FreeMemory => self.measure_free_memory(group),
             Timer::Checks => self.checks.report(group.raft(), &self.peers),
             Timer::NamedClients => self.send_named_clients(group),
+            Timer::History => self.follow_history(group),
         }
     }
 
@@ -76,5 +85,12 @@ impl Periodic {
             self.peers.inbox.submit(Input::OwnClients(list));
         }
         self.timers.set(Timer::NamedClients, Instant::now() + self.named_clients.pause());
+    }
+
+    fn follow_history(&self, group: &Group) {
+        let Some(history) = &self.history else { return };
+        history.observe(group);
+        self.peers.inbox.submit(Input::HistorySince(history.since_ms()));
+        self.shared.set_warnings("history", Vec::from_iter(history.warning()));
     }
 }

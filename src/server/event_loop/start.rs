@@ -25,7 +25,6 @@ use crate::server::client_io::ports::ClientPorts;
 use crate::server::config::{PeerLimits, Settings};
 use crate::server::disk::acknowledged_file::AcknowledgedFile;
 use crate::server::disk::clock_file;
-use crate::server::disk::history::Keeper;
 use crate::server::disk::journal::Journal;
 use crate::server::disk::key_file::KeyFile;
 use crate::server::error::StartError;
@@ -53,7 +52,6 @@ impl EventLoop {
         nodes: Vec<StdListener>,
     ) -> Result<Self, StartError> {
         let disk = started.disk.clone();
-        let history = started.history.take();
         let wal = started.journal.take();
         let watch = Watch::begin(settings, &started);
         let peer_addresses = nodes.iter().flat_map(StdListener::local_addr).collect();
@@ -64,7 +62,7 @@ impl EventLoop {
             event_loop.journal.start(wal)?;
         }
         event_loop.serve_other_nodes(nodes)?;
-        event_loop.keep_files(disk, history);
+        event_loop.keep_files(disk);
         event_loop.watch_memory();
         event_loop.watch_risks(exposure);
         if let Some(watch) = watch {
@@ -88,7 +86,7 @@ impl EventLoop {
         started: Started,
         clients: ClientPorts,
     ) -> Result<Self, StartError> {
-        let Started { group, unjoined, own, disk, keys, beginning, .. } = started;
+        let Started { group, unjoined, own, disk, keys, beginning, history, .. } = started;
         let mut frontends = clients.open(settings)?;
         let is_protected =
             settings.extras.like_redis.as_ref().is_some_and(|start| start.is_protected);
@@ -110,7 +108,7 @@ impl EventLoop {
         let sockets = Sockets::new(front_ends.sockets().registry()?);
         let peers = parts.connect_peers(own, disk.clone(), keys, sockets);
         let driver = parts.start_lifecycle(&peers, remembered);
-        let periodic = Periodic::new(settings, Rc::clone(&peers), Arc::clone(&shared));
+        let periodic = Periodic::new(settings, Rc::clone(&peers), Arc::clone(&shared), history);
 
         Ok(Self {
             settings: settings.clone(),
@@ -155,16 +153,13 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Starts the tasks for the small files of the data directory, and for its history.
-    fn keep_files(&self, disk: StdDisk, history: Option<Arc<Keeper>>) {
+    /// Starts the tasks for the small files of the data directory.
+    fn keep_files(&self, disk: StdDisk) {
         let router = || Rc::clone(&self.router);
         let dir = self.settings.data_dir.clone();
         spawn_local(clock_file::run(disk, router(), Rc::clone(&self.inbox)));
         spawn_local(Arc::clone(&self.acknowledged_file).run(router()));
         spawn_local(password_reset::propose_note(dir, Rc::clone(&self.own_requests)));
-        if let Some(history) = history {
-            spawn_local(history.report(router(), Arc::clone(&self.shared)));
-        }
     }
 
     fn watch_memory(&self) {

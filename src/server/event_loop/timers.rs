@@ -15,6 +15,8 @@ pub(super) enum Timer {
     Checks,
     /// Sends the list of named connections, if it has changed.
     NamedClients,
+    /// Tells the history the time and the space that it may use, and reports how far it reaches.
+    History,
 }
 
 /// The interval of each timer. Timers that are due together expire in this order.
@@ -22,6 +24,7 @@ const INTERVALS: &[(Timer, Duration)] = &[
     (Timer::FreeMemory, Duration::from_secs(1)),
     (Timer::Checks, Duration::from_millis(100)),
     (Timer::NamedClients, named_clients::PAUSE),
+    (Timer::History, Duration::from_millis(250)),
 ];
 
 /// A timer may expire this late. That is longer than the usual interval of heartbeats, so it mostly
