@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::auth::key_holders::KeyReport;
-use super::integrity::acknowledged::Run;
+use super::integrity::acknowledged::{AcknowledgedIndexes, Run};
 use super::messages::{Peer, PeerMessage, Probe};
 use super::pushes::SharedPush;
 use super::requests::buffers::ClientBuffers;
@@ -315,6 +315,8 @@ pub struct Effects {
     /// The record of passwords that the node has to store, if it has changed. The next start gets it in
     /// [`Requirepass`](super::Requirepass).
     pub password_record: Option<Record>,
+    /// The acknowledged indexes that the node has to store, unless its file has them already.
+    pub acknowledged_indexes: Option<Box<AcknowledgedIndexes>>,
     /// Whether the journal has to measure the disk, because little of it is left.
     pub measures_disk: bool,
     /// When the next turn is due, even without an input.

@@ -12,6 +12,7 @@ use super::effects::{CanWait, Effects, GroupInput, Output, RunEvent};
 use super::integrity::clone_check::ProcessInstances;
 use super::integrity::rollback_check::RollbackCheck;
 use super::integrity::state_check::StateChecks;
+use super::local_files::LocalFiles;
 use super::members::lag::Lag;
 use super::members::replacement::Replacements;
 use super::members::stopping::Stopping;
@@ -53,6 +54,7 @@ pub struct Group {
     pub(super) memory: Memory,
     pub(super) wall_clocks: WallClocks,
     pub(super) lag: Lag,
+    pub(super) local_files: LocalFiles,
     state_checks: StateChecks,
     applier: Applier,
     start_progress: StartProgress,
@@ -102,6 +104,7 @@ impl Group {
             memory,
             wall_clocks: WallClocks::default(),
             lag: Lag::default(),
+            local_files: LocalFiles::default(),
             applier: Applier::default(),
             stopping: None,
             awaits_link: false,
@@ -496,6 +499,9 @@ impl Group {
             ticks::send(core, now, envelope);
         }
 
+        self.write_local_files(now);
+
+        let core = &mut self.core;
         let has_stopped = self.stopping.is_some_and(|stopping| stopping.is_done(core, now.time));
         Effects {
             truncated: ready.truncated,

@@ -45,6 +45,7 @@ mod effects;
 mod group;
 pub mod integrity;
 pub(crate) mod invariants;
+mod local_files;
 mod members;
 mod messages;
 mod outputs;

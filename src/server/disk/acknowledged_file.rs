@@ -9,18 +9,14 @@
 //! CRC-32 of the rest u32 | number u64 | acknowledged indexes, as between nodes | zeros
 //! ```
 
-use std::cell::RefCell;
 use std::io::{self, Read};
 use std::path::Path;
-use std::rc::Rc;
 use std::sync::{Arc, Mutex, Once};
-use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
 use crate::replica::group::AcknowledgedIndexes;
-use crate::replica::router::Router;
 use crate::replica::storage::backup::SEED;
 use crate::util::encoding::{Reader, Wire};
 use crate::wal::{Disk, DiskFile, StdDisk};
@@ -31,9 +27,6 @@ pub use AcknowledgedFile as EvidenceFile;
 const NAME: &str = "acknowledged";
 
 const SLOT_BYTES: usize = 4096;
-
-/// The pause between two writes. Nothing is written if the indexes haven't changed.
-const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Reads the acknowledged indexes in a data directory, and the number of their slot. Without an
 /// intact slot they are empty, and the node learns them from its peers again.
@@ -116,14 +109,22 @@ impl AcknowledgedFile {
         file.sync_data()
     }
 
-    /// Runs for as long as the node does.
-    pub async fn run(self: Arc<Self>, router: Rc<RefCell<Router>>) {
-        loop {
-            sleep(INTERVAL).await;
-            let file = Arc::clone(&self);
-            let acknowledged = router.borrow().group().acknowledged_indexes().clone();
-            spawn_blocking(move || file.save(acknowledged)).await.ok();
+    /// Stores the latest indexes that turns have handed over, for as long as the node runs.
+    pub async fn run(self: Arc<Self>, mut latest: watch::Receiver<AcknowledgedIndexes>) {
+        while latest.changed().await.is_ok() {
+            let acknowledged = latest.borrow_and_update().clone();
+            if !self.has(&acknowledged) {
+                let file = Arc::clone(&self);
+                spawn_blocking(move || file.save(acknowledged)).await.ok();
+            }
         }
+    }
+
+    /// Whether these indexes are known to be stored. This doesn't wait for a write.
+    fn has(&self, acknowledged: &AcknowledgedIndexes) -> bool {
+        let Ok(saved) = self.saved.try_lock() else { return false };
+        let (_, stored) = &*saved;
+        stored == acknowledged
     }
 }
 

@@ -46,6 +46,7 @@ pub(super) mod like_redis;
 mod named_clients;
 mod periodic;
 mod risks;
+mod small_files;
 mod start;
 pub(super) mod tasks;
 mod timers;
@@ -62,9 +63,7 @@ use tokio::time::Instant;
 
 use super::client_io::FrontEnds;
 use super::config::Settings;
-use super::disk::acknowledged_file::AcknowledgedFile;
 use super::disk::journal::Journal;
-use super::disk::start_record::RecordFile;
 use super::error::StartError;
 use super::lifecycle::driver::Driver;
 use super::lifecycle::handle::Handle;
@@ -81,6 +80,7 @@ use crate::replica::router::Router;
 use crate::replica::storage::JournalFeed;
 use crate::server::frontend::{Output, Shared};
 use periodic::Periodic;
+use small_files::SmallFiles;
 use tasks::Tasks;
 use turn_timer::TurnTimer;
 
@@ -104,9 +104,7 @@ pub(super) struct EventLoop {
     inbox: Rc<Inbox>,
     peers: Rc<Peers>,
     journal: Rc<Journal>,
-    acknowledged_file: Arc<AcknowledgedFile>,
-    /// The record of a node that is started like Redis.
-    record_file: Option<Rc<RecordFile>>,
+    small_files: SmallFiles,
     reports: Reports,
     front_ends: FrontEnds,
     bell: Bell,
@@ -183,7 +181,7 @@ impl EventLoop {
 
         self.close_links(&tasks)?;
         self.journal.close();
-        self.acknowledged_file.save(self.router.borrow().group().acknowledged_indexes().clone());
+        self.small_files.close(self.router.borrow().group());
         self.restart_if_due()
     }
 
@@ -343,9 +341,7 @@ impl EventLoop {
         for job in effects.snapshots.drain(..) {
             self.journal.submit_snapshot(job);
         }
-        if let (Some(file), Some(record)) = (&self.record_file, effects.password_record.take()) {
-            file.update(|stored| stored.passwords = record);
-        }
+        self.small_files.write(effects);
     }
 
     /// Queues notices for the front ends if this node stops, has become the leader, or has other users.

@@ -13,6 +13,7 @@ use super::EventLoop;
 use super::like_redis::Watch;
 use super::periodic::Periodic;
 use super::risks::{self, Exposure};
+use super::small_files::SmallFiles;
 use super::turn_timer::TurnTimer;
 use crate::replica::group::{Group, Input, Peer, Ticket};
 use crate::replica::lifecycle::machine::Beginning;
@@ -23,7 +24,6 @@ use crate::request::tracking::Note;
 use crate::server::client_io::FrontEnds;
 use crate::server::client_io::ports::ClientPorts;
 use crate::server::config::{PeerLimits, Settings};
-use crate::server::disk::acknowledged_file::AcknowledgedFile;
 use crate::server::disk::clock_file;
 use crate::server::disk::journal::Journal;
 use crate::server::disk::key_file::KeyFile;
@@ -57,7 +57,7 @@ impl EventLoop {
         let peer_addresses = nodes.iter().flat_map(StdListener::local_addr).collect();
         let exposure = Exposure::new(clients.addresses_with_keys(), peer_addresses);
 
-        let mut event_loop = Self::assemble(settings, started, clients)?;
+        let event_loop = Self::assemble(settings, started, clients, watch.as_ref())?;
         if let Some(wal) = wal {
             event_loop.journal.start(wal)?;
         }
@@ -66,7 +66,6 @@ impl EventLoop {
         event_loop.watch_memory();
         event_loop.watch_risks(exposure);
         if let Some(watch) = watch {
-            event_loop.record_file = Some(Rc::clone(&watch.file));
             let Self { router, own_requests, shared, .. } = &event_loop;
             spawn_local(watch.run(Rc::clone(router), Rc::clone(own_requests), Arc::clone(shared)));
         }
@@ -85,6 +84,7 @@ impl EventLoop {
         settings: &Settings,
         started: Started,
         clients: ClientPorts,
+        watch: Option<&Watch>,
     ) -> Result<Self, StartError> {
         let Started { group, unjoined, own, disk, keys, beginning, history, .. } = started;
         let mut frontends = clients.open(settings)?;
@@ -108,6 +108,9 @@ impl EventLoop {
         let sockets = Sockets::new(front_ends.sockets().registry()?);
         let peers = parts.connect_peers(own, disk.clone(), keys, sockets);
         let driver = parts.start_lifecycle(&peers, remembered);
+
+        let record_file = watch.map(|watch| Rc::clone(&watch.file));
+        let small_files = SmallFiles::start(&settings.data_dir, disk, record_file);
         let periodic = Periodic::new(settings, Rc::clone(&peers), Arc::clone(&shared), history);
 
         Ok(Self {
@@ -119,8 +122,7 @@ impl EventLoop {
             own_requests: Rc::clone(&peers.access.requests),
             peers,
             journal: parts.journal,
-            acknowledged_file: AcknowledgedFile::new(&settings.data_dir, disk),
-            record_file: None,
+            small_files,
             reports,
             front_ends,
             bell,
@@ -158,7 +160,6 @@ impl EventLoop {
         let router = || Rc::clone(&self.router);
         let dir = self.settings.data_dir.clone();
         spawn_local(clock_file::run(disk, router(), Rc::clone(&self.inbox)));
-        spawn_local(Arc::clone(&self.acknowledged_file).run(router()));
         spawn_local(password_reset::propose_note(dir, Rc::clone(&self.own_requests)));
     }
 
