@@ -12,6 +12,7 @@ use super::requests::long_calls::Work;
 use super::requests::pending::PendingRequest;
 use super::requests::ticket::Ticket;
 use super::snapshots::jobs::{SnapshotJob, SnapshotReport};
+use super::time::clock_note::ClockNote;
 use super::tunnels::Tunnel;
 use crate::acl::Claim;
 use crate::acl::requirepass::Record;
@@ -317,6 +318,8 @@ pub struct Effects {
     pub password_record: Option<Record>,
     /// The acknowledged indexes that the node has to store, unless its file has them already.
     pub acknowledged_indexes: Option<Box<AcknowledgedIndexes>>,
+    /// The note about the clocks that the node has to store for its next start.
+    pub clock_note: Option<Box<ClockNote>>,
     /// Whether the journal has to measure the disk, because little of it is left.
     pub measures_disk: bool,
     /// When the next turn is due, even without an input.

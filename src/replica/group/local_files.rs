@@ -12,10 +12,14 @@ use crate::raft::Time;
 /// The time between two copies of the acknowledged indexes.
 const ACKNOWLEDGED_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The time between two notes about the clocks. The first is written at the first chance.
+const CLOCK_NOTE_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The time at which each file is due.
 #[derive(Debug, Default)]
 pub struct LocalFiles {
     acknowledged_at: Time,
+    clock_note_at: Time,
 }
 
 impl Group {
@@ -25,6 +29,13 @@ impl Group {
             self.local_files.acknowledged_at = now.time + ACKNOWLEDGED_INTERVAL;
             let acknowledged = Box::new(self.acknowledged_indexes().clone());
             self.core.outputs.effects.acknowledged_indexes = Some(acknowledged);
+        }
+
+        if now.time >= self.local_files.clock_note_at
+            && let Some(note) = self.clock_note(now)
+        {
+            self.local_files.clock_note_at = now.time + CLOCK_NOTE_INTERVAL;
+            self.core.outputs.effects.clock_note = Some(Box::new(note));
         }
     }
 }

@@ -5,12 +5,14 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::free_memory;
 use super::named_clients::NamedClients;
 use super::timers::{Timer, TimerTable};
+use crate::os;
 use crate::replica::group::{Group, Input};
 use crate::server::config::Settings;
 use crate::server::disk::clock_file;
@@ -19,6 +21,10 @@ use crate::server::frontend::Shared;
 use crate::server::peers::Peers;
 use crate::server::peers::checks::Checks;
 use crate::server::queues::job::Job;
+use crate::server::system::platform;
+
+/// The interval of [`Timer::WallClock`] while the node knows log time, and so depends less on that clock.
+const SETTLED_CLOCK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The timers, and what their work remembers from one time to the next.
 pub(super) struct Periodic {
@@ -29,6 +35,8 @@ pub(super) struct Periodic {
     checks: Checks,
     named_clients: NamedClients,
     history: Option<Arc<Keeper>>,
+    /// What the group was last told about the wall clock.
+    is_clock_synchronised: bool,
 }
 
 impl Periodic {
@@ -44,6 +52,7 @@ impl Periodic {
             checks: Checks::new(settings.tls.clone(), settings.data_dir.join(clock_file::NAME)),
             named_clients: NamedClients::default(),
             history,
+            is_clock_synchronised: true,
             timers: TimerTable::new(Instant::now()),
             peers,
             shared,
@@ -69,6 +78,7 @@ impl Periodic {
             Timer::Checks => self.checks.report(group.raft(), &self.peers),
             Timer::NamedClients => self.send_named_clients(group),
             Timer::History => self.follow_history(group),
+            Timer::WallClock => self.check_wall_clock(group),
         }
     }
 
@@ -92,5 +102,18 @@ impl Periodic {
         history.observe(group);
         self.peers.inbox.submit(Input::HistorySince(history.since_ms()));
         self.shared.set_warnings("history", Vec::from_iter(history.warning()));
+    }
+
+    fn check_wall_clock(&mut self, group: &Group) {
+        let is_synchronised = os::is_clock_synchronised();
+        if is_synchronised != self.is_clock_synchronised {
+            self.is_clock_synchronised = is_synchronised;
+            self.peers.inbox.submit(Input::ClockSynchronised(is_synchronised));
+        }
+
+        let knows_log_time = group.clock_note(platform::now()).is_some();
+        if knows_log_time {
+            self.timers.set(Timer::WallClock, Instant::now() + SETTLED_CLOCK_INTERVAL);
+        }
     }
 }

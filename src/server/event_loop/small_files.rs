@@ -10,8 +10,9 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 
-use crate::replica::group::{AcknowledgedIndexes, Effects, Group};
+use crate::replica::group::{AcknowledgedIndexes, ClockNote, Effects, Group};
 use crate::server::disk::acknowledged_file::AcknowledgedFile;
+use crate::server::disk::clock_file;
 use crate::server::disk::start_record::RecordFile;
 use crate::wal::StdDisk;
 
@@ -19,6 +20,7 @@ use crate::wal::StdDisk;
 pub(super) struct SmallFiles {
     acknowledged_file: Arc<AcknowledgedFile>,
     acknowledged: watch::Sender<AcknowledgedIndexes>,
+    clock_note: watch::Sender<Option<ClockNote>>,
     /// The record of a node that is started like Redis.
     record_file: Option<Rc<RecordFile>>,
 }
@@ -26,17 +28,23 @@ pub(super) struct SmallFiles {
 impl SmallFiles {
     /// Starts the tasks. `dir` is the directory of `disk`.
     pub fn start(dir: &Path, disk: StdDisk, record_file: Option<Rc<RecordFile>>) -> Self {
-        let acknowledged_file = AcknowledgedFile::new(dir, disk);
+        let acknowledged_file = AcknowledgedFile::new(dir, disk.clone());
         let acknowledged = watch::Sender::default();
         spawn_local(Arc::clone(&acknowledged_file).run(acknowledged.subscribe()));
 
-        Self { acknowledged_file, acknowledged, record_file }
+        let clock_note = watch::Sender::default();
+        spawn_local(clock_file::run(disk, clock_note.subscribe()));
+
+        Self { acknowledged_file, acknowledged, clock_note, record_file }
     }
 
     /// Takes the files from the effects of a turn, and begins to write them.
     pub fn write(&self, effects: &mut Effects) {
         if let Some(acknowledged) = effects.acknowledged_indexes.take() {
             self.acknowledged.send_replace(*acknowledged);
+        }
+        if let Some(note) = effects.clock_note.take() {
+            self.clock_note.send_replace(Some(*note));
         }
         if let (Some(file), Some(record)) = (&self.record_file, effects.password_record.take()) {
             file.update(|stored| stored.passwords = record);

@@ -24,7 +24,6 @@ use crate::request::tracking::Note;
 use crate::server::client_io::FrontEnds;
 use crate::server::client_io::ports::ClientPorts;
 use crate::server::config::{PeerLimits, Settings};
-use crate::server::disk::clock_file;
 use crate::server::disk::journal::Journal;
 use crate::server::disk::key_file::KeyFile;
 use crate::server::error::StartError;
@@ -51,7 +50,6 @@ impl EventLoop {
         clients: ClientPorts,
         nodes: Vec<StdListener>,
     ) -> Result<Self, StartError> {
-        let disk = started.disk.clone();
         let wal = started.journal.take();
         let watch = Watch::begin(settings, &started);
         let peer_addresses = nodes.iter().flat_map(StdListener::local_addr).collect();
@@ -62,7 +60,8 @@ impl EventLoop {
             event_loop.journal.start(wal)?;
         }
         event_loop.serve_other_nodes(nodes)?;
-        event_loop.keep_files(disk);
+        let requests = Rc::clone(&event_loop.own_requests);
+        spawn_local(password_reset::propose_note(settings.data_dir.clone(), requests));
         event_loop.watch_memory();
         event_loop.watch_risks(exposure);
         if let Some(watch) = watch {
@@ -153,14 +152,6 @@ impl EventLoop {
             spawn_local(key_rotation::replace_exposed_key(router(), Rc::clone(&self.own_requests)));
         }
         Ok(())
-    }
-
-    /// Starts the tasks for the small files of the data directory.
-    fn keep_files(&self, disk: StdDisk) {
-        let router = || Rc::clone(&self.router);
-        let dir = self.settings.data_dir.clone();
-        spawn_local(clock_file::run(disk, router(), Rc::clone(&self.inbox)));
-        spawn_local(password_reset::propose_note(dir, Rc::clone(&self.own_requests)));
     }
 
     fn watch_memory(&self) {

@@ -17,6 +17,8 @@ pub(super) enum Timer {
     NamedClients,
     /// Tells the history the time and the space that it may use, and reports how far it reaches.
     History,
+    /// Asks the kernel whether the wall clock is synchronised.
+    WallClock,
 }
 
 /// The interval of each timer. Timers that are due together expire in this order.
@@ -25,6 +27,7 @@ const INTERVALS: &[(Timer, Duration)] = &[
     (Timer::Checks, Duration::from_millis(100)),
     (Timer::NamedClients, named_clients::PAUSE),
     (Timer::History, Duration::from_millis(250)),
+    (Timer::WallClock, Duration::from_millis(100)),
 ];
 
 /// A timer may expire this late. That is longer than the usual interval of heartbeats, so it mostly
