@@ -8,7 +8,6 @@ use crate::replica::group::{Input, Ticket};
 use crate::request::{Reply, Request};
 use crate::server::error::StartError;
 use crate::server::lifecycle::directory;
-use crate::server::peers::tunnels;
 use crate::server::system::logging;
 
 impl EventLoop {
@@ -44,14 +43,7 @@ impl EventLoop {
         self.driver.take_replies(replies);
         for (_, reply) in replies {
             if let Reply::Status(status) = reply {
-                let router = self.router.borrow();
-                let members = router.group().raft().membership();
-                let facts = self.lifecycle.facts();
-                status.add_warnings(self.lifecycle.machine().warnings(facts, members));
-                // A node that replays its log may not have reached the map with the caller yet.
-                if router.group().is_current() {
-                    status.add_warnings(tunnels::warnings(&self.peers));
-                }
+                self.add_lifecycle_warnings(status, self.router.borrow().group());
             }
         }
     }

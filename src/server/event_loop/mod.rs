@@ -41,6 +41,7 @@
 //!    socket, still within that turn.
 
 mod cluster_changes;
+mod data_directory;
 mod free_memory;
 pub(super) mod like_redis;
 mod named_clients;
@@ -51,6 +52,7 @@ mod start;
 pub(super) mod tasks;
 mod timers;
 pub mod turn_timer;
+mod warnings;
 
 use std::cell::RefCell;
 use std::io;
@@ -213,9 +215,17 @@ impl EventLoop {
         let timeout = if self.peers.sockets.have_work() { Duration::ZERO } else { timeout };
         self.bell.wait(timeout, |timeout| self.front_ends.wait(timeout, &self.router.borrow()))?;
         self.turn_timer.begin();
-        tasks.run();
+        if tasks.are_woken() {
+            self.run_tasks(tasks);
+        }
         self.peers.sockets.serve(self.front_ends.sockets().take_peer_events());
         Ok(())
+    }
+
+    /// Lets the tasks continue, and takes what they leave for the event loop.
+    fn run_tasks(&mut self, tasks: &Tasks) {
+        tasks.run();
+        self.periodic.take_results(self.router.borrow().group());
     }
 
     fn needs_turn(&self) -> bool {

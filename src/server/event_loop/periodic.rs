@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::data_directory::{self, Findings};
 use super::free_memory;
 use super::named_clients::NamedClients;
+use super::risks::{Exposure, Risks};
 use super::timers::{Timer, TimerTable};
 use crate::os;
 use crate::replica::group::{Group, Input};
@@ -29,14 +31,19 @@ const SETTLED_CLOCK_INTERVAL: Duration = Duration::from_secs(5);
 /// The timers, and what their work remembers from one time to the next.
 pub(super) struct Periodic {
     timers: TimerTable,
+    pub(super) settings: Settings,
+    pub(super) shared: Arc<Shared>,
     peers: Rc<Peers>,
-    shared: Arc<Shared>,
     free_memory: Job<()>,
     checks: Checks,
     named_clients: NamedClients,
-    history: Option<Arc<Keeper>>,
+    pub(super) history: Option<Arc<Keeper>>,
     /// What the group was last told about the wall clock.
     is_clock_synchronised: bool,
+    inspection: Job<Findings>,
+    /// The result of the last inspection of the data directory.
+    pub(super) directory: Findings,
+    pub(super) risks: Risks,
 }
 
 impl Periodic {
@@ -46,16 +53,21 @@ impl Periodic {
         peers: Rc<Peers>,
         shared: Arc<Shared>,
         history: Option<Arc<Keeper>>,
+        exposure: Exposure,
     ) -> Self {
         Self {
+            timers: TimerTable::new(Instant::now()),
+            settings: settings.clone(),
+            shared,
+            peers,
             free_memory: Job::default(),
             checks: Checks::new(settings.tls.clone(), settings.data_dir.join(clock_file::NAME)),
             named_clients: NamedClients::default(),
             history,
             is_clock_synchronised: true,
-            timers: TimerTable::new(Instant::now()),
-            peers,
-            shared,
+            inspection: Job::default(),
+            directory: Findings::default(),
+            risks: Risks::new(exposure),
         }
     }
 
@@ -72,6 +84,14 @@ impl Periodic {
         }
     }
 
+    /// Takes the results of the jobs that have finished, after tasks have run.
+    pub fn take_results(&mut self, group: &Group) {
+        if let Some(findings) = self.inspection.take_result() {
+            self.directory = findings;
+            self.publish_warnings(group);
+        }
+    }
+
     fn on_timer(&mut self, timer: Timer, group: &Group) {
         match timer {
             Timer::FreeMemory => self.measure_free_memory(group),
@@ -79,6 +99,8 @@ impl Periodic {
             Timer::NamedClients => self.send_named_clients(group),
             Timer::History => self.follow_history(group),
             Timer::WallClock => self.check_wall_clock(group),
+            Timer::DataDirectory => self.inspect_directory(group),
+            Timer::Warnings => self.publish_warnings(group),
         }
     }
 
@@ -101,7 +123,6 @@ impl Periodic {
         let Some(history) = &self.history else { return };
         history.observe(group);
         self.peers.inbox.submit(Input::HistorySince(history.since_ms()));
-        self.shared.set_warnings("history", Vec::from_iter(history.warning()));
     }
 
     fn check_wall_clock(&mut self, group: &Group) {
@@ -114,6 +135,12 @@ impl Periodic {
         let knows_log_time = group.clock_note(platform::now()).is_some();
         if knows_log_time {
             self.timers.set(Timer::WallClock, Instant::now() + SETTLED_CLOCK_INTERVAL);
+        }
+    }
+
+    fn inspect_directory(&mut self, group: &Group) {
+        if self.settings.repair {
+            self.inspection.start(data_directory::inspect(&self.settings, group));
         }
     }
 }

@@ -1,33 +1,17 @@
-//! Finds the risks that no request reveals, and shows them in this node's status.
+//! Finds the risks that no request reveals.
 //!
-//! They are open ports, unencrypted links, a certificate that expires, an import without its tool, and
-//! self-repairs that are used up. Each node judges only itself, so members exchange nothing about them.
+//! They are open ports, unencrypted links, a certificate that expires, and an import without its tool.
+//! Each node checks only itself, so members exchange nothing about them.
 
-use std::cell::RefCell;
 use std::net::SocketAddr;
-use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::task::spawn_blocking;
-use tokio::time::sleep;
-
 use crate::replica::group::Group;
-use crate::replica::router::Router;
 use crate::request::security::LoginMode;
 use crate::request::warnings::{self, Level, Warning};
 use crate::server::config::Settings;
-use crate::server::disk::{set_aside, volume};
-use crate::server::frontend::Shared;
 use crate::server::lifecycle::handle::is_only_member;
-use crate::server::lifecycle::rebuild::MAX_OLD_COPIES;
 use crate::tls::{Remaining, Tls, WARNING_DAYS};
-
-/// The time between two looks at the node.
-const INTERVAL: Duration = Duration::from_millis(250);
-
-/// The time between two looks at the data directory.
-const DIRECTORY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// An import has lost its tool after this time without a step. The tool stores one every ten seconds.
 const IMPORT_SILENCE: Duration = Duration::from_secs(30);
@@ -55,38 +39,37 @@ impl Exposure {
     }
 }
 
-/// Runs for as long as the node does.
-pub async fn watch(
-    settings: Settings,
+/// What the search for risks remembers.
+pub struct Risks {
     exposure: Exposure,
-    router: Rc<RefCell<Router>>,
-    shared: Arc<Shared>,
-) {
-    let mut import = ImportWatch::default();
-    let mut of_logins = Vec::new();
-    let mut shown = Vec::new();
-    loop {
-        let mut found = Vec::new();
-        {
-            let router = router.borrow();
-            let group = router.group();
-            // A node that replays its log sees users that the cluster has long replaced.
-            if group.is_current() {
-                of_logins = about_logins(&settings, &exposure, group);
-            }
-            found.extend_from_slice(&of_logins);
-            found.extend(import.look(steps_at_leader(group), Instant::now()));
-            if let Some(tls) = &settings.tls {
-                found.extend(about_tls(tls, group));
-            }
+    import: ImportWatch,
+    /// The notices about logins, from the last time that the node was up to date.
+    of_logins: Vec<Warning>,
+    /// The last result.
+    shown: Vec<Warning>,
+}
+
+impl Risks {
+    pub fn new(exposure: Exposure) -> Self {
+        Self { exposure, import: ImportWatch::default(), of_logins: Vec::new(), shown: Vec::new() }
+    }
+
+    /// Returns the present risks, and logs the new ones.
+    pub fn warnings(&mut self, settings: &Settings, group: &Group) -> Vec<Warning> {
+        // A node that replays its log sees users that the cluster has long replaced.
+        if group.is_current() {
+            self.of_logins = about_logins(settings, &self.exposure, group);
         }
 
-        if found != shown {
-            log_new_warnings(&found, &shown);
-            shared.set_warnings("risks", found.clone());
-            shown = found;
+        let mut found = self.of_logins.clone();
+        found.extend(self.import.look(steps_at_leader(group), Instant::now()));
+        if let Some(tls) = &settings.tls {
+            found.extend(about_tls(tls, group));
         }
-        sleep(INTERVAL).await;
+
+        log_new_warnings(&found, &self.shown);
+        self.shown.clone_from(&found);
+        found
     }
 }
 
@@ -143,7 +126,8 @@ fn about_tls(tls: &Tls, group: &Group) -> Vec<Warning> {
     found
 }
 
-fn has_other_members(group: &Group) -> bool {
+/// Whether this node has joined a cluster, and isn't its only member.
+pub fn has_other_members(group: &Group) -> bool {
     let has_joined = group.raft().membership().iter().next().is_some();
     has_joined && !is_only_member(group)
 }
@@ -185,35 +169,6 @@ impl ImportWatch {
         self.last_change.take_if(|(known, _)| Some(*known) != steps);
         let (_, changed_at) = self.last_change.get_or_insert((steps?, now));
         (now - *changed_at >= IMPORT_SILENCE).then(warnings::import_abandoned)
-    }
-}
-
-/// Looks at the data directory and its old copies, for as long as the node runs. This is a task of its
-/// own, because the disk may hang.
-pub async fn watch_repairs(settings: Settings, router: Rc<RefCell<Router>>, shared: Arc<Shared>) {
-    loop {
-        let dir = settings.data_dir.clone();
-        let files = settings.extras.files.clone();
-        let counted = spawn_blocking(move || set_aside::count_within(&dir, &files)).await;
-        let count = counted.ok().and_then(Result::ok).unwrap_or(0);
-
-        // Without other members, there is no data to repair from.
-        let could_repair = has_other_members(router.borrow().group());
-        let dir = settings.data_dir.display();
-        let mut found = Vec::new();
-        if could_repair && count >= MAX_OLD_COPIES {
-            found.push(warnings::repairs_used_up(count, dir));
-        } else if could_repair && count + 1 == MAX_OLD_COPIES {
-            found.push(warnings::repairs_nearly_used_up(dir));
-        }
-
-        let dir = settings.data_dir.clone();
-        let lacks_space = router.borrow().group().lacks_disk_space();
-        let of_volume = spawn_blocking(move || volume::warnings(&dir, lacks_space)).await;
-        found.extend(of_volume.unwrap_or_default());
-
-        shared.set_warnings("repairs", found);
-        sleep(DIRECTORY_INTERVAL).await;
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::task::spawn_local;
 use super::EventLoop;
 use super::like_redis::Watch;
 use super::periodic::Periodic;
-use super::risks::{self, Exposure};
+use super::risks::Exposure;
 use super::small_files::SmallFiles;
 use super::turn_timer::TurnTimer;
 use crate::replica::group::{Group, Input, Peer, Ticket};
@@ -55,7 +55,7 @@ impl EventLoop {
         let peer_addresses = nodes.iter().flat_map(StdListener::local_addr).collect();
         let exposure = Exposure::new(clients.addresses_with_keys(), peer_addresses);
 
-        let event_loop = Self::assemble(settings, started, clients, watch.as_ref())?;
+        let event_loop = Self::assemble(settings, started, clients, exposure, watch.as_ref())?;
         if let Some(wal) = wal {
             event_loop.journal.start(wal)?;
         }
@@ -63,7 +63,6 @@ impl EventLoop {
         let requests = Rc::clone(&event_loop.own_requests);
         spawn_local(password_reset::propose_note(settings.data_dir.clone(), requests));
         event_loop.watch_memory();
-        event_loop.watch_risks(exposure);
         if let Some(watch) = watch {
             let Self { router, own_requests, shared, .. } = &event_loop;
             spawn_local(watch.run(Rc::clone(router), Rc::clone(own_requests), Arc::clone(shared)));
@@ -83,6 +82,7 @@ impl EventLoop {
         settings: &Settings,
         started: Started,
         clients: ClientPorts,
+        exposure: Exposure,
         watch: Option<&Watch>,
     ) -> Result<Self, StartError> {
         let Started { group, unjoined, own, disk, keys, beginning, history, .. } = started;
@@ -96,7 +96,6 @@ impl EventLoop {
         }
         let shared = Arc::clone(frontends[0].shared());
         shared.guards.get_or_init(|| settings.guards());
-        shared.set_warnings("flags", settings.extras.mistakes.clone());
         let (mut front_ends, bell) = FrontEnds::start(frontends)?;
 
         let reports = Reports::new(bell.clone());
@@ -110,7 +109,8 @@ impl EventLoop {
 
         let record_file = watch.map(|watch| Rc::clone(&watch.file));
         let small_files = SmallFiles::start(&settings.data_dir, disk, record_file);
-        let periodic = Periodic::new(settings, Rc::clone(&peers), Arc::clone(&shared), history);
+        let periodic =
+            Periodic::new(settings, Rc::clone(&peers), Arc::clone(&shared), history, exposure);
 
         Ok(Self {
             settings: settings.clone(),
@@ -156,15 +156,6 @@ impl EventLoop {
 
     fn watch_memory(&self) {
         spawn_local(unused_memory::return_it(Rc::clone(&self.router), Arc::clone(&self.shared)));
-    }
-
-    fn watch_risks(&self, exposure: Exposure) {
-        let router = || Rc::clone(&self.router);
-        let shared = || Arc::clone(&self.shared);
-        spawn_local(risks::watch(self.settings.clone(), exposure, router(), shared()));
-        if self.settings.repair {
-            spawn_local(risks::watch_repairs(self.settings.clone(), router(), shared()));
-        }
     }
 }
 

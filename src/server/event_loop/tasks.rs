@@ -69,14 +69,17 @@ impl<'a> Tasks<'a> {
         Self { set, signal }
     }
 
+    /// Whether a task can continue.
+    pub fn are_woken(&self) -> bool {
+        self.signal.is_woken.load(Ordering::SeqCst)
+    }
+
     /// Runs the tasks that can continue. Tokio limits their number, and rings if any are left.
     pub fn run(&self) {
-        let is_woken = self.signal.is_woken.swap(false, Ordering::SeqCst);
-        if is_woken {
-            let waker = Waker::from(Arc::clone(&self.signal));
-            let all = pin!(self.set.run_until(pending::<()>()));
-            let _ = all.poll(&mut Context::from_waker(&waker));
-        }
+        self.signal.is_woken.store(false, Ordering::SeqCst);
+        let waker = Waker::from(Arc::clone(&self.signal));
+        let all = pin!(self.set.run_until(pending::<()>()));
+        let _ = all.poll(&mut Context::from_waker(&waker));
     }
 }
 
@@ -106,7 +109,9 @@ mod tests {
             let sleepers = Vec::from_iter((0..200).map(sleep));
             while !sleepers.iter().all(|task| task.is_finished()) {
                 assert!(bell.wait(PATIENCE, wait));
-                tasks.run();
+                if tasks.are_woken() {
+                    tasks.run();
+                }
             }
         }
     }

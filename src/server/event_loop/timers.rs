@@ -19,6 +19,10 @@ pub(super) enum Timer {
     History,
     /// Asks the kernel whether the wall clock is synchronised.
     WallClock,
+    /// Inspects the data directory for its warnings.
+    DataDirectory,
+    /// Computes the warnings and notices of the server.
+    Warnings,
 }
 
 /// The interval of each timer. Timers that are due together expire in this order.
@@ -28,6 +32,8 @@ const INTERVALS: &[(Timer, Duration)] = &[
     (Timer::NamedClients, named_clients::PAUSE),
     (Timer::History, Duration::from_millis(250)),
     (Timer::WallClock, Duration::from_millis(100)),
+    (Timer::DataDirectory, Duration::from_secs(2)),
+    (Timer::Warnings, Duration::from_millis(250)),
 ];
 
 /// A timer may expire this late. That is longer than the usual interval of heartbeats, so it mostly

@@ -1,0 +1,37 @@
+//! Computes the warnings and notices that the server has about this node. A new one is added here.
+//!
+//! A status has the router's warnings first, which follow from the state of the cluster and so are
+//! known to the simulator too. The front ends add the few that are about their own clients.
+
+use super::EventLoop;
+use super::periodic::Periodic;
+use crate::replica::group::Group;
+use crate::request::Status;
+use crate::server::lifecycle::handle::facts_of;
+use crate::server::peers::tunnels;
+
+impl Periodic {
+    /// Computes the lasting warnings and notices, and gives them to the front ends. A timer does this
+    /// instead of a request, because some have to be logged when they arise.
+    pub(super) fn publish_warnings(&mut self, group: &Group) {
+        let mut all = self.settings.extras.mistakes.clone();
+        all.extend(self.history.as_ref().and_then(|history| history.warning()));
+        all.extend(self.directory.warnings(&self.settings.data_dir, group));
+        all.extend(self.risks.warnings(&self.settings, group));
+        self.shared.set_warnings("server", all);
+    }
+}
+
+impl EventLoop {
+    /// Adds the warnings about bootstrapping and joining. They are computed for each status, so that
+    /// they agree with its role and its members.
+    pub(super) fn add_lifecycle_warnings(&self, status: &mut Status, group: &Group) {
+        let members = group.raft().membership();
+        status.add_warnings(self.lifecycle.machine().warnings(facts_of(group), members));
+
+        // A node that replays its log may not have reached the map with the caller yet.
+        if group.is_current() {
+            status.add_warnings(tunnels::warnings(&self.peers));
+        }
+    }
+}
