@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::data_directory::{self, Findings};
 use super::free_memory;
+use super::like_redis::Watch;
 use super::named_clients::NamedClients;
 use super::risks::{Exposure, Risks};
 use super::timers::{Timer, TimerTable};
@@ -44,6 +45,8 @@ pub(super) struct Periodic {
     /// The result of the last inspection of the data directory.
     pub(super) directory: Findings,
     pub(super) risks: Risks,
+    /// `None` unless the node is started like Redis.
+    pub(super) like_redis: Option<Watch>,
 }
 
 impl Periodic {
@@ -54,7 +57,11 @@ impl Periodic {
         shared: Arc<Shared>,
         history: Option<Arc<Keeper>>,
         exposure: Exposure,
+        mut like_redis: Option<Watch>,
     ) -> Self {
+        if let Some(watch) = &mut like_redis {
+            watch.start(Rc::clone(&peers.access.requests));
+        }
         Self {
             timers: TimerTable::new(Instant::now()),
             settings: settings.clone(),
@@ -68,6 +75,7 @@ impl Periodic {
             inspection: Job::default(),
             directory: Findings::default(),
             risks: Risks::new(exposure),
+            like_redis,
         }
     }
 
@@ -86,8 +94,16 @@ impl Periodic {
 
     /// Takes the results of the jobs that have finished, after tasks have run.
     pub fn take_results(&mut self, group: &Group) {
+        let mut has_news = false;
         if let Some(findings) = self.inspection.take_result() {
             self.directory = findings;
+            has_news = true;
+        }
+        if let Some(watch) = &mut self.like_redis {
+            has_news |= watch.take_results(group.fsm());
+        }
+
+        if has_news {
             self.publish_warnings(group);
         }
     }
@@ -101,6 +117,7 @@ impl Periodic {
             Timer::WallClock => self.check_wall_clock(group),
             Timer::DataDirectory => self.inspect_directory(group),
             Timer::Warnings => self.publish_warnings(group),
+            Timer::RedisFiles => self.compare_redis_files(group),
         }
     }
 
@@ -141,6 +158,12 @@ impl Periodic {
     fn inspect_directory(&mut self, group: &Group) {
         if self.settings.repair {
             self.inspection.start(data_directory::inspect(&self.settings, group));
+        }
+    }
+
+    fn compare_redis_files(&mut self, group: &Group) {
+        if let Some(watch) = &mut self.like_redis {
+            watch.compare_files(group.fsm());
         }
     }
 }

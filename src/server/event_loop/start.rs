@@ -55,7 +55,7 @@ impl EventLoop {
         let peer_addresses = nodes.iter().flat_map(StdListener::local_addr).collect();
         let exposure = Exposure::new(clients.addresses_with_keys(), peer_addresses);
 
-        let event_loop = Self::assemble(settings, started, clients, exposure, watch.as_ref())?;
+        let event_loop = Self::assemble(settings, started, clients, exposure, watch)?;
         if let Some(wal) = wal {
             event_loop.journal.start(wal)?;
         }
@@ -63,10 +63,6 @@ impl EventLoop {
         let requests = Rc::clone(&event_loop.own_requests);
         spawn_local(password_reset::propose_note(settings.data_dir.clone(), requests));
         event_loop.watch_memory();
-        if let Some(watch) = watch {
-            let Self { router, own_requests, shared, .. } = &event_loop;
-            spawn_local(watch.run(Rc::clone(router), Rc::clone(own_requests), Arc::clone(shared)));
-        }
         if let Some(keys) = settings.extras.tunables.tracked_keys {
             event_loop.inbox.submit(Input::Track(Ticket::OWN, Note::Limit(keys)));
         }
@@ -83,7 +79,7 @@ impl EventLoop {
         started: Started,
         clients: ClientPorts,
         exposure: Exposure,
-        watch: Option<&Watch>,
+        watch: Option<Watch>,
     ) -> Result<Self, StartError> {
         let Started { group, unjoined, own, disk, keys, beginning, history, .. } = started;
         let mut frontends = clients.open(settings)?;
@@ -107,10 +103,16 @@ impl EventLoop {
         let peers = parts.connect_peers(own, disk.clone(), keys, sockets);
         let driver = parts.start_lifecycle(&peers, remembered);
 
-        let record_file = watch.map(|watch| Rc::clone(&watch.file));
+        let record_file = watch.as_ref().map(|watch| Rc::clone(&watch.file));
         let small_files = SmallFiles::start(&settings.data_dir, disk, record_file);
-        let periodic =
-            Periodic::new(settings, Rc::clone(&peers), Arc::clone(&shared), history, exposure);
+        let periodic = Periodic::new(
+            settings,
+            Rc::clone(&peers),
+            Arc::clone(&shared),
+            history,
+            exposure,
+            watch,
+        );
 
         Ok(Self {
             settings: settings.clone(),

@@ -23,6 +23,8 @@ pub(super) enum Timer {
     DataDirectory,
     /// Computes the warnings and notices of the server.
     Warnings,
+    /// Compares the files of Redis with the node's record, if it is started like Redis.
+    RedisFiles,
 }
 
 /// The interval of each timer. Timers that are due together expire in this order.
@@ -34,6 +36,7 @@ const INTERVALS: &[(Timer, Duration)] = &[
     (Timer::WallClock, Duration::from_millis(100)),
     (Timer::DataDirectory, Duration::from_secs(2)),
     (Timer::Warnings, Duration::from_millis(250)),
+    (Timer::RedisFiles, Duration::from_secs(1)),
 ];
 
 /// A timer may expire this late. That is longer than the usual interval of heartbeats, so it mostly

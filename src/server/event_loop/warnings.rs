@@ -18,7 +18,10 @@ impl Periodic {
         all.extend(self.history.as_ref().and_then(|history| history.warning()));
         all.extend(self.directory.warnings(&self.settings.data_dir, group));
         all.extend(self.risks.warnings(&self.settings, group));
-        self.shared.set_warnings("server", all);
+        if let Some(watch) = &mut self.like_redis {
+            all.extend(watch.warnings(group.fsm()));
+        }
+        self.shared.set_warnings(all);
     }
 }
 

@@ -84,8 +84,8 @@ pub struct Shared {
     ignored_settings: Mutex<BTreeMap<&'static str, String>>,
     /// The last warning about options in a text SET, and its time.
     options_warning: Mutex<Option<(Instant, Warning)>>,
-    /// The server's warnings about this node's own settings, by their subject.
-    lasting_warnings: Mutex<BTreeMap<&'static str, Vec<Warning>>>,
+    /// The server's warnings about this node's own settings and files.
+    lasting_warnings: Mutex<Vec<Warning>>,
     /// The time of the last SAVE or BGSAVE.
     saved_at: Mutex<Option<Instant>>,
     /// Whether a client has blocked or subscribed, although the node has I/O threads.
@@ -281,16 +281,14 @@ impl Shared {
     /// which I/O threads don't keep.
     pub(super) fn note_need_for_order(&self) {
         // A store would evict the value from the caches of the other threads.
-        let threads = self.members.len();
-        if threads > 1 && !self.lacks_needed_order.load(Relaxed) {
+        if self.members.len() > 1 && !self.lacks_needed_order.load(Relaxed) {
             self.lacks_needed_order.store(true, Relaxed);
-            self.set_warnings("threads", vec![warnings::io_threads_reorder(threads)]);
         }
     }
 
-    /// Replaces the warnings and notices about a subject, which the status shows until the next call.
-    pub(crate) fn set_warnings(&self, subject: &'static str, warnings: Vec<Warning>) {
-        self.lasting_warnings.lock().insert(subject, warnings);
+    /// Replaces the server's warnings and notices, which the status shows until the next call.
+    pub(crate) fn set_warnings(&self, warnings: Vec<Warning>) {
+        *self.lasting_warnings.lock() = warnings;
     }
 
     /// The warnings that the front ends add to the node's status.
@@ -311,14 +309,18 @@ impl Shared {
         warnings.into_iter()
     }
 
-    /// The notices that the server has set. They aren't in the status, so they fire no alert.
+    /// The notices about this node. They aren't in the status, so they fire no alert.
     pub(super) fn notices(&self) -> Vec<Warning> {
-        self.lasting(|level| level == Level::Notice)
+        let mut notices = self.lasting(|level| level == Level::Notice);
+        if self.lacks_needed_order.load(Relaxed) {
+            notices.push(warnings::io_threads_reorder(self.members.len()));
+        }
+        notices
     }
 
     fn lasting(&self, is_wanted: fn(Level) -> bool) -> Vec<Warning> {
         let all = self.lasting_warnings.lock();
-        all.values().flatten().filter(|warning| is_wanted(warning.row().level)).cloned().collect()
+        all.iter().filter(|warning| is_wanted(warning.row().level)).cloned().collect()
     }
 }
 
