@@ -52,6 +52,7 @@ mod start;
 pub(super) mod tasks;
 mod timers;
 pub mod turn_timer;
+mod unused_memory;
 mod warnings;
 
 use std::cell::RefCell;
@@ -224,8 +225,9 @@ impl EventLoop {
 
     /// Lets the tasks continue, and takes what they leave for the event loop.
     fn run_tasks(&mut self, tasks: &Tasks) {
+        self.periodic.observe(self.router.borrow().group());
         tasks.run();
-        self.periodic.take_results(self.router.borrow().group());
+        self.periodic.serve_jobs(&mut self.router.borrow_mut());
     }
 
     fn needs_turn(&self) -> bool {

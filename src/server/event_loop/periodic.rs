@@ -1,7 +1,7 @@
 //! The work of the [timers](super::timers), which the event loop does just before a turn.
 //!
-//! It reads the group, and never changes it: a measurement reaches the router as an input of that
-//! turn. I/O that may block runs as a [`Job`], which gets the values that it needs.
+//! It reads the group, and changes no state of it: a measurement reaches the router as an input of
+//! that turn. I/O that may block runs as a [`Job`], which gets the values that it needs.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,8 +15,10 @@ use super::like_redis::Watch;
 use super::named_clients::NamedClients;
 use super::risks::{Exposure, Risks};
 use super::timers::{Timer, TimerTable};
+use super::unused_memory::UnusedMemory;
 use crate::os;
 use crate::replica::group::{Group, Input};
+use crate::replica::router::Router;
 use crate::server::config::Settings;
 use crate::server::disk::clock_file;
 use crate::server::disk::history::Keeper;
@@ -47,6 +49,7 @@ pub(super) struct Periodic {
     pub(super) risks: Risks,
     /// `None` unless the node is started like Redis.
     pub(super) like_redis: Option<Watch>,
+    unused_memory: UnusedMemory,
 }
 
 impl Periodic {
@@ -76,6 +79,7 @@ impl Periodic {
             directory: Findings::default(),
             risks: Risks::new(exposure),
             like_redis,
+            unused_memory: UnusedMemory::default(),
         }
     }
 
@@ -92,8 +96,19 @@ impl Periodic {
         }
     }
 
-    /// Takes the results of the jobs that have finished, after tasks have run.
-    pub fn take_results(&mut self, group: &Group) {
+    /// Tells the jobs what they need to know of the group, before tasks run.
+    pub fn observe(&self, group: &Group) {
+        self.unused_memory.observe(group.fsm());
+    }
+
+    /// Serves the jobs after tasks have run, and takes the results of those that have finished.
+    pub fn serve_jobs(&mut self, router: &mut Router) {
+        self.unused_memory.move_slice(router);
+        if self.unused_memory.take_outcome() {
+            self.timers.restart(Timer::UnusedMemory, Instant::now());
+        }
+
+        let group = router.group();
         let mut has_news = false;
         if let Some(findings) = self.inspection.take_result() {
             self.directory = findings;
@@ -118,6 +133,7 @@ impl Periodic {
             Timer::DataDirectory => self.inspect_directory(group),
             Timer::Warnings => self.publish_warnings(group),
             Timer::RedisFiles => self.compare_redis_files(group),
+            Timer::UnusedMemory => self.unused_memory.look(group.fsm(), &self.shared),
         }
     }
 

@@ -39,7 +39,6 @@ use crate::server::peers::sockets::Sockets;
 use crate::server::peers::{Peers, incoming};
 use crate::server::queues::disk_reports::Reports;
 use crate::server::queues::inbox::Inbox;
-use crate::server::system::unused_memory;
 use crate::wal::StdDisk;
 
 impl EventLoop {
@@ -62,7 +61,6 @@ impl EventLoop {
         event_loop.serve_other_nodes(nodes)?;
         let requests = Rc::clone(&event_loop.own_requests);
         spawn_local(password_reset::propose_note(settings.data_dir.clone(), requests));
-        event_loop.watch_memory();
         if let Some(keys) = settings.extras.tunables.tracked_keys {
             event_loop.inbox.submit(Input::Track(Ticket::OWN, Note::Limit(keys)));
         }
@@ -154,10 +152,6 @@ impl EventLoop {
             spawn_local(key_rotation::replace_exposed_key(router(), Rc::clone(&self.own_requests)));
         }
         Ok(())
-    }
-
-    fn watch_memory(&self) {
-        spawn_local(unused_memory::return_it(Rc::clone(&self.router), Arc::clone(&self.shared)));
     }
 }
 

@@ -25,6 +25,8 @@ pub(super) enum Timer {
     Warnings,
     /// Compares the files of Redis with the node's record, if it is started like Redis.
     RedisFiles,
+    /// Begins to return unused memory to the system, if that is likely to help.
+    UnusedMemory,
 }
 
 /// The interval of each timer. Timers that are due together expire in this order.
@@ -37,6 +39,7 @@ const INTERVALS: &[(Timer, Duration)] = &[
     (Timer::DataDirectory, Duration::from_secs(2)),
     (Timer::Warnings, Duration::from_millis(250)),
     (Timer::RedisFiles, Duration::from_secs(1)),
+    (Timer::UnusedMemory, Duration::from_secs(1)),
 ];
 
 /// A timer may expire this late. That is longer than the usual interval of heartbeats, so it mostly

@@ -9,7 +9,6 @@ pub mod memory;
 pub mod panics;
 pub mod platform;
 pub(super) mod service_manager;
-pub(super) mod unused_memory;
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};

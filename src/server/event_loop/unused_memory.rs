@@ -14,19 +14,21 @@
 //! A node does this only if it is likely to help, or after MEMORY PURGE. A busy node waits for a quiet
 //! second, unless it holds much more than it needs, or nearly all memory of its machine.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::memory;
+use crate::fsm::Fsm;
 use crate::fsm::data::store::DefragCursor;
 use crate::os;
 use crate::replica::router::Router;
 use crate::server::frontend::Shared;
+use crate::server::queues::job::Job;
+use crate::server::system::memory;
 
 /// Memory that a node needs besides 5/4 of its data set: for the log, for buffers, and for free
 /// space within the data set. Only a node that occupies more tries to return memory.
@@ -61,50 +63,129 @@ const NOTABLE_SHARE: u64 = 16;
 
 const PAUSE_AFTER_SLICE: Duration = Duration::from_millis(1);
 
-/// The time between two looks at the node's memory.
-const INTERVAL: Duration = Duration::from_secs(1);
-
 /// After attempts with little effect, up to this many looks are skipped.
 const MAX_SKIPPED: u32 = 31;
 
-/// Returns memory for as long as the node runs, less often if the last attempt had little effect.
-pub async fn return_it(router: Rc<RefCell<Router>>, shared: Arc<Shared>) {
-    let cpu_time = || {
-        let (user, system) = os::processor_times();
-        user + system
-    };
-    let mut looks_to_skip = 0;
-    let mut skipped = 0;
-    let mut defragmenter = Defragmenter::default();
-    loop {
-        let time_before = cpu_time();
-        sleep(INTERVAL).await;
-        let is_busy = cpu_time() - time_before > INTERVAL / BUSY_SHARE;
-        let before = Footprint::of(&router);
-        defragmenter.observe(before);
+/// Decides when an attempt to return memory begins: less often if the last one had little effect.
+#[derive(Default)]
+pub struct UnusedMemory {
+    data_set: Rc<DataSet>,
+    /// The last look or the end of the last attempt, and the CPU time of the process then.
+    last_look: Option<(Instant, Duration)>,
+    looks_to_skip: u32,
+    skipped: u32,
+    defragmenter: Defragmenter,
+    attempt: Job<Outcome>,
+}
+
+impl UnusedMemory {
+    /// Looks at the node's memory, and begins an attempt if one is due.
+    pub fn look(&mut self, fsm: &Fsm, shared: &Shared) {
+        if self.attempt.is_running() {
+            return;
+        }
+        let Some(is_busy) = self.measure_load() else { return };
+        self.observe(fsm);
+        let before = Footprint::of(&self.data_set);
+        self.defragmenter.observe(before);
 
         let is_purge = shared.is_purge_due.swap(false, Relaxed);
         if !is_purge {
             if !before.has_surplus(is_busy) {
-                looks_to_skip = 0;
-                continue;
+                self.looks_to_skip = 0;
+                return;
             }
-            if skipped < looks_to_skip {
-                skipped += 1;
-                continue;
+            if self.skipped < self.looks_to_skip {
+                self.skipped += 1;
+                return;
             }
         }
 
-        return_free_pages().await;
-        if is_purge || defragmenter.is_due(Footprint::of(&router), is_busy) {
-            defragmenter.run(&router).await;
-        }
+        let data_set = Rc::clone(&self.data_set);
+        let mut defragmenter = self.defragmenter;
+        self.attempt.start(async move {
+            return_free_pages().await;
+            if is_purge || defragmenter.is_due(Footprint::of(&data_set), is_busy) {
+                defragmenter.run(&data_set).await;
+            }
+            let was_worth_it = Footprint::of(&data_set).is_notably_below(before);
+            Outcome { defragmenter, was_worth_it }
+        });
+    }
+
+    /// Whether the node has been busy since the last call; `None` at the first.
+    fn measure_load(&mut self) -> Option<bool> {
+        let (user, system) = os::processor_times();
+        let cpu_time = user + system;
+        let (looked_at, cpu_time_before) = self.last_look.replace((Instant::now(), cpu_time))?;
+        Some(cpu_time - cpu_time_before > looked_at.elapsed() / BUSY_SHARE)
+    }
+
+    /// Tells an attempt the state of the data set, before it continues.
+    pub fn observe(&self, fsm: &Fsm) {
+        self.data_set.used_bytes.set(fsm.memory_bytes());
+        self.data_set.is_taking_snapshot.set(fsm.is_taking_snapshot());
+    }
+
+    /// Moves the slice for which a pass waits, if any. This changes no state, so it needs no turn.
+    pub fn move_slice(&self, router: &mut Router) {
+        let Some((mut cursor, pass)) = self.data_set.wanted_slice.take() else { return };
+
+        // Each slice is measured by itself, so that the writes of clients don't count.
+        let bytes_before = resident_bytes();
+        let has_more = router.defragment(&mut cursor, MOVED_BYTES);
+        let slice = Slice { cursor, has_more, bytes_before, bytes_after: resident_bytes() };
+        pass.send(slice).ok();
+    }
+
+    /// Takes the outcome of an attempt that has ended. Returns whether there was one.
+    pub fn take_outcome(&mut self) -> bool {
+        let Some(outcome) = self.attempt.take_result() else { return false };
+        self.defragmenter = outcome.defragmenter;
 
         // The back-off doubles the time between attempts: 1, 3, 7 and so on looks are skipped.
-        let is_worth_it = Footprint::of(&router).is_notably_below(before);
-        looks_to_skip = if is_worth_it { 0 } else { (2 * looks_to_skip + 1).min(MAX_SKIPPED) };
-        skipped = 0;
+        let longer_pause = (2 * self.looks_to_skip + 1).min(MAX_SKIPPED);
+        self.looks_to_skip = if outcome.was_worth_it { 0 } else { longer_pause };
+        self.skipped = 0;
+
+        // The attempt's own CPU time must not make the node look busy.
+        self.measure_load();
+        true
     }
+}
+
+/// The result of an attempt.
+struct Outcome {
+    defragmenter: Defragmenter,
+    /// Whether the process has become notably smaller.
+    was_worth_it: bool,
+}
+
+/// What an attempt knows of the data set, and what it asks the event loop to do with it.
+#[derive(Default)]
+struct DataSet {
+    used_bytes: Cell<u64>,
+    is_taking_snapshot: Cell<bool>,
+    /// The place at which a pass wants to continue, and the receiver of the result.
+    wanted_slice: Cell<Option<(DefragCursor, oneshot::Sender<Slice>)>>,
+}
+
+impl DataSet {
+    /// Waits until the event loop has moved the slice at this place.
+    async fn next_slice(&self, cursor: DefragCursor) -> Slice {
+        let (sender, slice) = oneshot::channel();
+        self.wanted_slice.set(Some((cursor, sender)));
+        slice.await.expect("the sender is kept until it has sent")
+    }
+}
+
+/// The result of one slice of a pass.
+struct Slice {
+    cursor: DefragCursor,
+    has_more: bool,
+    /// The resident size of the process just before the slice, and just after it.
+    bytes_before: u64,
+    bytes_after: u64,
 }
 
 /// The size of the process, and that of its data set.
@@ -117,8 +198,8 @@ struct Footprint {
 }
 
 impl Footprint {
-    fn of(router: &RefCell<Router>) -> Self {
-        let used_bytes = router.borrow().group().fsm().memory_bytes();
+    fn of(data_set: &DataSet) -> Self {
+        let used_bytes = data_set.used_bytes.get();
         Self { resident_bytes: resident_bytes(), used_bytes, system_bytes: memory::system_bytes() }
     }
 
@@ -153,7 +234,7 @@ impl Footprint {
 }
 
 /// Runs passes, and remembers their results so that it doesn't repeat a useless one.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Copy, Default)]
 struct Defragmenter {
     /// The overhead that a pass couldn't remove, such as the log and buffers.
     lasting_overhead_bytes: u64,
@@ -176,14 +257,14 @@ impl Defragmenter {
             && footprint.overhead_bytes() > self.lasting_overhead_bytes + footprint.notable_bytes()
     }
 
-    async fn run(&mut self, router: &RefCell<Router>) {
-        let before = Footprint::of(router);
+    async fn run(&mut self, data_set: &DataSet) {
+        let before = Footprint::of(data_set);
         let max_growth_bytes = before.notable_bytes().max(SPARE_BYTES);
-        self.was_stopped = !move_in_slices(router, max_growth_bytes).await;
+        self.was_stopped = !move_in_slices(data_set, max_growth_bytes).await;
 
         // Another pass may help if this one did, or if it had to skip what a snapshot shares.
-        let after = Footprint::of(router);
-        let is_taking_snapshot = router.borrow().group().fsm().is_taking_snapshot();
+        let after = Footprint::of(data_set);
+        let is_taking_snapshot = data_set.is_taking_snapshot.get();
         let may_gain_more = after.is_notably_below(before) || is_taking_snapshot;
         self.lasting_overhead_bytes = if may_gain_more { 0 } else { after.overhead_bytes() };
     }
@@ -191,22 +272,22 @@ impl Defragmenter {
 
 /// Runs a pass, and lets other tasks run meanwhile. Returns false if it had to stop, because the
 /// copies took new pages and those of the originals couldn't be returned.
-async fn move_in_slices(router: &RefCell<Router>, max_growth_bytes: u64) -> bool {
+async fn move_in_slices(data_set: &DataSet, max_growth_bytes: u64) -> bool {
     let mut cursor = DefragCursor::default();
     let mut growth_bytes = 0;
     let mut has_more = true;
     while has_more {
         sleep(PAUSE_AFTER_SLICE).await;
 
-        // Each slice is measured by itself, so that the writes of clients don't count.
-        let bytes_before = resident_bytes();
-        has_more = router.borrow_mut().defragment(&mut cursor, MOVED_BYTES);
-        growth_bytes = (growth_bytes + resident_bytes()).saturating_sub(bytes_before);
+        let slice = data_set.next_slice(cursor).await;
+        cursor = slice.cursor;
+        has_more = slice.has_more;
+        growth_bytes = (growth_bytes + slice.bytes_after).saturating_sub(slice.bytes_before);
 
         if growth_bytes > max_growth_bytes || !has_more {
-            let grown = Footprint::of(router);
+            let grown = Footprint::of(data_set);
             return_free_pages().await;
-            let returned_bytes = Footprint::of(router).returned_bytes_since(grown);
+            let returned_bytes = Footprint::of(data_set).returned_bytes_since(grown);
             growth_bytes = growth_bytes.saturating_sub(returned_bytes);
             if growth_bytes > max_growth_bytes / 4 * 3 {
                 return false;
