@@ -9,7 +9,7 @@ use super::capacity::settings::Memory;
 use super::config::Config;
 use super::core::Core;
 use super::effects::{CanWait, Effects, GroupInput, Output, RunEvent};
-use super::integrity::clone_check::ProcessInstances;
+use super::integrity::clone_check::{ProcessInstances, RunVerdicts};
 use super::integrity::rollback_check::RollbackCheck;
 use super::integrity::state_check::StateChecks;
 use super::local_files::LocalFiles;
@@ -590,6 +590,11 @@ impl Group {
     pub(crate) fn serves_as_leader(&self, term: Term) -> bool {
         let leads = self.core.leads && self.core.raft.term() == term && !self.refuses_writes();
         leads && self.core.fault.is_none()
+    }
+
+    /// Returns a copy of what [`Self::run_verdict`] says until the next turn.
+    pub(crate) fn run_verdicts(&self) -> RunVerdicts {
+        self.instances.verdicts(&self.core)
     }
 
     /// Whether the messages of a node are ignored, because its version is too old.

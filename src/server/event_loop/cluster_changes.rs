@@ -8,12 +8,13 @@ use crate::replica::group::{Input, Ticket};
 use crate::request::{Reply, Request};
 use crate::server::error::StartError;
 use crate::server::lifecycle::directory;
+use crate::server::lifecycle::handle::facts_of;
 use crate::server::system::logging;
 
 impl EventLoop {
     /// Keeps requests from a cluster that may exist only because disks were lost.
     pub(super) fn restrict_requests(&self) {
-        let facts = self.lifecycle.facts();
+        let facts = facts_of(self.router.borrow().group());
         let restrictions = self.lifecycle.machine().restrict(facts);
         self.router.borrow_mut().set_hold(restrictions.hold);
         if restrictions.awaits_link != facts.awaits_link {
@@ -51,7 +52,7 @@ impl EventLoop {
     /// If a stopped node has to start over, this replaces the process with a new one with the same
     /// arguments. That leaves no state of the old cluster.
     pub(super) fn restart_if_due(&self) -> Result<(), StartError> {
-        let restart = self.lifecycle.machine().restart(self.lifecycle.facts());
+        let restart = self.lifecycle.machine().restart(facts_of(self.router.borrow().group()));
         let Some(restart) = restart else { return Ok(()) };
         directory::prepare_restart(&self.settings, &restart)
             .map_err(|error| StartError::DataDir(self.settings.data_dir.clone(), error))?;

@@ -69,6 +69,7 @@ use super::config::Settings;
 use super::disk::journal::Journal;
 use super::error::StartError;
 use super::lifecycle::driver::Driver;
+use super::lifecycle::group_view::GroupView;
 use super::lifecycle::handle::Handle;
 use super::peers::{Peers, tunnels};
 use super::queues::bell::Bell;
@@ -103,6 +104,7 @@ pub(super) struct EventLoop {
     settings: Settings,
     lifecycle: Rc<Handle>,
     driver: Rc<Driver>,
+    view: Rc<GroupView>,
     router: Rc<RefCell<Router>>,
     inbox: Rc<Inbox>,
     peers: Rc<Peers>,
@@ -223,10 +225,14 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Lets the tasks continue, and takes what they leave for the event loop.
+    /// Shows the tasks the state of the group, lets them continue, and takes what they leave.
     fn run_tasks(&mut self, tasks: &Tasks) {
+        self.view.renew(self.router.borrow().group());
         self.periodic.observe(self.router.borrow().group());
+
         tasks.run();
+
+        self.driver.replace_router_if_due(&mut self.router.borrow_mut());
         self.periodic.serve_jobs(&mut self.router.borrow_mut());
     }
 

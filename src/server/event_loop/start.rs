@@ -28,8 +28,9 @@ use crate::server::disk::journal::Journal;
 use crate::server::disk::key_file::KeyFile;
 use crate::server::error::StartError;
 use crate::server::lifecycle::driver::Driver;
-use crate::server::lifecycle::handle::{Handle, facts_of};
-use crate::server::lifecycle::join::{Joiner, MembershipStatus};
+use crate::server::lifecycle::group_view::GroupView;
+use crate::server::lifecycle::handle::Handle;
+use crate::server::lifecycle::join::Joiner;
 use crate::server::lifecycle::peer_hooks::PeerHooks;
 use crate::server::lifecycle::start::Started;
 use crate::server::offline::password_reset;
@@ -94,7 +95,7 @@ impl EventLoop {
 
         let reports = Reports::new(bell.clone());
         let journal = Journal::new(unjoined, reports.clone(), shared.durations.sync.clone());
-        let parts = Parts::new(settings, group, journal, beginning);
+        let parts = Parts::new(settings, &group, journal, beginning);
 
         let remembered = keys.addresses.clone();
         let sockets = Sockets::new(front_ends.sockets().registry()?);
@@ -116,7 +117,8 @@ impl EventLoop {
             settings: settings.clone(),
             lifecycle: parts.lifecycle,
             driver,
-            router: parts.router,
+            view: parts.view,
+            router: Rc::new(RefCell::new(Router::new(group))),
             inbox: Rc::clone(&peers.inbox),
             own_requests: Rc::clone(&peers.access.requests),
             peers,
@@ -158,17 +160,17 @@ impl EventLoop {
 /// The parts that both the peers and the tasks of the lifecycle refer to.
 struct Parts<'a> {
     settings: &'a Settings,
-    router: Rc<RefCell<Router>>,
+    view: Rc<GroupView>,
     journal: Rc<Journal>,
     lifecycle: Rc<Handle>,
 }
 
 impl<'a> Parts<'a> {
-    fn new(settings: &'a Settings, group: Group, journal: Journal, beginning: Beginning) -> Self {
-        let router = Rc::new(RefCell::new(Router::new(group)));
-        let observed = Rc::clone(&router);
-        let lifecycle = Handle::new(beginning, move || facts_of(observed.borrow().group()));
-        Self { settings, router, journal: Rc::new(journal), lifecycle: Rc::new(lifecycle) }
+    fn new(settings: &'a Settings, group: &Group, journal: Journal, beginning: Beginning) -> Self {
+        let view = Rc::new(GroupView::new(settings, group));
+        let observed = Rc::clone(&view);
+        let lifecycle = Handle::new(beginning, move || observed.facts());
+        Self { settings, view, journal: Rc::new(journal), lifecycle: Rc::new(lifecycle) }
     }
 
     fn connect_peers(
@@ -180,7 +182,7 @@ impl<'a> Parts<'a> {
     ) -> Rc<Peers> {
         let inbox = Rc::new(Inbox::default());
         let access = Access::new(self.settings, disk, keys, Rc::clone(&inbox));
-        let router = Rc::clone(&self.router);
+        let view = Rc::clone(&self.view);
         let mut peers = Peers::new(
             own,
             self.settings.peer_advertise.clone(),
@@ -188,12 +190,11 @@ impl<'a> Parts<'a> {
             inbox,
             Rc::clone(&self.journal),
             Rc::new(access),
-            move |node| Some(router.borrow().group().raft().membership().get(node)?.name.clone()),
+            move |node| view.member_name(node),
         );
 
-        let router = Rc::clone(&self.router);
-        peers.run_verdict =
-            Box::new(move |node, run| router.borrow().group().run_verdict(node, run));
+        let view = Rc::clone(&self.view);
+        peers.run_verdict = Box::new(move |node, run| view.run_verdict(node, run));
         peers.sockets = sockets;
         peers.lifecycle = Box::new(PeerHooks(Rc::clone(&self.lifecycle)));
         Rc::new(peers)
@@ -201,10 +202,8 @@ impl<'a> Parts<'a> {
 
     /// `remembered` has the client addresses of the members that the key file names.
     fn start_lifecycle(&self, peers: &Rc<Peers>, remembered: Vec<String>) -> Rc<Driver> {
-        let Self { settings, router, journal, lifecycle } = self;
-        let observed = Rc::clone(router);
-        let peer_address = settings.peer_advertise.clone();
-        let client_address = settings.advertise.clone();
+        let Self { settings, view, journal, lifecycle } = self;
+        let observed = Rc::clone(view);
         let joiner = Joiner {
             join_addresses: lifecycle.machine().addresses().to_vec(),
             is_named: settings.is_named,
@@ -212,14 +211,8 @@ impl<'a> Parts<'a> {
             own: peers.own(),
             remembered,
             access: Rc::clone(&peers.access),
-            peer_address: peer_address.clone(),
-            status: Box::new(move || {
-                MembershipStatus::of(
-                    observed.borrow().group().raft(),
-                    &peer_address,
-                    &client_address,
-                )
-            }),
+            peer_address: settings.peer_advertise.clone(),
+            status: Box::new(move || observed.membership_status()),
             logged: RefCell::default(),
         };
         Driver::start(
@@ -228,7 +221,7 @@ impl<'a> Parts<'a> {
             lifecycle.clone(),
             peers.clone(),
             journal.clone(),
-            router.clone(),
+            view.clone(),
         )
     }
 }

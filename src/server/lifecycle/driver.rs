@@ -8,7 +8,7 @@
 mod calls;
 mod creation;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,14 +20,14 @@ use tokio::time::{Instant, sleep, timeout};
 use super::bootstrap::questions::survey;
 use super::directory;
 use super::from_backup::{self, Seed};
+use super::group_view::GroupView;
 use super::handle::Handle;
 use super::join::Joiner;
 use super::{old_members, rebuild};
 use crate::raft::ClusterId;
-use crate::replica::group::Ticket;
+use crate::replica::group::{Group, Ticket};
 use crate::replica::lifecycle::decision::{Answer, Restored};
 use crate::replica::lifecycle::machine::{Action, Event};
-use crate::replica::router::Router;
 use crate::replica::storage::backup::SEED;
 use crate::request::{ErrorKind, Reply};
 use crate::server::config::Settings;
@@ -46,7 +46,9 @@ pub struct Driver {
     lifecycle: Rc<Handle>,
     peers: Rc<Peers>,
     journal: Rc<Journal>,
-    router: Rc<RefCell<Router>>,
+    view: Rc<GroupView>,
+    /// The group of a cluster that this node has just created, until the event loop takes it.
+    new_group: Cell<Option<Box<Group>>>,
     /// Ends a sleep early.
     wake: Notify,
     /// Only one `cachecli bootstrap` runs at a time.
@@ -57,13 +59,13 @@ pub struct Driver {
 
 impl Driver {
     /// Starts the tasks. Once the node knows its cluster, `joiner` keeps it there.
-    pub fn start(
+    pub(crate) fn start(
         settings: &Settings,
         joiner: Joiner,
         lifecycle: Rc<Handle>,
         peers: Rc<Peers>,
         journal: Rc<Journal>,
-        router: Rc<RefCell<Router>>,
+        view: Rc<GroupView>,
     ) -> Rc<Self> {
         spawn_local(directory::forget_invitation(settings.data_dir.clone(), Rc::clone(&peers)));
         spawn_local(calls::run(Rc::clone(&lifecycle), Rc::clone(&peers)));
@@ -81,7 +83,8 @@ impl Driver {
             lifecycle,
             peers,
             journal,
-            router,
+            view,
+            new_group: Cell::default(),
             wake: Notify::new(),
             leaving_out: Mutex::new(()),
             replies: RefCell::default(),

@@ -34,7 +34,7 @@ impl Handle {
         self.machine.borrow_mut()
     }
 
-    /// Reads the clock and the group. The router must not be in a turn.
+    /// The present time, and the state of the group as tasks see it.
     pub(crate) fn facts(&self) -> Facts {
         (self.facts)()
     }

@@ -59,7 +59,7 @@ const MAX_LOGGED_OUTCOMES: usize = 64;
 const NO_LEADER: &str = "can't reach a leader; check that most nodes run";
 
 /// The relation of a node to its cluster.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct MembershipStatus {
     /// Whether the log contains the node as a member, committed or not.
     is_in_log: bool,

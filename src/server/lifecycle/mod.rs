@@ -22,6 +22,7 @@ pub mod bootstrap;
 pub(super) mod directory;
 pub(super) mod driver;
 pub mod from_backup;
+pub(crate) mod group_view;
 pub(super) mod handle;
 pub mod invitation;
 pub mod join;

@@ -50,6 +50,34 @@ pub enum RunVerdict {
     Refused,
 }
 
+/// The process instance that is admitted for a node.
+#[derive(Debug, Clone, Copy)]
+struct Admitted {
+    run: Run,
+    /// Whether it has just shown that it still runs.
+    is_alive: bool,
+}
+
+/// The verdict on a process instance, given the one that is admitted for its node.
+fn verdict_beside(admitted: Option<Admitted>, run: Run) -> RunVerdict {
+    let Some(admitted) = admitted else { return RunVerdict::Admitted };
+    // Version 0.1 names no instance.
+    if run == Run::default() || run == admitted.run {
+        return RunVerdict::Admitted;
+    }
+    if admitted.is_alive { RunVerdict::Refused } else { RunVerdict::Pending }
+}
+
+/// The verdicts on all process instances, as they are until the next turn.
+#[derive(Debug, Default)]
+pub(crate) struct RunVerdicts(BTreeMap<NodeId, Admitted>);
+
+impl RunVerdicts {
+    pub fn on(&self, node: NodeId, run: Run) -> RunVerdict {
+        verdict_beside(self.0.get(&node).copied(), run)
+    }
+}
+
 /// A question to a process instance, which shows whether it is alive.
 #[derive(Debug)]
 struct Question {
@@ -102,18 +130,31 @@ impl ProcessInstances {
         runs.iter().find(|&&(named, _)| named == node).map(|&(_, run)| run)
     }
 
-    pub fn verdict(&self, core: &Core, node: NodeId, run: Run) -> RunVerdict {
-        let is_checked = core.latest_format().has(Feature::CloneCheck) && run != Run::default();
+    /// The only process instance of a node with which this one exchanges messages; `None` if any will do.
+    fn admitted(&self, core: &Core, node: NodeId) -> Option<Admitted> {
+        if !core.latest_format().has(Feature::CloneCheck) {
+            return None;
+        }
         // A probe can find a clone of this node itself.
-        let own = (node == core.raft.id()).then_some(core.config.run);
-        let admitted = own.or(self.named_by_leader(core, node)).or(self.of(node));
-        if !is_checked || admitted.is_none_or(|admitted| admitted == run) {
-            return RunVerdict::Admitted;
+        if node == core.raft.id() {
+            return Some(Admitted { run: core.config.run, is_alive: true });
         }
 
-        let is_admitted_alive =
-            own.is_some() || self.questions.get(&node).is_some_and(|question| question.is_answered);
-        if is_admitted_alive { RunVerdict::Refused } else { RunVerdict::Pending }
+        let run = self.named_by_leader(core, node).or(self.of(node))?;
+        let is_alive = self.questions.get(&node).is_some_and(|question| question.is_answered);
+        Some(Admitted { run, is_alive })
+    }
+
+    pub fn verdict(&self, core: &Core, node: NodeId, run: Run) -> RunVerdict {
+        verdict_beside(self.admitted(core, node), run)
+    }
+
+    /// Copies what [`Self::verdict`] needs for any node.
+    pub(crate) fn verdicts(&self, core: &Core) -> RunVerdicts {
+        let (_, runs) = &self.named;
+        let named = runs.iter().map(|&(node, _)| node);
+        let nodes = named.chain(self.connected.keys().copied()).chain([core.raft.id()]);
+        RunVerdicts(nodes.filter_map(|node| Some((node, self.admitted(core, node)?))).collect())
     }
 
     /// Whether any node refuses this process instance.

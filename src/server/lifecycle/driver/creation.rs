@@ -54,7 +54,7 @@ impl Driver {
         let cluster = ClusterId(ring.cluster);
         let write = |dir| start::found(&self.settings, dir, cluster, &voters, format);
         if let Some(group) = self.journal.begin(write) {
-            self.replace_router(group, ring);
+            self.hand_over(group, ring);
         }
     }
 
@@ -88,26 +88,37 @@ impl Driver {
         }
         let build = |_| Ok(start::first_group(&self.settings, node, opened));
         if let Some(group) = self.journal.begin(build) {
-            self.replace_router(group, ring);
+            self.hand_over(group, ring);
         }
         Ok(())
     }
 
-    /// Replaces the empty router with one whose group has read the journal of the new cluster.
-    fn replace_router(&self, group: Group, ring: KeyRing) {
-        let Self { settings, peers, .. } = self;
+    /// Leaves a group that has read the journal of the new cluster for the event loop. All tasks see it
+    /// from now on.
+    fn hand_over(&self, group: Group, ring: KeyRing) {
+        let peers = &self.peers;
         peers.access.observe(&group);
-        let mut old = self.router.replace(Router::new(group));
+        self.view.renew(&group);
+        self.new_group.set(Some(Box::new(group)));
         peers.bind(ClusterId(ring.cluster));
+
+        // The new router has to be told everything that the old one was told.
+        peers.inbox.submit(Input::ClockSynchronised(os::is_clock_synchronised()));
+        peers.inbox.submit(Input::NodeKey(Box::new(KeyReport::Stored(ring))));
+    }
+
+    /// Replaces the empty router, if this node has just created a cluster. The event loop calls this
+    /// after tasks have run, so that no turn comes in between.
+    pub(crate) fn replace_router_if_due(&self, router: &mut Router) {
+        let Some(group) = self.new_group.take() else { return };
+        let Self { settings, peers, .. } = self;
+        let mut old = std::mem::replace(router, Router::new(*group));
 
         // A turn at a time far enough ahead lets all requests in the old router time out.
         let late =
             || Now { time: platform::now().time + 2 * settings.request_timeout, ..platform::now() };
         self.replies.borrow_mut().extend(old.turn([].into_iter(), late).replies);
 
-        // The new router has to be told everything that the old one was told.
-        peers.inbox.submit(Input::ClockSynchronised(os::is_clock_synchronised()));
-        peers.inbox.submit(Input::NodeKey(Box::new(KeyReport::Stored(ring))));
         if old.group().memory_limit() != settings.memory {
             peers.inbox.submit(Input::MemoryLimit(old.group().memory_limit()));
         }
