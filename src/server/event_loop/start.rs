@@ -150,9 +150,6 @@ impl EventLoop {
         }
 
         spawn_local(key_rotation::run(router(), peers()));
-        if self.settings.demands_password() {
-            spawn_local(key_rotation::replace_exposed_key(router(), Rc::clone(&self.own_requests)));
-        }
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Carries out the leader's decisions about node keys, and keeps the key file up to date.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,11 +16,9 @@ use crate::raft::NodeId;
 use crate::replica::group::{Group, Input, KeyChange, KeyReport, KeyWork, Recipient, Stamp, Visit};
 use crate::replica::peer::{Intent, LinkClass, Step};
 use crate::replica::router::Router;
-use crate::request::{Reply, Request, SecurityChange};
 use crate::server::disk::key_file::KeyFile;
 use crate::server::peers::Peers;
 use crate::server::peers::dial::{Opened, explain_failure, open};
-use crate::server::queues::own_requests::OwnRequests;
 use crate::server::system::platform;
 
 /// The time between two looks at the group.
@@ -62,43 +60,6 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>) {
             _ => {}
         }
     }
-}
-
-/// Asks for a new node key if this node demands a password in a cluster that admits any node.
-///
-/// Any caller may have obtained the present key, and a proof of it would spare that caller this node's
-/// password. Each such node asks after its start, and again whenever a member has left. So the key also
-/// changes after the last member has stopped handing it out.
-pub(crate) async fn replace_exposed_key(router: Rc<RefCell<Router>>, requests: Rc<OwnRequests>) {
-    let is_exposed = || router.borrow().group().has_exposed_node_key();
-    let mut earlier_members = BTreeSet::new();
-    let mut is_due = true;
-
-    loop {
-        // A cluster that has required the password seldom loses it again.
-        let demands_password = router.borrow().group().demands_password();
-        sleep(if demands_password { INTERVAL } else { Duration::from_secs(5) }).await;
-
-        let members = applied_members(router.borrow().group());
-        is_due |= !earlier_members.is_subset(&members);
-        earlier_members = members;
-        if !is_due || !is_exposed() {
-            continue;
-        }
-
-        // A node that replays its log sees users which the cluster has long replaced.
-        let has_caught_up = requests.catch_up().await;
-        if !has_caught_up || !is_exposed() {
-            continue;
-        }
-
-        let reply = requests.call(Request::Secure(SecurityChange::NewNodeKey)).await;
-        is_due = matches!(reply, Reply::Error(..));
-    }
-}
-
-fn applied_members(group: &Group) -> BTreeSet<NodeId> {
-    group.raft().applied_membership().iter().map(|(node, _)| node).collect()
 }
 
 /// Notes what a rebuilt node has to know before it has a log.
