@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::auth::key_holders::KeyReport;
+use super::auth::key_file_update::KeyFileUpdate;
+use super::auth::key_holders::{KeyReport, Recipient};
 use super::integrity::acknowledged::{AcknowledgedIndexes, Run};
 use super::messages::{Peer, PeerMessage, Probe};
 use super::pushes::SharedPush;
@@ -292,6 +293,9 @@ pub struct Effects {
     pub closed_runs: Vec<(NodeId, Run)>,
     /// Addresses of nodes to ask for their identity.
     pub probes: Vec<Probe>,
+    /// The nodes to which this leader hands its node keys. Each visit has to end with a
+    /// [`KeyReport::Visited`].
+    pub key_visits: Vec<(NodeId, Recipient)>,
     /// The entries after this index were deleted. The journal has to be told that before `write`.
     pub truncated: Option<Index>,
     /// A write to the journal. Writes are done in order.
@@ -320,6 +324,8 @@ pub struct Effects {
     pub acknowledged_indexes: Option<Box<AcknowledgedIndexes>>,
     /// The note about the clocks that the node has to store for its next start.
     pub clock_note: Option<Box<ClockNote>>,
+    /// The wanted content of the key file, if it may have changed.
+    pub key_file: Option<Box<KeyFileUpdate>>,
     /// Whether the journal has to measure the disk, because little of it is left.
     pub measures_disk: bool,
     /// When the next turn is due, even without an input.

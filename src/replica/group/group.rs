@@ -499,6 +499,7 @@ impl Group {
             ticks::send(core, now, envelope);
         }
 
+        key_rotation::end_turn(core, now.time);
         self.write_local_files(now);
 
         let core = &mut self.core;

@@ -63,6 +63,7 @@ pub use crate::old_paths::group::*;
 pub use crate::fsm::Origin;
 pub(crate) use crate::fsm::data::store::DefragCursor;
 pub use crate::lua::stack::Interpreter;
+pub use auth::key_file_update::KeyFileUpdate;
 pub use auth::key_holders::{KeyReport, Recipient, Visit};
 pub use auth::key_ring::{KeyChange, KeyRing, NodeKey, Stamp};
 pub use auth::key_rotation::KeyWork;

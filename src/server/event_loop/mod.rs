@@ -71,6 +71,7 @@ use super::error::StartError;
 use super::lifecycle::driver::Driver;
 use super::lifecycle::group_view::GroupView;
 use super::lifecycle::handle::Handle;
+use super::peers::auth::key_rotation;
 use super::peers::{Peers, tunnels};
 use super::queues::bell::Bell;
 use super::queues::disk_reports::Reports;
@@ -343,6 +344,9 @@ impl EventLoop {
 
         for (node, run) in effects.closed_runs.drain(..) {
             self.peers.close_run(node, run);
+        }
+        for (node, recipient) in effects.key_visits.drain(..) {
+            spawn_local(key_rotation::visit(Rc::clone(&self.peers), node, recipient));
         }
         self.peers.dispatch(
             effects.peer_addresses.take(),

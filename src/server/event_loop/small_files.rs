@@ -10,10 +10,12 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 
-use crate::replica::group::{AcknowledgedIndexes, ClockNote, Effects, Group};
+use crate::replica::group::{AcknowledgedIndexes, ClockNote, Effects, Group, KeyFileUpdate};
 use crate::server::disk::acknowledged_file::AcknowledgedFile;
 use crate::server::disk::clock_file;
 use crate::server::disk::start_record::RecordFile;
+use crate::server::peers::Peers;
+use crate::server::peers::auth::key_rotation;
 use crate::wal::StdDisk;
 
 /// The writers of the files.
@@ -21,13 +23,19 @@ pub(super) struct SmallFiles {
     acknowledged_file: Arc<AcknowledgedFile>,
     acknowledged: watch::Sender<AcknowledgedIndexes>,
     clock_note: watch::Sender<Option<ClockNote>>,
+    key_file: watch::Sender<KeyFileUpdate>,
     /// The record of a node that is started like Redis.
     record_file: Option<Rc<RecordFile>>,
 }
 
 impl SmallFiles {
     /// Starts the tasks. `dir` is the directory of `disk`.
-    pub fn start(dir: &Path, disk: StdDisk, record_file: Option<Rc<RecordFile>>) -> Self {
+    pub fn start(
+        dir: &Path,
+        disk: StdDisk,
+        peers: Rc<Peers>,
+        record_file: Option<Rc<RecordFile>>,
+    ) -> Self {
         let acknowledged_file = AcknowledgedFile::new(dir, disk.clone());
         let acknowledged = watch::Sender::default();
         spawn_local(Arc::clone(&acknowledged_file).run(acknowledged.subscribe()));
@@ -35,7 +43,10 @@ impl SmallFiles {
         let clock_note = watch::Sender::default();
         spawn_local(clock_file::run(disk, clock_note.subscribe()));
 
-        Self { acknowledged_file, acknowledged, clock_note, record_file }
+        let key_file = watch::Sender::default();
+        spawn_local(key_rotation::run(peers, key_file.subscribe()));
+
+        Self { acknowledged_file, acknowledged, clock_note, key_file, record_file }
     }
 
     /// Takes the files from the effects of a turn, and begins to write them.
@@ -45,6 +56,9 @@ impl SmallFiles {
         }
         if let Some(note) = effects.clock_note.take() {
             self.clock_note.send_replace(Some(*note));
+        }
+        if let Some(update) = effects.key_file.take() {
+            self.key_file.send_replace(*update);
         }
         if let (Some(file), Some(record)) = (&self.record_file, effects.password_record.take()) {
             file.update(|stored| stored.passwords = record);

@@ -35,7 +35,6 @@ use crate::server::lifecycle::peer_hooks::PeerHooks;
 use crate::server::lifecycle::start::Started;
 use crate::server::offline::password_reset;
 use crate::server::peers::auth::access::Access;
-use crate::server::peers::auth::key_rotation;
 use crate::server::peers::sockets::Sockets;
 use crate::server::peers::{Peers, incoming};
 use crate::server::queues::disk_reports::Reports;
@@ -59,7 +58,7 @@ impl EventLoop {
         if let Some(wal) = wal {
             event_loop.journal.start(wal)?;
         }
-        event_loop.serve_other_nodes(nodes)?;
+        event_loop.accept_other_nodes(nodes)?;
         let requests = Rc::clone(&event_loop.own_requests);
         spawn_local(password_reset::propose_note(settings.data_dir.clone(), requests));
         if let Some(keys) = settings.extras.tunables.tracked_keys {
@@ -103,7 +102,8 @@ impl EventLoop {
         let driver = parts.start_lifecycle(&peers, remembered);
 
         let record_file = watch.as_ref().map(|watch| Rc::clone(&watch.file));
-        let small_files = SmallFiles::start(&settings.data_dir, disk, record_file);
+        let small_files =
+            SmallFiles::start(&settings.data_dir, disk, Rc::clone(&peers), record_file);
         let periodic = Periodic::new(
             settings,
             Rc::clone(&peers),
@@ -141,15 +141,10 @@ impl EventLoop {
         })
     }
 
-    /// Starts the tasks that accept other nodes, check them, and exchange keys and notes with them.
-    fn serve_other_nodes(&self, listeners: Vec<StdListener>) -> io::Result<()> {
-        let router = || Rc::clone(&self.router);
-        let peers = || Rc::clone(&self.peers);
+    fn accept_other_nodes(&self, listeners: Vec<StdListener>) -> io::Result<()> {
         for listener in listeners {
-            spawn_local(incoming::accept(TcpListener::from_std(listener)?, peers()));
+            spawn_local(incoming::accept(TcpListener::from_std(listener)?, Rc::clone(&self.peers)));
         }
-
-        spawn_local(key_rotation::run(router(), peers()));
         Ok(())
     }
 }

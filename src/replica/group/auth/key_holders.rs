@@ -3,8 +3,9 @@
 //! Keys stay out of the log. The server *visits* a node instead: it opens a connection, hands over
 //! the leader's ring, and reports what the node has stored and whether TLS has worked.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::key_file_update::KeyFileUpdate;
 use super::key_ring::{KeyRing, Stamp};
 use crate::raft::{NodeId, Time};
 
@@ -43,7 +44,7 @@ pub struct Visit {
 /// This node's ring, and the visits since it became the leader.
 #[derive(Debug, Default)]
 pub struct KeyHolders {
-    /// `None` if the caller has no links that need keys, as in the simulator.
+    /// `None` if the caller has no links that need keys, as in most tests.
     pub ring: Option<KeyRing>,
     pub visits: BTreeMap<NodeId, (Time, Visit)>,
     /// The last stamp that each node has confirmed, even if a later visit has failed.
@@ -52,11 +53,18 @@ pub struct KeyHolders {
     pub newcomers: BTreeMap<NodeId, Recipient>,
     /// Whether an upgrade waits until all members have a key.
     pub is_upgrading: bool,
+    /// The nodes with a visit in flight. The server reports the end of each.
+    pub visiting: BTreeSet<NodeId>,
+    /// The last update of the key file; `None` if the ring has changed since.
+    pub last_update: Option<KeyFileUpdate>,
+    /// The time from which on a turn decides again.
+    pub decide_at: Time,
 }
 
 impl KeyHolders {
     /// Records the end of a visit.
     pub fn record_visit(&mut self, node: NodeId, now: Time, visit: Visit) {
+        self.visiting.remove(&node);
         if let Ok(stamp) = visit.stored {
             self.confirmed.insert(node, stamp);
         }

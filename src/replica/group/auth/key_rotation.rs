@@ -1,9 +1,11 @@
 //! The leader's decisions about node keys: when it changes its ring, which nodes it visits, and
-//! what has to wait for that. `server/peers/auth/key_rotation.rs` carries them out.
+//! what has to wait for that. They leave as effects of a turn, which the server carries out in
+//! `server/peers/auth/key_rotation.rs`.
 
 use std::time::Duration;
 
 use super::early_users::EarlyUsers;
+use super::key_file_update::{KeyFileUpdate, RebuildRecord, RingChange};
 use super::key_holders::{KeyReport, Recipient};
 use super::key_ring::{KeyChange, KeyRing, Stamp};
 use crate::raft::{NodeId, Time};
@@ -15,6 +17,9 @@ use crate::util::format::Feature;
 
 /// The time after which a failed visit, or a check of a certificate, is repeated.
 const VISIT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The least time between two decisions, unless this node's ring changes. Heartbeats cause the turns.
+const DECISION_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The next thing that the server has to do about node keys.
 #[derive(Debug)]
@@ -33,6 +38,10 @@ pub fn on_report(core: &mut Core, now: Time, report: KeyReport) {
                 core.early_users = Some(EarlyUsers::locked());
             }
             core.keys.ring = Some(ring);
+
+            // The file may lack a part of this ring, and the leader's next step depends on it.
+            core.keys.last_update = None;
+            core.keys.decide_at = now;
         }
         KeyReport::Visited(node, visit) => core.keys.record_visit(node, now, visit),
     }
@@ -48,6 +57,46 @@ pub fn begin_turn(core: &mut Core) {
         keys.confirmed.retain(|node, _| keys.visits.contains_key(node));
     }
     keys.is_upgrading = false;
+}
+
+/// Adds the visits that are due to the effects, and an update of the key file if there is a new one.
+pub fn end_turn(core: &mut Core, now: Time) {
+    if core.keys.ring.is_none() || now < core.keys.decide_at {
+        return;
+    }
+    core.keys.decide_at = now + DECISION_INTERVAL;
+
+    let mut update = KeyFileUpdate { change: None, for_rebuild: rebuild_record(core) };
+    match work(core, now) {
+        Some(KeyWork::Change(change, term, stamp)) => {
+            update.change = Some(RingChange { change, term, stamp });
+        }
+        Some(KeyWork::Visit(nodes)) => {
+            for (node, recipient) in nodes {
+                let is_only_visit = core.keys.visiting.insert(node);
+                if is_only_visit {
+                    core.outputs.effects.key_visits.push((node, recipient));
+                }
+            }
+        }
+        None => {}
+    }
+
+    if core.keys.last_update.as_ref() != Some(&update) {
+        core.keys.last_update = Some(update.clone());
+        core.outputs.effects.key_file = Some(Box::new(update));
+    }
+}
+
+fn rebuild_record(core: &Core) -> Option<RebuildRecord> {
+    if !core.is_current() {
+        return None;
+    }
+    let others = core.raft.membership().iter().filter(|&(node, _)| node != core.raft.id());
+    Some(RebuildRecord {
+        addresses: others.map(|(_, member)| member.client_address.clone()).collect(),
+        has_authentication: !core.users().admits_any_node(),
+    })
 }
 
 fn others(core: &Core) -> impl Iterator<Item = NodeId> {

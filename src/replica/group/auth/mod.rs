@@ -5,6 +5,7 @@
 //! users.
 
 pub(super) mod early_users;
+pub(super) mod key_file_update;
 pub(super) mod key_holders;
 pub(super) mod key_ring;
 pub(super) mod key_rotation;

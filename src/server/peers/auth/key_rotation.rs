@@ -1,60 +1,43 @@
 //! Carries out the leader's decisions about node keys, and keeps the key file up to date.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::accept::NO_COMMON_KEY;
 use super::enrol;
 use super::handshake::{denied, out_of_turn};
 use crate::raft::NodeId;
-use crate::replica::group::{Group, Input, KeyChange, KeyReport, KeyWork, Recipient, Stamp, Visit};
+use crate::replica::group::{Input, KeyChange, KeyFileUpdate, KeyReport, Recipient, Stamp, Visit};
 use crate::replica::peer::{Intent, LinkClass, Step};
-use crate::replica::router::Router;
-use crate::server::disk::key_file::KeyFile;
 use crate::server::peers::Peers;
 use crate::server::peers::dial::{Opened, explain_failure, open};
 use crate::server::system::platform;
 
-/// The time between two looks at the group.
-const INTERVAL: Duration = Duration::from_millis(50);
+/// The pause after a write of the key file has failed.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Polls the group for work on the node keys, for as long as the node runs. A leader *visits* nodes
-/// to deliver its ring, with at most one task for each, or changes its own ring. Every node also
-/// keeps in its key file what it would need for a rebuild.
-pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>) {
-    let mut visits: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
-    loop {
-        sleep(INTERVAL).await;
-
-        visits.retain(|_, visit| !visit.is_finished());
-        let work = router.borrow().group().key_work(platform::now());
-        if let Some(KeyWork::Visit(nodes)) = &work {
-            for (node, to) in nodes.iter().cloned() {
-                let start = || spawn_local(visit(Rc::clone(&peers), node, to));
-                visits.entry(node).or_insert_with(start);
-            }
-        }
-
+/// Writes the latest update that turns have handed over to the key file, for as long as the node runs.
+pub async fn run(peers: Rc<Peers>, mut latest: watch::Receiver<KeyFileUpdate>) {
+    while latest.changed().await.is_ok() {
         let mut made_change = None;
         let updated = peers.access.update(|file| {
-            record_for_rebuild(file, router.borrow().group());
-            // The update may have waited for a lock. The change is valid only for the ring that the
-            // group saw.
-            if let Some(KeyWork::Change(change, term, stamp)) = work
-                && file.ring.stamp == stamp
-            {
-                file.ring.change(change, term, platform::random_key());
-                made_change = Some(change);
+            let update = latest.borrow_and_update();
+            if let Some(addresses) = update.addresses() {
+                file.addresses = addresses.to_vec();
             }
+            made_change = update.apply_to(&mut file.ring, platform::random_key);
         });
+
         match (updated.await, made_change) {
-            (Err(why), _) => peers.log_rate_limited(peers.own().name, log::Level::Warn, &why),
+            (Err(why), _) => {
+                peers.log_rate_limited(peers.own().name, log::Level::Warn, &why);
+                sleep(RETRY_INTERVAL).await;
+                latest.mark_changed();
+            }
             (_, Some(KeyChange::Draw(_))) => log::info!("generated a new node key"),
             (_, Some(KeyChange::Retire)) => log::info!("all members have the new node key"),
             _ => {}
@@ -62,17 +45,8 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>) {
     }
 }
 
-/// Notes what a rebuilt node has to know before it has a log.
-fn record_for_rebuild(file: &mut KeyFile, group: &Group) {
-    if group.is_current() {
-        let others =
-            group.raft().membership().iter().filter(|(node, _)| *node != group.raft().id());
-        file.addresses = others.map(|(_, member)| member.client_address.clone()).collect();
-        file.ring.is_closed = !group.users().admits_any_node();
-    }
-}
-
-async fn visit(peers: Rc<Peers>, node: NodeId, to: Recipient) {
+/// Delivers this leader's ring to a node, and reports the result to the group.
+pub(crate) async fn visit(peers: Rc<Peers>, node: NodeId, to: Recipient) {
     let hello = peers.hello(LinkClass::Urgent, Some(node));
     let offered = peers.access.ring().stamp;
     let patience = peers.patience(peers.limits.dial_timeout);
