@@ -136,8 +136,7 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
         result
     });
 
-    // The tasks in `local` keep the router, and so all data. Freeing the keys one by one would take
-    // 100 ms per million. They are freed at once when the process exits.
+    // The tasks in `local` keep their files and sockets until the process exits.
     std::mem::forget(local);
     result
 }

@@ -13,10 +13,10 @@ use crate::server::system::logging;
 
 impl EventLoop {
     /// Keeps requests from a cluster that may exist only because disks were lost.
-    pub(super) fn restrict_requests(&self) {
-        let facts = facts_of(self.router.borrow().group());
+    pub(super) fn restrict_requests(&mut self) {
+        let facts = facts_of(self.router.group());
         let restrictions = self.lifecycle.machine().restrict(facts);
-        self.router.borrow_mut().set_hold(restrictions.hold);
+        self.router.set_hold(restrictions.hold);
         if restrictions.awaits_link != facts.awaits_link {
             self.inbox.submit(Input::AwaitLink(restrictions.awaits_link));
         }
@@ -44,7 +44,7 @@ impl EventLoop {
         self.driver.take_replies(replies);
         for (_, reply) in replies {
             if let Reply::Status(status) = reply {
-                self.add_lifecycle_warnings(status, self.router.borrow().group());
+                self.add_lifecycle_warnings(status, self.router.group());
             }
         }
     }
@@ -52,7 +52,7 @@ impl EventLoop {
     /// If a stopped node has to start over, this replaces the process with a new one with the same
     /// arguments. That leaves no state of the old cluster.
     pub(super) fn restart_if_due(&self) -> Result<(), StartError> {
-        let restart = self.lifecycle.machine().restart(facts_of(self.router.borrow().group()));
+        let restart = self.lifecycle.machine().restart(facts_of(self.router.group()));
         let Some(restart) = restart else { return Ok(()) };
         directory::prepare_restart(&self.settings, &restart)
             .map_err(|error| StartError::DataDir(self.settings.data_dir.clone(), error))?;

@@ -22,6 +22,16 @@
 //! share one append to the log and one write to the disk. And no timeout expires while the awaited
 //! message lies in a socket, even if the process was paused.
 //!
+//! Only the event loop has the router. Tasks do I/O, and get what they need as values:
+//!
+//! | work | its place |
+//! |---|---|
+//! | a decision | a step of the router's turn, which the simulator runs too |
+//! | something regular, such as a measurement | a timer in `timers.rs`; its result is an input |
+//! | a small file to write | an effect, which `small_files.rs` hands to the file's task |
+//! | a warning about this process or its machine | `warnings.rs` |
+//! | a handshake or a join that depends on the group | a task, which reads a `GroupView` |
+//!
 //! # The way of a request
 //!
 //! With one front end:
@@ -57,6 +67,7 @@ mod warnings;
 
 use std::cell::RefCell;
 use std::io;
+use std::mem::ManuallyDrop;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,7 +117,9 @@ pub(super) struct EventLoop {
     lifecycle: Rc<Handle>,
     driver: Rc<Driver>,
     view: Rc<GroupView>,
-    router: Rc<RefCell<Router>>,
+    /// It is never dropped, because freeing the keys one by one would take 100 ms per million. They
+    /// are freed at once when the process exits.
+    router: ManuallyDrop<Router>,
     inbox: Rc<Inbox>,
     peers: Rc<Peers>,
     journal: Rc<Journal>,
@@ -158,7 +171,7 @@ impl EventLoop {
         self.turn_timer.begin();
         loop {
             let effects = self.turn()?;
-            if let Some(start) = supervised.take_if(|_| has_started(self.router.borrow().group())) {
+            if let Some(start) = supervised.take_if(|_| has_started(self.router.group())) {
                 start.finish();
             }
 
@@ -187,7 +200,7 @@ impl EventLoop {
 
         self.close_links(&tasks)?;
         self.journal.close();
-        self.small_files.close(self.router.borrow().group());
+        self.small_files.close(self.router.group());
         self.restart_if_due()
     }
 
@@ -201,7 +214,7 @@ impl EventLoop {
 
             self.end_turn();
             self.poll(timeout, tasks)?;
-            self.front_ends.serve(&mut self.router.borrow_mut())?;
+            self.front_ends.serve(&mut self.router)?;
 
             let now = Instant::now();
             // If the process was paused since the poll, the turn would see a timeout although the
@@ -217,7 +230,7 @@ impl EventLoop {
     /// Waits up to `timeout`, then runs the tasks and reads the sockets of other nodes.
     fn poll(&mut self, timeout: Duration, tasks: &Tasks) -> io::Result<()> {
         let timeout = if self.peers.sockets.have_work() { Duration::ZERO } else { timeout };
-        self.bell.wait(timeout, |timeout| self.front_ends.wait(timeout, &self.router.borrow()))?;
+        self.bell.wait(timeout, |timeout| self.front_ends.wait(timeout, &self.router))?;
         self.turn_timer.begin();
         if tasks.are_woken() {
             self.run_tasks(tasks);
@@ -228,13 +241,13 @@ impl EventLoop {
 
     /// Shows the tasks the state of the group, lets them continue, and takes what they leave.
     fn run_tasks(&mut self, tasks: &Tasks) {
-        self.view.renew(self.router.borrow().group());
-        self.periodic.observe(self.router.borrow().group());
+        self.view.renew(self.router.group());
+        self.periodic.observe(self.router.group());
 
         tasks.run();
 
-        self.driver.replace_router_if_due(&mut self.router.borrow_mut());
-        self.periodic.serve_jobs(&mut self.router.borrow_mut());
+        self.driver.replace_router_if_due(&mut self.router);
+        self.periodic.serve_jobs(&mut self.router);
     }
 
     fn needs_turn(&self) -> bool {
@@ -278,13 +291,13 @@ impl EventLoop {
         // This comes first, because the front ends serve some reads as soon as they take them.
         self.restrict_requests();
         self.stop_if_due();
-        self.front_ends.take_inputs(&mut self.inputs, &mut self.router.borrow_mut())?;
+        self.front_ends.take_inputs(&mut self.inputs, &mut self.router)?;
         let has_no_cluster = self.driver.is_waiting();
         if has_no_cluster {
             self.take_bootstrap_requests();
         }
 
-        self.periodic.run_timers(self.router.borrow().group());
+        self.periodic.run_timers(self.router.group());
         let mut effects = self.run_router(reports);
         self.inbox.can_wait.set(effects.can_wait);
         self.reports.let_wait(effects.can_wait);
@@ -309,7 +322,7 @@ impl EventLoop {
 
     /// Lets the router take a turn with all inputs, and records the metrics of that turn.
     fn run_router(&mut self, reports: Vec<Input>) -> Effects {
-        let mut router = self.router.borrow_mut();
+        let router = &mut self.router;
         let started_at = Instant::now();
         let applied_before = router.group().fsm().applied();
 
@@ -331,7 +344,7 @@ impl EventLoop {
 
     /// Tells the links to other nodes the state of the group, and gives them the messages of a turn.
     fn send_to_peers(&self, effects: &mut Effects) {
-        let router = self.router.borrow();
+        let router = &self.router;
         let raft = router.group().raft();
         // An uncommitted entry doesn't count, because it may be replaced.
         self.peers.set_member(raft.applied_membership().contains(raft.id()));
@@ -340,7 +353,6 @@ impl EventLoop {
 
         let shard_state = router.group().fsm().shard_state();
         tunnels::dispatch(&self.peers, shard_state, std::mem::take(&mut effects.tunnels));
-        drop(router);
 
         for (node, run) in effects.closed_runs.drain(..) {
             self.peers.close_run(node, run);
@@ -368,7 +380,7 @@ impl EventLoop {
 
     /// Queues notices for the front ends if this node stops, has become the leader, or has other users.
     fn announce_changes(&mut self) {
-        let router = self.router.borrow();
+        let router = &self.router;
         if self.is_close_due && !router.keeps_connections(platform::now().time) {
             self.is_close_due = false;
             self.outputs.push(Output::Close);
@@ -394,9 +406,9 @@ impl EventLoop {
         self.outputs.extend(effects.closed.drain(..).map(Output::Kill));
         self.outputs.extend(effects.pushes.drain(..).map(Output::Push));
         self.outputs.extend(effects.paused.drain(..).map(Output::Paused));
-        self.outputs.extend(self.router.borrow().served_at_once().map(Output::ServedAtOnce));
+        self.outputs.extend(self.router.served_at_once().map(Output::ServedAtOnce));
         self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
-        self.front_ends.deliver(self.outputs.drain(..), &mut self.router.borrow_mut());
+        self.front_ends.deliver(self.outputs.drain(..), &mut self.router);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::io;
+use std::mem::ManuallyDrop;
 use std::net::TcpListener as StdListener;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -118,7 +119,7 @@ impl EventLoop {
             lifecycle: parts.lifecycle,
             driver,
             view: parts.view,
-            router: Rc::new(RefCell::new(Router::new(group))),
+            router: ManuallyDrop::new(Router::new(group)),
             inbox: Rc::clone(&peers.inbox),
             own_requests: Rc::clone(&peers.access.requests),
             peers,

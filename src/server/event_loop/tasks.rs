@@ -1,8 +1,8 @@
-//! The asynchronous tasks of the event loop's thread, such as handshakes, joins and periodic checks.
+//! The asynchronous tasks of the event loop's thread, such as handshakes, joins and writes of files.
 //!
-//! They share the router with the event loop, so they run on its thread, between two turns. Their
-//! sockets, timers and signals are watched by tokio on another thread, which rings the bell of the
-//! event loop when a task can continue. So tokio has no part in the path of a request.
+//! They share the links and the queues with the event loop, so they run on its thread, between two
+//! turns. Their sockets, timers and signals are watched by tokio on another thread, which rings the bell
+//! of the event loop when a task can continue. So tokio has no part in the path of a request.
 
 use std::future::pending;
 use std::pin::pin;
