@@ -14,6 +14,7 @@ use std::fmt;
 use ring::hmac;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 
+use crate::raft::Raft;
 use crate::util::encoding::{Malformed, Reader, Wire, wire_structs};
 
 /// The term of the leader that made a ring, and the number of the change in that term.
@@ -123,6 +124,38 @@ impl KeyRing {
             KeyChange::Restamp => {}
             KeyChange::Retire => drop(self.keys.remove(0)),
         }
+    }
+
+    /// The first term whose rings a member refuses; `None` for a newcomer, which doesn't know the term.
+    pub fn first_refused_term(raft: &Raft) -> Option<u64> {
+        // A learner counts only once its entry is applied. If that entry were lost, no leader would
+        // tell it of later terms, and it would refuse their keys for ever.
+        let is_member = raft.applied_membership().contains(raft.id())
+            || raft.membership().get(raft.id()).is_some_and(|own| own.voter);
+
+        // A leader refuses all delivered key rings. Any other member accepts those of earlier
+        // terms, and those of its own term if it knows the leader.
+        is_member.then(|| match raft.leader() {
+            Some(leader) if leader == raft.id() => 0,
+            Some(_) => raft.term().0.saturating_add(1),
+            None => raft.term().0,
+        })
+    }
+
+    /// Checks that a ring which is delivered to the holder of this one can be the leader's.
+    pub fn check_delivery(
+        &self,
+        offered: &Self,
+        first_refused_term: Option<u64>,
+    ) -> Result<(), String> {
+        let (term, _) = offered.stamp;
+        if first_refused_term.is_some_and(|first_refused| term >= first_refused) {
+            return Err("it doesn't follow the leader that offers the node key".to_owned());
+        }
+        if self.is_demanded && !self.keys.iter().any(|key| offered.keys.contains(key)) {
+            return Err("the offered node keys include none of its own".to_owned());
+        }
+        Ok(())
     }
 
     /// Takes what is newer in the ring of a trusted node. Only a newcomer may be given the ring of

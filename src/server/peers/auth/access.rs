@@ -128,16 +128,7 @@ impl Access {
 
     /// Checks that a delivered ring can be the leader's. A leader that is refused tries again.
     pub fn check_delivery(&self, ring: &KeyRing) -> Result<(), String> {
-        let (term, _) = ring.stamp;
-        if self.first_refused_term.get().is_some_and(|first_refused| term >= first_refused) {
-            return Err("it doesn't follow the leader that offers the node key".to_owned());
-        }
-
-        let own = self.ring();
-        if own.is_demanded && !own.keys.iter().any(|key| ring.keys.contains(key)) {
-            return Err("the offered node keys include none of its own".to_owned());
-        }
-        Ok(())
+        self.ring.borrow().check_delivery(ring, self.first_refused_term.get())
     }
 
     /// Signals each change after which open connections have to be checked again.
@@ -162,18 +153,7 @@ impl Access {
         let raft = group.raft();
         self.last_entry.set(raft.last());
         self.users_for_clients.replace(Arc::clone(group.users_for_clients()));
-
-        // A learner counts only once its entry is applied. If that entry were lost, no leader would
-        // tell it of later terms, and it would refuse their keys for ever.
-        let is_member = raft.applied_membership().contains(raft.id())
-            || raft.membership().get(raft.id()).is_some_and(|own| own.voter);
-        // A leader refuses all delivered key rings. Any other member accepts those of earlier
-        // terms, and those of its own term if it knows the leader.
-        self.first_refused_term.set(is_member.then(|| match raft.leader() {
-            Some(leader) if leader == raft.id() => 0,
-            Some(_) => raft.term().0.saturating_add(1),
-            None => raft.term().0,
-        }));
+        self.first_refused_term.set(KeyRing::first_refused_term(raft));
 
         if self.users.borrow().hash() != users.hash() {
             let previous = self.users.replace(Arc::clone(users));
