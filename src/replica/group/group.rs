@@ -12,7 +12,6 @@ use super::effects::{CanWait, Effects, GroupInput, Output, RunEvent};
 use super::integrity::clone_check::{ProcessInstances, RunVerdicts};
 use super::integrity::rollback_check::RollbackCheck;
 use super::integrity::state_check::StateChecks;
-use super::local_files::LocalFiles;
 use super::members::lag::Lag;
 use super::members::replacement::Replacements;
 use super::members::stopping::Stopping;
@@ -54,7 +53,9 @@ pub struct Group {
     pub(super) memory: Memory,
     pub(super) wall_clocks: WallClocks,
     pub(super) lag: Lag,
-    pub(super) local_files: LocalFiles,
+    /// The times at which `local_files` writes its two files next.
+    pub(super) acknowledged_due_at: Time,
+    pub(super) clock_note_due_at: Time,
     state_checks: StateChecks,
     applier: Applier,
     start_progress: StartProgress,
@@ -104,7 +105,8 @@ impl Group {
             memory,
             wall_clocks: WallClocks::default(),
             lag: Lag::default(),
-            local_files: LocalFiles::default(),
+            acknowledged_due_at: Time::ZERO,
+            clock_note_due_at: Time::ZERO,
             applier: Applier::default(),
             stopping: None,
             awaits_link: false,
