@@ -28,6 +28,7 @@
 //!  read_replicas  members that never vote     late_log    the log beside an unfinished snapshot
 //!  order      no holes in a pipeline, and no overtaking between connections
 //!  passwords  edited files of nodes that are started like Redis
+//!  node_keys  the rotation of the key by which nodes know each other
 //!  sweep      runs many seeds of each kind    regressions runs that have failed before
 //! ```
 //!
@@ -57,6 +58,7 @@ mod mistakes;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod node;
+mod node_keys;
 mod old_version;
 mod operator;
 mod order;

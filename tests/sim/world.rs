@@ -26,6 +26,7 @@ use super::clock::Clock;
 use super::closing::Closing;
 use super::invariants::Invariants;
 use super::node::Machine;
+use super::node_keys::NodeKeys;
 use super::operator::Operator;
 use super::order::Order;
 use super::passwords::Passwords;
@@ -78,6 +79,8 @@ pub struct World {
     pub unknown: Unknown,
     pub splits: Splits,
     pub passwords: Passwords,
+    /// `None` in runs whose nodes have no node keys.
+    pub node_keys: Option<NodeKeys>,
     pub told: Told,
     pub plan: Plan,
     pub rng: Xoshiro256PlusPlus,
@@ -133,6 +136,7 @@ impl World {
             unknown: Unknown::default(),
             splits: Splits::default(),
             passwords: Passwords::default(),
+            node_keys: None,
             told: Told::default(),
             rng,
             now: 0,

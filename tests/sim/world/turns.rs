@@ -109,6 +109,7 @@ impl World {
     }
 
     pub(super) fn turn(&mut self, number: usize, epoch: u64) {
+        self.complete_key_work(number);
         let now = self.now;
         let machine = &mut self.machines[number];
         let Some(process) = machine.process.as_mut() else { return };
@@ -165,6 +166,7 @@ impl World {
 
         self.check_order(number, &effects, arrived_before.unwrap_or(u64::MAX));
         self.check_passwords(number, &effects);
+        self.begin_key_work(number, epoch, &mut effects);
         self.charge_turn(number, effects.applied_bytes as u64);
         self.dispatch(number, epoch, effects, reply_index);
         if let Some(at) = wake_at {
