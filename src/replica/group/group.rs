@@ -9,7 +9,7 @@ use super::capacity::settings::Memory;
 use super::config::Config;
 use super::core::Core;
 use super::effects::{CanWait, Effects, GroupInput, Output, RunEvent};
-use super::integrity::clone_check::{ProcessInstances, RunVerdicts};
+use super::integrity::clone_check::ProcessInstances;
 use super::integrity::rollback_check::RollbackCheck;
 use super::integrity::state_check::StateChecks;
 use super::members::lag::Lag;
@@ -561,11 +561,6 @@ impl Group {
         self.stopping.is_some_and(|stopping| stopping.has_news_for_clients(&self.core, now))
     }
 
-    /// The time of the last backup that this process has served, in milliseconds since 1970, or 0.
-    pub(crate) fn last_backup_ms(&self) -> u64 {
-        self.core.counts.last_backup_ms
-    }
-
     /// Whether this node refuses writes, because it stops and no other voter can take over.
     pub(crate) fn refuses_writes(&self) -> bool {
         self.stopping == Some(Stopping::NoSuccessor)
@@ -593,20 +588,5 @@ impl Group {
     pub(crate) fn serves_as_leader(&self, term: Term) -> bool {
         let leads = self.core.leads && self.core.raft.term() == term && !self.refuses_writes();
         leads && self.core.fault.is_none()
-    }
-
-    /// Returns a copy of what [`Self::run_verdict`] says until the next turn.
-    pub(crate) fn run_verdicts(&self) -> RunVerdicts {
-        self.instances.verdicts(&self.core)
-    }
-
-    /// Whether the messages of a node are ignored, because its version is too old.
-    pub(crate) fn ignores(&self, node: NodeId) -> bool {
-        upgrade::cannot_read(&self.core, node, self.core.fsm.format())
-    }
-
-    /// Whether a message may be sent, given the version of its receiver.
-    pub(crate) fn may_send(&self, to: NodeId, message: &PeerMessage) -> bool {
-        upgrade::may_send(&self.core, to, message)
     }
 }

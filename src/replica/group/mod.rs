@@ -16,6 +16,7 @@
 //! | place | content |
 //! |---|---|
 //! | `group`, `status`, `counts` | the steps of a turn, which pass each input to its part; what operators are told |
+//! | `queries`, `local_files` | what the router and the server ask; when the small files for the next start are written |
 //! | `admission/` | whether a request can proceed, and whether a write may enter the log |
 //! | `speculation/` | scripts and dry runs, which run before they have an entry |
 //! | `requests/` | the order of admitted requests, serving reads and applying writes |
@@ -50,6 +51,7 @@ mod members;
 mod messages;
 mod outputs;
 mod pushes;
+mod queries;
 pub(crate) mod requests;
 mod snapshots;
 mod speculation;

@@ -132,17 +132,13 @@ impl ProcessInstances {
 
     /// The only process instance of a node with which this one exchanges messages; `None` if any will do.
     fn admitted(&self, core: &Core, node: NodeId) -> Option<Admitted> {
-        if !core.latest_format().has(Feature::CloneCheck) {
-            return None;
-        }
         // A probe can find a clone of this node itself.
-        if node == core.raft.id() {
-            return Some(Admitted { run: core.config.run, is_alive: true });
-        }
+        let own = (node == core.raft.id()).then_some(core.config.run);
+        let run = own.or(self.named_by_leader(core, node)).or(self.of(node))?;
+        let is_checked = core.latest_format().has(Feature::CloneCheck) && run != Run::default();
 
-        let run = self.named_by_leader(core, node).or(self.of(node))?;
-        let is_alive = self.questions.get(&node).is_some_and(|question| question.is_answered);
-        Some(Admitted { run, is_alive })
+        let has_answered = self.questions.get(&node).is_some_and(|question| question.is_answered);
+        is_checked.then_some(Admitted { run, is_alive: own.is_some() || has_answered })
     }
 
     pub fn verdict(&self, core: &Core, node: NodeId, run: Run) -> RunVerdict {
