@@ -4,6 +4,7 @@
 //! serve. The waiters of a list share a queue, and so do those of one consumer group.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
@@ -51,16 +52,37 @@ pub fn count_in(reply: &Reply) -> usize {
     }
 }
 
-/// The queues of each key, by the arguments of their queries. No queue is empty.
+/// The arguments of a query, which identify its queue among those of its key.
+type QueryName = Vec<Bytes>;
+
+/// Selects one queue of a key, or all of them.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Selection {
+    key: Key,
+    /// `None` selects all queues.
+    query: Option<QueryName>,
+}
+
+impl Selection {
+    pub fn of_key(key: &Key) -> Self {
+        Self { key: key.clone(), query: None }
+    }
+
+    pub fn of_query(query: &Call) -> Self {
+        Self { key: key_of(query).clone(), query: Some(name_of(query)) }
+    }
+}
+
+/// The queues of each key. No queue is empty.
 #[derive(Debug, Default)]
-pub struct WaitQueues(HashMap<Key, BTreeMap<Vec<Bytes>, Queue>, FixedState>);
+pub struct WaitQueues(HashMap<Key, BTreeMap<QueryName, Queue>, FixedState>);
 
 pub fn key_of(query: &Call) -> &Key {
     let (key, _) = &query.keys()[0];
     key
 }
 
-fn name_of(query: &Call) -> Vec<Bytes> {
+fn name_of(query: &Call) -> QueryName {
     (0..query.args().len()).map(|i| query.args().bytes(i)).collect()
 }
 
@@ -95,6 +117,15 @@ impl WaitQueues {
 
     pub fn of_query(&self, query: &Call) -> Option<&Queue> {
         self.0.get(key_of(query))?.get(&name_of(query))
+    }
+
+    pub fn selected(&self, selection: &Selection) -> impl Iterator<Item = &Queue> {
+        let names = match &selection.query {
+            Some(name) => (Bound::Included(name), Bound::Included(name)),
+            None => (Bound::Unbounded, Bound::Unbounded),
+        };
+        let queues = self.0.get(&selection.key).map(|queues| queues.range::<QueryName, _>(names));
+        queues.into_iter().flatten().map(|(_, queue)| queue)
     }
 
     pub fn join(&mut self, query: &Call, place: Place) {

@@ -24,7 +24,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use super::idle_entries::{self, FIRST_LOOK_AFTER, Look};
-use super::wait_queues::{Place, WaitQueues, count_in, key_of, size_bytes};
+use super::wait_queues::{Place, Selection, WaitQueues, count_in, size_bytes};
 use super::waiter::{Phase, Waiter};
 use crate::acl::Claim;
 use crate::raft::{EntryId, Time};
@@ -42,7 +42,7 @@ const MAX_BYTES: usize = 256 << 20;
 /// A turn makes this many reads between entries. Further readers make an ordinary attempt.
 const READS_PER_TURN: usize = 8192;
 
-/// A turn checks this many keys, and handles as many timers.
+/// A turn checks this many selections of queues, and handles as many timers.
 const STEPS_PER_TURN: usize = 1024;
 
 /// A turn looks for entries to claim for this many waiters.
@@ -60,8 +60,10 @@ pub struct Waiters {
     served_at_once: Vec<u64>,
     by_connection: HashMap<u64, Waiter, FixedState>,
     queues: WaitQueues,
-    /// The keys whose queries have to be asked, once this node has applied that entry.
-    to_check: BTreeSet<(EntryId, Key)>,
+    /// The queues whose queries have to be asked, once this node has applied that entry. A change of a
+    /// key selects all of its queues. A waiter selects only its own, because a stream may have a
+    /// queue for each of thousands of waiters.
+    to_check: BTreeSet<(EntryId, Selection)>,
     timers: BTreeSet<(Time, Place)>,
     looks: BTreeSet<(Time, Place)>,
     /// The connections whose end is among the inputs of this turn.
@@ -281,7 +283,7 @@ impl Waiters {
 
         // This node may have applied a later push already, or may not have the last pop yet.
         if let Phase::Queued(queries) = &waiter.phase {
-            self.to_check.extend(queries.iter().map(|query| (seen, key_of(query).clone())));
+            self.to_check.extend(queries.iter().map(|query| (seen, Selection::of_query(query))));
         }
         None
     }
@@ -299,7 +301,7 @@ impl Waiters {
         for query in queries {
             let has_others = self.queues.leave(query, waiter.place);
             if has_others {
-                self.to_check.insert((seen, key_of(query).clone()));
+                self.to_check.insert((seen, Selection::of_query(query)));
             }
         }
     }
@@ -383,12 +385,13 @@ impl Waiters {
             if let Event::Changed(key) | Event::Removed(key) = event
                 && self.queues.has(key)
             {
-                self.to_check.insert((EntryId::ZERO, key.clone()));
+                self.to_check.insert((EntryId::ZERO, Selection::of_key(key)));
             }
         }
 
         if events.iter().any(|event| matches!(event, Event::Flushed(_) | Event::Gap)) {
-            self.to_check.extend(self.queues.keys().map(|key| (EntryId::ZERO, key.clone())));
+            self.to_check
+                .extend(self.queues.keys().map(|key| (EntryId::ZERO, Selection::of_key(key))));
         }
     }
 
@@ -435,8 +438,8 @@ impl Waiters {
                 return;
             }
 
-            let Some((_, key)) = self.to_check.pop_first() else { return };
-            for queue in self.queues.of_key(&key) {
+            let Some((_, selection)) = self.to_check.pop_first() else { return };
+            for queue in self.queues.selected(&selection) {
                 for Place { connection, .. } in queue.places.iter().take(queue.servable(group)) {
                     let waiter =
                         self.by_connection.get_mut(connection).expect("a place has a waiter");
@@ -473,5 +476,50 @@ impl Waiters {
         let check = self.can_check(group).then_some(self.now);
         let look = self.looks.first().filter(|_| is_whole(group)).map(|&(at, _)| at.max(self.now));
         check.into_iter().chain(timer).chain(look).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::acl::Calls;
+    use crate::request::Call;
+
+    const GROUPS: u64 = 50;
+
+    /// Lets a connection find nothing for its consumer group.
+    fn wait(waiters: &mut Waiters, connection: u64, group: u64) {
+        let line = format!("XREADGROUP GROUP {group} me BLOCK 0 STREAMS events >");
+        let call = Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap();
+        let claim = Claim { calls: Calls::One(call.declaration()), ..Claim::default() };
+        let ticket = Ticket { connection, number: 1 };
+        waiters.add(ticket, &Request::run(Command::Call(call)), &claim, || false).unwrap();
+
+        // The entries differ, so that no two checks are merged.
+        assert!(waiters.on_nil(connection, EntryId::new(1, connection)).is_none());
+    }
+
+    /// Takes the checks that are due, and counts the queries that they ask.
+    fn take_queries(waiters: &mut Waiters) -> u64 {
+        let checks = std::mem::take(&mut waiters.to_check);
+        checks.iter().flat_map(|(_, selection)| waiters.queues.selected(selection)).count() as u64
+    }
+
+    #[test]
+    fn a_waiter_asks_only_the_query_of_its_group_and_a_change_asks_all() {
+        let mut waiters = Waiters::new(1);
+        for group in 0..GROUPS {
+            wait(&mut waiters, group, group);
+        }
+        assert_eq!(take_queries(&mut waiters), GROUPS);
+
+        // The first waiter of a group leaves, and the second gets its chance.
+        wait(&mut waiters, GROUPS, 0);
+        assert_eq!(take_queries(&mut waiters), 1);
+        waiters.remove(0, EntryId::ZERO);
+        assert_eq!(take_queries(&mut waiters), 1);
+
+        waiters.on_events(&[Event::Changed(Key::new("events"))]);
+        assert_eq!(take_queries(&mut waiters), GROUPS);
     }
 }
