@@ -293,8 +293,8 @@ fn append(
     // A key or a value is a slice of the buffer with all of the command's arguments, and keeps it
     // allocated. So the whole buffer counts, even an option that a later one has overridden.
     let shared_bytes = if batch.commands.is_empty() { 0 } else { call.args.size_bytes() };
-    transaction.request_bytes +=
-        batch.size_bytes().max(shared_bytes) + queued_bytes + size_of::<Queued>();
+    let command_bytes = batch.size_bytes() - batch.commands.len() * Command::UNENCODED_BYTES;
+    transaction.request_bytes += command_bytes.max(shared_bytes) + queued_bytes;
     transaction.heap_bytes += shared_bytes + queued_bytes + BLOCKS_PER_COMMAND * BLOCK_BYTES;
     transaction.heap_bytes += batch.commands.iter().map(heap_bytes_of).sum::<usize>();
 

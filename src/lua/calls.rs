@@ -282,6 +282,10 @@ impl Host for Caller {
         self.run.setting.is_full
     }
 
+    fn memory_limit_bytes(&self) -> usize {
+        self.run.setting.memory_limit_bytes
+    }
+
     fn clock(&self) -> Duration {
         self.run.clock()
     }

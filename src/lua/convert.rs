@@ -14,7 +14,7 @@ use std::ops::Range;
 use mlua::ffi::{self, LUA_TBOOLEAN, LUA_TNIL, LUA_TNUMBER, LUA_TSTRING, LUA_TTABLE, lua_State};
 use smallvec::SmallVec;
 
-use super::guard::{Guard, MAX_MEMORY_BYTES, NO_MEMORY, unwind};
+use super::guard::{Guard, MAX_ARGUMENT_BYTES, NO_BUFFERS, unwind};
 use crate::request::value::{MAX_LEVELS, Token, Value};
 use crate::types::hidden::scripts::number_text;
 use crate::types::{Args, Budget};
@@ -95,9 +95,9 @@ pub unsafe fn to_args(state: *mut lua_State) -> Result<Args, &'static str> {
         if args.is_empty() {
             return Err("ERR Please specify at least one argument for this redis lib call");
         }
-        if args.iter().map(|arg| arg.len()).sum::<usize>() > MAX_MEMORY_BYTES {
-            Guard::of(state).halt(NO_MEMORY);
-            return Err(NO_MEMORY);
+        if args.iter().map(|arg| arg.len()).sum::<usize>() > MAX_ARGUMENT_BYTES {
+            Guard::of(state).halt(NO_BUFFERS);
+            return Err(NO_BUFFERS);
         }
     }
     Ok(Args::of(args.iter().map(|arg| &**arg)))

@@ -14,16 +14,19 @@ use std::rc::Rc;
 use mlua::ffi::{self, lua_State};
 use mlua::{Either, Error, Function, Lua, LuaString, Result};
 
-use super::host::{Host, Mode, Oom, Stop};
+use super::host::{Host, LEAST_MEMORY_BYTES, Mode, Oom, Stop};
 use crate::request::Value;
 
-pub const MAX_MEMORY_BYTES: usize = 64 << 20;
-pub const NO_MEMORY: &str = "ERR the script needs more than 64 MiB of memory, and had no effect";
+/// The limit on the arguments of one command, which are copied out of Lua's memory. The buffers of
+/// the libraries have the same limit, and the same error.
+pub const MAX_ARGUMENT_BYTES: usize = 64 << 20;
+pub const NO_BUFFERS: &str = "ERR the script needs more than 64 MiB of buffers, and had no effect";
 
-/// A new block has room for the longest value of a key. This bounds the slowest instruction, which
-/// compares two strings of zero bytes. Lists grow beyond it, because they resize their block.
-const MAX_BLOCK_BYTES: usize = (16 << 20) + SMALL_BYTES;
-const TOO_LARGE: &str = "ERR the script needs a string or a table over 16 MiB, and had no effect";
+/// A new block has room for the longest value of a key, and for a table with 2¹⁹ keys. This bounds
+/// the slowest instruction, which compares two strings of zero bytes. Lists grow beyond it, because
+/// they resize their block.
+const MAX_BLOCK_BYTES: usize = (20 << 20) + SMALL_BYTES;
+const TOO_LARGE: &str = "ERR the script needs a string or a table over 20 MiB, and had no effect";
 
 /// A block up to this size is never refused, because `mlua` allocates some without protection.
 const SMALL_BYTES: usize = 256;
@@ -49,6 +52,8 @@ pub struct Guard {
     pub error_line: Cell<Option<c_int>>,
     pub logged_lines: Cell<usize>,
     pub used_bytes: Cell<usize>,
+    /// The memory beyond which the script is stopped.
+    limit_bytes: Cell<usize>,
     /// The size of all large blocks, and an upper bound for that of the largest.
     large_bytes: Cell<usize>,
     largest_bytes: Cell<usize>,
@@ -90,9 +95,10 @@ impl Guarded {
                 error_line: None.into(),
                 logged_lines: 0.into(),
                 used_bytes: lua.used_memory().into(),
+                limit_bytes: LEAST_MEMORY_BYTES.into(),
                 large_bytes: 0.into(),
                 largest_bytes: 0.into(),
-                collect_at_bytes: (MAX_MEMORY_BYTES / 2).into(),
+                collect_at_bytes: (LEAST_MEMORY_BYTES / 2).into(),
                 steps: 0.into(),
                 ticks_for_memory: true.into(),
                 main,
@@ -109,7 +115,8 @@ impl Guarded {
         self.guard.host.replace(Some(host.clone()));
         self.guard.logged_lines.set(0);
         self.guard.ticks_for_memory.set(host.ticks_for_memory());
-        self.guard.collect_at_bytes.set(MAX_MEMORY_BYTES / 2);
+        self.guard.limit_bytes.set(host.memory_limit_bytes());
+        self.guard.collect_at_bytes.set(LEAST_MEMORY_BYTES / 2);
         // SAFETY: The state is alive.
         unsafe { set_interval(self.guard.main, self.guard.interval()) }
     }
@@ -189,6 +196,22 @@ impl Guard {
         if self.steps.get() == 0 { self.tick() } else { self.stop.get().is_none() }
     }
 
+    /// The memory at which all garbage is collected again, if a collection has left `used_bytes`.
+    /// A script that keeps little stays small, however high its limit is.
+    fn next_collection_at(&self, used_bytes: usize) -> usize {
+        let wanted_bytes = (3 * used_bytes).max(LEAST_MEMORY_BYTES).min(self.limit_bytes.get());
+        used_bytes.midpoint(wanted_bytes).max(used_bytes + used_bytes / 4)
+    }
+
+    /// Stops a script that has exceeded its memory.
+    #[cold]
+    fn halt_at_limit(&self) {
+        let limit_mib = self.limit_bytes.get() >> 20;
+        self.halt(&format!(
+            "ERR the script needs more than {limit_mib} MiB of memory, and had no effect"
+        ));
+    }
+
     fn interval(&self) -> c_int {
         (INTERVAL_BYTES / self.largest_bytes.get().max(1)).clamp(1, MAX_INTERVAL) as c_int
     }
@@ -220,7 +243,7 @@ unsafe extern "C-unwind" fn hook(state: *mut lua_State, _: *mut ffi::lua_Debug) 
         if guard.used_bytes.get() > guard.collect_at_bytes.get() {
             ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0);
             let used = guard.used_bytes.get();
-            guard.collect_at_bytes.set(used.midpoint(MAX_MEMORY_BYTES).max(used + used / 4));
+            guard.collect_at_bytes.set(guard.next_collection_at(used));
         }
     }
 }
@@ -242,8 +265,8 @@ unsafe extern "C" fn allocate(
     }
 
     let used = (guard.used_bytes.get() - old).saturating_add(new);
-    if new > old && used > MAX_MEMORY_BYTES {
-        guard.halt(NO_MEMORY);
+    if new > old && used > guard.limit_bytes.get() {
+        guard.halt_at_limit();
         // A small block is still granted, because `mlua` allocates some without protection.
         if new > SMALL_BYTES {
             return null_mut();

@@ -6,6 +6,10 @@ use crate::request::Value;
 use crate::types::Args;
 use crate::util::format::Format;
 
+/// The range of the limit on Lua's memory. The limit of a node depends on its machine.
+pub const LEAST_MEMORY_BYTES: usize = 64 << 20;
+pub const MOST_MEMORY_BYTES: usize = 256 << 20;
+
 /// The error with which a script ends without any effect. The script can't catch it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stop(pub String);
@@ -50,6 +54,11 @@ pub trait Host {
 
     /// Whether memory was full when the script began.
     fn is_full(&self) -> bool;
+
+    /// The memory that Lua may take.
+    fn memory_limit_bytes(&self) -> usize {
+        LEAST_MEMORY_BYTES
+    }
 
     /// A steady clock, for `os.clock` and for the first seed of `math.random`.
     fn clock(&self) -> Duration;

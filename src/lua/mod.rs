@@ -52,6 +52,7 @@ use commands::Interpreter;
 use convert::one_line;
 use guard::Guarded;
 pub use host::{Host, Stop};
+pub(crate) use host::{LEAST_MEMORY_BYTES, MOST_MEMORY_BYTES};
 
 use crate::request::{Call, Value};
 

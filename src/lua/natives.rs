@@ -13,7 +13,7 @@ use mlua::ffi::{self, lua_State, lua_upvalueindex};
 use mlua::{BorrowedBytes, Result, Table};
 
 use super::convert::{push_reply, to_args};
-use super::guard::{Guard, Guarded, NO_MEMORY, set_interval};
+use super::guard::{Guard, Guarded, NO_BUFFERS, set_interval};
 use super::host::{Host, Mode, Stop};
 use crate::request::Value;
 use crate::types::Args;
@@ -173,10 +173,10 @@ unsafe extern "C-unwind" fn watch(state: *mut lua_State) -> c_int {
     0
 }
 
-/// Stops the script for lack of memory.
+/// Stops a script whose library function has exceeded the limit on buffers.
 unsafe extern "C-unwind" fn exhaust(state: *mut lua_State) -> c_int {
     // SAFETY: Lua passes a thread of a guarded state.
-    unsafe { Guard::of(state) }.halt(NO_MEMORY);
+    unsafe { Guard::of(state) }.halt(NO_BUFFERS);
     0
 }
 

@@ -11,7 +11,7 @@ use mlua::{
 };
 
 use super::convert::{one_line, pop_reply, push_args, push_field, string_at};
-use super::guard::{Guard, Guarded, NO_MEMORY};
+use super::guard::{Guard, Guarded, NO_BUFFERS};
 use super::host::Host;
 use super::{libraries, natives};
 use crate::request::value::{Token, Value};
@@ -166,7 +166,7 @@ unsafe fn describe_error(state: *mut ffi::lua_State) -> String {
             ffi::LUA_TTABLE if push_field(state, c"err", LUA_TSTRING) => {
                 return one_line(string_at(state, -1));
             }
-            ffi::LUA_TUSERDATA => return Guard::of(state).halt(NO_MEMORY).to_string(),
+            ffi::LUA_TUSERDATA => return Guard::of(state).halt(NO_BUFFERS).to_string(),
             LUA_TSTRING | ffi::LUA_TNUMBER => string_at(state, -1),
             ffi::LUA_TNIL => b"nil",
             _ => b"unknown error",

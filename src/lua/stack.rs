@@ -24,8 +24,8 @@ use crate::util::format::Format;
 
 const STACK_BYTES: usize = 8 << 20;
 
-/// The maximum size of the commands and the answers in the entry of a batch.
-pub const MAX_ENTRY_BYTES: usize = 31 << 20;
+/// The maximum size of the reply to a batch.
+const MAX_REPLY_BYTES: usize = 31 << 20;
 
 /// The setting with which a node runs scripts.
 #[derive(Debug, Clone, Copy)]
@@ -55,6 +55,8 @@ pub struct Setting {
     pub format: Format,
     /// Whether memory was full at the beginning.
     pub is_full: bool,
+    /// The memory that Lua may take.
+    pub memory_limit_bytes: usize,
     /// The version of the stored script sources, if they can't change before the script begins.
     pub sources_version: Option<u64>,
     /// The name of a command that is to panic, in a test.
@@ -193,12 +195,10 @@ fn stopped() -> Resume {
     Resume::With(Err(Stop(String::new())))
 }
 
-/// The error for a batch whose entry would be too large.
-pub fn too_large() -> Stop {
-    let limit = MAX_ENTRY_BYTES >> 20;
+fn reply_too_large() -> Stop {
+    let limit = MAX_REPLY_BYTES >> 20;
     Stop(format!(
-        "ERR the script's writes and reply exceed {limit} MiB, not applied: split its work into \
-         several calls"
+        "ERR the script's reply exceeds {limit} MiB, not applied: split its work into several calls"
     ))
 }
 
@@ -213,13 +213,13 @@ fn answer(engine: &mut Engine, commands: Vec<Command>, run: &Rc<Run>) -> Result<
             }
             command => match run.execute(Batch::of(command), calls)? {
                 Reply::Answers(mut one) => one.swap_remove(0),
-                _ => return Err(too_large()),
+                _ => return Err(reply_too_large()),
             },
         };
 
         bytes += answer.size_bytes();
-        if bytes > MAX_ENTRY_BYTES {
-            return Err(too_large());
+        if bytes > MAX_REPLY_BYTES {
+            return Err(reply_too_large());
         }
         answers.push(answer);
         run.tick()?;

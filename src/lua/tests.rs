@@ -12,6 +12,7 @@ struct Node {
     keys: RefCell<Keys>,
     ticks_left: Cell<usize>,
     is_full: Cell<bool>,
+    memory_limit_bytes: Cell<Option<usize>>,
     /// The names of the internal calls of the last command.
     own_calls: RefCell<Vec<String>>,
 }
@@ -40,6 +41,10 @@ impl Host for Node {
 
     fn is_full(&self) -> bool {
         self.is_full.get()
+    }
+
+    fn memory_limit_bytes(&self) -> usize {
+        self.memory_limit_bytes.get().unwrap_or(LEAST_MEMORY_BYTES)
     }
 
     fn clock(&self) -> std::time::Duration {
@@ -180,7 +185,7 @@ fn memory_and_depth_are_limited_but_garbage_does_not_count() {
         local t = {} repeat t[#t + 1] = 1 until false
         pcall(function() repeat s = s .. s until false end)
         pcall(string.rep, s, 100)
-        pcall(string.rep, s, 17)
+        pcall(string.rep, s, 21)
         coroutine.resume(coroutine.create(function() s:rep(100) end))
         local t = {} for i = 1, 99 do t[i] = s end redis.pcall(unpack(t))
         local t = {} for i = 1, 99 do t[i] = s end return t";
@@ -288,6 +293,19 @@ fn libraries_are_stored_whole_or_not_at_all_and_survive_a_dump() {
         FUNCTION | FLUSH => OK
         FUNCTION | LIST => []",
     );
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn the_host_sets_the_limit_on_memory_and_a_table_takes_half_a_million_keys() {
+    let keep = |mib| format!("local t = {{}} for i = 1, {mib} do t[i] = ('x'):rep(2^20 + i) end");
+    let mut leader = Leader::default();
+    leader.check(&format!("{} => STOP …than 64 MiB of memory, and had no effect", keep(70)));
+    leader.check("local t = {} for i = 1, 2^19 do t[-i] = true end return 1 => 1");
+
+    leader.node.memory_limit_bytes.set(Some(100 << 20));
+    leader.check(&format!("{} => nil", keep(70)));
+    leader.check(&format!("{} => STOP …than 100 MiB of memory, and had no effect", keep(101)));
 }
 
 #[test]

@@ -112,6 +112,78 @@ fn the_next_script_does_not_see_one_whose_guard_fails() {
     assert_eq!(together(&mut cluster(), [guarded, eval(COUNT)]), ["GuardFailed", "1"]);
 }
 
+/// Counts, and returns the count at the start of a reply of 2 MB.
+const COUNT_AT_LENGTH: &str = "return redis.call('INCR', 'n') .. (' '):rep(2e6)";
+
+#[test]
+fn a_large_reply_is_in_the_entry_only_if_a_follower_needs_it() {
+    let mut cluster = cluster();
+    let [leader, follower, _] = cluster.roles();
+    for (node, count, has_reply) in [(leader, "1", false), (follower, "2", true)] {
+        let reply = shown(cluster.call(node, 1, eval(COUNT_AT_LENGTH)));
+        assert_eq!((reply.trim_end(), reply.len()), (count, 2_000_001));
+        assert_eq!(cluster.nodes[&leader].journal_bytes() > 2_000_000, has_reply);
+    }
+}
+
+#[test]
+fn an_omitted_reply_is_dropped_if_a_guard_fails() {
+    let guards = vec![Guard { key: Key::new("watched"), version: 7 }];
+    let batch = Batch { guards, commands: vec![script(COUNT_AT_LENGTH)] };
+    let guarded = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
+    let [reply] = together(&mut cluster(), [guarded]);
+    assert_eq!(reply.trim_end(), "GuardFailed");
+}
+
+#[test]
+fn an_omitted_reply_is_dropped_if_another_leader_replaces_its_entry() {
+    let mut cluster = cluster();
+    let [leader, one, another] = cluster.roles();
+    cluster.cut(leader, one);
+    cluster.cut(leader, another);
+    let before = cluster.raft(leader).last();
+    let asked = cluster.send(leader, 1, eval(COUNT_AT_LENGTH));
+    cluster.run_until("the script has an entry", |it| it.raft(leader).last() > before);
+
+    assert_eq!(shown(cluster.call(one, 1, add(10))), "10");
+    cluster.cut_links.clear();
+    assert_eq!(shown(cluster.wait_for(asked)).trim_end(), "11");
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn omitted_replies_count_among_the_pending_writes() {
+    let mut cluster = cluster();
+    let [leader, one, another] = cluster.roles();
+    cluster.stuck_disks.extend([one, another]);
+    let source = "redis.call('INCR', 'n') local s = ('x'):rep(12e6) return {s, s}";
+    let [.., third, fourth] = [1, 2, 3, 4].map(|client| cluster.send(leader, client, eval(source)));
+
+    let reply = shown(cluster.wait_for(fourth));
+    assert!(reply.contains("too many pending writes"), "{reply}");
+    assert_eq!(cluster.reply(third), None);
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn the_status_warns_of_a_script_at_a_limit_but_not_of_one_with_an_error() {
+    let mut cluster = cluster();
+    let leader = cluster.leader().unwrap();
+    let mut fail_thrice = |source, error| {
+        for _ in 0..3 {
+            let reply = shown(cluster.call(leader, 1, eval(source)));
+            assert!(reply.contains(error), "{reply}");
+        }
+        crate::warnings(&mut cluster, leader).matches("is refused again and again").count()
+    };
+
+    assert_eq!(fail_thrice("error('mistake')", "mistake"), 0);
+    assert_eq!(fail_thrice("redis.call('FLUSHALL')", "not applied"), 0);
+    assert_eq!(fail_thrice("return ('x'):rep(2^25)", "over 20 MiB"), 1);
+    assert_eq!(fail_thrice("redis.call('SET', ('x'):rep(1e5), 1)", "not applied"), 2);
+    assert_eq!(fail_thrice("while true do end", "ran for more than"), 3);
+}
+
 #[test]
 fn a_script_waits_for_its_long_commands_and_lists_its_own_keys() {
     let source = "for i = 1, 500 do redis.call('SADD', 's', i) end \

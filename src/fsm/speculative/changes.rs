@@ -13,6 +13,9 @@ const MAX_NOTES_BYTES: i64 = 4096;
 /// After this many deleted keys, the further ones are packed into lists, like those of a long DEL.
 const PLAIN_DELETES: usize = 1000;
 
+/// An upper bound for the bytes that the encoding of such a list takes besides its keys.
+const LIST_HEAD_BYTES: usize = 32;
+
 /// What the running script or dry run has done so far.
 #[derive(Debug, Default)]
 pub struct Changes {
@@ -22,6 +25,8 @@ pub struct Changes {
     packed: Option<(u8, Packer)>,
     /// The size of all commands in bytes.
     pub bytes: usize,
+    /// An upper bound for the size of their encoding.
+    pub(crate) encoded_bytes: usize,
     /// Their number of parts, without the packed deletes.
     pub parts: usize,
     /// The number of keys that DEL and UNLINK have removed.
@@ -81,6 +86,7 @@ impl Changes {
         self.end_list();
         self.commands.push(command.clone());
         self.bytes += command.size_bytes();
+        self.encoded_bytes += command.encoded_bytes_at_most();
         self.parts += command.parts();
     }
 
@@ -94,13 +100,16 @@ impl Changes {
         let (_, list) = self.packed.get_or_insert_with(|| (key.db, Packer::new(Verb::Delete, 0)));
         let before = list.size_bytes();
         list.push(&key.name);
-        self.bytes += list.size_bytes() - before;
+        let added_bytes = list.size_bytes() - before;
+        self.bytes += added_bytes;
+        self.encoded_bytes += added_bytes;
     }
 
     fn end_list(&mut self) {
         if let Some((db, list)) = self.packed.take() {
             let many = list.finish().expect("a deleted key takes one argument");
             self.commands.push(Command::Many(many.in_db(db)));
+            self.encoded_bytes += LIST_HEAD_BYTES;
         }
     }
 

@@ -454,7 +454,7 @@ fn watched_keys_are_limited_and_counted() {
     let names: Vec<String> = (0..MAX_PARTS).map(|i| format!("k{i}")).collect();
     let args: Vec<&str> = std::iter::once("WATCH").chain(names.iter().map(|n| &n[..])).collect();
     assert!(
-        reply_of(&mut codec, &args).starts_with("-ERR the watched keys exceed the limit of 100000")
+        reply_of(&mut codec, &args).starts_with("-ERR the watched keys exceed the limit of 110000")
     );
 
     assert_eq!(reply_of(&mut codec, &["UNWATCH"]), "+OK\r\n");
@@ -626,7 +626,7 @@ fn commands_with_much_work_per_argument_accept_few_arguments() {
     let again = [&["WATCH"][..], &vec!["a"; MAX_PARTS + 1]].concat();
     assert!(
         reply_of(&mut codec, &again)
-            .starts_with("-ERR the watched keys exceed the limit of 100000")
+            .starts_with("-ERR the watched keys exceed the limit of 110000")
     );
 }
 
@@ -685,11 +685,12 @@ fn a_limit_that_is_met_while_queueing_cancels_the_transaction() {
 fn the_longest_transaction_fits_and_counts_its_allocations() {
     let mut codec = codec();
     reply_of(&mut codec, &["MULTI"]);
-    let value = "v".repeat(120);
-    for _ in 0..100_000 {
+    // RQ's commands have about this size.
+    let value = "v".repeat(200);
+    for _ in 0..MAX_PARTS {
         assert_eq!(reply_of(&mut codec, &["HSET", "hash", "field", &value]), "+QUEUED\r\n");
     }
-    assert!(codec.buffered_bytes() > 100_000 * 550, "{}", codec.buffered_bytes());
+    assert!(codec.buffered_bytes() > MAX_PARTS * 630, "{}", codec.buffered_bytes());
 }
 
 #[test]

@@ -6,6 +6,7 @@ use super::integrity::acknowledged::{AcknowledgedIndexes, Run};
 use super::time::clock_note::ClockNote;
 use crate::acl::DisabledCommands;
 use crate::acl::requirepass::Record;
+use crate::lua::LEAST_MEMORY_BYTES;
 use crate::lua::stack::Interpreter;
 use crate::raft::ClusterId;
 use crate::request::notification::Classes;
@@ -104,6 +105,8 @@ pub struct Config {
     pub built_ms: u64,
     /// Runs scripts. Without one, they are refused.
     pub interpreter: Option<Interpreter>,
+    /// The memory that Lua may take for a script.
+    pub script_memory_bytes: usize,
     /// A key whose write makes a node with debug assertions panic, so that tests can try the
     /// recovery.
     pub planted_panic: Option<Key>,
@@ -146,6 +149,7 @@ impl Config {
             boot: 0,
             built_ms: 0,
             interpreter: None,
+            script_memory_bytes: LEAST_MEMORY_BYTES,
             planted_panic: None,
             requires_tls: false,
             request_timeout: Duration::from_secs(3),

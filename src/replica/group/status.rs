@@ -423,6 +423,7 @@ impl Group {
         warnings.extend(self.memory.warnings(&self.core.raft, &self.core.fsm, &self.core.capacity));
         warnings.extend(self.passwords.warnings(&self.core, now.time));
         warnings.extend(key_rotation::warning(&self.core));
+        warnings.extend(self.speculation.warnings(now.time));
         if let Some(letters) = self.sent_classes().never_sent() {
             warnings.push(warnings::events_never_sent(letters));
         }

@@ -130,6 +130,27 @@ fn a_decoded_request_equals_the_original() {
     }
 }
 
+/// The limits on the size of an entry rest on these bounds.
+#[test]
+fn no_command_takes_more_bytes_than_its_bound() {
+    let call = Command::Call(Call::parse(0, &["RPUSH", "list", "a", "b"]).unwrap());
+    let many = Command::Many(Many::new(Verb::Delete, 0, [&b"k"[..]].into_iter()).unwrap());
+    let mut commands = vec![call, many];
+    for request in every_request() {
+        if let Request::Run { batch, .. } = request {
+            commands.extend(batch.commands);
+        }
+    }
+
+    for command in commands {
+        let mut encoded = Vec::new();
+        command.encode(&mut encoded);
+        let bound = command.encoded_bytes_at_most();
+        assert!(encoded.len() <= bound, "{command:?} takes {} bytes", encoded.len());
+        assert!(bound <= command.size_bytes() - Command::UNENCODED_BYTES, "{command:?}");
+    }
+}
+
 #[test]
 fn a_decoded_reply_equals_the_original() {
     for reply in every_reply() {

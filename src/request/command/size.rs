@@ -3,6 +3,10 @@
 use super::{Command, Condition, FIXED_BYTES};
 
 impl Command {
+    /// At least this much of a command's [size](Self::size_bytes) is only in memory, and not in its
+    /// entry. Limits on bytes leave it out, because the limit on parts bounds it.
+    pub(crate) const UNENCODED_BYTES: usize = 64;
+
     /// The number of commands and tests in the command, itself included. An operation counts once
     /// for each of its keys.
     pub fn parts(&self) -> usize {
@@ -40,6 +44,17 @@ impl Command {
                 FIXED_BYTES * self.parts() + key_bytes + call.args().size_bytes()
             }
             _ => self.size_of_parts(),
+        }
+    }
+
+    /// An upper bound for the size of the command in an entry. It is exact for a call.
+    pub(crate) fn encoded_bytes_at_most(&self) -> usize {
+        /// The kind of command, the database, the version of RESP, and the length of the arguments.
+        const CALL_HEAD_BYTES: usize = 7;
+
+        match self {
+            Self::Call(call) => CALL_HEAD_BYTES + call.args().size_bytes(),
+            _ => self.size_bytes() - Self::UNENCODED_BYTES,
         }
     }
 

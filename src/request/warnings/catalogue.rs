@@ -315,6 +315,11 @@ catalogue! {
          import it with `cachecli import --replace`, or move {files} away"
         => "If Redis has the newer data, flush the cluster, and run `cachecli import --replace` on \
             its snapshot. Otherwise move its files out of `dir`.";
+    ScriptRefused = script_refused(name, reason), Warning:
+        "the script {name} is refused" " again and again: {reason}"
+        => "The script with this digest, or the function with this name, has exceeded a limit three \
+            times within a minute, and had no effect. If it moves a backlog, its queue stands \
+            still. Let each call do less work, as with Laravel's `migration_batch_size`.";
     EventsNeverSent = events_never_sent(letters), Warning:
         "notify-keyspace-events has the letters"
         " {letters}, whose events are never sent: subscribe to the events of whole keys instead"

@@ -121,10 +121,10 @@ fn watched_keys_share_the_limit_of_a_transaction_with_its_commands() {
         assert_eq!(executes(watcher, "SET a 1"), changed == 2001, "{changed}");
     }
 
-    watch(watcher, 0..99_999);
+    watch(watcher, 0..109_999);
     assert!(executes(watcher, "SET a 2"));
-    watch(watcher, 0..100_000);
+    watch(watcher, 0..110_000);
     check(watcher, "MULTI => +OK\nSET a 3 => +QUEUED");
     let reply = ask(watcher, "EXEC");
-    assert!(reply.starts_with('-') && reply.contains("100000"), "{reply}");
+    assert!(reply.starts_with('-') && reply.contains("110000"), "{reply}");
 }

@@ -1,9 +1,11 @@
 //! This version beside version 0.7, which has format 6.
 
+use raftcache::request::MAX_PARTS;
 use raftcache::request::warnings::Kind;
 
 use super::*;
 use crate::security::requirepass;
+use crate::serving::large_scripts::{PATIENT, elements, push_in_transaction};
 use crate::support::processes::churn::noise;
 use crate::support::processes::disk::is_permitted;
 
@@ -192,4 +194,65 @@ fn the_release_opens_a_volume_that_this_version_has_filled_and_one_that_it_has_e
     restart_and_read(&mut cluster, CACHED.into(), keys);
     delete_and_write(&cluster, keys);
     restart_and_read(&mut cluster, released("cached"), 10);
+}
+
+#[test]
+#[ignore = "needs version 0.7: run `make upgrades RELEASE=0.7`"]
+fn the_release_applies_and_replays_the_largest_entries_of_this_version() {
+    // The script has the most writes, nearly the most bytes, and a reply that its entry lacks.
+    let script = "local s = ('x'):rep(ARGV[2]) \
+                  for i = 1, ARGV[1] do redis.call('rpush', 'list', s) end \
+                  return ('x'):rep(2^24)";
+    // EVAL stores its source by a write too. An RPUSH takes 28 bytes besides its element.
+    let writes = MAX_PARTS - 1;
+    let element_bytes = ((31 << 20) - 1000) / writes - 28;
+    let by_script = |client: &mut RespClient| {
+        let reply =
+            client.ask(&["EVAL", script, "0", &writes.to_string(), &element_bytes.to_string()]);
+        assert_eq!(reply.text().len(), 1 + (1 << 24), "{:.200}", reply.text());
+        writes
+    };
+    // In a transaction, such an RPUSH counts 57 bytes besides its element.
+    let element = "x".repeat((32 << 20) / MAX_PARTS - 57);
+    let by_transaction =
+        |client: &mut RespClient| elements(push_in_transaction(client, &element, MAX_PARTS)).len();
+
+    assert_release_follows(by_script);
+    assert_release_follows(by_transaction);
+}
+
+/// Lets a leader of this version fill `list` with one entry. `fill` returns the list's length.
+fn assert_release_follows(fill: impl Fn(&mut RespClient) -> usize) {
+    let mut cluster = Cluster::one(&[PATIENT]);
+    let old = cluster.add_joining();
+    cluster.nodes[old].program = released("cached");
+    cluster.nodes[old].start();
+    cluster.wait_voter(old);
+    assert_eq!(cluster.hold_leader(), 0);
+
+    let length = fill(&mut RespClient::to(&cluster.nodes[0].address));
+    let assert_has_list = |node: &Node| {
+        eventually("the release has the list", || {
+            let mut client = RespClient::to(&node.address);
+            client.ask(&["READONLY"]);
+            let reply = client.ask(&["LLEN", "list"]);
+            if reply.integer() == Some(length as i64) { Ok(()) } else { Err(reply.text()) }
+        });
+    };
+    assert_has_list(&cluster.nodes[old]);
+
+    cluster.nodes[old].kill9();
+    let files = contents(&cluster.nodes[old].data_dir);
+    let is_snapshot = |path: &PathBuf| path.file_name().unwrap().to_string_lossy().contains("snap");
+    assert!(!files.iter().any(|(path, _)| is_snapshot(path)), "the entry wouldn't be replayed");
+    cluster.nodes[old].start();
+    cluster.wait_serving(old);
+    assert_has_list(&cluster.nodes[old]);
+
+    // As a leader, the release refuses such a transaction as a whole.
+    cli(CACHECLI, &cluster.nodes[0], "transfer node2", 0);
+    let mut client = RespClient::to(&cluster.nodes[0].address);
+    let reply = push_in_transaction(&mut client, "x", 101_000).text();
+    assert!(reply.starts_with('-') && reply.contains("limit of 100000"), "{reply:.200}");
+    assert_has_list(&cluster.nodes[old]);
 }

@@ -5,7 +5,6 @@ use super::estimate::{cost_before_scripts, estimate};
 use super::memory::{OUT_OF_MEMORY, Verdict, check_memory, check_write};
 use super::route::Position;
 use super::{bundles, transactions};
-use crate::fsm::Proposal;
 use crate::fsm::costs::forecast::{Basis, Cost, Measuring};
 use crate::fsm::costs::growth::argument_bytes;
 use crate::fsm::entries::import_step::{READ_ONLY, is_kept_out, is_read_only_step};
@@ -16,7 +15,7 @@ use crate::replica::group::requests::pending::{
     NotTaken, PendingRequest, Stage, Wait, batch_of, is_logged_write,
 };
 use crate::replica::group::speculation::dry_run::Tried;
-use crate::replica::group::speculation::scripts::out_of_memory;
+use crate::replica::group::speculation::scripts::{ScriptEntry, out_of_memory};
 use crate::replica::group::time::log_clock::Now;
 use crate::request::shards::dedup::TABLE_ENDED;
 use crate::request::{Batch, ErrorKind, Reply, Request};
@@ -32,8 +31,8 @@ pub enum Admission {
     Estimated(Cost),
     /// It has had a dry run, and still holds back other writes.
     Tried { cost: Cost, stamp_ms: u64 },
-    /// Its scripts have made this proposal. It still holds back other writes.
-    Scripted { cost: Cost, proposal: Box<Proposal> },
+    /// Its scripts have made this entry. It still holds back other writes.
+    Scripted(Box<ScriptEntry>),
 }
 
 impl Group {
@@ -142,7 +141,7 @@ impl Group {
         // Any other batch has had no effect, so it can run again after a wait.
         let holds_log = matches!(
             admission,
-            Ok(Admission::Tried { .. } | Admission::Scripted { .. })
+            Ok(Admission::Tried { .. } | Admission::Scripted(_))
                 | Err(NotTaken::Wait(Wait::Script))
         );
         if !holds_log {
@@ -200,7 +199,8 @@ impl Group {
         }
 
         let core = &mut self.core;
-        let (proposal, cost) = self.speculation.proposal(core, batch_in(pending), &reply)?;
+        let entry = self.speculation.entry(core, now, pending, batch_in(pending), reply)?;
+        let cost = entry.cost;
         let verdict = match self.speculation.gives_way(core, pending, cost) {
             true => Verdict::WaitForWork,
             false => check_after_scripts(core, cost),
@@ -210,8 +210,8 @@ impl Group {
         }
         enforce(core, now, pending, verdict, cost)?;
         // The entry has what the scripts wrote, which may be far more than the request.
-        check_grant(core, now, pending, cost, || proposal.action.size_bytes())?;
-        Ok(Admission::Scripted { cost, proposal: Box::new(proposal) })
+        check_grant(core, now, pending, cost, || entry.proposal.action.size_bytes())?;
+        Ok(Admission::Scripted(Box::new(entry)))
     }
 }
 

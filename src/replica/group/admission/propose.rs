@@ -13,6 +13,7 @@ use crate::replica::group::group::Group;
 use crate::replica::group::requests::pending::{PendingRequest, batch_of, reads_of};
 use crate::replica::group::requests::ticket::Ticket;
 use crate::replica::group::requests::writes::{Original, PendingWrite};
+use crate::replica::group::speculation::scripts::ScriptEntry;
 use crate::replica::group::time::log_clock::Now;
 use crate::request::shards::dedup::WriteId;
 use crate::request::shards::{Change, Order};
@@ -30,10 +31,16 @@ struct Write {
     claim: Option<Claim>,
     /// The claim of its client, if its entry reads keys.
     reader: Option<Box<Claim>>,
-    /// Its request, if that has scripts.
-    scripts: Option<Box<Request>>,
+    /// Present if its request has scripts.
+    scripts: Option<Scripts>,
     /// Whether its commands are separate writes of a pipeline.
     is_bundle: bool,
+}
+
+/// The parts of a write with scripts that its entry lacks.
+struct Scripts {
+    request: Box<Request>,
+    omitted_reply: Option<Box<Reply>>,
 }
 
 impl Write {
@@ -66,9 +73,7 @@ impl Group {
                 let entry = self.start(now, pending, origin, cost, Some(stamp_ms));
                 self.speculation.finish(&mut self.core, entry, is_certain);
             }
-            Admission::Scripted { cost, proposal } => {
-                self.propose_scripted(now, pending, origin, cost, *proposal);
-            }
+            Admission::Scripted(entry) => self.propose_scripted(now, pending, origin, *entry),
         }
     }
 
@@ -189,15 +194,15 @@ impl Group {
         now: Now,
         pending: PendingRequest,
         origin: Option<Origin>,
-        cost: Cost,
-        proposal: Proposal,
+        ScriptEntry { proposal, cost, omitted_reply }: ScriptEntry,
     ) {
+        debug_assert!(origin.is_none() || omitted_reply.is_none(), "the origin needs the reply");
         let Action::Scripted { batch, .. } = &proposal.action else {
             unreachable!("scripts propose nothing else")
         };
         let is_certain = batch.guards.is_empty();
         let mut write = Write::of(&pending, origin, cost);
-        write.scripts = Some(Box::new(pending.request));
+        write.scripts = Some(Scripts { request: Box::new(pending.request), omitted_reply });
 
         let entry = match self.wall_clocks.check_absolute_expiry(&self.core, now, batch, None) {
             Ok(()) => self.append_write(now, write, proposal),
@@ -243,14 +248,18 @@ impl Group {
         }
         queues.last_appended = entry;
 
+        let command_bytes = command.len();
+        let (original, omitted_reply) = match scripts {
+            Some(Scripts { request, omitted_reply }) => (Original::Scripts(request), omitted_reply),
+            None => (Original::Entry(command), None),
+        };
+        let entry_bytes = command_bytes + omitted_reply.as_deref().map_or(0, Reply::size_bytes);
+
         // If another leader replaces the entry, this node has to repeat the write of its own
         // client. Only such a write has a `claim`, and keeps its original request.
-        let entry_bytes = command.len();
-        let original = scripts.map_or(Original::Entry(command), Original::Scripts);
         let original = claim.map(|claim| (original, claim));
-        core.proposals
-            .writes
-            .insert(entry, PendingWrite { ticket, deadline, entry_bytes, original, reader });
+        let write = PendingWrite { ticket, deadline, entry_bytes, original, reader, omitted_reply };
+        core.proposals.writes.insert(entry, write);
         Some(entry)
     }
 }

@@ -4,10 +4,10 @@
 //! fit into it. But a cache often gets most of a small container. So each use of memory besides the data
 //! set gets at most a share of the headroom. A single entry may still exceed any of these sizes.
 
-use crate::raft;
 use crate::replica::group::config::Config;
 use crate::request::SMALLEST_MEMORY_BYTES;
 use crate::request::warnings::{self, Warning};
+use crate::{lua, raft};
 
 /// The memory of a node without data: its code, its threads, and its smallest buffers.
 const BASE_BYTES: u64 = 24 << 20;
@@ -42,9 +42,11 @@ impl Headroom {
         config.log_tail_bytes = self.share(config.log_tail_bytes, 32);
     }
 
-    /// Limits the entries that a leader hasn't applied, and the memory of a snapshot. Writes wait at
-    /// these limits, and none is refused.
+    /// Limits the memory of a script, the entries that a leader hasn't applied, and the memory of a
+    /// snapshot. Writes wait at the last two limits, and none is refused.
     pub fn fit_group(self, config: &mut Config) {
+        config.script_memory_bytes =
+            self.share(lua::MOST_MEMORY_BYTES, 4).max(lua::LEAST_MEMORY_BYTES);
         config.max_backlog_bytes = self.share(config.max_backlog_bytes, 8);
         config.snapshot_allowance_bytes = config.snapshot_allowance_bytes.min(self.0 / 8);
 
@@ -104,6 +106,15 @@ mod tests {
         assert_eq!(sizes(1024, 512), [16, 64, 64, 8]);
         assert_eq!(sizes(256, 192), [2, 8, 8, 2]);
         assert_eq!(sizes(256, 1024), [0, 2, 2, 2]);
+    }
+
+    #[test]
+    fn a_script_gets_a_quarter_of_the_headroom_within_its_range() {
+        for (headroom_mib, script_mib) in [(32, 64), (512, 128), (4096, 256)] {
+            let mut group = Config::new("a", MIB);
+            Headroom(headroom_mib * MIB).fit_group(&mut group);
+            assert_eq!(group.script_memory_bytes >> 20, script_mib);
+        }
     }
 
     #[test]

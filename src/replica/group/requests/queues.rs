@@ -150,7 +150,14 @@ impl ConnectionQueues {
         self.last_appended = self.last_appended.max(entry);
         core.proposals.writes.insert(
             entry,
-            PendingWrite { ticket, deadline, entry_bytes: 0, original: None, reader: None },
+            PendingWrite {
+                ticket,
+                deadline,
+                entry_bytes: 0,
+                original: None,
+                reader: None,
+                omitted_reply: None,
+            },
         );
     }
 
@@ -234,10 +241,17 @@ impl ConnectionQueues {
     }
 
     /// Ends the writes whose outcome is known now that an entry is applied, with this reply.
-    pub fn on_applied(&mut self, core: &mut Core, reply: Reply) {
+    pub fn on_applied(&mut self, core: &mut Core, mut reply: Reply) {
         let settled = core.proposals.writes.take_settled(core.applied);
         for write in settled.replaced {
             self.give_back(core, write);
+        }
+
+        // If a guard has failed, the script has had no effect, and its reply doesn't hold.
+        if let Some(omitted_reply) = settled.omitted_reply
+            && matches!(reply, Reply::Answers(_))
+        {
+            reply = *omitted_reply;
         }
         if let Some(ticket) = settled.done {
             core.reply(ticket, reply);

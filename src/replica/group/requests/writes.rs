@@ -12,7 +12,7 @@ use super::ticket::Ticket;
 use crate::acl::Claim;
 use crate::fsm::{Action, Proposal};
 use crate::raft::{EntryId, Index, Term, Time};
-use crate::request::{Consistency, Request};
+use crate::request::{Consistency, Reply, Request};
 
 /// A client's write whose entry is in the log.
 #[derive(Debug, Clone)]
@@ -21,12 +21,14 @@ pub struct PendingWrite {
     pub ticket: Ticket,
     /// When the client is told that the outcome is unknown, unless the entry is committed by then.
     pub deadline: Time,
-    /// The size of its command in the log.
+    /// The size of its command in the log, and of its omitted reply.
     pub entry_bytes: usize,
     /// The request, in case its entry is replaced. It is absent if another node would repeat it.
     pub original: Option<(Original, Claim)>,
     /// The claim of its client, if its entry reads keys and this node has to count that.
     pub reader: Option<Box<Claim>>,
+    /// The reply of its scripts, if its entry has an empty one in its place.
+    pub omitted_reply: Option<Box<Reply>>,
 }
 
 /// The request of a pending write.
@@ -115,6 +117,7 @@ impl Writes {
             self.entry_bytes -= write.entry_bytes;
             if other == entry {
                 settled.done = Some(write.ticket);
+                settled.omitted_reply = write.omitted_reply;
             } else {
                 settled.replaced.push(write);
             }
@@ -167,7 +170,7 @@ impl Writes {
         taken.into()
     }
 
-    /// The size of all pending commands in the log.
+    /// The size of all pending commands in the log, and of their omitted replies.
     pub fn entry_bytes(&self) -> usize {
         self.entry_bytes
     }
@@ -204,6 +207,8 @@ fn key_of(entry: EntryId) -> (Index, Term) {
 pub struct Settled {
     /// The write that this entry carried.
     pub done: Option<Ticket>,
+    /// The reply that was left out of that write's entry.
+    pub omitted_reply: Option<Box<Reply>>,
     /// Writes that had no effect, because other entries replaced theirs.
     pub replaced: Vec<PendingWrite>,
 }
@@ -215,7 +220,14 @@ mod tests {
     fn write(number: u64) -> PendingWrite {
         let ticket = Ticket { connection: 1, number };
         let deadline = Time::from_millis(number);
-        PendingWrite { ticket, deadline, entry_bytes: 1, original: None, reader: None }
+        PendingWrite {
+            ticket,
+            deadline,
+            entry_bytes: 1,
+            original: None,
+            reader: None,
+            omitted_reply: None,
+        }
     }
 
     fn numbers(writes: &[PendingWrite]) -> Vec<u64> {

@@ -14,7 +14,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::limits::check_commands;
+use super::limits::{check_commands, check_sizes};
 use super::running::{Speculation, slice_of};
 use super::scripts::{place_of, setting_of};
 use crate::lua::clock::ScriptClock;
@@ -111,7 +111,9 @@ impl Speculation {
                 }
                 Need::Batch(Ok(answers)) => return Ending::Answered(answers),
             };
-            if check_commands(core, &commands, place).is_err() {
+            if check_commands(core, &commands, place).is_err()
+                || check_sizes(core, &commands).is_err()
+            {
                 break;
             }
 

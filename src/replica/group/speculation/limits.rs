@@ -3,7 +3,6 @@
 use crate::fsm::entries::import_step::{READ_ONLY, is_kept_out};
 use crate::fsm::speculative::preview::SpeculativeState;
 use crate::lua::Stop;
-use crate::lua::stack::{MAX_ENTRY_BYTES, too_large};
 use crate::replica::group::core::Core;
 use crate::replica::group::members::upgrade::explain_format;
 use crate::request::many::MAX_KEYS;
@@ -15,9 +14,12 @@ use crate::request::{Batch, Command, MAX_PARTS};
 const MAX_OPENED_KEYS: usize = 2 * MAX_KEYS;
 const MAX_OPENED_BYTES: usize = 64 << 20;
 
+/// The maximum size of a batch's entry: its guards, its writes, and its reply if the entry has it.
+const MAX_ENTRY_BYTES: usize = 31 << 20;
+
 pub const OUT_OF_MEMORY: &str = "OOM the script's writes exceed 'maxmemory', not applied";
 
-/// Checks the commands of one call by a script that may use only the data of `place`.
+/// Checks that a script which may use only the data of `place` may run the commands of one call.
 pub fn check_commands(core: &Core, batch: &Batch, place: Option<Place>) -> Result<(), Stop> {
     if place.is_some_and(|place| place.and(Place::of(batch)) != place || core.fsm.refuses(batch)) {
         let reason = "CROSSSLOT a script reaches only the slot of its declared keys, not applied";
@@ -33,6 +35,11 @@ pub fn check_commands(core: &Core, batch: &Batch, place: Option<Place>) -> Resul
         let advice = explain_format(core, batch.format());
         return Err(Stop(format!("ERR {advice}, script not applied")));
     }
+    Ok(())
+}
+
+/// Checks the sizes of the commands of one call.
+pub fn check_sizes(core: &Core, batch: &Batch) -> Result<(), Stop> {
     core.fsm.check(batch).map_err(|reason| Stop(format!("ERR {reason}, script not applied")))
 }
 
@@ -62,11 +69,23 @@ pub fn check_changes(core: &Core, speculative: &SpeculativeState) -> Result<(), 
         ));
     }
 
-    if changes.bytes > MAX_ENTRY_BYTES {
-        return Err(too_large());
+    if changes.encoded_bytes > MAX_ENTRY_BYTES {
+        return exceeds(format!("writes more than {} MiB", MAX_ENTRY_BYTES >> 20));
     }
     if is_too_large(core, speculative) {
         return Err(Stop(OUT_OF_MEMORY.to_owned()));
     }
     Ok(())
+}
+
+/// Checks the size of the entry of a finished batch.
+pub fn check_entry(entry_bytes: usize) -> Result<(), Stop> {
+    if entry_bytes <= MAX_ENTRY_BYTES {
+        return Ok(());
+    }
+    let limit = MAX_ENTRY_BYTES >> 20;
+    Err(Stop(format!(
+        "ERR the script's writes and reply exceed {limit} MiB, not applied: split its work into \
+         several calls"
+    )))
 }

@@ -14,9 +14,11 @@
 //! | `dry_run` | measures a batch without scripts |
 //! | `at_follower` | runs a read-only script on a follower's applied state |
 //! | `limits` | the checks that stop a script |
+//! | `refusals` | warns of a script that exceeds a limit again and again |
 
 mod at_follower;
 pub(super) mod dry_run;
 mod limits;
+mod refusals;
 pub(super) mod running;
 pub(super) mod scripts;

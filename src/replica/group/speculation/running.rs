@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::refusals::Refusals;
 use crate::fsm::Job;
 use crate::fsm::costs::forecast::Cost;
 use crate::fsm::speculative::preview::SpeculativeState;
@@ -16,6 +17,7 @@ use crate::replica::group::requests::pending::{PendingRequest, Stage, Wait};
 use crate::replica::group::requests::ticket::Ticket;
 use crate::request::SessionStamp;
 use crate::request::shards::Place;
+use crate::request::warnings::Warning;
 
 /// Scripts get this many nanoseconds of a turn for each byte that it may apply: 4 ms by default.
 const NANOS_PER_BYTE: u64 = 8;
@@ -115,6 +117,7 @@ pub struct Speculation {
     /// query of a script on a follower.
     pub(super) seed_counter: u64,
     pub(super) attempts: Attempts,
+    pub(super) refusals: Refusals,
 }
 
 impl Speculation {
@@ -126,6 +129,11 @@ impl Speculation {
     /// Whether the running batch is a dry run.
     pub fn is_dry_run(&self) -> bool {
         matches!(self.running, Some(Running::DryRun(_)))
+    }
+
+    /// The warnings about scripts that this node refuses again and again.
+    pub fn warnings(&self, now: Time) -> impl Iterator<Item = Warning> {
+        self.refusals.warnings(now)
     }
 
     /// Whether scripts or dry runs have used up their time in this turn.

@@ -8,13 +8,18 @@
 //! the entry choose alike, although the entry lacks the commands without effect. Long sequences of
 //! deletes are packed into lists. A script whose source nears its eviction renews it in its own
 //! entry.
+//!
+//! The entry also holds the reply, from which a follower answers a script that it has forwarded. With
+//! a write id, the reply becomes replicated state. No other node needs the reply to any other
+//! script. If that reply is large, the entry gets an empty one, and the pending write keeps the true
+//! one. So a script that returns all that it moves can move twice as much.
 
 use std::hash::BuildHasher;
 use std::rc::Rc;
 
 use foldhash::quality::FixedState;
 
-use super::limits::{OUT_OF_MEMORY, check_changes, check_commands};
+use super::limits::{OUT_OF_MEMORY, check_changes, check_commands, check_entry, check_sizes};
 use super::running::{Running, ScriptState, Speculation, slice_of, time_limit};
 use crate::acl::{Calls, Claim};
 use crate::fsm::costs::forecast::{Cost, Measuring, Reserve};
@@ -22,7 +27,7 @@ use crate::fsm::speculative::preview::{Delay, SpeculativeState};
 use crate::fsm::{Action, Proposal, to_wall_ms};
 use crate::lua::Stop;
 use crate::lua::clock::ScriptClock;
-use crate::lua::stack::{MAX_ENTRY_BYTES, Need, Resume, Setting, Stack, too_large};
+use crate::lua::stack::{Need, Resume, Setting, Stack};
 use crate::raft::Time;
 use crate::replica::group::admission::disk::check_disks;
 use crate::replica::group::core::Core;
@@ -35,6 +40,17 @@ use crate::request::{
     Answer, Batch, Command, ErrorKind, MAX_PARTS, Reply, Request, SessionStamp, Value,
 };
 use crate::util::format::Feature;
+
+/// A larger reply is left out of its entry, if no other node needs it.
+const MAX_NEEDLESS_REPLY_BYTES: usize = 1 << 20;
+
+/// The entry of a batch whose scripts have finished.
+pub struct ScriptEntry {
+    pub proposal: Proposal,
+    pub cost: Cost,
+    /// The reply, if the entry has an empty one in its place.
+    pub omitted_reply: Option<Box<Reply>>,
+}
 
 impl Speculation {
     /// Begins a batch with scripts, which holds back other writes. `is_full` says that there is no
@@ -98,18 +114,35 @@ impl Speculation {
         changes.is_empty() && batch.guards.is_empty() && !rests_on_log
     }
 
-    /// Makes the entry of the finished batch. Returns it with its cost, or the reply if it can't be made.
-    pub fn proposal(
+    /// Makes the entry of the finished batch. The error is the reply if it can't be made.
+    pub fn entry(
         &mut self,
         core: &mut Core,
+        now: Now,
+        pending: &PendingRequest,
         batch: &Batch,
-        reply: &Reply,
-    ) -> Result<(Proposal, Cost), Reply> {
+        reply: Reply,
+    ) -> Result<ScriptEntry, Reply> {
         let Some(Running::Script(running)) = &self.running else {
             unreachable!("the batch holds back other writes")
         };
-        proposal_of(core, &mut self.speculative, batch, running, reply)
-            .map_err(|stop| refusal(batch, stop))
+
+        let others_need_reply =
+            !pending.ticket.source().is_own_client() || running.write_id.is_some();
+        let (stored_reply, omitted_reply) =
+            if others_need_reply || reply.size_bytes() <= MAX_NEEDLESS_REPLY_BYTES {
+                (reply, None)
+            } else {
+                (Reply::Answers(Vec::new()), Some(Box::new(reply)))
+            };
+
+        match proposal_of(core, &mut self.speculative, batch, running, &stored_reply) {
+            Ok((proposal, cost)) => Ok(ScriptEntry { proposal, cost, omitted_reply }),
+            Err(stop) => {
+                self.refusals.note(now.time, batch, &stop);
+                Err(refusal(batch, stop))
+            }
+        }
     }
 
     /// Runs the batch until it has its reply, or returns `None` if it has to wait for a later turn.
@@ -130,12 +163,17 @@ impl Speculation {
             stopwatch,
             speculative,
             clock,
+            refusals,
             ..
         } = self
         else {
             unreachable!("the batch is admitted")
         };
         let refuse = |stop| refusal(batch, stop);
+        let mut refuse_at_limit = |stop| {
+            refusals.note(now.time, batch, &stop);
+            refusal(batch, stop)
+        };
         let limit = time_limit(core);
         stopwatch.resume(now.time);
         // This reading is dropped, so that the script isn't charged for the time before it.
@@ -183,9 +221,10 @@ impl Speculation {
                 Some(Need::Turn) => Resume::With(Ok(Reply::Done)),
                 Some(Need::Reply(commands, claim)) => {
                     check_commands(core, commands, running.place).map_err(refuse)?;
+                    check_sizes(core, commands).map_err(&mut refuse_at_limit)?;
                     match run_and_count(core, speculative, now.time, commands, claim) {
                         Ok(reply) => {
-                            check_changes(core, speculative).map_err(refuse)?;
+                            check_changes(core, speculative).map_err(&mut refuse_at_limit)?;
                             Resume::With(Ok(reply))
                         }
                         Err(Delay::Pause) => continue,
@@ -202,7 +241,8 @@ impl Speculation {
                     }
                 }
                 Some(Need::Batch(result)) => {
-                    let answers = std::mem::replace(result, Ok(Vec::new())).map_err(refuse)?;
+                    let result = std::mem::replace(result, Ok(Vec::new()));
+                    let answers = result.map_err(refuse_at_limit)?;
                     return Ok(Some(Reply::Answers(answers)));
                 }
             };
@@ -288,6 +328,7 @@ pub(super) fn setting_of(
         run: (core.raft.id().0, core.config.run.0),
         format: core.fsm.format(),
         is_full: false,
+        memory_limit_bytes: core.config.script_memory_bytes,
         sources_version: None,
         planted_panic: core.config.planted_panic.as_ref().map(|key| key.name.clone()),
     }
@@ -302,11 +343,10 @@ fn proposal_of(
 ) -> Result<(Proposal, Cost), Stop> {
     let mut reply = Vec::new();
     encode_reply(&mut reply, answers);
-    let commands = changes.take_commands();
-    let batch = Batch { guards: original.guards.clone(), commands };
-    if batch.size_bytes() + reply.len() > MAX_ENTRY_BYTES {
-        return Err(too_large());
-    }
+    let mut batch = Batch { guards: original.guards.clone(), commands: Vec::new() };
+    let guard_bytes = batch.size_bytes();
+    batch.commands = changes.take_commands();
+    check_entry(guard_bytes + changes.encoded_bytes + reply.len())?;
 
     // The growth is known, but later estimates need to know which keys have it.
     let estimate = core.capacity.backlog.forecast.cost(&core.fsm, &batch, Measuring::NEVER);
