@@ -340,8 +340,6 @@ fn no_live_key_is_evicted_while_expired_ones_are_left() {
     let short = (0..8000).map(|n| command(set_for(&n.to_string(), "v", Expiry::AfterMs(1000))));
     let live = (0..2000).map(|n| command(set(&format!("live{n}"), "v")));
     done(&mut cluster, [together(live.collect()), together(short.collect())]);
-    // This round takes up the ticks that the transaction has earned.
-    done(&mut cluster, [set_for("early", "v", Expiry::AfterMs(1))]);
     cluster.run_ms(100);
     cluster.run_until("the first removals", |it| it.nodes[&leader].router.counts().expired > 1);
     assert_eq!(done(&mut cluster, [set("large", &"v".repeat(700_000))]), 1);

@@ -22,6 +22,7 @@ mod connections;
 #[path = "../support/counted_memory.rs"]
 mod counted_memory;
 mod eviction;
+mod expiry;
 mod failover;
 mod failures;
 mod files;
@@ -476,8 +477,6 @@ fn keys_with_the_same_expiry_time_expire_together() {
     let set =
         |key| Command::Set { key, value: value.clone(), expiry, condition: Condition::Always };
     cluster.call(leader, 1, together(keys().map(set).collect()));
-    // This key takes up the ticks that the batch has earned, so that one round isn't enough.
-    cluster.call(leader, 1, set_for("early", "v", Expiry::AfterMs(1)));
     cluster.run_ms(80);
     let mut were_hidden = false;
     while cluster.nodes[&leader].router.group().fsm().keys() > 0 {

@@ -119,12 +119,14 @@ fn the_removal_of_a_key_that_had_expired_before_watch_is_no_change() {
         condition: Condition::Always,
     };
     // An entry removes only a few keys, and the watched one is the last.
+    let due_at_ms = cluster.now_ms + 500;
     for first in (0..40_000).step_by(10_000) {
-        let commands = (first..first + 10_000).map(|number| expiring(&number.to_string(), 500));
+        let ttl_ms = due_at_ms - cluster.now_ms;
+        let commands = (first..first + 10_000).map(|number| expiring(&number.to_string(), ttl_ms));
         cluster.call(leader, 1, together(commands.collect()));
     }
-    // After so many writes, one round of ticks may remove any number of keys. `early` uses it up.
-    cluster.call(leader, 1, together(vec![expiring("lock", 500), expiring("early", 100)]));
+    let ttl_ms = due_at_ms + 2 - cluster.now_ms;
+    cluster.call(leader, 1, together(vec![expiring("lock", ttl_ms)]));
     let keys = |cluster: &Cluster| cluster.nodes[&leader].router.group().fsm().keys();
     cluster.run_until("the first removals", |cluster| keys(cluster) < 25_000);
     watch(&mut cluster, leader, "lock");

@@ -63,8 +63,8 @@ pub struct Backlog {
     pub wanted_bytes: Option<u64>,
     /// Whether a long write in the router's queue waits for room in its account.
     pub is_long_write_waiting: bool,
-    /// The work that was proposed since the last ticks. It is an upper bound on how many expiry
-    /// times were set since then.
+    /// The work that was proposed since the last round of ticks, while expired keys were left behind.
+    /// It is an upper bound on how many expiry times were set in that time.
     pub work_since_ticks_bytes: u64,
 }
 

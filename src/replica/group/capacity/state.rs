@@ -104,6 +104,12 @@ impl Capacity {
         fsm.fits(growth_bytes, self.backlog.wanted_bytes.unwrap_or(0), limit_bytes)
     }
 
+    /// By how much the data set would exceed its limit after the write that waits, if any.
+    pub fn lacking_bytes(&self, fsm: &Fsm) -> u64 {
+        let wanted_bytes = self.backlog.wanted_bytes.unwrap_or(0);
+        fsm.memory_bytes().saturating_add(wanted_bytes).saturating_sub(self.limit.bytes)
+    }
+
     /// Whether the data set is at its limit, or would be after the write that waits.
     pub fn is_full(&self, fsm: &Fsm) -> bool {
         !self.fits(fsm, 1)

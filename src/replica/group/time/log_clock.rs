@@ -83,8 +83,9 @@ pub struct LogClock {
     pub last_stamp_ms: u64,
     /// When this leader last proposed a tick. [`Time::ZERO`] if it never has.
     pub ticked_at: Time,
-    /// The index of the last of these ticks.
-    pub last_tick: Index,
+    /// The index of the last tick of this leader's latest round. `None` if it has begun no round, or
+    /// couldn't propose the latest one.
+    pub end_of_round: Option<Index>,
 }
 
 /// At the local time `at`, log time was `log_us` microseconds.

@@ -6,12 +6,14 @@
 //! keys an expiry time. So while the applied entries leave expired keys behind, the leader proposes
 //! *rounds* of ticks, also between the writes of clients.
 //!
-//! A round comes every 10 ms and has up to 64 ticks, or more in proportion to the writes or if
-//! memory is short. Without them, expired keys would keep their memory.
+//! Reads wait for a whole round, so it has up to 64 ticks. The next round begins as soon as one is
+//! applied and has left expired keys behind. A round is larger only in proportion to the writes
+//! since then, and to the memory that is lacking.
 
 use std::time::Duration;
 
 use super::log_clock::{AGREEMENT_MS, ClockReading, Now};
+use crate::fsm::data::item::{DEADLINE_BYTES, OVERHEAD_BYTES};
 use crate::fsm::execution::call::ROW_COST_BYTES;
 use crate::fsm::{Action, MAX_EXPIRED_PER_ENTRY};
 use crate::raft::message::VoteResponse;
@@ -22,23 +24,27 @@ use crate::replica::group::messages::PeerMessage;
 use crate::replica::group::requests::reads::Reads;
 use crate::util::format::Feature;
 
-/// The shortest time between two rounds of ticks that only delete expired keys.
+/// The shortest time between two rounds of ticks, if the first one has removed all expired keys.
 const TICK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The shortest time between two such rounds while too many disks are full. Each tick takes some of
 /// the space that is reserved for the log's own entries.
 const TICK_INTERVAL_IF_FULL: Duration = Duration::from_secs(1);
 
-/// The number of ticks that a round may have in any case. Each removes 64 keys, so a million keys
-/// take 2.5 seconds, and no write waits long behind them.
-const USUAL_TICKS: usize = 64;
+/// The number of ticks that a round may have in any case. Each removes 64 keys, so no request
+/// waits long behind them.
+const USUAL_TICKS: u64 = 64;
 
 /// The largest number of ticks in a round.
-const MAX_TICKS: usize = 2048;
+const MAX_TICKS: u64 = 2048;
 
 /// A round may have one more tick for this much work of writes since the last one. Setting an
 /// expiry time takes at least the work of a row, so expiry is at least twice as fast as any writer.
 const WORK_PER_TICK_BYTES: u64 = (MAX_EXPIRED_PER_ENTRY * ROW_COST_BYTES / 2) as u64;
+
+/// A round may have one more tick for this much lacking memory. A tick frees as much even if its
+/// keys are the smallest ones.
+const MEMORY_PER_TICK_BYTES: u64 = MAX_EXPIRED_PER_ENTRY as u64 * (OVERHEAD_BYTES + DEADLINE_BYTES);
 
 /// How long a new leader waits for a third guess of log time.
 const THIRD_GUESS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,7 +53,7 @@ const THIRD_GUESS_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn start_leading(core: &mut Core, now: Now) {
     core.clock.undecided_until = Some(now.time + THIRD_GUESS_TIMEOUT);
     core.clock.last_stamp_ms = 0;
-    core.clock.last_tick = Index(0);
+    core.clock.end_of_round = None;
 }
 
 /// Continues or corrects log time. The leader calls this in every turn.
@@ -122,6 +128,12 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
         return;
     }
 
+    // While expiry keeps pace, writes earn no ticks. Otherwise the first round after a bulk load
+    // would have the largest size.
+    if !has_expired_data(&core.fsm) {
+        core.capacity.backlog.work_since_ticks_bytes = 0;
+    }
+
     let log_time = core.log_time_ms(now);
     let newest_stamp = unapplied_stamp_ms(core);
     let is_read_waiting = reads.earliest_stamp_ms().is_some_and(|stamp| stamp > newest_stamp);
@@ -142,34 +154,55 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
     // One tick is enough for a read. Without space for deletes, a round also has only one.
     let mut count = 1;
     if is_round_due && has_disk_space {
-        let work_bytes = std::mem::take(&mut core.capacity.backlog.work_since_ticks_bytes);
-        let for_writes = (work_bytes / WORK_PER_TICK_BYTES).min(MAX_TICKS as u64) as usize;
-        let is_rare = !core.raft.majority_has_room(now.time);
-        let most = if is_urgent || is_rare {
-            MAX_TICKS
-        } else {
-            (USUAL_TICKS + for_writes).min(MAX_TICKS)
-        };
-        count = core.fsm.entries_to_expire(log_time).clamp(1, most);
+        let max_ticks = take_round_size(core, now);
+        count = core.fsm.entries_to_expire(log_time).clamp(1, max_ticks);
     }
 
     core.clock.ticked_at = now.time;
+    let last_tick = propose_ticks(core, now, count);
+    if is_round_due {
+        core.clock.end_of_round = last_tick;
+    }
+}
+
+/// Returns the number of ticks that the next round may have, and spends the writes that earned them.
+fn take_round_size(core: &mut Core, now: Now) -> usize {
+    let work_bytes = std::mem::take(&mut core.capacity.backlog.work_since_ticks_bytes);
+    // Rounds are rare while disks are full.
+    if !core.raft.majority_has_room(now.time) {
+        return MAX_TICKS as usize;
+    }
+
+    let for_writes = work_bytes / WORK_PER_TICK_BYTES;
+    let for_memory = core.capacity.lacking_bytes(&core.fsm) / MEMORY_PER_TICK_BYTES;
+    (USUAL_TICKS + for_writes + for_memory).min(MAX_TICKS) as usize
+}
+
+/// Proposes up to `count` ticks. Returns the index of the last one, or `None` if none was proposed.
+fn propose_ticks(core: &mut Core, now: Now, count: usize) -> Option<Index> {
+    let mut last_tick = None;
     for _ in 0..count {
         if core.raft.awaits_grant() {
-            return;
+            break;
         }
-        if let Some(entry) = core.propose(now, Action::Tick) {
-            core.clock.last_tick = entry.index;
-        }
+        let Some(entry) = core.propose(now, Action::Tick) else { break };
+        last_tick = Some(entry.index);
     }
+    last_tick
 }
 
 fn can_tick(core: &Core) -> bool {
     core.leads && !core.proposals.is_log_held() && !core.raft.awaits_grant()
 }
 
+/// The shortest time between the last tick and the next round.
 fn tick_interval(core: &Core, now: Now) -> Duration {
-    if core.raft.majority_has_room(now.time) { TICK_INTERVAL } else { TICK_INTERVAL_IF_FULL }
+    if !core.raft.majority_has_room(now.time) {
+        return TICK_INTERVAL_IF_FULL;
+    }
+    // A round that couldn't be proposed isn't tried again at once, which would be a busy loop.
+    let continues = core.clock.end_of_round.is_some() && has_expired_data(&core.fsm);
+    if continues { Duration::ZERO } else { TICK_INTERVAL }
 }
 
 /// The latest stamp in the log that is not applied yet; 0 if there is none.
@@ -182,7 +215,8 @@ fn unapplied_stamp_ms(core: &Core) -> u64 {
 /// no key has an expiry time.
 fn next_tick_ms(core: &Core) -> Option<u64> {
     let due_ms = core.fsm.next_deadline_ms()?;
-    let needs_round = has_expired_data(&core.fsm) && core.clock.last_tick <= core.applied.index;
+    let is_round_applied = core.clock.end_of_round.is_none_or(|end| end <= core.applied.index);
+    let needs_round = has_expired_data(&core.fsm) && is_round_applied;
     (needs_round || due_ms > unapplied_stamp_ms(core)).then_some(due_ms)
 }
 
