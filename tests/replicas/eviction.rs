@@ -3,12 +3,12 @@
 use raftcache::raft::NodeId;
 use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{
-    Command, ErrorKind, EvictionPolicy, Expiry, Key, MemoryLimit, Reply, Request,
+    Answer, Command, ErrorKind, EvictionPolicy, Expiry, Key, MemoryLimit, Reply, Request,
 };
 use raftcache::util::format::Format;
 
 use crate::cluster::{Cluster, id};
-use crate::{error, get, is_stored, set, set_for, value};
+use crate::{error, get, is_stored, set, set_for, together, value};
 
 const LIMIT_BYTES: u64 = 1 << 20;
 
@@ -360,4 +360,37 @@ fn keys_that_are_read_only_on_a_follower_are_kept() {
         }
         assert!(found >= 48, "{eviction:?} has kept {found} of 50 in {format:?}");
     }
+}
+
+/// A follower reported only the first 4,096 reads of a burst, so the leader evicted the other keys.
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn the_leader_learns_of_every_read_in_a_burst_at_a_follower() {
+    const KEYS: u64 = 13_000;
+    let memory = MemoryLimit { bytes: 16 * LIMIT_BYTES, eviction: EvictionPolicy::AllKeysLru };
+    let mut cluster = Cluster::with(3, |it| (it.memory, it.format) = (memory, Format::NEWEST));
+    let [leader, follower, _] = cluster.roles();
+    let key = |number: u64| Key::new(number.to_string());
+    for number in 0..KEYS {
+        cluster.send(leader, number % 50, set(&number.to_string(), "v"));
+        cluster.run_ms(u64::from(number % 100 == 0));
+    }
+    cluster.run_ms(5000);
+
+    let idle_keys = |cluster: &mut Cluster| {
+        let is_idle = |&number: &u64| match cluster.call(leader, 1, Request::Usage(key(number))) {
+            Reply::Answers(answers) => matches!(answers[0], Answer::Integer(4..)),
+            reply => panic!("{reply:?}"),
+        };
+        (0..KEYS).step_by(100).filter(is_idle).count() as u64
+    };
+    assert_eq!(idle_keys(&mut cluster), KEYS / 100);
+
+    // All keys are read in the same millisecond.
+    for first in (0..KEYS).step_by(1000) {
+        let reads = (first..first + 1000).map(|number| Command::Get(key(number)));
+        cluster.send(follower, first, together(reads.collect()));
+    }
+    cluster.run_ms(200);
+    assert_eq!(idle_keys(&mut cluster), 0);
 }

@@ -9,11 +9,10 @@
 //! hash table, which keeps the [`Usage`] of each key beside its entry. The worst sixteenth of a sample
 //! become victims. So only the items of victims are read.
 //!
-//! Each node only sees the reads that it serves. So from format 2 on, followers send the hashes of
-//! the keys that were read there to the leader. Under a heavy load they send only a sample.
+//! Each node only sees the reads that it serves. So from format 2 on, followers report the keys that
+//! were read there to the leader; see `read_reports`.
 
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
-use std::time::Duration;
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
@@ -22,6 +21,8 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
 use super::key_usage::Usage;
+pub use super::read_reports::MAX_READ_KEYS;
+use super::read_reports::ReadReports;
 use crate::fsm::Fsm;
 use crate::fsm::data::hash_table::Sampled;
 use crate::fsm::data::item::{Item, NEVER};
@@ -63,12 +64,6 @@ const MAX_SPARED: usize = 1 << 16;
 /// The largest number of keys that are remembered from the messages of followers before format 5.
 const MAX_READ_ELSEWHERE: usize = 1 << 16;
 
-/// The shortest time between two messages in which a follower names the keys that were read.
-const READS_INTERVAL: Duration = Duration::from_millis(50);
-
-/// The largest number of keys in such a message.
-pub const MAX_READ_KEYS: usize = 4096;
-
 /// A key of a sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
@@ -102,10 +97,7 @@ pub struct Evictions {
     policy: EvictionPolicy,
     /// Since when uses are noted although the policy doesn't need them, because a client has asked.
     asked_at: Option<Time>,
-    /// The hashes of keys that were read here and that the leader hasn't been told of.
-    read_keys: Vec<u64>,
-    /// The time from which it may be told again.
-    read_keys_due_at: Time,
+    read_reports: ReadReports,
     rng: Xoshiro256PlusPlus,
     /// The hashes of keys that followers have read, before format 5. Such a hash doesn't lead to its
     /// key, so the use is noted only when the key would be chosen.
@@ -141,8 +133,7 @@ impl Evictions {
         Self {
             policy,
             asked_at: None,
-            read_keys: Vec::new(),
-            read_keys_due_at: Time::ZERO,
+            read_reports: ReadReports::default(),
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
             read_elsewhere: HashSet::default(),
             sample: BinaryHeap::new(),
@@ -221,21 +212,22 @@ impl Evictions {
     /// Keeps a key that was used on a follower for its leader, if it exists.
     pub fn keep_for_leader(&mut self, key: &Key, fsm: &Fsm) {
         if self.is_by_usage()
-            && self.read_keys.len() < MAX_READ_KEYS
+            && self.read_reports.admit(&mut self.rng)
             && let Some(hint) = fsm.store().hint_for(key)
         {
             let has_slots = fsm.format().has(Feature::ReadHintsWithSlots);
-            self.read_keys.push(if has_slots { hint } else { hash_of(fsm, key.db, &key.name) });
+            self.read_reports.push(if has_slots { hint } else { hash_of(fsm, key.db, &key.name) });
         }
     }
 
-    /// Takes the hashes of these keys, if there are any and the leader is to be told now.
+    /// Whether these keys fill a message, which has to be taken before another key is kept.
+    pub(in crate::replica::group) fn has_full_report(&self) -> bool {
+        self.read_reports.is_full()
+    }
+
+    /// Takes the hashes of these keys, if a message to the leader is due.
     pub fn take_read_keys(&mut self, now: Time) -> Option<Vec<u64>> {
-        if self.read_keys.is_empty() || now < self.read_keys_due_at {
-            return None;
-        }
-        self.read_keys_due_at = now + READS_INTERVAL;
-        Some(std::mem::take(&mut self.read_keys))
+        self.read_reports.take(now)
     }
 
     /// Notes that the keys with these hashes were read on a follower.

@@ -18,8 +18,10 @@ use crate::commands::facts_of;
 use crate::fsm::data::lookups::Lookup;
 use crate::raft::Time;
 use crate::replica::group::core::Core;
+use crate::replica::group::messages::PeerMessage;
 use crate::request::{Answer, Batch, Category, Command, Declaration, Key, Reply};
 use crate::types::{Facts, Flags};
+use crate::util::format::Feature;
 
 impl Core {
     /// Prepares [`Self::count_query`] for a batch that only reads.
@@ -125,8 +127,25 @@ impl Core {
             return;
         }
         self.capacity.evictions.note_use_of(key, &mut self.fsm, now);
-        if !self.leads {
-            self.capacity.evictions.keep_for_leader(key, &self.fsm);
+        if self.leads {
+            return;
+        }
+
+        self.capacity.evictions.keep_for_leader(key, &self.fsm);
+        if self.capacity.evictions.has_full_report() {
+            self.report_reads(now);
+        }
+    }
+
+    /// Tells the leader which keys were read here, if a message is due. The leader chooses the keys to
+    /// evict, but doesn't see the reads of its followers.
+    pub fn report_reads(&mut self, now: Time) {
+        if let Some(hashes) = self.capacity.evictions.take_read_keys(now)
+            && let Some(leader) = self.raft.leader()
+            && !self.leads
+            && self.fsm.format().has(Feature::FollowerReadHints)
+        {
+            self.outputs.send(leader, PeerMessage::ReadKeys(hashes));
         }
     }
 
