@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::data::lookups::Lookups;
-use super::data::store::{DefragCursor, Store};
+use super::data::store::{DefragCursor, Store, UsedKey};
 use super::data::{hash, item};
 use super::entries::command::to_wall_ms;
 use super::entries::limits::Limits;
@@ -203,13 +203,13 @@ impl Fsm {
     }
 
     /// The bits of use of a key, or `None` if it is absent. They belong to no state that nodes share.
-    pub(crate) fn usage_mut(&mut self, key: &Key) -> Option<&mut u32> {
-        self.store.usage_mut(key)
+    pub(crate) fn usage_mut(&mut self, key: &Key, is_volatile: bool) -> Option<UsedKey<'_>> {
+        self.store.usage_mut(key, is_volatile)
     }
 
     /// Returns the usage bits of a key that another node has named by a hint.
-    pub(crate) fn hinted_usage_mut(&mut self, hint: u64) -> Option<&mut u32> {
-        self.store.hinted_usage_mut(hint)
+    pub(crate) fn hinted_usage_mut(&mut self, hint: u64, is_volatile: bool) -> Option<UsedKey<'_>> {
+        self.store.hinted_usage_mut(hint, is_volatile)
     }
 
     /// Whether [`Fsm::choose`] has a key to choose from.

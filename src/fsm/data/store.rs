@@ -40,6 +40,7 @@ use crate::types::hidden::backups;
 use crate::types::hidden::import::Mode;
 use crate::util::format::Format;
 pub(crate) use defragment::DefragCursor;
+pub(crate) use usage::UsedKey;
 
 /// A database with at most this many keys is cleared key by key. This takes no longer than writing
 /// the keys did.

@@ -2,7 +2,7 @@
 
 use super::Store;
 use crate::fsm::data::database::Database;
-use crate::fsm::data::hash_table::Sampled;
+use crate::fsm::data::hash_table::{ItemPosition, Sampled, Slots};
 use crate::fsm::data::item::{Item, NEVER};
 use crate::fsm::data::key_hash::KeyHash;
 use crate::request::{DATABASES, Key};
@@ -12,6 +12,26 @@ use crate::request::{DATABASES, Key};
 const HINT_DB_SHIFT: u32 = 30;
 const HINT_DB_BITS: u64 = (DATABASES as u64 - 1) << HINT_DB_SHIFT;
 
+/// The bits of use of a key that is being used.
+pub(crate) struct UsedKey<'a> {
+    pub bits: &'a mut u32,
+    /// Whether a sample with the same `is_volatile` can contain the key.
+    pub is_evictable: bool,
+}
+
+impl<'a> UsedKey<'a> {
+    #[inline]
+    fn at(slots: &'a mut Slots, found: ItemPosition, is_volatile: bool) -> Self {
+        let is_evictable = !is_volatile || slots.get(found).deadline_ms() != NEVER;
+        Self { bits: slots.usage_mut(found), is_evictable }
+    }
+}
+
+/// The number of keys in a database, or with `is_volatile` the number of keys with an expiry time.
+fn evictable_keys_of(database: &Database, is_volatile: bool) -> u64 {
+    if is_volatile { database.expiry.count() as u64 } else { database.totals.keys }
+}
+
 impl Store {
     /// The bits of use of a key, or `None` if it is absent.
     pub(crate) fn usage(&self, key: &Key) -> Option<u32> {
@@ -19,10 +39,10 @@ impl Store {
         Some(slots.usage(slots.find(slots.key_hash(&key.name), &key.name)?))
     }
 
-    pub(crate) fn usage_mut(&mut self, key: &Key) -> Option<&mut u32> {
+    pub(crate) fn usage_mut(&mut self, key: &Key, is_volatile: bool) -> Option<UsedKey<'_>> {
         let slots = &mut self.database_mut(key.db)?.slots;
         let found = slots.find(slots.key_hash(&key.name), &key.name)?;
-        Some(slots.usage_mut(found))
+        Some(UsedKey::at(slots, found, is_volatile))
     }
 
     /// A number by which another node finds the bits of use of a client's key, or `None` if the key is
@@ -35,11 +55,17 @@ impl Store {
     }
 
     /// The bits of use of the key with this hint.
-    pub(crate) fn hinted_usage_mut(&mut self, hint: u64) -> Option<&mut u32> {
+    pub(crate) fn hinted_usage_mut(&mut self, hint: u64, is_volatile: bool) -> Option<UsedKey<'_>> {
         let db = ((hint & HINT_DB_BITS) >> HINT_DB_SHIFT) as u8;
         let slots = &mut self.database_mut(db)?.slots;
         let found = slots.find_by_tag(KeyHash::from_bits(hint))?;
-        Some(slots.usage_mut(found))
+        Some(UsedKey::at(slots, found, is_volatile))
+    }
+
+    /// The number of keys from which [`Self::sample`] chooses.
+    pub(crate) fn evictable_keys(&self, is_volatile: bool) -> u64 {
+        let databases = (0..DATABASES).filter_map(|db| self.database(db));
+        databases.map(|database| evictable_keys_of(database, is_volatile)).sum()
     }
 
     /// Returns a random key with its database, if both numbers are random. With `is_volatile`, only
@@ -77,16 +103,10 @@ impl Store {
 
     /// The database with the key of this rank, modulo the number of keys, and the key's rank there.
     fn database_at(&self, rank: u64, is_volatile: bool) -> Option<(u8, &Database, u64)> {
-        let count = |database: &Database| match is_volatile {
-            true => database.expiry.count() as u64,
-            false => database.totals.keys,
-        };
-        let databases = || (0..DATABASES).filter_map(|db| Some((db, self.database(db)?)));
-
-        let total: u64 = databases().map(|(_, database)| count(database)).sum();
-        let mut rank = rank.checked_rem(total)?;
-        for (db, database) in databases() {
-            match rank.checked_sub(count(database)) {
+        let mut rank = rank.checked_rem(self.evictable_keys(is_volatile))?;
+        for db in 0..DATABASES {
+            let Some(database) = self.database(db) else { continue };
+            match rank.checked_sub(evictable_keys_of(database, is_volatile)) {
                 Some(rest) => rank = rest,
                 None => return Some((db, database, rank)),
             }

@@ -7,7 +7,8 @@
 //!
 //! As in Redis, the choice is approximate. A *sample* is a few hundred keys from random leaves of the
 //! hash table, which keeps the [`Usage`] of each key beside its entry. The worst sixteenth of a sample
-//! become victims. So only the items of victims are read.
+//! become victims. So only the items of victims are read. LRU ranks keys by their idle time, and LFU
+//! by how soon keys of their kind have been used again; see `reuse`.
 //!
 //! Each node only sees the reads that it serves. So from format 2 on, followers report the keys that
 //! were read there to the leader; see `read_reports`.
@@ -20,13 +21,15 @@ use hashbrown::HashSet;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-use super::key_usage::Usage;
+use super::key_usage::{TICK_BITS, TICK_MASK, Usage};
 pub use super::read_reports::MAX_READ_KEYS;
 use super::read_reports::ReadReports;
+use super::reuse::ReuseCounts;
 use crate::fsm::Fsm;
 use crate::fsm::data::hash_table::Sampled;
 use crate::fsm::data::item::{Item, NEVER};
-use crate::raft::{EntryId, Time};
+use crate::fsm::data::store::UsedKey;
+use crate::raft::{EntryId, Term, Time};
 use crate::request::shards::slot_of;
 use crate::request::{
     Answer, Batch, Command, Condition, EvictionOrder, EvictionPolicy, Expiry, Key, Only, Reply,
@@ -98,6 +101,10 @@ pub struct Evictions {
     /// Since when uses are noted although the policy doesn't need them, because a client has asked.
     asked_at: Option<Time>,
     read_reports: ReadReports,
+    /// What an LFU policy has learned. It is `None` while this node doesn't evict by such a policy.
+    reuse: Option<ReuseCounts>,
+    /// The term of the last applied entry.
+    applied_term: Term,
     rng: Xoshiro256PlusPlus,
     /// The hashes of keys that followers have read, before format 5. Such a hash doesn't lead to its
     /// key, so the use is noted only when the key would be chosen.
@@ -134,6 +141,8 @@ impl Evictions {
             policy,
             asked_at: None,
             read_reports: ReadReports::default(),
+            reuse: None,
+            applied_term: Term::default(),
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
             read_elsewhere: HashSet::default(),
             sample: BinaryHeap::new(),
@@ -151,6 +160,9 @@ impl Evictions {
 
     /// Changes the policy.
     pub fn set_policy(&mut self, policy: EvictionPolicy) {
+        if policy != self.policy {
+            self.reuse = None;
+        }
         self.policy = policy;
         self.sample.clear();
         // The old policy may have found no victim where the new one does.
@@ -204,8 +216,29 @@ impl Evictions {
 
     /// Notes that a key was used, if it exists.
     pub fn note_use_of(&mut self, key: &Key, fsm: &mut Fsm, now: Time) {
-        if let Some(bits) = fsm.usage_mut(key) {
-            *bits = Usage(*bits).after_use(now, self.rng.random()).0;
+        if let Some(used) = fsm.usage_mut(key, self.counts_only_volatile_keys()) {
+            self.note_use(used, now);
+        }
+    }
+
+    /// Whether a use has to find out if its key has an expiry time, which means reading the item.
+    #[inline]
+    fn counts_only_volatile_keys(&self) -> bool {
+        self.reuse.is_some() && self.policy.is_volatile()
+    }
+
+    #[inline]
+    fn note_use(&mut self, used: UsedKey, now: Time) {
+        let usage = Usage(*used.bits);
+        *used.bits = usage.after_use(now, self.rng.random()).0;
+
+        if let Some(reuse) = &mut self.reuse
+            && used.is_evictable
+        {
+            let is_current = reuse.count_use(usage, now);
+            if !is_current {
+                self.reuse = None;
+            }
         }
     }
 
@@ -245,8 +278,8 @@ impl Evictions {
         }
 
         for &hint in hashes {
-            if let Some(bits) = fsm.hinted_usage_mut(hint) {
-                *bits = Usage(*bits).after_use(now, self.rng.random()).0;
+            if let Some(used) = fsm.hinted_usage_mut(hint, self.counts_only_volatile_keys()) {
+                self.note_use(used, now);
             }
         }
     }
@@ -304,6 +337,10 @@ impl Evictions {
         };
         // A larger sample of a small data set would only have the same keys more often.
         let wanted_keys = most_keys.min(keys_per_victim + fsm.keys() as usize);
+        if self.policy.order() == Some(EvictionOrder::Lfu) {
+            let reuse = self.reuse.get_or_insert_with(ReuseCounts::new);
+            reuse.begin_sample(fsm.store().evictable_keys(is_volatile));
+        }
 
         let mut candidates = std::mem::take(&mut self.sample).into_vec();
         candidates.clear();
@@ -325,9 +362,11 @@ impl Evictions {
     fn score(&mut self, usage: Usage, deadline_ms: u64, now: Time) -> u64 {
         let rank = match self.policy.order() {
             Some(EvictionOrder::Lru) => u64::from(usage.idle(now)),
-            // Of the keys that are used equally often, the one unused for longest goes first.
+            // Of the keys with the same rank, the one unused for longest goes first.
             Some(EvictionOrder::Lfu) => {
-                u64::from(u8::MAX - usage.frequency(now)) << 32 | u64::from(usage.idle(now))
+                let reuse = self.reuse.as_mut().expect("the sample has begun the counts");
+                let rank = reuse.count_and_rank(usage, now);
+                u64::from(rank) << TICK_BITS | u64::from(usage.idle(now).min(TICK_MASK))
             }
             Some(EvictionOrder::Ttl) => return u64::MAX - deadline_ms,
             Some(EvictionOrder::Random) | None => 0,
@@ -441,6 +480,12 @@ impl Evictions {
     /// deleted. Victims in later entries of an earlier term will not be, because those entries are
     /// replaced.
     pub fn on_skipped(&mut self, entry: EntryId) {
+        // A former leader takes no samples and sees only a part of the uses, so its counts would mislead.
+        if entry.term != self.applied_term {
+            self.applied_term = entry.term;
+            self.reuse = None;
+        }
+
         let is_over = |proposed: &mut ProposedVictims| {
             proposed.entry.index <= entry.index || proposed.entry.term < entry.term
         };
@@ -458,178 +503,4 @@ impl Evictions {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fsm::{Action, Limits, Proposal};
-
-    /// A cache as applications use it: a missing key is computed and stored.
-    struct Cache {
-        fsm: Fsm,
-        evictions: Evictions,
-        limit_bytes: u64,
-    }
-
-    impl Cache {
-        fn apply(&mut self, batch: Batch) -> (EntryId, Reply) {
-            let index = self.fsm.applied() + 1;
-            let action = Action::Run { batch, session: None };
-            let reply = self.fsm.apply(index, &Proposal { stamp_ms: 1, action });
-            (EntryId::new(1, index), reply)
-        }
-
-        /// Returns whether the key was found.
-        fn look_up(&mut self, name: &Bytes, now: Time) -> bool {
-            let key = Key::new(name.clone());
-            let get = Batch::of(Command::Get(key.clone()));
-            get.commands[0]
-                .each_key(&mut |key| self.evictions.note_use_of(key, &mut self.fsm, now));
-            if self.fsm.find(&key).is_some() {
-                return true;
-            }
-
-            let value = Bytes::from_static(&[7; 100]);
-            let set =
-                Command::Set { key, value, expiry: Expiry::Never, condition: Condition::Always };
-            let set = Batch::of(set);
-            self.apply(set.clone());
-            self.evictions.note_writes(&set.commands, &mut self.fsm, now);
-
-            while self.fsm.memory_bytes() - self.evictions.victim_bytes > self.limit_bytes {
-                assert!(self.evictions.choose_victim(&mut self.fsm, now));
-            }
-            if let Some(batch) = self.evictions.batch() {
-                let (entry, reply) = self.apply(batch);
-                self.evictions.on_proposed(Some(entry));
-                self.evictions.on_applied(entry, &reply);
-            }
-            false
-        }
-    }
-
-    /// An exact LRU order of all keys, to compare with.
-    #[derive(Default)]
-    struct Exact {
-        order: VecDeque<u32>,
-    }
-
-    impl Exact {
-        fn look_up(&mut self, key: u32, room: usize) -> bool {
-            let found = self.order.iter().rposition(|&other| other == key);
-            if let Some(position) = found {
-                self.order.remove(position);
-            }
-            self.order.push_back(key);
-            if self.order.len() > room {
-                self.order.pop_front();
-            }
-            found.is_some()
-        }
-    }
-
-    /// Chooses a random key by Zipf's law: the probability of the key of rank k is proportional to
-    /// 1/k.
-    fn skewed(rng: &mut Xoshiro256PlusPlus, sums: &[f64]) -> u32 {
-        let at = rng.random::<f64>() * sums[sums.len() - 1];
-        u32::try_from(sums.partition_point(|&sum| sum < at)).unwrap()
-    }
-
-    /// Measures how many of a thousand look-ups find their key, with an exact order and with each
-    /// policy.
-    #[test]
-    #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
-    fn policies_find_as_many_keys_as_an_exact_lru_order() {
-        compare_with_exact_order(|rank| format!("key{rank:05}"));
-    }
-
-    /// Keys with one hash tag are neighbours, so a leaf may have only busy keys, or only idle ones.
-    #[test]
-    #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
-    fn hash_tags_lower_no_hit_rate() {
-        compare_with_exact_order(|rank| format!("{{{:02}}}{:04}", rank / 500, rank % 500));
-    }
-
-    /// `name_of` gives the key of each rank a name of eight bytes.
-    fn compare_with_exact_order(name_of: fn(usize) -> String) {
-        const KEYS: usize = 10_000;
-        const ROOM: usize = 1000;
-        let mut sums = Vec::new();
-        let mut sum = 0.0;
-        for rank in 1..=KEYS {
-            sum += 1.0 / rank as f64;
-            sums.push(sum);
-        }
-        let names: Vec<Bytes> = (0..KEYS).map(|i| name_of(i).into()).collect();
-
-        let cache = |policy| Cache {
-            fsm: Fsm::new(Limits::default()),
-            evictions: Evictions::new(policy, 1),
-            limit_bytes: ROOM as u64 * (72 + 8 + 100),
-        };
-        let policies =
-            [EvictionPolicy::AllKeysLru, EvictionPolicy::AllKeysLfu, EvictionPolicy::AllKeysRandom];
-        let mut caches = policies.map(cache);
-
-        let mut exact = Exact::default();
-        let mut rng = Xoshiro256PlusPlus::seed_from_u64(7);
-        let mut found = [0; 4];
-        for step in 0..100_000 {
-            let key = skewed(&mut rng, &sums);
-            let now = Time::from_millis(step * 10);
-            let is_counted = usize::from(step >= 20_000);
-            found[3] += is_counted * usize::from(exact.look_up(key, ROOM));
-            for (cache, found) in caches.iter_mut().zip(&mut found) {
-                *found += is_counted * usize::from(cache.look_up(&names[key as usize], now));
-            }
-        }
-
-        let [lru, lfu, random, exact] = found.map(|found| found / 80);
-        println!(
-            "found of 1000 look-ups: exact order {exact}, lru {lru}, lfu {lfu}, random {random}"
-        );
-        assert!(lru + 10 >= exact, "exact order {exact}, lru {lru}");
-        assert!(lfu > lru && random + 30 < lru, "lru {lru}, lfu {lfu}, random {random}");
-        assert!(caches.iter().all(|cache| cache.fsm.keys() == ROOM as u64));
-        assert!(caches.iter().all(|cache| cache.evictions.evicted > 10_000));
-    }
-
-    #[test]
-    #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
-    fn a_victim_is_found_although_followers_of_an_old_format_have_read_every_key() {
-        let mut cache = Cache {
-            fsm: Fsm::new(Limits::default()),
-            evictions: Evictions::new(EvictionPolicy::AllKeysLru, 1),
-            limit_bytes: u64::MAX,
-        };
-        let names = Vec::from_iter((0..50_000).map(|i| Bytes::from(i.to_string())));
-        for name in &names {
-            cache.look_up(name, Time::ZERO);
-        }
-        let hashes = Vec::from_iter(names.iter().map(|name| hash_of(&cache.fsm, 0, name)));
-
-        for _ in 0..20 {
-            cache.evictions.note_read_keys(&hashes, &mut cache.fsm, Time::ZERO);
-            assert!(cache.evictions.choose_victim(&mut cache.fsm, Time::ZERO));
-        }
-    }
-
-    /// An entry with 512 names of 64 KiB, each of them twice, would be larger than a frame between
-    /// nodes. No follower would ever get it, and nothing could be committed any more.
-    #[test]
-    fn an_entry_that_deletes_victims_fits_into_a_frame() {
-        let mut cache = Cache {
-            fsm: Fsm::new(Limits::default()),
-            evictions: Evictions::new(EvictionPolicy::AllKeysRandom, 1),
-            limit_bytes: u64::MAX,
-        };
-        for i in 0..100_u8 {
-            let name = Bytes::from(vec![i; 60_000]);
-            cache.look_up(&name, Time::ZERO);
-        }
-
-        while !cache.evictions.is_full() {
-            assert!(cache.evictions.choose_victim(&mut cache.fsm, Time::ZERO));
-        }
-        let batch = cache.evictions.batch().expect("victims were chosen");
-        assert!(batch.size_bytes() < 1 << 20, "{} bytes", batch.size_bytes());
-    }
-}
+mod tests;

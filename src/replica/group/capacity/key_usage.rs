@@ -5,14 +5,20 @@
 
 use crate::raft::Time;
 
-/// The frequency of a key that is used for the first time.
-const FIRST_COUNT: u8 = 5;
+/// The number of different values of [`Usage::class`] and of [`Usage::age`].
+pub(super) const CLASSES: usize = 256;
+pub(super) const AGES: usize = TICK_BITS as usize + 1;
 
-/// A use raises the frequency `f` with a probability of 1 / (`USES_PER_STEP` * (`f` -
-/// `FIRST_COUNT`) + 1), as in Redis. So a key reaches 255 after about 300,000 uses.
-const USES_PER_STEP: u32 = 10;
+/// The count is exact up to this number. Each further step takes four times as many uses as the last.
+const MAX_EXACT_COUNT: u32 = 3;
+const MAX_COUNT: u32 = 15;
 
-const TICK_MASK: u32 = (1 << 24) - 1;
+/// What `OBJECT FREQ` shows for each count. It is about what Redis shows after as many uses.
+const FREQUENCIES: [u8; MAX_COUNT as usize + 1] =
+    [0, 5, 6, 7, 8, 9, 10, 13, 22, 38, 71, 137, 252, 253, 254, 255];
+
+pub(super) const TICK_BITS: u32 = 24;
+pub(super) const TICK_MASK: u32 = (1 << TICK_BITS) - 1;
 
 /// The frequency falls by one after this many ticks.
 const TICKS_PER_MINUTE: u32 = 60 * 4;
@@ -22,22 +28,50 @@ fn tick(now: Time) -> u32 {
     (now.micros() / 250_000) as u32 & TICK_MASK
 }
 
-/// The use of one key. The upper 24 bits are the tick of its last use. The lower 8 bits are how often
-/// it was used until then, on a logarithmic scale. All bits are 0 until it is used.
+/// The use of one key. All bits are 0 until it is used.
+///
+/// ```text
+/// | tick of the last use: 24 bits | gap: 4 bits | count: 4 bits |
+/// ```
+///
+/// The *gap* is the idle time before the last use, in powers of four. It is 0 until the key was used
+/// in two different ticks. The *count* is the number of uses on a logarithmic scale, and never falls.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage(pub(super) u32);
 
 impl Usage {
     /// Returns the usage after one more use. `chance` is a random number.
+    #[inline]
     pub fn after_use(self, now: Time, chance: u32) -> Self {
-        let count = match self.frequency(now) {
-            count if count < FIRST_COUNT => FIRST_COUNT,
-            count => {
-                let steps = u32::from(count - FIRST_COUNT) * USES_PER_STEP + 1;
-                count.saturating_add(u8::from(chance <= u32::MAX / steps))
-            }
+        // A burst of uses within one tick keeps the gap before the burst.
+        let gap = match self.age(now) {
+            None | Some(0) => self.gap(),
+            Some(age) => age.div_ceil(2) as u32,
         };
-        Self(tick(now) << 8 | u32::from(count))
+
+        let count = self.count();
+        let zero_bits_needed = 2 * (count + 1).saturating_sub(MAX_EXACT_COUNT);
+        let rises = count < MAX_COUNT && chance.trailing_zeros() >= zero_bits_needed;
+        Self(tick(now) << 8 | gap << 4 | (count + u32::from(rises)))
+    }
+
+    fn gap(self) -> u32 {
+        self.0 >> 4 & 0xf
+    }
+
+    fn count(self) -> u32 {
+        self.0 & 0xf
+    }
+
+    /// The gap and the count as one number. Keys of one class are expected to behave alike.
+    pub(super) fn class(self) -> usize {
+        usize::from(self.0 as u8)
+    }
+
+    /// The number of binary digits of the idle time; `None` if no use was seen.
+    pub(super) fn age(self, now: Time) -> Option<usize> {
+        let digits = u32::BITS - self.idle(now).leading_zeros();
+        (self != Self::default()).then_some(digits as usize)
     }
 
     /// The time since the last use, in quarters of a second; `u32::MAX` if no use was seen.
@@ -48,13 +82,11 @@ impl Usage {
         tick(now).wrapping_sub(self.0 >> 8) & TICK_MASK
     }
 
-    /// The frequency on a logarithmic scale. It falls by one per minute, even if the key is used.
+    /// The frequency that clients are shown, from 0 to 255. It falls by one for each minute that the
+    /// key is idle. Eviction doesn't depend on it.
     pub fn frequency(self, now: Time) -> u8 {
-        let minute_of_use = (self.0 >> 8) / TICKS_PER_MINUTE;
-        let minutes = (tick(now) / TICKS_PER_MINUTE).saturating_sub(minute_of_use);
-        // The ticks may have started again at 0.
-        let minutes = minutes.max(self.idle(now) / TICKS_PER_MINUTE);
-        (self.0 as u8).saturating_sub(u8::try_from(minutes).unwrap_or(u8::MAX))
+        let idle_minutes = u8::try_from(self.idle(now) / TICKS_PER_MINUTE).unwrap_or(u8::MAX);
+        FREQUENCIES[self.count() as usize].saturating_sub(idle_minutes)
     }
 }
 
@@ -78,16 +110,34 @@ mod tests {
     }
 
     #[test]
+    fn the_second_use_shows_6_after_any_gap() {
+        let usage = Usage::default().after_use(at(1), 1);
+        assert_eq!(usage.frequency(at(3600)), 0);
+        assert_eq!(usage.after_use(at(3600), 1).frequency(at(3600)), 6);
+    }
+
+    #[test]
+    fn the_largest_gap_and_count_stay_within_their_bits() {
+        let last_second = u64::from(TICK_MASK) / 4;
+        let first = Usage::default().after_use(at(0), 0);
+        assert_eq!(first.age(at(last_second)), Some(AGES - 1));
+
+        let usage = (0..100).fold(first, |usage, _| usage.after_use(at(last_second), 0));
+        assert_eq!((usage.gap(), usage.count()), (12, MAX_COUNT));
+        assert_eq!(usage.idle(at(last_second)), 0);
+    }
+
+    #[test]
     fn frequency_grows_with_uses_and_falls_with_time() {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
-        let usages = [1, 10, 1000, 100_000].map(|uses| {
+        let usages = [1, 2, 50, 1000, 100_000].map(|uses| {
             (0..uses).fold(Usage::default(), |usage, _| usage.after_use(at(1), rng.random()))
         });
         let counts = usages.map(|usage| usage.frequency(at(1)));
         assert!(counts.is_sorted_by(|a, b| a < b), "{counts:?}");
-        assert_eq!(counts[0], FIRST_COUNT);
-        let later = usages[3].frequency(at(1 + 600));
-        assert_eq!(later, counts[3] - 10, "the frequency falls by one per minute: {counts:?}");
+        assert_eq!(counts[..2], [5, 6]);
+        let later = usages[4].frequency(at(1 + 600));
+        assert_eq!(later, counts[4] - 10, "the frequency falls by one per minute: {counts:?}");
         assert_eq!(Usage::default().frequency(at(1)), 0, "a key that was never used");
     }
 }

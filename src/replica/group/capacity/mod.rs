@@ -11,6 +11,7 @@
 //! | `headroom` | how buffers follow the memory that the limit leaves free |
 //! | `ceiling` | how far each kind of write may take the data set beyond its limit |
 //! | [`eviction`], [`key_usage`] | which keys are evicted; how much each is used |
+//! | `reuse` | how the LFU policies learn to rank keys |
 //! | `read_reports` | how a follower tells the leader which keys were read |
 //! | `settings` | the limit and the policy of the cluster |
 
@@ -21,5 +22,6 @@ pub mod eviction;
 pub(crate) mod headroom;
 pub mod key_usage;
 mod read_reports;
+mod reuse;
 pub(super) mod settings;
 pub(super) mod state;
