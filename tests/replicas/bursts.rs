@@ -280,6 +280,29 @@ fn without_a_majority_waiting_requests_fail_within_the_request_timeout() {
     }
 }
 
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_burst_of_writes_that_nothing_commits_fails_within_the_request_timeout() {
+    for is_at_leader in [true, false] {
+        for are_others_dead in [true, false] {
+            let crowd = &mut start(is_at_leader, &ClientLimits::default(), FIELDS);
+            for other in crowd.cluster.roles().into_iter().filter(|&node| node != crowd.node) {
+                if are_others_dead {
+                    crowd.cluster.kill(other);
+                } else {
+                    crowd.cluster.stuck_disks.insert(other);
+                }
+            }
+
+            // The node needs a few milliseconds to read the requests.
+            let writers = Exchange::set_page(4_000_000).send_from(crowd, 30, FAST);
+            crowd.run_ms(50 + REQUEST_TIMEOUT_MS);
+            let waiting = writers.iter().filter(|client| client.wire().error.is_none()).count();
+            assert_eq!(waiting, 0, "at the leader: {is_at_leader}, dead: {are_others_dead}");
+        }
+    }
+}
+
 /// Starts a burst of writes at a node whose disks take longer for them than the request timeout.
 fn start_long_burst_of_writes(is_at_leader: bool) -> (Crowd, Vec<Client>) {
     let mut crowd = start(is_at_leader, &ClientLimits::default(), FIELDS);
@@ -367,6 +390,28 @@ fn slow_or_stalled_clients_delay_the_large_reads_of_others_only_once() {
         assert_large_reads_flow(crowd, LARGE_BYTES);
         assert_eq!(count_closed(&holders), 0);
     }
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_crowd_that_never_reads_holds_up_no_smaller_read_and_others_only_briefly() {
+    const LARGE_BYTES: usize = 2_000_000;
+    let crowd = &mut start(true, &small_machine(), LARGE_BYTES);
+    let read = Exchange::get_hash(LARGE_BYTES);
+    let never_reading = read.send_from(crowd, 100, STALLED);
+    crowd.run_ms(100);
+    let as_large = read.send_from(crowd, 1, FAST);
+    crowd.run_ms(3000);
+    assert!(!as_large[0].is_done() && count_closed(&never_reading) > 0, "the budget isn't full");
+
+    let smaller = Exchange::of(&["GETRANGE", "string", "1", "100000"], bulk_bytes(100_000));
+    let smaller = smaller.send_from(crowd, 1, FAST);
+    crowd.run_ms(20);
+    assert_all_served(&smaller, "a far smaller read");
+
+    // If each read had to starve first, this would take more than a minute.
+    crowd.run_until_done(&as_large, 10_000);
+    assert_all_served(&as_large, "a read as large as theirs");
 }
 
 #[test]
@@ -459,7 +504,8 @@ fn a_huge_reply_is_not_starved_by_a_stream_of_smaller_ones() {
     crowd.run_ms(50);
 
     let huge = Exchange::get_hash(LARGE_BYTES).send_from(crowd, 1, FAST);
-    for _ in 0..900 {
+    // The smaller reads pass it for a second.
+    for _ in 0..1500 {
         for client in stream.iter().filter(|client| client.is_done()) {
             client.assert_served("a smaller read");
             client.send(&smaller.request, smaller.reply_bytes);

@@ -11,7 +11,8 @@
 //! | a request for a large reply | the reserved replies and the unread ones take less than half of the [budget](ClientBuffers), and its reply fits into the rest |
 //!
 //! The queues are tried in the order in which they began to wait. Once a request has found no room,
-//! the later ones of its kind wait too, so that smaller ones can't starve it.
+//! the later ones of its kind wait too, so that smaller ones can't starve it. Only a far smaller read
+//! passes, if it leaves room for the oldest. Otherwise a page of 100 kB would wait for gigabytes.
 //!
 //! The first estimate of a reply is the size of its keys. A read is measured before it has to wait, so
 //! that HGET on a huge hash passes.
@@ -19,8 +20,8 @@
 //! The unread replies of stalled clients don't count towards the half, but a reply has to fit beside
 //! them. If no large read has proceeded for a second, the reads are *starved*, and the limits yield:
 //!
-//! - The oldest read ignores the stalled clients. The buffers may then exceed the budget, and the front
-//!   end closes some of those clients.
+//! - For as long as reads wait, they may take a quarter of the budget from the stalled clients. The
+//!   buffers then exceed the budget, and the front end closes some of those clients.
 //! - For as long as slow clients hold the half, replies may take the rest of the budget too.
 //!
 //! The timeout of a waiting request begins anew whenever a request ahead of it succeeds, and while
@@ -47,6 +48,9 @@ const MEASURING_INTERVAL: Duration = Duration::from_millis(5);
 /// Large replies leave this part of the budget to small ones, and to requests.
 const SPARE_DIVISOR: usize = 8;
 
+/// A read may pass one whose reply is at least this many times as large.
+const PASSING_FACTOR: usize = 16;
+
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub struct Bursts {
@@ -54,10 +58,12 @@ pub struct Bursts {
     pub buffers: ClientBuffers,
     /// Whether a large request has found no room, since the queues were last tried from the start.
     is_request_waiting: bool,
-    /// Whether a large reply has found no room since then.
-    is_reply_waiting: bool,
+    /// The size of the first large reply that has found no room since then.
+    waiting_reply_bytes: Option<usize>,
     /// The time since which reads wait, and none of them has proceeded.
     reads_stuck_since: Option<Time>,
+    /// Whether the reads were starved, and some have been waiting ever since.
+    may_displace_stalled: bool,
     /// Whether slow clients have starved the reads, and still hold half of the budget.
     is_half_lifted: bool,
 }
@@ -81,11 +87,12 @@ impl Bursts {
 
         let reply_bytes = self.expected_reply_bytes(group, now, totals, window, pending);
         if !self.has_room_for_reply(now, totals, reply_bytes) {
-            self.is_reply_waiting = true;
+            self.waiting_reply_bytes.get_or_insert(reply_bytes);
             self.reads_stuck_since.get_or_insert(now);
             return Err(Wait::LargeReply);
         }
-        if reply_bytes > 0 {
+        if reply_bytes > 0 && !self.is_reply_waiting() {
+            self.may_displace_stalled |= self.is_starved(now);
             self.is_half_lifted |= self.is_starved(now);
             self.reads_stuck_since = None;
         }
@@ -138,14 +145,15 @@ impl Bursts {
         if bytes == 0 {
             return true;
         }
-        if self.is_reply_waiting {
-            return false;
-        }
 
         let ClientBuffers { budget_bytes, draining_bytes, stalled_bytes, .. } = self.buffers;
         let spare_bytes = budget_bytes / SPARE_DIVISOR;
         let moving_bytes = draining_bytes + totals.charged().reserved_reply_bytes;
-        if self.is_starved(now) {
+        if let Some(oldest_bytes) = self.waiting_reply_bytes {
+            return bytes <= oldest_bytes / PASSING_FACTOR
+                && moving_bytes + bytes + oldest_bytes <= budget_bytes - spare_bytes;
+        }
+        if self.is_starved(now) || (self.may_displace_stalled && moving_bytes < budget_bytes / 4) {
             return moving_bytes + bytes <= budget_bytes - spare_bytes;
         }
         if moving_bytes >= budget_bytes / 2 && !self.is_half_lifted {
@@ -165,19 +173,20 @@ impl Bursts {
 
     /// Whether a read waits for memory.
     pub fn is_reply_waiting(&self) -> bool {
-        self.is_reply_waiting
+        self.waiting_reply_bytes.is_some()
     }
 
     /// Whether a read may skip the turn, in which a large one would reserve its memory.
     #[inline]
     pub fn lets_reads_skip_turn(&self, totals: &Totals) -> bool {
-        !self.is_reply_waiting && self.buffers.has_ample_room(totals.charged().reserved_reply_bytes)
+        !self.is_reply_waiting()
+            && self.buffers.has_ample_room(totals.charged().reserved_reply_bytes)
     }
 
     /// Notes that the queues are tried from the start, so that the oldest request comes first.
     pub fn begin_retries(&mut self) {
         self.is_request_waiting = false;
-        self.is_reply_waiting = false;
+        self.waiting_reply_bytes = None;
     }
 
     /// Ends a turn. Returns the progress that it has made for the requests that wait.
@@ -190,8 +199,9 @@ impl Bursts {
             progress.for_requests_at = Some(now);
         }
 
-        if !self.is_reply_waiting {
+        if !self.is_reply_waiting() {
             self.reads_stuck_since = None;
+            self.may_displace_stalled = false;
         } else if succeeded.has_large_reply {
             progress.for_replies_at = Some(now);
         } else if self.buffers.draining_bytes >= LARGE_BYTES {
@@ -203,7 +213,7 @@ impl Bursts {
 
     /// The time of the next turn, if reads wait for clients to take their replies.
     pub fn wake_at(&self, now: Time) -> Option<Time> {
-        self.is_reply_waiting.then(|| now + MEASURING_INTERVAL)
+        self.is_reply_waiting().then(|| now + MEASURING_INTERVAL)
     }
 }
 
