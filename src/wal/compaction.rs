@@ -21,6 +21,10 @@
 //! A node that is short of disk space gives up its *fallback*: the older snapshot, and the log up to
 //! the newest one. It takes the same steps, with a record that lists only the newest snapshot. The
 //! directory then looks like that of a node which has received its snapshot from the leader.
+//!
+//! It keeps its last two segments, though. A peer whose disk has filled a little earlier lacks entries
+//! in them. That peer has room for a few entries, but not for a snapshot, and a new leader serves no
+//! reads until a majority has its whole log.
 
 use super::contents::KeptSnapshots;
 use super::disk::Disk;
@@ -92,7 +96,18 @@ impl<D: Disk> Wal<D> {
     pub fn fallback_bytes(&self) -> u64 {
         let KeptSnapshots { previous, newest: Some(newest) } = self.contents.kept else { return 0 };
         let previous_bytes = previous.map_or(0, |previous| self.snapshot_bytes(previous));
-        previous_bytes + self.segment_bytes_up_to(newest.index)
+        previous_bytes + self.segment_bytes_up_to(self.end_of_fallback(newest))
+    }
+
+    /// The last entry that is deleted with the fallback. The segment before the current one stays, unless
+    /// a large batch has made it larger than a segment should be.
+    fn end_of_fallback(&self, newest: EntryId) -> Index {
+        match self.segments.iter().nth_back(1) {
+            Some(segment) if segment.header.size <= self.segment_limit_bytes => {
+                newest.index.min(segment.header.last.index)
+            }
+            _ => newest.index,
+        }
     }
 
     /// The size of a snapshot file; 0 if it can't be opened.
@@ -107,8 +122,9 @@ impl<D: Disk> Wal<D> {
         deletable.map(|(segment, _)| segment.header.size).sum()
     }
 
-    /// Deletes the older snapshot, and the log that the newest one covers. `checked` is the last entry
-    /// of the snapshot whose file the caller has found intact. Nothing happens unless it is the newest.
+    /// Deletes the older snapshot, and the log that the newest one covers, but for the last two segments.
+    /// `checked` is the last entry of the snapshot whose file the caller has found intact. Nothing happens
+    /// unless it is the newest.
     pub fn give_up_fallback(&mut self, checked: EntryId) -> Result<()> {
         self.check_running()?;
         if self.contents.kept.newest != Some(checked) {
@@ -118,7 +134,7 @@ impl<D: Disk> Wal<D> {
         if self.contents.kept.previous.is_some() {
             self.save_kept_snapshots(KeptSnapshots::only(checked))?;
         }
-        self.remove_files_up_to(checked.index)
+        self.remove_files_up_to(self.end_of_fallback(checked))
     }
 
     /// Deletes what an installed snapshot has replaced, unless that was done.
