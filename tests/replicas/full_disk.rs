@@ -619,6 +619,9 @@ fn a_follower_drops_a_command_that_exceeds_its_grant_and_asks_again_once_it_fits
     assert_eq!(last_index(&cluster, short), last_index(&cluster, leader));
 }
 
+/// A node that is short without a step is full after this time, and its leader knows that.
+const SETTLING_MS: u64 = 1200;
+
 fn delete(key: &str) -> Request {
     Request::run(Command::Delete(Key::new(key.to_owned())))
 }
@@ -630,6 +633,7 @@ fn a_full_follower_still_gets_entries_while_the_majority_has_room() {
     let [leader, full, _] = cluster.roles();
     assert!(is_stored(&cluster.call(leader, 1, set("k", "v"))));
     leave_free(&mut cluster, full, 5 << 20);
+    cluster.run_ms(SETTLING_MS);
     assert!(cluster.nodes[&leader].router.group().raft().is_full(full));
 
     cluster.call(leader, 1, delete("k"));
@@ -648,6 +652,7 @@ fn full_nodes_take_deletes_at_each_node_unless_their_journals_have_no_room() {
     for node in [one, another, leader] {
         leave_free(&mut cluster, node, 5 << 20);
     }
+    cluster.run_ms(SETTLING_MS);
 
     for (number, node) in nodes.into_iter().enumerate() {
         let refused = cluster.send(node, 2, set("new", "v"));

@@ -29,8 +29,8 @@ const RESERVED_SEGMENTS: u64 = 2;
 /// share a volume get the same entries at the same time, and see each other's only in the next measurement.
 const PARTS_OF_GRANT: u64 = 4;
 
-/// A node isn't full before this time after its last step. The space of a file that it has closed shows
-/// only in a later measurement.
+/// A node is full only after it has been short without a step for this long. The space of a file that it
+/// has closed shows only in a later measurement, and another node on its volume may be about to free some.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
 
 /// The time between two measurements that a node asks for, and the time while it is full.
@@ -133,8 +133,8 @@ pub struct DiskBudget {
     spare_bytes: i64,
     is_short: bool,
     step: Option<Step>,
-    /// The last time at which a step was running.
-    stepped_at: Option<Time>,
+    /// The last time at which the node wasn't short, or a step was running.
+    coped_at: Option<Time>,
     verification: Verification,
     failure: Option<Failure>,
     /// The bytes that a full node lacks; `None` if it isn't full.
@@ -569,10 +569,10 @@ impl DiskBudget {
 
     /// A command that waits at the leader makes no node full, because it can be refused alone.
     fn decide_whether_full(&mut self, situation: &Situation, least_bytes: u64) {
-        if self.has_promising_step(&situation.sizes) {
-            self.stepped_at = Some(situation.now);
+        if !self.is_short || self.has_promising_step(&situation.sizes) {
+            self.coped_at = Some(situation.now);
         }
-        let has_settled = self.stepped_at.is_none_or(|at| situation.now >= at + SETTLING_TIME);
+        let has_settled = self.coped_at.is_none_or(|at| situation.now >= at + SETTLING_TIME);
         // A node stays full during its steps. Otherwise each snapshot would make deletes wait, and move
         // the leadership.
         if !self.is_full() && !has_settled {
