@@ -141,6 +141,12 @@ impl World {
                 let machine = &self.machines[victim];
                 let more = self.rng.random_range(0..self.plan.segment_bytes * 2);
                 machine.disk.set_capacity(Some(machine.disk.used_bytes() + more));
+
+                // Some file systems still report free bytes, which no file gets.
+                if self.plan.volume.is_some() && self.rng.random_bool(0.3) {
+                    let unusable_bytes = self.rng.random_range(0..self.plan.segment_bytes * 32);
+                    machine.disk.set_unusable(unusable_bytes);
+                }
             }
             Fault::Damage | Fault::EmptyDisk => self.lose_something(fault, victim, 30),
             Fault::WallJump => {
@@ -399,6 +405,7 @@ impl World {
             machine.late = None;
             machine.blocked_class = None;
             machine.disk.set_capacity(None);
+            machine.disk.set_unusable(0);
             machine.disk.fail_sync_after(u64::MAX);
         }
     }

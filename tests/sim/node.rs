@@ -215,7 +215,8 @@ pub fn wal_config(plan: &Plan, identity: &Identity, cluster: ClusterId) -> wal::
     wal::Config {
         segment_bytes: plan.segment_bytes,
         zeros_bytes: 8 << 10,
-        reserve_bytes: plan.segment_bytes / 4,
+        // On a small volume, a real node keeps a quarter of a segment for votes, which is half of this.
+        reserve_bytes: plan.segment_bytes / if plan.volume.is_some() { 2 } else { 4 },
         pin_limit_bytes: plan.pin_limit_bytes(),
         // Most starts have to read their log in several parts.
         window_bytes: plan.append_bytes,

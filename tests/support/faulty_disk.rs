@@ -194,6 +194,8 @@ struct Machine {
     volume_bytes: Option<u64>,
     /// The part of the volume that other programs leave to this one; `None` if they take nothing.
     capacity_bytes: Option<u64>,
+    /// The bytes that are reported as free, but that no file gets.
+    unusable_bytes: u64,
     /// The number of syncs that still succeed, and the error of the next one.
     failing_sync: Option<(u64, io::ErrorKind)>,
     /// The inodes and offsets of bytes that can't be read.
@@ -344,6 +346,11 @@ impl FaultyDisk {
         self.machine().capacity_bytes = bytes;
     }
 
+    /// Lets the disk report this many bytes beyond its capacity as free, as a full btrfs does.
+    pub fn set_unusable(&self, bytes: u64) {
+        self.machine().unusable_bytes = bytes;
+    }
+
     /// The size of all files together.
     pub fn used_bytes(&self) -> u64 {
         self.machine().used_bytes()
@@ -425,7 +432,10 @@ impl Disk for FaultyDisk {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        self.machine().free_bytes()
+        let machine = self.machine();
+        let reported_bytes = machine.free_bytes()? + machine.unusable_bytes;
+        let volume_bytes = machine.volume_bytes.unwrap_or(u64::MAX);
+        Some(reported_bytes.min(volume_bytes.saturating_sub(machine.used_bytes())))
     }
 
     fn volume_bytes(&self) -> Option<u64> {

@@ -151,6 +151,27 @@ fn a_snapshot_begins_early_enough_that_no_write_waits_for_it() {
     assert!(node.snapshots_written() >= 3);
 }
 
+#[test]
+fn no_write_waits_for_a_grant_on_a_roomy_disk() {
+    // A node that doesn't know its free space grants everything.
+    let virtual_ms = |disk_bytes, knows_free_space| {
+        let mut node = Node::on_disk_of(disk_bytes, DATA_BYTES);
+        node.knows_free_space = knows_free_space;
+        node.snapshot_job_ms = 8;
+        let set = |seed| Request::run(Command::set(key(seed % KEYS), value(seed)));
+        for _ in 0..4 {
+            node.pipeline((0..4 * KEYS).map(set).collect());
+            write(&mut node, 0..KEYS);
+        }
+        assert!(node.snapshots_written() >= 2);
+        node.now_ms
+    };
+
+    let unlimited_ms = virtual_ms(LARGE_DISK, false);
+    assert_eq!(virtual_ms(LARGE_DISK, true), unlimited_ms);
+    assert!(virtual_ms(PROMISED_VOLUME, true) > unlimited_ms, "no waiting would show");
+}
+
 /// The last snapshot says nothing about the next one, if the new values don't compress.
 #[test]
 fn data_that_stops_compressing_does_not_fill_the_disk() {

@@ -486,6 +486,18 @@ mutants_of_replication_and! {
     FullFollowerStarves,
     /// A node keeps its free space for a snapshot that can't fit on its volume.
     FilledVolumeGrantsNothing,
+    /// Writes wait for one snapshot after the other while a full disk reports free bytes.
+    FullDiskBelieved,
+    /// A snapshot that has found the disk full is repeated without a pause.
+    FailedSnapshotRepeatedAtOnce,
+    /// A node doesn't try to prepare a segment that can't fit, so it uses up its last one.
+    LastSegmentUsedUp,
+    /// A leader sends entries to a full follower that doesn't ask for them.
+    FullFollowerFlooded,
+    /// A short node deletes even the latest entries that its snapshot covers.
+    RecentLogDeleted,
+    /// A node that has just become short is full at once if it has no step.
+    ShortNodeFullAtOnce,
     /// A start doesn't know the memberships in the part of the log that it leaves on the disk.
     StartMissesMembers,
     /// A start doesn't know the changes of users in that part.

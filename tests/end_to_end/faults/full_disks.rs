@@ -98,8 +98,8 @@ fn a_majority_with_full_disks_still_serves_reads() {
         let with_room = (cluster.wait_leader() + distance) % 3;
         let full = [(with_room + 1) % 3, (with_room + 2) % 3];
         clients.wait_anywhere(50);
-        // A node that saw its disk fill slowly would take a snapshot in time, and delete the log that
-        // the other one lacks.
+        // Both disks fill at one moment. Otherwise the clients could write so much in between that the
+        // first node needs a snapshot, for which it has no room.
         cluster.nodes.iter().for_each(Node::pause);
         full.iter().for_each(|&node| cluster.nodes[node].disk().fill());
         cluster.nodes.iter().for_each(Node::resume);

@@ -3,14 +3,22 @@
 //! | phase | checked |
 //! |---|---|
 //! | Clients overwrite the data, and a follower restarts behind a backlog | No write fails |
+//! | [Foreign files](foreign_files) slowly fill two of three volumes, and are removed | Each node serves reads, and afterwards writes |
 //! | Faults happen, foreign files among them. In half of the seeds, the data outgrows the volumes | The invariant alone |
 //! | The foreign files are gone, and the volumes keep their size | Lone `DEL`s empty the data, and each node takes a `SET` |
 //!
-//! On a shared volume, the files of the other nodes are foreign files that never go. So writes may fail
-//! there for a moment, and data that outgrows such a volume may need more space. Only the rest is checked.
+//! In a fifth of the seeds, all nodes share one volume, which has that much room for each of them. A node
+//! can't tell the files of the others from foreign ones, and those never go. So two checks are weaker:
+//!
+//! - Two nodes may begin snapshots at once, and count the same free bytes. The volume is then full for a
+//!   moment, so a few writes may fail.
+//! - Data that outgrows the volume can take the space that a lagging node needs later. The volume
+//!   therefore grows by one snapshot before the deletes.
 //!
 //! The invariant names no mechanism. It says that a node's next snapshot fits beside the files that it
 //! can't delete without one.
+
+mod foreign_files;
 
 use raftcache::request::{Command, Key};
 use raftcache::util::format::Format;
@@ -83,12 +91,7 @@ impl Volume {
         let wal = journal.worker.wal();
         let prepared = machine.disk.open("journal-next.tmp").and_then(|file| file.size());
         let kept_bytes = wal.occupied_bytes() - wal.fallback_bytes() - prepared.unwrap_or(0);
-
-        // A value is all zeros, or can't be compressed.
-        let fsm = process.router.group().fsm();
-        let values = (0..TOO_MANY_KEYS).filter_map(|number| fsm.find(&key(number)));
-        let random = values.map(|item| item.value()).filter(|value| value[..8] != [0; 8]);
-        let state_bytes: u64 = random.map(|value| value.len() as u64).sum();
+        let state_bytes = state_bytes(process);
 
         let name = &machine.name;
         let volume_bytes = self.bytes;
@@ -103,6 +106,14 @@ impl Volume {
     }
 }
 
+/// The least size of a snapshot of the applied state. A value is all zeros, or can't be compressed.
+fn state_bytes(process: &Process) -> u64 {
+    let fsm = process.router.group().fsm();
+    let values = (0..TOO_MANY_KEYS).filter_map(|number| fsm.find(&key(number)));
+    let random = values.map(|item| item.value()).filter(|value| value[..8] != [0; 8]);
+    random.map(|value| value.len() as u64).sum()
+}
+
 impl Plan {
     /// Adapts a plan to a seed with small volumes.
     pub fn with_small_volumes(self, rng: &mut Xoshiro256PlusPlus, seed: u64) -> Self {
@@ -112,7 +123,7 @@ impl Plan {
             bytes: 0,
             is_shared,
             value_bytes: rng.random_range(8_000..30_000),
-            is_outgrown: seed.is_multiple_of(2) && !is_shared,
+            is_outgrown: seed.is_multiple_of(2),
         };
         let data_bytes: u64 = (0..KEYS).map(|number| volume.bytes_of_value(number) + 100).sum();
         let sharers = if volume.is_shared { nodes as u64 } else { 1 };
@@ -199,11 +210,9 @@ impl World {
         self.overwrite(volume, KEYS, Values::Random, 2 * round_bytes);
 
         self.pass(5 * SECOND);
-        if volume.is_shared {
-            return;
-        }
         let failures = self.capacity.replies.values().filter(|&&is_done| !is_done).count();
-        assert_eq!(failures, 0, "writes have failed within the promise:\n{}", self.states());
+        let allowed = if volume.is_shared { self.capacity.replies.len() / 5 } else { 0 };
+        assert!(failures <= allowed, "{failures} writes have failed:\n{}", self.states());
     }
 
     /// Sends a command to a machine until it succeeds. The end of the faults may take a while to show.
@@ -215,11 +224,23 @@ impl World {
         }
     }
 
+    /// Enlarges a shared volume by the size of the data.
+    fn add_room_for_snapshot(&mut self, volume: Volume) {
+        let bytes = volume.bytes + self.processes().map(state_bytes).max().unwrap();
+        self.plan.volume = Some(Volume { bytes, ..volume });
+        for machine in &self.machines {
+            machine.disk.set_volume(Some(bytes));
+        }
+    }
+
     /// Runs a seed with small volumes.
     pub fn run_on_small_volumes(&mut self, volume: Volume) {
         self.wait_until_formed();
         self.pass(SECOND);
         self.write_within_promise(volume);
+        if self.machines.len() > 1 && !volume.is_shared {
+            self.read_beside_growing_files(volume);
+        }
 
         self.begin_faults();
         let keys = if volume.is_outgrown { TOO_MANY_KEYS } else { KEYS };
@@ -229,12 +250,11 @@ impl World {
         self.rest_all(true);
         self.pass(4 * SECOND);
 
+        if volume.is_shared && volume.is_outgrown {
+            self.add_room_for_snapshot(volume);
+        }
         for number in 0..keys {
             self.insist_at(0, Command::Delete(key(number)));
-        }
-        // The old snapshots of the other nodes are foreign files too, and only further log replaces them.
-        if volume.is_shared {
-            self.overwrite(volume, 1, Values::Zeros, volume.bytes / 2);
         }
         self.wait_until_healthy();
         for machine in 0..self.machines.len() {

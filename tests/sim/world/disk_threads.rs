@@ -4,11 +4,13 @@
 use std::mem::take;
 
 use raftcache::replica::group::Input;
+use raftcache::replica::storage::JournalJob;
 use raftcache::wal::WalError;
 
 use super::World;
 use super::events::Event;
 use crate::node::Machine;
+use crate::plan::SECOND;
 use crate::rates::{PipeId, Transfer, User};
 
 impl World {
@@ -93,6 +95,16 @@ impl World {
         let outcome = outcome.and_then(|()| journal.worker.flush(&mut |input| reports.push(input)));
         journal.reports = Some(reports);
         self.finish_disk_work(machine, outcome, 0, Event::JournalDone { machine, epoch });
+    }
+
+    /// Lets the journal measure its disk now and in each further second, as the real thread does.
+    pub(super) fn measure_disk(&mut self, machine: usize, epoch: u64) {
+        let Some(process) = self.process(machine, epoch) else { return };
+        if let Some(journal) = &mut process.journal {
+            journal.queue.push_back(JournalJob::Measure);
+        }
+        self.begin_journal_work(machine, epoch);
+        self.after(SECOND, Event::MeasureDisk { machine, epoch });
     }
 
     pub(super) fn begin_snapshot_work(&mut self, machine: usize, epoch: u64) {

@@ -45,6 +45,11 @@ pub enum Event {
         machine: usize,
         epoch: u64,
     },
+    /// The disk thread measures the disk, because other programs may have changed it.
+    MeasureDisk {
+        machine: usize,
+        epoch: u64,
+    },
     SnapshotsDone {
         machine: usize,
         epoch: u64,
@@ -239,6 +244,7 @@ impl World {
                 }
             }
             Event::JournalDone { machine, epoch } => self.journal_done(machine, epoch),
+            Event::MeasureDisk { machine, epoch } => self.measure_disk(machine, epoch),
             Event::JournalIdle { machine, epoch } => self.journal_idle(machine, epoch),
             Event::SnapshotsDone { machine, epoch } => self.snapshots_done(machine, epoch),
             Event::Worked { machine, epoch, work } => self.run_job(machine, epoch, work),

@@ -58,6 +58,9 @@ impl World {
 
         self.wake(number, self.now);
         self.after(50 * MS, Event::AskToJoin { machine: number, epoch });
+        if self.plan.volume.is_some() {
+            self.after(SECOND, Event::MeasureDisk { machine: number, epoch });
+        }
     }
 
     /// Starts a node after a random time: mostly a few milliseconds, sometimes seconds.
