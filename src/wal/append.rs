@@ -293,7 +293,10 @@ impl<D: Disk> Wal<D> {
     /// file.
     pub fn prepare_next(&mut self) -> Result<bool> {
         self.check_running()?;
-        if self.is_sparing {
+        // Commands may have used the reserve for votes while a next segment was ready, which a start
+        // deletes. Without a new one, the node couldn't vote once the disk is full.
+        let has_reserve = self.free_bytes() >= self.vote_reserve_bytes();
+        if self.is_sparing && has_reserve {
             return Ok(false);
         }
 

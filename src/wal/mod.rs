@@ -398,7 +398,7 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Sets whether the free disk space is needed for a snapshot. Meanwhile the next segment isn't
-    /// prepared in advance.
+    /// prepared in advance, unless the current one lacks the reserve for votes.
     pub fn spare_disk(&mut self, is_sparing: bool) {
         self.is_sparing = is_sparing;
     }

@@ -401,6 +401,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::FullFollowerFlooded, "sim", "keeps_room_for_catching_up"),
     (Mutant::RecentLogDeleted, "sim", "two_disks_that_fill_slowly"),
     (Mutant::ShortNodeFullAtOnce, "sim", "gone_within_a_second"),
+    (Mutant::ReserveNotRestored, "wal", "restores_the_room_for_votes"),
     (Mutant::StartMissesMembers, "wal", "start::"),
     (Mutant::StartMissesUsers, "wal", "start::"),
     (Mutant::StartCommitsAll, "wal", "start::"),

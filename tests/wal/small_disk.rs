@@ -388,6 +388,35 @@ fn append(wal: &mut Wal<FaultyDisk>, takes_snapshot: bool) {
     }
 }
 
+/// Commands use the reserve while the next segment is ready, and a start deletes that segment.
+#[test]
+fn a_start_restores_the_room_for_votes_even_if_a_snapshot_needs_the_space() {
+    let write = |wal: &mut Wal<FaultyDisk>, seq, term, entries| {
+        let hard_state = HardState { term: Term(term), vote: None, commit: Index(0) };
+        wal.write_and_sync(&[DiskWrite { seq: WriteSeq(seq), hard_state, base: None, entries }])
+    };
+
+    for commands in 1..=SEGMENT_BYTES / BATCH_BYTES {
+        let disk = FaultyDisk::default();
+        let config = wal::Config { create: true, ..wal_config() };
+        let (mut wal, _) = Wal::open(disk.clone(), config).unwrap();
+        for index in 1..=commands {
+            let payload = Payload::Command(vec![7; 100].into());
+            write(&mut wal, index, 1, vec![Entry { id: EntryId::new(1, index), payload }]).unwrap();
+        }
+        drop(wal);
+
+        let (mut wal, _) = Wal::open(disk.clone(), wal_config()).unwrap();
+        wal.spare_disk(true);
+        while wal.do_idle_work().unwrap() {}
+        disk.set_capacity(Some(0));
+        for term in 2..=5 {
+            let stored = write(&mut wal, term, term, Vec::new());
+            assert!(stored.is_ok(), "term {term} after {commands} commands: {stored:?}");
+        }
+    }
+}
+
 #[test]
 fn a_pin_is_limited_by_what_it_adds_and_not_by_the_whole_log() {
     let config = wal::Config { create: true, pin_limit_bytes: 4 * SEGMENT_BYTES, ..wal_config() };

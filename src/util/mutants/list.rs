@@ -498,6 +498,8 @@ mutants_of_replication_and! {
     RecentLogDeleted,
     /// A node that has just become short is full at once if it has no step.
     ShortNodeFullAtOnce,
+    /// A node that spares its disk for a snapshot stays without room for votes after a start.
+    ReserveNotRestored,
     /// A start doesn't know the memberships in the part of the log that it leaves on the disk.
     StartMissesMembers,
     /// A start doesn't know the changes of users in that part.
