@@ -135,6 +135,8 @@ pub struct DiskBudget {
     step: Option<Step>,
     /// The last time at which the node wasn't short, or a step was running.
     coped_at: Option<Time>,
+    /// The last time at which a step has ended the transfers of older snapshots.
+    closed_files_at: Option<Time>,
     verification: Verification,
     failure: Option<Failure>,
     /// The bytes that a full node lacks; `None` if it isn't full.
@@ -433,7 +435,9 @@ impl DiskBudget {
     fn reachable_bytes(&self, situation: &Situation, grant_bytes: u64) -> u64 {
         let Situation { sizes, transfers, .. } = situation;
         let mut freed_bytes = self.deletable_bytes(situation) + 2 * sizes.unapplied_bytes;
-        if transfers.holds_older_file {
+        // The last measurement may be older than the closing of such a file.
+        let is_closing = self.closed_files_at.is_some_and(|at| situation.now < at + SETTLING_TIME);
+        if transfers.holds_older_file || is_closing {
             freed_bytes += sizes.file_bytes;
         }
         // A change counts in the log, and up to three times in the needed bytes.
@@ -467,6 +471,11 @@ impl DiskBudget {
         }
 
         self.step = self.next_step(situation);
+        let closes_files =
+            matches!(self.step, Some(Step::GiveUpFallback(_) | Step::CloseOlderFiles));
+        if closes_files && situation.transfers.holds_older_file {
+            self.closed_files_at = Some(situation.now);
+        }
         if let Some(Step::Verify(last)) = self.step {
             let running = Verification::Running(last);
             let was_running = std::mem::replace(&mut self.verification, running) == running;
