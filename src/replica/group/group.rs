@@ -488,14 +488,7 @@ impl Group {
 
         has_more_work |= self.snapshots.budget_disk(core, now.time);
 
-        // The leader chooses the keys to evict, but doesn't see the reads of its followers.
-        if let Some(hashes) = core.capacity.evictions.take_read_keys(now.time)
-            && let Some(leader) = core.raft.leader()
-            && !core.leads
-            && core.fsm.format().has(Feature::FollowerReadHints)
-        {
-            core.outputs.send(leader, PeerMessage::ReadKeys(hashes));
-        }
+        core.report_reads(now.time);
         self.rollback_check.send_reports(core, &self.instances, now.time, &ready.messages);
         for envelope in ready.messages {
             ticks::send(core, now, envelope);
