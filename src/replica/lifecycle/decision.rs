@@ -249,8 +249,9 @@ fn initial_voters(
 fn called(caller: Option<&str>, way_in: &str) -> Option<String> {
     let caller = caller?;
     Some(format!(
-        "{caller} calls this node. To join that cluster, {way_in}; to bootstrap a new one, restart \
-         its nodes without this address in --join, or stop them permanently, and wait {HOLD_FOR:?}"
+        "{caller} contacts this node. To join that cluster, {way_in}; to bootstrap a new one, \
+         restart its nodes without this address in --join, or stop them permanently, and wait \
+         {HOLD_FOR:?}"
     ))
 }
 

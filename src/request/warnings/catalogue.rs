@@ -204,19 +204,20 @@ catalogue! {
         => "Correct --join. If this node's data isn't needed, start it with an empty data directory.";
     CalledByOtherCluster = called_by_other_cluster(caller, advice), Warning:
         "" "{caller} calls this node, which belongs to another cluster: {advice}"
-        => "Find out which of the two clusters has the data that you need, before you stop either.";
+        => "This may be split brain. Find out which of the two clusters has the data that you \
+         need, before you stop either.";
     BlockedByOtherCluster = blocked_by_other_cluster(caller, advice), Critical:
         "" "not serving: {caller} calls this node, which belongs to another cluster: {advice}"
-        => "This node may have lost its disk. Join it to the caller's cluster, or restore its \
-         shard. Stop the caller only if its cluster was replaced.";
+        => "This node may have lost its disk, because another cluster contacts it. Join it to that \
+         cluster, or restore its shard. Stop the other cluster only if it was replaced.";
     ReadReplicaFlagMissing = read_replica_flag_missing(), Warning:
         "this node is a read replica"
-        " although it lacks --read-replica, which counts only at the first join: add the flag, \
+        " although it lacks --read-replica, which applies only at the first join: add the flag, \
          or make it a voter with `cachecli promote`"
         => "Add --read-replica, or make the node a voter with `cachecli promote`.";
     ReadReplicaFlagIgnored = read_replica_flag_ignored(), Warning:
         "this node is not a read replica"
-        " although it has --read-replica, which counts only at the first join: remove the flag, \
+        " although it has --read-replica, which applies only at the first join: remove the flag, \
          and restart the node"
         => "Restart the node without --read-replica.";
 
@@ -246,7 +247,7 @@ catalogue! {
         "other machines reach the keys without a login"
         ", at {addresses}: enable authentication with `cachecli passwd`, or listen only on loopback"
         => "Enable authentication with `cachecli passwd`, unless only trusted machines can \
-            connect. At the peer port, a caller gets all data by joining.";
+            connect. At the peer port, anyone can get all data by joining.";
     PeerLinksPlain = peer_links_plain(), Notice:
         "this node replicates in plain text"
         ", although it has a TLS certificate for clients: give all nodes --tls-ca and certificates \
@@ -257,7 +258,8 @@ catalogue! {
     KeysWithheld = keys_withheld(member, way_out), Critical:
         "keys are withheld"
         " by {member}, because its cluster doesn't require the password of its requirepass: {way_out}"
-        => "Only versions 0.6 and 0.7 withhold keys. Run `cachecli passwd`, and then `cachecli passwd \
+        => "This node refuses data commands, as only versions 0.6 and 0.7 do. Run `cachecli \
+         passwd`, and then `cachecli passwd \
             --require`. If the cluster has another password, add this one with \
             `--new-password-file`, or correct `requirepass`.";
     OldPasswordValid = old_password_valid(user, count, place), Warning:
@@ -366,7 +368,7 @@ catalogue! {
          relink`, or stop it"
         => "After a restore, name all shards in `cachecli shards relink`, also those that are \
             younger than the backup. Stop a shard that was replaced or dropped. The warning ends \
-            10 s after its last call.";
+         10 s after that shard has last contacted this node.";
     ShardRestored = shard_restored(), Warning:
         "this shard was restored" ": run `cachecli shards relink`"
         => "Start all shards, and run `cachecli shards relink`.";

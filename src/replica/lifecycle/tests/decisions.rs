@@ -140,7 +140,10 @@ fn a_bootstrap_needs_all_nodes_to_be_willing_and_to_have_the_password() {
 
     answers.push(Answer { nodes: Err(Failure::Refused("wrong".into())), ..answer(2, vec![]) });
     assert_says(decide(with_password, &answers, &[address(2)], None), "Wait(\"wrong");
-    assert_says(decide(with_password, &answers, &[], Some("c:1")), "c:1 calls … mend this: wrong");
+    assert_says(
+        decide(with_password, &answers, &[], Some("c:1")),
+        "c:1 contacts … mend this: wrong",
+    );
 }
 
 #[test]
@@ -236,7 +239,7 @@ fn a_restored_node_decides_by_the_answers() {
 
     let refused = [Answer { nodes: Err(Failure::Refused("wrong".into())), ..answer(0, vec![]) }];
     let seen = &mut Sightings::default();
-    assert_says(BACKUP.decide(2, &[], Some("x"), seen, HOLD_FOR), "Wait(\"x calls");
+    assert_says(BACKUP.decide(2, &[], Some("x"), seen, HOLD_FOR), "Wait(\"x contacts");
     assert_says(BACKUP.decide(2, &refused, None, seen, HOLD_FOR * 2), "Wait(\"wrong");
     assert_says(BACKUP.decide(2, &[], None, seen, HOLD_FOR * 5 / 2), "Wait(\"a:1 doesn't answer");
 }
