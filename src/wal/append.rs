@@ -479,7 +479,7 @@ impl<D: Disk> Wal<D> {
 }
 
 /// Rounds a segment's size up to whole sectors, with at least one for a batch.
-fn segment_file_bytes(size: u64) -> u64 {
+pub(super) fn segment_file_bytes(size: u64) -> u64 {
     size.max(DATA_START + 1).next_multiple_of(SECTOR_BYTES as u64)
 }
 

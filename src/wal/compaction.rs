@@ -26,6 +26,7 @@
 //! in them. That peer has room for a few entries, but not for a snapshot, and a new leader serves no
 //! reads until a majority has its whole log.
 
+use super::append::segment_file_bytes;
 use super::contents::KeptSnapshots;
 use super::disk::Disk;
 use super::error::{Context, Result, WalError};
@@ -103,7 +104,9 @@ impl<D: Disk> Wal<D> {
     /// a large batch has made it larger than a segment should be.
     fn end_of_fallback(&self, newest: EntryId) -> Index {
         match self.segments.iter().nth_back(1) {
-            Some(segment) if segment.header.size <= self.segment_limit_bytes => {
+            Some(segment)
+                if segment.header.size <= segment_file_bytes(self.segment_limit_bytes) =>
+            {
                 newest.index.min(segment.header.last.index)
             }
             _ => newest.index,
@@ -135,6 +138,15 @@ impl<D: Disk> Wal<D> {
             self.save_kept_snapshots(KeptSnapshots::only(checked))?;
         }
         self.remove_files_up_to(self.end_of_fallback(checked))
+    }
+
+    /// Gives up the fallback together with the last two segments, for a node that has no peers left.
+    pub fn delete_all_before(&mut self, checked: EntryId) -> Result<()> {
+        self.give_up_fallback(checked)?;
+        if self.contents.kept.newest != Some(checked) {
+            return Ok(());
+        }
+        self.remove_files_up_to(checked.index)
     }
 
     /// Deletes what an installed snapshot has replaced, unless that was done.

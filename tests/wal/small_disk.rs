@@ -461,6 +461,22 @@ fn the_fallback_is_given_up_only_for_the_newest_snapshot_and_not_the_log_after_i
     assert_eq!(wal.first(), Index(7));
 }
 
+#[test]
+fn only_a_recovery_deletes_the_segment_before_the_current_one_whatever_their_size() {
+    for segment_bytes in [SEGMENT_BYTES, SEGMENT_BYTES + 1000] {
+        let config = wal::Config { create: true, segment_bytes, ..wal_config() };
+        let (mut wal, _) = Wal::open(FaultyDisk::default(), config).unwrap();
+        for index in 1..=9 {
+            append(&mut wal, index == 9);
+        }
+
+        wal.give_up_fallback(EntryId::new(1, 9)).unwrap();
+        let first_kept = wal.first();
+        wal.delete_all_before(EntryId::new(1, 9)).unwrap();
+        assert!(first_kept < wal.first(), "{segment_bytes}: {first_kept:?} is the first anyway");
+    }
+}
+
 /// Later entries in its segment would keep a large batch on the disk after the snapshot that covers it.
 #[test]
 fn a_snapshot_frees_the_segment_of_a_large_batch() {

@@ -144,9 +144,9 @@ pub fn plant_journal<D: Disk>(disk: &D, config: wal::Config) -> Result<Fsm> {
     // Loading the snapshot has shown that it is intact.
     let mut written = replay.write(disk, cluster, UNFINISHED_SEED, UNCHECKED_SEED);
     if matches!(written, Err(WalError::Full { .. }))
-        && let Some(last) = loaded.filter(|_| wal.fallback_bytes() > 0)
+        && let Some(last) = loaded
     {
-        wal.give_up_fallback(last)?;
+        wal.delete_all_before(last)?;
         written = replay.write(disk, cluster, UNFINISHED_SEED, UNCHECKED_SEED);
     }
     written?;
