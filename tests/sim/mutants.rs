@@ -168,6 +168,8 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::EditRemovesAmongMembers, "sim", "passwords::"),
     (Mutant::PasswordRequiredAmongMembers, "sim", "passwords::"),
     (Mutant::SeveralPasswordsHidden, "sim", "passwords::"),
+    (Mutant::NodeKeyRetiredUnconfirmed, "sim", "node_keys::"),
+    (Mutant::MemberWithoutNodeKey, "sim", "node_keys::"),
     (Mutant::UnknownWriteOvertaken, "replicas", "without_entry"),
     (Mutant::ResentWriteOvertaken, "replicas", "connections::a_delete_follows_a_set"),
     (Mutant::ReadPassesUnknownWrite, "replicas", "connections::a_read_after"),

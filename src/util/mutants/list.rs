@@ -44,6 +44,10 @@ mutants_of_replication_and! {
     EndedLoginReturns,
     /// A newcomer serves keys before it knows the cluster's users.
     KeysBeforeUsers,
+    /// A leader drops the old node key before all members have stored the new one.
+    NodeKeyRetiredUnconfirmed,
+    /// A newcomer becomes a member before it has stored the node key.
+    MemberWithoutNodeKey,
     /// A key past its expiry time is served until it is removed.
     ExpiredKeyServed,
     /// A chain continues after it has met a collection, so GETDEL deletes a list.
