@@ -77,8 +77,8 @@ fn a_command_on_many_keys_is_limited_and_not_nested() {
 
     let halves = [&million[..500_000], &million[500_000..]].map(|half| of(Verb::Delete, half));
     assert!(check(halves.into()).unwrap_err().contains("1000001 keys"));
-    let reads = vec![of(Verb::Get, &million[..100_001]), increment("a", 1)];
-    assert!(check(reads).unwrap_err().contains("100001 values to read"));
+    let reads = vec![of(Verb::Get, &million[..110_001]), increment("a", 1)];
+    assert!(check(reads).unwrap_err().contains("110001 values to read"));
 
     let nested = vec![Command::When { tests: Vec::new(), then: vec![of(Verb::Get, &[])] }];
     assert!(check(nested.clone()).unwrap_err().contains("condition"));
