@@ -67,7 +67,10 @@ fn a_leader_with_a_full_disk_is_replaced() {
         let full = cluster.wait_leader();
         clients.wait_at(full, 50);
         let before = term(&cluster.nodes[full]);
+        // A node that sees its disk fill takes a snapshot in time, and so doesn't become full.
+        cluster.nodes.iter().for_each(Node::pause);
         cluster.nodes[full].disk().fill();
+        cluster.nodes.iter().for_each(Node::resume);
         let successor = wait_successor(&cluster, full, before);
         if is_killed {
             cluster.nodes[full].restart();
