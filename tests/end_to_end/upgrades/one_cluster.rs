@@ -36,6 +36,7 @@ pub(super) fn go_forward_and_back(release: &Release) {
         steps.push(("upgrade", rollout.upgrade()));
     }
     rollout.cluster.nodes.iter().for_each(release.assert_works);
+    rollout.cluster.nodes.iter().for_each(Node::wait_clean_status);
     assert_cost_no_more(&restart, &steps);
 }
 
