@@ -160,7 +160,7 @@ fn omitted_replies_count_among_the_pending_writes() {
     let [.., third, fourth] = [1, 2, 3, 4].map(|client| cluster.send(leader, client, eval(source)));
 
     let reply = shown(cluster.wait_for(fourth));
-    assert!(reply.contains("too many pending writes"), "{reply}");
+    assert!(reply.contains("the leader is busy with earlier commands, not applied"), "{reply}");
     assert_eq!(cluster.reply(third), None);
 }
 
