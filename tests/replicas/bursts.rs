@@ -32,6 +32,9 @@ const SLOW: usize = 2000;
 const STALLED: usize = 0;
 
 const MAX_STRING_BYTES: usize = 16 << 20;
+/// The buffer for requests that each connection keeps outside of the budget.
+const IDLE_CONNECTION_BYTES: usize = 16 << 10;
+
 const OK_BYTES: usize = "+OK\r\n".len();
 
 /// The number of fields in the large hash.
@@ -215,7 +218,8 @@ fn run_bursts(seed: u64) {
 
     // The simulated disks keep the writes in memory. A reply exists twice while it is encoded.
     let written_bytes = writers * write.request.len();
-    let most_bytes = budget_bytes + budget_bytes / 4 + written_bytes;
+    let connections_bytes = (reading.len() + stalled.len()) * IDLE_CONNECTION_BYTES;
+    let most_bytes = budget_bytes + budget_bytes / 4 + written_bytes + connections_bytes;
     assert!(peak_bytes < most_bytes, "{who}: {peak_bytes} bytes at the peak");
 
     // The timeouts of 30 and 60 s close only clients whose memory is needed.
@@ -410,7 +414,7 @@ fn a_crowd_that_never_reads_holds_up_no_smaller_read_and_others_only_briefly() {
     assert_all_served(&smaller, "a far smaller read");
 
     // If each read had to starve first, this would take more than a minute.
-    crowd.run_until_done(&as_large, 10_000);
+    crowd.run_until_done(&as_large, 20_000);
     assert_all_served(&as_large, "a read as large as theirs");
 }
 

@@ -20,7 +20,7 @@
 //! The unread replies of stalled clients don't count towards the half, but a reply has to fit beside
 //! them. If no large read has proceeded for a second, the reads are *starved*, and the limits yield:
 //!
-//! - For as long as reads wait, they may take a quarter of the budget from the stalled clients. The
+//! - For as long as reads wait, they may take an eighth of the budget from the stalled clients. The
 //!   buffers then exceed the budget, and the front end closes some of those clients.
 //! - For as long as slow clients hold the half, replies may take the rest of the budget too.
 //!
@@ -153,7 +153,7 @@ impl Bursts {
             return bytes <= oldest_bytes / PASSING_FACTOR
                 && moving_bytes + bytes + oldest_bytes <= budget_bytes - spare_bytes;
         }
-        if self.is_starved(now) || (self.may_displace_stalled && moving_bytes < budget_bytes / 4) {
+        if self.is_starved(now) || (self.may_displace_stalled && moving_bytes < spare_bytes) {
             return moving_bytes + bytes <= budget_bytes - spare_bytes;
         }
         if moving_bytes >= budget_bytes / 2 && !self.is_half_lifted {
