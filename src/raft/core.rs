@@ -81,7 +81,7 @@ pub struct Core {
     /// Whether the caller says that the data set must not grow, because the disk can't hold more.
     pub(super) is_full: bool,
     /// Number of terms in which this node led and stepped down because it could commit
-    /// nothing, since the commit index last grew.
+    /// nothing, since the commit index last grew or it deleted entries that it couldn't store.
     pub(super) terms_without_progress: u32,
     /// Whether the members send [`Message::Receiving`].
     pub(super) has_delivery_reports: bool,
