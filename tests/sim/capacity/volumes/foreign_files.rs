@@ -67,9 +67,12 @@ impl World {
         });
         let is_load_light = self.rng.random_bool(0.5);
         let restart_step = self.rng.random_range(0..2 * (STEPS + STEPS_WHILE_FULL));
+        let first_term = self.raft_of(roomy).term();
 
         for step in 0..STEPS + STEPS_WHILE_FULL {
-            if step == restart_step {
+            // An election takes up to two sectors of a full disk's reserve for votes. These tiny segments
+            // reserve four, and those of a real node between 16 and 1,024.
+            if step == restart_step && self.raft_of(roomy).term() == first_term {
                 self.kill_all_and_start(0..3);
             }
             for file in &mut files {
