@@ -84,8 +84,8 @@ impl Sizes {
         let bound_bytes = self.bound_bytes();
         let first = self.running.unwrap_or(Running { bound_bytes, log_bytes: self.log_bytes() });
 
-        // The segment in which a snapshot ends isn't deleted.
-        let freed_bytes = self.file_bytes + first.log_bytes.saturating_sub(segment_bytes);
+        // The last two segments stay, even if a snapshot covers them.
+        let freed_bytes = self.file_bytes + first.log_bytes.saturating_sub(2 * segment_bytes);
         let for_both_bytes = (first.bound_bytes + bound_bytes).saturating_sub(freed_bytes);
         bound_bytes.max(first.bound_bytes).max(for_both_bytes)
     }
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn a_running_snapshot_frees_no_later_log_and_does_not_shrink_with_the_data() {
-        let begun = Sizes { earlier_data_bytes: 10, file_bytes: 10, ..steady(11) };
+        let begun = Sizes { earlier_data_bytes: 10, file_bytes: 10, ..steady(12) };
         let running = Some(begun.begin());
         assert_eq!(Sizes { running, applied_log_bytes: 500, ..begun }.needed_bytes(1), 180);
         assert_eq!(Sizes { running, data_bytes: 0, ..begun }.needed_bytes(1), 100);
