@@ -457,6 +457,63 @@ fn a_disk_that_is_too_small_for_a_snapshot_refuses_it_for_longer_each_time() {
     assert_eq!(crate::warnings(&mut cluster, small), "");
 }
 
+/// Deletes make little log, so the leader's next snapshot might never be due.
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_disk_that_is_too_small_gets_a_smaller_snapshot_soon_after_the_data_has_shrunk() {
+    let mut cluster = crate::with_journals_of(3, 50_000);
+    let [leader, small, _] = cluster.roles();
+    let journal = cluster.kill(small);
+    for n in 0..30 {
+        cluster.call(leader, 1, set(&format!("k{n}"), &"x".repeat(10_000)));
+    }
+    cluster.start(small.0, journal);
+    cluster.nodes.get_mut(&small).unwrap().files.is_too_small = true;
+    for attempt in 1..=4 {
+        cluster.run_until("an attempt", |cluster| cluster.nodes[&small].files.begun == attempt);
+    }
+    cluster.run_ms(500);
+    assert!(crate::warnings(&mut cluster, small).contains("16 s"));
+
+    cluster.nodes.get_mut(&small).unwrap().files.is_too_small = false;
+    let keys = (0..25).map(|n| Command::Delete(Key::new(format!("k{n}"))));
+    for command in keys {
+        cluster.call(leader, 1, Request::run(command));
+    }
+    cluster.run_ms(3000);
+    assert_eq!(cluster.nodes[&small].files.received, 1);
+    crate::all_agree(&mut cluster);
+}
+
+/// The node that has stored the entry can't commit it, and each of its terms would last twice as long.
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_full_leader_that_has_deleted_its_oversized_entry_goes_first_in_the_next_elections() {
+    for offset_ms in (0..400).step_by(37) {
+        let mut cluster = Cluster::new(3);
+        cluster.run_ms(100 + offset_ms);
+        let [leader, behind, roomy] = cluster.roles();
+
+        // One full node lacks a committed entry, so it can't lead or help to commit.
+        fill(&mut cluster, behind.0, 0);
+        assert!(is_stored(&cluster.call(leader, 1, set("k", "v"))));
+        let began = term(&cluster, leader);
+
+        cluster.stuck_disks.insert(leader);
+        cluster.send(leader, 2, set("large", &"x".repeat(1000)));
+        cluster.run_ms(10);
+        fill(&mut cluster, leader.0, 500);
+        cluster.run_until("the entry to be withdrawn", |cluster| !has_uncommitted(cluster, leader));
+        cluster.stuck_disks.clear();
+        assert!(has_uncommitted(&cluster, roomy));
+
+        cluster.run_ms(30_000);
+        assert_eq!(value(&cluster.call(roomy, 3, get("k"))), Some("v".into()));
+        let terms = term(&cluster, roomy) - began;
+        assert!((1..=2).contains(&terms), "{terms} terms after {offset_ms} ms");
+    }
+}
+
 /// The disks turn out to be full only when they get the entry, and votes would wait behind it.
 #[test]
 fn one_large_write_on_full_disks_stops_neither_reads_nor_expiry() {

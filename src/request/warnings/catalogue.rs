@@ -70,8 +70,8 @@ catalogue! {
         "the leader's snapshot of"
         " {bytes} bytes doesn't fit on the disk, so this node can't catch up: free space; it \
          waits {seconds} s before it tries again"
-        => "Make room for another copy of the data. The node tries again within 5 minutes, or at a \
-         restart.";
+        => "Make room for another copy of the data, or delete keys. The node tries again within \
+         5 minutes, or at a restart.";
     ClockOffset = clock_offset(offset_ms), Warning:
         "this node's wall clock"
         " and the log time, by which keys expire, differ by {offset_ms} ms: check the clocks of \

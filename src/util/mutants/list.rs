@@ -504,6 +504,12 @@ mutants_of_replication_and! {
     ShortNodeFullAtOnce,
     /// A node that spares its disk for a snapshot stays without room for votes after a start.
     ReserveNotRestored,
+    /// A large write is refused before a measurement shows the space of a closed file.
+    ClosedFileNotAwaited,
+    /// A leader keeps offering its large snapshot to a small disk, although the data has shrunk.
+    ShrunkDataNotOffered,
+    /// A full node that has deleted its oversized entry still lets other voters campaign first.
+    FullVoterGoesLast,
     /// A start doesn't know the memberships in the part of the log that it leaves on the disk.
     StartMissesMembers,
     /// A start doesn't know the changes of users in that part.

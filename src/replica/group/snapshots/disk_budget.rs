@@ -619,3 +619,6 @@ fn signed(bytes: u64) -> i64 {
 fn unsigned(bytes: i64) -> u64 {
     bytes.max(0).cast_unsigned()
 }
+
+#[cfg(test)]
+mod tests;

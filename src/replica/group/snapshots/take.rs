@@ -101,7 +101,8 @@ pub struct OwnSnapshots {
     /// Whether the journal has yet to list the last own snapshot, and to delete what that replaces.
     /// Until then, the disk may have no room for another one.
     awaits_compaction: bool,
-    /// A follower with a wrong state or a long backlog needs a snapshot that is not older than this.
+    /// A follower with a wrong state, a long backlog or a small disk needs a snapshot that is not older
+    /// than this.
     pub needed_since: Index,
     /// A backup needs a snapshot that is not older than this.
     pub backup_since: Index,
@@ -188,6 +189,11 @@ impl OwnSnapshots {
             sizes.earlier_data_bytes = sizes.data_bytes;
         }
         sizes
+    }
+
+    /// Whether the data has shrunk by an eighth since the newest snapshot.
+    pub fn has_data_shrunk(&self, core: &Core) -> bool {
+        core.fsm.uncompressed_bytes() < self.newest_data_bytes / 8 * 7
     }
 
     /// Whether the leader's snapshot fits on the disk now.

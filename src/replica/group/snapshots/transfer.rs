@@ -14,7 +14,7 @@
 //! - *Requesting:* a follower may want a snapshot that its log doesn't need; see `wanted`.
 //! - *Refusing:* a snapshot that doesn't fit on the disk waits while the node frees space; see
 //!   `disk_space`. If that doesn't help, the node ignores offers for a while, and twice as long each
-//!   time.
+//!   time. If the data shrinks meanwhile, the leader takes a smaller snapshot and offers that.
 //!
 //! A chunk has 1 MiB. The wait after a snapshot that didn't fit grows from 2 seconds to 5 minutes,
 //! and the part that has arrived is deleted.
@@ -158,6 +158,7 @@ impl Snapshots {
             self.sending.values().any(|sending| !sending.has_arrived) || self.backups.are_reading();
         let has_more = self.own.continue_or_abandon(core, now.time, is_sending);
 
+        self.offer_smaller_snapshot(core, now.time);
         self.repeat_offers_or_end_transfers(core, now.time);
         self.request_snapshot_and_chunks(core, now.time);
         has_more
@@ -318,7 +319,9 @@ impl Snapshots {
                 // The state is to be replaced by one that has at least this index.
                 let since = core.wanted_snapshot.since(core.applied.index);
                 let is_needed = needs_offered(core, now.time, from, last, since);
-                if is_needed && !self.refuses_offers(now.time) {
+                let is_smaller =
+                    self.refusal.is_some_and(|refusal| size_bytes < refusal.snapshot.size_bytes);
+                if is_needed && (is_smaller || !self.refuses_offers(now.time)) {
                     self.receive(core, now.time, from, SnapshotInfo { last, size_bytes });
                 }
             }
