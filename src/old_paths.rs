@@ -20,6 +20,11 @@ pub mod event_loop {
     pub use crate::server::queues::{disk_reports, inbox, own_requests};
 }
 
+pub mod execute {
+    #[doc(hidden)]
+    pub use crate::fsm::execution::execute::ExecutionState as Progress;
+}
+
 pub mod fsm {
     pub use crate::fsm::costs::estimate;
     pub use crate::fsm::data::{
@@ -56,6 +61,8 @@ pub mod fsm {
 }
 
 pub mod group {
+    #[doc(hidden)]
+    pub use crate::replica::group::FileIntegrity as Verdict;
     pub use crate::replica::group::capacity::{eviction, key_usage as usage};
     pub use crate::replica::group::integrity::state_check as agreement;
     pub use crate::replica::group::time::log_clock as clock;
@@ -65,8 +72,18 @@ pub mod lifecycle {
     pub use crate::server::lifecycle::bootstrap as founding;
 }
 
+pub mod peer {
+    #[doc(hidden)]
+    pub use crate::replica::peer::{JoinStage as Stage, JoinState as Standing};
+}
+
 pub mod protocol {
     pub use crate::replica::peer;
+}
+
+pub mod raft_core {
+    #[doc(hidden)]
+    pub use crate::raft::core::RaftCore as Core;
 }
 
 pub mod start {

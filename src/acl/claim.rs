@@ -19,7 +19,7 @@ use crate::types::Flags;
 
 /// The sender of a request, and the commands that it has called.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Claim {
+pub struct AuthContext {
     /// The sender.
     pub login: Login,
     /// The commands.
@@ -71,7 +71,7 @@ impl Calls {
     }
 }
 
-impl Claim {
+impl AuthContext {
     /// The claim of a request that a node makes itself.
     pub const OF_NODE: Self = Self::new(Login::ANONYMOUS, Calls::Exempt);
 

@@ -5,7 +5,7 @@
 //! 1. The front end checks it against the users that its node has applied
 //!    (`server/frontend/logins/gate.rs`). Before it refuses a request, or answers one itself, it makes
 //!    sure that these users are current.
-//! 2. The request then travels with a [`Claim`], and the group checks it against the state that
+//! 2. The request then travels with a [`AuthContext`], and the group checks it against the state that
 //!    answers it: a read where it is served, anything else on the leader.
 //!
 //! Users are replicated, because a file of passwords on each node could silently disagree with the
@@ -38,9 +38,13 @@ mod users;
 
 #[cfg(feature = "server")]
 pub(crate) use claim::command_like;
-pub use claim::{Calls, Claim, NATIVE_COMMANDS};
+pub use claim::{AuthContext, Calls, NATIVE_COMMANDS};
 pub use disabled::DisabledCommands;
 pub use user::{Denial, User};
 #[cfg(feature = "server")]
 pub(crate) use users::LocalPassword;
 pub use users::{Login, Users};
+
+// This is the name in version 0.7. `old_paths` exists only with the feature `server`.
+#[doc(hidden)]
+pub use AuthContext as Claim;

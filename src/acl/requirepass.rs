@@ -3,7 +3,7 @@
 //! Redis takes the password of its file at each start. Here the users are replicated, so a password that
 //! differs may be an edit, but also the outdated file of one member. The rule is that one node's file
 //! changes only that node: it admits its password at its own ports, and the cluster gets that password
-//! once all members have it. A [`Record`] of earlier passwords keeps a retired one from coming back.
+//! once all members have it. A [`SeenPasswords`] of earlier passwords keeps a retired one from coming back.
 //!
 //! The record has salted hashes of the node's last password, and of the last 16 other passwords that its
 //! user has gained. It survives a rebuild and `cached recover`, but not a restore.
@@ -40,7 +40,7 @@ impl SaltedPassword {
 
 /// The passwords that a node has seen in force. A `requirepass` that is none of them is an edit.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Record {
+pub struct SeenPasswords {
     /// The cluster for which the record holds, or 0. A restore creates another cluster.
     pub(crate) cluster: u128,
     /// The last `requirepass` of the node that its user has had.
@@ -50,7 +50,7 @@ pub struct Record {
     pub(crate) others: Vec<SaltedPassword>,
 }
 
-impl Record {
+impl SeenPasswords {
     fn knows(&self, password: PasswordHash) -> bool {
         self.own.iter().chain(&self.others).any(|known| known.is(password))
     }
@@ -73,18 +73,18 @@ impl Record {
 
 /// The facts about a node with a `requirepass`.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Start<'a> {
+pub(crate) struct RequirepassFacts<'a> {
     /// The user to whom the password belongs.
     pub user: &'a str,
     pub password: PasswordHash,
-    pub record: &'a Record,
+    pub record: &'a SeenPasswords,
     /// Whether the password comes from a variable, and the file has another one.
     pub is_contradicted: bool,
 }
 
 /// How the `requirepass` of a node relates to its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum PasswordRelation {
     /// The cluster requires no login. The node admits its password and the cluster's, but no client
     /// without one.
     Unrequired,
@@ -95,19 +95,19 @@ pub(crate) enum Verdict {
 }
 
 /// Decides for these users.
-pub(crate) fn decide(users: &Users, start: Start<'_>) -> Verdict {
+pub(crate) fn decide(users: &Users, start: RequirepassFacts<'_>) -> PasswordRelation {
     if users.login_mode() != LoginMode::Required {
-        return Verdict::Unrequired;
+        return PasswordRelation::Unrequired;
     }
 
     // A password would take `nopass` away from a user, and none works for a user that is off.
-    let Some(user) = users.find(start.user.as_bytes()) else { return Verdict::Shared };
+    let Some(user) = users.find(start.user.as_bytes()) else { return PasswordRelation::Shared };
     if !user.is_on || user.needs_no_password || user.passwords.contains(&start.password) {
-        return Verdict::Shared;
+        return PasswordRelation::Shared;
     }
 
     let is_edited = !start.is_contradicted && !start.record.knows(start.password);
-    if is_edited { Verdict::Edited } else { Verdict::Shared }
+    if is_edited { PasswordRelation::Edited } else { PasswordRelation::Shared }
 }
 
 /// A change that gives a user the password of a node.
@@ -119,7 +119,7 @@ pub(crate) struct Edit {
 }
 
 impl Edit {
-    fn new(user: &str, mut removed: Vec<PasswordHash>, start: Start<'_>) -> Self {
+    fn new(user: &str, mut removed: Vec<PasswordHash>, start: RequirepassFacts<'_>) -> Self {
         removed.retain(|&password| password != start.password);
         Self { user: user.to_owned(), removed }
     }
@@ -136,21 +136,21 @@ impl Edit {
 /// Only a node that is alone removes passwords, because the clients of other members may use them.
 pub(crate) fn edits(
     users: &Users,
-    start: Start<'_>,
-    verdict: Verdict,
+    start: RequirepassFacts<'_>,
+    verdict: PasswordRelation,
     is_alone: bool,
 ) -> Vec<Edit> {
     match verdict {
-        Verdict::Shared => Vec::new(),
-        Verdict::Unrequired => {
+        PasswordRelation::Shared => Vec::new(),
+        PasswordRelation::Unrequired => {
             // Setting a password makes it required, and other members may serve clients without one.
             if !is_alone || start.is_contradicted || start.user != DEFAULT_USER {
                 return Vec::new();
             }
             vec![Edit::new(DEFAULT_USER, users.default_user().passwords.clone(), start)]
         }
-        Verdict::Edited if is_alone => replacements(users, start),
-        Verdict::Edited => additions(users, start),
+        PasswordRelation::Edited if is_alone => replacements(users, start),
+        PasswordRelation::Edited => additions(users, start),
     }
 }
 
@@ -158,7 +158,7 @@ pub(crate) fn edits(
 ///
 /// A new cluster gives the password of a named user to `default` too, so an edit changes both. `default`
 /// comes first, because the change of the node's own user ends the edit.
-fn additions(users: &Users, start: Start<'_>) -> Vec<Edit> {
+fn additions(users: &Users, start: RequirepassFacts<'_>) -> Vec<Edit> {
     let is_recorded = |password| start.record.own.is_some_and(|own| own.is(password));
     let is_of_node = |&password: &PasswordHash| {
         is_recorded(password) || users.has_password(start.user, password)
@@ -177,7 +177,7 @@ fn additions(users: &Users, start: Start<'_>) -> Vec<Edit> {
 }
 
 /// Returns the edits that replace the recorded password, or else its successors.
-fn replacements(users: &Users, start: Start<'_>) -> Vec<Edit> {
+fn replacements(users: &Users, start: RequirepassFacts<'_>) -> Vec<Edit> {
     let Some(recorded) = start.record.own else { return additions(users, start) };
     let of_default = recorded.of_user(users, DEFAULT_USER).filter(|_| start.user != DEFAULT_USER);
 
@@ -207,8 +207,8 @@ mod tests {
     }
 
     /// The record of a node that has had the first of these passwords, and has seen the others.
-    fn record(passwords: &[&str]) -> Record {
-        let mut record = Record::default();
+    fn record(passwords: &[&str]) -> SeenPasswords {
+        let mut record = SeenPasswords::default();
         if let [own, others @ ..] = passwords {
             record.set_own(hash(own), 7);
             others.iter().for_each(|other| record.add_other(hash(other), 7));
@@ -233,12 +233,12 @@ mod tests {
     }
 
     /// A node with the password `new`.
-    fn start<'a>(user: &'a str, record: &'a Record) -> Start<'a> {
-        Start { user, password: hash("new"), record, is_contradicted: false }
+    fn start<'a>(user: &'a str, record: &'a SeenPasswords) -> RequirepassFacts<'a> {
+        RequirepassFacts { user, password: hash("new"), record, is_contradicted: false }
     }
 
     /// Returns the users after all edits of a node, which decides anew after each.
-    fn settle(mut users: Users, start: Start<'_>, is_alone: bool) -> Users {
+    fn settle(mut users: Users, start: RequirepassFacts<'_>, is_alone: bool) -> Users {
         for index in 100..103 {
             match edits(&users, start, decide(&users, start), is_alone).first() {
                 Some(edit) => {
@@ -257,12 +257,12 @@ mod tests {
 
     #[test]
     fn each_state_of_the_cluster_and_the_record_has_its_verdict_and_its_edits() {
-        use Verdict::{Edited, Shared, Unrequired};
+        use PasswordRelation::{Edited, Shared, Unrequired};
 
         // The columns are the users, the record, the verdict, and the passwords afterwards of a node
         // that is alone and of one among others.
         type Texts = &'static [&'static str];
-        let cases: [(Texts, Texts, Verdict, Texts, Texts); _] = [
+        let cases: [(Texts, Texts, PasswordRelation, Texts, Texts); _] = [
             (&[], &[], Unrequired, &["new"], &[]),
             (&[], &["new"], Unrequired, &["new"], &[]),
             (&["offer new"], &[], Unrequired, &["new"], &["new"]),
@@ -295,9 +295,9 @@ mod tests {
     #[test]
     fn a_variable_that_contradicts_the_file_changes_nothing() {
         let record = record(&["old"]);
-        let start = Start { is_contradicted: true, ..start(DEFAULT_USER, &record) };
+        let start = RequirepassFacts { is_contradicted: true, ..start(DEFAULT_USER, &record) };
         for (lines, verdict) in
-            [(&[][..], Verdict::Unrequired), (&["default >old"], Verdict::Shared)]
+            [(&[][..], PasswordRelation::Unrequired), (&["default >old"], PasswordRelation::Shared)]
         {
             assert_eq!(decide(&users(lines), start), verdict);
             assert_eq!(settle(users(lines), start, true), users(lines));
@@ -321,7 +321,7 @@ mod tests {
 
     #[test]
     fn a_member_without_a_record_also_changes_default_if_that_shares_a_password() {
-        let record = Record::default();
+        let record = SeenPasswords::default();
         for (of_default, expected) in
             [("default >old", &["old", "new"][..]), ("default >other", &["other"])]
         {

@@ -32,7 +32,7 @@ type Strings = std::result::Result<Vec<Bytes>, (request::ErrorKind, String)>;
 
 /// A connection, with unwritten requests and unread replies.
 #[derive(Debug)]
-pub(super) struct Connection {
+pub(super) struct ClientConnection {
     stream: TcpStream,
     /// The TLS session, and the encrypted bytes that aren't written yet.
     tls: Option<(Session, BytesMut)>,
@@ -42,7 +42,7 @@ pub(super) struct Connection {
     last_used_at: Instant,
 }
 
-impl Connection {
+impl ClientConnection {
     pub(super) async fn open(
         address: &str,
         found: &[SocketAddr],

@@ -32,9 +32,9 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 pub use calls::SetOutcome;
-use connection::Connection;
+use connection::ClientConnection;
 use pending::{Frame, Loss, PendingCall, explain_loss, give_up_before_last_write, unsettled};
-use session::Session;
+use session::OpenSession;
 pub use subscription::Subscription;
 
 use crate::protocol::Limits;
@@ -94,13 +94,13 @@ pub struct Client {
     /// Whether the next request avoids that address. It is set while a request is in flight, so it
     /// stays set if the node fails, and if the caller gives up on it.
     is_suspect: bool,
-    connection: Option<Connection>,
+    connection: Option<ClientConnection>,
     timeout: Duration,
     /// The number of further timeouts for a write that can't be sent again.
     extensions: u32,
     limits: Limits,
     stamps_writes: bool,
-    session: Option<Session>,
+    session: Option<OpenSession>,
     trust: Option<Trust>,
     /// The first request on each connection.
     login: Option<Request>,
@@ -311,7 +311,7 @@ impl Client {
     async fn next_stamp(&mut self) -> Result<SessionStamp, Error> {
         let session = match self.session.take() {
             Some(session) if !session.is_inherited() => session,
-            _ => Session::new(self.open_session().await?),
+            _ => OpenSession::new(self.open_session().await?),
         };
         Ok(self.session.insert(session).next_stamp())
     }
@@ -361,7 +361,7 @@ impl Client {
     /// Sends all requests that are still to be sent, and receives their replies. Keeps the connection
     /// if it can be used again. If the connection fails, or the node replies that it can't serve, the
     /// next request goes to the next address.
-    async fn exchange(&mut self, mut connection: Connection, calls: &mut [PendingCall]) {
+    async fn exchange(&mut self, mut connection: ClientConnection, calls: &mut [PendingCall]) {
         // If the caller cancels the exchange, the flag stays set, and the next request avoids the node.
         self.is_suspect = true;
 
@@ -416,7 +416,7 @@ impl Client {
     /// timeouts, as long as the node answers pings.
     async fn receive_from(
         &self,
-        connection: &mut Connection,
+        connection: &mut ClientConnection,
         wait: Duration,
         mut extensions: u32,
     ) -> Result<Reply, Loss> {
@@ -452,7 +452,7 @@ impl Client {
 
     /// Takes the connection out of the client, or opens a new one. If the caller drops a call
     /// halfway, its unread replies are dropped together with the connection.
-    async fn take_or_connect(&mut self) -> Result<Connection, Error> {
+    async fn take_or_connect(&mut self) -> Result<ClientConnection, Error> {
         if self.is_suspect {
             self.use_next_address();
         }
@@ -469,11 +469,13 @@ impl Client {
         logged_in.map(|()| connection)
     }
 
-    async fn open(&self) -> Result<Connection, String> {
+    async fn open(&self) -> Result<ClientConnection, String> {
         let address = self.addresses.get(self.address_index).ok_or("no address")?;
         let found =
             sockets::look_up(address).await.map_err(|error| format!("{address}: {error}"))?;
-        match timeout(self.timeout, Connection::open(address, &found, self.trust.as_ref())).await {
+        match timeout(self.timeout, ClientConnection::open(address, &found, self.trust.as_ref()))
+            .await
+        {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => Err(format!("{address}: {error}")),
             Err(_) => Err(format!("{address}: no connection in {} ms", self.timeout.as_millis())),
@@ -482,7 +484,7 @@ impl Client {
 
     /// Waits for the reply to the login before any request is sent. After a failed login, a request
     /// would run with the permissions of the user `default`.
-    async fn log_in(&self, connection: &mut Connection) -> Result<(), Error> {
+    async fn log_in(&self, connection: &mut ClientConnection) -> Result<(), Error> {
         let Some(login @ Request::Login { user, .. }) = &self.login else { return Ok(()) };
         let sent = connection.send(login, &self.limits);
         sent.map_err(|error| Error::Refused(ErrorKind::Invalid, error.to_string()))?;
@@ -518,7 +520,7 @@ impl Client {
 
     /// Takes the connection out of the client. Returns it if a release has been queued on it, which
     /// makes the client forget its session.
-    fn begin_release(&mut self) -> Option<Connection> {
+    fn begin_release(&mut self) -> Option<ClientConnection> {
         // Requests of `send` may still be queued, and must not be written after the caller has closed.
         let mut connection = self.connection.take().filter(|open| !open.awaits_reply())?;
         let session = self.session.take_if(|session| session.needs_release())?;

@@ -22,7 +22,7 @@ const MAX_RELEASE_KEYS: usize = 16;
 
 /// An open session.
 #[derive(Debug)]
-pub(super) struct Session {
+pub(super) struct OpenSession {
     id: u64,
     /// The number of its last write.
     last: u64,
@@ -35,7 +35,7 @@ pub(super) struct Session {
     keys: Vec<Key>,
 }
 
-impl Session {
+impl OpenSession {
     /// Begins the numbers at the clock's microseconds. A node whose directory was rolled back gives an
     /// id out again. The numbers of the two clients are then far apart, so neither gets the replies of
     /// the other.

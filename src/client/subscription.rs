@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::connection::Connection;
+use super::connection::ClientConnection;
 use super::{Client, Error};
 use crate::request::{ErrorKind, Request};
 
@@ -11,7 +11,7 @@ use crate::request::{ErrorKind, Request};
 #[derive(Debug)]
 pub struct Subscription {
     client: Client,
-    connection: Connection,
+    connection: ClientConnection,
 }
 
 impl Client {
@@ -31,7 +31,7 @@ impl Client {
         Err(last_error)
     }
 
-    async fn subscribe_here(&self, args: &[impl AsRef<[u8]>]) -> Result<Connection, Error> {
+    async fn subscribe_here(&self, args: &[impl AsRef<[u8]>]) -> Result<ClientConnection, Error> {
         let mut connection = self.open().await.map_err(Error::Unreachable)?;
         if let Some(Request::Login { user, password }) = &self.login {
             self.ask(&mut connection, &[b"AUTH", user.as_bytes(), &password.0]).await?;
@@ -42,7 +42,11 @@ impl Client {
         Ok(connection)
     }
 
-    async fn ask(&self, connection: &mut Connection, args: &[&[u8]]) -> Result<Vec<Bytes>, Error> {
+    async fn ask(
+        &self,
+        connection: &mut ClientConnection,
+        args: &[&[u8]],
+    ) -> Result<Vec<Bytes>, Error> {
         connection.send_resp(args);
         self.listen(connection).await.unwrap_or_else(|| {
             let ms = self.timeout.as_millis();
@@ -51,7 +55,7 @@ impl Client {
     }
 
     /// Returns the strings of the next reply or message, or `None` after the timeout.
-    async fn listen(&self, connection: &mut Connection) -> Option<Result<Vec<Bytes>, Error>> {
+    async fn listen(&self, connection: &mut ClientConnection) -> Option<Result<Vec<Bytes>, Error>> {
         let received = timeout(self.timeout, connection.receive_resp(&self.limits)).await.ok()?;
         let reason = match received {
             Ok(Ok(strings)) => return Some(Ok(strings)),

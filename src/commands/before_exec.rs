@@ -7,14 +7,18 @@
 
 use std::collections::BTreeMap;
 
-use super::plan::{Continuation, Step};
-use super::state::{BeforeExec, Queued, State, UsageStage};
+use super::plan::{Continuation, PlanStep};
+use super::state::{BeforeExec, ClientState, Queued, UsageStage};
 use super::{keys, table, transaction};
 use crate::acl::Calls;
 use crate::request::{Answer, Command, Key, Request};
 
 /// Takes the answers to a request that precedes a transaction. Returns the next one, or the transaction.
-pub fn resume(mut before: Box<BeforeExec>, answers: &[Answer], state: &mut State) -> Step {
+pub fn resume(
+    mut before: Box<BeforeExec>,
+    answers: &[Answer],
+    state: &mut ClientState,
+) -> PlanStep {
     let search_from = match before.stage {
         UsageStage::FirstRead => {
             // A follower may forward the first read, so only a second one is sure to wait until

@@ -4,11 +4,11 @@ use super::connection::subscriptions;
 use super::context::limits::Limits;
 use super::context::node_context::NodeContext;
 use super::node::info;
-use super::peek::Part;
-use super::plan::{Confirmation, Continuation, Step, batch_request};
+use super::peek::ByteRange;
+use super::plan::{Confirmation, Continuation, PlanStep, batch_request};
 use super::reply::shape;
-use super::reply::writer::Writer;
-use super::state::State;
+use super::reply::writer::ReplyWriter;
+use super::state::ClientState;
 use super::{before_exec, exec};
 use crate::request::shards::moved::Moved;
 use crate::request::{Consistency, Reply, Request};
@@ -19,14 +19,14 @@ pub const REPLY_TOO_LARGE: &str = "UNKNOWN done, but the reply is too large to s
 /// Writes the reply to the command `name`, or returns the next request that it needs.
 /// `has_later` says that later commands are pending.
 pub fn write(
-    state: &mut State,
+    state: &mut ClientState,
     limits: &Limits,
     has_later: bool,
     (name, continuation): (&str, Continuation),
     reply: &Reply,
-    out: &mut Writer<'_>,
+    out: &mut ReplyWriter<'_>,
     node: &mut dyn NodeContext,
-) -> Option<Step> {
+) -> Option<PlanStep> {
     // The reply to WATCH doesn't contain the values, so their size doesn't matter.
     let is_watch = matches!(continuation, Continuation::Watch(_));
     if !is_watch && reply.size_bytes() > limits.reply_bytes {
@@ -53,7 +53,7 @@ pub fn write(
 
         (Continuation::Watch(keys), Reply::Answers(answers)) => {
             for (key, answer) in keys.into_iter().zip(answers) {
-                state.watched.add(key, Part::NONE.of(answer).answer.version());
+                state.watched.add(key, ByteRange::NONE.of(answer).answer.version());
             }
             state.publish_description(node);
             out.ok();
@@ -140,9 +140,9 @@ fn confirm(
     confirmation: &Confirmation,
     reply: &Reply,
     has_later: bool,
-    state: &mut State,
+    state: &mut ClientState,
     node: &mut dyn NodeContext,
-    out: &mut Writer<'_>,
+    out: &mut ReplyWriter<'_>,
 ) {
     if matches!(reply, Reply::Done) {
         match subscriptions::check_confirmed(&confirmation.changes, node) {

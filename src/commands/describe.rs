@@ -1,9 +1,9 @@
 //! COMMAND: what the rows of the table tell clients and tools.
 
 use super::plan::{Invocation, PlanResult, Spec};
-use super::reply::writer::Writer;
+use super::reply::writer::ReplyWriter;
 use super::strings::COMPARISONS;
-use super::syntax::{self, Argument, Form};
+use super::syntax::{self, Argument, ArgumentForm};
 use crate::request::declaration::{Extent, KeySpec};
 use crate::request::glob::Pattern;
 use crate::request::syntax::SYNTAX;
@@ -21,7 +21,7 @@ pub fn docs(call: &Invocation<'_>, specs: Vec<Option<&Spec>>) -> PlanResult {
     })
 }
 
-fn write_docs(spec: &Spec, out: &mut Writer<'_>) {
+fn write_docs(spec: &Spec, out: &mut ReplyWriter<'_>) {
     let has_subcommands = !spec.subcommands.is_empty();
     out.bulk(spec.name);
     out.map(3 + usize::from(has_subcommands));
@@ -38,15 +38,15 @@ fn write_docs(spec: &Spec, out: &mut Writer<'_>) {
 }
 
 /// Writes the field `arguments` of a command or of a group of arguments.
-fn write_arguments(arguments: &[Argument], out: &mut Writer<'_>) {
+fn write_arguments(arguments: &[Argument], out: &mut ReplyWriter<'_>) {
     out.bulk("arguments");
     out.array(arguments.len());
     for argument in arguments {
         let kind = match argument.form {
-            Form::Value(_) => "string",
-            Form::Token(_) => "pure-token",
-            Form::Block(_) => "block",
-            Form::OneOf(_) => "oneof",
+            ArgumentForm::Value(_) => "string",
+            ArgumentForm::Token(_) => "pure-token",
+            ArgumentForm::Block(_) => "block",
+            ArgumentForm::OneOf(_) => "oneof",
         };
 
         out.map(4);
@@ -54,9 +54,9 @@ fn write_arguments(arguments: &[Argument], out: &mut Writer<'_>) {
         let flags = [("optional", argument.is_optional), ("multiple", argument.is_repeated)];
         write_flags(names_that_hold(&flags), out);
         match &argument.form {
-            Form::Value(name) => out.bulks(["display_text", name]),
-            Form::Token(token) => out.bulks(["token", token]),
-            Form::Block(inner) | Form::OneOf(inner) => write_arguments(inner, out),
+            ArgumentForm::Value(name) => out.bulks(["display_text", name]),
+            ArgumentForm::Token(token) => out.bulks(["token", token]),
+            ArgumentForm::Block(inner) | ArgumentForm::OneOf(inner) => write_arguments(inner, out),
         }
     }
 }
@@ -98,7 +98,7 @@ pub fn info(call: &Invocation<'_>, specs: Vec<Option<&Spec>>) -> PlanResult {
     })
 }
 
-fn write_info(spec: Option<&Spec>, out: &mut Writer<'_>) {
+fn write_info(spec: Option<&Spec>, out: &mut ReplyWriter<'_>) {
     let Some(spec) = spec else { return out.null() };
     let key_specs = if spec.keys.is_empty() { spec.shard_channels.as_slice() } else { spec.keys };
     let are_keys_fixed =
@@ -133,7 +133,7 @@ fn has_fixed_positions(keys: &KeySpec) -> bool {
 
 /// Writes the positions of the first and the last key, and the step between keys. A negative position
 /// counts from the end.
-fn write_key_range(key_specs: &[KeySpec], out: &mut Writer<'_>) {
+fn write_key_range(key_specs: &[KeySpec], out: &mut ReplyWriter<'_>) {
     let last_fixed = key_specs.iter().rfind(|keys| has_fixed_positions(keys));
     let (first, last, step) = match last_fixed.map(|keys| (keys.first, keys.extent)) {
         Some((at, Extent::Fixed(count))) => (key_specs[0].first, (at + count) as i64 - 1, 1),
@@ -167,14 +167,14 @@ fn flags_of(spec: &Spec) -> [(&'static str, bool); 13] {
     ]
 }
 
-fn write_flags<'a>(flags: impl Iterator<Item = &'a str> + Clone, out: &mut Writer<'_>) {
+fn write_flags<'a>(flags: impl Iterator<Item = &'a str> + Clone, out: &mut ReplyWriter<'_>) {
     out.set(flags.clone().count());
     for flag in flags {
         out.simple(flag);
     }
 }
 
-fn write_key_spec(keys: &KeySpec, out: &mut Writer<'_>) {
+fn write_key_spec(keys: &KeySpec, out: &mut ReplyWriter<'_>) {
     out.map(3);
     out.bulk("flags");
     let varies = keys.without_options.map(|_| "variable_flags");
@@ -184,7 +184,7 @@ fn write_key_spec(keys: &KeySpec, out: &mut Writer<'_>) {
 }
 
 /// Writes the field of a key specification that says where the keys begin.
-fn write_begin_search(keys: &KeySpec, out: &mut Writer<'_>) {
+fn write_begin_search(keys: &KeySpec, out: &mut ReplyWriter<'_>) {
     let keyword = match keys.extent {
         Extent::After(option) => Some(option),
         Extent::Streams => Some("STREAMS"),
@@ -206,7 +206,7 @@ fn write_begin_search(keys: &KeySpec, out: &mut Writer<'_>) {
 }
 
 /// Writes the field of a key specification that says which arguments are keys, once they have begun.
-fn write_find_keys(keys: &KeySpec, out: &mut Writer<'_>) {
+fn write_find_keys(keys: &KeySpec, out: &mut ReplyWriter<'_>) {
     let range = |last, step| ("range", [("lastkey", last), ("keystep", step), ("limit", 0)]);
     let (kind, fields) = match keys.extent {
         Extent::Fixed(count) => range(count as i64 - 1, 1),

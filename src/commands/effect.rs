@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use super::table::{self, Unknown};
 use crate::request::{Call, Category};
-use crate::types::{Facts, Flags};
+use crate::types::{CommandFacts, Flags};
 
 /// Finds the command or the subcommand that these arguments name. For an unknown subcommand, that
 /// is its command.
-pub fn facts_of_args(args: &[Bytes]) -> Option<&'static Facts> {
+pub fn facts_of_args(args: &[Bytes]) -> Option<&'static CommandFacts> {
     match table::resolve(args.first()?, args.get(1).map(Bytes::as_ref)) {
         Ok(spec) | Err(Unknown::Subcommand(spec)) => Some(spec),
         Err(Unknown::Command) => None,

@@ -6,10 +6,10 @@ use super::context::limits::Limits;
 use super::context::node_context::NodeContext;
 use super::context::statistics::CommandEvent;
 use super::node::config;
-use super::plan::{Confirmation, Continuation, Invocation, Plan, Spec, Step};
+use super::plan::{Confirmation, Continuation, Invocation, Plan, PlanStep, Spec};
 use super::reply::shape::write_error;
-use super::reply::writer::Writer;
-use super::state::{Exec, Queued, State};
+use super::reply::writer::ReplyWriter;
+use super::state::{ClientState, Exec, Queued};
 use super::table;
 use crate::request::call::pubsub::Changes;
 use crate::request::{Answer, Request, SettingsChange, Status};
@@ -24,7 +24,7 @@ pub fn max_encoded_bytes(limits: &Limits) -> usize {
 /// What the commands of a transaction change of the cluster's settings together, if anything.
 pub fn cluster_change(
     exec: &Exec,
-    state: &mut State,
+    state: &mut ClientState,
     node: &mut dyn NodeContext,
     limits: &Limits,
 ) -> Option<SettingsChange> {
@@ -67,11 +67,11 @@ pub fn write_exec(
     exec: Exec,
     answers: &[Answer],
     status: Option<&Status>,
-    state: &mut State,
+    state: &mut ClientState,
     node: &mut dyn NodeContext,
     limits: &Limits,
-    out: &mut Writer<'_>,
-) -> Option<Step> {
+    out: &mut ReplyWriter<'_>,
+) -> Option<PlanStep> {
     let mut answers = answers.iter();
     let mut changes = Changes::new();
     let start = out.bytes.len();
@@ -133,7 +133,7 @@ fn run_at_exec(
     status: &Status,
     answers: &[Answer],
     changes: &mut Changes,
-    out: &mut Writer<'_>,
+    out: &mut ReplyWriter<'_>,
 ) {
     let continuation = match call.plan() {
         Err(error) => return out.error(&error.0),
@@ -162,7 +162,7 @@ fn run_at_exec(
 }
 
 /// Applies the settings of a transaction that has succeeded.
-pub fn apply_settings(exec: Exec, state: &mut State, node: &mut dyn NodeContext) {
+pub fn apply_settings(exec: Exec, state: &mut ClientState, node: &mut dyn NodeContext) {
     if let Some(settings) = exec.settings {
         state.settings = settings;
         state.publish_description(node);

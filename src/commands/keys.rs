@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use rand::RngExt;
 
-use super::peek::{Part, Peeked, peek};
+use super::peek::{ByteRange, Peeked, peek};
 use super::plan::{
-    Continuation, Invocation, Plan, PlanResult, Spec, Step, batch_request, execute, mismatch,
+    Continuation, Invocation, Plan, PlanResult, PlanStep, Spec, batch_request, execute, mismatch,
 };
 use super::reply::shape::ReplyShape;
-use super::reply::writer::Writer;
+use super::reply::writer::ReplyWriter;
 use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, parse_cursor};
 use crate::request::{
     Answer, Batch, Call, Command, Consistency, EvictionOrder, Expiry, Key, MAX_PARTS, Only,
@@ -62,7 +62,7 @@ commands! {
 
         let db = call.state.settings.db;
         let pattern = Some(call.bytes(1));
-        let search = Search { db, pattern, found: Vec::new(), max_bytes: call.limits.reply_bytes };
+        let search = KeysScan { db, pattern, found: Vec::new(), max_bytes: call.limits.reply_bytes };
         Ok(Plan::Request(search.step(0, 0, call.state.settings.consistency)))
     }, answer_limit: Some(|answers| match answers {
         [Answer::Names { cursor: 1.., .. }] => Err(TOO_MANY_KEYS_TO_SCAN),
@@ -81,7 +81,7 @@ commands! {
     /// Returns the encoding that Redis would use for a value.
     "OBJECT ENCODING key"
     "object|encoding" 3 [NO_TOUCH] [Keyspace Read] [INSPECT.at(2)] => |call| {
-        let beginning = Part { from: 0, to: EMBEDDED_BYTES as i64 };
+        let beginning = ByteRange { from: 0, to: EMBEDDED_BYTES as i64 };
         peek(call, 2, beginning, |peeked, out| match peeked.answer {
             Answer::Collection(collection) => {
                 out.bulk(format!("{:?}", collection.encoding).to_lowercase())
@@ -93,15 +93,15 @@ commands! {
     /// Returns a key's access frequency, if the node has an LFU policy.
     "OBJECT FREQ key"
     "object|freq" 3 [LOCAL NO_SCRIPT NO_TOUCH NO_HITS] [Keyspace Read] [INSPECT.at(2)] =>
-        |call| usage(call, Usage::Frequency);
+        |call| usage(call, UseFigure::Frequency);
     /// Returns a key's idle time, unless the node has an LFU policy.
     "OBJECT IDLETIME key"
     "object|idletime" 3 [LOCAL NO_SCRIPT NO_TOUCH NO_HITS] [Keyspace Read] [INSPECT.at(2)] =>
-        |call| usage(call, Usage::IdleTime);
+        |call| usage(call, UseFigure::IdleTime);
     /// Returns 1 if the key exists.
     "OBJECT REFCOUNT key"
     "object|refcount" 3 [NO_TOUCH] [Keyspace Read] [INSPECT.at(2)] => |call| {
-        peek(call, 2, Part::NONE, |peeked, out| match peeked.answer.version() {
+        peek(call, 2, ByteRange::NONE, |peeked, out| match peeked.answer.version() {
             0 => out.null(),
             _ => out.integer(1),
         })
@@ -165,7 +165,7 @@ commands! {
     /// Returns the type of a value.
     "TYPE key"
     "type" 2 [NO_TOUCH] [Keyspace Read Fast] [INSPECT.at(1)] => |call| {
-        peek(call, 1, Part::NONE, |peeked, out| out.simple(match peeked.answer {
+        peek(call, 1, ByteRange::NONE, |peeked, out| out.simple(match peeked.answer {
             Answer::Collection(collection) => collection.kind.name(),
             Answer::Item(Some(_)) => "string",
             _ => "none",
@@ -379,20 +379,20 @@ pub fn fall_back_to_scans(batch: &mut Batch) {
 }
 
 /// The state of KEYS, which scans a database in several steps.
-struct Search {
+struct KeysScan {
     db: u8,
     pattern: Option<Bytes>,
     found: Vec<Bytes>,
     max_bytes: usize,
 }
 
-impl Search {
+impl KeysScan {
     /// Returns the next step. The keys found so far take `bytes`. Each step is as consistent as the
     /// first, because it may go to another shard.
-    fn step(mut self, cursor: u64, bytes: usize, consistency: Consistency) -> Step {
+    fn step(mut self, cursor: u64, bytes: usize, consistency: Consistency) -> PlanStep {
         let pattern = self.pattern.clone();
         let scan = Command::Scan { db: self.db, cursor, count: KEYS_PER_STEP, pattern };
-        let resume = move |answers: &[Answer], out: &mut Writer<'_>| {
+        let resume = move |answers: &[Answer], out: &mut ReplyWriter<'_>| {
             let [answer @ Answer::Names { cursor, names }] = answers else { return mismatch(out) };
             self.found.extend_from_slice(names);
             match bytes + answer.size_bytes() {
@@ -407,9 +407,15 @@ impl Search {
 }
 
 /// Looks for keys after the cursor. Without any, it starts again at 0, unless it has `wrapped`.
-fn random_step(db: u8, cursor: u64, random: u64, wrapped: bool, consistency: Consistency) -> Step {
+fn random_step(
+    db: u8,
+    cursor: u64,
+    random: u64,
+    wrapped: bool,
+    consistency: Consistency,
+) -> PlanStep {
     let scan = Command::Scan { db, cursor, count: RANDOMKEY_CHOICES, pattern: None };
-    let resume = move |answers: &[Answer], out: &mut Writer<'_>| {
+    let resume = move |answers: &[Answer], out: &mut ReplyWriter<'_>| {
         let [answer @ Answer::Names { cursor, names }] = answers else { return mismatch(out) };
         if names.is_empty() && !(*cursor == 0 && wrapped) {
             let wrapped = wrapped || *cursor == 0;
@@ -421,7 +427,7 @@ fn random_step(db: u8, cursor: u64, random: u64, wrapped: bool, consistency: Con
     (batch_request(vec![scan], consistency), Continuation::Then(0, Box::new(resume)))
 }
 
-fn write_random(answer: &Answer, random: u64, out: &mut Writer<'_>) {
+fn write_random(answer: &Answer, random: u64, out: &mut ReplyWriter<'_>) {
     match answer {
         Answer::Names { names, .. } if !names.is_empty() => {
             out.bulk(&names[(random % names.len() as u64) as usize]);
@@ -444,7 +450,7 @@ fn encoding_of(value: &[u8]) -> &'static str {
 
 /// A figure about the use of a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Usage {
+enum UseFigure {
     Frequency,
     IdleTime,
 }
@@ -454,23 +460,23 @@ enum Usage {
 /// Each node has its own figures about the use of keys, which [`Request::Usage`] fetches. That request
 /// counts as a keyspace hit or miss, so the declarations of both commands keep a transaction from
 /// counting the key again.
-fn usage(call: &Invocation<'_>, figure: Usage) -> PlanResult {
+fn usage(call: &Invocation<'_>, figure: UseFigure) -> PlanResult {
     const NOTE: &str = "Please note that when switching between policies at runtime LRU and LFU \
                         data will take some time to adjust.";
     let refuse = |why| Err(format!("ERR An LFU maxmemory policy is {why}. {NOTE}").into());
     let node_info = call.node.node_settings();
     let has_lfu = matches!(node_info.memory.eviction.order(), Some(EvictionOrder::Lfu));
-    if figure == Usage::Frequency && !has_lfu {
+    if figure == UseFigure::Frequency && !has_lfu {
         return refuse("not selected, access frequency not tracked");
     }
-    if figure == Usage::IdleTime && has_lfu {
+    if figure == UseFigure::IdleTime && has_lfu {
         return refuse("selected, idle time not tracked");
     }
 
     // The node doesn't know when the key was used before it started.
     let uptime_s = node_info.uptime_s.cast_signed();
     let shape = ReplyShape::Custom(Box::new(move |answers, out| match answers.as_slice() {
-        [_, Answer::Integer(uses)] if figure == Usage::Frequency => out.integer(*uses),
+        [_, Answer::Integer(uses)] if figure == UseFigure::Frequency => out.integer(*uses),
         [Answer::Integer(idle_s), _] => out.integer(uptime_s.min(*idle_s)),
         _ => out.null(),
     }));
@@ -487,8 +493,9 @@ fn usage(call: &Invocation<'_>, figure: Usage) -> PlanResult {
     // precede it. The first waits for those commands, but a follower may forward it to the leader
     // behind them. Only the second is sure to wait until this node has applied them too.
     let held_bytes = 0;
-    let after_read =
-        |next: Step| (read.clone(), Continuation::Then(held_bytes, Box::new(|_, _| Some(next))));
+    let after_read = |next: PlanStep| {
+        (read.clone(), Continuation::Then(held_bytes, Box::new(|_, _| Some(next))))
+    };
     Ok(Plan::Request(after_read(after_read(query))))
 }
 
@@ -507,7 +514,7 @@ fn memory_usage(call: &mut Invocation<'_>) -> PlanResult {
     }
 
     let bytes = call[2].len() + ITEM_BYTES;
-    peek(call, 2, Part::NONE, move |Peeked { answer, length, .. }, out| match answer {
+    peek(call, 2, ByteRange::NONE, move |Peeked { answer, length, .. }, out| match answer {
         Answer::Collection(collection) => out.integer(collection.memory_bytes as i64),
         Answer::Item(Some(_)) => out.integer((length + bytes) as i64),
         _ => out.null(),

@@ -8,7 +8,7 @@
 //!                                                                    continue with its reply
 //! ```
 //!
-//! A [`Session`] takes a client through these steps, whichever protocol it speaks. Scripts take the
+//! A [`CommandSession`] takes a client through these steps, whichever protocol it speaks. Scripts take the
 //! same steps in `lua/calls.rs`. The rows of the calls are in `types`; the table has them too, and
 //! plans each as one command with its arguments.
 //!
@@ -67,11 +67,11 @@ mod watched;
 pub(crate) use connection::clients::client_line;
 #[cfg(feature = "server")]
 pub(crate) use node::config::{Changeable, LOG_LEVELS, MAX_SLOWLOG_LENGTH, change};
-pub use session::{Action, Input, Session};
+pub use session::{CommandSession, Input, SessionAction};
 pub use unknown::advice_for_command;
 
 use crate::request::Declaration;
-use crate::types::Facts;
+use crate::types::CommandFacts;
 
 /// Whether this is the name of a command, in lower case, here or in Redis.
 #[cfg(feature = "server")]
@@ -82,7 +82,7 @@ pub(crate) fn is_name_in_redis(name: &str) -> bool {
 
 /// Returns the other facts of a declared command. Permissions such as `backup`, which aren't Redis
 /// commands, have none.
-pub fn facts_of(command: &Declaration) -> Option<&'static Facts> {
+pub fn facts_of(command: &Declaration) -> Option<&'static CommandFacts> {
     table::find(command.name.as_bytes()).map(|spec| &spec.facts)
 }
 

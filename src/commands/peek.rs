@@ -2,7 +2,7 @@
 
 use super::plan::{Invocation, PlanResult, execute};
 use super::reply::shape::{self, ReplyShape};
-use super::reply::writer::Writer;
+use super::reply::writer::ReplyWriter;
 use crate::request::command::offsets_between;
 use crate::request::syntax::{WRONG_TYPE, failed};
 use crate::request::{Answer, Command, Key};
@@ -10,7 +10,7 @@ use crate::util::format::Feature;
 
 /// The first and the last position of a part, as GETRANGE takes them.
 #[derive(Clone, Copy)]
-pub struct Part {
+pub struct ByteRange {
     pub from: i64,
     pub to: i64,
 }
@@ -25,7 +25,7 @@ pub struct Peeked<'a> {
     pub length: usize,
 }
 
-impl Part {
+impl ByteRange {
     /// The part without any byte.
     pub const NONE: Self = Self { from: 1, to: 0 };
 
@@ -54,8 +54,8 @@ impl Part {
 pub fn peek(
     call: &Invocation<'_>,
     i: usize,
-    part: Part,
-    write: impl Fn(Peeked<'_>, &mut Writer<'_>) + Send + 'static,
+    part: ByteRange,
+    write: impl Fn(Peeked<'_>, &mut ReplyWriter<'_>) + Send + 'static,
 ) -> PlanResult {
     let name = call.spec.declaration.name;
     let shape = ReplyShape::of(move |answer, out| match part.of(answer) {
@@ -68,8 +68,8 @@ pub fn peek(
 /// Does the same for a key that must not hold a collection.
 pub fn peek_string(
     call: &Invocation<'_>,
-    part: Part,
-    write: fn(Peeked<'_>, &mut Writer<'_>),
+    part: ByteRange,
+    write: fn(Peeked<'_>, &mut ReplyWriter<'_>),
 ) -> PlanResult {
     peek(call, 1, part, move |peeked, out| match peeked.answer {
         Answer::Collection(_) => out.error(&WRONG_TYPE.0),

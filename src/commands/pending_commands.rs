@@ -4,7 +4,7 @@
 //! the arguments instead would keep whole input buffers in memory.
 
 use crate::request::Category;
-use crate::types::{Args, Facts};
+use crate::types::{Args, CommandFacts};
 
 /// The maximum number of arguments that SLOWLOG shows, and of bytes per argument, as in Redis.
 const MAX_ARGS: usize = 32;
@@ -35,7 +35,7 @@ pub type Length = u32;
 
 impl PendingCommands {
     /// Adds a command and returns its size. The arguments that may be passwords are left out.
-    pub fn push(&mut self, command: &Facts, args: &Args) -> Length {
+    pub fn push(&mut self, command: &CommandFacts, args: &Args) -> Length {
         let before = self.bytes.len();
         let public = command.shown_args.map_or(args.len(), |shown_args| shown_args(args));
         let fitting = if args.len() > MAX_ARGS { MAX_ARGS - 1 } else { args.len() };
@@ -65,7 +65,7 @@ impl PendingCommands {
     }
 
     /// Returns a single command in the form that [`shown_args`] reads.
-    pub fn shown(command: &Facts, args: &Args) -> Box<[u8]> {
+    pub fn shown(command: &CommandFacts, args: &Args) -> Box<[u8]> {
         let mut single = Self::default();
         single.push(command, args);
         single.bytes.into()
@@ -122,7 +122,7 @@ pub struct FirstCommands {
 
 impl FirstCommands {
     /// Adds a queued command. As for MONITOR, logins and the arguments of administrators are left out.
-    pub fn push(&mut self, command: &Facts, args: &Args) {
+    pub fn push(&mut self, command: &CommandFacts, args: &Args) {
         self.count += 1;
         if self.count > SHOWN_OF_TRANSACTION {
             return;

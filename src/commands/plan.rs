@@ -8,8 +8,8 @@ use bytes::Bytes;
 use super::context::limits::Limits;
 use super::context::node_context::NodeContext;
 use super::reply::shape::{NO_VALID_REPLY, ReplyShape};
-use super::reply::writer::{Dialect, Writer};
-use super::state::{BeforeExec, Exec, State};
+use super::reply::writer::{Dialect, ReplyWriter};
+use super::state::{BeforeExec, ClientState, Exec};
 use crate::acl::Denial;
 use crate::request::call::pubsub::{Changes, request_for};
 use crate::request::syntax::{CommandError, SYNTAX};
@@ -17,7 +17,7 @@ use crate::request::{
     Answer, Batch, Call, Category, Command, Consistency, DATABASES, FORMAT_1_PARTS, Key, Many,
     Request, Status, Value, Verb, spare,
 };
-use crate::types::{Args, Definition, Facts, Flags};
+use crate::types::{Args, CommandFacts, Definition, Flags};
 use crate::util::format::Format;
 
 /// The function that plans a command.
@@ -29,7 +29,7 @@ pub type AnswerLimit = fn(&[Answer]) -> Result<(), &'static str>;
 /// The row of a command or a subcommand, as the table has it.
 #[derive(Clone, Copy)]
 pub struct Spec {
-    pub facts: Facts,
+    pub facts: CommandFacts,
     pub planner: Planner,
     /// The definition, if the command is a call.
     pub call: Option<&'static Definition>,
@@ -48,9 +48,9 @@ pub struct Spec {
 }
 
 impl Deref for Spec {
-    type Target = Facts;
+    type Target = CommandFacts;
 
-    fn deref(&self) -> &Facts {
+    fn deref(&self) -> &CommandFacts {
         &self.facts
     }
 }
@@ -59,7 +59,7 @@ impl Spec {
     /// A planned command becomes requests that every format has, unless its row names a later one.
     pub const FIRST_FORMAT: Format = Format::V1;
 
-    pub const fn new(facts: Facts, planner: Planner) -> Self {
+    pub const fn new(facts: CommandFacts, planner: Planner) -> Self {
         Self {
             facts,
             planner,
@@ -83,7 +83,7 @@ pub enum Plan {
     /// The state machine executes these commands, and the shape builds a reply from their answers.
     Execute(Vec<Command>, ReplyShape),
     /// The command needs another kind of request, or several requests.
-    Request(Step),
+    Request(PlanStep),
     /// The command's authorisation is pending. It had no effect, and is planned again later.
     Pending,
 }
@@ -138,22 +138,22 @@ impl Confirmation {
         Self { reply, changes, dialect, is_of_exec: false }
     }
 
-    pub fn step(self) -> Step {
+    pub fn step(self) -> PlanStep {
         (request_for(&self.changes), Continuation::Confirm(Box::new(self)))
     }
 }
 
 /// A request, and what to do with its reply.
-pub type Step = (Request, Continuation);
+pub type PlanStep = (Request, Continuation);
 
 /// Writes the reply of a command from the answers to its last request, or returns the next step.
-type Resume = dyn FnOnce(&[Answer], &mut Writer<'_>) -> Option<Step> + Send;
+type Resume = dyn FnOnce(&[Answer], &mut ReplyWriter<'_>) -> Option<PlanStep> + Send;
 
 type Configure = dyn FnOnce(&mut dyn NodeContext) + Send;
 
-pub type WriteStatus = fn(&Status, &dyn NodeContext, &mut Writer<'_>);
+pub type WriteStatus = fn(&Status, &dyn NodeContext, &mut ReplyWriter<'_>);
 
-type WriteInfo = dyn Fn(&Status, &[Answer], &mut Writer<'_>) + Send;
+type WriteInfo = dyn Fn(&Status, &[Answer], &mut ReplyWriter<'_>) + Send;
 
 pub type PlanResult = Result<Plan, CommandError>;
 
@@ -163,7 +163,7 @@ pub struct Invocation<'a> {
     pub args: &'a Args,
     /// The arguments as one command for database 0, if the parser has packed them.
     pub packed: Option<&'a Many>,
-    pub state: &'a mut State,
+    pub state: &'a mut ClientState,
     /// The node that serves the connection.
     pub node: &'a mut dyn NodeContext,
     pub limits: &'a Limits,
@@ -268,7 +268,7 @@ impl Invocation<'_> {
     }
 
     /// Returns a plan whose reply is written by `write`.
-    pub fn reply(&self, write: impl FnOnce(&mut Writer<'_>)) -> PlanResult {
+    pub fn reply(&self, write: impl FnOnce(&mut ReplyWriter<'_>)) -> PlanResult {
         Ok(Plan::Reply(self.state.dialect.encode(write)))
     }
 
@@ -291,7 +291,7 @@ impl From<Denial> for CommandError {
 }
 
 /// Ends a command whose answers don't match its request.
-pub fn mismatch(out: &mut Writer<'_>) -> Option<Step> {
+pub fn mismatch(out: &mut ReplyWriter<'_>) -> Option<PlanStep> {
     out.error(NO_VALID_REPLY);
     None
 }

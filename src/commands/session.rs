@@ -14,10 +14,10 @@ use super::context::node_context::NodeContext;
 use super::context::statistics::CommandEvent;
 use super::node::{sentinel, slow};
 use super::pending_commands::{Length, PendingCommands};
-use super::plan::{Continuation, Invocation, Plan, PlanResult, Spec, Step, batch_request};
+use super::plan::{Continuation, Invocation, Plan, PlanResult, PlanStep, Spec, batch_request};
 use super::reply::shape::ReplyShape;
-use super::reply::writer::{Dialect, Writer};
-use super::state::{Port, State, Transaction};
+use super::reply::writer::{Dialect, ReplyWriter};
+use super::state::{ClientState, Port, Transaction};
 use super::{continuation, exec, permissions, table, transaction, unknown};
 use crate::acl::{Calls, User};
 use crate::request::shards::Slots;
@@ -45,8 +45,8 @@ impl Input {
 }
 
 /// What a session has made of a command.
-pub enum Action {
-    /// The node has to execute this request, and to pass its reply to [`Session::finish`].
+pub enum SessionAction {
+    /// The node has to execute this request, and to pass its reply to [`CommandSession::finish`].
     Request(Request),
     /// The command is done, and this is its encoded reply.
     Reply(Bytes),
@@ -69,8 +69,8 @@ struct PendingReply {
 }
 
 /// The state of one client, and its commands that have no reply yet.
-pub struct Session {
-    pub state: State,
+pub struct CommandSession {
+    pub state: ClientState,
     limits: Limits,
     pending: VecDeque<PendingReply>,
     /// The text of the commands in `pending`, for SLOWLOG.
@@ -83,12 +83,12 @@ pub struct Session {
     held: Option<Input>,
 }
 
-impl Session {
+impl CommandSession {
     /// Returns the session of the connection with the number `id`. `seed` determines its random
     /// choices.
     pub fn new(limits: Limits, id: u64, seed: u64) -> Self {
         Self {
-            state: State::new(id, seed),
+            state: ClientState::new(id, seed),
             limits,
             pending: VecDeque::new(),
             pending_commands: PendingCommands::default(),
@@ -105,7 +105,7 @@ impl Session {
     /// Executes a command that needs no request, or returns its request. Returns `None` if the
     /// command has to wait, for example for its authorisation. The session then holds it.
     #[inline(always)]
-    pub fn begin(&mut self, input: Input, node: &mut dyn NodeContext) -> Option<Action> {
+    pub fn begin(&mut self, input: Input, node: &mut dyn NodeContext) -> Option<SessionAction> {
         let action = self.try_command(&input, node);
         if action.is_none() {
             self.hold(input);
@@ -121,7 +121,9 @@ impl Session {
         let limits = &self.limits;
         let mut call = Invocation { spec, args: &args, packed: None, state, node, limits };
         let Ok(Plan::Request(step)) = call.plan() else { return None };
-        let Action::Request(request) = self.send(spec, &args, step, None) else { return None };
+        let SessionAction::Request(request) = self.send(spec, &args, step, None) else {
+            return None;
+        };
         Some(request)
     }
 
@@ -137,7 +139,7 @@ impl Session {
     }
 
     /// Checks and plans a command. Returns `None` if it has to wait, and be tried again later.
-    fn try_command(&mut self, input: &Input, node: &mut dyn NodeContext) -> Option<Action> {
+    fn try_command(&mut self, input: &Input, node: &mut dyn NodeContext) -> Option<SessionAction> {
         let args = &input.args;
         let found = self.look_up(args, node);
         if self.has_to_follow_subscriptions(found.as_ref().ok().copied()) {
@@ -195,7 +197,7 @@ impl Session {
             Ok(Plan::Reply(reply)) => return Some(self.answer(reply)),
             Ok(Plan::DelayedReply(after, reply)) => {
                 let reply = if self.state.wants_reply() { reply } else { Bytes::new() };
-                return Some(Action::DelayedReply(after, reply));
+                return Some(SessionAction::DelayedReply(after, reply));
             }
             Ok(Plan::Execute(commands, shape)) => {
                 let request = batch_request(commands, self.state.settings.consistency);
@@ -260,25 +262,31 @@ impl Session {
         args: &Args,
         error: CommandError,
         node: &mut dyn NodeContext,
-    ) -> Action {
+    ) -> SessionAction {
         let error = transaction::reject(&mut self.state, args, error);
         count_rejected(name, &error, node);
         self.fail(&error)
     }
 
     /// Ends a command with an error.
-    fn fail(&mut self, error: &CommandError) -> Action {
+    fn fail(&mut self, error: &CommandError) -> SessionAction {
         self.answer(self.state.dialect.encode(|out| out.error(&error.0)))
     }
 
     /// Ends a command with a reply.
-    fn answer(&mut self, reply: Bytes) -> Action {
-        if self.state.wants_reply() { Action::Reply(reply) } else { Action::NoReply }
+    fn answer(&mut self, reply: Bytes) -> SessionAction {
+        if self.state.wants_reply() { SessionAction::Reply(reply) } else { SessionAction::NoReply }
     }
 
     /// Remembers what to do with the reply to a command's request.
     #[inline]
-    fn send(&mut self, spec: &'static Spec, args: &Args, step: Step, read: Option<u64>) -> Action {
+    fn send(
+        &mut self,
+        spec: &'static Spec,
+        args: &Args,
+        step: PlanStep,
+        read: Option<u64>,
+    ) -> SessionAction {
         let (request, continuation) = step;
         // `wants_reply` counts the command for CLIENT REPLY SKIP, so it has to be called in any case.
         let mut wants_reply = self.state.wants_reply();
@@ -307,7 +315,7 @@ impl Session {
         let dialect = self.state.dialect;
         let pending = PendingReply { spec, continuation, dialect, wants_reply, read, shown_length };
         self.pending.push_back(pending);
-        Action::Request(request)
+        SessionAction::Request(request)
     }
 
     /// Appends the reply to the oldest command, given the reply to its request. A command such as
@@ -323,7 +331,7 @@ impl Session {
         let PendingReply { spec, continuation, dialect, wants_reply, read, shown_length } = pending;
 
         let start = output.len();
-        let mut out = Writer { bytes: output, dialect };
+        let mut out = ReplyWriter { bytes: output, dialect };
         let state = &mut self.state;
         let has_later = !self.pending.is_empty();
         let command = (spec.name, continuation);
@@ -342,7 +350,7 @@ impl Session {
 
         if output.len() - start > exec::max_encoded_bytes(&self.limits) {
             output.truncate(start);
-            Writer { bytes: output, dialect }.error(continuation::REPLY_TOO_LARGE);
+            ReplyWriter { bytes: output, dialect }.error(continuation::REPLY_TOO_LARGE);
         }
         if let Some(error) = dialect.error_in(&output[start..]) {
             node.count_command(spec.name, error_event(reply, error));
@@ -362,7 +370,7 @@ impl Session {
             pending.is_plain_value() && pending.wants_reply && pending.read.is_none()
         })?;
         self.clean_up_oldest_command(pending.shown_length);
-        Some(Writer { bytes: output, dialect: pending.dialect }.around_bulk(length))
+        Some(ReplyWriter { bytes: output, dialect: pending.dialect }.around_bulk(length))
     }
 
     /// Ends the oldest command without writing its reply, if that is a finished value already.

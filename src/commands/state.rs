@@ -207,7 +207,7 @@ pub struct Tracking {
 }
 
 /// The state of a connection.
-pub struct State {
+pub struct ClientState {
     /// The number of the connection.
     pub id: u64,
     pub port: Port,
@@ -236,7 +236,7 @@ pub struct State {
     pub rng: SmallRng,
 }
 
-impl State {
+impl ClientState {
     pub fn new(id: u64, seed: u64) -> Self {
         Self {
             id,

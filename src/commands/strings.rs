@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use super::peek::{Part, peek_string};
+use super::peek::{ByteRange, peek_string};
 use super::plan::{Invocation, Plan, PlanResult, Spec, execute};
 use super::reply::lcs::{self, Lcs};
 use super::reply::shape::ReplyShape;
-use super::reply::writer::Writer;
+use super::reply::writer::ReplyWriter;
 use crate::request::Condition::{Always, IfAbsent, IfPresent};
 use crate::request::decimal::Decimal;
 use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, wrong_arity};
@@ -58,7 +58,7 @@ commands! {
     "GETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds \
      | PXAT unix-time-milliseconds | PERSIST]"
     "getex" -2 [] [Write String Fast] [MODIFY.at(1)] => |call| {
-        let options = Options::of(call, 2, Grammar::GetEx)?;
+        let options = SetOptions::of(call, 2, Grammar::GetEx)?;
         let expiry = match options.parse_expiry(call) {
             Ok(None) => return get(call, 1, ReplyShape::Bulk),
             Ok(Some(expiry)) => expiry,
@@ -152,12 +152,12 @@ fn get(call: &Invocation<'_>, i: usize, shape: ReplyShape) -> PlanResult {
 }
 
 fn getrange(call: &mut Invocation<'_>) -> PlanResult {
-    let part = Part { from: call.integer(2)?, to: call.integer(3)? };
+    let part = ByteRange { from: call.integer(2)?, to: call.integer(3)? };
     peek_string(call, part, |peeked, out| out.bulk(peeked.bytes))
 }
 
 fn strlen(call: &mut Invocation<'_>) -> PlanResult {
-    peek_string(call, Part::NONE, |peeked, out| out.integer(peeked.length as i64))
+    peek_string(call, ByteRange::NONE, |peeked, out| out.integer(peeked.length as i64))
 }
 
 fn conditional_set(key: Key, value: Bytes, expiry: Expiry, condition: Condition) -> Command {
@@ -174,7 +174,7 @@ enum Grammar {
 
 /// The options of SET, MSETEX and GETEX.
 #[derive(Default)]
-struct Options {
+struct SetOptions {
     expiry: Option<Expiry>,
     /// The unit of the TTL or expiry time, and the position of the argument with the number.
     time: Option<(TimeUnit, usize)>,
@@ -183,7 +183,7 @@ struct Options {
     get: bool,
 }
 
-impl Options {
+impl SetOptions {
     /// Parses the options from argument `from` on. An option may be repeated, but two that
     /// contradict each other are a syntax error.
     fn of(call: &Invocation<'_>, from: usize, grammar: Grammar) -> Result<Self, CommandError> {
@@ -268,7 +268,7 @@ impl Comparison {
 /// a client can send a placeholder for a key that it hasn't found.
 fn only_if_absent(call: &Invocation<'_>, write: Command, shape: ReplyShape) -> PlanResult {
     let name = call.spec.name;
-    let write_reply = move |answer: &Answer, out: &mut Writer<'_>| match answer {
+    let write_reply = move |answer: &Answer, out: &mut ReplyWriter<'_>| match answer {
         Answer::Nested(None) => out.error("ERR digest must be exactly 16 hexadecimal characters"),
         Answer::Nested(Some(answers)) => shape.write(name, &mut answers.iter(), out),
         failure => shape.write(name, &mut std::slice::from_ref(failure).iter(), out),
@@ -286,7 +286,7 @@ fn delete_if(call: &Invocation<'_>, condition: Condition) -> Command {
 }
 
 /// Writes the reply to DELEX with a condition. Unlike other commands, it gives no WRONGTYPE in Redis.
-fn write_delex(answer: &Answer, out: &mut Writer<'_>) {
+fn write_delex(answer: &Answer, out: &mut ReplyWriter<'_>) {
     match answer {
         Answer::Failed(Failure::WrongType) => {
             out.error("ERR Key should be of string type if conditions are specified")
@@ -320,7 +320,7 @@ fn msetex(call: &mut Invocation<'_>) -> PlanResult {
     }
 
     let from = 2 + 2 * count;
-    let options = Options::of(call, from, Grammar::Set)?;
+    let options = SetOptions::of(call, from, Grammar::Set)?;
     let expiry = options.parse_expiry(call)?.unwrap_or(Expiry::Never);
     if options.get || !matches!(options.condition, None | Some(IfAbsent | IfPresent)) {
         return Err(SYNTAX);
@@ -340,7 +340,7 @@ fn set(call: &mut Invocation<'_>) -> PlanResult {
         return execute(Command::set(key, value), ReplyShape::Ok);
     }
 
-    let options = Options::of(call, 3, Grammar::Set)?;
+    let options = SetOptions::of(call, 3, Grammar::Set)?;
     let expiry = options.parse_expiry(call)?.unwrap_or(Expiry::Never);
     let condition = options.condition.unwrap_or(Always);
     let set = conditional_set(key.clone(), value, expiry, condition);
@@ -425,7 +425,7 @@ fn increment_float(call: &mut Invocation<'_>) -> PlanResult {
 
     // The command fails in any case, but as in Redis, the error for a non-numeric value takes
     // precedence.
-    let write = |answer: &Answer, out: &mut Writer<'_>| match answer {
+    let write = |answer: &Answer, out: &mut ReplyWriter<'_>| match answer {
         Answer::Item(Some(item)) if Decimal::parse(&item.value).is_none() => {
             out.error("ERR value is not a valid float")
         }

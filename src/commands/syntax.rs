@@ -13,19 +13,19 @@
 
 use std::iter::Peekable;
 
-use crate::types::Facts;
+use crate::types::CommandFacts;
 
 /// An argument, or a group of arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Argument {
-    pub form: Form,
+    pub form: ArgumentForm,
     pub is_optional: bool,
     pub is_repeated: bool,
 }
 
 /// The kinds of arguments that COMMAND DOCS knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Form {
+pub enum ArgumentForm {
     /// Any value, with the name of its placeholder.
     Value(&'static str),
     /// This literal keyword.
@@ -37,26 +37,26 @@ pub enum Form {
 }
 
 impl Argument {
-    fn of(form: Form) -> Self {
+    fn of(form: ArgumentForm) -> Self {
         Self { form, is_optional: false, is_repeated: false }
     }
 
     /// Makes one argument of several. A single one needs no group around it.
-    fn group(mut inner: Vec<Self>, form: fn(Vec<Self>) -> Form) -> Self {
+    fn group(mut inner: Vec<Self>, form: fn(Vec<Self>) -> ArgumentForm) -> Self {
         if inner.len() == 1 { inner.remove(0) } else { Self::of(form(inner)) }
     }
 
     /// The name for COMMAND DOCS. A group is named after its first word.
     pub fn name(&self) -> String {
         match &self.form {
-            Form::Value(word) | Form::Token(word) => word.to_lowercase(),
-            Form::Block(inner) | Form::OneOf(inner) => inner[0].name(),
+            ArgumentForm::Value(word) | ArgumentForm::Token(word) => word.to_lowercase(),
+            ArgumentForm::Block(inner) | ArgumentForm::OneOf(inner) => inner[0].name(),
         }
     }
 }
 
 /// Returns the arguments that follow the name of a command.
-pub fn arguments_of(command: &Facts) -> Vec<Argument> {
+pub fn arguments_of(command: &CommandFacts) -> Vec<Argument> {
     parse(&command.syntax[command.name.len()..])
 }
 
@@ -85,9 +85,9 @@ fn sequence(pieces: &mut Peekable<impl Iterator<Item = &'static str>>) -> Vec<Ar
             }
             "<" => arguments.push(choices(pieces, ">")),
             _ if piece.contains(char::is_lowercase) => {
-                arguments.push(Argument::of(Form::Value(piece)));
+                arguments.push(Argument::of(ArgumentForm::Value(piece)));
             }
-            _ => arguments.push(Argument::of(Form::Token(piece))),
+            _ => arguments.push(Argument::of(ArgumentForm::Token(piece))),
         }
     }
     arguments
@@ -97,12 +97,12 @@ fn sequence(pieces: &mut Peekable<impl Iterator<Item = &'static str>>) -> Vec<Ar
 fn choices(pieces: &mut Peekable<impl Iterator<Item = &'static str>>, end: &str) -> Argument {
     let mut choices = Vec::new();
     loop {
-        let mut choice = Argument::group(sequence(pieces), Form::Block);
+        let mut choice = Argument::group(sequence(pieces), ArgumentForm::Block);
         choice.is_repeated |= pieces.next_if_eq(&"...").is_some();
         choices.push(choice);
         if pieces.next_if_eq(&"|").is_none() {
             assert_eq!(pieces.next(), Some(end), "a bracket isn't closed");
-            return Argument::group(choices, Form::OneOf);
+            return Argument::group(choices, ArgumentForm::OneOf);
         }
     }
 }
@@ -110,7 +110,7 @@ fn choices(pieces: &mut Peekable<impl Iterator<Item = &'static str>>, end: &str)
 /// Appends an optional argument. If it only repeats those before it, they become one.
 fn push_optional(arguments: &mut Vec<Argument>, mut optional: Argument) {
     let once = match &optional.form {
-        Form::Block(inner) => inner.clone(),
+        ArgumentForm::Block(inner) => inner.clone(),
         form => vec![Argument::of(form.clone())],
     };
     if optional.is_repeated && arguments.ends_with(&once) {
@@ -128,10 +128,10 @@ mod tests {
     fn shown(arguments: &[Argument]) -> Vec<String> {
         let show = |argument: &Argument| {
             let form = match &argument.form {
-                Form::Value(name) => name.to_string(),
-                Form::Token(token) => format!("'{token}'"),
-                Form::Block(inner) => format!("({})", shown(inner).join(" ")),
-                Form::OneOf(inner) => format!("({})", shown(inner).join("/")),
+                ArgumentForm::Value(name) => name.to_string(),
+                ArgumentForm::Token(token) => format!("'{token}'"),
+                ArgumentForm::Block(inner) => format!("({})", shown(inner).join(" ")),
+                ArgumentForm::OneOf(inner) => format!("({})", shown(inner).join("/")),
             };
             let mark = match (argument.is_optional, argument.is_repeated) {
                 (false, false) => "",
@@ -165,9 +165,9 @@ mod tests {
     fn fewest_args(argument: &Argument) -> usize {
         match &argument.form {
             _ if argument.is_optional => 0,
-            Form::Value(_) | Form::Token(_) => 1,
-            Form::Block(inner) => inner.iter().map(fewest_args).sum(),
-            Form::OneOf(inner) => inner.iter().map(fewest_args).min().unwrap(),
+            ArgumentForm::Value(_) | ArgumentForm::Token(_) => 1,
+            ArgumentForm::Block(inner) => inner.iter().map(fewest_args).sum(),
+            ArgumentForm::OneOf(inner) => inner.iter().map(fewest_args).min().unwrap(),
         }
     }
 

@@ -18,7 +18,7 @@ use crate::request::operation;
 use crate::request::syntax::{CommandError, SYNTAX, wrong_arity};
 use crate::request::{Category, Command, Declaration, Operation};
 use crate::types::base::limit_errors::TOO_MANY_COMMAND_NAMES;
-use crate::types::{self, Args, Definition, Facts, Flags, commands};
+use crate::types::{self, Args, CommandFacts, Definition, Flags, commands};
 use crate::util::format::Format;
 
 /// No name in the table is longer.
@@ -115,7 +115,8 @@ fn of_operation(definition: &operation::Definition) -> Spec {
     let declaration = definition.declaration;
     let usage = definition.usage.replace("KEY", "key");
     let syntax = format!("{} {usage}", declaration.name.to_uppercase()).leak();
-    let mut facts = Facts::new(declaration, syntax, definition.id.0.name(), definition.format);
+    let mut facts =
+        CommandFacts::new(declaration, syntax, definition.id.0.name(), definition.format);
     facts.flags.set(Flags::GROWS, definition.code.grows());
 
     Spec::new(facts, |call| {
@@ -134,7 +135,7 @@ fn with_subcommands(family: &[Spec]) -> Spec {
     let derive = |name: &'static str, arity, categories, summary| {
         let declaration = Declaration { name, arity, categories, keys: &[], summary };
         let syntax = name.to_uppercase().replace('|', " ").leak();
-        let mut facts = Facts::new(declaration, syntax, last.group, Spec::FIRST_FORMAT);
+        let mut facts = CommandFacts::new(declaration, syntax, last.group, Spec::FIRST_FORMAT);
         // A script can ask for help only about commands that don't need the data.
         let helps_scripts =
             family.iter().all(|spec| spec.has(Flags::LOCAL) && !spec.has(Flags::NO_SCRIPT));

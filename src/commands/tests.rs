@@ -71,10 +71,10 @@ fn a_request_needs_the_format_in_the_row_of_its_command() {
     let mut count = 0;
     for spec in table::each() {
         let args = Args::of(shortest_call(spec).into_iter().map(str::as_bytes));
-        let mut session = Session::new(Limits::default(), 1, 1);
+        let mut session = CommandSession::new(Limits::default(), 1, 1);
         let action = session.begin(Input { args, packed: None }, &mut NoNode::default());
         // Subscriptions to the channels of Sentinel stay in the router, and work in every format.
-        if let Some(Action::Request(request)) = action
+        if let Some(SessionAction::Request(request)) = action
             && !spec.has(Flags::SUBSCRIBES)
         {
             assert_eq!(request.format(), spec.since, "{}", spec.name);

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::keys;
-use super::peek::Part;
-use super::plan::{Continuation, Invocation, Plan, PlanResult, Spec, Step, batch_request};
+use super::peek::ByteRange;
+use super::plan::{Continuation, Invocation, Plan, PlanResult, PlanStep, Spec, batch_request};
 use super::reply::shape::ReplyShape;
 use super::state::{
-    BeforeExec, DiskQuery, Exec, Queued, State, Transaction, UsageQuery, UsageStage,
+    BeforeExec, ClientState, DiskQuery, Exec, Queued, Transaction, UsageQuery, UsageStage,
 };
 use crate::acl::Calls;
 use crate::request::syntax::CommandError;
@@ -91,7 +91,7 @@ fn watch(call: &mut Invocation<'_>) -> PlanResult {
         }
     };
 
-    let mut reads = Vec::from_iter(keys.iter().map(|key| Part::NONE.read(call, key.clone())));
+    let mut reads = Vec::from_iter(keys.iter().map(|key| ByteRange::NONE.read(call, key.clone())));
     // A final EXISTS tells the router to keep more watched keys than it usually does.
     let total = call.state.watched.len() + keys.len();
     if total > USUAL_WATCHED_KEYS.max(keys.len())
@@ -190,7 +190,7 @@ fn exec(call: &mut Invocation<'_>) -> PlanResult {
 }
 
 /// Returns the step that executes the batch of a transaction, which is made of these `calls`.
-pub fn send(batch: Batch, calls: Calls, exec: Exec, state: &mut State) -> Step {
+pub fn send(batch: Batch, calls: Calls, exec: Exec, state: &mut ClientState) -> PlanStep {
     state.calls = calls;
     let request = Request::Run { batch, consistency: state.settings.consistency, session: None };
     (request, Continuation::Exec(Box::new(exec)))
@@ -360,13 +360,13 @@ fn cancels_transaction(error: &CommandError) -> bool {
     limit_errors::is_limit(&error.0)
 }
 
-fn is_import(state: &State) -> bool {
+fn is_import(state: &ClientState) -> bool {
     let first = state.transaction.as_ref().and_then(|transaction| transaction.calls.first());
     first.is_some_and(|(command, _)| import::is_step(command))
 }
 
 /// Makes EXEC fail, because a command was refused. If that is EXEC, the transaction ends here.
-pub fn reject(state: &mut State, args: &Args, error: CommandError) -> CommandError {
+pub fn reject(state: &mut ClientState, args: &Args, error: CommandError) -> CommandError {
     if args.is(0, "exec") {
         state.discard();
         let reason = error.0.trim_start_matches("ERR ");

@@ -14,7 +14,7 @@
 use super::data::hasher::Hasher;
 use super::entries::command::{Action, Proposal};
 use super::execution::call::ROW_COST_BYTES;
-use super::execution::execute::{COMMAND_COST_BYTES, Execution, Progress};
+use super::execution::execute::{COMMAND_COST_BYTES, Execution, ExecutionState};
 use super::execution::job::{Job, LongCall};
 use super::sessions::SessionDecision;
 use super::state::{Exchange, Fsm, MAX_EXPIRED_PER_ENTRY, Unfinished};
@@ -53,7 +53,8 @@ impl Fsm {
                 self.run(index, batch, None, max_bytes)?
             }
             Action::Run { batch, session } => {
-                self.unfinished = may_pause(batch).then(|| self.begin_entry(Progress::default()));
+                self.unfinished =
+                    may_pause(batch).then(|| self.begin_entry(ExecutionState::default()));
                 self.advance_log_time(proposal.stamp_ms);
 
                 // A shard refuses a batch that needs data which it doesn't serve.
@@ -67,7 +68,7 @@ impl Fsm {
             Action::Scripted { batch, reply, seed, write_id } => {
                 self.last_work_bytes = 0;
                 if !self.is_applying() {
-                    self.unfinished = Some(self.begin_entry(Progress::of_script(*seed)));
+                    self.unfinished = Some(self.begin_entry(ExecutionState::of_script(*seed)));
                     self.advance_log_time(proposal.stamp_ms);
                 }
 
@@ -136,7 +137,7 @@ impl Fsm {
     ) -> Option<Reply> {
         self.last_work_bytes = 0;
         if !self.is_applying() {
-            self.unfinished = Some(self.begin_entry(Progress::default()));
+            self.unfinished = Some(self.begin_entry(ExecutionState::default()));
             match change {
                 Change::Port(..) => self.advance_log_time_if_used(stamp_ms),
                 _ => self.advance_log_time(stamp_ms),
@@ -164,7 +165,7 @@ impl Fsm {
         Reply::SessionOpened { session }
     }
 
-    fn begin_entry(&self, progress: Progress) -> Unfinished {
+    fn begin_entry(&self, progress: ExecutionState) -> Unfinished {
         Unfinished {
             hash_before: self.contents_hash(),
             keys_before: self.keys(),

@@ -91,7 +91,7 @@ pub enum SessionDecision {
 /// two differ by at most the window. `memory_bytes` and `hash` cover exactly the entries of
 /// `executed`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Session {
+struct StoredSession {
     /// The id of the user who has opened the session. Other users could read its replies, or use up
     /// its sequence numbers, so the leader refuses their writes.
     owner: u64,
@@ -105,7 +105,7 @@ struct Session {
     hash: u64,
 }
 
-impl Session {
+impl StoredSession {
     fn new(index: u64, now_ms: u64) -> Self {
         Self {
             owner: 0,
@@ -237,7 +237,7 @@ struct Share {
 /// the sums over all sessions. `shares` has exactly the users with a session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sessions {
-    sessions: BTreeMap<u64, Arc<Session>>,
+    sessions: BTreeMap<u64, Arc<StoredSession>>,
     by_use: ByUse,
     shares: BTreeMap<u64, Share>,
     /// The highest id that has ended during the present entry, or 0.
@@ -257,7 +257,7 @@ impl Sessions {
         limits: &SessionLimits,
         format: Format,
     ) {
-        self.insert(id, Arc::new(Session { owner, ..Session::new(index, now_ms) }));
+        self.insert(id, Arc::new(StoredSession { owner, ..StoredSession::new(index, now_ms) }));
         self.evict(owner, limits, format);
     }
 
@@ -392,7 +392,7 @@ impl Sessions {
         self.by_use.first().map(|&(_, id)| id)
     }
 
-    fn insert(&mut self, id: u64, session: Arc<Session>) {
+    fn insert(&mut self, id: u64, session: Arc<StoredSession>) {
         self.memory_bytes += session.memory_bytes;
         self.hash = self.hash.wrapping_add(session.state_hash(id));
         self.by_use.insert((session.last_used_index, id));
@@ -410,7 +410,7 @@ impl Sessions {
         }
     }
 
-    fn remove(&mut self, id: u64) -> Option<Arc<Session>> {
+    fn remove(&mut self, id: u64) -> Option<Arc<StoredSession>> {
         let session = self.sessions.remove(&id)?;
         self.memory_bytes -= session.memory_bytes;
         self.hash = self.hash.wrapping_sub(session.state_hash(id));
@@ -426,7 +426,7 @@ impl Sessions {
     }
 
     /// Changes a session, and updates the sums.
-    fn update<T>(&mut self, id: u64, update: impl FnOnce(&mut Session) -> T) -> Option<T> {
+    fn update<T>(&mut self, id: u64, update: impl FnOnce(&mut StoredSession) -> T) -> Option<T> {
         let mut session = self.remove(id)?;
         let result = update(Arc::make_mut(&mut session));
         self.insert(id, session);
@@ -434,6 +434,6 @@ impl Sessions {
     }
 }
 
-fn is_idle(session: &Session, now_ms: u64, limits: &SessionLimits) -> bool {
+fn is_idle(session: &StoredSession, now_ms: u64, limits: &SessionLimits) -> bool {
     now_ms.saturating_sub(session.last_used_ms) >= limits.idle_ms
 }

@@ -8,7 +8,7 @@ use super::data::{hash, item};
 use super::entries::command::to_wall_ms;
 use super::entries::limits::Limits;
 use super::entries::memory::MemorySettings;
-use super::execution::execute::Progress;
+use super::execution::execute::ExecutionState;
 use super::sessions::Sessions;
 use crate::acl::Users;
 use crate::request::event::Event;
@@ -47,7 +47,7 @@ pub(super) struct Unfinished {
     pub memory_bytes_before: u64,
     /// The number of recorded events that belong to earlier entries.
     pub events_before: usize,
-    pub progress: Progress,
+    pub progress: ExecutionState,
     pub exchange: Exchange,
     /// The write of a session whose reply has to be kept for retries.
     pub record_as: Option<SessionStamp>,

@@ -10,7 +10,7 @@ use parking_lot::MutexGuard;
 
 use super::Engine;
 use super::host::{Host, Mode, Oom, Stop};
-use super::stack::{Run, Setting};
+use super::stack::{RunningBatch, Setting};
 use crate::acl::{Calls, Denial};
 use crate::commands::context::limits::Limits;
 use crate::commands::context::node_context::{NoNode, NodeContext};
@@ -20,8 +20,8 @@ use crate::commands::plan::{
     Continuation, Invocation, Plan, PlanResult, Planner, ShownToScript, Spec, batch_request,
 };
 use crate::commands::reply::shape::write_error;
-use crate::commands::reply::writer::{Dialect, Writer, value_of};
-use crate::commands::state::State;
+use crate::commands::reply::writer::{Dialect, ReplyWriter, value_of};
+use crate::commands::state::ClientState;
 use crate::commands::{permissions, table};
 use crate::request::Declaration;
 use crate::request::syntax::{CommandError, OUT_OF_MEMORY};
@@ -33,15 +33,15 @@ use crate::util::format::Format;
 
 /// Runs a client's command that needs Lua, such as EVAL, FCALL or SCRIPT LOAD. The commands of the
 /// script run on a virtual connection, which begins in the client's database.
-pub fn run(engine: &mut Engine, call: &Call, run: &Rc<Run>) -> Result<Value, Stop> {
+pub fn run(engine: &mut Engine, call: &Call, run: &Rc<RunningBatch>) -> Result<Value, Stop> {
     let client_id = 0;
     let seed = run.setting.unix_ms;
-    let mut state = State::new(client_id, seed);
+    let mut state = ClientState::new(client_id, seed);
     state.settings.db = call.db();
     state.dialect = Dialect::Tokens;
     let Setting { clock, unix_ms, run: (node, run_number), .. } = &run.setting;
     let shown = ShownToScript { unix_us: clock.next_us(*unix_ms), node: *node, run: *run_number };
-    let caller = Rc::new(Caller {
+    let caller = Rc::new(ScriptConnection {
         run: run.clone(),
         state: RefCell::new(state),
         shown,
@@ -67,9 +67,9 @@ pub fn run(engine: &mut Engine, call: &Call, run: &Rc<Run>) -> Result<Value, Sto
 }
 
 /// The virtual connection on which a script runs its commands.
-struct Caller {
-    run: Rc<Run>,
-    state: RefCell<State>,
+struct ScriptConnection {
+    run: Rc<RunningBatch>,
+    state: RefCell<ClientState>,
     shown: ShownToScript,
     has_written: Cell<bool>,
 }
@@ -121,7 +121,7 @@ fn look_up(args: &Args) -> Result<&'static Spec, &'static str> {
     }
 }
 
-impl Caller {
+impl ScriptConnection {
     /// Checks whether the script's client has the permissions for a command.
     fn check_permissions(&self, spec: &Spec, args: &Args) -> Result<(), Denial> {
         let users = &self.run.setting.users;
@@ -169,7 +169,7 @@ impl Caller {
         };
 
         let mut tokens = BytesMut::new();
-        let out = &mut Writer { bytes: &mut tokens, dialect: Dialect::Tokens };
+        let out = &mut ReplyWriter { bytes: &mut tokens, dialect: Dialect::Tokens };
         while let Some((Request::Run { batch, .. }, continuation)) = next_request.take() {
             match (self.submit(spec, batch)?, continuation) {
                 (Err(denial), _) => return Ok(denial),
@@ -206,7 +206,7 @@ fn only_value(reply: Reply) -> Result<Value, Stop> {
     error(REPLY_TOO_LARGE)
 }
 
-impl Host for Caller {
+impl Host for ScriptConnection {
     fn call(&self, args: Args, mode: Mode) -> Result<Value, Stop> {
         let spec = match look_up(&args) {
             Ok(spec) => spec,

@@ -12,7 +12,7 @@ use mlua::{BString, Error, RegistryKey, Result, Table};
 
 use super::host::{Host, Mode, Oom};
 use super::natives::sha1;
-use super::sandbox::{Sandbox, Source};
+use super::sandbox::{Sandbox, SourceKind};
 use crate::request::syntax::{NOT_AN_INTEGER, OUT_OF_MEMORY};
 use crate::request::{Call, Value};
 use crate::types::base::limit_errors::{LIBRARIES_TOO_LARGE, SOURCE_TOO_LONG};
@@ -164,7 +164,7 @@ impl Interpreter {
             let Some(source) = source else { return refuse(NO_SCRIPT) };
             self.own(&[b"_putscript", &digest, source, b"eval"])?;
         }
-        self.invoke(call, &digest, (Source::Script, &digest), keys)
+        self.invoke(call, &digest, (SourceKind::Script, &digest), keys)
     }
 
     /// Returns whether the source of a compiled script is stored, and keeps it from being evicted.
@@ -205,7 +205,7 @@ impl Interpreter {
         let source = source.or(stored.text()).unwrap_or_default();
         let (flags, code) = shebang::of_script(source).or_else(refuse)?;
 
-        let function = self.sandbox.compile(code, Source::Script)?;
+        let function = self.sandbox.compile(code, SourceKind::Script)?;
         let function = self.sandbox.state.lua.create_registry_value(function)?;
         self.cache.insert(digest.to_vec(), Compiled::new(function, flags));
         Ok(())
@@ -223,10 +223,16 @@ impl Interpreter {
             self.compile_library(source.text().unwrap_or_default(), &mut loaded)?;
             self.cache.extend(loaded.cache);
         }
-        self.invoke(call, &id, (Source::Library, &call.args()[1]), keys)
+        self.invoke(call, &id, (SourceKind::Library, &call.args()[1]), keys)
     }
 
-    fn invoke(&self, call: &Call, id: &[u8], name: (Source, &[u8]), keys: usize) -> Result<Value> {
+    fn invoke(
+        &self,
+        call: &Call,
+        id: &[u8],
+        name: (SourceKind, &[u8]),
+        keys: usize,
+    ) -> Result<Value> {
         let Some(Compiled { function, flags, .. }) = self.cache.get(id) else {
             return refuse(NOT_FOUND);
         };

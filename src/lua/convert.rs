@@ -14,7 +14,7 @@ use std::ops::Range;
 use mlua::ffi::{self, LUA_TBOOLEAN, LUA_TNIL, LUA_TNUMBER, LUA_TSTRING, LUA_TTABLE, lua_State};
 use smallvec::SmallVec;
 
-use super::guard::{Guard, MAX_ARGUMENT_BYTES, NO_BUFFERS, unwind};
+use super::guard::{MAX_ARGUMENT_BYTES, NO_BUFFERS, ResourceLimits, unwind};
 use crate::request::value::{MAX_LEVELS, Token, Value};
 use crate::types::hidden::scripts::number_text;
 use crate::types::{Args, Budget};
@@ -68,7 +68,7 @@ pub unsafe fn push_args(state: *mut lua_State, args: &Args, positions: Range<usi
     unsafe {
         ffi::lua_createtable(state, positions.len() as c_int, 0);
         for (i, index) in positions.zip(1..) {
-            if !Guard::of(state).step() {
+            if !ResourceLimits::of(state).step() {
                 unwind(state);
             }
             push_string(state, &args[i]);
@@ -96,7 +96,7 @@ pub unsafe fn to_args(state: *mut lua_State) -> Result<Args, &'static str> {
             return Err("ERR Please specify at least one argument for this redis lib call");
         }
         if args.iter().map(|arg| arg.len()).sum::<usize>() > MAX_ARGUMENT_BYTES {
-            Guard::of(state).halt(NO_BUFFERS);
+            ResourceLimits::of(state).halt(NO_BUFFERS);
             return Err(NO_BUFFERS);
         }
     }
@@ -125,7 +125,7 @@ unsafe fn push_packed(state: *mut lua_State, rest: &mut &[u8]) {
 unsafe fn push_token(state: *mut lua_State, token: Token, rest: &mut &[u8]) {
     // SAFETY: `push_reply` has made room on the stack, and a token has no destructor.
     unsafe {
-        let guard = Guard::of(state);
+        let guard = ResourceLimits::of(state);
         let resp3 = guard.mode.get().resp3;
         if !guard.step() {
             unwind(state);
@@ -180,7 +180,7 @@ unsafe fn push_token(state: *mut lua_State, token: Token, rest: &mut &[u8]) {
 pub unsafe fn pop_reply(state: *mut lua_State, out: &mut Vec<u8>, level: usize) {
     // SAFETY: The caller follows the rules of this module. A string is copied before it is popped.
     unsafe {
-        let guard = Guard::of(state);
+        let guard = ResourceLimits::of(state);
         let top = ffi::lua_gettop(state);
         match ffi::lua_type(state, -1) {
             LUA_TSTRING => Token::Bytes(string_at(state, -1)).encode(out),
@@ -213,7 +213,7 @@ unsafe fn encode_table(state: *mut lua_State, out: &mut Vec<u8>, level: usize) {
     // that this function owns is alive during a call that can raise an error.
     unsafe {
         ffi::luaL_checkstack(state, 4, std::ptr::null());
-        Guard::of(state).tick();
+        ResourceLimits::of(state).tick();
 
         // A table with one of these fields stands for a value without elements.
         let line = || one_line(string_at(state, -1));
@@ -237,7 +237,7 @@ unsafe fn encode_table(state: *mut lua_State, out: &mut Vec<u8>, level: usize) {
         }
 
         if level == MAX_LEVELS {
-            Guard::of(state).halt(TOO_DEEP);
+            ResourceLimits::of(state).halt(TOO_DEEP);
             return Token::Null.encode(out);
         }
 

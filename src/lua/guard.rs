@@ -41,7 +41,7 @@ const MAX_INTERVAL: usize = 100;
 const STEPS_PER_TICK: u8 = 64;
 
 /// The facts about a Lua state and its running script. Every callback can reach them.
-pub struct Guard {
+pub struct ResourceLimits {
     pub host: RefCell<Option<Rc<dyn Host>>>,
     /// A state that was stopped is never used again.
     pub stop: OnceCell<Stop>,
@@ -71,7 +71,7 @@ pub struct Guard {
 /// A Lua state with its guard.
 pub struct Guarded {
     pub lua: Lua,
-    pub guard: Rc<Guard>,
+    pub guard: Rc<ResourceLimits>,
 }
 
 impl Guarded {
@@ -87,7 +87,7 @@ impl Guarded {
         unsafe {
             lua.exec_raw::<()>((), |state| main = state)?;
             let inner_allocate = ffi::lua_getallocf(main, &mut inner_argument);
-            let guard = Rc::new(Guard {
+            let guard = Rc::new(ResourceLimits {
                 host: None.into(),
                 stop: OnceCell::new(),
                 mode: Mode { resp3: false, may_write: false, oom: Oom::Refuse }.into(),
@@ -152,7 +152,7 @@ impl Drop for Guarded {
     }
 }
 
-impl Guard {
+impl ResourceLimits {
     /// # Safety
     /// The state is a thread of a [`Guarded`], which outlives the result.
     pub unsafe fn of<'a>(state: *mut lua_State) -> &'a Self {
@@ -235,7 +235,7 @@ pub unsafe fn unwind(state: *mut lua_State) -> ! {
 unsafe extern "C-unwind" fn hook(state: *mut lua_State, _: *mut ffi::lua_Debug) {
     // SAFETY: Only guarded states get this hook, and it owns no value with a destructor.
     unsafe {
-        let guard = Guard::of(state);
+        let guard = ResourceLimits::of(state);
         if !guard.tick() {
             unwind(state);
         }
@@ -259,7 +259,7 @@ unsafe extern "C" fn allocate(
 ) -> *mut c_void {
     // SAFETY: `Guarded::new` has set the guard as the argument, and `drop` removes the allocator
     // first.
-    let guard: &Guard = unsafe { &*guard.cast() };
+    let guard: &ResourceLimits = unsafe { &*guard.cast() };
     if guard.ticks_for_memory.get() {
         guard.step();
     }
@@ -309,7 +309,7 @@ unsafe extern "C-unwind" fn read(
     // valid place for the length.
     unsafe {
         let rest: &mut &[u8] = &mut *rest.cast();
-        *length = if Guard::of(state).tick() { rest.len().min(64) } else { 0 };
+        *length = if ResourceLimits::of(state).tick() { rest.len().min(64) } else { 0 };
         rest.split_off(..*length).unwrap_or_default().as_ptr().cast()
     }
 }

@@ -28,7 +28,7 @@ pub(super) fn install(
     tick: Rc<dyn Fn() -> mlua::Result<()>>,
     halt: Box<dyn Fn(&str) -> mlua::Error>,
 ) -> mlua::Result<()> {
-    let context = call::Context::new(lua, tick.clone(), halt)?;
+    let context = call::LibraryContext::new(lua, tick.clone(), halt)?;
     let tick = lua.create_function(move |_, ()| tick())?;
 
     stack::install(lua, &tick)?;

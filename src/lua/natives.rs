@@ -13,7 +13,7 @@ use mlua::ffi::{self, lua_State, lua_upvalueindex};
 use mlua::{BorrowedBytes, Result, Table};
 
 use super::convert::{push_reply, to_args};
-use super::guard::{Guard, Guarded, NO_BUFFERS, set_interval};
+use super::guard::{Guarded, NO_BUFFERS, ResourceLimits, set_interval};
 use super::host::{Host, Mode, Stop};
 use crate::request::Value;
 use crate::types::Args;
@@ -79,7 +79,7 @@ pub fn table(Guarded { lua, guard: shared }: &Guarded, seed: u64) -> Result<Tabl
     Ok(table)
 }
 
-pub fn sha1(guard: &Guard, text: &[u8]) -> String {
+pub fn sha1(guard: &ResourceLimits, text: &[u8]) -> String {
     let mut hash = sha1_smol::Sha1::new();
     for chunk in text.chunks(4096) {
         if !guard.step() {
@@ -99,7 +99,7 @@ unsafe fn command(
     // SAFETY: Lua passes a thread of a guarded state. The guard owns the reply while an error can
     // be raised, and nothing replaces it during `push_reply`.
     unsafe {
-        let guard = Guard::of(state);
+        let guard = ResourceLimits::of(state);
         guard.tick();
         let ask = |args| guard.ask(|host| run(host, args, guard.mode.get()));
         guard.reply.set(match to_args(state) {
@@ -176,7 +176,7 @@ unsafe extern "C-unwind" fn watch(state: *mut lua_State) -> c_int {
 /// Stops a script whose library function has exceeded the limit on buffers.
 unsafe extern "C-unwind" fn exhaust(state: *mut lua_State) -> c_int {
     // SAFETY: Lua passes a thread of a guarded state.
-    unsafe { Guard::of(state) }.halt(NO_BUFFERS);
+    unsafe { ResourceLimits::of(state) }.halt(NO_BUFFERS);
     0
 }
 
@@ -191,7 +191,7 @@ pub unsafe extern "C-unwind" fn note_line(state: *mut lua_State) -> c_int {
                 && ffi::lua_getinfo(state, c"Sl".as_ptr(), &mut frame) != 0
                 && CStr::from_ptr(frame.source).to_bytes().starts_with(b"@user_")
         });
-        Guard::of(state).error_line.set(is_found.then_some(frame.currentline));
+        ResourceLimits::of(state).error_line.set(is_found.then_some(frame.currentline));
     }
     1
 }

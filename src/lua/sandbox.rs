@@ -11,7 +11,7 @@ use mlua::{
 };
 
 use super::convert::{one_line, pop_reply, push_args, push_field, string_at};
-use super::guard::{Guard, Guarded, NO_BUFFERS};
+use super::guard::{Guarded, NO_BUFFERS, ResourceLimits};
 use super::host::Host;
 use super::{libraries, natives};
 use crate::request::value::{Token, Value};
@@ -22,12 +22,12 @@ use crate::types::hidden::shebang::BAD_NAME;
 
 /// The kind of a source. A script gets its keys and arguments as globals, a function as parameters.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Source {
+pub enum SourceKind {
     Script,
     Library,
 }
 
-impl Source {
+impl SourceKind {
     fn name(self) -> &'static CStr {
         if self == Self::Script { c"@user_script" } else { c"@user_function" }
     }
@@ -61,14 +61,14 @@ impl Sandbox {
         Ok(Self { globals, environment, load_library, state })
     }
 
-    pub fn guard(&self) -> &Guard {
+    pub fn guard(&self) -> &ResourceLimits {
         &self.state.guard
     }
 
-    pub fn compile(&self, text: &[u8], source: Source) -> Result<Function> {
+    pub fn compile(&self, text: &[u8], source: SourceKind) -> Result<Function> {
         let context = match source {
-            Source::Script => "ERR Error compiling script (new function)",
-            Source::Library => "ERR Error compiling function",
+            SourceKind::Script => "ERR Error compiling script (new function)",
+            SourceKind::Library => "ERR Error compiling function",
         };
         let function = or_error(self.state.compile(text, source.name())?, context)?;
         function.set_environment(self.environment.clone())?;
@@ -77,7 +77,7 @@ impl Sandbox {
 
     /// Runs the source of a library, and returns the named arguments of each `register_function`.
     pub fn load_library(&self, text: &[u8]) -> Result<Table> {
-        let chunk = self.compile(text, Source::Library)?;
+        let chunk = self.compile(text, SourceKind::Library)?;
         or_error(self.load_library.call(chunk)?, "ERR Error registering functions")
     }
 
@@ -86,7 +86,7 @@ impl Sandbox {
     pub fn call(
         &self,
         function: &RegistryKey,
-        (source, name): (Source, &[u8]),
+        (source, name): (SourceKind, &[u8]),
         args: &Args,
         keys: usize,
     ) -> Result<Value> {
@@ -114,7 +114,7 @@ impl Sandbox {
             push_args(state, args, FIRST_KEY..FIRST_KEY + keys);
             push_args(state, args, FIRST_KEY + keys..args.len());
             // A script gets the two lists as KEYS and ARGV, and a library's function as parameters.
-            if source == Source::Script {
+            if source == SourceKind::Script {
                 pop_into_globals();
             }
 
@@ -166,7 +166,7 @@ unsafe fn describe_error(state: *mut ffi::lua_State) -> String {
             ffi::LUA_TTABLE if push_field(state, c"err", LUA_TSTRING) => {
                 return one_line(string_at(state, -1));
             }
-            ffi::LUA_TUSERDATA => return Guard::of(state).halt(NO_BUFFERS).to_string(),
+            ffi::LUA_TUSERDATA => return ResourceLimits::of(state).halt(NO_BUFFERS).to_string(),
             LUA_TSTRING | ffi::LUA_TNUMBER => string_at(state, -1),
             ffi::LUA_TNIL => b"nil",
             _ => b"unknown error",

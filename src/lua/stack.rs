@@ -18,7 +18,7 @@ use corosensei::{Coroutine, Yielder};
 use super::clock::ScriptClock;
 use super::host::Stop;
 use super::{Engine, calls};
-use crate::acl::{Calls, Claim, Denial, DisabledCommands, Users};
+use crate::acl::{AuthContext, Calls, Denial, DisabledCommands, Users};
 use crate::request::{Answer, Batch, Command, Declaration, Reply};
 use crate::util::format::Format;
 
@@ -45,7 +45,7 @@ pub struct Setting {
     pub users: Arc<Users>,
     pub disabled_commands: DisabledCommands,
     /// The client, and the commands of which its batch was made.
-    pub claim: Claim,
+    pub claim: AuthContext,
     /// The stamp of the batch, by the wall clock.
     pub unix_ms: u64,
     pub clock: Rc<ScriptClock>,
@@ -75,7 +75,7 @@ pub enum Need {
     /// The next turn, because the time of this one is over.
     Turn,
     /// The reply to these commands. The claim says how their reads count.
-    Reply(Batch, Claim),
+    Reply(Batch, AuthContext),
     /// The next batch, because the last one has this result.
     Batch(Result<Vec<Answer>, Stop>),
 }
@@ -105,13 +105,13 @@ impl Slice {
 }
 
 /// The node, as the code on the stack sees it during one batch.
-pub struct Run {
+pub struct RunningBatch {
     yielder: NonNull<Yielder<Resume, Need>>,
     slice: Rc<Slice>,
     pub setting: Setting,
 }
 
-impl Run {
+impl RunningBatch {
     fn suspend(&self, need: Need) -> Result<Reply, Stop> {
         // SAFETY: A run is owned only by the stack's function and by its engine, which is a local
         // of that function. The yielder is valid until the function returns.
@@ -124,12 +124,12 @@ impl Run {
     /// Executes commands on the speculative state. `calls` names the command of Redis that they
     /// stand for.
     pub fn execute(&self, batch: Batch, calls: Calls) -> Result<Reply, Stop> {
-        self.suspend(Need::Reply(batch, Claim { calls, ..self.setting.claim }))
+        self.suspend(Need::Reply(batch, AuthContext { calls, ..self.setting.claim }))
     }
 
     /// Checks the caller's permissions for a command, and for the batch that was built from it.
     pub fn check(&self, command: &'static Declaration, batch: &Batch) -> Result<(), Denial> {
-        let claim = Claim::new(self.setting.claim.login, Calls::One(command));
+        let claim = AuthContext::new(self.setting.claim.login, Calls::One(command));
         claim.check_batch(&self.setting.users, batch)
     }
 
@@ -164,7 +164,11 @@ impl Stack {
         let coroutine = Coroutine::with_stack(memory, move |yielder: &Yielder<_, _>, mut next| {
             let mut engine = Engine::default();
             while let Resume::Begin(commands, setting) = next {
-                let run = Rc::new(Run { yielder: yielder.into(), slice: shared.clone(), setting });
+                let run = Rc::new(RunningBatch {
+                    yielder: yielder.into(),
+                    slice: shared.clone(),
+                    setting,
+                });
                 let result = answer(&mut engine, commands, &run);
                 next = yielder.suspend(Need::Batch(result));
             }
@@ -202,7 +206,11 @@ fn reply_too_large() -> Stop {
     ))
 }
 
-fn answer(engine: &mut Engine, commands: Vec<Command>, run: &Rc<Run>) -> Result<Vec<Answer>, Stop> {
+fn answer(
+    engine: &mut Engine,
+    commands: Vec<Command>,
+    run: &Rc<RunningBatch>,
+) -> Result<Vec<Answer>, Stop> {
     let mut answers = Vec::new();
     let mut bytes = 0;
     for (command, called) in commands.into_iter().zip(run.setting.claim.calls.of_each_command()) {

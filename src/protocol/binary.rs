@@ -28,7 +28,7 @@ pub(crate) use encode::encode_call;
 pub use encode::{encode_classic, encode_request};
 pub use reply::{Awaited, Form, decode_reply};
 
-use super::calls::Caller;
+use super::calls::CallCodec;
 use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError};
 use crate::acl::Calls;
@@ -137,7 +137,7 @@ enum ReplyFormat {
     One,
     /// A frame with a list of answers.
     List,
-    /// A frame with the value that the [`Caller`] makes of the reply.
+    /// A frame with the value that the [`CallCodec`] makes of the reply.
     Call,
 }
 
@@ -158,7 +158,7 @@ pub struct BinaryCodec {
     limits: Limits,
     /// The formats of the replies that are not encoded yet, the oldest first.
     reply_formats: VecDeque<ReplyFormat>,
-    caller: Caller,
+    caller: CallCodec,
     /// Whether the authorisation of a CALL is pending.
     holds_call: bool,
 }
@@ -166,10 +166,10 @@ pub struct BinaryCodec {
 impl BinaryCodec {
     /// Creates a codec with these limits.
     pub fn new(limits: Limits) -> Self {
-        Self { limits, caller: Caller::new(limits, 0, 0), ..Self::default() }
+        Self { limits, caller: CallCodec::new(limits, 0, 0), ..Self::default() }
     }
 
-    pub(crate) fn with_caller(self, caller: Caller) -> Self {
+    pub(crate) fn with_caller(self, caller: CallCodec) -> Self {
         Self { caller, ..self }
     }
 

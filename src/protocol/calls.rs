@@ -17,7 +17,7 @@ pub use crate::commands::effect::Effect;
 use crate::commands::effect::facts_of_args;
 pub(crate) use crate::commands::effect::wait_of;
 use crate::commands::reply::writer::{Dialect, value_of};
-use crate::commands::{self, Action, Input, Session};
+use crate::commands::{self, CommandSession, Input, SessionAction};
 use crate::request::{
     Answer, Category, Consistency, DATABASES, Declaration, ErrorKind, Reply, Request, SessionStamp,
     Value,
@@ -64,31 +64,31 @@ impl Standalone {
 
 /// Turns the standalone commands of one connection into requests, and their replies into values.
 #[derive(Default)]
-pub(crate) struct Caller {
+pub(crate) struct CallCodec {
     limits: Limits,
     id: u64,
     seed: u64,
     /// The session, from the first command on. The lock only keeps the public codecs `Sync`.
-    session: Option<Box<Mutex<Session>>>,
+    session: Option<Box<Mutex<CommandSession>>>,
     /// The stamp that the client has given to the last command.
     stamp: Option<SessionStamp>,
 }
 
-impl std::fmt::Debug for Caller {
+impl std::fmt::Debug for CallCodec {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("Caller").finish_non_exhaustive()
     }
 }
 
-impl Caller {
-    /// Takes the arguments of [`Session::new`].
+impl CallCodec {
+    /// Takes the arguments of [`CommandSession::new`].
     pub fn new(limits: Limits, id: u64, seed: u64) -> Self {
         Self { limits, id, seed, session: None, stamp: None }
     }
 
-    fn session(&mut self) -> &mut Session {
+    fn session(&mut self) -> &mut CommandSession {
         let new = || {
-            let mut session = Session::new(self.limits, self.id, self.seed);
+            let mut session = CommandSession::new(self.limits, self.id, self.seed);
             session.state.dialect = Dialect::Tokens;
             Box::new(Mutex::new(session))
         };
@@ -135,10 +135,10 @@ impl Caller {
         let mut action = self.session().begin(input, node)?;
 
         match &mut action {
-            Action::Request(Request::Run { batch, session, .. }) if batch.is_write() => {
+            SessionAction::Request(Request::Run { batch, session, .. }) if batch.is_write() => {
                 *session = self.stamp;
             }
-            Action::Reply(bytes) | Action::DelayedReply(_, bytes) => {
+            SessionAction::Reply(bytes) | SessionAction::DelayedReply(_, bytes) => {
                 *bytes = encode(&reply_of(value_of(bytes.clone())), node);
             }
             _ => {}

@@ -53,7 +53,7 @@ use bytes::{Buf, Bytes, BytesMut};
 pub use access::HttpSettings;
 pub use json::result as result_json;
 
-use super::calls::Caller;
+use super::calls::CallCodec;
 use super::node_context::{CommandEvent, NodeContext};
 use super::{Codec, Decoded, Limits, MAX_REQUEST_LINE_BYTES, ProtocolError};
 use crate::acl::Calls;
@@ -62,7 +62,7 @@ use body::Body;
 use head::{Framing, Head, end_of_head};
 use reply::ReplyFormat;
 use response::{ConnectionHeader, Response, ResponseOptions};
-use routes::{Action, Route};
+use routes::{HttpAction, Route};
 
 /// The largest head of a request.
 const MAX_HEAD_BYTES: usize = 16 << 10;
@@ -149,7 +149,7 @@ pub struct HttpCodec {
     /// Number of input bytes that are known not to contain the end of the head.
     scanned_bytes: usize,
     partial: Option<PartialRequest>,
-    caller: Caller,
+    caller: CallCodec,
     /// How to write the response to the command whose authorisation is pending.
     awaiting_authorization: Option<ResponseOptions>,
     /// Whether the last decoded request ends the connection.
@@ -159,7 +159,7 @@ pub struct HttpCodec {
 impl HttpCodec {
     /// Creates a codec with these limits.
     pub fn new(limits: Limits) -> Self {
-        Self { limits, caller: Caller::new(limits, 0, 0), ..Self::default() }
+        Self { limits, caller: CallCodec::new(limits, 0, 0), ..Self::default() }
     }
 
     /// Creates a codec for a client of a node.
@@ -167,7 +167,7 @@ impl HttpCodec {
         Self { settings, is_loopback, ..Self::new(limits) }
     }
 
-    pub(crate) fn with_caller(self, caller: Caller) -> Self {
+    pub(crate) fn with_caller(self, caller: CallCodec) -> Self {
         Self { caller, ..self }
     }
 
@@ -231,12 +231,12 @@ impl HttpCodec {
     ) -> Option<Decoded> {
         let PartialRequest { route, options, .. } = partial;
         let response = match route.and_then(|route| route.action(body, &self.limits)) {
-            Ok(Action::Request(request, format)) => {
+            Ok(HttpAction::Request(request, format)) => {
                 self.is_closing = options.connection == ConnectionHeader::Close;
                 self.reply_formats.push_back((format, options));
                 return Some(Decoded::Request(request));
             }
-            Ok(Action::Call(call)) => match self.caller.begin(&call) {
+            Ok(HttpAction::Call(call)) => match self.caller.begin(&call) {
                 Ok(()) => return self.plan_call(options, node),
                 Err(why) => Response::error(400, &why),
             },

@@ -40,8 +40,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::acl::{Calls, Claim, Login, User};
-use crate::commands::Action;
+use crate::acl::{AuthContext, Calls, Login, User};
+use crate::commands::SessionAction;
 pub use crate::commands::context::limits::Limits;
 pub use crate::commands::context::protocol::Protocol;
 pub use crate::commands::context::{denial_log, node_context, slow_log};
@@ -107,14 +107,14 @@ pub enum Decoded {
     NoReply,
 }
 
-impl From<Action> for Decoded {
+impl From<SessionAction> for Decoded {
     #[inline]
-    fn from(action: Action) -> Self {
+    fn from(action: SessionAction) -> Self {
         match action {
-            Action::Request(request) => Self::Request(request),
-            Action::Reply(reply) => Self::EncodedReply(reply),
-            Action::DelayedReply(after, reply) => Self::DelayedReply(after, reply),
-            Action::NoReply => Self::NoReply,
+            SessionAction::Request(request) => Self::Request(request),
+            SessionAction::Reply(reply) => Self::EncodedReply(reply),
+            SessionAction::DelayedReply(after, reply) => Self::DelayedReply(after, reply),
+            SessionAction::NoReply => Self::NoReply,
         }
     }
 }
@@ -197,10 +197,10 @@ pub trait Codec {
     }
 
     /// The claim of the last request, if its sender has this login.
-    fn claim(&self, login: Login) -> Claim {
+    fn claim(&self, login: Login) -> AuthContext {
         let follows_readonly = self.follows_readonly();
         let no_touch = self.no_touch();
-        Claim { follows_readonly, no_touch, ..Claim::new(login, self.calls()) }
+        AuthContext { follows_readonly, no_touch, ..AuthContext::new(login, self.calls()) }
     }
 
     /// Whether the reply to the last request has to be encoded before the next one is decoded.

@@ -16,8 +16,8 @@ use bytes::BytesMut;
 use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError};
 use crate::acl::{Calls, User};
-use crate::commands::reply::writer::{Dialect, Writer};
-use crate::commands::{Session, table};
+use crate::commands::reply::writer::{Dialect, ReplyWriter};
+use crate::commands::{CommandSession, table};
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub use crate::old_paths::resp::*;
@@ -36,14 +36,14 @@ pub fn find_declaration(name: &[u8]) -> Option<&'static Declaration> {
 /// The server's side of a RESP connection.
 pub struct RespCodec {
     parser: Parser,
-    session: Session,
+    session: CommandSession,
 }
 
 impl RespCodec {
     /// Returns a codec for the connection with the number `id`. `seed` determines its random
     /// choices.
     pub fn new(limits: Limits, id: u64, seed: u64) -> Self {
-        Self { parser: Parser::default(), session: Session::new(limits, id, seed) }
+        Self { parser: Parser::default(), session: CommandSession::new(limits, id, seed) }
     }
 
     /// Sets the port to which the client has connected.
@@ -149,6 +149,6 @@ impl Codec for RespCodec {
 
     fn farewell(&mut self, error: &ProtocolError, output: &mut BytesMut) {
         let text = format!("ERR Protocol error: {error}");
-        Writer { bytes: output, dialect: Dialect::Resp2 }.error(&text);
+        ReplyWriter { bytes: output, dialect: Dialect::Resp2 }.error(&text);
     }
 }

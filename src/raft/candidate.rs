@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use super::core::Core;
+use super::core::RaftCore;
 use super::entry::NodeId;
 use super::message::{Message, PreVote, RequestVote};
 use super::quorum::{VoteOutcome, tally};
@@ -23,7 +23,7 @@ pub struct PreCandidate {
 
 impl PreCandidate {
     /// Sends a pre-vote to all other voters, and counts a yes of its own.
-    pub fn campaign(core: &mut Core) -> Self {
+    pub fn campaign(core: &mut RaftCore) -> Self {
         let request = PreVote { next_term: core.term().next(), last: core.log.last() };
         for voter in core.other_voters() {
             core.send(voter, Message::PreVote(request));
@@ -32,7 +32,7 @@ impl PreCandidate {
     }
 
     /// The result so far, among the voters of this node's configuration.
-    pub fn outcome(&self, core: &Core) -> VoteOutcome {
+    pub fn outcome(&self, core: &RaftCore) -> VoteOutcome {
         tally(core.voters().map(|voter| self.votes.get(&voter).copied()))
     }
 }
@@ -54,7 +54,7 @@ impl Candidate {
     }
 
     /// Counts this node's own vote and requests the others, once its own is durable.
-    pub fn request_votes_when_durable(&mut self, core: &mut Core) {
+    pub fn request_votes_when_durable(&mut self, core: &mut RaftCore) {
         let is_durable = core.durability.has_synced(&core.hard_state);
         if self.has_requested_votes || !is_durable {
             return;
@@ -69,7 +69,7 @@ impl Candidate {
     }
 
     /// The result so far, among the voters of this node's configuration.
-    pub fn outcome(&self, core: &Core) -> VoteOutcome {
+    pub fn outcome(&self, core: &RaftCore) -> VoteOutcome {
         let vote_of = |voter| self.votes.get(&voter).copied();
         tally(core.voters().map(vote_of))
     }

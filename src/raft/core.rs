@@ -6,6 +6,8 @@ use std::time::Duration;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
+pub use crate::old_paths::raft_core::*;
+
 use super::config::Config;
 use super::configurations::Configurations;
 use super::durability::{DiskWrite, Durability, Recovered};
@@ -24,7 +26,7 @@ use super::time::Time;
 /// The state that a node keeps whatever its role. Each role's own state is in
 /// [`Role`](super::Role).
 #[derive(Debug, Clone)]
-pub struct Core {
+pub struct RaftCore {
     pub(super) config: Config,
     /// Term, vote and commit index.
     pub(super) hard_state: HardState,
@@ -87,14 +89,14 @@ pub struct Core {
     pub(super) has_delivery_reports: bool,
 }
 
-impl Core {
+impl RaftCore {
     /// Starts a node with what its journal holds.
     pub fn new(config: Config, recovered: Recovered, now: Time) -> Self {
         let Recovered { hard_state, snapshot, on_disk, entries } = recovered;
         let base = snapshot.as_ref().map_or(EntryId::ZERO, |meta| meta.last);
         let membership = snapshot.map(|meta| meta.membership).unwrap_or_default();
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(config.seed);
-        let mut core = Core {
+        let mut core = RaftCore {
             // With a random start, answers to the reads of an earlier process are ignored.
             reads: Reads::starting_at(rng.random()),
             // The node may have promised a leader not to vote just before it restarted.

@@ -19,7 +19,7 @@
 
 use std::time::Duration;
 
-use super::core::Core;
+use super::core::RaftCore;
 use super::entry::NodeId;
 use super::raft::{Raft, Role};
 use super::time::Time;
@@ -41,7 +41,7 @@ pub struct Failover {
     unsynced_since: Option<Time>,
 }
 
-impl Core {
+impl RaftCore {
     /// Counts an attempt to be elected, and chooses a random time for the next one.
     pub(super) fn count_attempt(&mut self, now: Time) {
         if let Some(failover) = &mut self.failover {

@@ -9,7 +9,7 @@
 //! If a leader's log contradicts an entry that is committed here, this node stops and names both
 //! entries. One of the two has lost acknowledged data, and guessing could spread the loss.
 
-use super::core::Core;
+use super::core::RaftCore;
 use super::entry::{Entry, EntryId, Index, NodeId, Payload};
 use super::message::{
     Append, AppendResponse, Heartbeat, HeartbeatResponse, Message, ReadId, ReadIndex,
@@ -57,7 +57,7 @@ impl Follower {
     }
 
     /// The log agrees with the leader's and is durable up to here.
-    pub fn matched(&self, core: &Core) -> Index {
+    pub fn matched(&self, core: &RaftCore) -> Index {
         let durable = core.durability.durable_index();
         self.verified.min(durable)
     }
@@ -78,7 +78,7 @@ impl Follower {
     /// node has a committed one.
     pub fn on_append(
         &mut self,
-        core: &mut Core,
+        core: &mut RaftCore,
         now: Time,
         from: NodeId,
         append: Append,
@@ -134,7 +134,7 @@ impl Follower {
     /// Entries stay in memory until they are durable and applied. Without this limit, each new leader
     /// and each new connection could add a window full of entries while the disk hangs, and a node
     /// that applies entries more slowly than the majority would grow without end.
-    fn count_that_fit(core: &Core, entries: &[Entry], has_backlog: bool) -> usize {
+    fn count_that_fit(core: &RaftCore, entries: &[Entry], has_backlog: bool) -> usize {
         let has_to_wait = has_backlog || core.disk_lags();
         let room_bytes = if has_to_wait { 0 } else { core.room_for_commands() };
 
@@ -158,7 +158,7 @@ impl Follower {
     }
 
     /// Whether the leader sends another entry than before at the same index in the same term.
-    fn contradicts_itself(&self, core: &Core, entries: &[Entry]) -> bool {
+    fn contradicts_itself(&self, core: &RaftCore, entries: &[Entry]) -> bool {
         let mut verified = entries.iter().take_while(|entry| entry.id.index <= self.verified);
         verified.any(|entry| {
             let differs = core.log.id_at(entry.id.index).is_some_and(|ours| ours != entry.id);
@@ -169,7 +169,7 @@ impl Follower {
     /// Whether this log has `prev`, the entry before those in an append. Up to the commit index it
     /// agrees with the log of every later leader, so `prev` may have left memory. `Err` if it is
     /// known to differ there.
-    fn has_previous_entry(core: &Core, prev: EntryId) -> Result<bool, Fault> {
+    fn has_previous_entry(core: &RaftCore, prev: EntryId) -> Result<bool, Fault> {
         if prev.index > core.commit() {
             return Ok(core.log.holds(prev));
         }
@@ -180,7 +180,7 @@ impl Follower {
     }
 
     /// Tells the leader that this log doesn't have `prev`, and where the two may agree.
-    fn reject(&self, core: &mut Core, from: NodeId, prev: EntryId) {
+    fn reject(&self, core: &mut RaftCore, from: NodeId, prev: EntryId) {
         let hint = core.log.last_possible_match(prev.index.prev(), prev.term);
         let response = AppendResponse::Rejected { at: prev.index, hint };
         core.send(from, Message::AppendResponse(response));
@@ -188,7 +188,13 @@ impl Follower {
 
     /// Renews the promise to vote for no other node, advances the commit index, and responds at once.
     /// A heartbeat that asks for too long a promise is ignored.
-    pub fn on_heartbeat(&mut self, core: &mut Core, now: Time, from: NodeId, heartbeat: Heartbeat) {
+    pub fn on_heartbeat(
+        &mut self,
+        core: &mut RaftCore,
+        now: Time,
+        from: NodeId,
+        heartbeat: Heartbeat,
+    ) {
         if heartbeat.promise > core.config.longest_promise {
             // When this node restarts, it promises only the length in its own settings. The
             // leader's lease could then last longer than that promise.
@@ -227,7 +233,7 @@ impl Follower {
     }
 
     /// Tells the leader that its link isn't the reason why this log doesn't grow.
-    pub(super) fn report_delivery(&self, core: &mut Core, leader: NodeId) {
+    pub(super) fn report_delivery(&self, core: &mut RaftCore, leader: NodeId) {
         if core.has_delivery_reports {
             core.send(leader, Message::Receiving { drops_entries: self.drops_entries() });
         }
@@ -235,7 +241,7 @@ impl Follower {
 
     /// Handles the read index that this node has asked for. That index is committed, so the node
     /// can also apply entries up to it.
-    pub fn on_read_index(&mut self, core: &mut Core, response: ReadIndexResponse) {
+    pub fn on_read_index(&mut self, core: &mut RaftCore, response: ReadIndexResponse) {
         if response.id == ReadId::WATCH {
             self.announced = response.index;
         }
@@ -253,7 +259,7 @@ impl Follower {
     /// Makes the leader send the dropped entries again, once this node has room for them.
     /// By itself, the leader would retry only after pauses that grow to many seconds, and commits may
     /// depend on this node.
-    fn ask_for_dropped_entries(&mut self, core: &mut Core, leader: NodeId) {
+    fn ask_for_dropped_entries(&mut self, core: &mut RaftCore, leader: NodeId) {
         if !self.drops_entries() || !core.has_regained_room(self.dropped_bytes()) {
             return;
         }
@@ -266,7 +272,7 @@ impl Follower {
 
     /// Tells the leader how much of the log is durable, if that has grown or a response is due.
     /// Asks it for a read index, if reads wait for one.
-    pub fn send_updates(&mut self, core: &mut Core, now: Time) {
+    pub fn send_updates(&mut self, core: &mut RaftCore, now: Time) {
         let Some(leader) = self.leader else { return };
         let matched = self.matched(core);
         if self.response_due || matched > self.sent_matched {

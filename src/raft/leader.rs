@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 
 use super::config::ReadMode;
-use super::core::Core;
+use super::core::RaftCore;
 use super::entry::{Index, NodeId, Payload};
 use super::leadership_transfer::Transfer;
 use super::lease::lease_holds;
@@ -71,7 +71,7 @@ impl Leader {
     /// Starts a term and appends its no-op. `supporters` are the nodes that have voted for this
     /// one.
     pub fn start_term(
-        core: &mut Core,
+        core: &mut RaftCore,
         now: Time,
         supporters: impl Iterator<Item = NodeId>,
     ) -> Self {
@@ -114,7 +114,7 @@ impl Leader {
     }
 
     /// Adds the state of new members, and notes which members are being removed.
-    pub(super) fn update_followers(&mut self, core: &Core, now: Time) {
+    pub(super) fn update_followers(&mut self, core: &RaftCore, now: Time) {
         let since = core.configurations.index();
         for (node, _) in core.membership().iter().filter(|&(node, _)| node != core.config.id) {
             // The first guess is that the follower has everything before the no-op.
@@ -135,7 +135,7 @@ impl Leader {
     /// count.
     pub(super) fn voter_values<'a, T>(
         &'a self,
-        core: &'a Core,
+        core: &'a RaftCore,
         own: T,
         of: impl Fn(&Progress) -> T + 'a,
     ) -> impl Iterator<Item = T> + 'a
@@ -148,11 +148,11 @@ impl Leader {
     }
 
     /// Whether an entry of this term is committed. Only then does the leader know the commit index.
-    pub(super) fn has_committed_in_term(&self, core: &Core) -> bool {
+    pub(super) fn has_committed_in_term(&self, core: &RaftCore) -> bool {
         core.commit() >= self.noop
     }
 
-    fn has_lease(&self, core: &Core, now: Time) -> bool {
+    fn has_lease(&self, core: &RaftCore, now: Time) -> bool {
         let promised_at = reached_by_majority(
             self.voter_values(core, Some(now), |progress| progress.promised_at),
         );
@@ -174,7 +174,7 @@ impl Leader {
 
     /// Whether a majority of the voters has responded recently, not counting those whose link has
     /// been lost since.
-    pub fn reaches_majority(&self, core: &Core, now: Time) -> bool {
+    pub fn reaches_majority(&self, core: &RaftCore, now: Time) -> bool {
         let is_linked =
             |voter| self.progress.get(&voter).is_none_or(|progress| !progress.is_link_lost);
         let is_reached = |voter| is_linked(voter) && self.heard_lately(core, voter, now);
@@ -183,20 +183,20 @@ impl Leader {
 
     /// Whether reads can be served at once. That is so while this leader knows the commit index and
     /// has a lease, because no other node can then have committed anything that this one lacks.
-    pub fn can_serve_reads(&self, core: &Core, now: Time) -> bool {
+    pub fn can_serve_reads(&self, core: &RaftCore, now: Time) -> bool {
         self.has_committed_in_term(core) && self.has_lease(core, now)
     }
 
     /// Whether a member has responded within the longest election timeout. It is always true for
     /// the leader itself.
-    pub fn heard_lately(&self, core: &Core, node: NodeId, now: Time) -> bool {
+    pub fn heard_lately(&self, core: &RaftCore, node: NodeId, now: Time) -> bool {
         let timeout = core.config.election_timeout_max;
         let responded = self.progress.get(&node).and_then(|progress| progress.heard_at);
         node == core.config.id || responded.is_some_and(|at| now.since(at) <= timeout)
     }
 
     /// Checks whether a command of this size can be appended now.
-    pub fn check_proposal(&self, core: &Core, bytes: usize) -> Result<(), ProposeError> {
+    pub fn check_proposal(&self, core: &RaftCore, bytes: usize) -> Result<(), ProposeError> {
         if self.transfer.is_some() {
             return Err(ProposeError::Transferring);
         }
@@ -215,7 +215,7 @@ impl Leader {
     /// Returns false if the leader has to step down, because no majority responds or it can't make
     /// progress. Otherwise it gives up a leadership transfer that has timed out, and starts one if
     /// another voter should lead.
-    pub fn can_keep_leading(&mut self, core: &mut Core, now: Time) -> bool {
+    pub fn can_keep_leading(&mut self, core: &mut RaftCore, now: Time) -> bool {
         if now >= self.quorum_checked_at + core.config.election_timeout_max {
             let heard_at = self.voter_values(core, Some(now), |progress| progress.heard_at);
             let majority_heard_at = reached_by_majority(heard_at).flatten();
@@ -251,7 +251,7 @@ impl Leader {
     }
 
     /// Confirms the reads that waited for a heartbeat round, if a majority has responded to it.
-    pub(super) fn confirm_waiting_reads(&mut self, core: &mut Core) {
+    pub(super) fn confirm_waiting_reads(&mut self, core: &mut RaftCore) {
         let own = self.rounds.latest();
         let round =
             reached_by_majority(self.voter_values(core, own, |progress| progress.confirmed));
@@ -264,7 +264,7 @@ impl Leader {
     /// applied the log up to `index`.
     fn confirm_read(
         &mut self,
-        core: &mut Core,
+        core: &mut RaftCore,
         ReadRequest { node, id }: ReadRequest,
         index: Index,
     ) {
@@ -290,7 +290,7 @@ impl Leader {
     }
 
     /// Commits what a majority has, confirms reads, and sends heartbeats and entries.
-    pub fn advance(&mut self, core: &mut Core, now: Time, ready: &mut Ready) {
+    pub fn advance(&mut self, core: &mut RaftCore, now: Time, ready: &mut Ready) {
         self.advance_commit(core, now);
         self.serve_reads(core, now);
         self.sample_commit(core, now);
@@ -308,7 +308,7 @@ impl Leader {
 
     /// Moves the commit index to the last entry that a majority has on disk, if that entry is of
     /// this term. That commits all earlier entries, too (Figures 2 and 8 of the Raft paper).
-    fn advance_commit(&mut self, core: &mut Core, now: Time) {
+    fn advance_commit(&mut self, core: &mut RaftCore, now: Time) {
         let own = core.durability.durable_index();
         let is_of_this_term =
             |index| core.log.id_at(index).is_some_and(|id| id.term == core.term());
@@ -332,7 +332,7 @@ impl Leader {
 
     /// Sends the commit index to the followers that watch it. While entries are uncommitted, another
     /// append or commit will follow soon, so a busy leader sends no additional message.
-    fn announce_commit(&mut self, core: &mut Core, now: Time) {
+    fn announce_commit(&mut self, core: &mut RaftCore, now: Time) {
         let commit = core.commit();
         for (&node, progress) in &mut self.progress {
             let Some(watched_at) = progress.watched_at else { continue };
@@ -352,7 +352,7 @@ impl Leader {
 
     /// Records the commit index, and promotes a learner that keeps up with it. This happens six
     /// times per election timeout.
-    fn sample_commit(&mut self, core: &mut Core, now: Time) {
+    fn sample_commit(&mut self, core: &mut RaftCore, now: Time) {
         if now < self.commit_sample_due {
             return;
         }
@@ -365,7 +365,7 @@ impl Leader {
     }
 
     /// Confirms new reads: at once with a lease, otherwise after a round of heartbeats.
-    fn serve_reads(&mut self, core: &mut Core, now: Time) {
+    fn serve_reads(&mut self, core: &mut RaftCore, now: Time) {
         if let Some(id) = core.reads.outstanding()
             && id > self.last_own_read
         {
@@ -389,7 +389,7 @@ impl Leader {
     }
 
     /// Starts a heartbeat round.
-    fn send_heartbeats(&mut self, core: &mut Core, now: Time) {
+    fn send_heartbeats(&mut self, core: &mut RaftCore, now: Time) {
         let commit = self.has_committed_in_term(core).then_some(core.commit());
         let round = self.rounds.start(now, core.config.election_timeout_max, commit);
 
@@ -403,7 +403,7 @@ impl Leader {
 
     /// The time of the next deadline, at which the leader has to run even if no message has
     /// arrived.
-    pub fn wake_at(&self, core: &Core) -> Time {
+    pub fn wake_at(&self, core: &RaftCore) -> Time {
         let quorum_check = self.quorum_checked_at + core.config.election_timeout_max;
         let transfer = self.transfer.map_or(Time::MAX, |transfer| transfer.deadline);
         let batches = self.progress.values().filter_map(|progress| progress.batch_until);
@@ -422,7 +422,7 @@ impl Leader {
 
     /// Whether an entry of this term is committed, and all live nodes have had time to respond
     /// since the term started.
-    pub fn is_settled(&self, core: &Core, now: Time) -> bool {
+    pub fn is_settled(&self, core: &RaftCore, now: Time) -> bool {
         self.has_committed_in_term(core)
             && now.since(self.started_at) > core.config.election_timeout_max
     }

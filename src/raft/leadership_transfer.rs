@@ -17,7 +17,7 @@
 
 use std::time::Duration;
 
-use super::core::Core;
+use super::core::RaftCore;
 use super::entry::NodeId;
 use super::leader::Leader;
 use super::message::Message;
@@ -38,7 +38,7 @@ pub(super) struct Transfer {
 
 impl Leader {
     /// Hands leadership to the best voter, if this node has a reason to step aside.
-    pub(super) fn step_aside_if_needed(&mut self, core: &Core, now: Time) {
+    pub(super) fn step_aside_if_needed(&mut self, core: &RaftCore, now: Time) {
         if !self.another_voter_stores(core, now) {
             self.others_stalled_at = now;
         }
@@ -63,7 +63,7 @@ impl Leader {
     /// merely hangs, the others commit without this disk, and the leader waits ten election
     /// timeouts. Shared storage can stall every node in turn, and a new leader first has to write
     /// its vote. Handing over at once would then cause an election per stall.
-    fn reason_to_step_aside(&self, core: &Core, now: Time) -> Option<&'static str> {
+    fn reason_to_step_aside(&self, core: &RaftCore, now: Time) -> Option<&'static str> {
         if core.suspended {
             return Some("it can't serve requests");
         }
@@ -87,7 +87,7 @@ impl Leader {
 
     /// Whether the disk of another voter stores what it gets. The commit index doesn't tell that,
     /// because such a voter may be the only one that this node can reach.
-    fn another_voter_stores(&self, core: &Core, now: Time) -> bool {
+    fn another_voter_stores(&self, core: &RaftCore, now: Time) -> bool {
         let last = core.log.last().index;
         let timeout = core.config.election_timeout_min;
         let stores = |progress: &Progress| {
@@ -102,7 +102,7 @@ impl Leader {
     /// If the disk of any voter is full, a majority must have room, respond, and have committed
     /// something within an election timeout. A sync that is merely slow must not make writes fail.
     /// If no disk is full, a voter that doesn't respond isn't a matter of room.
-    pub fn majority_has_room(&self, core: &Core, now: Time) -> bool {
+    pub fn majority_has_room(&self, core: &RaftCore, now: Time) -> bool {
         let has_room = |voter| self.progress.get(&voter).is_none_or(|progress| progress.has_room);
         let stores = |voter| has_room(voter) && self.heard_lately(core, voter, now);
         let majority_stores = || {
@@ -116,7 +116,7 @@ impl Leader {
     }
 
     /// Whether this node and a majority store commands that add no data, even if they are full.
-    pub(super) fn majority_takes_deletes(&self, core: &Core, now: Time) -> bool {
+    pub(super) fn majority_takes_deletes(&self, core: &RaftCore, now: Time) -> bool {
         let takes_deletes = |progress: &Progress| {
             let has_no_grant = !progress.has_room && progress.drops_entries;
             progress.wants_entries(now, core.config.election_timeout_max) && !has_no_grant
@@ -130,7 +130,7 @@ impl Leader {
     /// The time limit is two election timeouts. It doubles whenever a term ends like this, up to
     /// 256. Without that, leaders could change without end, for example if the others can't reach
     /// each other.
-    pub(super) fn cannot_make_progress(&self, core: &Core, now: Time) -> Option<&'static str> {
+    pub(super) fn cannot_make_progress(&self, core: &RaftCore, now: Time) -> Option<&'static str> {
         let limit = core.config.election_timeout_max * (2 << core.terms_without_progress.min(7));
         if now.since(self.last_progress_at) < limit {
             return None;
@@ -156,7 +156,7 @@ impl Leader {
     /// If this leader steps down, they can elect one of themselves, whose log has no entries that
     /// the others lack room for. It can commit no-ops and membership changes, for which space is
     /// reserved, and accepts no more commands than its own disk has room for.
-    fn is_majority_full(&self, core: &Core, now: Time) -> bool {
+    fn is_majority_full(&self, core: &RaftCore, now: Time) -> bool {
         let is_full = |progress: &Progress| !progress.has_room && !progress.rolled_back;
         let is_own_disk_full = core.oversized_entry().is_some();
         self.has_quorum(core, now, is_own_disk_full, is_full)
@@ -164,7 +164,7 @@ impl Leader {
 
     /// Whether a commit needs a voter that has received nothing within `limit`, and the others can do
     /// without this node. It has the longest log, so it would vote for none of them.
-    fn are_entries_lost(&self, core: &Core, now: Time, limit: Duration) -> bool {
+    fn are_entries_lost(&self, core: &RaftCore, now: Time, limit: Duration) -> bool {
         let receives = |progress: &Progress| now.since(progress.delivered_at) < limit;
         let is_starved = |voter| {
             self.progress.get(&voter).is_some_and(|progress| !receives(progress))
@@ -185,7 +185,7 @@ impl Leader {
     /// whether this node does.
     fn has_quorum(
         &self,
-        core: &Core,
+        core: &RaftCore,
         now: Time,
         own: bool,
         condition: impl Fn(&Progress) -> bool,
@@ -199,7 +199,7 @@ impl Leader {
     /// The voter that should lead next: one with room on its disk if there is any, of these one that
     /// doesn't lag in applying entries, and of these the one that has most of the log. `None` if no
     /// other voter can lead.
-    pub fn best_successor(&self, core: &Core, now: Time) -> Option<NodeId> {
+    pub fn best_successor(&self, core: &RaftCore, now: Time) -> Option<NodeId> {
         let others = core.voters().filter(|&voter| self.can_take_over(core, voter, now));
         others.max_by_key(|voter| {
             let progress = &self.progress[voter];
@@ -209,7 +209,7 @@ impl Leader {
 
     /// Whether another voter can lead now. One with a full disk can do so only if this node can't
     /// serve requests at all.
-    fn can_take_over(&self, core: &Core, voter: NodeId, now: Time) -> bool {
+    fn can_take_over(&self, core: &RaftCore, voter: NodeId, now: Time) -> bool {
         let can_lead =
             |progress: &Progress| progress.can_lead() && (progress.has_room || core.suspended);
         core.membership().is_voter(voter)
@@ -218,7 +218,7 @@ impl Leader {
     }
 
     /// Starts to hand leadership to `to`. Returns false if that node can't lead.
-    pub fn start_transfer(&mut self, core: &Core, now: Time, to: NodeId) -> bool {
+    pub fn start_transfer(&mut self, core: &RaftCore, now: Time, to: NodeId) -> bool {
         let can_lead = self.can_take_over(core, to, now);
         if can_lead {
             let deadline = now + core.config.election_timeout_max;
@@ -230,7 +230,7 @@ impl Leader {
     /// Asks the next leader to start an election, once it has the whole log. From then on this
     /// leader uses no lease, even if the transfer fails. The transfer ends if the link to that node
     /// does, because writes wait for it.
-    pub(super) fn advance_transfer(&mut self, core: &mut Core, now: Time) {
+    pub(super) fn advance_transfer(&mut self, core: &mut RaftCore, now: Time) {
         let Some(Transfer { to, deadline, sent_timeout_now }) = self.transfer else { return };
         if sent_timeout_now && self.progress.get(&to).is_none_or(|progress| !progress.is_link_lost)
         {

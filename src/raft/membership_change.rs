@@ -13,7 +13,7 @@
 //! | A leader doesn't remove itself. It hands over leadership, and the next leader removes it. | The removal needs a leader until it is committed. |
 //! | A node is sent its own removal only when that is committed. | It would otherwise go silent because of an entry that may be replaced. |
 
-use super::core::Core;
+use super::core::RaftCore;
 use super::entry::{EntryId, NodeId, Payload};
 use super::leader::Leader;
 use super::membership::{Change, InvalidChange, Membership};
@@ -54,7 +54,7 @@ impl Leader {
     /// [`Raft::change_membership`](super::Raft::change_membership).
     pub fn change_membership(
         &mut self,
-        core: &mut Core,
+        core: &mut RaftCore,
         now: Time,
         change: &Change,
         force: bool,
@@ -87,7 +87,7 @@ impl Leader {
 
     /// Whether a majority of the voters in `next` has responded recently. If the voters stay the
     /// same, the change can't make anything worse.
-    fn has_live_quorum(&self, core: &Core, next: &Membership, now: Time) -> bool {
+    fn has_live_quorum(&self, core: &RaftCore, next: &Membership, now: Time) -> bool {
         let is_rolled_back =
             |voter| self.progress.get(&voter).is_some_and(|progress| progress.rolled_back);
         let counts = |voter| self.heard_lately(core, voter, now) && !is_rolled_back(voter);
@@ -98,21 +98,21 @@ impl Leader {
     /// Whether a member has responded recently, and has the log up to the commit index of a
     /// heartbeat interval ago, or up to the term's no-op if that is later. It is always true for
     /// the leader itself.
-    pub fn keeps_up(&self, core: &Core, node: NodeId, now: Time) -> bool {
+    pub fn keeps_up(&self, core: &RaftCore, node: NodeId, now: Time) -> bool {
         let has_log = |progress: &Progress| progress.counted_match() >= self.earlier_commit;
         self.progress.get(&node).is_none_or(has_log) && self.heard_lately(core, node, now)
     }
 
     /// Whether a member keeps up, and has loaded the data. While it loads, it stores only a few
     /// entries, so a majority that needed it would soon commit nothing.
-    pub fn is_ready_to_vote(&self, core: &Core, node: NodeId, now: Time) -> bool {
+    pub fn is_ready_to_vote(&self, core: &RaftCore, node: NodeId, now: Time) -> bool {
         let has_loaded_data = self.progress.get(&node).is_none_or(Progress::has_loaded_data);
         has_loaded_data && self.keeps_up(core, node, now)
     }
 
     /// Makes a learner a voter, if it is ready. A read replica is left to the caller, and so is a
     /// learner that replaces a member, because that member may have to be removed first.
-    pub(super) fn promote_learner(&mut self, core: &mut Core, now: Time) {
+    pub(super) fn promote_learner(&mut self, core: &mut RaftCore, now: Time) {
         let membership = core.membership();
         let learners = membership.iter().filter(|(_, member)| !member.voter);
         let is_ready = |&node: &NodeId| {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::candidate::{Candidate, PreCandidate};
 use super::config::Config;
-use super::core::Core;
+use super::core::RaftCore;
 use super::durability::{Recovered, WriteSeq};
 use super::entry::{Entry, EntryId, Index, NodeId, Payload, Term};
 use super::follower::Follower;
@@ -49,7 +49,7 @@ impl Role {
 /// The consensus of one node. The [module's documentation](super) says how to use it.
 #[derive(Clone)]
 pub struct Raft {
-    pub(super) core: Core,
+    pub(super) core: RaftCore,
     pub(super) role: Role,
     /// The error after which this node has stopped taking part. From then on it is a follower.
     pub(super) fault: Option<Fault>,
@@ -65,7 +65,7 @@ pub struct Raft {
 impl Raft {
     /// Starts a node with what its journal holds.
     pub fn new(config: Config, recovered: Recovered, now: Time) -> Self {
-        let core = Core::new(config, recovered, now);
+        let core = RaftCore::new(config, recovered, now);
         let role = Role::Follower(Follower::default());
         let invariants = Invariants::default();
         Self {

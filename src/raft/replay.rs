@@ -14,7 +14,7 @@
 
 use std::collections::VecDeque;
 
-use super::core::Core;
+use super::core::RaftCore;
 use super::entry::{Entry, EntryId, Index};
 use super::ready::Fetch;
 
@@ -63,7 +63,7 @@ impl Replay {
     }
 }
 
-impl Core {
+impl RaftCore {
     /// Whether the next entry to apply lies before the log in memory.
     #[inline]
     pub fn is_replaying(&self) -> bool {

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::core::Core;
+use super::core::RaftCore;
 use super::entry::{Entry, EntryId, Index, NodeId};
 use super::leader::Leader;
 use super::message::{Append, AppendResponse, HeartbeatResponse, Message};
@@ -24,7 +24,7 @@ impl Leader {
     /// Handles the response to an append.
     pub fn on_append_response(
         &mut self,
-        core: &mut Core,
+        core: &mut RaftCore,
         now: Time,
         from: NodeId,
         response: AppendResponse,
@@ -61,7 +61,7 @@ impl Leader {
     /// lost acknowledged entries, or has stopped receiving entries.
     pub fn on_heartbeat_response(
         &mut self,
-        core: &mut Core,
+        core: &mut RaftCore,
         now: Time,
         from: NodeId,
         response: HeartbeatResponse,
@@ -125,7 +125,7 @@ impl Leader {
     }
 
     /// Sends an empty append behind those in flight.
-    fn send_check(core: &mut Core, node: NodeId, progress: &mut Progress, now: Time) {
+    fn send_check(core: &mut RaftCore, node: NodeId, progress: &mut Progress, now: Time) {
         let Some(prev) = progress.begin_check(now) else { return progress.probe() };
         let check = Append { prev, entries: Vec::new(), commit: core.commit() };
         core.send(node, Message::Append(check));
@@ -155,7 +155,7 @@ impl Leader {
     /// Sends entries that the journal has read, if the follower still needs them.
     pub fn on_entries_read(
         &mut self,
-        core: &mut Core,
+        core: &mut RaftCore,
         now: Time,
         fetch: Fetch,
         read: Option<(EntryId, Vec<Entry>)>,
@@ -179,7 +179,7 @@ impl Leader {
     }
 
     /// Sends entries that the journal has read, as far as the window allows.
-    fn send_fetched(core: &mut Core, node: NodeId, progress: &mut Progress, now: Time) {
+    fn send_fetched(core: &mut RaftCore, node: NodeId, progress: &mut Progress, now: Time) {
         while progress.can_send(core.config.inflight_bytes)
             && let Some((prev, entries)) = progress.take_fetched(core.config.append_bytes)
         {
@@ -192,7 +192,7 @@ impl Leader {
     /// All voters get new entries at once. Sending to one of them less often gains no throughput,
     /// and makes each commit depend on one particular follower. No commit waits for a read replica,
     /// so it gets them in batches, which saves both nodes a message and a wake-up for each.
-    pub(super) fn replicate(&mut self, core: &mut Core, now: Time, ready: &mut Ready) {
+    pub(super) fn replicate(&mut self, core: &mut RaftCore, now: Time, ready: &mut Ready) {
         let majority_has_room = self.majority_has_room(core, now);
         for (&node, progress) in &mut self.progress {
             progress.end_batch_if_due(now);
@@ -219,7 +219,7 @@ impl Leader {
     /// Sends entries from memory, as far as the window allows. If the next one has left memory, the
     /// journal is asked for it.
     fn send_from_log(
-        core: &mut Core,
+        core: &mut RaftCore,
         node: NodeId,
         progress: &mut Progress,
         now: Time,
@@ -261,7 +261,7 @@ impl Leader {
     /// Without this, half of what a follower needs after a short interruption would have left
     /// memory. The journal returns entries more slowly than clients write new ones, so it might
     /// never catch up.
-    pub(super) fn held_by_all(&self, core: &Core, now: Time) -> Index {
+    pub(super) fn held_by_all(&self, core: &RaftCore, now: Time) -> Index {
         let can_continue = |(node, progress): &(&NodeId, &Progress)| {
             let needs_snapshot = matches!(progress.state, State::Snapshot { .. });
             !needs_snapshot && !progress.rolled_back && self.heard_lately(core, **node, now)
@@ -272,7 +272,7 @@ impl Leader {
     }
 
     pub(super) fn append_to(
-        core: &mut Core,
+        core: &mut RaftCore,
         node: NodeId,
         progress: &mut Progress,
         prev: EntryId,
@@ -286,7 +286,7 @@ impl Leader {
 
     /// Forgets removed members whose removal is committed, once they have stored it. Those that
     /// haven't responded for ten election timeouts, or never in this term, are forgotten, too.
-    pub(super) fn forget_removed_members(&mut self, core: &Core, now: Time) {
+    pub(super) fn forget_removed_members(&mut self, core: &RaftCore, now: Time) {
         let timeout = core.config.election_timeout_max * 10;
         self.progress.retain(|_, progress| match progress.removal {
             Some(removal) if core.commit() >= removal => {
@@ -304,7 +304,7 @@ impl Leader {
     }
 
     /// Whether the next entry that a follower needs isn't in memory.
-    pub fn needs_journal(&self, core: &Core, node: NodeId) -> bool {
+    pub fn needs_journal(&self, core: &RaftCore, node: NodeId) -> bool {
         let progress = self.progress.get(&node);
         progress.is_some_and(|progress| progress.next <= core.log.base().index)
     }
@@ -313,6 +313,6 @@ impl Leader {
 /// The last entry to send to a member that the entry at `removal` removes. The member gets that
 /// entry only once it is committed. Otherwise it would stop starting elections because of a removal
 /// that may never be committed.
-fn last_visible(core: &Core, removal: Index) -> Index {
+fn last_visible(core: &RaftCore, removal: Index) -> Index {
     if core.commit() >= removal { removal } else { removal.prev() }
 }

@@ -1,6 +1,6 @@
 //! Whether a node has room for more commands, on its disk and in memory.
 //!
-//! This is a part of [`Core`]. A leader without room refuses proposals, and a follower drops the
+//! This is a part of [`RaftCore`]. A leader without room refuses proposals, and a follower drops the
 //! commands of an append. Both still accept the entries that consensus itself needs.
 //!
 //! A node with more than 64 MiB of unsynced entries accepts no further commands, because each new
@@ -21,7 +21,7 @@
 //! If the disks of a majority are full, the writes that they can't store fail, and reads wait only
 //! for the next election. Reads need a majority whose disks hold all committed entries.
 
-use super::core::Core;
+use super::core::RaftCore;
 use super::entry::{Entry, Index, Payload};
 
 /// The size of the header with which the journal stores an entry.
@@ -33,7 +33,7 @@ pub(super) fn stored_bytes(entry: &Entry) -> u64 {
     RECORD_HEADER_BYTES + entry.size() as u64
 }
 
-impl Core {
+impl RaftCore {
     /// Whether the disk has room for clients' writes. A full disk still has some for terms,
     /// votes, no-ops and membership changes.
     pub fn has_room(&self) -> bool {

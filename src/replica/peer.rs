@@ -128,7 +128,7 @@ mod tunnel;
 pub use channel::{Binding, Channel, Intent, Proof, Side, Step, trusts_unproved};
 pub use frames::{Endpoints, FRAME_HEAD_BYTES, FrameDecoder, decode_frame, encode_frame};
 pub use handshake::{Hello, Refusal, Welcome};
-pub use join_state::{JoinState, Stage};
+pub use join_state::{JoinStage, JoinState};
 pub use large_frames::{LARGE_FRAME_BYTES, LargeFrame};
 pub use tunnel::{decode_tunnel, encode_tunnel};
 
@@ -136,8 +136,7 @@ use crate::raft::Message;
 use crate::replica::group::PeerMessage;
 use crate::util::encoding::Malformed;
 
-#[doc(hidden)]
-pub use JoinState as Standing;
+pub use crate::old_paths::peer::*;
 
 /// The highest version of the handshake.
 pub const VERSION: u16 = 2;

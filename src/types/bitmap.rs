@@ -158,15 +158,15 @@ fn bitpos(args: &Args, data: &Data) -> Outcome {
 }
 
 /// A subcommand of BITFIELD, with the integer that it works on.
-struct Step {
-    action: Action,
+struct BitfieldCommand {
+    action: BitfieldAction,
     bits: Range<usize>,
     is_signed: bool,
     overflow: Overflow,
 }
 
 #[derive(PartialEq, Eq)]
-enum Action {
+enum BitfieldAction {
     Get,
     Set(i64),
     Add(i64),
@@ -179,7 +179,7 @@ enum Overflow {
     Fail,
 }
 
-impl Step {
+impl BitfieldCommand {
     fn run(&self, bits: &mut Bits) -> Value {
         let modulus = 1i128 << self.bits.len();
         let least = if self.is_signed { -modulus / 2 } else { 0 };
@@ -187,10 +187,10 @@ impl Step {
 
         let old = wrap(bits.get(self.bits.clone()).into());
         let exact = match self.action {
-            Action::Get => old,
-            Action::Set(new) if self.is_signed => new.into(),
-            Action::Set(new) => new.cast_unsigned().into(),
-            Action::Add(by) => old + i128::from(by),
+            BitfieldAction::Get => old,
+            BitfieldAction::Set(new) if self.is_signed => new.into(),
+            BitfieldAction::Set(new) => new.cast_unsigned().into(),
+            BitfieldAction::Add(by) => old + i128::from(by),
         };
         let new = match self.overflow {
             Overflow::Saturate => exact.clamp(least, least + modulus - 1),
@@ -199,13 +199,13 @@ impl Step {
         };
 
         bits.flip(self.bits.clone(), (old ^ new) as u64);
-        let reply = if let Action::Set(_) = self.action { old } else { new };
+        let reply = if let BitfieldAction::Set(_) = self.action { old } else { new };
         Value::Integer(reply as i64)
     }
 }
 
 /// Parses the GET, SET and INCRBY operations of BITFIELD. OVERFLOW applies to those that follow it.
-fn parse_steps(args: &Args) -> Outcome<Vec<Step>> {
+fn parse_steps(args: &Args) -> Outcome<Vec<BitfieldCommand>> {
     const INVALID_TYPE: &str = "ERR Invalid bitfield type. Use something like i16 u8. \
         Note that u64 is not supported but i64 is.";
 
@@ -216,9 +216,9 @@ fn parse_steps(args: &Args) -> Outcome<Vec<Step>> {
         // `rest.nth(n)` consumes the operation's n + 1 arguments, and is `None` if one is missing.
         // A bad value is reported only after the type and the offset are checked.
         let action = match &args.keyword(i)[..] {
-            b"get" if rest.nth(1).is_some() => Ok(Action::Get),
-            b"set" if rest.nth(2).is_some() => args.integer(i + 3).map(Action::Set),
-            b"incrby" if rest.nth(2).is_some() => args.integer(i + 3).map(Action::Add),
+            b"get" if rest.nth(1).is_some() => Ok(BitfieldAction::Get),
+            b"set" if rest.nth(2).is_some() => args.integer(i + 3).map(BitfieldAction::Set),
+            b"incrby" if rest.nth(2).is_some() => args.integer(i + 3).map(BitfieldAction::Add),
             b"overflow" if rest.next().is_some() => {
                 overflow = match &args.keyword(i + 1)[..] {
                     b"wrap" => Overflow::Wrap,
@@ -242,7 +242,7 @@ fn parse_steps(args: &Args) -> Outcome<Vec<Step>> {
             offset => parse_offset(offset, 1)?,
         };
 
-        steps.push(Step {
+        steps.push(BitfieldCommand {
             action: action?,
             bits: at..at + width,
             is_signed: *sign == b'i',
@@ -253,8 +253,8 @@ fn parse_steps(args: &Args) -> Outcome<Vec<Step>> {
 }
 
 /// The length of a string that has room for all writes; 0 if the steps only read.
-fn needed_len(steps: &[Step]) -> usize {
-    let writes = steps.iter().filter(|step| step.action != Action::Get);
+fn needed_len(steps: &[BitfieldCommand]) -> usize {
+    let writes = steps.iter().filter(|step| step.action != BitfieldAction::Get);
     writes.map(|step| step.bits.end.div_ceil(8)).max().unwrap_or(0)
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::base::args::Args;
-use super::base::data::{Budget, Context, Data, Object, OtherKeys, Slot};
+use super::base::data::{Budget, CallContext, Data, Object, OtherKeys, Slot};
 use super::base::declaration::{Access, Category, Declaration};
 use super::base::definition::{Code, Definition, Script};
 use super::base::event::Events;
@@ -24,10 +24,10 @@ const MAX_KEYS: usize = 10_000;
 
 /// A command with its arguments, such as `HSET user:1 name Ada`. A clone shares them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Call(Arc<Parts>);
+pub struct Call(Arc<CallParts>);
 
 #[derive(Debug, PartialEq, Eq)]
-struct Parts {
+struct CallParts {
     definition: &'static Definition,
     db: u8,
     /// Whether the reply has the shape of RESP3, in which some commands nest their pairs.
@@ -98,7 +98,7 @@ impl Call {
             let access = if is_read_only { Access::READ } else { Access::MODIFY };
             keys.push((Key { db: HIDDEN, name: name.into() }, access));
         }
-        Ok(Self(Arc::new(Parts { definition, db, resp3, args, keys })))
+        Ok(Self(Arc::new(CallParts { definition, db, resp3, args, keys })))
     }
 
     /// The facts about the command.
@@ -159,10 +159,10 @@ impl Call {
 
     /// The memory that the call takes besides the bytes of its arguments.
     pub(crate) fn overhead_bytes(&self) -> usize {
-        let Parts { args, keys, .. } = &*self.0;
+        let CallParts { args, keys, .. } = &*self.0;
         let key_bytes =
             if keys.spilled() { keys.capacity() * size_of::<(Key, Access)>() } else { 0 };
-        size_of::<Parts>() + args.memory_bytes() - args.size_bytes() + key_bytes
+        size_of::<CallParts>() + args.memory_bytes() - args.size_bytes() + key_bytes
     }
 
     /// Whether the reply has the shape of RESP3.
@@ -271,7 +271,7 @@ impl Call {
         &self,
         slots: &mut [Slot],
         others: OtherKeys,
-        context: Context,
+        context: CallContext,
         budget: &mut Budget,
         events: &mut Events,
     ) -> Option<Value> {

@@ -42,35 +42,35 @@ commands! {
      [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]"
     "georadius" -6 [GROWS STORES] [Write Geo]
         [READ.at(1), REPLACE.after("STORE", 6), REPLACE.after("STOREDIST", 6)] =>
-        Change(|args, data| store(args, data, Form::Position)), event: Some("georadiusstore");
+        Change(|args, data| store(args, data, SearchForm::Position)), event: Some("georadiusstore");
     /// Returns the members near a position.
     "GEORADIUS_RO key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] \
      [WITHHASH] [COUNT count [ANY]] [ASC | DESC]"
     "georadius_ro" -6 [] [Read Geo] [READ.at(1)] =>
-        Query(|args, data| query(args, data, Form::Position));
+        Query(|args, data| query(args, data, SearchForm::Position));
     /// Returns or stores the members near a member.
     "GEORADIUSBYMEMBER key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
      [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]"
     "georadiusbymember" -5 [GROWS STORES] [Write Geo]
         [READ.at(1), REPLACE.after("STORE", 5), REPLACE.after("STOREDIST", 5)] =>
-        Change(|args, data| store(args, data, Form::Member)), event: Some("georadiusstore");
+        Change(|args, data| store(args, data, SearchForm::Member)), event: Some("georadiusstore");
     /// Returns the members near a member.
     "GEORADIUSBYMEMBER_RO key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
      [COUNT count [ANY]] [ASC | DESC]"
     "georadiusbymember_ro" -5 [] [Read Geo] [READ.at(1)] =>
-        Query(|args, data| query(args, data, Form::Member));
+        Query(|args, data| query(args, data, SearchForm::Member));
     /// Returns the members in a circle or a box.
     "GEOSEARCH key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM \
      | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] \
      [WITHCOORD] [WITHDIST] [WITHHASH]"
     "geosearch" -7 [] [Read Geo] [READ.at(1)] =>
-        Query(|args, data| query(args, data, Form::Options));
+        Query(|args, data| query(args, data, SearchForm::Options));
     /// Stores the members in a circle or a box.
     "GEOSEARCHSTORE destination source <FROMMEMBER member | FROMLONLAT longitude latitude> \
      <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] \
      [COUNT count [ANY]] [STOREDIST]"
     "geosearchstore" -8 [GROWS STORES] [Write Geo] [REPLACE.at(1), READ.at(2)] =>
-        Change(|args, data| store(args, data, Form::Options));
+        Change(|args, data| store(args, data, SearchForm::Options));
 }
 
 fn parse_point(args: &Args, i: usize) -> Outcome<Point> {
@@ -171,14 +171,14 @@ fn geopos(args: &Args, data: &Data) -> Outcome {
 
 /// What follows the key of a search.
 #[derive(Clone, Copy, PartialEq)]
-enum Form {
+enum SearchForm {
     Position,
     Member,
     Options,
 }
 
 #[derive(Default)]
-struct Search<'a> {
+struct GeoSearch<'a> {
     source: &'a [u8],
     target: Option<&'a [u8]>,
     center: Option<Point>,
@@ -201,21 +201,23 @@ struct Found<'a> {
     distance: f64,
 }
 
-impl<'a> Search<'a> {
+impl<'a> GeoSearch<'a> {
     /// Parses GEOSEARCH, GEORADIUS or one of their variants.
-    fn parse(args: &'a Args, data: &Data, form: Form, may_store: bool) -> Outcome<Self> {
-        let is_geosearch = form == Form::Options;
+    fn parse(args: &'a Args, data: &Data, form: SearchForm, may_store: bool) -> Outcome<Self> {
+        let is_geosearch = form == SearchForm::Options;
         let target = (is_geosearch && may_store).then(|| &args[1]);
         let key = 1 + usize::from(target.is_some());
         let set = data.get(&args[key], SortedSet)?;
 
         // The GEORADIUS commands have their center and radius before the `first` option.
         let (center, area, first) = match form {
-            Form::Position => (Some(parse_point(args, 2)?), Some(parse_circle(args, 4)?), 6),
+            SearchForm::Position => (Some(parse_point(args, 2)?), Some(parse_circle(args, 4)?), 6),
             // If the key is absent, neither the member nor the radius is checked.
-            Form::Member if set.is_empty() => (None, None, 5),
-            Form::Member => (Some(center_at(set, &args[2])?), Some(parse_circle(args, 3)?), 5),
-            Form::Options => (None, None, key + 1),
+            SearchForm::Member if set.is_empty() => (None, None, 5),
+            SearchForm::Member => {
+                (Some(center_at(set, &args[2])?), Some(parse_circle(args, 3)?), 5)
+            }
+            SearchForm::Options => (None, None, key + 1),
         };
         let mut search = Self { source: &args[key], target, center, area, ..Self::default() };
 
@@ -347,15 +349,15 @@ impl<'a> Search<'a> {
     }
 }
 
-fn query(args: &Args, data: &Data, form: Form) -> Outcome {
+fn query(args: &Args, data: &Data, form: SearchForm) -> Outcome {
     let may_store = false;
-    Search::parse(args, data, form, may_store)?.reply(data)
+    GeoSearch::parse(args, data, form, may_store)?.reply(data)
 }
 
 /// Runs a search, and stores the result if the call names a key for it.
-fn store(args: &Args, data: &mut Data, form: Form) -> Outcome {
+fn store(args: &Args, data: &mut Data, form: SearchForm) -> Outcome {
     let may_store = true;
-    let search = Search::parse(args, data, form, may_store)?;
+    let search = GeoSearch::parse(args, data, form, may_store)?;
     let Some(target) = search.target else { return search.reply(data) };
     let score = |found: &Found| if search.stores_distance { found.distance } else { found.score };
     let set = sorted_set::collect(

@@ -48,10 +48,10 @@ use hashbrown::HashMap;
 pub use base::args::{Args, Span, Spans};
 pub use base::data::Content;
 #[cfg(feature = "server")]
-pub use base::data::{Budget, Context, Object, Slot};
+pub use base::data::{Budget, CallContext, Object, Slot};
 pub use base::definition::{Definition, Reach, Script};
 pub(crate) use base::facts::commands;
-pub use base::facts::{Facts, Flags, Route};
+pub use base::facts::{CommandFacts, Flags, Route};
 #[cfg(feature = "server")]
 pub(crate) use blocking::Pinned;
 pub use blocking::Unblock;

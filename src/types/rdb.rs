@@ -32,7 +32,7 @@ use super::base::limit_errors::PAYLOAD_TOO_LARGE;
 use super::base::reply::ok;
 use super::base::syntax::{CommandError, SYNTAX};
 use super::base::value::Value;
-use read::{Decoder, Part, Sink};
+use read::{Decoder, Sink, ValuePart};
 
 commands! {
     static COMMANDS: [Definition];
@@ -243,7 +243,7 @@ impl Sink for Meter<'_> {
         self.data.spend_bytes(64 + 16 * plain_bytes)
     }
 
-    fn take(&mut self, part: Part) -> Outcome<()> {
+    fn take(&mut self, part: ValuePart) -> Outcome<()> {
         let (rows, memory_bytes) = build::cost(part);
         self.room_bytes = self.room_bytes.checked_sub(memory_bytes).ok_or(TOO_LARGE)?;
         self.data.spend(rows)?;
@@ -270,7 +270,7 @@ impl Sink for Sample {
         ensure(self.unread_bytes.is_none())
     }
 
-    fn take(&mut self, part: Part) -> Outcome<()> {
+    fn take(&mut self, part: ValuePart) -> Outcome<()> {
         let (_, memory_bytes) = build::cost(part);
         self.memory_bytes += memory_bytes;
         Ok(())

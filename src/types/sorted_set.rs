@@ -186,7 +186,7 @@ commands! {
 const SCORES: u8 = 1;
 
 /// A member with its score, which is never NaN.
-type Entry<'a> = (&'a [u8], f64);
+type ScoredMember<'a> = (&'a [u8], f64);
 
 /// The direction in which members are counted and returned.
 #[derive(Clone, Copy, PartialEq)]
@@ -217,12 +217,12 @@ fn len(set: &Rows) -> usize {
 }
 
 /// The name of an entry's row in [`SCORES`].
-fn ordered((member, score): Entry) -> Name {
+fn ordered((member, score): ScoredMember) -> Name {
     Name::new(SCORES, score::to_number(score), member)
 }
 
 /// Reads a row of the section of members.
-fn entry(row: Row) -> Entry {
+fn entry(row: Row) -> ScoredMember {
     (row.name.bytes, score::from_bytes(row.value))
 }
 
@@ -231,14 +231,14 @@ pub(super) fn score_of(set: &Rows, member: &[u8]) -> Option<f64> {
 }
 
 /// The number of members before an entry, which need not exist.
-pub(super) fn rank(set: &Rows, entry: Entry) -> usize {
+pub(super) fn rank(set: &Rows, entry: ScoredMember) -> usize {
     set.rank(ordered(entry)).saturating_sub(len(set))
 }
 
 /// All entries, by score.
 pub(super) fn entries(
     set: &Rows,
-) -> impl DoubleEndedIterator<Item = Entry<'_>> + ExactSizeIterator {
+) -> impl DoubleEndedIterator<Item = ScoredMember<'_>> + ExactSizeIterator {
     slice(set, 0..len(set))
 }
 
@@ -246,7 +246,7 @@ pub(super) fn entries(
 pub(super) fn slice(
     set: &Rows,
     ranks: Range<usize>,
-) -> impl DoubleEndedIterator<Item = Entry<'_>> + ExactSizeIterator {
+) -> impl DoubleEndedIterator<Item = ScoredMember<'_>> + ExactSizeIterator {
     let rows = set.range(len(set) + ranks.start..len(set) + ranks.end);
     rows.map(|row| (row.name.bytes, score::from_number(row.name.number)))
 }
@@ -268,7 +268,7 @@ fn replace(set: &mut Rows, member: &[u8], old: Option<f64>, new: f64) -> bool {
 /// Makes a sorted set of distinct members.
 pub(super) fn collect<'a>(
     data: &Data,
-    entries: impl IntoIterator<Item = Entry<'a>>,
+    entries: impl IntoIterator<Item = ScoredMember<'a>>,
 ) -> Outcome<Rows> {
     let mut set = Rows::default();
     for (member, score) in entries {
@@ -317,11 +317,15 @@ fn double(score: Option<f64>) -> Value {
     score.map_or(Value::Null, |score| Score(score).into())
 }
 
-fn printed((member, score): Entry<'_>) -> (&[u8], Score) {
+fn printed((member, score): ScoredMember<'_>) -> (&[u8], Score) {
     (member, Score(score))
 }
 
-fn reply<'a>(data: &Data, entries: impl Iterator<Item = Entry<'a>>, with_scores: bool) -> Outcome {
+fn reply<'a>(
+    data: &Data,
+    entries: impl Iterator<Item = ScoredMember<'a>>,
+    with_scores: bool,
+) -> Outcome {
     if with_scores {
         data.pairs(entries.map(printed))
     } else {
@@ -368,7 +372,7 @@ impl Add {
     }
 
     /// Adds entries. An increment can fail, so it has to be the only one.
-    pub fn apply(&self, data: &mut Data, key: &[u8], entries: &[Entry]) -> Outcome {
+    pub fn apply(&self, data: &mut Data, key: &[u8], entries: &[ScoredMember]) -> Outcome {
         let mut changes = 0;
         let mut new = None;
         for &(member, given) in entries {
@@ -418,7 +422,7 @@ fn zadd(args: &Args, data: &mut Data, scores: Scores) -> Outcome {
     }
 
     let entries = args.pairs(first).map(|(score, member)| Some((member, parse_score(score)?)));
-    let entries: Option<SmallVec<[Entry; 4]>> = entries.collect();
+    let entries: Option<SmallVec<[ScoredMember; 4]>> = entries.collect();
     add.apply(data, &args[1], &entries.ok_or(NOT_A_FLOAT)?)
 }
 

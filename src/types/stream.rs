@@ -23,9 +23,9 @@ mod removal;
 #[cfg(test)]
 mod tests;
 
-pub(super) use groups::Progress;
+pub(super) use groups::GroupProgress;
 pub(super) use id::Id;
-pub(super) use layout::{Consumer, Counters, Entry, Group, Pending};
+pub(super) use layout::{Consumer, Counters, Group, Pending, StreamEntry};
 
 use super::base::args::Args;
 use super::base::data::{Data, Outcome};
@@ -55,8 +55,8 @@ commands! {
     "XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] \
      [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]"
     "xadd" -5 [GROWS] [Write Stream Fast] [UPDATE.at(1)] =>
-        Change(xadd), options_since: Options::format, visits: Options::most_visited,
-        removes: Options::most_removed, reach: Options::reach;
+        Change(xadd), options_since: TrimOptions::format, visits: TrimOptions::most_visited,
+        removes: TrimOptions::most_removed, reach: TrimOptions::reach;
     /// Finds idle pending entries, and gives them to a consumer.
     "XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]"
     "xautoclaim" -6 [WRITES_HIT] [Write Stream Fast] [DELETE_IF.at(1)] => Change(claims::xautoclaim),
@@ -112,7 +112,7 @@ commands! {
     /// Counts the entries of a stream.
     "XLEN key"
     "xlen" 2 [] [Read Stream Fast] [INSPECT.at(1)] =>
-        Query(|args, data| Ok(count(Entry::all(data.get(&args[1], Stream)?).len())));
+        Query(|args, data| Ok(count(StreamEntry::all(data.get(&args[1], Stream)?).len())));
     /// Describes the entries that a group has read but not acknowledged.
     "XPENDING key group [[IDLE min-idle-time] start end count [consumer]]"
     "xpending" -3 [] [Read Stream] [READ.at(1)] => Query(info::xpending),
@@ -152,8 +152,8 @@ commands! {
     /// Removes the oldest entries.
     "XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]"
     "xtrim" -4 [] [Write Stream] [DELETE_IF.at(1)] =>
-        Change(xtrim), options_since: Options::format, visits: Options::most_visited,
-        removes: Options::most_removed, reach: Options::reach;
+        Change(xtrim), options_since: TrimOptions::format, visits: TrimOptions::most_visited,
+        removes: TrimOptions::most_removed, reach: TrimOptions::reach;
 }
 
 /// Redis keeps entries in blocks up to this number and size. A trim with `~` removes whole blocks.
@@ -185,7 +185,7 @@ enum Keep {
 
 /// The options of XADD and XTRIM.
 #[derive(Default)]
-struct Options {
+struct TrimOptions {
     keep: Option<Keep>,
     is_approximate: bool,
     limit: Option<usize>,
@@ -195,7 +195,7 @@ struct Options {
     end: usize,
 }
 
-impl Options {
+impl TrimOptions {
     /// Parses the options of XADD or XTRIM. `end` is the position of the first other argument.
     fn parse(args: &Args, format: Format) -> Outcome<Self> {
         let mut options = Self::default();
@@ -281,19 +281,19 @@ impl Options {
     /// Plans the trim that follows once the entry `new` is added, and spends for it.
     fn trim(&self, data: &Data, stream: &Rows, new: Option<Id>) -> Outcome<Removal> {
         let Some(keep) = self.keep else { return Ok(Removal::default()) };
-        let entries = Entry::all(stream);
+        let entries = StreamEntry::all(stream);
         let len = entries.len() + usize::from(new.is_some());
         let excess = match keep {
             Keep::Newest(kept) => len.saturating_sub(kept),
             Keep::From(id) if new.is_some_and(|new| new < id) => len,
-            Keep::From(id) => entries.len() - Entry::range(stream, id..).len(),
+            Keep::From(id) => entries.len() - StreamEntry::range(stream, id..).len(),
         };
         let wanted = if self.is_approximate { self.roughly(stream, excess, len) } else { excess };
 
         // In place of the entries that ACKED keeps, MAXLEN removes later ones.
         let candidates = if matches!(keep, Keep::Newest(_)) { len } else { excess };
-        let stored = Entry::last(stream, entries.len());
-        let oldest = stored.chain(new.map(|id| Entry { id, body: &[] })).take(candidates);
+        let stored = StreamEntry::last(stream, entries.len());
+        let oldest = stored.chain(new.map(|id| StreamEntry { id, body: &[] })).take(candidates);
         Removal::of_oldest(data, stream, oldest, wanted, self.policy.unwrap_or_default())
     }
 
@@ -303,7 +303,7 @@ impl Options {
             Some(0) => usize::MAX,
             limit => limit.unwrap_or(USUAL_TRIM_ENTRIES),
         };
-        let entry_bytes = Entry::all(stream).next().map_or(0, |oldest| oldest.body.len());
+        let entry_bytes = StreamEntry::all(stream).next().map_or(0, |oldest| oldest.body.len());
         let block_entries = (BLOCK_BYTES / (entry_bytes + 1)).clamp(1, BLOCK_ENTRIES);
         let in_blocks =
             |count: usize| if count < len { count - count % block_entries } else { len };
@@ -317,7 +317,7 @@ impl Options {
 }
 
 fn xadd(args: &Args, data: &mut Data) -> Outcome {
-    let options = Options::parse(args, data.format)?;
+    let options = TrimOptions::parse(args, data.format)?;
     let wanted = args.get(options.end).filter(|arg| arg != b"*");
     let wanted = wanted.map(Id::parse_new).transpose()?;
     options.check(args)?;
@@ -351,7 +351,7 @@ fn xadd(args: &Args, data: &mut Data) -> Outcome {
     let trim = options.trim(data, stream, Some(id))?;
     let stream = data.edit(&args[1], Stream);
     Counters { last: id, added: counters.added.saturating_add(1), ..counters }.save(stream);
-    Entry::insert(stream, id, fields);
+    StreamEntry::insert(stream, id, fields);
     trim.apply(stream);
 
     // Once a command calls `notify`, its default event is no longer sent, so `xadd` is repeated here.
@@ -363,7 +363,7 @@ fn xadd(args: &Args, data: &mut Data) -> Outcome {
 }
 
 fn xtrim(args: &Args, data: &mut Data) -> Outcome {
-    let options = Options::parse(args, data.format)?;
+    let options = TrimOptions::parse(args, data.format)?;
     if options.end < args.len() {
         return Err(SYNTAX);
     }
@@ -384,7 +384,7 @@ fn xdel(args: &Args, data: &mut Data) -> Outcome {
 
     let mut ids = Vec::new();
     for arg in args.from(2) {
-        if let Some(entry) = Entry::find(stream, Id::parse(arg)?) {
+        if let Some(entry) = StreamEntry::find(stream, Id::parse(arg)?) {
             data.spend_bytes(entry.body.len())?;
             ids.push(entry.id);
         }
@@ -398,7 +398,7 @@ fn xdel(args: &Args, data: &mut Data) -> Outcome {
     // An id that is named twice counts once.
     let mut removed = 0_usize;
     for id in ids {
-        let existed = Entry::remove(stream, id);
+        let existed = StreamEntry::remove(stream, id);
         removed += usize::from(existed);
     }
     Ok(count(removed))
@@ -423,7 +423,7 @@ fn xrange(args: &Args, data: &Data, low: usize, high: usize) -> Outcome {
     if limit == 0 && !stream.is_empty() {
         return Ok(data.no_list());
     }
-    let entries = Entry::range(stream, ids);
+    let entries = StreamEntry::range(stream, ids);
     let is_ascending = low < high;
     if is_ascending {
         data.list(entries.take(limit).map(|entry| entry.reply(data)))
@@ -459,10 +459,10 @@ fn xsetid(args: &Args, data: &mut Data) -> Outcome {
     if last < old.deleted {
         return below("ID", "current max_deleted_entry_id");
     }
-    if Entry::range(stream, last.after()).len() > 0 {
+    if StreamEntry::range(stream, last.after()).len() > 0 {
         return below("ID", "the target stream top item");
     }
-    if added.is_some_and(|added| added < Entry::all(stream).len()) {
+    if added.is_some_and(|added| added < StreamEntry::all(stream).len()) {
         return below("entries_added", "the target stream length");
     }
 

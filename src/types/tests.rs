@@ -17,12 +17,12 @@ use crate::util::format::Format;
 #[derive(Clone)]
 pub struct Keys {
     pub objects: BTreeMap<Vec<u8>, Object>,
-    pub context: Context,
+    pub context: CallContext,
 }
 
 impl Default for Keys {
     fn default() -> Self {
-        let context = Context { format: Format::NEWEST, ..Context::default() };
+        let context = CallContext { format: Format::NEWEST, ..CallContext::default() };
         Self { objects: BTreeMap::new(), context }
     }
 }

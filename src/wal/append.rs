@@ -21,7 +21,7 @@
 
 use super::contents::{Contents, KeptSnapshots};
 use super::disk::{Disk, DiskFile};
-use super::error::{Context, Result, WalError};
+use super::error::{FileContext, Result, WalError};
 use super::mark::Mark;
 use super::record::{Batch, HEADER_BYTES, Kind, SECTOR_BYTES, round_up};
 use super::segment::{self, DATA_START, Header, Spare};

@@ -29,7 +29,7 @@
 use super::append::segment_file_bytes;
 use super::contents::KeptSnapshots;
 use super::disk::Disk;
-use super::error::{Context, Result, WalError};
+use super::error::{FileContext, Result, WalError};
 use super::segment;
 use super::{Wal, snapshot_file};
 use crate::raft::{EntryId, Index};

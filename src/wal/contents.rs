@@ -77,7 +77,7 @@ impl KeptSnapshots {
 
 /// Consecutive entries that are stored as consecutive records of one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Run {
+pub struct EntrySpan {
     /// The index of its first entry.
     pub first: Index,
     /// The number of the segment.
@@ -104,7 +104,7 @@ pub struct Contents {
     first: Index,
     last: EntryId,
     terms: VecDeque<EntryId>,
-    runs: VecDeque<Run>,
+    runs: VecDeque<EntrySpan>,
     bytes: u64,
     padded_bytes: u64,
 }
@@ -179,7 +179,7 @@ impl Contents {
             {
                 run.end = span.end;
             }
-            _ => self.runs.push_back(Run {
+            _ => self.runs.push_back(EntrySpan {
                 first: id.index,
                 segment,
                 start: span.start,
@@ -232,7 +232,7 @@ impl Contents {
     }
 
     /// The run that holds an entry, and the index up to which (exclusive) the run is valid.
-    pub fn find_run(&self, index: Index) -> Option<(Run, Index)> {
+    pub fn find_run(&self, index: Index) -> Option<(EntrySpan, Index)> {
         let after = self.runs.partition_point(|run| run.first <= index);
         let run = *self.runs.get(after.checked_sub(1)?)?;
         let end = self.runs.get(after).map_or(self.last.index.next(), |next| next.first);

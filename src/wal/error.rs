@@ -129,7 +129,7 @@ fn describe_damage(file: &str, offset: u64, index: Option<Index>, what: &str) ->
 
 /// Turns the error of a file operation into a [`WalError`]. The path is only built if there is an
 /// error.
-pub(crate) trait Context<T> {
+pub(crate) trait FileContext<T> {
     /// For operations that are neither a sync nor one of the kinds below.
     fn at(self, what: &'static str, file: impl FnOnce() -> String) -> Result<T>;
     /// For reading data back that was synced. An unreadable sector counts as damage, so that the
@@ -145,7 +145,7 @@ pub(crate) trait Context<T> {
     fn if_exists(self, file: impl FnOnce() -> String) -> Result<Option<T>>;
 }
 
-impl<T> Context<T> for io::Result<T> {
+impl<T> FileContext<T> for io::Result<T> {
     fn at(self, what: &'static str, file: impl FnOnce() -> String) -> Result<T> {
         self.map_err(|source| WalError::Io { what, file: file(), source })
     }

@@ -38,7 +38,7 @@ use std::sync::{Mutex, PoisonError};
 use bytes::{BufMut, Bytes};
 
 use super::disk::{Disk, DiskFile};
-use super::error::{Context, Result, WalError};
+use super::error::{FileContext, Result, WalError};
 use crate::raft::{ClusterId, NodeId};
 use crate::util::encoding::{Malformed, Reader, put_bytes};
 use crate::util::format::{Feature, Format};

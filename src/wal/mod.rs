@@ -119,7 +119,7 @@ use crate::raft::{
     ClusterId, EntryId, HardState, Index, NodeId, Recovered, SnapshotMeta, WriteSeq,
 };
 use contents::Contents;
-use error::Context;
+use error::FileContext;
 use record::Position;
 use segment::{Segment, Spare};
 

@@ -14,9 +14,9 @@ use bytes::Bytes;
 
 use super::contents::Contents;
 use super::disk::DiskFile;
-use super::error::{Context, Result, WalError};
+use super::error::{FileContext, Result, WalError};
 use super::mark::Mark;
-use super::record::{Kind, Position, Record, SECTOR_BYTES, SealedBatch};
+use super::record::{Kind, LogRecord, Position, SECTOR_BYTES, SealedBatch};
 use super::segment::{DATA_START, Header};
 use crate::raft::entry::decode_id;
 use crate::raft::{Entry, EntryId, Index};
@@ -70,7 +70,7 @@ impl<F: DiskFile> PastSegment<F> {
         let mark = Mark::find(bytes, self.header.number);
         let is_marked = mark.is_some_and(|(_, mark)| mark.position.batch > position.batch);
         let is_later = |at| {
-            Record::parse(bytes, at, self.header.tag())
+            LogRecord::parse(bytes, at, self.header.tag())
                 .is_some_and(|record| record.batch > position.batch)
         };
         if !is_marked && !(at..bytes.len()).step_by(SECTOR_BYTES).any(is_later) {
@@ -242,7 +242,7 @@ impl Scan<'_> {
     fn add_record(
         &mut self,
         contents: &mut Contents,
-        record: &Record,
+        record: &LogRecord,
         segment: u64,
     ) -> Result<(), Malformed> {
         let mut reader = Reader::new(record.payload.clone());

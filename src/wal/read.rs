@@ -4,10 +4,10 @@
 use bytes::Bytes;
 
 use super::Wal;
-use super::contents::Run;
+use super::contents::EntrySpan;
 use super::disk::{Disk, DiskFile};
-use super::error::{Context, Result, WalError};
-use super::record::{Kind, Record};
+use super::error::{FileContext, Result, WalError};
+use super::record::{Kind, LogRecord};
 use super::segment;
 use crate::raft::{Entry, EntryId, Index};
 use crate::util::encoding::{Arena, Reader};
@@ -78,7 +78,7 @@ impl<D: Disk> Wal<D> {
     /// Reads all entries `from .. to` of one run.
     fn read_run(
         &self,
-        run: &Run,
+        run: &EntrySpan,
         from: Index,
         to: Index,
         memory: &mut Arena,
@@ -108,7 +108,7 @@ impl<D: Disk> Wal<D> {
         let mut at = 0;
         let mut next = run.first;
         while next < to {
-            let record = Record::parse(&bytes, at, held.header.tag());
+            let record = LogRecord::parse(&bytes, at, held.header.tag());
             let record = record.ok_or_else(|| damaged(at, next))?;
             let record_at = at;
             at = self.next_in_file(run, &record);
@@ -134,7 +134,7 @@ impl<D: Disk> Wal<D> {
 
     /// Where the next record starts, relative to the run. The record behind a seal starts at a
     /// sector boundary of the file, and the run may not.
-    fn next_in_file(&self, run: &Run, record: &Record) -> usize {
+    fn next_in_file(&self, run: &EntrySpan, record: &LogRecord) -> usize {
         let within = (run.start % super::record::SECTOR_BYTES as u64) as usize;
         if record.kind == Kind::Seal {
             super::record::round_up(within + record.span.end) - within

@@ -92,7 +92,7 @@ pub struct SegmentTag {
 
 /// A record that was read, with a correct CRC.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
+pub struct LogRecord {
     /// The kind of the record.
     pub kind: Kind,
     /// The number of the batch that it belongs to.
@@ -107,7 +107,7 @@ pub struct Record {
     pub payload: Bytes,
 }
 
-impl Record {
+impl LogRecord {
     /// Reads the record at offset `at`. `None` if there is no complete record of this segment.
     ///
     /// The length is checked before anything else is read.
@@ -232,7 +232,7 @@ impl Batch {
 #[derive(Debug)]
 pub struct SealedBatch {
     /// All records except for the seal.
-    pub records: Vec<Record>,
+    pub records: Vec<LogRecord>,
     /// The hard state in the seal.
     pub hard_state: HardState,
     /// The offset of the sector boundary behind the batch.
@@ -249,7 +249,7 @@ impl SealedBatch {
         let mut at = at;
         let mut chain = position.chain;
         loop {
-            let record = Record::parse(bytes, at, tag)?;
+            let record = LogRecord::parse(bytes, at, tag)?;
             let follows = record.previous == chain;
             if record.batch != position.batch || !follows {
                 return None;
@@ -355,14 +355,14 @@ mod tests {
         let length = HEADER_BYTES + LittleEndian::read_u32(&bytes[0..4]) as usize;
         let crc = checksum(TAG.salt, &bytes[..length]);
         LittleEndian::write_u32(&mut bytes[4..8], crc);
-        assert!(Record::parse(&bytes.into(), 0, TAG).is_none());
+        assert!(LogRecord::parse(&bytes.into(), 0, TAG).is_none());
     }
 
     #[test]
     fn a_record_longer_than_the_file_is_refused() {
         let mut bytes = batch();
         LittleEndian::write_u32(&mut bytes[0..4], u32::MAX);
-        assert!(Record::parse(&bytes.into(), 0, TAG).is_none());
-        assert!(Record::parse(&Bytes::new(), usize::MAX, TAG).is_none());
+        assert!(LogRecord::parse(&bytes.into(), 0, TAG).is_none());
+        assert!(LogRecord::parse(&Bytes::new(), usize::MAX, TAG).is_none());
     }
 }

@@ -63,9 +63,9 @@ use std::collections::VecDeque;
 use super::Config;
 use super::contents::{Contents, KeptSnapshots};
 use super::disk::{Disk, DiskFile};
-use super::error::{Context, Result, WalError};
+use super::error::{FileContext, Result, WalError};
 use super::mark::Mark;
-use super::record::{Kind, Position, Record, SealedBatch};
+use super::record::{Kind, LogRecord, Position, SealedBatch};
 use super::segment::{self, DATA_START, Header, Segment};
 use super::snapshot_file::{self, SnapshotReader};
 use super::window::Window;
@@ -264,7 +264,7 @@ impl Replay {
         Self { contents, position: header.position }
     }
 
-    fn apply_record(&mut self, record: &Record, segment: u64) -> Result<(), Malformed> {
+    fn apply_record(&mut self, record: &LogRecord, segment: u64) -> Result<(), Malformed> {
         let mut reader = Reader::new(record.payload.clone());
         match record.kind {
             Kind::Entry => {

@@ -48,7 +48,7 @@ use bytes::{BufMut, Bytes};
 
 use super::contents::KeptSnapshots;
 use super::disk::{Disk, DiskFile};
-use super::error::{Context, Result, WalError};
+use super::error::{FileContext, Result, WalError};
 use super::record::{Position, SECTOR_BYTES, SegmentTag};
 use crate::raft::entry::{decode_id, encode_id};
 use crate::raft::{ClusterId, EntryId, HardState, NodeId};

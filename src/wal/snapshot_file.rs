@@ -43,7 +43,7 @@ use bytes::{BufMut, Bytes};
 use zstd::bulk::Compressor;
 
 use super::disk::{Disk, DiskFile};
-use super::error::{Context, Result, WalError};
+use super::error::{FileContext, Result, WalError};
 use super::stream::UNKNOWN_SIZE;
 use super::temporary_file::TemporaryFile;
 use crate::raft::{ClusterId, EntryId, Index, SnapshotMeta};

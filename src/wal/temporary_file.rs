@@ -1,7 +1,7 @@
 //! A large file that gets its name only when it is complete and durable.
 
 use super::disk::{Disk, DiskFile};
-use super::error::{Context, Result};
+use super::error::{FileContext, Result};
 
 /// The number of bytes after which a growing file is synced. The journal's syncs have to wait for
 /// such a sync: 5 ms with this value, 30 ms with 8 MiB, and 2 ms with 256 KiB. But the smaller the

@@ -6,8 +6,8 @@
 use bytes::Bytes;
 
 use super::disk::DiskFile;
-use super::error::{Context, Result};
-use super::record::{Position, Record, SECTOR_BYTES, SealedBatch, SegmentTag, round_up};
+use super::error::{FileContext, Result};
+use super::record::{LogRecord, Position, SECTOR_BYTES, SealedBatch, SegmentTag, round_up};
 use super::segment::{DATA_START, Header};
 
 /// The part of a segment that is in memory. It moves to what is read, and grows for a large batch.
@@ -58,9 +58,9 @@ impl Window {
     }
 
     /// Reads the record at the beginning of a sector, if there is one.
-    pub fn record(&mut self, file: &impl DiskFile, at: usize) -> Result<Option<Record>> {
+    pub fn record(&mut self, file: &impl DiskFile, at: usize) -> Result<Option<LogRecord>> {
         let tag = self.tag;
-        self.parse(file, at, |bytes, at| Record::parse(bytes, at, tag))
+        self.parse(file, at, |bytes, at| LogRecord::parse(bytes, at, tag))
     }
 
     /// Reads a batch like [`SealedBatch::parse`]. The offsets in the result are those in the segment.
@@ -105,7 +105,7 @@ impl Window {
             if parsed.is_some() || self.end() == self.size {
                 return Ok(parsed);
             }
-            if !Record::is_batch_cut_off(&self.bytes[at - self.start..], self.tag) {
+            if !LogRecord::is_batch_cut_off(&self.bytes[at - self.start..], self.tag) {
                 return Ok(None);
             }
 

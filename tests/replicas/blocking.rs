@@ -1,6 +1,6 @@
 //! Blocking commands: which waiter gets an element, and what ends a wait.
 
-use raftcache::acl::{Calls, Claim};
+use raftcache::acl::{AuthContext, Calls};
 use raftcache::raft::NodeId;
 use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::call::Unblock;
@@ -46,7 +46,7 @@ fn send_for_next_turn(cluster: &mut Cluster, node: NodeId, line: &str) -> Asked 
 
 pub fn send_with_ticket(cluster: &mut Cluster, node: NodeId, ticket: Ticket, line: &str) -> Asked {
     let call = Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap();
-    let claim = Claim { calls: Calls::One(call.declaration()), ..Claim::default() };
+    let claim = AuthContext { calls: Calls::One(call.declaration()), ..AuthContext::default() };
     cluster
         .input(node, Input::Request { ticket, request: Request::run(Command::Call(call)), claim });
     (node, ticket)

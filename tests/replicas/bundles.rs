@@ -1,6 +1,6 @@
 //! Pipelined writes of a Redis client share an entry, and each has the outcome that it would have alone.
 
-use raftcache::acl::{Calls, Claim};
+use raftcache::acl::{AuthContext, Calls};
 use raftcache::protocol::resp::find_declaration;
 use raftcache::raft::NodeId;
 use raftcache::replica::group::{Input, Ticket};
@@ -27,7 +27,7 @@ fn send(cluster: &mut Cluster, node: NodeId, requests: Vec<Request>) -> Vec<(Nod
         };
         let calls = Calls::One(find_declaration(name.as_bytes()).unwrap());
         let ticket = Ticket { connection: cluster.now_ms, number };
-        let claim = Claim { calls, ..Claim::default() };
+        let claim = AuthContext { calls, ..AuthContext::default() };
         cluster.input(node, Input::Request { ticket, request, claim });
         (node, ticket)
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::files::Files;
 use crate::old_version::{is_too_new, release};
-use raftcache::acl::Claim;
+use raftcache::acl::AuthContext;
 use raftcache::fsm::{Fsm, Limits};
 use raftcache::raft::{
     self, ClusterId, DiskWrite, Entry, EntryId, HardState, Index, Member, Membership, NodeId,
@@ -426,7 +426,7 @@ impl Cluster {
 
     /// Sends a client's request to a node. The result identifies its reply.
     pub fn send(&mut self, node: NodeId, connection: u64, request: Request) -> (NodeId, Ticket) {
-        self.send_with_claim(node, connection, request, Claim::default())
+        self.send_with_claim(node, connection, request, AuthContext::default())
     }
 
     pub fn send_with_claim(
@@ -434,7 +434,7 @@ impl Cluster {
         node: NodeId,
         connection: u64,
         request: Request,
-        claim: Claim,
+        claim: AuthContext,
     ) -> (NodeId, Ticket) {
         self.last_number += 1;
         let ticket = Ticket { connection, number: self.last_number };

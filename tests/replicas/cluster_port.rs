@@ -1,6 +1,6 @@
 //! The cluster port: when a follower redirects to the leader, and what its reads see after READONLY.
 
-use raftcache::acl::{Calls, Claim};
+use raftcache::acl::{AuthContext, Calls};
 use raftcache::protocol::resp::find_declaration;
 use raftcache::raft::NodeId;
 use raftcache::replica::group::{Input, Ticket};
@@ -64,7 +64,7 @@ fn send_as(
     let ticket = Ticket { connection: CLIENT, number };
     cluster.input(
         node,
-        Input::Request { ticket, request, claim: Claim { calls, ..Claim::default() } },
+        Input::Request { ticket, request, claim: AuthContext { calls, ..AuthContext::default() } },
     );
     (node, ticket)
 }
@@ -72,7 +72,7 @@ fn send_as(
 /// Sends a GET of a client that has sent READONLY.
 fn send_after_readonly(cluster: &mut Cluster, node: NodeId, key: &str) -> (NodeId, Ticket) {
     let calls = Calls::One(find_declaration(b"get").unwrap());
-    let claim = Claim { calls, follows_readonly: true, ..Claim::default() };
+    let claim = AuthContext { calls, follows_readonly: true, ..AuthContext::default() };
     cluster.send_with_claim(node, CLIENT, get(key), claim)
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raftcache::fsm::{Fsm, Limits, Restore};
 use raftcache::raft::{EntryId, NodeId, SnapshotMeta};
 use raftcache::replica::group::SnapshotInfo;
-use raftcache::replica::group::{Input, SnapshotJob, SnapshotReport, Verdict};
+use raftcache::replica::group::{FileIntegrity, Input, SnapshotJob, SnapshotReport};
 use raftcache::util::encoding::Reader;
 
 /// The size of a chunk. It is small, so that a transfer takes many messages.
@@ -167,8 +167,11 @@ impl Files {
             }
             SnapshotJob::Verify(last) => {
                 self.verified += 1;
-                let verdict =
-                    if self.fails_verification { Verdict::Damaged } else { Verdict::Intact };
+                let verdict = if self.fails_verification {
+                    FileIntegrity::Damaged
+                } else {
+                    FileIntegrity::Intact
+                };
                 Some(SnapshotReport::Verified { last, verdict })
             }
         }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use raftcache::acl::Claim;
+use raftcache::acl::AuthContext;
 use raftcache::raft::NodeId;
 use raftcache::replica::group::{Counts, Now, PeerMessage, ReadPermit};
 use raftcache::replica::router::Router;
@@ -111,7 +111,7 @@ impl Host for SimulatedHost<'_> {
         permit: &mut ReadPermit,
         id: u64,
         request: &Request,
-        claim: &Claim,
+        claim: &AuthContext,
     ) -> Option<Reply> {
         self.router.try_serve_read(permit, id, request, claim, || self.now)
     }

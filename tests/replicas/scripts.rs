@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use raftcache::acl::{Calls, Claim};
+use raftcache::acl::{AuthContext, Calls};
 use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::call::Unblock;
 use raftcache::request::{
@@ -249,7 +249,7 @@ fn a_client_whose_first_attempt_waits_for_a_script_can_be_unblocked() {
     let [leader, ..] = cluster.roles();
     cluster.send(leader, 1, eval("while true do end"));
     let pop = Call::parse(0, &["BLPOP", "list", "0"]).unwrap();
-    let claim = Claim { calls: Calls::One(pop.declaration()), ..Claim::default() };
+    let claim = AuthContext { calls: Calls::One(pop.declaration()), ..AuthContext::default() };
     let (ticket, request) = (Ticket { connection: 2, number: 1 }, Request::run(Command::Call(pop)));
     cluster.input(leader, Input::Request { ticket, request, claim });
     cluster.input(leader, Input::Unblock(2, Unblock::Timeout));
@@ -525,7 +525,8 @@ fn a_script_that_was_found_before_is_gone_behind_a_flush_of_its_transaction() {
     let (mut cluster, by_digest) = with_found_script();
     let batch = Batch { guards: Vec::new(), commands: vec![flush_scripts(), by_digest] };
     let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
-    let asked = cluster.send_with_claim(cluster.leader().unwrap(), 1, request, Claim::OF_NODE);
+    let asked =
+        cluster.send_with_claim(cluster.leader().unwrap(), 1, request, AuthContext::OF_NODE);
 
     let reply = format!("{:?}", cluster.wait_for(asked));
     assert!(reply.contains("NOSCRIPT"), "{reply}");

@@ -1,6 +1,6 @@
 //! A request is authorised against the users in the state from which it is answered.
 
-use raftcache::acl::{Claim, Login};
+use raftcache::acl::{AuthContext, Login};
 use raftcache::fsm::{Action, Fsm, Limits, Proposal};
 use raftcache::raft::{EntryId, Membership, NodeId, ReadMode, SnapshotMeta};
 use raftcache::replica::group::{Input, Ticket};
@@ -138,7 +138,7 @@ fn a_session_serves_only_the_user_who_opened_it() {
     let private = cluster.call(leader, 1, stamped(increment("n"), 1));
     for number in [1, 2] {
         let (ticket, request) = (Ticket { connection: 2, number }, stamped(set("own", ""), number));
-        let claim = Claim { login: Login { user, password: None }, ..Claim::default() };
+        let claim = AuthContext { login: Login { user, password: None }, ..AuthContext::default() };
         cluster.input(leader, Input::Request { ticket, request, claim });
         assert_ne!(cluster.wait_for((leader, ticket)), private);
     }
@@ -159,7 +159,7 @@ fn a_follower_that_has_missed_off_and_on_brings_no_login_back() {
         cluster.call(leader, 1, declare.clone());
         cluster.cut_links.clear();
         let (ticket, claim) =
-            (Ticket { connection: 2, number }, Claim { login, ..Claim::default() });
+            (Ticket { connection: 2, number }, AuthContext { login, ..AuthContext::default() });
         cluster.input(follower, Input::Request { ticket, request: set("k", "w"), claim });
         assert_eq!(is_stored(&cluster.wait_for((follower, ticket))), lasts, "{rule}");
     }

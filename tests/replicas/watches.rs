@@ -1,6 +1,6 @@
 //! WATCH on an absent key: which entries make EXEC fail, and which don't.
 
-use raftcache::acl::{Calls, Claim};
+use raftcache::acl::{AuthContext, Calls};
 use raftcache::protocol::resp::find_declaration;
 use raftcache::raft::NodeId;
 use raftcache::replica::group::{Input, Ticket};
@@ -27,7 +27,7 @@ fn send(cluster: &mut Cluster, node: NodeId, batch: Batch, calls: Calls) -> (Nod
     // This number is above those of the connection's earlier requests.
     let ticket = Ticket { connection: WATCHER, number: (1 << 32) + cluster.now_ms };
     let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
-    let claim = Claim { calls, ..Claim::default() };
+    let claim = AuthContext { calls, ..AuthContext::default() };
     cluster.input(node, Input::Request { ticket, request, claim });
     (node, ticket)
 }

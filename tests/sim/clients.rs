@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raftcache::acl::Claim;
+use raftcache::acl::AuthContext;
 use raftcache::fsm::{self, Origin, Proposal};
 use raftcache::raft::{Entry, Payload};
 use raftcache::replica::group::{Input, PeerMessage, Ticket};
@@ -249,12 +249,12 @@ impl World {
     }
 
     /// The claim of a request. At the cluster port, READONLY is a mark and no consistency.
-    pub fn claim_of(&self, ticket: Ticket) -> Claim {
+    pub fn claim_of(&self, ticket: Ticket) -> AuthContext {
         let client = self.client_of(ticket).map(|number| &self.clients[number]);
         let waiting =
             client.filter(|client| client.knows_slots).and_then(|client| client.waiting.as_ref());
         let follows_readonly = matches!(waiting, Some(Waiting { act: Act::GetStale(_), .. }));
-        Claim { follows_readonly, ..self.usual_claim() }
+        AuthContext { follows_readonly, ..self.usual_claim() }
     }
 
     pub fn client_delivered(&mut self, ticket: Ticket) {

@@ -1,7 +1,7 @@
 //! In some seeds, the pair is a field in each of two large hashes, and the counter is the length of
 //! a list. So the checkers notice a stale or torn read, and an element that is lost or doubled.
 
-use raftcache::acl::{Calls, Claim};
+use raftcache::acl::{AuthContext, Calls};
 use raftcache::protocol::resp::find_declaration;
 use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{Answer, Batch, Call, Command, Consistency, Item, Request, Value};
@@ -27,7 +27,7 @@ pub fn input_for(ticket: Ticket, batch: Batch) -> Input {
         _ => Calls::Implied,
     };
     let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
-    Input::Request { ticket, request, claim: Claim { calls, ..Claim::default() } }
+    Input::Request { ticket, request, claim: AuthContext { calls, ..AuthContext::default() } }
 }
 
 /// Sets the field `value` of both hashes, lets them grow, and runs random commands on other keys.

@@ -10,8 +10,8 @@ mod checks;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 
-use raftcache::acl::requirepass::Record;
-use raftcache::acl::{Claim, Login, Users};
+use raftcache::acl::requirepass::SeenPasswords;
+use raftcache::acl::{AuthContext, Login, Users};
 use raftcache::replica::group::{self, Requirepass};
 use raftcache::request::Request;
 use raftcache::request::security::{DEFAULT_USER, LoginMode, PasswordHash, Rule, SecurityChange};
@@ -65,9 +65,9 @@ pub struct RedisFiles {
     in_file: Option<Password>,
     at_start: Option<Password>,
     /// The record on its disk.
-    record: Record,
+    record: SeenPasswords,
     /// A record that its process is writing, and the time at which that is done.
-    writing: Option<(Record, u64)>,
+    writing: Option<(SeenPasswords, u64)>,
     witness: Witness,
 }
 
@@ -104,11 +104,14 @@ pub struct Passwords {
 
 impl World {
     /// The claim of a request. If nodes have passwords, its sender has logged in as `default` for good.
-    pub fn usual_claim(&self) -> Claim {
+    pub fn usual_claim(&self) -> AuthContext {
         if self.machines[0].redis.is_none() {
-            return Claim::default();
+            return AuthContext::default();
         }
-        Claim { login: Login::lasting(Users::default().default_user()), ..Claim::default() }
+        AuthContext {
+            login: Login::lasting(Users::default().default_user()),
+            ..AuthContext::default()
+        }
     }
 
     fn with_passwords(seed: u64) -> Self {

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftcache::acl::{Calls, Claim};
+use raftcache::acl::{AuthContext, Calls};
 use raftcache::protocol::resp::find_declaration;
 use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{Answer, Batch, Command, Consistency, ErrorKind, Key, Reply, Request};
@@ -71,7 +71,7 @@ impl World {
 
     fn send_split(&mut self, machine: usize, number: u64, name: &str, commands: [Command; 2]) {
         let calls = Calls::One(find_declaration(name.as_bytes()).unwrap());
-        let claim = Claim { calls, ..Claim::default() };
+        let claim = AuthContext { calls, ..AuthContext::default() };
         let batch = Batch::all(commands.into());
         let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
         let ticket = Ticket { connection: SPLITS + number, number };

@@ -9,8 +9,8 @@ use crate::acl::{Denial, User};
 use crate::commands::context::node_context::NodeContext;
 use crate::commands::plan::{Confirmation, Invocation, Plan, PlanResult, Spec};
 use crate::commands::reply::shape::{ReplyShape, write_error};
-use crate::commands::reply::writer::Writer;
-use crate::commands::state::{Port, State};
+use crate::commands::reply::writer::ReplyWriter;
+use crate::commands::state::{ClientState, Port};
 use crate::request::Reply;
 use crate::request::call::pubsub::{Changes, Topic, TopicKind, is_replicated};
 use crate::request::declaration::Access;
@@ -30,7 +30,7 @@ commands! {
     /// Unsubscribes from some patterns, or from all.
     "PUNSUBSCRIBE [pattern ...]"
     "punsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS] [PubSub] =>
-        |call| change(call, TopicKind::Pattern, Change::Unsubscribe);
+        |call| change(call, TopicKind::Pattern, SubscriptionVerb::Unsubscribe);
     /// Subscribes to shard channels.
     "SSUBSCRIBE shardchannel [shardchannel ...]"
     "ssubscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub],
@@ -46,11 +46,11 @@ commands! {
     "SUNSUBSCRIBE [shardchannel ...]"
     "sunsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub],
         shard_channels: Some(Access::CHANNEL.rest(1, 1)) =>
-        |call| change(call, TopicKind::Shard, Change::Unsubscribe);
+        |call| change(call, TopicKind::Shard, SubscriptionVerb::Unsubscribe);
     /// Unsubscribes from some channels, or from all.
     "UNSUBSCRIBE [channel ...]"
     "unsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS] [PubSub] =>
-        |call| change(call, TopicKind::Channel, Change::Unsubscribe);
+        |call| change(call, TopicKind::Channel, SubscriptionVerb::Unsubscribe);
 }
 
 /// The maximum number of subscriptions of a connection.
@@ -83,11 +83,11 @@ fn subscribe(call: &mut Invocation<'_>, kind: TopicKind) -> PlanResult {
     }
     check_limits(call, kind)?;
 
-    change(call, kind, Change::Subscribe)
+    change(call, kind, SubscriptionVerb::Subscribe)
 }
 
 #[derive(Clone, Copy)]
-enum Change {
+enum SubscriptionVerb {
     Subscribe,
     Unsubscribe,
 }
@@ -103,9 +103,9 @@ fn kind_at(port: Port, kind: TopicKind) -> TopicKind {
 }
 
 /// Changes the subscriptions to the topics that a command names, or else to all of this kind.
-fn change(call: &mut Invocation<'_>, kind: TopicKind, change: Change) -> PlanResult {
+fn change(call: &mut Invocation<'_>, kind: TopicKind, change: SubscriptionVerb) -> PlanResult {
     let topic_kind = kind_at(call.state.port, kind);
-    let State { subscriptions, subscription_counts: counts, dialect, .. } = &mut *call.state;
+    let ClientState { subscriptions, subscription_counts: counts, dialect, .. } = &mut *call.state;
     let names: Vec<Bytes> = match call.args.len() {
         1 => {
             let of_kind = subscriptions.iter().filter(|(other, _)| *other == topic_kind);
@@ -123,14 +123,14 @@ fn change(call: &mut Invocation<'_>, kind: TopicKind, change: Change) -> PlanRes
         for name in &names {
             let topic = (topic_kind, name.clone());
             match change {
-                Change::Subscribe => {
+                SubscriptionVerb::Subscribe => {
                     let is_new = subscriptions.insert(topic.clone());
                     if is_new {
                         counts[kind as usize] += 1;
                         changes.insert(topic, true);
                     }
                 }
-                Change::Unsubscribe => {
+                SubscriptionVerb::Unsubscribe => {
                     let was_subscribed = subscriptions.remove(&topic);
                     if was_subscribed {
                         counts[kind as usize] -= 1;
@@ -152,7 +152,7 @@ fn write_confirmation(
     name: Option<&Bytes>,
     kind: TopicKind,
     [channels, patterns, shard_channels]: [usize; 3],
-    out: &mut Writer<'_>,
+    out: &mut ReplyWriter<'_>,
 ) {
     out.push(3);
     out.bulk(spec.name);
@@ -165,7 +165,7 @@ fn write_confirmation(
 }
 
 /// Plans a command that ends all subscriptions without confirming that to the client.
-pub fn end_all(state: &mut State, reply: Bytes) -> Plan {
+pub fn end_all(state: &mut ClientState, reply: Bytes) -> Plan {
     if state.subscriptions.is_empty() {
         return Plan::Reply(reply);
     }
@@ -176,7 +176,7 @@ pub fn end_all(state: &mut State, reply: Bytes) -> Plan {
 }
 
 /// Returns the SUNSUBSCRIBE for the shard channels of these slots, if the connection has any.
-pub fn leaving(state: &State, slots: &Slots) -> Option<(&'static Spec, Args)> {
+pub fn leaving(state: &ClientState, slots: &Slots) -> Option<(&'static Spec, Args)> {
     let spec = COMMANDS.iter().find(|spec| spec.name == "sunsubscribe")?;
     let is_lost = |(kind, name): &&Topic| *kind == TopicKind::Shard && slots.has(slot_of(name));
     let names = state.subscriptions.iter().filter(is_lost).map(|(_, name)| &name[..]);
@@ -185,7 +185,7 @@ pub fn leaving(state: &State, slots: &Slots) -> Option<(&'static Spec, Args)> {
 }
 
 /// Writes the error of a SUBSCRIBE, and removes its topics again.
-pub fn fail(changes: &Changes, reply: &Reply, state: &mut State, out: &mut Writer<'_>) {
+pub fn fail(changes: &Changes, reply: &Reply, state: &mut ClientState, out: &mut ReplyWriter<'_>) {
     for topic @ (kind, _) in changes.keys() {
         let was_subscribed = state.subscriptions.remove(topic);
         if was_subscribed {

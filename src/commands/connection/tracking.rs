@@ -73,7 +73,7 @@ fn tracking(call: &mut Invocation<'_>) -> PlanResult {
     let old = call.state.tracking.as_deref();
     check_options(&options, old)?;
 
-    let Options { mut new, broadcasts, prefixes } = options;
+    let TrackingOptions { mut new, broadcasts, prefixes } = options;
     if let Some(old) = old {
         new.mode.prefixes = old.mode.prefixes.clone();
         new.keys = old.keys.clone();
@@ -90,14 +90,14 @@ fn tracking(call: &mut Invocation<'_>) -> PlanResult {
 }
 
 /// The options of CLIENT TRACKING.
-struct Options<'a> {
+struct TrackingOptions<'a> {
     /// The requested tracking, still without prefixes.
     new: Tracking,
     broadcasts: bool,
     prefixes: Vec<&'a [u8]>,
 }
 
-fn parse_options<'a>(call: &mut Invocation<'a>) -> Result<Options<'a>, CommandError> {
+fn parse_options<'a>(call: &mut Invocation<'a>) -> Result<TrackingOptions<'a>, CommandError> {
     let mut new = Tracking::default();
     let mut broadcasts = false;
     let mut prefixes = Vec::new();
@@ -124,12 +124,15 @@ fn parse_options<'a>(call: &mut Invocation<'a>) -> Result<Options<'a>, CommandEr
             _ => return Err(SYNTAX),
         }
     }
-    Ok(Options { new, broadcasts, prefixes })
+    Ok(TrackingOptions { new, broadcasts, prefixes })
 }
 
 /// Refuses options that contradict each other, or the tracking that is on already.
-fn check_options(options: &Options<'_>, old: Option<&Tracking>) -> Result<(), CommandError> {
-    let Options { new, broadcasts, prefixes } = options;
+fn check_options(
+    options: &TrackingOptions<'_>,
+    old: Option<&Tracking>,
+) -> Result<(), CommandError> {
+    let TrackingOptions { new, broadcasts, prefixes } = options;
     let no_switch = |what| {
         let rule = "for this client, and then re-enabling it with a different mode.";
         Err(format!("ERR You can't switch {what} before disabling tracking {rule}").into())

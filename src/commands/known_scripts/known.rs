@@ -25,7 +25,7 @@
 
 use bytes::Bytes;
 
-use super::reply::{Call, Part, ReplyRule, Returns};
+use super::reply::{Branch, CallSite, ReplyRule, Returns};
 use crate::request::syntax::{CommandError, NOT_AN_INTEGER, SYNTAX, TimeUnit};
 use crate::request::{Command, Condition, Expiry, Key, Only, Test};
 use crate::util::encoding::parse_i64;
@@ -200,14 +200,14 @@ fn part(
     tests: Vec<Test>,
     then: Result<Vec<Command>, CommandError>,
     returns: Returns,
-    call: Call,
-) -> (Command, Part) {
+    call: CallSite,
+) -> (Command, Branch) {
     let refusal = then.as_ref().err().cloned();
-    (Command::When { tests, then: then.unwrap_or_default() }, Part { returns, call, refusal })
+    (Command::When { tests, then: then.unwrap_or_default() }, Branch { returns, call, refusal })
 }
 
 /// The first part whose tests pass determines the reply. If there is none, it is `or`.
-fn first_of(parts: impl IntoIterator<Item = (Command, Part)>, or: Returns) -> Translation {
+fn first_of(parts: impl IntoIterator<Item = (Command, Branch)>, or: Returns) -> Translation {
     let (commands, parts) = parts.into_iter().unzip();
     Ok((commands, ReplyRule::First(parts, or)))
 }
@@ -219,9 +219,9 @@ fn if_held(
     then: Result<Command, CommandError>,
     returns: Returns,
     name: &'static str,
-) -> (Command, Part) {
+) -> (Command, Branch) {
     let tests = vec![holds(arguments.key(), arguments.value(0))];
-    part(tests, then.map(|command| vec![command]), returns, Call(name, 1))
+    part(tests, then.map(|command| vec![command]), returns, CallSite(name, 1))
 }
 
 fn release(arguments: &Arguments) -> Translation {
@@ -234,7 +234,7 @@ fn release_or_gone(arguments: &Arguments) -> Translation {
     let held = if_held(arguments, delete, Returns::CommandResult, "del");
     // After the deletion the key is absent as well, but then the first part determines the reply.
     let gone =
-        part(vec![is_absent(arguments.key())], Ok(vec![]), Returns::Number(-1), Call("get", 0));
+        part(vec![is_absent(arguments.key())], Ok(vec![]), Returns::Number(-1), CallSite("get", 0));
     first_of([held, gone], Returns::Number(0))
 }
 
@@ -257,7 +257,10 @@ fn touch_or_set(arguments: &Arguments) -> Translation {
         let value = arguments.value(0);
         vec![Command::Set { key, value, expiry, condition: Condition::IfAbsent }]
     });
-    first_of([held, part(Vec::new(), set, Returns::CommandResult, Call("set", 2))], Returns::Null)
+    first_of(
+        [held, part(Vec::new(), set, Returns::CommandResult, CallSite("set", 2))],
+        Returns::Null,
+    )
 }
 
 /// Extends a lock that has a TTL. The third argument decides whether the time is added to the
@@ -272,7 +275,7 @@ fn extend(arguments: &Arguments) -> Translation {
     };
 
     let tests = vec![holds(arguments.key(), arguments.value(0))];
-    let only = part(tests, Ok(vec![extend]), Returns::CommandResult, Call("pexpire", 2));
+    let only = part(tests, Ok(vec![extend]), Returns::CommandResult, CallSite("pexpire", 2));
     first_of([only], Returns::Number(0))
 }
 
@@ -291,7 +294,7 @@ fn set_all(arguments: &Arguments, test: impl Fn(Key) -> Test) -> Translation {
     let count = i64::try_from(arguments.keys.len()).expect("the keys fit into memory");
     // Without keys, the script calls no command that could fail.
     let sets = if count == 0 { Ok(Vec::new()) } else { sets };
-    first_of([part(tests, sets, Returns::Number(count), Call("set", 1))], Returns::Number(0))
+    first_of([part(tests, sets, Returns::Number(count), CallSite("set", 1))], Returns::Number(0))
 }
 
 fn acquire_all(arguments: &Arguments) -> Translation {
@@ -315,14 +318,18 @@ fn aioredlock_set(arguments: &Arguments) -> Translation {
         let expiry = arguments.positive(1, 1, "set")?;
         Ok(vec![set(arguments.key(), arguments.value(0), expiry)])
     };
-    let absent = part(vec![is_absent(arguments.key())], set(), Returns::Ok, Call("set", 1));
+    let absent = part(vec![is_absent(arguments.key())], set(), Returns::Ok, CallSite("set", 1));
     let tests = vec![holds(arguments.key(), arguments.value(0))];
     // If the first part has set the key, the second one sets it to the same value again.
-    first_of([absent, part(tests, set(), Returns::Ok, Call("set", 1))], Returns::Error("ERR ERROR"))
+    first_of(
+        [absent, part(tests, set(), Returns::Ok, CallSite("set", 1))],
+        Returns::Error("ERR ERROR"),
+    )
 }
 
 fn aioredlock_unset(arguments: &Arguments) -> Translation {
-    let absent = part(vec![is_absent(arguments.key())], Ok(vec![]), Returns::Ok, Call("get", 0));
+    let absent =
+        part(vec![is_absent(arguments.key())], Ok(vec![]), Returns::Ok, CallSite("get", 0));
     let delete = Ok(Command::Delete(arguments.key()));
     let held = if_held(arguments, delete, Returns::CommandResult, "del");
     first_of([absent, held], Returns::Error("ERR ERROR"))
@@ -336,7 +343,7 @@ fn aioredlock_ttl(arguments: &Arguments) -> Translation {
 fn add(arguments: &Arguments) -> Translation {
     let set = |expiry| vec![set(arguments.key(), arguments.value(0), expiry)];
     let set = arguments.positive(1, 1000, "setex").map(set);
-    let absent = part(vec![is_absent(arguments.key())], set, Returns::Ok, Call("setex", 1));
+    let absent = part(vec![is_absent(arguments.key())], set, Returns::Ok, CallSite("setex", 1));
     first_of([absent], Returns::Null)
 }
 
@@ -352,7 +359,7 @@ fn compare_and_set(arguments: &Arguments) -> Translation {
 
     let set = expiry.map(|expiry| vec![set(arguments.key(), arguments.value(0), expiry)]);
     let tests = vec![holds(arguments.key(), arguments.value(1))];
-    let call = Call("set", if with_time { 1 } else { 2 });
+    let call = CallSite("set", if with_time { 1 } else { 2 });
     first_of([part(tests, set, Returns::Ok, call)], Returns::Number(0))
 }
 
@@ -362,12 +369,13 @@ fn incrby(arguments: &Arguments) -> Result<Vec<Command>, CommandError> {
 
 fn increment_present(arguments: &Arguments) -> Translation {
     let test = Test { key: arguments.key(), condition: Condition::IfPresent };
-    let present = part(vec![test], incrby(arguments), Returns::CommandResult, Call("incrby", 1));
+    let present =
+        part(vec![test], incrby(arguments), Returns::CommandResult, CallSite("incrby", 1));
     first_of([present], Returns::Null)
 }
 
 fn increment(arguments: &Arguments) -> Translation {
-    let only = part(Vec::new(), incrby(arguments), Returns::CommandResult, Call("incrby", 0));
+    let only = part(Vec::new(), incrby(arguments), Returns::CommandResult, CallSite("incrby", 0));
     first_of([only], Returns::Null)
 }
 
@@ -387,10 +395,10 @@ fn increment_window(arguments: &Arguments) -> Translation {
     let begins = vec![holds(key.clone(), by.to_string().into())];
     let expire = arguments.time(0, 1000, "expire");
     let expire = expire.map(|expiry| vec![Command::Expire { key: key.clone(), expiry }]);
-    let (window, part) = part(begins, expire, Returns::Null, Call("expire", 1));
+    let (window, part) = part(begins, expire, Returns::Null, CallSite("expire", 1));
 
     let commands = vec![Command::Increment { key, by }, window];
-    Ok((commands, ReplyRule::Window(Call("incrby", 0), part)))
+    Ok((commands, ReplyRule::Window(CallSite("incrby", 0), part)))
 }
 
 /// Parses the length of a window, a positive whole number of units.
@@ -402,8 +410,8 @@ fn window(arguments: &Arguments, i: usize, unit_ms: i64) -> Result<Expiry, Comma
 /// Executes commands as a `Chain`, one of which counts, and adds the remaining time to the reply.
 /// Each command comes with the call in the script that it stands for. If one fails, the later ones
 /// aren't executed, as in the script.
-fn count(key: Key, parts: Vec<(Command, Call)>) -> Translation {
-    let counts = |(command, _): &(Command, Call)| matches!(command, Command::Increment { .. });
+fn count(key: Key, parts: Vec<(Command, CallSite)>) -> Translation {
+    let counts = |(command, _): &(Command, CallSite)| matches!(command, Command::Increment { .. });
     let counted = parts.iter().position(counts).expect("one command is an increment");
     let (mut then, calls): (Vec<_>, _) = parts.into_iter().unzip();
     then.push(Command::Ttl(key));
@@ -421,12 +429,12 @@ fn hit_in_new(key: Key, expiry: Expiry, extends: bool) -> Translation {
     let gone = Expiry::AtMs(0);
     let no_window = Command::ExpireOnly { key: key.clone(), expiry: gone, only: Only::IfNone };
     let mut parts = vec![
-        (no_window, Call("pttl", 0)),
-        (begin(key.clone(), expiry), Call("set", 1)),
-        (Command::Increment { key: key.clone(), by: 1 }, Call("incr", 2)),
+        (no_window, CallSite("pttl", 0)),
+        (begin(key.clone(), expiry), CallSite("set", 1)),
+        (Command::Increment { key: key.clone(), by: 1 }, CallSite("incr", 2)),
     ];
     if extends {
-        parts.push((Command::Expire { key: key.clone(), expiry }, Call("pexpire", 3)));
+        parts.push((Command::Expire { key: key.clone(), expiry }, CallSite("pexpire", 3)));
     }
     count(key, parts)
 }
@@ -453,7 +461,7 @@ fn hit_or_begin(arguments: &Arguments) -> Translation {
         Command::ExpireOnly { key: key.clone(), expiry, only: Only::IfNone }
     };
     let increment = Command::Increment { key: key.clone(), by: 1 };
-    count(key, vec![(increment, Call("incr", 0)), (expire, Call("pexpire", 2))])
+    count(key, vec![(increment, CallSite("incr", 0)), (expire, CallSite("pexpire", 2))])
 }
 
 /// Adds points in a window of some seconds.
@@ -463,9 +471,9 @@ fn consume(arguments: &Arguments) -> Translation {
     let expiry = window(arguments, 1, 1000)?;
     let expire = Command::ExpireOnly { key: key.clone(), expiry, only: Only::IfNone };
     let parts = vec![
-        (begin(key.clone(), expiry), Call("set", 0)),
-        (Command::Increment { key: key.clone(), by }, Call("incrby", 1)),
-        (expire, Call("expire", 3)),
+        (begin(key.clone(), expiry), CallSite("set", 0)),
+        (Command::Increment { key: key.clone(), by }, CallSite("incrby", 1)),
+        (expire, CallSite("expire", 3)),
     ];
     count(key, parts)
 }

@@ -1,7 +1,7 @@
 //! Makes the reply of a script from the answers to the commands that replace it.
 
 use crate::commands::reply::shape::{integer, time, write_item};
-use crate::commands::reply::writer::Writer;
+use crate::commands::reply::writer::ReplyWriter;
 use crate::request::syntax::{CommandError, WRONG_TYPE, failed};
 use crate::request::{Answer, Failure};
 
@@ -10,17 +10,17 @@ use crate::request::{Answer, Failure};
 pub enum ReplyRule {
     /// Each command is a `When`. The first one whose tests passed determines the reply. If there is
     /// none, it is this value.
-    First(Vec<Part>, Returns),
+    First(Vec<Branch>, Returns),
     /// Each command is a `When`. The reply is the number of those whose tests passed.
     Count,
     /// An increment, whose result is the reply, and a `When` that sets the TTL of a new window.
-    Window(Call, Part),
+    Window(CallSite, Branch),
     /// A `Chain` that counts and ends with TTL. The reply is the count and the remaining time.
     Hits {
         /// The position of the command that counts.
         counted: usize,
         /// The calls in the script that the commands stand for.
-        calls: Vec<Call>,
+        calls: Vec<CallSite>,
     },
     /// The reply is a value and its remaining time.
     ValueAndTime,
@@ -29,16 +29,16 @@ pub enum ReplyRule {
 /// The value that a script returns if the tests of a `When` passed, and the call that can fail
 /// then.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Part {
+pub struct Branch {
     pub returns: Returns,
-    pub call: Call,
+    pub call: CallSite,
     /// The error of the call, if it has an invalid argument.
     pub refusal: Option<CommandError>,
 }
 
 /// A call in a script: the command's name, and the number of calls before it in the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Call(pub &'static str, pub usize);
+pub struct CallSite(pub &'static str, pub usize);
 
 /// The value that a script returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,11 +60,11 @@ pub enum Returns {
 }
 
 /// An error that ends a script, and the call that has caused it.
-type CallError = (CommandError, Call);
+type CallError = (CommandError, CallSite);
 
 impl ReplyRule {
     /// Writes the reply of a script. If one of its calls has failed, nothing is written.
-    pub fn write(&self, answers: &[&Answer], out: &mut Writer<'_>) -> Result<(), CallError> {
+    pub fn write(&self, answers: &[&Answer], out: &mut ReplyWriter<'_>) -> Result<(), CallError> {
         const IN_MILLISECONDS: u64 = 1;
 
         // A key of another type is reported as the failure of a GET that is the script's first call.
@@ -72,7 +72,7 @@ impl ReplyRule {
             matches!(answer, Answer::Collection(_) | Answer::Failed(Failure::WrongType))
         };
         if answers.iter().any(is_wrong_type) {
-            return Err((WRONG_TYPE, Call("get", 0)));
+            return Err((WRONG_TYPE, CallSite("get", 0)));
         }
 
         match self {
@@ -119,7 +119,7 @@ impl ReplyRule {
     }
 }
 
-impl Part {
+impl Branch {
     /// Checks the arguments and the answers of a part whose tests have passed.
     fn check(&self, answers: &[Answer]) -> Result<(), CallError> {
         match &self.refusal {
@@ -130,7 +130,7 @@ impl Part {
 }
 
 impl Returns {
-    fn write(&self, answer: &Answer, out: &mut Writer<'_>) {
+    fn write(&self, answer: &Answer, out: &mut ReplyWriter<'_>) {
         match self {
             Self::Ok => out.ok(),
             Self::Null => out.null(),
@@ -149,9 +149,9 @@ fn lua_number(number: i64) -> i64 {
     i64::try_from(number as f64 as i128).unwrap_or(i64::MIN)
 }
 
-fn check_call(call: Call, answer: &Answer) -> Result<(), CallError> {
+fn check_call(call: CallSite, answer: &Answer) -> Result<(), CallError> {
     let Answer::Failed(failure) = answer else { return Ok(()) };
-    let Call(name, _) = call;
+    let CallSite(name, _) = call;
     Err((failed(name, *failure), call))
 }
 

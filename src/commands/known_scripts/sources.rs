@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::known::{Arguments, SCRIPTS, Script};
 use super::lua;
-use super::reply::Call;
+use super::reply::CallSite;
 use crate::commands::reply::shape::ReplyShape;
 use crate::request::syntax::CommandError;
 use crate::request::{Command, Key};
@@ -106,7 +106,7 @@ impl KnownSource {
         let count = commands.len();
         let shape = ReplyShape::Custom(Box::new(move |answers, out| {
             let answers: Vec<_> = answers.take(count).collect();
-            if let Err((error, Call(_, i))) = reply.write(&answers, out) {
+            if let Err((error, CallSite(_, i))) = reply.write(&answers, out) {
                 let digest = &self.digest;
                 let line = self.call_lines.get(i).unwrap_or(&1);
                 out.error(&format!("{error} script: {digest}, on @user_script:{line}."));

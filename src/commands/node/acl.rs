@@ -8,7 +8,7 @@ use crate::commands::context::denial_log::LoggedDenial;
 use crate::commands::permissions;
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec};
 use crate::commands::reply::shape::ReplyShape;
-use crate::commands::reply::writer::Writer;
+use crate::commands::reply::writer::ReplyWriter;
 use crate::commands::unknown::is_only_in_redis;
 use crate::request::Declaration;
 use crate::request::security::{Rule, Target};
@@ -174,7 +174,7 @@ fn rule_list(user: &User, is_shown: fn(&&Rule) -> bool) -> Vec<u8> {
     user.rules().iter().filter(is_shown).map(Rule::to_word).collect::<Vec<_>>().join(&b' ')
 }
 
-fn write_user(user: &User, out: &mut Writer<'_>) {
+fn write_user(user: &User, out: &mut ReplyWriter<'_>) {
     out.map(6);
     out.bulk("flags");
     out.set(1 + usize::from(user.needs_no_password));
@@ -215,7 +215,7 @@ fn log(call: &mut Invocation<'_>) -> PlanResult {
     })
 }
 
-fn write_denial(entry: &LoggedDenial, now_ms: u64, out: &mut Writer<'_>) {
+fn write_denial(entry: &LoggedDenial, now_ms: u64, out: &mut ReplyWriter<'_>) {
     let (reason, object) = match &entry.denial {
         Denial::NoLogin
         | Denial::WrongPassword

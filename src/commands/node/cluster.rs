@@ -11,7 +11,7 @@ use crate::acl::{Calls, User};
 use crate::commands::context::node_context::Judgement;
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec, mismatch};
 use crate::commands::reply::shape::ReplyShape;
-use crate::commands::reply::writer::Writer;
+use crate::commands::reply::writer::ReplyWriter;
 use crate::request::directory::{MemberState, Vitals, host_and_port, long_id};
 use crate::request::shards::{Node, Order, Overview, SLOTS, Shard, ShardId, result_of, slot_of};
 use crate::request::syntax::SYNTAX;
@@ -118,12 +118,12 @@ fn unsupported(call: &mut Invocation<'_>) -> PlanResult {
 }
 
 /// The shards as this node sees them.
-struct View {
+struct ClusterView {
     overview: Overview,
     vitals: Vec<Vitals>,
 }
 
-impl View {
+impl ClusterView {
     /// Returns what is known about a node of a shard. One of an older format tells no states.
     fn vitals_of(&self, shard: ShardId, node: &Node) -> Vitals {
         let known = self.vitals.iter().find(|vitals| vitals.node == node.id).copied();
@@ -137,7 +137,10 @@ impl View {
 }
 
 /// Gets the node's overview, from which `write` builds the reply.
-fn describe(call: &mut Invocation<'_>, write: fn(&View, &mut Writer<'_>)) -> PlanResult {
+fn describe(
+    call: &mut Invocation<'_>,
+    write: fn(&ClusterView, &mut ReplyWriter<'_>),
+) -> PlanResult {
     if !call.state.knows_slots() || call.state.is_in_transaction() {
         return unsupported(call);
     }
@@ -145,7 +148,7 @@ fn describe(call: &mut Invocation<'_>, write: fn(&View, &mut Writer<'_>)) -> Pla
         return Err("CLUSTERDOWN this port needs cluster format 3: run `cachecli upgrade`".into());
     }
 
-    let resume = move |answers: &[Answer], out: &mut Writer<'_>| {
+    let resume = move |answers: &[Answer], out: &mut ReplyWriter<'_>| {
         let Some((mut overview, vitals)) = result_of::<(Overview, _)>(answers) else {
             return mismatch(out);
         };
@@ -154,7 +157,7 @@ fn describe(call: &mut Invocation<'_>, write: fn(&View, &mut Writer<'_>)) -> Pla
             shard.nodes.retain(|node| node.cluster_port > 0);
         }
         map.shards.retain(|shard| !shard.nodes.is_empty());
-        write(&View { overview, vitals }, out);
+        write(&ClusterView { overview, vitals }, out);
         None
     };
     Ok(Plan::Request((Order::OverviewWithReplicas.into(), Continuation::Then(0, Box::new(resume)))))
@@ -166,7 +169,7 @@ fn host(node: &Node) -> &str {
 }
 
 /// The state stays `ok` while a shard is down, because some clients wouldn't connect otherwise.
-fn info(View { overview, .. }: &View, out: &mut Writer<'_>) {
+fn info(ClusterView { overview, .. }: &ClusterView, out: &mut ReplyWriter<'_>) {
     let map = &overview.map;
     let failed: usize = map.shards.iter().map(|shard| overview.failed_slots(shard.id)).sum();
     let slots: usize = map.shards.iter().map(|shard| shard.slots.count()).sum();
@@ -183,7 +186,7 @@ fn info(View { overview, .. }: &View, out: &mut Writer<'_>) {
     ));
 }
 
-fn nodes(view: &View, out: &mut Writer<'_>) {
+fn nodes(view: &ClusterView, out: &mut ReplyWriter<'_>) {
     let overview = &view.overview;
     let mut text = String::new();
     let epoch = overview.map.revision;
@@ -220,7 +223,7 @@ fn nodes(view: &View, out: &mut Writer<'_>) {
     out.verbatim(&text);
 }
 
-fn slots(view: &View, out: &mut Writer<'_>) {
+fn slots(view: &ClusterView, out: &mut ReplyWriter<'_>) {
     let shards = view.overview.map.shards.iter();
     let all = shards.flat_map(|shard| shard.slots.ranges().iter().map(move |range| (range, shard)));
     let mut all = Vec::from_iter(all);
@@ -245,7 +248,7 @@ fn slots(view: &View, out: &mut Writer<'_>) {
     }
 }
 
-fn shards(view: &View, out: &mut Writer<'_>) {
+fn shards(view: &ClusterView, out: &mut ReplyWriter<'_>) {
     let overview = &view.overview;
     out.array(overview.map.shards.len());
     for Shard { id, nodes, slots, .. } in &overview.map.shards {

@@ -8,7 +8,7 @@ use crate::commands::context::node_context::{ClientCounts, NodeInfo};
 use crate::commands::context::statistics::{CommandStatistics, PERCENTILES};
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, ShownToScript, Spec};
 use crate::commands::reply::shape::integer;
-use crate::commands::reply::writer::Writer;
+use crate::commands::reply::writer::ReplyWriter;
 use crate::commands::state::{Port, REDIS_VERSION};
 use crate::request::directory::{Directory, Listed, host_and_port, long_id};
 use crate::request::guards::Guards;
@@ -31,7 +31,7 @@ commands! {
 const MAX_SECTIONS: usize = 64;
 
 /// Everything that INFO shows.
-struct Facts<'a> {
+struct InfoFacts<'a> {
     node: &'a NodeInfo,
     port: Port,
     availability: Availability,
@@ -48,7 +48,7 @@ struct Facts<'a> {
 }
 
 /// The title of each section, and the function that appends its fields.
-type Section = (&'static str, fn(&Facts<'_>, &mut String));
+type Section = (&'static str, fn(&InfoFacts<'_>, &mut String));
 
 const SECTIONS: [Section; 14] = [
     ("Server", server),
@@ -104,8 +104,8 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
     let notices = call.node.notices();
     let guards = call.node.guards();
 
-    let write = move |status: &Status, key_counts: &[Answer], out: &mut Writer<'_>| {
-        let facts = Facts {
+    let write = move |status: &Status, key_counts: &[Answer], out: &mut ReplyWriter<'_>| {
+        let facts = InfoFacts {
             node: &node,
             notices: &notices,
             guards: &guards,
@@ -166,7 +166,7 @@ fn put_zeros(text: &mut String, names: &str) {
     }
 }
 
-fn server(Facts { node, status, port, .. }: &Facts<'_>, text: &mut String) {
+fn server(InfoFacts { node, status, port, .. }: &InfoFacts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
         ("redis_version", &REDIS_VERSION),
         ("redis_mode", &port.mode()),
@@ -187,7 +187,7 @@ fn server(Facts { node, status, port, .. }: &Facts<'_>, text: &mut String) {
     put(text, fields);
 }
 
-fn clients(Facts { node, counts, .. }: &Facts<'_>, text: &mut String) {
+fn clients(InfoFacts { node, counts, .. }: &InfoFacts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
         ("connected_clients", &counts.clients),
         ("maxclients", &node.clients_limit),
@@ -201,7 +201,7 @@ fn clients(Facts { node, counts, .. }: &Facts<'_>, text: &mut String) {
     put(text, fields);
 }
 
-fn memory(Facts { node, status, .. }: &Facts<'_>, text: &mut String) {
+fn memory(InfoFacts { node, status, .. }: &InfoFacts<'_>, text: &mut String) {
     let used_bytes = status.memory_bytes;
     let resident_bytes = node.usage.resident_bytes;
     // Redis never reports 0, so dashboards divide by this figure.
@@ -232,7 +232,7 @@ fn memory(Facts { node, status, .. }: &Facts<'_>, text: &mut String) {
 }
 
 /// Every acknowledged write is on disk, so the last save is now, and no change is unsaved.
-fn persistence(Facts { availability, status, .. }: &Facts<'_>, text: &mut String) {
+fn persistence(InfoFacts { availability, status, .. }: &InfoFacts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
         ("loading", &u8::from(*availability == Availability::Loading)),
         ("rdb_last_save_time", &(status.log_time_ms / 1000)),
@@ -248,7 +248,7 @@ fn persistence(Facts { availability, status, .. }: &Facts<'_>, text: &mut String
     put_zeros(text, "aof_rewrite_in_progress aof_rewrite_scheduled");
 }
 
-fn stats(Facts { node, counts, errors, .. }: &Facts<'_>, text: &mut String) {
+fn stats(InfoFacts { node, counts, errors, .. }: &InfoFacts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
         ("total_connections_received", &counts.connections),
         ("total_commands_processed", &counts.requests),
@@ -280,7 +280,10 @@ fn stats(Facts { node, counts, errors, .. }: &Facts<'_>, text: &mut String) {
     put_zeros(text, "total_forks latest_fork_usec");
 }
 
-fn replication(facts @ Facts { directory, port, status, .. }: &Facts<'_>, text: &mut String) {
+fn replication(
+    facts @ InfoFacts { directory, port, status, .. }: &InfoFacts<'_>,
+    text: &mut String,
+) {
     match &Role::of(directory, *port) {
         Role::Master(replicas) => put_master(replicas, text),
         Role::Replica(master) => put_replica(master, facts, text),
@@ -300,8 +303,8 @@ fn put_master(replicas: &[(Endpoint<'_>, &Listed)], text: &mut String) {
     }
 }
 
-fn put_replica(master: &Endpoint<'_>, facts: &Facts<'_>, text: &mut String) {
-    let Facts { status, directory, port, .. } = facts;
+fn put_replica(master: &Endpoint<'_>, facts: &InfoFacts<'_>, text: &mut String) {
+    let InfoFacts { status, directory, port, .. } = facts;
     let link = MasterLink::of(directory, status);
     let fields: &[(_, &dyn Display)] = &[
         ("role", &"slave"),
@@ -322,7 +325,7 @@ fn put_replica(master: &Endpoint<'_>, facts: &Facts<'_>, text: &mut String) {
     put(text, fields);
 }
 
-fn sentinel(Facts { directory, availability, port, .. }: &Facts<'_>, text: &mut String) {
+fn sentinel(InfoFacts { directory, availability, port, .. }: &InfoFacts<'_>, text: &mut String) {
     let master = named_master(directory, *availability);
     put(text, &[("sentinel_masters", &u8::from(master.is_some()))]);
     put_zeros(text, "sentinel_tilt sentinel_running_scripts sentinel_scripts_queue_length");
@@ -339,13 +342,13 @@ fn sentinel(Facts { directory, availability, port, .. }: &Facts<'_>, text: &mut 
     put(text, &[("master0", &state)]);
 }
 
-fn cpu(Facts { node, .. }: &Facts<'_>, text: &mut String) {
+fn cpu(InfoFacts { node, .. }: &InfoFacts<'_>, text: &mut String) {
     let system = format!("{:.6}", node.usage.system_time.as_secs_f64());
     let user = format!("{:.6}", node.usage.user_time.as_secs_f64());
     put(text, &[("used_cpu_sys", &system), ("used_cpu_user", &user)]);
 }
 
-fn command_stats(facts: &Facts<'_>, text: &mut String) {
+fn command_stats(facts: &InfoFacts<'_>, text: &mut String) {
     for CommandStatistics { name, calls, time, rejected_calls, failed_calls, .. } in facts.commands
     {
         let micros = time.as_micros();
@@ -358,13 +361,13 @@ fn command_stats(facts: &Facts<'_>, text: &mut String) {
     }
 }
 
-fn error_stats(facts: &Facts<'_>, text: &mut String) {
+fn error_stats(facts: &InfoFacts<'_>, text: &mut String) {
     for (code, count) in facts.errors {
         let _ = write!(text, "errorstat_{code}:count={count}\r\n");
     }
 }
 
-fn latency_stats(facts: &Facts<'_>, text: &mut String) {
+fn latency_stats(facts: &InfoFacts<'_>, text: &mut String) {
     for command in facts.commands {
         let Some(times) = command.percentiles else { continue };
         let fields = PERCENTILES.iter().zip(times);
@@ -375,12 +378,12 @@ fn latency_stats(facts: &Facts<'_>, text: &mut String) {
     }
 }
 
-fn cluster(facts: &Facts<'_>, text: &mut String) {
+fn cluster(facts: &InfoFacts<'_>, text: &mut String) {
     put(text, &[("cluster_enabled", &u8::from(facts.port == Port::Cluster))]);
 }
 
 fn raftcache(
-    Facts { status, node, directory, notices, guards, .. }: &Facts<'_>,
+    InfoFacts { status, node, directory, notices, guards, .. }: &InfoFacts<'_>,
     text: &mut String,
 ) {
     let fields: &[(_, &dyn Display)] = &[
@@ -407,7 +410,7 @@ fn raftcache(
     }
 }
 
-fn keyspace(facts: &Facts<'_>, text: &mut String) {
+fn keyspace(facts: &InfoFacts<'_>, text: &mut String) {
     for (db, pair) in facts.key_counts.chunks_exact(2).enumerate() {
         let keys = integer(&pair[0]);
         let expiring = integer(&pair[1]);

@@ -5,7 +5,7 @@
 //! name. At the cluster port, a shard has one master, and its other nodes are replicas.
 
 use crate::commands::plan::WriteStatus;
-use crate::commands::reply::writer::Writer;
+use crate::commands::reply::writer::ReplyWriter;
 use crate::commands::state::Port;
 use crate::request::Status;
 use crate::request::directory::{Directory, Listed, MemberState, host_and_port};
@@ -82,7 +82,7 @@ pub fn writer_for(port: Port) -> WriteStatus {
     }
 }
 
-fn write(directory: &Directory, port: Port, status: &Status, out: &mut Writer<'_>) {
+fn write(directory: &Directory, port: Port, status: &Status, out: &mut ReplyWriter<'_>) {
     match Role::of(directory, port) {
         Role::Master(mut replicas) => {
             // Unlike INFO, this has no field for a state.

@@ -13,8 +13,8 @@ use std::task::Poll;
 use crate::acl::{Calls, User};
 use crate::commands::context::node_context::{Judgement, NodeContext};
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec};
-use crate::commands::reply::writer::{Dialect, Writer};
-use crate::commands::state::{Port, State};
+use crate::commands::reply::writer::{Dialect, ReplyWriter};
+use crate::commands::state::{ClientState, Port};
 use crate::request::directory::{Directory, Listed, host_and_port, long_id};
 use crate::request::syntax::CommandError;
 use crate::request::{Availability, Category, ErrorKind, Reply, Request};
@@ -28,7 +28,7 @@ commands! {
     /// Checks that enough voters serve to elect a leader.
     "SENTINEL CKQUORUM master-name"
     "sentinel|ckquorum" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
-        |call| answer(call, View::check_quorum);
+        |call| answer(call, SentinelView::check_quorum);
     /// Moves the clients of Sentinel to another voter. It also needs the permission for TRANSFER.
     "SENTINEL FAILOVER master-name"
     "sentinel|failover" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => fail_over;
@@ -41,34 +41,34 @@ commands! {
     /// Describes the node that clients should use as their master.
     "SENTINEL MASTER master-name"
     "sentinel|master" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
-        |call| answer_with_master(call, View::master);
+        |call| answer_with_master(call, SentinelView::master);
     /// Returns a list whose only element is the reply to SENTINEL MASTER.
     "SENTINEL MASTERS"
     "sentinel|masters" 2 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
-        |call| answer(call, View::masters);
+        |call| answer(call, SentinelView::masters);
     /// Returns the id of this node.
     "SENTINEL MYID"
     "sentinel|myid" 2 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => own_id;
     /// Is Valkey's name of SENTINEL MASTERS.
     "SENTINEL PRIMARIES"
     "sentinel|primaries" 2 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
-        |call| answer(call, View::masters);
+        |call| answer(call, SentinelView::masters);
     /// Is Valkey's name of SENTINEL MASTER.
     "SENTINEL PRIMARY master-name"
     "sentinel|primary" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
-        |call| answer_with_master(call, View::master);
+        |call| answer_with_master(call, SentinelView::master);
     /// Describes the read replicas.
     "SENTINEL REPLICAS master-name"
     "sentinel|replicas" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
-        |call| answer(call, View::replicas);
+        |call| answer(call, SentinelView::replicas);
     /// Describes all voters but the one that answers.
     "SENTINEL SENTINELS master-name"
     "sentinel|sentinels" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
-        |call| answer(call, View::sentinels);
+        |call| answer(call, SentinelView::sentinels);
     /// Describes the read replicas. It is the older name of SENTINEL REPLICAS.
     "SENTINEL SLAVES master-name"
     "sentinel|slaves" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
-        |call| answer(call, View::replicas);
+        |call| answer(call, SentinelView::replicas);
 }
 
 const NO_MASTER: &str = "MASTERDOWN this node has no leader: use another node";
@@ -118,7 +118,7 @@ pub fn other_sentinels(directory: &Directory, port: Port) -> Vec<(&Listed, Strin
 /// Ends a connection behind a CLUSTERDOWN of a voter that is cut off, because clients ask the sentinels
 /// only when they connect. One with READONLY can still read here.
 #[cold]
-pub fn dismiss_if_cut_off(state: &mut State, reply: &Reply, node: &dyn NodeContext) {
+pub fn dismiss_if_cut_off(state: &mut ClientState, reply: &Reply, node: &dyn NodeContext) {
     let is_down = matches!(reply, Reply::Error(ErrorKind::NoLeader | ErrorKind::NotServing, _));
     let follows_master = state.port == Port::Usual && !state.settings.is_readonly;
     if is_down && follows_master && state.dialect != Dialect::Tokens {
@@ -134,14 +134,17 @@ fn check_name(call: &Invocation<'_>) -> Result<(), CommandError> {
     Err(format!("ERR No such master with that name: use '{name}'").into())
 }
 
-fn answer(call: &mut Invocation<'_>, write: impl FnOnce(&View, &mut Writer<'_>)) -> PlanResult {
+fn answer(
+    call: &mut Invocation<'_>,
+    write: impl FnOnce(&SentinelView, &mut ReplyWriter<'_>),
+) -> PlanResult {
     // A client whose node has just died waits here for the election, so one attempt is enough.
     if call.node.catch_up().is_pending() {
         return Ok(Plan::Pending);
     }
     check_name(call)?;
 
-    let view = View::of(call);
+    let view = SentinelView::of(call);
     call.reply(|out| write(&view, out))
 }
 
@@ -151,7 +154,7 @@ fn answer(call: &mut Invocation<'_>, write: impl FnOnce(&View, &mut Writer<'_>))
 /// It gets no further stand-in, because it would take each one for a failover.
 fn answer_with_master(
     call: &mut Invocation<'_>,
-    write: fn(&View, Option<&Listed>, &mut Writer<'_>),
+    write: fn(&SentinelView, Option<&Listed>, &mut ReplyWriter<'_>),
 ) -> PlanResult {
     let mut was_told_master = call.state.was_told_master;
     let plan = answer(call, |view, out| {
@@ -203,7 +206,7 @@ fn fail_over(call: &mut Invocation<'_>) -> PlanResult {
         return Err("ERR a failover needs cluster format 5: run `cachecli upgrade`".into());
     }
 
-    let view = View::of(call);
+    let view = SentinelView::of(call);
     let master = view.named().ok_or(NO_MASTER)?;
     let mut successors = view.directory.voters().filter(|voter| !voter.is_named && voter.serves());
     // A master that leads can hand over to any serving voter. Otherwise the leader has to be one.
@@ -224,13 +227,13 @@ fn fail_over(call: &mut Invocation<'_>) -> PlanResult {
 
 /// The cluster as this sentinel shows it at one of its ports. Records have their fields in the order of
 /// Redis, because Predis reads one by its position. Those that mean nothing here have Redis' defaults.
-struct View {
+struct SentinelView {
     directory: Arc<Directory>,
     availability: Availability,
     port: Port,
 }
 
-impl View {
+impl SentinelView {
     fn of(call: &Invocation<'_>) -> Self {
         let availability = call.node.availability();
         Self { directory: call.node.directory(), availability, port: call.state.port }
@@ -244,7 +247,7 @@ impl View {
         self.directory.voters().count() / 2 + 1
     }
 
-    fn check_quorum(&self, out: &mut Writer<'_>) {
+    fn check_quorum(&self, out: &mut ReplyWriter<'_>) {
         let usable = self.directory.voters().filter(|voter| voter.serves()).count();
         if usable >= self.quorum() {
             let verdict = "Quorum and failover authorization can be reached";
@@ -255,7 +258,7 @@ impl View {
         }
     }
 
-    fn master(&self, named: Option<&Listed>, out: &mut Writer<'_>) {
+    fn master(&self, named: Option<&Listed>, out: &mut ReplyWriter<'_>) {
         let Some(master) = named else { return out.error(NO_MASTER) };
         let directory = &self.directory;
         let fields = [
@@ -276,7 +279,7 @@ impl View {
     }
 
     /// Lists no stand-in. The clients that use this list, such as redis-py, ask their next sentinel.
-    fn masters(&self, out: &mut Writer<'_>) {
+    fn masters(&self, out: &mut ReplyWriter<'_>) {
         if self.named().is_none() {
             return out.array(0);
         }
@@ -284,7 +287,7 @@ impl View {
         self.master(self.named(), out);
     }
 
-    fn replicas(&self, out: &mut Writer<'_>) {
+    fn replicas(&self, out: &mut ReplyWriter<'_>) {
         let Some(master) = self.named() else { return out.array(0) };
         let (master_host, master_port) = host_and_port(&master.address);
         out.array(self.directory.read_replicas().count());
@@ -313,7 +316,7 @@ impl View {
         }
     }
 
-    fn sentinels(&self, out: &mut Writer<'_>) {
+    fn sentinels(&self, out: &mut ReplyWriter<'_>) {
         let sentinels = other_sentinels(&self.directory, self.port);
         out.array(sentinels.len());
         for (node, port) in &sentinels {
@@ -330,7 +333,7 @@ fn write_record(
     [name, port, role]: [&str; 3],
     is_down: bool,
     further: &[[&str; 2]],
-    out: &mut Writer<'_>,
+    out: &mut ReplyWriter<'_>,
 ) {
     let (host, _) = host_and_port(&node.address);
     let id = long_id(node.node);

@@ -6,10 +6,11 @@ use super::role;
 use crate::commands::connection::clients;
 use crate::commands::context::node_context::NodeContext;
 use crate::commands::plan::{
-    Continuation, Invocation, Plan, PlanResult, ShownToScript, Spec, Step, WriteStatus, mismatch,
+    Continuation, Invocation, Plan, PlanResult, PlanStep, ShownToScript, Spec, WriteStatus,
+    mismatch,
 };
 use crate::commands::reply::shape::ReplyShape;
-use crate::commands::reply::writer::Writer;
+use crate::commands::reply::writer::ReplyWriter;
 use crate::commands::state::REDIS_VERSION;
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::{Answer, Request, Status, Value};
@@ -107,7 +108,7 @@ fn about_node(write: WriteStatus) -> PlanResult {
 }
 
 /// TIME returns the cluster's time, because keys expire by it.
-fn write_time(status: &Status, node: &dyn NodeContext, out: &mut Writer<'_>) {
+fn write_time(status: &Status, node: &dyn NodeContext, out: &mut ReplyWriter<'_>) {
     out.array(2);
     let unix_us = node.time_us(status.log_time_ms);
     out.bulk((unix_us / 1_000_000).to_string());
@@ -119,7 +120,7 @@ fn time_in_script(&ShownToScript { unix_us, .. }: &ShownToScript) -> Value {
     Value::List(parts.map(|part| Value::Bytes(part.to_string().into())).into())
 }
 
-fn write_memory_report(status: &Status, node: &dyn NodeContext, out: &mut Writer<'_>) {
+fn write_memory_report(status: &Status, node: &dyn NodeContext, out: &mut ReplyWriter<'_>) {
     out.verbatim(&format!(
         "The data set takes {} of at most {} bytes. The process occupies {} bytes.\n",
         status.memory_bytes,
@@ -128,7 +129,7 @@ fn write_memory_report(status: &Status, node: &dyn NodeContext, out: &mut Writer
     ));
 }
 
-fn write_memory_stats(status: &Status, node: &dyn NodeContext, out: &mut Writer<'_>) {
+fn write_memory_stats(status: &Status, node: &dyn NodeContext, out: &mut ReplyWriter<'_>) {
     let node_info = node.node_info();
     let figures = [
         ("peak.allocated", node_info.peak_memory_bytes),
@@ -146,7 +147,7 @@ fn write_memory_stats(status: &Status, node: &dyn NodeContext, out: &mut Writer<
     }
 }
 
-fn write_leader(status: &Status, _: &dyn NodeContext, out: &mut Writer<'_>) {
+fn write_leader(status: &Status, _: &dyn NodeContext, out: &mut ReplyWriter<'_>) {
     match status.members.iter().find(|member| member.leader) {
         Some(leader) => out.bulk(&leader.client_address),
         None => out.null(),
@@ -185,7 +186,7 @@ fn wait(
 }
 
 /// Writes the reply to WAIT, or with the count of the `leader`, that to WAITAOF.
-fn write_disks(followers: i64, leader: Option<i64>, out: &mut Writer<'_>) {
+fn write_disks(followers: i64, leader: Option<i64>, out: &mut ReplyWriter<'_>) {
     if let Some(leader) = leader {
         out.array(2);
         out.integer(leader);
@@ -195,11 +196,11 @@ fn write_disks(followers: i64, leader: Option<i64>, out: &mut Writer<'_>) {
 
 /// Asks until `others` followers have the writes on disk, or the `remaining` time is up. For
 /// WAITAOF, `own` says whether the leader must have them too, and the reply has two numbers.
-fn wait_step(others: u32, own: Option<bool>, remaining: Option<Duration>) -> Step {
+fn wait_step(others: u32, own: Option<bool>, remaining: Option<Duration>) -> PlanStep {
     let within = remaining.map_or(WAIT_STEP, |remaining| remaining.min(WAIT_STEP));
     let remaining = remaining.map(|remaining| remaining - within);
 
-    let resume = move |answers: &[Answer], out: &mut Writer<'_>| {
+    let resume = move |answers: &[Answer], out: &mut ReplyWriter<'_>| {
         let [Answer::Integer(followers), Answer::Integer(leader)] = *answers else {
             return mismatch(out);
         };

@@ -3,7 +3,7 @@
 //! The table has 4 bytes for each pair of bytes. For two values of 16 MiB that would be a petabyte,
 //! so the size of the table is limited.
 
-use super::writer::Writer;
+use super::writer::ReplyWriter;
 use crate::request::Answer;
 use crate::types::base::limit_errors::LCS_TOO_LONG;
 
@@ -32,7 +32,7 @@ struct Match {
 
 impl Lcs {
     /// Writes the reply for the values `a` and `b`.
-    pub fn write(&self, a: &[u8], b: &[u8], out: &mut Writer<'_>) {
+    pub fn write(&self, a: &[u8], b: &[u8], out: &mut ReplyWriter<'_>) {
         let Some(table) = Table::of(a, b) else {
             return out.error(LCS_TOO_LONG);
         };
@@ -157,7 +157,7 @@ mod tests {
         lcs.write(
             a.as_bytes(),
             b.as_bytes(),
-            &mut Writer { bytes: &mut bytes, dialect: Dialect::Resp2 },
+            &mut ReplyWriter { bytes: &mut bytes, dialect: Dialect::Resp2 },
         );
         String::from_utf8(bytes.to_vec()).unwrap().replace("\r\n", " ")
     }

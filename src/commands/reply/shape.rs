@@ -5,7 +5,7 @@ use std::slice::Iter;
 use bytes::Bytes;
 
 use super::lcs::Lcs;
-use super::writer::Writer;
+use super::writer::ReplyWriter;
 use crate::request::syntax::{OUT_OF_MEMORY, WRONG_TYPE, failed};
 use crate::request::{Answer, ErrorKind, Failure, Reply, Ttl};
 
@@ -44,11 +44,11 @@ pub enum ReplyShape {
 }
 
 /// Writes a reply, and takes as many answers as it needs.
-type WriteReply = dyn Fn(&mut Iter<'_, Answer>, &mut Writer<'_>) + Send;
+type WriteReply = dyn Fn(&mut Iter<'_, Answer>, &mut ReplyWriter<'_>) + Send;
 
 impl ReplyShape {
     /// Returns the shape in which `write` makes the reply of one answer.
-    pub fn of(write: impl Fn(&Answer, &mut Writer<'_>) + Send + 'static) -> Self {
+    pub fn of(write: impl Fn(&Answer, &mut ReplyWriter<'_>) + Send + 'static) -> Self {
         Self::Custom(Box::new(move |answers, out| {
             if let Some(answer) = answers.next() {
                 write(answer, out);
@@ -57,7 +57,7 @@ impl ReplyShape {
     }
 
     /// Does the same for the answer to a `Get` whose key must not hold a collection.
-    pub fn of_string(write: impl Fn(&Answer, &mut Writer<'_>) + Send + 'static) -> Self {
+    pub fn of_string(write: impl Fn(&Answer, &mut ReplyWriter<'_>) + Send + 'static) -> Self {
         Self::of(move |answer, out| match answer {
             Answer::Collection(_) => out.error(&WRONG_TYPE.0),
             _ => write(answer, out),
@@ -65,7 +65,7 @@ impl ReplyShape {
     }
 
     /// Returns the shape in which `write` makes the reply of a value. Without a value it is nil.
-    pub fn of_value(write: impl Fn(&[u8], &mut Writer<'_>) + Send + 'static) -> Self {
+    pub fn of_value(write: impl Fn(&[u8], &mut ReplyWriter<'_>) + Send + 'static) -> Self {
         Self::of_string(move |answer, out| match answer {
             Answer::Item(Some(item)) => write(&item.value, out),
             _ => out.null(),
@@ -74,7 +74,7 @@ impl ReplyShape {
 
     /// Writes the reply to `command`. Takes as many of `answers` as it needs, and panics if there
     /// are too few.
-    pub fn write(&self, command: &str, answers: &mut Iter<'_, Answer>, out: &mut Writer<'_>) {
+    pub fn write(&self, command: &str, answers: &mut Iter<'_, Answer>, out: &mut ReplyWriter<'_>) {
         let mut next = || answers.next().expect("each command has an answer");
 
         // A shape either writes its whole reply here, or picks the one answer that determines it.
@@ -155,7 +155,7 @@ pub fn integer(answer: &Answer) -> i64 {
     }
 }
 
-pub fn write_item(answer: &Answer, out: &mut Writer<'_>) {
+pub fn write_item(answer: &Answer, out: &mut ReplyWriter<'_>) {
     match answer {
         Answer::Item(Some(item)) => out.bulk(&item.value),
         Answer::Value(value) => out.value(value),
@@ -184,7 +184,7 @@ const OWN_CODES: [&str; 4] = ["MOVED ", "CROSSSLOT ", "TRYAGAIN ", "READONLY "];
 
 /// Writes the error of a request that failed as a whole. `UNKNOWN` isn't an error code of Redis, so
 /// no client library repeats the command on its own. Any other reply becomes [`NO_VALID_REPLY`].
-pub fn write_error(reply: &Reply, out: &mut Writer<'_>) {
+pub fn write_error(reply: &Reply, out: &mut ReplyWriter<'_>) {
     let Reply::Error(kind, reason) = reply else { return out.error(NO_VALID_REPLY) };
     if OWN_CODES.iter().any(|code| reason.starts_with(code)) {
         return out.error(reason);

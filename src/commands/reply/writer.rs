@@ -26,9 +26,9 @@ impl Dialect {
     }
 
     /// Returns the bytes of the reply that `write` writes.
-    pub fn encode(self, write: impl FnOnce(&mut Writer<'_>)) -> Bytes {
+    pub fn encode(self, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Bytes {
         let mut bytes = BytesMut::new();
-        write(&mut Writer { bytes: &mut bytes, dialect: self });
+        write(&mut ReplyWriter { bytes: &mut bytes, dialect: self });
         bytes.freeze()
     }
 
@@ -65,12 +65,12 @@ pub fn value_of(tokens: Bytes) -> Value {
 }
 
 /// Appends replies to a buffer.
-pub struct Writer<'a> {
+pub struct ReplyWriter<'a> {
     pub bytes: &'a mut BytesMut,
     pub dialect: Dialect,
 }
 
-impl Writer<'_> {
+impl ReplyWriter<'_> {
     /// Writes `OK`.
     pub fn ok(&mut self) {
         match self.dialect {
@@ -262,7 +262,7 @@ mod tests {
     use super::Dialect::{Resp2, Resp3, Tokens};
     use super::*;
 
-    fn written(dialect: Dialect, write: impl Fn(&mut Writer<'_>)) -> String {
+    fn written(dialect: Dialect, write: impl Fn(&mut ReplyWriter<'_>)) -> String {
         String::from_utf8(dialect.encode(write).to_vec()).unwrap()
     }
 

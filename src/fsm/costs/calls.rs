@@ -13,7 +13,7 @@
 
 use super::demand::{Demand, Keys, SHORT_REPLY_BYTES, STEP};
 use super::forecast::{Forecast, Growth, Measuring, Reserve, Sum};
-use super::sizes::{Addition, Bound, Change, LEAST_ROW_BYTES, MAX_BYTES, SMALL_BYTES, Size};
+use super::sizes::{Addition, Bound, LEAST_ROW_BYTES, MAX_BYTES, SMALL_BYTES, Size, SizeChange};
 use crate::fsm::data::item::OVERHEAD_BYTES;
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
 use crate::fsm::execution::call::ROW_COST_BYTES;
@@ -297,7 +297,7 @@ impl Forecast {
 }
 
 /// The most that the arguments of a call add to a key.
-fn change_by_args(call: &Call) -> Change {
+fn change_by_args(call: &Call) -> SizeChange {
     let args = call.args();
     let count = args.len() as u64;
     let size_bytes = args.size_bytes() as u64;
@@ -311,7 +311,7 @@ fn change_by_args(call: &Call) -> Change {
         longest_row_bytes = size_bytes.min(2 * longest_arg_bytes);
     }
 
-    Change {
+    SizeChange {
         added: Addition { bytes, rows: count * ARG_ROWS, ..Addition::default() },
         longest_row_bytes: longest_row_bytes + ARG_BYTES,
         replacement: None,

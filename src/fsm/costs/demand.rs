@@ -11,7 +11,7 @@
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-use super::sizes::{Size, Sizes};
+use super::sizes::{KeySizes, Size};
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::limits::Limits;
 use crate::request::answer::ANSWER_BYTES;
@@ -31,7 +31,7 @@ pub(super) const SHORT_REPLY_BYTES: u64 = 256;
 #[derive(Clone, Copy)]
 pub struct Keys<'a> {
     pub store: &'a Store,
-    pub sizes: &'a Sizes,
+    pub sizes: &'a KeySizes,
     pub format: Format,
 }
 

@@ -2,7 +2,7 @@
 //! A leader uses `Demand`, which also counts the pending writes.
 
 use super::demand::{Demand, Keys};
-use super::sizes::Sizes;
+use super::sizes::KeySizes;
 use crate::fsm::data::store::Store;
 use crate::request::Batch;
 use crate::util::format::Format;
@@ -17,7 +17,7 @@ pub struct WorkEstimate {
 impl WorkEstimate {
     /// Estimates the work of a batch on the present values.
     pub fn of(batch: &Batch, store: &Store) -> Self {
-        let mut sizes = Sizes::default();
+        let mut sizes = KeySizes::default();
         let mut demand = Demand::default();
         let format = Format::NEWEST;
 

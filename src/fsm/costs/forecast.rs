@@ -11,7 +11,7 @@
 use std::ops::{AddAssign, SubAssign};
 
 use super::demand::{Demand, Keys};
-use super::sizes::{Size, Sizes};
+use super::sizes::{KeySizes, Size};
 use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::fsm::state::Fsm;
 use crate::request::{Batch, Command, Key};
@@ -154,7 +154,7 @@ impl Sum {
 /// Estimates the costs of the writes that a leader proposes, one after the other.
 #[derive(Debug, Clone, Default)]
 pub struct Forecast {
-    pub(super) sizes: Sizes,
+    pub(super) sizes: KeySizes,
     pub(super) rows_in_turn: usize,
 }
 

@@ -143,7 +143,7 @@ impl Addition {
 
 /// The most that one write does to one key.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Change {
+pub struct SizeChange {
     pub added: Addition,
     /// The longest row that it adds.
     pub longest_row_bytes: u64,
@@ -175,13 +175,13 @@ struct Pending {
 
 /// See the [module](self). Keys with the same hash get each other's notes.
 #[derive(Debug, Clone, Default)]
-pub struct Sizes {
+pub struct KeySizes {
     /// The notes, in the order of their entries.
     notes: VecDeque<Note>,
     by_key: HashMap<u64, Pending, foldhash::fast::FixedState>,
 }
 
-impl Sizes {
+impl KeySizes {
     /// Returns the size of a key's value after the noted writes.
     pub fn of(&self, store: &Store, key: &Key) -> Size {
         let item = store.find(key);
@@ -223,14 +223,14 @@ impl Sizes {
     }
 
     /// Notes a change of a key by the batch that is being estimated.
-    pub fn note(&mut self, key: &Key, change: Change) {
+    pub fn note(&mut self, key: &Key, change: SizeChange) {
         self.note_hash(hash_of(key), change);
     }
 
     pub(super) fn note_hash(
         &mut self,
         key_hash: u64,
-        Change { added, longest_row_bytes, replacement }: Change,
+        SizeChange { added, longest_row_bytes, replacement }: SizeChange,
     ) {
         let replaces = replacement.is_some();
         self.notes.push_back(Note { index: None, key_hash, added, replaces });

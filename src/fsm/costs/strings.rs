@@ -1,13 +1,13 @@
 //! The formulas for the commands that are no calls, most of which work on strings.
 //!
 //! Each command has four: the memory that its arguments take ([`growth_of`]), what it does to the
-//! sizes of its keys ([`Sizes::follow`]), its cost after the pending writes ([`Forecast::follow`]),
+//! sizes of its keys ([`KeySizes::follow`]), its cost after the pending writes ([`Forecast::follow`]),
 //! and its share of an entry's limits ([`Demand::add`]).
 
 use super::calls::growth_by_args;
 use super::demand::{Demand, Keys, SHORT_REPLY_BYTES};
 use super::forecast::{Forecast, Growth, Measuring, Reserve, Sum};
-use super::sizes::{ANY_KEY, Addition, Bound, Change, SMALL_BYTES, Size, Sizes};
+use super::sizes::{ANY_KEY, Addition, Bound, KeySizes, SMALL_BYTES, Size, SizeChange};
 use crate::fsm::data::item::{DEADLINE_BYTES, OVERHEAD_BYTES};
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::command::{DECIMAL_BYTES, INTEGER_BYTES};
@@ -55,7 +55,7 @@ pub(super) fn gap_bytes(command: &Command) -> u64 {
     }
 }
 
-impl Sizes {
+impl KeySizes {
     /// Notes how large a pending command without nested ones can make its keys. For a call,
     /// [`Forecast::follow_call`] does that.
     pub fn follow(&mut self, store: &Store, format: Format, command: &Command) {
@@ -74,7 +74,7 @@ impl Sizes {
                     extension_bytes: split_bytes(&self.of(store, key), format, bytes),
                     ..expected
                 };
-                self.note(key, Change { added, ..Change::default() });
+                self.note(key, SizeChange { added, ..SizeChange::default() });
             }
             // The string keeps its length or ends with the new part, however often that is written.
             Command::SetRange { key, offset, value } => {
@@ -92,21 +92,21 @@ impl Sizes {
             Command::Operation(operation) if operation.is_write() => {
                 let added = Addition { bytes, string_bytes: bytes, ..expected };
                 for key in operation.keys() {
-                    self.note(key, Change { added, ..Change::default() });
+                    self.note(key, SizeChange { added, ..SizeChange::default() });
                 }
             }
             // There are too many keys to note each, so any key may now have the longest value.
             Command::Many(many) if many.verb() == Verb::Set => {
                 let [_, longest_value] = many.longest();
                 let replacement = Some(Bound::of_string(longest_value as u64));
-                self.note_hash(ANY_KEY, Change { replacement, ..Change::default() });
+                self.note_hash(ANY_KEY, SizeChange { replacement, ..SizeChange::default() });
             }
             _ => {}
         }
     }
 
     fn note_replacement(&mut self, key: &Key, value: Bound, added: Addition) {
-        self.note(key, Change { added, longest_row_bytes: 0, replacement: Some(value) });
+        self.note(key, SizeChange { added, longest_row_bytes: 0, replacement: Some(value) });
     }
 }
 

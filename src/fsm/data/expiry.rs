@@ -10,7 +10,7 @@
 
 mod parts;
 
-use self::parts::{Chunk, Level, Part};
+use self::parts::{Chunk, ExpiryPart, Level};
 use super::key_hash::KeyHash;
 
 /// The maximum number of attempts to choose a random entry. An attempt can fail, because its

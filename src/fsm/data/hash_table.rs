@@ -28,7 +28,7 @@ use std::cell::RefCell;
 
 use smallvec::SmallVec;
 
-use self::leaf::{Entry, Leaf};
+use self::leaf::{Leaf, LeafEntry};
 use self::occupied::Occupied;
 pub(crate) use self::usage::Sampled;
 use super::hasher::Hasher;
@@ -232,7 +232,7 @@ impl Slots {
         let slot = &mut self.slots[key_hash.slot()];
         let leaf = key_hash.leaf(slot.leaves.len());
         let location = self.heap.add(new_item);
-        let position = slot.leaves[leaf].insert(Entry::new(key_hash, location), 0);
+        let position = slot.leaves[leaf].insert(LeafEntry::new(key_hash, location), 0);
 
         if slot.keys == 0 {
             self.occupied.insert(key_hash.slot());
@@ -246,7 +246,7 @@ impl Slots {
     pub fn replace(&mut self, key_hash: KeyHash, found: ItemPosition, new_item: &NewItem) {
         let entry = &mut self.slots[found.slot].leaves[found.leaf].entries[found.position];
         let location = self.heap.replace(entry.item(), new_item);
-        *entry = Entry::new(key_hash, location);
+        *entry = LeafEntry::new(key_hash, location);
         self.compact(COMPACTION_STEPS_PER_WRITE);
     }
 
@@ -293,7 +293,7 @@ impl Slots {
             let position = position.expect("every stored item has an entry in its leaf");
 
             let to = self.heap.move_out(from);
-            leaf.entries[position] = Entry::new(key_hash, to);
+            leaf.entries[position] = LeafEntry::new(key_hash, to);
             self.moved_items += 1;
         }
         true
@@ -520,7 +520,7 @@ mod tests {
         for name in [b"a", b"b", b"c"] {
             let new_item =
                 NewItem { name, value: b"", deadline_ms: NEVER, version: 1, ..NewItem::default() };
-            leaf.insert(Entry::new(key_hash, heap.add(&new_item)), 0);
+            leaf.insert(LeafEntry::new(key_hash, heap.add(&new_item)), 0);
         }
         let find = |name: &[u8]| leaf.position(key_hash, |item| heap.get(item).name() == name);
         assert_eq!((find(b"b"), find(b"d")), (Some(1), None));

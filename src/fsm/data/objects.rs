@@ -2,7 +2,7 @@
 
 use super::form::Form;
 use super::item::{NEVER, NewItem};
-use super::store::{Place, Store};
+use super::store::{KeyLocation, Store};
 use crate::request::Key;
 use crate::types::collection::{Name, Rows};
 use crate::types::{Content, Object};
@@ -20,7 +20,7 @@ impl Store {
     pub(in crate::fsm) fn lend_at(
         &mut self,
         key: &Key,
-        place: Place,
+        place: KeyLocation,
         now_ms: u64,
     ) -> Option<Object> {
         let slots = &self.database(key.db)?.slots;
@@ -61,7 +61,7 @@ impl Store {
     pub(in crate::fsm) fn put_object_at(
         &mut self,
         key: &Key,
-        place: Option<Place>,
+        place: Option<KeyLocation>,
         object: Object,
         version: u64,
     ) {

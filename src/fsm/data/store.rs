@@ -52,7 +52,7 @@ const SMALL_DATABASE_BYTES: u64 = 32 << 20;
 
 /// The result of looking a name up in its database. Any write to that database makes it invalid.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::fsm) struct Place {
+pub(in crate::fsm) struct KeyLocation {
     key_hash: KeyHash,
     /// `None` if no item has this name, not even an expired one.
     pub(super) found: Option<ItemPosition>,
@@ -168,7 +168,7 @@ impl Store {
         if database.slots.find(key_hash, item.name).is_some() {
             return false;
         }
-        self.put_at(db, Some(Place { key_hash, found: None }), item);
+        self.put_at(db, Some(KeyLocation { key_hash, found: None }), item);
         true
     }
 
@@ -180,19 +180,20 @@ impl Store {
     }
 
     /// Looks a key up for a write. Returns `None` if its database doesn't exist yet.
-    pub(in crate::fsm) fn place_of(&self, key: &Key) -> Option<Place> {
+    pub(in crate::fsm) fn place_of(&self, key: &Key) -> Option<KeyLocation> {
         Some(look_up(self.database(key.db)?, &key.name))
     }
 
     /// Does what [`Self::put`] does. If the place of the name is given, it isn't looked up again.
-    pub(super) fn put_at(&mut self, db: u8, place: Option<Place>, new_item: &NewItem) {
+    pub(super) fn put_at(&mut self, db: u8, place: Option<KeyLocation>, new_item: &NewItem) {
         let is_setting = db == HIDDEN && self.cache_setting(new_item);
         if !is_setting && self.notifies() {
             self.notify_if_due(db, new_item.name);
         }
 
         let database = database_or_new(&mut self.databases, db, &self.hasher);
-        let Place { key_hash, found } = place.unwrap_or_else(|| look_up(database, new_item.name));
+        let KeyLocation { key_hash, found } =
+            place.unwrap_or_else(|| look_up(database, new_item.name));
         debug_assert_eq!(found, look_up(database, new_item.name).found, "the place is outdated");
         let found = match found {
             Some(found) => {
@@ -471,9 +472,9 @@ fn database_or_new<'a>(
     databases[usize::from(db)].get_or_insert_with(|| Box::new(Database::new(*hasher)))
 }
 
-fn look_up(database: &Database, name: &[u8]) -> Place {
+fn look_up(database: &Database, name: &[u8]) -> KeyLocation {
     let key_hash = database.slots.key_hash(name);
-    Place { key_hash, found: database.slots.find(key_hash, name) }
+    KeyLocation { key_hash, found: database.slots.find(key_hash, name) }
 }
 
 /// Removes an item from the totals and the index of its database, before it changes or is deleted.

@@ -64,19 +64,19 @@ pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
         return true;
     }
 
-    let mut sizes = Sizes { view, written: BTreeMap::new(), longest_in_list: 0 };
+    let mut sizes = LargestSizes { view, written: BTreeMap::new(), longest_in_list: 0 };
     steps().map(|step| sizes.follow(step)).sum::<usize>() <= room_bytes
 }
 
 /// The largest sizes that values can have at some point of a batch.
-struct Sizes<'a> {
+struct LargestSizes<'a> {
     view: &'a View<'a>,
     written: BTreeMap<Key, usize>,
     /// The longest short value that a list has written. It may have been written to any key.
     longest_in_list: usize,
 }
 
-impl Sizes<'_> {
+impl LargestSizes<'_> {
     fn of(&self, key: &Key) -> usize {
         let stored = || self.view.find_live(key).map_or(0, |item| item.string_len());
         self.written.get(key).copied().unwrap_or_else(stored).max(self.longest_in_list)

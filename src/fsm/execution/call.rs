@@ -13,23 +13,23 @@ use super::job::{BitmapRead, Job, LongCall, Opened, steps_of};
 use super::view::View;
 use crate::fsm::data::hash;
 use crate::fsm::data::item::Item;
-use crate::fsm::data::store::Place;
+use crate::fsm::data::store::KeyLocation;
 use crate::request::event::Events;
 use crate::request::{
     Answer, Batch, Call, Command, ErrorKind, Failure, Reply, Value, max_answer_bytes, spare,
 };
 use crate::types::collection::CHUNK_BYTES;
 use crate::types::hidden::scripts;
-use crate::types::{Budget, Context, Slot};
+use crate::types::{Budget, CallContext, Slot};
 use crate::util::format::Format;
 
 /// Work on a row takes about as long as copying this many bytes.
 pub const ROW_COST_BYTES: usize = 100;
 
 impl View<'_> {
-    fn context(&self, entropy: [u64; 2]) -> Context {
+    fn context(&self, entropy: [u64; 2]) -> CallContext {
         let seed = hash::words([entropy[0], entropy[1], self.now_ms, 0]);
-        Context {
+        CallContext {
             now_ms: self.now_ms,
             grace_ms: self.grace_ms,
             offset_ms: self.offset_ms,
@@ -232,7 +232,7 @@ impl Execution<'_> {
     }
 
     /// Opens the keys of a call and runs it. `place` is the place of its only key, if it is known.
-    fn begin_call(&mut self, call: &Call, place: Option<Place>) -> Option<(Opened, Answer)> {
+    fn begin_call(&mut self, call: &Call, place: Option<KeyLocation>) -> Option<(Opened, Answer)> {
         let mut opened = if call.is_write() {
             self.open_for_write(call, place)
         } else {
@@ -258,7 +258,7 @@ impl Execution<'_> {
     }
 
     /// Borrows the keys of a write from the store.
-    fn open_for_write(&mut self, call: &Call, place: Option<Place>) -> Opened {
+    fn open_for_write(&mut self, call: &Call, place: Option<KeyLocation>) -> Opened {
         let now_ms = self.now_ms;
         let mut contents_hash = 0;
         let slots = call.slots(|key| {

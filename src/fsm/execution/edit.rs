@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use super::execute::{Execution, Source};
+use super::execute::{AfterCopy, Execution};
 use crate::fsm::data::item::{Item, NEVER};
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
 use crate::request::decimal::Decimal;
@@ -128,7 +128,7 @@ impl Execution<'_> {
         from: &Key,
         to: &Key,
         replace: bool,
-        source: Source,
+        source: AfterCopy,
     ) -> Result<Answer, Failure> {
         let item = self.view().find_live(from).ok_or(Failure::NoSuchKey)?;
         let object = item.object();
@@ -150,12 +150,12 @@ impl Execution<'_> {
         self.store.notify('n', "new", to);
 
         match source {
-            Source::Keep => self.store.notify('g', "copy_to", to),
-            Source::Delete if from.db == to.db => {
+            AfterCopy::Keep => self.store.notify('g', "copy_to", to),
+            AfterCopy::Delete if from.db == to.db => {
                 self.delete_as('g', "rename_from", from);
                 self.store.notify('g', "rename_to", to);
             }
-            Source::Delete => {
+            AfterCopy::Delete => {
                 self.delete_as('g', "move_from", from);
                 self.store.notify('g', "move_to", to);
             }

@@ -5,8 +5,10 @@
 //! neither `Expire` nor `Increment` can bring it back.
 //!
 //! The execution of a batch can pause between two commands, also within `When` and `Chain`, and
-//! between two keys of a `Clear` or a `Many`. It continues from its [`Progress`]. The result never
+//! between two keys of a `Clear` or a `Many`. It continues from its [`ExecutionState`]. The result never
 //! depends on the pauses, so each node may pause at other places.
+
+pub use crate::old_paths::execute::*;
 
 use super::answer_size::answers_fit;
 use super::job::LongCall;
@@ -29,7 +31,7 @@ pub const COMMAND_COST_BYTES: usize = 256;
 
 /// What an execution keeps while it pauses.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub struct ExecutionState {
     /// The bytes of values that the entry has copied or changed.
     pub spent_bytes: usize,
     /// The size of all answers to reads.
@@ -52,7 +54,7 @@ pub struct Progress {
     pub(in crate::fsm) cleared_dbs: u32,
 }
 
-impl Progress {
+impl ExecutionState {
     /// The beginning of a script's entry, whose answers are all dropped.
     pub(in crate::fsm) fn of_script(seed: u64) -> Self {
         Self {
@@ -78,7 +80,7 @@ pub struct Execution<'a> {
     /// The version of the keys that are written: the entry's serial number, plus a shard's offset.
     pub index: u64,
     /// The progress of the entry.
-    pub progress: Progress,
+    pub progress: ExecutionState,
     /// The work since the start or the last pause, as the bytes that could be copied in that time.
     pub work_bytes: usize,
     /// The execution pauses when its work has reached this.
@@ -107,7 +109,7 @@ enum List {
 
 /// What happens to a key after its value is copied.
 #[derive(Clone, Copy)]
-pub(super) enum Source {
+pub(super) enum AfterCopy {
     Keep,
     Delete,
 }
@@ -134,7 +136,7 @@ impl<'a> Execution<'a> {
             grace_ms,
             offset_ms,
             index,
-            progress: Progress::default(),
+            progress: ExecutionState::default(),
             work_bytes: 0,
             max_work_bytes: usize::MAX,
             short_rows: usize::MAX,
@@ -373,8 +375,10 @@ impl<'a> Execution<'a> {
             Command::SetRange { key, offset, value } => self.set_range(key, *offset, value),
             Command::IncrementFloat { key, by } => self.increment_float(key, by),
             Command::ExpireOnly { key, expiry, only } => self.expire_only(key, *expiry, *only),
-            Command::Rename { from, to, replace } => self.copy(from, to, *replace, Source::Delete),
-            Command::Copy { from, to, replace } => self.copy(from, to, *replace, Source::Keep),
+            Command::Rename { from, to, replace } => {
+                self.copy(from, to, *replace, AfterCopy::Delete)
+            }
+            Command::Copy { from, to, replace } => self.copy(from, to, *replace, AfterCopy::Keep),
             Command::Many(many) => Ok(self.execute_many(many)?),
             Command::When { tests, then } => {
                 self.execute_if(tests, then, List::When).transpose()?

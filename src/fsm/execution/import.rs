@@ -13,7 +13,7 @@ use crate::fsm::data::item::{NEVER, NewItem};
 use crate::fsm::entries::import_step::step_of;
 use crate::request::{Answer, Batch, Command, Value};
 use crate::types::base::key::HIDDEN;
-use crate::types::hidden::import::{KEY, State, follows};
+use crate::types::hidden::import::{ImportMarker, KEY, follows};
 use crate::util::format::Feature;
 
 impl Execution<'_> {
@@ -69,9 +69,9 @@ impl Execution<'_> {
             return;
         }
 
-        let State { position, failures } = self.store.import();
+        let ImportMarker { position, failures } = self.store.import();
         let failures = failures.saturating_add(count as u64);
-        let value = State { position, failures }.encode();
+        let value = ImportMarker { position, failures }.encode();
         let item = NewItem {
             name: KEY.as_bytes(),
             value: &value,

@@ -5,14 +5,14 @@ use crate::fsm::data::item::Item;
 use crate::request::event::Events;
 use crate::request::{Answer, Call, Item as ItemAnswer, Key, Reply, Value};
 use crate::types::collection::Rows;
-use crate::types::{Budget, Content, Context, Slot};
+use crate::types::{Budget, CallContext, Content, Slot};
 
 /// A call with its opened keys.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) call: Call,
     pub(super) slots: Vec<Slot>,
-    pub(super) context: Context,
+    pub(super) context: CallContext,
     pub(super) events: Events,
     /// The stored scripts before the call, if it may change them.
     pub(super) earlier_scripts: Option<Rows>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Session, SessionDecision, Sessions};
+use super::{SessionDecision, Sessions, StoredSession};
 use crate::fsm::entries::limits::SessionLimits;
 use crate::request::SessionStamp;
 use crate::request::shards::dedup::{FIRST_DEDUP_TABLE, SealedTable, WriteId};
@@ -21,7 +21,7 @@ const SEALED: u64 = u64::MAX;
 /// A table of this size stores no further replies. This is a part of the log's format.
 const MAX_TABLE_BYTES: u64 = 4 << 20;
 
-impl Session {
+impl StoredSession {
     pub(super) fn decide_in_dedup_table(&self, number: u64) -> SessionDecision {
         if self.highest == SEALED {
             return SessionDecision::Expired;
@@ -54,7 +54,10 @@ impl Sessions {
         limits: &SessionLimits,
     ) {
         if id >= FIRST_DEDUP_TABLE && !self.sessions.contains_key(&id) {
-            self.insert(id, Arc::new(Session { owner: OWNER, ..Session::new(index, now_ms) }));
+            self.insert(
+                id,
+                Arc::new(StoredSession { owner: OWNER, ..StoredSession::new(index, now_ms) }),
+            );
             self.evict(OWNER, limits, Format::V4);
         }
     }

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::{Session, Sessions, dedup_tables};
+use super::{Sessions, StoredSession, dedup_tables};
 use crate::fsm::entries::limits::SessionLimits;
 use crate::request::shards::dedup::FIRST_DEDUP_TABLE;
 use crate::util::encoding::{Malformed, Reader, wire_structs};
@@ -40,7 +40,7 @@ impl Sessions {
     /// Adds a session of the first shard, unless it is here already.
     pub(crate) fn adopt(&mut self, id: u64, owner: u64, index: u64, now_ms: u64) {
         if !self.sessions.contains_key(&id) {
-            self.insert(id, Arc::new(Session { owner, ..Session::new(index, now_ms) }));
+            self.insert(id, Arc::new(StoredSession { owner, ..StoredSession::new(index, now_ms) }));
         }
     }
 

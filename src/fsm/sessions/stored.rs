@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 
-use super::{Session, Sessions, dedup_tables, reply};
+use super::{Sessions, StoredSession, dedup_tables, reply};
 use crate::request::shards::dedup::FIRST_DEDUP_TABLE;
 use crate::util::encoding::{Malformed, Reader, Wire, put_bytes};
 
@@ -66,8 +66,8 @@ impl Sessions {
     }
 }
 
-fn decode_session(id: u64, reader: &mut Reader) -> Result<Session, Malformed> {
-    let mut session = Session::new(0, 0);
+fn decode_session(id: u64, reader: &mut Reader) -> Result<StoredSession, Malformed> {
+    let mut session = StoredSession::new(0, 0);
     if id >= FIRST_DEDUP_TABLE {
         session.owner = dedup_tables::OWNER;
     }

@@ -17,7 +17,7 @@ use crate::types::hidden::outbox::{OUTBOX, RELAYED, empty_outbox};
 use crate::util::format::{Feature, Format};
 
 /// The reason why a change had no effect.
-pub(super) type Refusal = &'static str;
+pub(super) type ChangeRefusal = &'static str;
 
 /// The hidden key with the first shard and the revision that have last removed this shard.
 const REMOVAL: &str = "removal";
@@ -79,7 +79,7 @@ impl Fsm {
         name: &str,
         first: &Shard,
         horizon: u64,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ChangeRefusal> {
         let mut own = self.shard_state().map(|own| ShardState::clone(own)).unwrap_or_default();
         let is_first = id == first.id;
         let mode = LinkMode::of(name, horizon, self.format);
@@ -129,7 +129,12 @@ impl Fsm {
     }
 
     /// Checks that the cluster can be linked in this mode.
-    fn check_link(&self, own: &ShardState, mode: LinkMode, is_first: bool) -> Result<(), Refusal> {
+    fn check_link(
+        &self,
+        own: &ShardState,
+        mode: LinkMode,
+        is_first: bool,
+    ) -> Result<(), ChangeRefusal> {
         match mode {
             LinkMode::Add | LinkMode::AddByRelink => {
                 if !own.is_free() {
@@ -184,7 +189,7 @@ impl Fsm {
         own: &ShardState,
         replaces: u64,
         map: &Map,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, ChangeRefusal> {
         if self.was_removed_since(map) {
             return Ok(false);
         }

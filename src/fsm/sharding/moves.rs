@@ -1,6 +1,6 @@
 //! The data of a move: how the source encodes its slots, and how the target installs them.
 //!
-//! A piece is a list of [`Record`]s. The target only stores the pieces, and installs them within the
+//! A piece is a list of [`MoveRecord`]s. The target only stores the pieces, and installs them within the
 //! entry that makes it the owner. So no command ever sees a part of a value.
 //!
 //! | what moves | rule | reason |
@@ -56,7 +56,7 @@ struct Head {
 }
 
 #[derive(Debug)]
-enum Record {
+enum MoveRecord {
     String(Head, Bytes),
     /// Some rows of a collection.
     Rows(Head, Kind, Bytes),
@@ -70,12 +70,12 @@ enum Record {
 
 wire_structs! { Head { name, version, now_ms, expiry_ms } }
 
-wire_enum! { Record, "unknown record of a move";
-    0 (Record::String(head, value)) head, value;
-    1 (Record::Rows(head, kind, rows)) head, kind, rows;
-    2 (Record::Sessions(horizon, ids, sessions)) horizon, ids, sessions;
-    3 (Record::End(horizon, version)) horizon, version;
-    4 (Record::Arrival(at_ms)) at_ms;
+wire_enum! { MoveRecord, "unknown record of a move";
+    0 (MoveRecord::String(head, value)) head, value;
+    1 (MoveRecord::Rows(head, kind, rows)) head, kind, rows;
+    2 (MoveRecord::Sessions(horizon, ids, sessions)) horizon, ids, sessions;
+    3 (MoveRecord::End(horizon, version)) horizon, version;
+    4 (MoveRecord::Arrival(at_ms)) at_ms;
 }
 
 fn piece(number: u32) -> Key {
@@ -104,7 +104,7 @@ pub(crate) struct Departure {
     /// The number of rows of the first key that are encoded.
     rank: usize,
     /// The records that follow all keys, once those are encoded.
-    tail: Option<VecDeque<Record>>,
+    tail: Option<VecDeque<MoveRecord>>,
 }
 
 impl Departure {
@@ -116,7 +116,7 @@ impl Departure {
             && let Some(record) = self.next_record(fsm, slots)
         {
             bytes += match &record {
-                Record::String(head, content) | Record::Rows(head, _, content) => {
+                MoveRecord::String(head, content) | MoveRecord::Rows(head, _, content) => {
                     RECORD_BYTES + head.name.len() + content.len()
                 }
                 record => record.encoded().len(),
@@ -127,8 +127,8 @@ impl Departure {
     }
 
     /// Returns the next key of the slots, or a part of a large one. After the last key come the
-    /// sessions and [`Record::End`], and then `None`.
-    fn next_record(&mut self, fsm: &Fsm, slots: &Slots) -> Option<Record> {
+    /// sessions and [`MoveRecord::End`], and then `None`.
+    fn next_record(&mut self, fsm: &Fsm, slots: &Slots) -> Option<MoveRecord> {
         while self.keys.is_empty() {
             let take = |item: Item| {
                 let Object { content, expiry_ms } = item.object();
@@ -147,7 +147,7 @@ impl Departure {
         }
 
         match self.keys.pop_front()? {
-            (head, Content::String(value)) => Some(Record::String(head, value)),
+            (head, Content::String(value)) => Some(MoveRecord::String(head, value)),
             (head, Content::Rows(kind, rows)) => {
                 let mut bytes = Vec::new();
                 let mut rest = rows.range(self.rank..rows.len());
@@ -162,14 +162,14 @@ impl Departure {
                 if self.rank > 0 {
                     self.keys.push_front((head.clone(), Content::Rows(kind, rows.clone())));
                 }
-                Some(Record::Rows(head, kind, bytes.into()))
+                Some(MoveRecord::Rows(head, kind, bytes.into()))
             }
         }
     }
 }
 
 /// The sessions, the horizon and the version have to be read at the same moment.
-fn tail_of(fsm: &Fsm) -> VecDeque<Record> {
+fn tail_of(fsm: &Fsm) -> VecDeque<MoveRecord> {
     let horizon = fsm.horizon();
     let mut summaries = fsm.sessions.summaries();
     let mut records = VecDeque::new();
@@ -179,11 +179,11 @@ fn tail_of(fsm: &Fsm) -> VecDeque<Record> {
     while let Some(first) = next {
         let in_range = Vec::from_iter(summaries.by_ref().take(RECORD_SESSIONS));
         let last = in_range.last().map_or(u64::MAX, |summary| summary.id);
-        records.push_back(Record::Sessions(horizon, (first, last), in_range));
+        records.push_back(MoveRecord::Sessions(horizon, (first, last), in_range));
         next = last.checked_add(1);
     }
 
-    records.push_back(Record::End(horizon, fsm.version_at(fsm.applied)));
+    records.push_back(MoveRecord::End(horizon, fsm.version_at(fsm.applied)));
     records
 }
 
@@ -228,15 +228,15 @@ impl Fsm {
         }
 
         let mut records =
-            Vec::<Record>::decode_all(bytes.clone()).map_err(|Malformed(reason)| reason)?;
+            Vec::<MoveRecord>::decode_all(bytes.clone()).map_err(|Malformed(reason)| reason)?;
         // Only the target adds this record, so the source must not send one.
-        if records.iter().any(|record| matches!(record, Record::Arrival(_))) {
+        if records.iter().any(|record| matches!(record, MoveRecord::Arrival(_))) {
             return Err("unknown record of a move");
         }
 
         let mut stored = bytes.clone();
         if self.format.has(Feature::MoveArrivals) {
-            records.insert(0, Record::Arrival(self.log_time_ms));
+            records.insert(0, MoveRecord::Arrival(self.log_time_ms));
             stored = records.encoded().into();
         }
         self.put_hidden(&piece(number), Content::String(stored));
@@ -262,8 +262,9 @@ impl Fsm {
 
     fn has_last_piece(&self) -> bool {
         let newest = (0..).map_while(|number| self.store.find(&piece(number))).last();
-        let records = newest.and_then(|item| Vec::<Record>::decode_all(item.value_bytes()).ok());
-        records.is_some_and(|records| matches!(records.last(), Some(Record::End(..))))
+        let records =
+            newest.and_then(|item| Vec::<MoveRecord>::decode_all(item.value_bytes()).ok());
+        records.is_some_and(|records| matches!(records.last(), Some(MoveRecord::End(..))))
     }
 
     /// Deletes the keys of the lost slots, and installs the pieces of the gained ones. Returns the
@@ -309,9 +310,9 @@ impl Fsm {
         self.last_work_bytes += 2 * bytes.len();
         self.store.hide_from_walk(slots);
 
-        let records = Vec::<Record>::decode_all(bytes).unwrap_or_default();
+        let records = Vec::<MoveRecord>::decode_all(bytes).unwrap_or_default();
         let arrived_ms = match records.first() {
-            Some(&Record::Arrival(at_ms)) => at_ms,
+            Some(&MoveRecord::Arrival(at_ms)) => at_ms,
             _ => self.log_time_ms,
         };
         for record in records {
@@ -321,7 +322,7 @@ impl Fsm {
 
     /// Installs one record of a move. Each shard has its own log time, so a key keeps the TTL that
     /// it had at the source, counted from `arrived_ms`.
-    fn install(&mut self, record: Record, arrived_ms: u64, highest_version: &mut u64) {
+    fn install(&mut self, record: MoveRecord, arrived_ms: u64, highest_version: &mut u64) {
         let key = |head: &Head| Key::new(head.name.clone());
         let to_own_time = |head: &Head, expiry_ms: u64| {
             let ttl_ms = expiry_ms.saturating_sub(head.now_ms);
@@ -329,8 +330,8 @@ impl Fsm {
         };
 
         let (head, content) = match record {
-            Record::String(head, value) => (head, Content::String(value)),
-            Record::Rows(head, kind, bytes) => {
+            MoveRecord::String(head, value) => (head, Content::String(value)),
+            MoveRecord::Rows(head, kind, bytes) => {
                 // Earlier records may have brought the first rows of this key. At the time 0, they
                 // are found even if the key has expired.
                 let now_ms = 0;
@@ -348,15 +349,15 @@ impl Fsm {
                 });
                 (head, Content::Rows(kind, rows))
             }
-            Record::Arrival(_) => return,
-            Record::Sessions(horizon, ids, theirs) => {
+            MoveRecord::Arrival(_) => return,
+            MoveRecord::Sessions(horizon, ids, theirs) => {
                 let horizons = [self.horizon(), horizon];
                 let index = self.applied + 1;
                 let limits = &self.limits.sessions;
                 self.sessions.unite(ids, theirs, horizons, index, self.log_time_ms, limits);
                 return;
             }
-            Record::End(horizon, version) => {
+            MoveRecord::End(horizon, version) => {
                 // This raises the horizon of this shard to that of the source.
                 self.sessions.ended = self.sessions.ended.max(horizon);
                 *highest_version = version;

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::hidden::hidden;
-use super::maps::Refusal;
+use super::maps::ChangeRefusal;
 use super::moves;
 use crate::acl::Users;
 use crate::fsm::data::hasher::Hasher;
@@ -34,7 +34,7 @@ const FUNCTIONS: &str = functions::HIDDEN[0];
 /// The maximum number of backups that hold the slots at once. This is a part of the log's format.
 const MAX_HOLDS: usize = 64;
 
-const NOT_FIRST: Refusal = "another shard is the first";
+const NOT_FIRST: ChangeRefusal = "another shard is the first";
 
 impl Fsm {
     /// Whether a batch needs data that this shard doesn't serve.
@@ -148,7 +148,7 @@ impl Fsm {
         }
     }
 
-    fn pause(&mut self, own: &ShardState, is_on: bool) -> Result<(), Refusal> {
+    fn pause(&mut self, own: &ShardState, is_on: bool) -> Result<(), ChangeRefusal> {
         if !own.is_first() {
             return Err(NOT_FIRST);
         }
@@ -158,7 +158,7 @@ impl Fsm {
         Ok(())
     }
 
-    fn hold(&mut self, own: &ShardState, holder: u64, is_on: bool) -> Result<(), Refusal> {
+    fn hold(&mut self, own: &ShardState, holder: u64, is_on: bool) -> Result<(), ChangeRefusal> {
         if !own.is_first() {
             return Err(NOT_FIRST);
         }
@@ -199,7 +199,7 @@ impl Fsm {
         first: ShardId,
         index: u64,
         common: &Bytes,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ChangeRefusal> {
         if first != own.first || own.is_first() {
             return Err(NOT_FIRST);
         }

@@ -8,7 +8,7 @@ use crate::request::shards::ShardState;
 use crate::types::Object;
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::functions;
-use crate::types::hidden::import::{self, Mode, State};
+use crate::types::hidden::import::{self, ImportMarker, Mode};
 use crate::types::rdb::export::Writer;
 
 /// Why a snapshot can't be exported.
@@ -52,7 +52,7 @@ impl Export {
                 self.shard_state = Some(item.value_bytes());
             }
             if is_hidden(import::KEY) {
-                let mode = Mode::of(State::decode(item.value()).position);
+                let mode = Mode::of(ImportMarker::decode(item.value()).position);
                 self.has_unfinished_import = mode.is_some_and(|mode| mode != Mode::Merge);
             }
 

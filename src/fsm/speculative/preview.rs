@@ -28,7 +28,7 @@ use crate::fsm::data::store::Store;
 use crate::fsm::entries::command::{Action, Proposal};
 use crate::fsm::entries::import_step::step_of;
 use crate::fsm::execution::call::ROW_COST_BYTES;
-use crate::fsm::execution::execute::{Execution, Progress};
+use crate::fsm::execution::execute::{Execution, ExecutionState};
 use crate::fsm::execution::job::{Job, LongCall};
 use crate::fsm::execution::view::{Beneath, Use, Uses, View};
 use crate::fsm::state::Fsm;
@@ -79,7 +79,7 @@ pub struct SpeculativeState {
     /// The log time after `seen`, or the stamp of the running script.
     now_ms: u64,
     /// The state of a batch that is delayed.
-    progress: Progress,
+    progress: ExecutionState,
     /// The number of reads so far, which seeds their random choices.
     reads: u64,
     /// The seed of the running script's next random write; 0 if it has none.
@@ -254,7 +254,7 @@ impl SpeculativeState {
             self.unknown_until = self.seen;
         }
 
-        self.progress = Progress::default();
+        self.progress = ExecutionState::default();
         self.store.events.0 = None;
         self.seed = 0;
 

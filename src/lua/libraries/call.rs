@@ -15,7 +15,7 @@ const MAX_BUFFERED_BYTES: usize = 64 << 20;
 pub const VALUE_STEPS: usize = 8;
 
 /// The reason why a function has no result.
-pub enum Failure {
+pub enum LibraryError {
     /// A message about the argument with this number, or with 0 about the whole call.
     Message(usize, String),
     /// The value that a callback has raised.
@@ -26,21 +26,21 @@ pub enum Failure {
     Fatal(Error),
 }
 
-impl From<Error> for Failure {
+impl From<Error> for LibraryError {
     fn from(error: Error) -> Self {
         Self::Fatal(error)
     }
 }
 
-pub type Result<T = MultiValue> = std::result::Result<T, Failure>;
-pub type Functions = &'static [(&'static str, fn(&mut Call) -> Result)];
+pub type Result<T = MultiValue> = std::result::Result<T, LibraryError>;
+pub type Functions = &'static [(&'static str, fn(&mut FunctionCall) -> Result)];
 
 pub fn fail<T>(message: impl Into<String>) -> Result<T> {
     bad_argument(0, message)
 }
 
 pub fn bad_argument<T>(number: usize, message: impl Into<String>) -> Result<T> {
-    Err(Failure::Message(number, message.into()))
+    Err(LibraryError::Message(number, message.into()))
 }
 
 /// Returns the name that Lua's `type` gives.
@@ -60,11 +60,15 @@ pub fn as_number(value: &Value) -> Option<f64> {
 /// Adds a result, unless there are too many.
 pub fn add_result(results: &mut MultiValue, value: Value) -> Result<()> {
     results.push_back(value);
-    if results.len() > MAX_VALUES { Err(Failure::Limit("has too many results")) } else { Ok(()) }
+    if results.len() > MAX_VALUES {
+        Err(LibraryError::Limit("has too many results"))
+    } else {
+        Ok(())
+    }
 }
 
 /// The state that all library functions of an interpreter share.
-pub struct Context {
+pub struct LibraryContext {
     tick: Rc<dyn Fn() -> mlua::Result<()>>,
     halt: Box<dyn Fn(&str) -> Error>,
     steps: Cell<usize>,
@@ -75,7 +79,7 @@ pub struct Context {
     pub format: Function,
 }
 
-impl Context {
+impl LibraryContext {
     pub fn new(
         lua: &Lua,
         tick: Rc<dyn Fn() -> mlua::Result<()>>,
@@ -90,22 +94,24 @@ impl Context {
     pub fn returning(
         self: &Rc<Self>,
         lua: &Lua,
-        body: impl Fn(&mut Call) -> Result + 'static,
+        body: impl Fn(&mut FunctionCall) -> Result + 'static,
     ) -> mlua::Result<Function> {
         let context = self.clone();
         lua.create_function(move |lua, arguments: MultiValue| {
             let result = match arguments.len() {
-                0..=MAX_VALUES => body(&mut Call { lua, context: &context, arguments }),
-                _ => Err(Failure::Limit("has too many arguments")),
+                0..=MAX_VALUES => body(&mut FunctionCall { lua, context: &context, arguments }),
+                _ => Err(LibraryError::Limit("has too many arguments")),
             };
             match result {
                 Ok(results) => Ok(results),
-                Err(Failure::Limit(what)) => Err((context.halt)(&format!(
+                Err(LibraryError::Limit(what)) => Err((context.halt)(&format!(
                     "ERR a library function {what}, and the script had no effect"
                 ))),
-                Err(Failure::Message(number, text)) => (FAILED, text, number).into_lua_multi(lua),
-                Err(Failure::Raised(value)) => (FAILED, value, Value::Nil).into_lua_multi(lua),
-                Err(Failure::Fatal(error)) => Err(error),
+                Err(LibraryError::Message(number, text)) => {
+                    (FAILED, text, number).into_lua_multi(lua)
+                }
+                Err(LibraryError::Raised(value)) => (FAILED, value, Value::Nil).into_lua_multi(lua),
+                Err(LibraryError::Fatal(error)) => Err(error),
             }
         })
     }
@@ -114,7 +120,7 @@ impl Context {
     pub fn function(
         self: &Rc<Self>,
         lua: &Lua,
-        body: impl Fn(&mut Call) -> Result + 'static,
+        body: impl Fn(&mut FunctionCall) -> Result + 'static,
     ) -> mlua::Result<Function> {
         raising(lua, &self.returning(lua, body)?, None)
     }
@@ -129,13 +135,13 @@ impl Context {
 }
 
 /// A running function. Its methods number the arguments from 1, as Lua's messages do.
-pub struct Call<'a> {
+pub struct FunctionCall<'a> {
     pub lua: &'a Lua,
-    pub context: &'a Rc<Context>,
+    pub context: &'a Rc<LibraryContext>,
     pub arguments: MultiValue,
 }
 
-impl Call<'_> {
+impl FunctionCall<'_> {
     /// Counts work, in steps of about 20 ns.
     pub fn spend(&self, steps: usize) -> Result<()> {
         let steps = self.context.steps.get() + steps;
@@ -188,7 +194,7 @@ impl Call<'_> {
     pub fn call_back(&self, function: &Function, arguments: MultiValue) -> Result<Value> {
         self.spend(STEPS_PER_TICK)?;
         let (succeeded, value): (bool, Value) = self.context.pcall.call((function, arguments))?;
-        if succeeded { Ok(value) } else { Err(Failure::Raised(value)) }
+        if succeeded { Ok(value) } else { Err(LibraryError::Raised(value)) }
     }
 
     /// Visits the keys and values of a table, without its metamethods.
@@ -228,7 +234,7 @@ impl Call<'_> {
 
 /// A string that is being built outside Lua's memory.
 pub struct Buffer<'a> {
-    pub call: &'a Call<'a>,
+    pub call: &'a FunctionCall<'a>,
     bytes: Vec<u8>,
 }
 

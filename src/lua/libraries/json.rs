@@ -11,7 +11,8 @@ use std::rc::Rc;
 use mlua::{Lua, MultiValue, Table, Value};
 
 use super::call::{
-    Buffer, Call, Context, MAX_DEPTH, Result, VALUE_STEPS, as_number, bad_argument, fail, type_name,
+    Buffer, FunctionCall, LibraryContext, MAX_DEPTH, Result, VALUE_STEPS, as_number, bad_argument,
+    fail, type_name,
 };
 
 /// The values of the settings, by the indexes below. A switch holds the index of its keyword.
@@ -58,13 +59,15 @@ const LETTERS: &[u8] = b"\"\\/bfnrt";
 
 pub fn library(
     lua: &Lua,
-    context: &Rc<Context>,
+    context: &Rc<LibraryContext>,
     settings: &Rc<Cell<Settings>>,
 ) -> mlua::Result<Table> {
     let table = context.library(lua, &[("new", new)])?;
-    for (name, codec) in [("encode", encode as fn(&Call, Settings) -> _), ("decode", decode)] {
+    for (name, codec) in
+        [("encode", encode as fn(&FunctionCall, Settings) -> _), ("decode", decode)]
+    {
         let settings = settings.clone();
-        let body = move |call: &mut Call| match call.arguments.len() {
+        let body = move |call: &mut FunctionCall| match call.arguments.len() {
             1 => call.results(codec(call, settings.get())?),
             _ => bad_argument(1, "expected 1 argument"),
         };
@@ -73,7 +76,8 @@ pub fn library(
 
     for (name, first, choices) in SETTERS {
         let all = settings.clone();
-        let body = move |call: &mut Call| set(call, &all.as_array_of_cells()[first..], choices);
+        let body =
+            move |call: &mut FunctionCall| set(call, &all.as_array_of_cells()[first..], choices);
         table.set(name, context.function(lua, body)?)?;
     }
 
@@ -83,12 +87,12 @@ pub fn library(
     Ok(table)
 }
 
-fn new(call: &mut Call) -> Result {
+fn new(call: &mut FunctionCall) -> Result {
     call.results(library(call.lua, call.context, &Rc::new(Cell::new(DEFAULTS)))?)
 }
 
 /// Changes the settings whose argument isn't nil, and returns all of them.
-fn set(call: &Call, settings: &[Cell<i64>], choices: &[Choice]) -> Result {
+fn set(call: &FunctionCall, settings: &[Cell<i64>], choices: &[Choice]) -> Result {
     if call.arguments.len() > choices.len() {
         return bad_argument(choices.len() + 1, "found too many arguments");
     }
@@ -121,8 +125,8 @@ fn set(call: &Call, settings: &[Cell<i64>], choices: &[Choice]) -> Result {
     Ok(results)
 }
 
-fn encode(call: &Call, settings: Settings) -> Result<Value> {
-    let mut writer = Writer { out: call.buffer(), settings };
+fn encode(call: &FunctionCall, settings: Settings) -> Result<Value> {
+    let mut writer = JsonWriter { out: call.buffer(), settings };
     writer.value(call.get(1), 0)?;
     writer.out.finish()
 }
@@ -131,12 +135,12 @@ fn refuse(kind: &str, reason: &str) -> Result<()> {
     fail(format!("Cannot serialise {kind}: {reason}"))
 }
 
-struct Writer<'a> {
+struct JsonWriter<'a> {
     out: Buffer<'a>,
     settings: Settings,
 }
 
-impl Writer<'_> {
+impl JsonWriter<'_> {
     fn value(&mut self, value: &Value, depth: i64) -> Result<()> {
         self.out.call.spend(VALUE_STEPS)?;
         match (value, as_number(value)) {
@@ -243,7 +247,7 @@ impl Writer<'_> {
     }
 }
 
-fn decode(call: &Call, settings: Settings) -> Result<Value> {
+fn decode(call: &FunctionCall, settings: Settings) -> Result<Value> {
     let text = call.string(1)?.as_bytes_with_nul();
     if text.len() > 2 && text[..2].contains(&0) {
         return fail("JSON parser does not support UTF-16 or UTF-32");
@@ -254,7 +258,7 @@ fn decode(call: &Call, settings: Settings) -> Result<Value> {
         mark = Some(call.lua.create_table_from([(ARRAY_MARK, true)])?);
     }
 
-    let mut reader = Reader { call, settings, mark, text: &text, start: 0, at: 0 };
+    let mut reader = JsonReader { call, settings, mark, text: &text, start: 0, at: 0 };
     let token = reader.token()?;
     let value = reader.value(token, 0)?;
     reader.sign(0, "the end")?;
@@ -268,8 +272,8 @@ enum Token {
     Invalid(&'static str),
 }
 
-struct Reader<'a> {
-    call: &'a Call<'a>,
+struct JsonReader<'a> {
+    call: &'a FunctionCall<'a>,
     settings: Settings,
     /// The metatable of arrays, if they get one.
     mark: Option<Table>,
@@ -281,7 +285,7 @@ struct Reader<'a> {
     at: usize,
 }
 
-impl Reader<'_> {
+impl JsonReader<'_> {
     /// Reads the value that begins with `token`, inside `depth` arrays and objects.
     fn value(&mut self, token: Token, depth: i64) -> Result<Value> {
         let (close, expected) = match token {

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use mlua::ffi::*;
 use mlua::{Function, Lua, Table, Value};
 
-use super::call::{Buffer, Call, Context, MAX_DEPTH, Result, VALUE_STEPS, fail};
+use super::call::{Buffer, FunctionCall, LibraryContext, MAX_DEPTH, Result, VALUE_STEPS, fail};
 use super::stack::{STEPS_PER_TICK, closure, tick};
 use crate::lua::convert::{push_string, string_at};
 
@@ -36,7 +36,7 @@ const ARRAY_32: u8 = 0xdd;
 const MAP_16: u8 = 0xde;
 const MAP_32: u8 = 0xdf;
 
-pub fn library(lua: &Lua, context: &Rc<Context>, tick: &Function) -> mlua::Result<Table> {
+pub fn library(lua: &Lua, context: &Rc<LibraryContext>, tick: &Function) -> mlua::Result<Table> {
     let library = context.library(lua, &[("pack", pack)])?;
     let readers: [(_, lua_CFunction); _] =
         [("unpack", unpack_all), ("unpack_one", unpack_one), ("unpack_limit", unpack_limit)];
@@ -48,7 +48,7 @@ pub fn library(lua: &Lua, context: &Rc<Context>, tick: &Function) -> mlua::Resul
     Ok(library)
 }
 
-fn pack(call: &mut Call) -> Result {
+fn pack(call: &mut FunctionCall) -> Result {
     if call.arguments.is_empty() {
         return fail("bad argument #0 to 'pack' (MessagePack pack needs input.)");
     }
@@ -139,7 +139,7 @@ unsafe fn unpack(state: *mut lua_State, limit: i64, offset: i64) -> c_int {
         };
 
         let all = limit == 0 && offset == 0;
-        let mut reader = Reader { state, rest, steps: 0 };
+        let mut reader = PackReader { state, rest, steps: 0 };
         let mut count = 0;
         while !reader.rest.is_empty() && (all || i64::from(count) < limit) {
             reader.push(0);
@@ -179,13 +179,13 @@ enum Shape {
 
 /// Pushes values straight onto the stack of a running function, by the rules of [`super::stack`].
 /// `mlua` would make a protected call for each value, which takes ten times as long.
-struct Reader<'a> {
+struct PackReader<'a> {
     state: *mut lua_State,
     rest: &'a [u8],
     steps: usize,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> PackReader<'a> {
     fn fail(&self, text: &CStr) -> ! {
         // SAFETY: No caller owns a value with a destructor, and the text has no `%`.
         unsafe { luaL_error(self.state, text.as_ptr()) };

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use mlua::Value;
 
-use super::call::{Call, MAX_DEPTH, Result, fail};
+use super::call::{FunctionCall, MAX_DEPTH, Result, fail};
 
 const MAX_CAPTURES: usize = 32;
 
@@ -19,7 +19,7 @@ enum Capture {
 }
 
 pub struct Matcher<'a> {
-    call: &'a Call<'a>,
+    call: &'a FunctionCall<'a>,
     text: &'a [u8],
     captures: Vec<Capture>,
     depth: i64,
@@ -31,7 +31,7 @@ pub fn until_zero(bytes: &[u8]) -> &[u8] {
 }
 
 impl<'a> Matcher<'a> {
-    pub fn new(call: &'a Call, text: &'a [u8]) -> Self {
+    pub fn new(call: &'a FunctionCall, text: &'a [u8]) -> Self {
         Self { call, text, captures: Vec::new(), depth: 0 }
     }
 

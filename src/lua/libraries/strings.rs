@@ -6,11 +6,11 @@ use std::rc::Rc;
 
 use mlua::{Function, Lua, LuaString, Table, Value};
 
-use super::call::{Buffer, Call, Context, Result, bad_argument, fail, type_name};
+use super::call::{Buffer, FunctionCall, LibraryContext, Result, bad_argument, fail, type_name};
 use super::pattern::{Matcher, until_zero};
 use super::stack::raising;
 
-pub fn install(lua: &Lua, context: &Rc<Context>) -> mlua::Result<()> {
+pub fn install(lua: &Lua, context: &Rc<LibraryContext>) -> mlua::Result<()> {
     let index = lua.load("local t, key = ... return t[key]").set_name("=gsub").into_function()?;
     let next = context.returning(lua, next_match)?;
     // An iterator keeps its state in a Lua table, because `mlua` allows Rust to hold only a limited
@@ -22,8 +22,8 @@ pub fn install(lua: &Lua, context: &Rc<Context>) -> mlua::Result<()> {
     })?;
 
     let string: Table = lua.globals().get("string")?;
-    string.set("find", context.function(lua, |call| search(call, Search::Find))?)?;
-    string.set("match", context.function(lua, |call| search(call, Search::Match))?)?;
+    string.set("find", context.function(lua, |call| search(call, PatternSearch::Find))?)?;
+    string.set("match", context.function(lua, |call| search(call, PatternSearch::Match))?)?;
     string.set("gmatch", &gmatch)?;
     string.set("gfind", gmatch)?;
     string.set("gsub", context.function(lua, move |call| substitute(call, &index))?)?;
@@ -36,14 +36,14 @@ fn is_true(value: &Value) -> bool {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Search {
+enum PatternSearch {
     /// `string.find` returns the positions of the match before its captures.
     Find,
     /// `string.match` returns only the captures.
     Match,
 }
 
-fn search(call: &Call, kind: Search) -> Result {
+fn search(call: &FunctionCall, kind: PatternSearch) -> Result {
     let text = call.string(1)?.as_bytes();
     let needle = call.string(2)?.as_bytes();
     let pattern = until_zero(&needle);
@@ -53,7 +53,7 @@ fn search(call: &Call, kind: Search) -> Result {
 
     let is_special = |byte: &u8| b"^$*+?.([%-".contains(byte);
     let is_plain =
-        kind == Search::Find && (is_true(call.get(4)) || !pattern.iter().any(is_special));
+        kind == PatternSearch::Find && (is_true(call.get(4)) || !pattern.iter().any(is_special));
     let mut matcher = Matcher::new(call, &text);
     let found = if is_plain {
         call.spend((text.len() + needle.len()) / 32)?;
@@ -64,13 +64,15 @@ fn search(call: &Call, kind: Search) -> Result {
 
     let Some(found) = found else { return call.results(Value::Nil) };
     match kind {
-        Search::Find => call.results((found.start + 1, found.end, matcher.captures(0, &found)?)),
-        Search::Match => matcher.captures(1, &found),
+        PatternSearch::Find => {
+            call.results((found.start + 1, found.end, matcher.captures(0, &found)?))
+        }
+        PatternSearch::Match => matcher.captures(1, &found),
     }
 }
 
 /// Advances the iterator of `gmatch`. Its state holds the text, the pattern and an offset.
-fn next_match(call: &mut Call) -> Result {
+fn next_match(call: &mut FunctionCall) -> Result {
     let Value::Table(state) = call.get(1) else { return call.expected(1, "table") };
     let text = state.raw_get::<LuaString>(1)?.as_bytes();
     let pattern = state.raw_get::<LuaString>(2)?.as_bytes();
@@ -86,7 +88,7 @@ fn next_match(call: &mut Call) -> Result {
 
 /// Runs `string.gsub`. `index` is a Lua function that returns `t[key]`, so that a lookup in a table
 /// of replacements respects the table's metamethods.
-fn substitute(call: &mut Call, index: &Function) -> Result {
+fn substitute(call: &mut FunctionCall, index: &Function) -> Result {
     // Each argument may hold one of the limited references of `mlua` while a callback runs. So the
     // surplus arguments are dropped first.
     call.arguments.truncate(4);
@@ -160,7 +162,7 @@ fn expand(
     out.put(template)
 }
 
-fn repeat(call: &mut Call) -> Result {
+fn repeat(call: &mut FunctionCall) -> Result {
     let text = call.string(1)?.as_bytes();
     let count = call.number(2)? as usize;
     let length = text.len().saturating_mul(count);
@@ -174,7 +176,7 @@ fn repeat(call: &mut Call) -> Result {
     call.results(out.finish()?)
 }
 
-fn concatenate(call: &mut Call) -> Result {
+fn concatenate(call: &mut FunctionCall) -> Result {
     let separator = if call.get(2).is_nil() { None } else { Some(call.string(2)?.as_bytes()) };
     let Value::Table(table) = call.get(1) else { return call.expected(1, "table") };
     let first = call.integer_or(3, 1)?;

@@ -2,7 +2,7 @@
 
 use mlua::{MultiValue, Value};
 
-use super::call::{Call, Functions, Result, add_result, bad_argument, fail};
+use super::call::{FunctionCall, Functions, Result, add_result, bad_argument, fail};
 use super::pattern::until_zero;
 
 pub const FUNCTIONS: Functions = &[("pack", pack), ("unpack", unpack), ("size", size)];
@@ -21,7 +21,7 @@ struct Field {
 /// Visits the fields of the format in the first argument, and returns the offset after the last.
 /// `visit` returns the length of the field's data.
 fn fields(
-    call: &Call,
+    call: &FunctionCall,
     mut offset: usize,
     mut visit: impl FnMut(Field) -> Result<usize>,
 ) -> Result<usize> {
@@ -83,7 +83,7 @@ fn take_number(format: &mut &[u8], default: usize) -> Result<usize> {
     }
 }
 
-fn size(call: &mut Call) -> Result {
+fn size(call: &mut FunctionCall) -> Result {
     call.results(fields(call, 0, |field| match (field.letter, field.size) {
         (b's', _) => bad_argument(1, "option 's' has no fixed size"),
         (b'c', 0) => bad_argument(1, "option 'c0' has no fixed size"),
@@ -92,7 +92,7 @@ fn size(call: &mut Call) -> Result {
 }
 
 /// `struct.pack(format, value, …)`. Each field but the padding `x` takes the next value.
-fn pack(call: &mut Call) -> Result {
+fn pack(call: &mut FunctionCall) -> Result {
     let mut out = call.buffer();
     let mut argument = 1;
     fields(call, 0, |Field { letter, offset, size, big_endian }| {
@@ -130,7 +130,7 @@ fn pack(call: &mut Call) -> Result {
 }
 
 /// `struct.unpack(format, data, position)`. The position counts from 1, and is optional.
-fn unpack(call: &mut Call) -> Result {
+fn unpack(call: &mut FunctionCall) -> Result {
     let data = call.string(2)?.as_bytes();
     let Ok(start) = usize::try_from(call.integer_or(3, 1)?.saturating_sub(1)) else {
         return bad_argument(3, "offset must be 1 or greater");

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use mlua::{Function, Lua, Table, Value};
 
-use super::call::{Call, Context, Result};
+use super::call::{FunctionCall, LibraryContext, Result};
 use super::stack::with_rewritten_arguments;
 
 /// Whether C's `long` has only 32 bits.
@@ -25,7 +25,7 @@ const FLAGS: &[u8] = b"-+ #0";
 const SIGNED_END: f64 = (1_u64 << 63) as f64;
 
 /// Wraps only the functions that differ on this platform, because a wrapper makes each call slower.
-pub fn install(lua: &Lua, context: &Rc<Context>) -> mlua::Result<()> {
+pub fn install(lua: &Lua, context: &Rc<LibraryContext>) -> mlua::Result<()> {
     if FORMATS_DIFFERENTLY {
         wrap_format(lua, context)?;
     }
@@ -35,12 +35,12 @@ pub fn install(lua: &Lua, context: &Rc<Context>) -> mlua::Result<()> {
     Ok(())
 }
 
-fn wrap_format(lua: &Lua, context: &Rc<Context>) -> mlua::Result<()> {
+fn wrap_format(lua: &Lua, context: &Rc<LibraryContext>) -> mlua::Result<()> {
     let rewrite = context.function(lua, format_integers)?;
     wrap(lua, &lua.globals().raw_get("string")?, "format", &rewrite)
 }
 
-fn wrap_tonumber(lua: &Lua, context: &Rc<Context>) -> mlua::Result<()> {
+fn wrap_tonumber(lua: &Lua, context: &Rc<LibraryContext>) -> mlua::Result<()> {
     let rewrite = context.function(lua, parse_integer)?;
     wrap(lua, &lua.globals(), "tonumber", &rewrite)
 }
@@ -132,7 +132,7 @@ fn to_unsigned(number: f64) -> u64 {
 }
 
 /// Rewrites the arguments of `string.format`: each integer becomes its text, and its conversion `%s`.
-fn format_integers(call: &mut Call) -> Result {
+fn format_integers(call: &mut FunctionCall) -> Result {
     let Value::String(format) = call.get(1).clone() else { return Ok(take_arguments(call)) };
     let format = format.as_bytes();
 
@@ -167,7 +167,7 @@ fn format_integers(call: &mut Call) -> Result {
 }
 
 /// Rewrites the arguments of `tonumber`: a valid integer in another base than 10 becomes its number.
-fn parse_integer(call: &mut Call) -> Result {
+fn parse_integer(call: &mut FunctionCall) -> Result {
     let base = call.to_number(call.get(2))?.map_or(10, |base| base as u32);
     if base != 10
         && (2..=36).contains(&base)
@@ -199,7 +199,7 @@ fn parse_unsigned(text: &[u8], base: u32) -> Option<u64> {
     }
 }
 
-fn take_arguments(call: &mut Call) -> mlua::MultiValue {
+fn take_arguments(call: &mut FunctionCall) -> mlua::MultiValue {
     std::mem::take(&mut call.arguments)
 }
 
@@ -210,7 +210,7 @@ mod tests {
     fn widened() -> Lua {
         let lua = Lua::new();
         let halt = Box::new(|reason: &str| mlua::Error::runtime(reason));
-        let context = Context::new(&lua, Rc::new(|| Ok(())), halt).unwrap();
+        let context = LibraryContext::new(&lua, Rc::new(|| Ok(())), halt).unwrap();
         wrap_format(&lua, &context).unwrap();
         wrap_tonumber(&lua, &context).unwrap();
         lua

@@ -23,7 +23,7 @@ pub fn encode_request(
     output: &mut BytesMut,
 ) -> Result<Awaited, ProtocolError> {
     let start = output.len();
-    let encoded = Writer { output, limits, arg_count: 0 }.request(request);
+    let encoded = FrameWriter { output, limits, arg_count: 0 }.request(request);
     if encoded.is_err() {
         output.truncate(start);
     }
@@ -37,7 +37,7 @@ pub(crate) fn encode_call(
     output: &mut BytesMut,
 ) -> Result<Awaited, ProtocolError> {
     let start = output.len();
-    let encoded = Writer { output, limits, arg_count: 0 }.call(call);
+    let encoded = FrameWriter { output, limits, arg_count: 0 }.call(call);
     if encoded.is_err() {
         output.truncate(start);
     }
@@ -80,14 +80,14 @@ fn opcode_of(command: &Command) -> Result<u8, ProtocolError> {
 }
 
 /// Writes a frame and checks the limit of each field.
-struct Writer<'a> {
+struct FrameWriter<'a> {
     output: &'a mut BytesMut,
     limits: &'a Limits,
     /// The number of arguments that were written.
     arg_count: usize,
 }
 
-impl Writer<'_> {
+impl FrameWriter<'_> {
     fn request(&mut self, request: &Request) -> Result<(), ProtocolError> {
         match request {
             Request::Ping => self.frame(&[op::PING], |_| Ok(())),

@@ -17,11 +17,11 @@ const MAX_LINE_BYTES: usize = 4 << 10;
 pub struct Body {
     /// Where the body begins in the input, which is the size of the head.
     start: usize,
-    form: Form,
+    form: BodyFraming,
 }
 
 #[derive(Debug)]
-enum Form {
+enum BodyFraming {
     /// The body has this many bytes.
     Length(usize),
     Chunked(Chunked),
@@ -30,25 +30,25 @@ enum Form {
 impl Body {
     /// A body of this length, after a head of `start` bytes.
     pub fn with_length(start: usize, bytes: usize) -> Self {
-        Self { start, form: Form::Length(bytes) }
+        Self { start, form: BodyFraming::Length(bytes) }
     }
 
     /// A body in chunks, which hold up to `limit` bytes of data.
     pub fn chunked(start: usize, limit: usize) -> Self {
         let chunked = Chunked { data_bytes: 0, limit, trailer_bytes: 0, next: Next::Size };
-        Self { start, form: Form::Chunked(chunked) }
+        Self { start, form: BodyFraming::Chunked(chunked) }
     }
 
     /// Takes head and body off the front of `input` once both are complete. Returns the body.
     pub fn take(&mut self, input: &mut BytesMut) -> Result<Option<Bytes>, Response> {
         match &mut self.form {
-            Form::Length(bytes) if input.len() - self.start < *bytes => Ok(None),
-            Form::Length(bytes) => {
+            BodyFraming::Length(bytes) if input.len() - self.start < *bytes => Ok(None),
+            BodyFraming::Length(bytes) => {
                 input.advance(self.start);
                 let is_empty = *bytes == 0;
                 Ok(Some(if is_empty { Bytes::new() } else { input.split_to(*bytes).freeze() }))
             }
-            Form::Chunked(chunked) => chunked.take(self.start, input),
+            BodyFraming::Chunked(chunked) => chunked.take(self.start, input),
         }
     }
 }
@@ -76,7 +76,7 @@ enum Next {
 }
 
 /// The result of one step through the input.
-enum Step {
+enum BodyStep {
     Continue,
     NeedMore,
     Done,
@@ -87,9 +87,9 @@ impl Chunked {
         let mut read_at = start + self.data_bytes;
         let is_done = loop {
             match self.step(start, input, &mut read_at)? {
-                Step::Continue => {}
-                Step::NeedMore => break false,
-                Step::Done => break true,
+                BodyStep::Continue => {}
+                BodyStep::NeedMore => break false,
+                BodyStep::Done => break true,
             }
         };
 
@@ -115,13 +115,13 @@ impl Chunked {
         start: usize,
         input: &mut [u8],
         read_at: &mut usize,
-    ) -> Result<Step, Response> {
+    ) -> Result<BodyStep, Response> {
         const CRLF_BYTES: usize = 2;
 
         let rest = &input[*read_at..];
         match self.next {
             Next::Size => {
-                let Some(line) = line(rest)? else { return Ok(Step::NeedMore) };
+                let Some(line) = line(rest)? else { return Ok(BodyStep::NeedMore) };
                 let size = chunk_size(line).ok_or_else(invalid_chunks)?;
                 let room = self.limit - self.data_bytes;
                 let size = usize::try_from(size).ok().filter(|&size| size <= room);
@@ -138,7 +138,7 @@ impl Chunked {
 
                 if arrived < left {
                     self.next = Next::Data(left - arrived);
-                    return Ok(Step::NeedMore);
+                    return Ok(BodyStep::NeedMore);
                 }
                 self.next = Next::DataEnd;
             }
@@ -147,11 +147,11 @@ impl Chunked {
                     *read_at += CRLF_BYTES;
                     self.next = Next::Size;
                 }
-                [] | [_] => return Ok(Step::NeedMore),
+                [] | [_] => return Ok(BodyStep::NeedMore),
                 _ => return Err(invalid_chunks()),
             },
             Next::Trailer => {
-                let Some(line) = line(rest)? else { return Ok(Step::NeedMore) };
+                let Some(line) = line(rest)? else { return Ok(BodyStep::NeedMore) };
                 *read_at += line.len() + CRLF_BYTES;
                 self.trailer_bytes += line.len() + CRLF_BYTES;
 
@@ -159,11 +159,11 @@ impl Chunked {
                     return Err(Response::error(431, "the trailer is too large"));
                 }
                 if line.is_empty() {
-                    return Ok(Step::Done);
+                    return Ok(BodyStep::Done);
                 }
             }
         }
-        Ok(Step::Continue)
+        Ok(BodyStep::Continue)
     }
 }
 

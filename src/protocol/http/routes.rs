@@ -51,7 +51,7 @@ pub(super) enum Route {
 }
 
 /// The meaning of a complete request.
-pub(super) enum Action {
+pub(super) enum HttpAction {
     Request(Request, ReplyFormat),
     Call(Standalone),
 }
@@ -162,7 +162,7 @@ impl Route {
     }
 
     /// Combines the route with its body, or returns the response if that is invalid.
-    pub fn action(self, body: Bytes, limits: &Limits) -> Result<Action, Response> {
+    pub fn action(self, body: Bytes, limits: &Limits) -> Result<HttpAction, Response> {
         let (request, format) = match self {
             Self::Request(request, format) => (request, format),
             Self::SetAll => set_all(&body, limits)?,
@@ -183,7 +183,7 @@ impl Route {
                 if !body.is_empty() {
                     call.args.push(body);
                 }
-                return Ok(Action::Call(call));
+                return Ok(HttpAction::Call(call));
             }
             Self::Leave => {
                 let node = NodeFields { fields: pairs(&body, limits)?, limits };
@@ -192,7 +192,7 @@ impl Route {
                 (Request::Leave { name }, ReplyFormat::Done)
             }
         };
-        Ok(Action::Request(request, format))
+        Ok(HttpAction::Request(request, format))
     }
 }
 

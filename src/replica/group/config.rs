@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::integrity::acknowledged::{AcknowledgedIndexes, Run};
 use super::time::clock_note::ClockNote;
 use crate::acl::DisabledCommands;
-use crate::acl::requirepass::Record;
+use crate::acl::requirepass::SeenPasswords;
 use crate::lua::LEAST_MEMORY_BYTES;
 use crate::lua::stack::Interpreter;
 use crate::raft::ClusterId;
@@ -117,7 +117,7 @@ pub struct Config {
 #[non_exhaustive]
 pub struct Requirepass {
     /// The record that an earlier process instance has stored.
-    pub record: Record,
+    pub record: SeenPasswords,
     /// A random salt for the passwords that this process instance records.
     pub salt: u128,
     /// Whether the node's password comes from a variable, and its file has another one.

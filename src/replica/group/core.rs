@@ -8,11 +8,11 @@ use bytes::Bytes;
 
 use super::auth::early_users::EarlyUsers;
 use super::auth::key_holders::KeyHolders;
-use super::capacity::allowance::Usage;
+use super::capacity::allowance::BudgetUsage;
 use super::capacity::state::Capacity;
 use super::config::Config;
 use super::counts::Counts;
-use super::effects::{Outcome, Output};
+use super::effects::{GroupOutput, RequestOutcome};
 use super::outputs::Outputs;
 use super::requests::proposals::Proposals;
 use super::requests::ticket::Ticket;
@@ -23,7 +23,7 @@ use crate::acl::Users;
 use crate::fsm::{Action, Fsm, Origin, Proposal, to_log_ms};
 use crate::raft::{EntryId, NodeId, ProposeError, Raft, Time};
 use crate::request::{ErrorKind, Reply};
-use crate::types::Facts;
+use crate::types::CommandFacts;
 use crate::util::format::{Feature, Format, Program};
 
 /// A member counts as silent if it hasn't responded to its leader for this long.
@@ -48,7 +48,7 @@ pub struct Core {
     pub early_users: Option<EarlyUsers>,
     /// The row by which the last read has counted. Most often the next is the same, which saves
     /// a search.
-    pub last_row: Option<&'static Facts>,
+    pub last_row: Option<&'static CommandFacts>,
     /// The versions that nodes have announced on their present connections to this one.
     pub programs: BTreeMap<NodeId, Program>,
     /// The counters that no other part of the group has.
@@ -112,7 +112,7 @@ impl Core {
     /// Whether this node applies no further entry until its snapshot has freed memory.
     #[inline]
     pub fn holds_entries(&self) -> bool {
-        !self.leads && self.capacity.allowance.usage(&self.fsm) > Usage::Within
+        !self.leads && self.capacity.allowance.usage(&self.fsm) > BudgetUsage::Within
     }
 
     /// Whether this node takes and applies entries, as a follower must to reach a read index.
@@ -190,12 +190,12 @@ impl Core {
         self.fault = Some(fault);
     }
 
-    pub fn end_request(&mut self, ticket: Ticket, outcome: Outcome) {
-        self.outputs.queue.push_back(Output::Ended(ticket, outcome, self.applied));
+    pub fn end_request(&mut self, ticket: Ticket, outcome: RequestOutcome) {
+        self.outputs.queue.push_back(GroupOutput::Ended(ticket, outcome, self.applied));
     }
 
     pub fn reply(&mut self, ticket: Ticket, reply: Reply) {
-        self.end_request(ticket, Outcome::Reply(reply));
+        self.end_request(ticket, RequestOutcome::Reply(reply));
     }
 
     pub fn refuse(&mut self, ticket: Ticket, kind: ErrorKind, reason: &str) {

@@ -15,8 +15,8 @@ use super::requests::ticket::Ticket;
 use super::snapshots::jobs::{SnapshotJob, SnapshotReport};
 use super::time::clock_note::ClockNote;
 use super::tunnels::Tunnel;
-use crate::acl::Claim;
-use crate::acl::requirepass::Record;
+use crate::acl::AuthContext;
+use crate::acl::requirepass::SeenPasswords;
 use crate::raft::message::{AppendResponse, Message};
 use crate::raft::{ClusterId, DiskWrite, Entry, EntryId, Fetch, Index, NodeId, Time, WriteSeq};
 use crate::request::client_list::ClientList;
@@ -37,7 +37,7 @@ pub enum Input {
         /// The request.
         request: Request,
         /// The client and its commands.
-        claim: Claim,
+        claim: AuthContext,
     },
     /// A connection waits until this node has applied everything that is committed by now. The
     /// reply has the ticket [`Ticket::CATCH_UP`]. It is an error if no leader has confirmed that in
@@ -319,7 +319,7 @@ pub struct Effects {
     pub spares_disk: bool,
     /// The record of passwords that the node has to store, if it has changed. The next start gets it in
     /// [`Requirepass`](super::Requirepass).
-    pub password_record: Option<Record>,
+    pub password_record: Option<SeenPasswords>,
     /// The acknowledged indexes that the node has to store, unless its file has them already.
     pub acknowledged_indexes: Option<Box<AcknowledgedIndexes>>,
     /// The note about the clocks that the node has to store for its next start.
@@ -349,9 +349,9 @@ pub struct Effects {
 /// What a group tells its router, in the order in which it happened. Every request has one, so the
 /// large and rare ones are boxed.
 #[derive(Debug)]
-pub enum Output {
+pub enum GroupOutput {
     /// A request has ended. The entry is the last one that was applied then.
-    Ended(Ticket, Outcome, EntryId),
+    Ended(Ticket, RequestOutcome, EntryId),
     /// A request had no effect and is for the next leader, because this node has stepped down.
     Returned(Box<PendingRequest>),
     /// The write of this batch ends with an unknown outcome, and its entry may still be committed.
@@ -368,7 +368,7 @@ pub enum Output {
 
 /// The way in which a request has ended.
 #[derive(Debug)]
-pub enum Outcome {
+pub enum RequestOutcome {
     /// It has this reply.
     Reply(Reply),
     /// It had no effect, but later requests of its connection may have started.

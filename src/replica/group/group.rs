@@ -8,7 +8,7 @@ use super::capacity::headroom;
 use super::capacity::settings::Memory;
 use super::config::Config;
 use super::core::Core;
-use super::effects::{CanWait, Effects, GroupInput, Output, RunEvent};
+use super::effects::{CanWait, Effects, GroupInput, GroupOutput, RunEvent};
 use super::integrity::clone_check::ProcessInstances;
 use super::integrity::rollback_check::RollbackCheck;
 use super::integrity::state_check::StateChecks;
@@ -308,7 +308,7 @@ impl Group {
             if knows_log_time {
                 core.clock.leader_log_time = (core.raft.term(), core.log_time_ms(now));
             }
-            core.outputs.queue.push_back(Output::SteppedDown);
+            core.outputs.queue.push_back(GroupOutput::SteppedDown);
             if self.stopping == Some(Stopping::HandingOver) {
                 self.stopping = Some(Stopping::HandedOver(now.time));
             }
@@ -483,7 +483,7 @@ impl Group {
             core.raft.suspend();
             self.snapshots.give_up_transfers(core);
             self.queues.end_all(core, &error);
-            core.outputs.queue.push_back(Output::Unavailable(error));
+            core.outputs.queue.push_back(GroupOutput::Unavailable(error));
         }
 
         has_more_work |= self.snapshots.budget_disk(core, now.time);
@@ -572,7 +572,7 @@ impl Group {
     }
 
     /// Removes the oldest output.
-    pub(crate) fn next_output(&mut self) -> Option<Output> {
+    pub(crate) fn next_output(&mut self) -> Option<GroupOutput> {
         self.core.outputs.queue.pop_front()
     }
 

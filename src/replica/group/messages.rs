@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::integrity::acknowledged::{Report, Run};
 use super::snapshots::jobs::SnapshotMessage;
 use super::time::log_clock::{ClockReading, WallReading};
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::raft::{ClusterId, EntryId, Envelope, Index, NodeId, Term};
 use crate::request::client_list::ClientList;
 use crate::request::{MemoryValues, Problem, Reply, Request};
@@ -187,7 +187,7 @@ pub struct Forward {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Author {
     /// The client and its commands.
-    pub claim: Claim,
+    pub claim: AuthContext,
     /// The process instance of the sender. The entry of a write has to name it.
     pub run: Run,
     /// Requests up to this id are not executed any more, and their replies are not asked for. It is

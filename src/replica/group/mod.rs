@@ -72,7 +72,7 @@ pub use auth::key_rotation::KeyWork;
 pub use config::{Config, Requirepass};
 pub use counts::Counts;
 pub use effects::{ARRIVAL_BYTES, CanWait, DiskUsage, Effects, Input, RunEvent};
-pub(crate) use effects::{GroupInput, Outcome, Output};
+pub(crate) use effects::{GroupInput, GroupOutput, RequestOutcome};
 pub use group::Group;
 pub(crate) use group::Turn;
 pub use integrity::acknowledged::{Acknowledged, AcknowledgedIndexes, Report, Run};
@@ -89,9 +89,11 @@ pub use requests::buffers::ClientBuffers;
 pub use requests::lease_reads::ReadPermit;
 pub use requests::long_calls::READ_REPLY_BYTES_PER_TURN;
 pub use requests::long_calls::Work;
-pub(crate) use requests::ticket::Source;
+pub(crate) use requests::ticket::RequestSource;
 pub use requests::ticket::Ticket;
-pub use snapshots::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport, Verdict};
+pub use snapshots::jobs::{
+    FileIntegrity, SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport,
+};
 pub use snapshots::window::TransferWindow;
 pub use time::clock_note::ClockNote;
 pub use time::log_clock::Now;

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::effects::{Effects, Output};
+use super::effects::{Effects, GroupOutput};
 use super::messages::{PeerMessage, Probe};
 use crate::raft::NodeId;
 
@@ -12,13 +12,13 @@ pub struct Outputs {
     /// The effects of this turn, as far as they are known, without replies and messages.
     pub effects: Effects,
     /// The outcomes of requests and the messages, in their order.
-    pub queue: VecDeque<Output>,
+    pub queue: VecDeque<GroupOutput>,
     last_probe: u64,
 }
 
 impl Outputs {
     pub fn send(&mut self, to: NodeId, message: PeerMessage) {
-        self.queue.push_back(Output::Message(to, Box::new(message)));
+        self.queue.push_back(GroupOutput::Message(to, Box::new(message)));
     }
 
     /// Asks for the identity of the node at an address. Returns the id of the probe.

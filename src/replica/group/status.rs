@@ -18,7 +18,7 @@ use super::requests::pending::{PendingRequest, batch_of};
 use super::time::clock_note::ClockNote;
 use super::time::log_clock::{AGREEMENT_MS, Now};
 use crate::acl::Users;
-use crate::acl::requirepass::Verdict;
+use crate::acl::requirepass::PasswordRelation;
 use crate::fsm::data::store::DefragCursor;
 use crate::fsm::{Fsm, to_wall_ms};
 use crate::raft::{EntryId, NodeId, Raft, Role, Time};
@@ -107,7 +107,7 @@ impl Group {
 
     /// Whether this node refuses clients without a password, although its cluster admits them.
     pub(crate) fn demands_password(&self) -> bool {
-        self.passwords.own.verdict() == Some(Verdict::Unrequired)
+        self.passwords.own.verdict() == Some(PasswordRelation::Unrequired)
     }
 
     /// Whether this node demands a password, while callers without one may have the node key.

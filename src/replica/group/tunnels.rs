@@ -2,7 +2,7 @@
 
 use super::pushes::SharedPush;
 use super::requests::ticket::Ticket;
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::request::shards::{ShardId, WitnessView};
 use crate::request::{Reply, Request};
 use crate::types::Unblock;
@@ -23,7 +23,7 @@ pub enum Tunnel {
     /// The sending node has to stop sending, and to close the tunnel once it has all replies.
     Leaving,
     /// A request of one of the sending node's connections.
-    Request(Ticket, Request, Claim),
+    Request(Ticket, Request, AuthContext),
     /// The blocking command of such a connection has to end.
     Unblock(u64, Unblock),
     /// Such a connection has ended, or has to.

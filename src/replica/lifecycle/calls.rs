@@ -17,7 +17,7 @@
 use std::time::Duration;
 
 use super::decision::{HOLD_FOR, Holdings, Restored};
-use super::facts::{Facts, Restrictions};
+use super::facts::{LifecycleFacts, Restrictions};
 use super::shard_calls::ShardCalls;
 use crate::raft::{ClusterId, Membership, Time};
 use crate::replica::router::Hold;
@@ -47,7 +47,7 @@ pub enum CallKind {
 
 /// A connection from a node that names a cluster.
 #[derive(Debug, Clone)]
-pub struct Call {
+pub struct Contact {
     pub kind: CallKind,
     pub cluster: ClusterId,
     /// The sender's name, and its address for clients.
@@ -55,7 +55,7 @@ pub struct Call {
     pub address: String,
 }
 
-impl Call {
+impl Contact {
     fn describe(&self) -> String {
         let Self { name, cluster, .. } = self;
         let address = self.address.escape_debug();
@@ -69,15 +69,15 @@ impl Call {
 
 /// The data that this node has, which decides whose calls are foreign.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Origin {
+pub struct OwnData {
     pub cluster: Option<ClusterId>,
     pub seed: Option<Restored>,
     /// The cluster that this process ignores, because its node was restored with `--copy`.
     pub original: Option<ClusterId>,
 }
 
-impl Origin {
-    fn is_foreign(self, call: &Call) -> bool {
+impl OwnData {
+    fn is_foreign(self, call: &Contact) -> bool {
         if call.kind != CallKind::Restored {
             return ![self.cluster, self.original].contains(&Some(call.cluster));
         }
@@ -94,7 +94,7 @@ impl Origin {
 pub struct Calls {
     /// The last call of each recent caller, with its time. They stay in the order of their first calls,
     /// because a reason to wait is shown only once it has lasted.
-    recent: Vec<(Call, Time)>,
+    recent: Vec<(Contact, Time)>,
     shards: ShardCalls,
     pub listens_until: Time,
     /// The hold of the last turn.
@@ -107,7 +107,7 @@ impl Calls {
     }
 
     /// Notes a connection if it is a call.
-    pub fn note(&mut self, origin: Origin, now: Time, call: Call) {
+    pub fn note(&mut self, origin: OwnData, now: Time, call: Contact) {
         if !origin.is_foreign(&call) {
             return;
         }
@@ -124,7 +124,7 @@ impl Calls {
         }
 
         self.recent.retain(|&(_, at)| now < at + HOLD_FOR);
-        let is_same = |known: &Call| known.cluster == call.cluster && known.name == call.name;
+        let is_same = |known: &Contact| known.cluster == call.cluster && known.name == call.name;
         if let Some(known) = self.recent.iter_mut().find(|(known, _)| is_same(known)) {
             *known = (call, now);
         } else {
@@ -134,18 +134,18 @@ impl Calls {
     }
 
     /// Describes a node with other data that has called recently.
-    pub fn caller(&self, origin: Origin, facts: Facts) -> Option<String> {
+    pub fn caller(&self, origin: OwnData, facts: LifecycleFacts) -> Option<String> {
         // A restored node that finds a cluster with data waits and warns by itself.
         let has_data = facts.holdings == Some(Holdings::Data);
-        let is_harmless = |call: &Call| has_data && call.kind == CallKind::Restored;
+        let is_harmless = |call: &Contact| has_data && call.kind == CallKind::Restored;
 
         let recent = self.recent.iter().filter(|&&(_, at)| facts.now < at + HOLD_FOR);
         let mut calls = recent.map(|(call, _)| call);
-        calls.find(|call| origin.is_foreign(call) && !is_harmless(call)).map(Call::describe)
+        calls.find(|call| origin.is_foreign(call) && !is_harmless(call)).map(Contact::describe)
     }
 
     /// Decides before a turn which requests the node serves.
-    pub fn restrict(&mut self, origin: Origin, facts: Facts) -> Restrictions {
+    pub fn restrict(&mut self, origin: OwnData, facts: LifecycleFacts) -> Restrictions {
         let mut restrictions = match origin.cluster {
             Some(_) => self.shards.restrict(facts, self.listens_until),
             None => Restrictions { hold: None, awaits_link: false },
@@ -157,7 +157,7 @@ impl Calls {
         restrictions
     }
 
-    fn hold_of_unused(&self, origin: Origin, facts: Facts) -> Option<Hold> {
+    fn hold_of_unused(&self, origin: OwnData, facts: LifecycleFacts) -> Option<Hold> {
         if matches!(facts.holdings, Some(Holdings::Nothing | Holdings::Data)) {
             return None;
         }
@@ -172,7 +172,7 @@ impl Calls {
     }
 
     /// The warning of a node that has a cluster, while another one calls.
-    pub fn warning(&self, origin: Origin, facts: Facts) -> Option<Warning> {
+    pub fn warning(&self, origin: OwnData, facts: LifecycleFacts) -> Option<Warning> {
         origin.cluster?;
         // A member comes first, because joining its cluster repairs this node without a loss.
         let Some(caller) = self.caller(origin, facts) else { return self.shards.warning(facts) };
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn a_link_is_always_a_call_and_a_probe_only_until_the_node_serves() {
-        let origin = Origin { cluster: Some(ClusterId(1)), ..Origin::default() };
+        let origin = OwnData { cluster: Some(ClusterId(1)), ..OwnData::default() };
         let listens = Some(Hold::WaitUntil(Time::MAX));
         for (cluster, kind, hold, is_call) in [
             (5, CallKind::Expecting, None, true),
@@ -208,9 +208,9 @@ mod tests {
         ] {
             let mut calls = Calls { hold, ..Calls::default() };
             let cluster = ClusterId(cluster);
-            let call = Call { kind, cluster, name: "b".into(), address: "b:1".into() };
+            let call = Contact { kind, cluster, name: "b".into(), address: "b:1".into() };
             calls.note(origin, Time::ZERO, call);
-            let caller = calls.caller(origin, Facts::default());
+            let caller = calls.caller(origin, LifecycleFacts::default());
             assert_eq!(caller.is_some(), is_call, "{kind:?} {hold:?}");
         }
     }

@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::raft::{Change, ClusterId, InvalidChange, Member, Membership, NodeId};
-use crate::replica::peer::{JoinState, Stage};
+use crate::replica::peer::{JoinStage, JoinState};
 use crate::request::warnings::{self, Warning};
 use crate::util::address;
 pub(crate) use restoring::{Restored, Restoring, Sightings};
@@ -88,9 +88,12 @@ pub fn decide(
     answers: &[Answer],
     without: &[String],
     caller: Option<&str>,
-) -> (Decision, Stage) {
+) -> (Decision, JoinStage) {
     if own.is_read_replica {
-        return (join(answers).unwrap_or_else(|| await_voters(own, answers)), Stage::ReadReplica);
+        return (
+            join(answers).unwrap_or_else(|| await_voters(own, answers)),
+            JoinStage::ReadReplica,
+        );
     }
 
     let candidates = match join(answers) {
@@ -107,9 +110,9 @@ pub fn decide(
     };
 
     if !own.is_willing {
-        return (decision, Stage::Unwilling);
+        return (decision, JoinStage::Unwilling);
     }
-    (decision, Stage::Waiting { voters, is_forced: !without.is_empty() })
+    (decision, JoinStage::Waiting { voters, is_forced: !without.is_empty() })
 }
 
 /// Returns an address of `without` at which a node is found. That ends the permission to leave it
@@ -121,8 +124,8 @@ pub fn first_present<'a>(answers: &'a [Answer], without: &[String]) -> Option<&'
 
 /// Whether a node at this stage agrees to the new cluster that the node `sender` offers to
 /// bootstrap.
-pub fn agrees(stage: &Stage, sender: u128, offered: &[u128]) -> bool {
-    matches!(stage, Stage::Waiting { voters, .. } if voters == offered)
+pub fn agrees(stage: &JoinStage, sender: u128, offered: &[u128]) -> bool {
+    matches!(stage, JoinStage::Waiting { voters, .. } if voters == offered)
         && offered.first() == Some(&sender)
 }
 
@@ -152,7 +155,7 @@ fn join(answers: &[Answer]) -> Option<Decision> {
     let mut clusters = BTreeMap::new();
     let mut with_leader = Vec::new();
     for (answer, node) in nodes(answers) {
-        if let Stage::Joined { cluster, has_leader, .. } = node.stage {
+        if let JoinStage::Joined { cluster, has_leader, .. } = node.stage {
             clusters.entry(cluster).or_insert(&answer.address);
             if has_leader {
                 with_leader.push(answer.address.clone());
@@ -214,7 +217,7 @@ fn initial_voters(
     // Read replicas don't vote, so they are left out before a majority of the list is counted. An
     // address that doesn't answer stays in, because it may be a voter's.
     let is_read_replica = |answer: &Answer| {
-        answer.nodes.iter().flatten().any(|node| node.stage == Stage::ReadReplica)
+        answer.nodes.iter().flatten().any(|node| node.stage == JoinStage::ReadReplica)
     };
     let of_voters = answers.iter().filter(|answer| !is_read_replica(answer));
     let answers = &Vec::from_iter(of_voters.cloned());
@@ -277,7 +280,7 @@ fn find_problem(own: Own, answers: &[Answer]) -> Option<String> {
                  directory: name each node once in --join"
             ));
         }
-        if matches!(node.stage, Stage::Restored { .. }) {
+        if matches!(node.stage, JoinStage::Restored { .. }) {
             return Some(format!(
                 "{address} will bootstrap the cluster from restored data; see its log"
             ));
@@ -303,7 +306,7 @@ fn find_problem(own: Own, answers: &[Answer]) -> Option<String> {
         ));
     }
 
-    let (unwilling, _) = nodes(answers).find(|(_, node)| node.stage == Stage::Unwilling)?;
+    let (unwilling, _) = nodes(answers).find(|(_, node)| node.stage == JoinStage::Unwilling)?;
     Some(format!("{} {UNWILLING}", unwilling.address))
 }
 
@@ -331,7 +334,7 @@ fn silence(answers: &[Answer], without: &[String]) -> Option<String> {
     // it waits for exactly the nodes that answer here.
     let present: BTreeSet<_> = nodes(answers).map(|(_, node)| node.node).collect();
     let is_forced_elsewhere = nodes(answers).any(|(_, node)| {
-        matches!(&node.stage, Stage::Waiting { voters, is_forced: true } if present.iter().eq(voters))
+        matches!(&node.stage, JoinStage::Waiting { voters, is_forced: true } if present.iter().eq(voters))
     });
     if is_forced_elsewhere || silent.iter().all(|answer| without.contains(&answer.address)) {
         return None;
@@ -348,7 +351,7 @@ fn silence(answers: &[Answer], without: &[String]) -> Option<String> {
 fn await_peers(own: Own, answers: &[Answer], expected: &[u128]) -> Option<Decision> {
     let mut unready = None;
     for (answer, node) in nodes(answers).filter(|(_, node)| node.node != own.node) {
-        let Stage::Waiting { voters, .. } = &node.stage else { continue };
+        let JoinStage::Waiting { voters, .. } = &node.stage else { continue };
         let address = &answer.address;
         let ours = addresses(answers);
         let theirs = &node.list;
@@ -404,7 +407,7 @@ pub fn review(own: Own, cluster: u128, holdings: Holdings, answers: &[Answer]) -
     // The node that bootstrapped the cluster may have lost its disk before any other voter had the
     // first entry.
     let has_log = |node: &JoinState| match node.stage {
-        Stage::Joined { cluster: theirs, has_log, .. } => has_log && theirs == cluster,
+        JoinStage::Joined { cluster: theirs, has_log, .. } => has_log && theirs == cluster,
         _ => false,
     };
     let is_abandoned = answers.len() > 1
@@ -418,7 +421,7 @@ pub fn review(own: Own, cluster: u128, holdings: Holdings, answers: &[Answer]) -
     }
 
     let foreign = nodes(answers).find_map(|(answer, node)| match node.stage {
-        Stage::Joined { cluster: theirs, .. } if theirs != cluster => Some((answer, theirs)),
+        JoinStage::Joined { cluster: theirs, .. } if theirs != cluster => Some((answer, theirs)),
         _ => None,
     });
     if let Some((answer, theirs)) = foreign {

@@ -6,7 +6,7 @@ use crate::replica::router::Hold;
 
 /// The time and the state of the group, which come with each event.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Facts {
+pub struct LifecycleFacts {
     pub now: Time,
     /// What the node would lose if it left its cluster; `None` while that depends on entries that
     /// aren't applied yet.

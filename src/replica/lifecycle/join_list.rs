@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::decision::Answer;
 use crate::raft::{ClusterId, Membership, NodeId};
 use crate::replica::group::Run;
-use crate::replica::peer::Stage;
+use crate::replica::peer::JoinStage;
 use crate::request::warnings::{self, Warning};
 
 /// The process instances of this node and of those of its cluster that are connected to it.
@@ -57,7 +57,7 @@ impl JoinList {
             let all = answer.nodes.iter().flatten().map(|join_state| {
                 let node = NodeId(join_state.node);
                 let cluster = match join_state.stage {
-                    Stage::Joined { cluster, .. } => Some(ClusterId(cluster)),
+                    JoinStage::Joined { cluster, .. } => Some(ClusterId(cluster)),
                     _ => None,
                 };
                 let instance = self.connected_before_survey.get(&node).copied();

@@ -39,7 +39,7 @@
 //!
 //! # Using it
 //!
-//! One task repeats [`Lifecycle::step`]: it performs the [`Action`], and passes the [`Event`] that
+//! One task repeats [`Lifecycle::step`]: it performs the [`LifecycleAction`], and passes the [`Event`] that
 //! results. Other nodes, the operator and the event loop get their answers at once, from the methods in
 //! `requests` and `leaving`.
 
@@ -49,16 +49,16 @@ mod requests;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::calls::{Calls, Origin};
+use super::calls::{Calls, OwnData};
 use super::decision::{
     Answer, Decision, Holdings, Own, Restored, Restoring, Review, Sightings, decide, first_present,
     review,
 };
-use super::facts::Facts;
+use super::facts::LifecycleFacts;
 use super::join_list::JoinList;
 use super::plan::{Course, StartFlags, Way};
 use crate::raft::{ClusterId, Membership, NodeId, Time};
-use crate::replica::peer::{JoinState, Stage};
+use crate::replica::peer::{JoinStage, JoinState};
 use crate::request::warnings::{self, Warning};
 pub use leaving::{Invitation, Restart, UNPROVED};
 
@@ -80,7 +80,7 @@ const MAX_LOGGED_WARNINGS: usize = 64;
 
 /// The I/O that a node has to do next. It results in [`Event::Done`], unless another event is named.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
+pub enum LifecycleAction {
     /// Wait, and pass [`Event::Woke`].
     Sleep(Duration),
     /// Survey the list, and pass [`Event::Surveyed`].
@@ -101,7 +101,7 @@ pub enum Action {
     HoldSeed(Restored),
 }
 
-/// The result of an [`Action`].
+/// The result of an [`LifecycleAction`].
 #[derive(Debug, Clone)]
 pub enum Event {
     /// The node has started, or has slept.
@@ -160,9 +160,9 @@ pub struct Lifecycle {
     phase: Phase,
     /// The time since which the node waits for the same thing.
     since: Time,
-    origin: Origin,
+    origin: OwnData,
     /// What this node tells others while it has no cluster.
-    stage: Stage,
+    stage: JoinStage,
     list: JoinList,
     calls: Calls,
     left_out: LeftOut,
@@ -206,7 +206,7 @@ impl Lifecycle {
             own,
             phase,
             since: now,
-            origin: Origin { cluster: *cluster, ..Origin::default() },
+            origin: OwnData { cluster: *cluster, ..OwnData::default() },
             stage,
             list: JoinList::new(course.list.clone()),
             calls: Calls::listening_until(now + listens_for),
@@ -220,27 +220,27 @@ impl Lifecycle {
 
     /// Takes the result of the last action, and returns the next one. That is a sleep if the event
     /// needs no action, or belongs to a phase that has ended meanwhile.
-    pub fn step(&mut self, facts: Facts, event: Event) -> Action {
+    pub fn step(&mut self, facts: LifecycleFacts, event: Event) -> LifecycleAction {
         if let Event::Surveyed(answers) = &event {
             self.list.end_survey(answers);
         }
 
         let action = match (&self.phase, event) {
-            (Phase::Restored(_), Event::Woke) => Some(Action::SurveyWithSeed),
+            (Phase::Restored(_), Event::Woke) => Some(LifecycleAction::SurveyWithSeed),
             (Phase::Restored(_), Event::Surveyed(answers)) => self.restore(facts, &answers),
             (Phase::Restored(_), Event::SeedGivenUp) => {
                 self.origin.seed = None;
                 // A cluster with the seed's data exists. Until its next survey, the node tells others
                 // that it won't bootstrap one.
-                self.stage = Stage::Unwilling;
+                self.stage = JoinStage::Unwilling;
                 self.enter(Phase::Searching(None), facts.now);
-                Some(Action::Survey)
+                Some(LifecycleAction::Survey)
             }
-            (Phase::Searching(_), Event::Woke) => Some(Action::Survey),
+            (Phase::Searching(_), Event::Woke) => Some(LifecycleAction::Survey),
             (Phase::Searching(_), Event::Surveyed(answers)) => self.search(facts, answers),
             (Phase::Searching(_), Event::Offered(Ok(()))) => {
                 // A member of an existing cluster may have called this node during the offer.
-                self.is_undisturbed(facts).then_some(Action::Create)
+                self.is_undisturbed(facts).then_some(LifecycleAction::Create)
             }
             (Phase::Searching(_), Event::Offered(Err(reason))) => {
                 self.await_cluster(facts, &reason);
@@ -256,14 +256,14 @@ impl Lifecycle {
             _ => None,
         };
 
-        if matches!(action, Some(Action::Survey | Action::SurveyWithSeed)) {
+        if matches!(action, Some(LifecycleAction::Survey | LifecycleAction::SurveyWithSeed)) {
             self.list.begin_survey();
         }
-        action.unwrap_or_else(|| Action::Sleep(self.pause(facts.now)))
+        action.unwrap_or_else(|| LifecycleAction::Sleep(self.pause(facts.now)))
     }
 
     /// Notes the seed as it is now. The operator may have repeated the command.
-    pub fn on_seed(&mut self, facts: Facts, seed: Restored) {
+    pub fn on_seed(&mut self, facts: LifecycleFacts, seed: Restored) {
         if matches!(self.phase, Phase::Restored(_)) && self.origin.seed != Some(seed) {
             self.origin.seed = Some(seed);
             self.origin.original = seed.is_copy.then_some(ClusterId(seed.original));
@@ -273,7 +273,7 @@ impl Lifecycle {
     }
 
     /// Notes that the data directory now belongs to a cluster.
-    pub fn on_joined(&mut self, facts: Facts, cluster: ClusterId) {
+    pub fn on_joined(&mut self, facts: LifecycleFacts, cluster: ClusterId) {
         self.origin.cluster = Some(cluster);
         self.warning = None;
         if !self.is_ending() {
@@ -299,12 +299,12 @@ impl Lifecycle {
     }
 
     /// Whether each node that expects this one has had the time to call, and none has.
-    fn is_undisturbed(&self, facts: Facts) -> bool {
+    fn is_undisturbed(&self, facts: LifecycleFacts) -> bool {
         facts.now >= self.calls.listens_until && self.calls.caller(self.origin, facts).is_none()
     }
 
     /// Decides for a node that has no cluster and no data.
-    fn search(&mut self, facts: Facts, answers: Vec<Answer>) -> Option<Action> {
+    fn search(&mut self, facts: LifecycleFacts, answers: Vec<Answer>) -> Option<LifecycleAction> {
         let answers = self.without_original(answers);
         let LeftOut { addresses, until } = &mut self.left_out;
         if *until <= facts.now || first_present(&answers, addresses).is_some() {
@@ -320,9 +320,11 @@ impl Lifecycle {
         }
 
         match decision {
-            Decision::Found(voters) => self.is_undisturbed(facts).then_some(Action::Offer(voters)),
-            Decision::Join(addresses) => Some(Action::AskToJoin(addresses)),
-            Decision::Unlisted => Some(Action::AskToJoin(self.list.addresses.clone())),
+            Decision::Found(voters) => {
+                self.is_undisturbed(facts).then_some(LifecycleAction::Offer(voters))
+            }
+            Decision::Join(addresses) => Some(LifecycleAction::AskToJoin(addresses)),
+            Decision::Unlisted => Some(LifecycleAction::AskToJoin(self.list.addresses.clone())),
             Decision::Agree(reason) | Decision::Wait(reason) => {
                 self.await_cluster(facts, &reason);
                 None
@@ -330,7 +332,7 @@ impl Lifecycle {
         }
     }
 
-    fn await_cluster(&mut self, facts: Facts, reason: &str) {
+    fn await_cluster(&mut self, facts: LifecycleFacts, reason: &str) {
         if facts.now.since(self.since) >= LOG_AFTER {
             self.warning = Some(warnings::awaiting_cluster(reason));
             self.log_warning();
@@ -338,7 +340,7 @@ impl Lifecycle {
     }
 
     /// Decides for a node that has a seed.
-    fn restore(&mut self, facts: Facts, answers: &[Answer]) -> Option<Action> {
+    fn restore(&mut self, facts: LifecycleFacts, answers: &[Answer]) -> Option<LifecycleAction> {
         let Phase::Restored(sightings) = &mut self.phase else { return None };
         let seed = self.origin.seed?;
         let has_list = !self.list.addresses.is_empty();
@@ -352,10 +354,10 @@ impl Lifecycle {
             Restoring::Found if has_list && !self.is_undisturbed(facts) => None,
             Restoring::Found => {
                 self.warning = Some(warnings::loading_restore());
-                Some(Action::CreateFromSeed(seed))
+                Some(LifecycleAction::CreateFromSeed(seed))
             }
-            Restoring::Join => Some(Action::GiveUpSeed(seed)),
-            Restoring::Hold => Some(Action::HoldSeed(seed)),
+            Restoring::Join => Some(LifecycleAction::GiveUpSeed(seed)),
+            Restoring::Hold => Some(LifecycleAction::HoldSeed(seed)),
             Restoring::Wait(reason) => {
                 self.warning = Some(warnings::awaiting_restore(reason));
                 if waited >= LOG_AFTER {
@@ -367,7 +369,11 @@ impl Lifecycle {
     }
 
     /// Begins the next survey of a member, unless all listed addresses lead to its own cluster.
-    fn watch_list(&mut self, facts: Facts, surveyed_at: Option<Time>) -> Option<Action> {
+    fn watch_list(
+        &mut self,
+        facts: LifecycleFacts,
+        surveyed_at: Option<Time>,
+    ) -> Option<LifecycleAction> {
         let holdings = facts.holdings?;
         let is_settled = self.list.unconnected().next().is_none() && self.warning.is_none();
         if is_settled && holdings != Holdings::Nothing {
@@ -390,11 +396,11 @@ impl Lifecycle {
         }
 
         self.phase = Phase::Member(Some(facts.now));
-        Some(Action::Survey)
+        Some(LifecycleAction::Survey)
     }
 
     /// Decides whether a member stays in its cluster.
-    fn review_list(&mut self, facts: Facts, answers: Vec<Answer>) {
+    fn review_list(&mut self, facts: LifecycleFacts, answers: Vec<Answer>) {
         let (Some(cluster), Some(holdings)) = (self.origin.cluster, facts.holdings) else { return };
         let own = Own { is_closed: facts.has_authentication, ..self.own };
         match review(own, cluster.0, holdings, &self.without_original(answers)) {
@@ -413,7 +419,7 @@ impl Lifecycle {
     fn without_original(&self, mut answers: Vec<Answer>) -> Vec<Answer> {
         let Some(ClusterId(original)) = self.origin.original else { return answers };
         let is_original = |node: &JoinState| match node.stage {
-            Stage::Joined { cluster, .. } => cluster == original,
+            JoinStage::Joined { cluster, .. } => cluster == original,
             _ => false,
         };
         answers

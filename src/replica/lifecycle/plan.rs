@@ -88,7 +88,7 @@ pub enum Way {
 
 /// The reason why a node doesn't start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refusal {
+pub enum StartRefusal {
     UnfinishedSeed,
     SeedWithRebuild,
     OfAnotherProgram,
@@ -135,7 +135,7 @@ impl Course {
 pub struct Plan {
     /// These come first, in this order.
     pub cleanups: Vec<Cleanup>,
-    pub way: Result<Way, Refusal>,
+    pub way: Result<Way, StartRefusal>,
     pub course: Course,
 }
 
@@ -192,30 +192,36 @@ pub fn plan_start(flags: &StartFlags, found: &Directory) -> Plan {
     Plan { cleanups, way: choose_way(flags, dir, &course), course }
 }
 
-fn choose_way(flags: &StartFlags, dir: Directory, course: &Course) -> Result<Way, Refusal> {
+fn choose_way(flags: &StartFlags, dir: Directory, course: &Course) -> Result<Way, StartRefusal> {
     if dir.has_unfinished_seed {
-        return Err(Refusal::UnfinishedSeed);
+        return Err(StartRefusal::UnfinishedSeed);
     }
     if dir.has_seed {
-        return if course.is_rebuilding { Err(Refusal::SeedWithRebuild) } else { Ok(Way::Restore) };
+        return if course.is_rebuilding {
+            Err(StartRefusal::SeedWithRebuild)
+        } else {
+            Ok(Way::Restore)
+        };
     }
 
     match dir.contents {
         Contents::Empty if !course.is_alone() => Ok(Way::Join),
         Contents::Empty if flags.bootstrap => Ok(Way::Create),
-        Contents::Empty => Err(Refusal::Empty),
-        Contents::OfAnotherProgram => Err(Refusal::OfAnotherProgram),
+        Contents::Empty => Err(StartRefusal::Empty),
+        Contents::OfAnotherProgram => Err(StartRefusal::OfAnotherProgram),
         // The files may belong to a member that has lost its identity. The cluster would remove that
         // member when this node joins under its name.
-        Contents::Stray(name) => Err(Refusal::Occupied(name)),
+        Contents::Stray(name) => Err(StartRefusal::Occupied(name)),
         // A node without a cluster has no log, so it has stored neither an entry nor a vote. Its
         // identity may be in another node's log under the old name, so it gets a new one.
         Contents::Node(own) if own.name != flags.name && may_be_renamed(&own, course) => {
             Ok(Way::Join)
         }
-        Contents::Node(own) if own.name != flags.name => Err(Refusal::OtherName(own.name)),
+        Contents::Node(own) if own.name != flags.name => Err(StartRefusal::OtherName(own.name)),
         // Another cluster may have this node in its log already.
-        Contents::Node(own) if own.cluster.is_none() && course.is_alone() => Err(Refusal::Unjoined),
+        Contents::Node(own) if own.cluster.is_none() && course.is_alone() => {
+            Err(StartRefusal::Unjoined)
+        }
         // Opening an unreadable identity shows what is wrong with it.
         Contents::Node(_) | Contents::Unreadable => Ok(Way::Resume),
     }

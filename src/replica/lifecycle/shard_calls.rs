@@ -12,7 +12,7 @@
 //! | has data | it serves, and its status has a warning |
 
 use super::decision::HOLD_FOR;
-use super::facts::{Facts, Restrictions};
+use super::facts::{LifecycleFacts, Restrictions};
 use crate::raft::Time;
 use crate::replica::router::Hold;
 use crate::request::warnings::{self, Warning};
@@ -37,13 +37,13 @@ impl ShardCalls {
         self.called_until = now + HOLD_FOR;
     }
 
-    fn is_called_unexpectedly(&self, facts: Facts) -> bool {
+    fn is_called_unexpectedly(&self, facts: LifecycleFacts) -> bool {
         !facts.is_shard && facts.now < self.called_until
     }
 
     /// Decides before a turn whether the group has to await a link. A hold keeps requests away until
     /// that takes effect.
-    pub fn restrict(&mut self, facts: Facts, listens_until: Time) -> Restrictions {
+    pub fn restrict(&mut self, facts: LifecycleFacts, listens_until: Time) -> Restrictions {
         self.has_caught_up |= facts.has_caught_up;
         let may_be_lost = !facts.was_written && self.is_called_unexpectedly(facts);
         if may_be_lost && !self.has_caught_up {
@@ -61,7 +61,7 @@ impl ShardCalls {
     }
 
     /// The warning while a shard calls.
-    pub fn warning(&self, facts: Facts) -> Option<Warning> {
+    pub fn warning(&self, facts: LifecycleFacts) -> Option<Warning> {
         if !self.has_caught_up || !self.is_called_unexpectedly(facts) {
             return None;
         }

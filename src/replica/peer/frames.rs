@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::PeerError;
-use crate::acl::{Calls, Claim, Login};
+use crate::acl::{AuthContext, Calls, Login};
 use crate::protocol::resp::find_declaration;
 use crate::raft::entry::decode_number;
 use crate::raft::message::{
@@ -238,8 +238,8 @@ fn encode_forward(forward: &Forward, buffer: &mut Vec<u8>) {
     }
 }
 
-pub(super) fn encode_claim(claim: &Claim, buffer: &mut Vec<u8>) {
-    let Claim { login, calls, dedup_table, no_touch, .. } = claim;
+pub(super) fn encode_claim(claim: &AuthContext, buffer: &mut Vec<u8>) {
+    let AuthContext { login, calls, dedup_table, no_touch, .. } = claim;
     (login.user, login.password.map_or(0, u64::from)).encode(buffer);
 
     if let Some(table) = dedup_table {
@@ -267,7 +267,7 @@ pub(super) fn encode_claim(claim: &Claim, buffer: &mut Vec<u8>) {
 }
 
 /// If only the sender's version knows a command, the request is authorised by its effects.
-pub(super) fn decode_claim(reader: &mut Reader) -> Result<Claim, Malformed> {
+pub(super) fn decode_claim(reader: &mut Reader) -> Result<AuthContext, Malformed> {
     let login = Login { user: reader.u64()?, password: reader.u64()?.try_into().ok() };
 
     let mut kind = reader.u8()?;
@@ -292,7 +292,11 @@ pub(super) fn decode_claim(reader: &mut Reader) -> Result<Claim, Malformed> {
         3 => Some(Calls::Exempt),
         _ => return Err(Malformed("unknown kind of calls")),
     };
-    Ok(Claim { dedup_table, no_touch, ..Claim::new(login, calls.unwrap_or(Calls::Implied)) })
+    Ok(AuthContext {
+        dedup_table,
+        no_touch,
+        ..AuthContext::new(login, calls.unwrap_or(Calls::Implied))
+    })
 }
 
 fn encode_state(message: StateMessage, buffer: &mut Vec<u8>) {

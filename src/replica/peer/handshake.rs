@@ -77,7 +77,7 @@ impl Hello {
         };
 
         // Both optional ids always take their 16 bytes. The options say whether they are valid.
-        let options = Options::decode(&mut reader, PEER_OPTIONS | HAS_ADDRESSEE)?;
+        let options = HelloFlags::decode(&mut reader, PEER_OPTIONS | HAS_ADDRESSEE)?;
         let cluster = options.if_set(HAS_CLUSTER, ClusterId(reader.u128()?));
         let node = NodeId(reader.u128()?);
         let to = options.if_set(HAS_ADDRESSEE, NodeId(reader.u128()?));
@@ -229,7 +229,7 @@ fn decode_process(
 }
 
 fn decode_peer(version: u16, reader: &mut Reader) -> Result<Peer, Malformed> {
-    let options = Options::decode(reader, PEER_OPTIONS | READ_REPLICA)?;
+    let options = HelloFlags::decode(reader, PEER_OPTIONS | READ_REPLICA)?;
     let cluster = options.if_set(HAS_CLUSTER, ClusterId(reader.u128()?));
     let node = NodeId(reader.u128()?);
     let name = text(reader)?;
@@ -259,9 +259,9 @@ fn options(peer: &Peer) -> u8 {
 
 /// Flags that describe a node, and say which of the ids that follow are set.
 #[derive(Clone, Copy)]
-struct Options(u8);
+struct HelloFlags(u8);
 
-impl Options {
+impl HelloFlags {
     fn decode(reader: &mut Reader, known: u8) -> Result<Self, Malformed> {
         match reader.u8()? {
             options if options & !known == 0 => Ok(Self(options)),

@@ -27,7 +27,7 @@ pub struct JoinState {
     /// The beginning of its `--join` list while it has no cluster. This is only for the log.
     pub list: String,
     /// Its relation to a cluster.
-    pub stage: Stage,
+    pub stage: JoinStage,
 }
 
 impl JoinState {
@@ -37,7 +37,7 @@ impl JoinState {
 
 /// How far a node is on its way into a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Stage {
+pub enum JoinStage {
     /// It has no cluster, and won't take part in bootstrapping one.
     #[default]
     Unwilling,
@@ -90,10 +90,10 @@ wire_structs! {
     JoinState { node, name = text, client_address = text, peer_address = text, list = text, stage }
 }
 
-wire_enum! { Stage, "unknown stage of a node";
-    0 (Stage::Unwilling);
-    1 (Stage::Waiting { voters, is_forced }) voters = decode_voters, is_forced;
-    2 (Stage::Joined { cluster, has_log, has_leader }) cluster, has_log, has_leader;
-    3 (Stage::Restored { backup, index, founder }) backup, index, founder;
-    4 (Stage::ReadReplica);
+wire_enum! { JoinStage, "unknown stage of a node";
+    0 (JoinStage::Unwilling);
+    1 (JoinStage::Waiting { voters, is_forced }) voters = decode_voters, is_forced;
+    2 (JoinStage::Joined { cluster, has_log, has_leader }) cluster, has_log, has_leader;
+    3 (JoinStage::Restored { backup, index, founder }) backup, index, founder;
+    4 (JoinStage::ReadReplica);
 }

@@ -8,7 +8,7 @@ use bytes::{Buf, BytesMut};
 
 use super::PeerError;
 use super::frames::{FRAME_HEAD_BYTES, decode_claim, encode_claim};
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::replica::group::{SharedPush, Ticket, Tunnel};
 use crate::request::bytes::{decode_reply, decode_request, encode_reply, encode_request};
 use crate::request::event::Push;
@@ -72,7 +72,7 @@ macro_rules! wire_by {
 wire_by! {
     Request: encode_request, decode_request;
     Reply: encode_reply, decode_reply;
-    Claim: |buffer, claim| encode_claim(claim, buffer), decode_claim;
+    AuthContext: |buffer, claim| encode_claim(claim, buffer), decode_claim;
     std::sync::Arc<[u64]>: |buffer, all: &Self| all.to_vec().encode(buffer),
         |reader| Vec::decode(reader).map(Self::from);
 }

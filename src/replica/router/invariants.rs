@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::forwarding::ids::SentForwards;
-use super::requests::backpressure::Sizes;
-use super::requests::connection::{Connection, Load};
+use super::requests::backpressure::InFlightSizes;
+use super::requests::connection::{Load, RouterConnection};
 use super::requests::connections::Connections;
 use super::router::Router;
 use crate::replica::group::requests::buffers::if_large;
-use crate::replica::group::{self, Effects, Input, Source, Ticket};
+use crate::replica::group::{self, Effects, Input, RequestSource, Ticket};
 use crate::replica::shards;
 
 /// The number of connections and requests that the checks may look at in an average turn. A node
@@ -87,7 +87,7 @@ impl Invariants {
     /// Whether the router may have been told that a connection has ended. The sharding layer ends
     /// its own connections without an input.
     fn may_have_closed(&self, connection: u64) -> bool {
-        self.closed.contains(&connection) || Source::of(connection) == Source::Shard
+        self.closed.contains(&connection) || RequestSource::of(connection) == RequestSource::Shard
     }
 
     /// A second reply could contradict the first, and a client of Redis would take it for the reply
@@ -110,7 +110,7 @@ impl Invariants {
         let clients = &router.clients;
         let is_queued = |holder: Ticket| {
             let connection = clients.connections.get(holder.connection);
-            let mut queued = connection.into_iter().flat_map(Connection::queued);
+            let mut queued = connection.into_iter().flat_map(RouterConnection::queued);
             // All attempts of a waiter have the same ticket, so each turn may have another one.
             queued.any(|pending| pending.ticket == holder) || clients.waiters.has(holder)
         };
@@ -163,8 +163,13 @@ impl Invariants {
         for copies in tickets.chunk_by(Ticket::eq) {
             let ticket = copies[0];
             let is_from_input = match ticket.source() {
-                Source::Client | Source::CatchUp | Source::Node => !ticket.is_numbered_by_shards(),
-                Source::Shard | Source::Subscriptions | Source::Settling | Source::Peer => false,
+                RequestSource::Client | RequestSource::CatchUp | RequestSource::Node => {
+                    !ticket.is_numbered_by_shards()
+                }
+                RequestSource::Shard
+                | RequestSource::Subscriptions
+                | RequestSource::Settling
+                | RequestSource::Peer => false,
             };
             let allowed = match self.unanswered.get(&ticket) {
                 Some(&count) => count,
@@ -204,9 +209,9 @@ fn check_loads(connections: &Connections) {
 
 /// A charge that stays in a sum would narrow a window, or all windows, for ever.
 fn check_windows(connections: &Connections) {
-    let mut total = Sizes::default();
+    let mut total = InFlightSizes::default();
     for (id, connection) in connections.iter() {
-        let mut charged = Sizes::default();
+        let mut charged = InFlightSizes::default();
         for charge in connection.window.charges() {
             charged.add(charge);
         }
@@ -229,7 +234,7 @@ fn check_waiting_list(connections: &Connections) {
     }
 }
 
-fn check_pause(connections: &Connections, id: u64, connection: &Connection) {
+fn check_pause(connections: &Connections, id: u64, connection: &RouterConnection) {
     let window = &connection.window;
 
     // The front end resumes the request that it was told, and only the first paused one counts.
@@ -256,7 +261,7 @@ fn check_forwards(sent: &SentForwards) {
         let ticket = forward.pending.ticket;
 
         // Otherwise a request could circle between nodes, or take effect twice.
-        assert_ne!(ticket.source(), Source::Peer, "a forwarded request is forwarded again");
+        assert_ne!(ticket.source(), RequestSource::Peer, "a forwarded request is forwarded again");
 
         // If the leader is gone, only this timer gives the client a reply.
         let has_timer = sent.deadline().is_some_and(|due| due <= forward.pending.deadline);

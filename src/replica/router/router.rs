@@ -16,7 +16,7 @@ use super::requests::prefetch::Prefetch;
 use super::requests::replies::Clients;
 use super::requests::timeouts::Timeouts;
 use super::tracking::watches::Watches;
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::raft::Time;
 use crate::replica::group::requests::pending::reads_of;
 use crate::replica::group::{Counts, DefragCursor, Group, Input, Now, PeerMessage, ReadPermit};
@@ -179,7 +179,7 @@ impl Router {
         permit: &mut ReadPermit,
         connection: u64,
         request: &Request,
-        claim: &Claim,
+        claim: &AuthContext,
         read_clock: impl FnOnce() -> Now,
     ) -> Option<Reply> {
         let batch = reads_of(request)?;

@@ -7,7 +7,7 @@ use std::vec::Drain;
 use super::forwarding::relay::Path;
 use super::requests::replies::Clients;
 use super::router::Router;
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::raft::Time;
 use crate::replica::group::requests::pending::EarliestDeadline;
 use crate::replica::group::{Effects, GroupInput, Input, Now, Ticket, Turn};
@@ -255,7 +255,7 @@ impl Router {
     /// Submits the removals of the subscriptions that have ended.
     fn remove_subscriptions(&mut self, now: Now) {
         while let Some((ticket, request)) = self.subscribers.next_removal(&self.group, now.time) {
-            self.accept_new(now, ticket, request, Claim::OF_NODE);
+            self.accept_new(now, ticket, request, AuthContext::OF_NODE);
         }
     }
 

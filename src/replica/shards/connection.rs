@@ -28,7 +28,7 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use self::block::Block;
-use super::errors::{Outcome, unreachable};
+use super::errors::{ShardResult, unreachable};
 use super::ledger::Ledger;
 use super::net::{Net, Paused};
 use super::route::{Client, Finish, KnownSession, Way};
@@ -50,7 +50,7 @@ const REQUEST_WINDOW_BYTES: usize = 4 << 20;
 
 /// The requests that may be in flight together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Queue {
+pub enum RequestClass {
     /// Those with a slot that were routed since this revision last changed an owner.
     Slots { moved_at: u64 },
     /// Those without a slot that go to this shard.
@@ -72,7 +72,7 @@ enum Scope {
 
 /// The progress of a request that was sent to a shard.
 #[derive(Debug)]
-pub enum Progress {
+pub enum RequestProgress {
     /// The shard hasn't replied yet.
     InFlight(PendingRequest),
     /// The shard has refused it with this error, and it may be sent again.
@@ -88,7 +88,7 @@ pub struct Sent {
     pub number: u64,
     shard: ShardId,
     pub target: Target,
-    pub progress: Progress,
+    pub progress: RequestProgress,
     /// Whether its shard waits until the client has taken the earlier replies.
     is_paused: bool,
 }
@@ -96,12 +96,16 @@ pub struct Sent {
 impl Sent {
     /// The client's ticket, while the shard hasn't replied.
     fn ticket(&self) -> Option<Ticket> {
-        if let Progress::InFlight(pending) = &self.progress { Some(pending.ticket) } else { None }
+        if let RequestProgress::InFlight(pending) = &self.progress {
+            Some(pending.ticket)
+        } else {
+            None
+        }
     }
 }
 
 /// What has become of the next request of a connection.
-enum Step {
+enum NextRequest {
     /// It was sent, or has a task.
     Started,
     /// It continues when the connection is woken.
@@ -114,7 +118,7 @@ enum Step {
 
 /// The requests of one client.
 #[derive(Default)]
-pub struct Connection {
+pub struct ShardedConnection {
     pub client: Client,
     /// Whether a request has ever passed this layer. All later ones have to, because the router
     /// orders a connection's requests by their numbers, and those of this layer are higher.
@@ -127,8 +131,8 @@ pub struct Connection {
     sent: VecDeque<Sent>,
     in_flight: usize,
     /// The queue that the requests in `sent` belong to; `None` after a refusal.
-    queue: Option<Queue>,
-    task: Option<(PendingRequest, Task<Outcome<Finish>>)>,
+    queue: Option<RequestClass>,
+    task: Option<(PendingRequest, Task<ShardResult<Finish>>)>,
     block: Option<Block>,
     /// The size of the replies since requests have been waiting, or since the client last took all.
     untaken_bytes: usize,
@@ -144,7 +148,7 @@ pub struct Connection {
     cutoffs: BTreeMap<Scope, Cutoff>,
 }
 
-impl Connection {
+impl ShardedConnection {
     pub fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.sent.is_empty() && self.task.is_none()
     }
@@ -152,8 +156,10 @@ impl Connection {
     /// The requests that the client has no reply to, wherever they wait.
     pub fn requests(&self) -> impl Iterator<Item = &PendingRequest> {
         let sent = self.sent.iter().filter_map(|sent| match &sent.progress {
-            Progress::InFlight(pending) | Progress::Refused(pending, _) => Some(pending),
-            Progress::Ended => None,
+            RequestProgress::InFlight(pending) | RequestProgress::Refused(pending, _) => {
+                Some(pending)
+            }
+            RequestProgress::Ended => None,
         });
         let of_task = self.task.iter().map(|(pending, _)| pending);
         sent.chain(of_task).chain(&self.waiting)
@@ -170,7 +176,7 @@ impl Connection {
     }
 
     /// The queue that the sent requests belong to; `None` after a refusal.
-    pub fn queue(&self) -> Option<Queue> {
+    pub fn queue(&self) -> Option<RequestClass> {
         self.queue
     }
 
@@ -223,7 +229,7 @@ impl Connection {
         target: Target,
         pending: PendingRequest,
     ) {
-        let progress = Progress::InFlight(pending);
+        let progress = RequestProgress::InFlight(pending);
         self.sent.push_back(Sent { number, shard, target, progress, is_paused: false });
         self.in_flight += 1;
     }
@@ -245,7 +251,9 @@ impl Connection {
             ledger.remove(net, &pending);
         }
         for sent in self.sent.drain(..) {
-            if let Progress::InFlight(pending) | Progress::Refused(pending, _) = sent.progress {
+            if let RequestProgress::InFlight(pending) | RequestProgress::Refused(pending, _) =
+                sent.progress
+            {
                 ledger.remove(net, &pending);
             }
         }
@@ -288,7 +296,8 @@ impl Connection {
         // The time that the client has taken doesn't count.
         let deadline = net.now + net.timeout;
         for sent in &mut self.sent {
-            if let Progress::InFlight(pending) | Progress::Refused(pending, _) = &mut sent.progress
+            if let RequestProgress::InFlight(pending) | RequestProgress::Refused(pending, _) =
+                &mut sent.progress
             {
                 pending.deadline = deadline;
             }
@@ -367,17 +376,17 @@ impl Connection {
             let step = self.start(ledger, shared, pending, unlisted);
             let net = &mut shared.borrow_mut();
             match step {
-                Step::Started => {}
-                Step::Waits(pending) => return self.waiting.push_front(pending),
-                Step::Delayed(pending, _) if net.now < pending.deadline => {
+                NextRequest::Started => {}
+                NextRequest::Waits(pending) => return self.waiting.push_front(pending),
+                NextRequest::Delayed(pending, _) if net.now < pending.deadline => {
                     net.watch(pending.ticket.connection, pending.deadline);
                     return self.waiting.push_front(pending);
                 }
-                Step::Delayed(pending, error) => {
+                NextRequest::Delayed(pending, error) => {
                     self.cut_off(Scope::All, &pending, &error);
                     self.answer(ledger, net, &pending, error);
                 }
-                Step::Fails(pending, error) => self.answer(ledger, net, &pending, error),
+                NextRequest::Fails(pending, error) => self.answer(ledger, net, &pending, error),
             }
         }
 
@@ -434,16 +443,16 @@ impl Connection {
         shared: &Rc<RefCell<Net>>,
         mut pending: PendingRequest,
         unlisted: Option<&str>,
-    ) -> Step {
+    ) -> NextRequest {
         let net = &mut shared.borrow_mut();
         let connection_id = pending.ticket.connection;
         if pending.not_before > net.now {
             net.wake_at_time(connection_id, pending.not_before);
-            return Step::Waits(pending);
+            return NextRequest::Waits(pending);
         }
         // No blocking command begins for a client that has hung up.
         if self.block_of(pending.ticket).is_some_and(|block| block.ending == Some(Unblock::Close)) {
-            return Step::Fails(pending, unreachable());
+            return NextRequest::Fails(pending, unreachable());
         }
 
         if ledger.holds_back(&pending) {
@@ -457,13 +466,17 @@ impl Connection {
         let follows_unrouted = net.unrouted.contains(&connection_id);
         match self.client.way(net, &pending) {
             // The router keeps the order of the requests for this node's own shard.
-            Way::To(shard, _) if follows_unrouted && shard != net.own.id => Step::Waits(pending),
+            Way::To(shard, _) if follows_unrouted && shard != net.own.id => {
+                NextRequest::Waits(pending)
+            }
             Way::To(shard, target) => self.send(ledger, net, pending, shard, target),
-            Way::Task(_) if follows_unrouted || !self.sent.is_empty() => Step::Waits(pending),
+            Way::Task(_) if follows_unrouted || !self.sent.is_empty() => {
+                NextRequest::Waits(pending)
+            }
             Way::Task(begin) => {
                 // A task may use any shard.
                 if let Some(error) = self.refusal_of(&pending, None, net.own.has_path) {
-                    return Step::Fails(pending, error);
+                    return NextRequest::Fails(pending, error);
                 }
 
                 let task = begin(TaskContext {
@@ -474,39 +487,39 @@ impl Connection {
                     deadline: Some(net.now + net.timeout),
                 });
                 self.task = Some((pending, task));
-                Step::Started
+                NextRequest::Started
             }
             Way::After(until) => {
                 net.watch(connection_id, until);
-                Step::Waits(pending)
+                NextRequest::Waits(pending)
             }
-            Way::Held => Step::Delayed(pending, elsewhere()),
+            Way::Held => NextRequest::Delayed(pending, elsewhere()),
             Way::Stuck => {
                 // The slot may have any owner when the next write is sent.
                 self.cut_off(Scope::All, &pending, &unreachable());
-                Step::Fails(pending, unreachable())
+                NextRequest::Fails(pending, unreachable())
             }
-            Way::Refused(error) => Step::Fails(pending, error),
+            Way::Refused(error) => NextRequest::Fails(pending, error),
             Way::Unlisted => match unlisted {
                 Some(why) => {
-                    Step::Fails(pending, Reply::Error(ErrorKind::NotServing, why.to_owned()))
+                    NextRequest::Fails(pending, Reply::Error(ErrorKind::NotServing, why.to_owned()))
                 }
                 // The node may only be catching up.
-                None => Step::Delayed(pending, unreachable()),
+                None => NextRequest::Delayed(pending, unreachable()),
             },
         }
     }
 
     /// Lets a large request wait for earlier ones of other clients, until its deadline.
-    fn await_room(&mut self, net: &mut Net, pending: PendingRequest) -> Step {
+    fn await_room(&mut self, net: &mut Net, pending: PendingRequest) -> NextRequest {
         if net.now < pending.deadline {
             net.watch(pending.ticket.connection, pending.deadline);
-            return Step::Waits(pending);
+            return NextRequest::Waits(pending);
         }
 
         let busy = Reply::Error(ErrorKind::Busy, TOO_MANY_PENDING.to_owned());
         self.cut_off(Scope::All, &pending, &busy);
-        Step::Fails(pending, busy)
+        NextRequest::Fails(pending, busy)
     }
 
     /// Sends a request to its shard, unless it has to wait or fail.
@@ -517,12 +530,12 @@ impl Connection {
         pending: PendingRequest,
         shard: ShardId,
         target: Target,
-    ) -> Step {
+    ) -> NextRequest {
         // This node knows only whether its own shard has a leader. Another shard counts as having
         // one; if it is down, the request fails below.
         let has_leader = shard != net.own.id || net.own.has_path;
         if let Some(error) = self.refusal_of(&pending, Some(shard), has_leader) {
-            return Step::Fails(pending, error);
+            return NextRequest::Fails(pending, error);
         }
 
         let is_down = net.is_down(shard);
@@ -534,21 +547,21 @@ impl Connection {
             let used_bytes = if is_large { ledger.bytes } else { ledger.small_bytes() };
             let may_wait = is_reachable || (!is_down && used_bytes < ledger.limit_bytes / 2);
             if may_wait && net.now < pending.deadline {
-                return Step::Delayed(pending, unreachable());
+                return NextRequest::Delayed(pending, unreachable());
             }
             self.cut_off(Scope::Shard(shard), &pending, &unreachable());
-            return Step::Fails(pending, unreachable());
+            return NextRequest::Fails(pending, unreachable());
         }
 
         let queue = match target {
-            Target::Slot(_) => Queue::Slots { moved_at: net.shard_state().map.moved_at },
-            Target::Shard(shard) => Queue::Shard(shard),
+            Target::Slot(_) => RequestClass::Slots { moved_at: net.shard_state().map.moved_at },
+            Target::Shard(shard) => RequestClass::Shard(shard),
         };
         // Only requests of the same queue may be in flight together. A blocking command goes alone,
         // because a refused request before it is repeated only when nothing is in flight.
         let block = self.block_of(pending.ticket);
         if !self.sent.is_empty() && (self.queue != Some(queue) || block.is_some()) {
-            return Step::Waits(pending);
+            return NextRequest::Waits(pending);
         }
 
         let shortened = block.and_then(|block| block.with_time_left(&pending, net.now));
@@ -556,6 +569,6 @@ impl Connection {
         let ticket = net.send(pending.ticket.connection, shard, request, pending.claim.clone());
         self.add_in_flight(ticket.number, shard, target, pending);
         self.queue = Some(queue);
-        Step::Started
+        NextRequest::Started
     }
 }

@@ -5,7 +5,7 @@ use crate::request::shards::UNREACHABLE;
 use crate::request::{ErrorKind, Reply};
 
 /// A result, or the reply that says why there is none.
-pub type Outcome<T = Reply> = Result<T, Reply>;
+pub type ShardResult<T = Reply> = Result<T, Reply>;
 
 /// The error for a request that had no effect, because no node of its shard serves.
 pub fn unreachable() -> Reply {
@@ -55,7 +55,7 @@ pub fn is_undecided(reply: &Reply) -> bool {
 }
 
 /// Whether a write may have had an effect.
-pub fn may_have_run<T>(outcome: &Outcome<T>) -> bool {
+pub fn may_have_run<T>(outcome: &ShardResult<T>) -> bool {
     matches!(outcome, Ok(_) | Err(Reply::Error(ErrorKind::Unknown, _)))
 }
 

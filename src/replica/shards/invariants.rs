@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::connection::{Connection, Progress, Queue};
+use super::connection::{RequestClass, RequestProgress, ShardedConnection};
 use super::link::Link;
 use super::net::Net;
 use super::task::Target;
@@ -27,7 +27,7 @@ pub fn scan(shards: &Shards) -> usize {
     shards.connections.len() + requests
 }
 
-fn check_sent(id: u64, connection: &Connection) {
+fn check_sent(id: u64, connection: &ShardedConnection) {
     let sent = connection.sent();
 
     // A reply finds its request by a binary search.
@@ -38,14 +38,15 @@ fn check_sent(id: u64, connection: &Connection) {
 
     // Refused requests are repeated when this count reaches zero. Any earlier, they could take
     // effect out of order, and any later, they would never be repeated.
-    let in_flight = sent.iter().filter(|sent| matches!(sent.progress, Progress::InFlight(_)));
+    let in_flight =
+        sent.iter().filter(|sent| matches!(sent.progress, RequestProgress::InFlight(_)));
     let count = in_flight.count();
     assert_eq!(connection.in_flight(), count, "connection {id} miscounts its requests in flight");
     assert!(count > 0 || sent.is_empty(), "connection {id} hasn't repeated its refused requests");
 }
 
 /// Nothing orders requests in different shards, so only those that need no order go together.
-fn check_order(id: u64, connection: &Connection) {
+fn check_order(id: u64, connection: &ShardedConnection) {
     assert!(
         !connection.has_task() || connection.sent().is_empty(),
         "connection {id} has a task beside requests in flight"
@@ -54,8 +55,8 @@ fn check_order(id: u64, connection: &Connection) {
     let Some(queue) = connection.queue() else { return };
     for sent in connection.sent() {
         let belongs = match (queue, sent.target) {
-            (Queue::Slots { .. }, Target::Slot(_)) => true,
-            (Queue::Shard(shard), Target::Shard(target)) => shard == target,
+            (RequestClass::Slots { .. }, Target::Slot(_)) => true,
+            (RequestClass::Shard(shard), Target::Shard(target)) => shard == target,
             _ => false,
         };
         assert!(belongs, "connection {id} has sent a request for {:?} in {queue:?}", sent.target);
@@ -64,7 +65,7 @@ fn check_order(id: u64, connection: &Connection) {
 
 /// A connection proceeds only when it is woken, and only then are its deadlines checked. `timed`
 /// has the connections with a timer.
-fn check_wake_up(id: u64, connection: &Connection, net: &Net, timed: &BTreeSet<u64>) {
+fn check_wake_up(id: u64, connection: &ShardedConnection, net: &Net, timed: &BTreeSet<u64>) {
     if connection.is_idle() {
         // No further input would remove it.
         assert!(!connection.is_closed, "the closed connection {id} isn't forgotten");
@@ -94,7 +95,8 @@ fn check_link(link: &Link) {
 
 /// Returns the number of requests that the ledger covers.
 fn check_ledger(shards: &Shards, net: &Net) -> usize {
-    let requests = Vec::from_iter(shards.connections.values().flat_map(Connection::requests));
+    let requests =
+        Vec::from_iter(shards.connections.values().flat_map(ShardedConnection::requests));
 
     // With too high a sum, this layer would refuse requests, and its node could never drain.
     let bytes: usize = requests.iter().map(|pending| pending.request.size_bytes()).sum();

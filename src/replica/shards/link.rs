@@ -8,9 +8,9 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use super::dedup_tables::DedupTables;
-use super::errors::{Outcome, interrupted, is_undecided, refused, unknown};
+use super::errors::{ShardResult, interrupted, is_undecided, refused, unknown};
 use super::pulse::{Beat, Pulse};
-use crate::acl::{Calls, Claim};
+use crate::acl::{AuthContext, Calls};
 use crate::raft::Time;
 use crate::replica::group::requests::pending::{batch_of, is_retryable};
 use crate::replica::group::{Ticket, Tunnel, TunnelEnd};
@@ -175,7 +175,7 @@ impl Link {
         &mut self,
         ticket: Ticket,
         mut request: Request,
-        mut claim: Claim,
+        mut claim: AuthContext,
         format: Format,
         out: &mut Traffic,
     ) {
@@ -210,7 +210,7 @@ impl Link {
 
     /// Whether a request is a write of a client that a table can cover in a shard of this format. A
     /// blocking pop makes several attempts, so one id wouldn't do.
-    pub fn needs_table(&self, request: &Request, claim: &Claim, format: Format) -> bool {
+    pub fn needs_table(&self, request: &Request, claim: &AuthContext, format: Format) -> bool {
         let Request::Run { batch, session, .. } = request else { return false };
         let is_supported = match session {
             // The shard may have been restored by an older version since it has reported its format.
@@ -229,8 +229,8 @@ impl Link {
     fn enter_in_table(
         &mut self,
         session: &mut Option<SessionStamp>,
-        claim: &mut Claim,
-    ) -> Outcome<Loss> {
+        claim: &mut AuthContext,
+    ) -> ShardResult<Loss> {
         let Some((write_id, stamp)) = self.dedup_tables.issue() else {
             return Err(self.dedup_tables.refusal.clone().unwrap_or_else(interrupted));
         };

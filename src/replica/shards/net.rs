@@ -15,7 +15,7 @@ use super::health::Probes;
 use super::link::{Link, Traffic};
 use super::pulse::Pulse;
 use super::script_sources::may_publish;
-use crate::acl::{Calls, Claim};
+use crate::acl::{AuthContext, Calls};
 use crate::raft::Time;
 use crate::replica::group::requests::pending::is_logged_write;
 use crate::replica::group::{Group, Input, SharedPush, Ticket, Tunnel};
@@ -266,7 +266,7 @@ impl Net {
 
     /// Whether a write has to wait for a deduplication table. If it were sent without one, nothing
     /// could settle its outcome after its tunnel has broken.
-    pub fn awaits_write_id(&self, shard: ShardId, request: &Request, claim: &Claim) -> bool {
+    pub fn awaits_write_id(&self, shard: ShardId, request: &Request, claim: &AuthContext) -> bool {
         let Some(link) = self.links.get(&shard) else { return false };
         if !self.keeps_dedup_tables || !link.dedup_tables.awaits_renewal() {
             return false;
@@ -282,7 +282,7 @@ impl Net {
         connection_id: u64,
         to: ShardId,
         request: Request,
-        claim: Claim,
+        claim: AuthContext,
     ) -> Ticket {
         let ticket = Ticket { connection: connection_id, number: self.next_number() };
         if is_logged_write(&request) && claim.calls != Calls::Exempt {
@@ -424,7 +424,7 @@ mod tests {
     }
 
     fn waits(net: &Net, request: &Request) -> bool {
-        net.awaits_write_id(SHARD, request, &Claim::default())
+        net.awaits_write_id(SHARD, request, &AuthContext::default())
     }
 
     #[test]
@@ -449,7 +449,7 @@ mod tests {
         net.link_mut(SHARD).unwrap().dedup_tables.refusal = Some(full.clone());
 
         assert!(!waits(&net, &write()));
-        let ticket = net.send(1, SHARD, write(), Claim::default());
+        let ticket = net.send(1, SHARD, write(), AuthContext::default());
         assert_eq!(net.traffic.replies, [(ticket, full)]);
     }
 }

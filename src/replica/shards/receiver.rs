@@ -27,7 +27,7 @@ struct SendingNode {
 
 /// The sending node's remote connection that a local connection represents.
 #[derive(Debug, Clone, Copy)]
-struct Origin {
+struct RemoteOrigin {
     tunnel: u64,
     remote_id: u64,
 }
@@ -42,7 +42,7 @@ pub struct ReceivingNode {
     /// The sending nodes, by the numbers of their tunnels.
     senders: BTreeMap<u64, SendingNode>,
     /// The origin of each connection.
-    origins: BTreeMap<u64, Origin>,
+    origins: BTreeMap<u64, RemoteOrigin>,
     /// The size of the messages for each connection since the last call of [`Self::check_tunnels`].
     pushed_bytes: BTreeMap<u64, usize>,
 }
@@ -76,7 +76,7 @@ impl ReceivingNode {
             Tunnel::Request(Ticket { connection: remote_id, number }, request, claim) => {
                 let new_id = net.next_number();
                 let connection = *sender.connections.entry(remote_id).or_insert(new_id);
-                self.origins.insert(connection, Origin { tunnel, remote_id });
+                self.origins.insert(connection, RemoteOrigin { tunnel, remote_id });
                 let ticket = Ticket { connection, number };
                 net.local.push(Input::Request { ticket, request, claim });
                 // The sending node sent this before it learned that it has to leave. The request is
@@ -172,7 +172,7 @@ impl ReceivingNode {
     /// Sends a reply to the node that sent its request, or returns it if the request didn't come
     /// through a tunnel.
     pub fn reply(&self, net: &mut Net, ticket: Ticket, reply: Reply) -> Option<Reply> {
-        let Some(&Origin { tunnel, remote_id }) = self.origins.get(&ticket.connection) else {
+        let Some(&RemoteOrigin { tunnel, remote_id }) = self.origins.get(&ticket.connection) else {
             return Some(reply);
         };
         let ticket = Ticket { connection: remote_id, ..ticket };
@@ -187,7 +187,7 @@ impl ReceivingNode {
     /// requests proceed at once, or one slow client would cut all others of that node off from this
     /// shard.
     pub fn pause(&mut self, net: &mut Net, ticket: Ticket) -> bool {
-        let Some(&Origin { tunnel, remote_id }) = self.origins.get(&ticket.connection) else {
+        let Some(&RemoteOrigin { tunnel, remote_id }) = self.origins.get(&ticket.connection) else {
             return false;
         };
         match self.senders.get_mut(&tunnel) {
@@ -206,7 +206,7 @@ impl ReceivingNode {
     pub fn push(&mut self, net: &mut Net, push: &SharedPush) {
         let mut receivers = BTreeMap::<u64, Vec<u64>>::new();
         for connection in push.to.iter() {
-            let Some(&Origin { tunnel, remote_id }) = self.origins.get(connection) else {
+            let Some(&RemoteOrigin { tunnel, remote_id }) = self.origins.get(connection) else {
                 continue;
             };
 
@@ -228,7 +228,7 @@ impl ReceivingNode {
 
     /// Tells a sending node that the router has closed one of its connections.
     pub fn close(&self, net: &mut Net, connection: u64) {
-        if let Some(&Origin { tunnel, remote_id }) = self.origins.get(&connection) {
+        if let Some(&RemoteOrigin { tunnel, remote_id }) = self.origins.get(&connection) {
             net.traffic.events.push((tunnel, Tunnel::End(remote_id)));
         }
     }
@@ -239,7 +239,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::acl::Claim;
+    use crate::acl::AuthContext;
     use crate::request::shards::{Node, Shard, ShardState};
     use crate::request::{Command, Key, Request};
 
@@ -255,7 +255,11 @@ mod tests {
         let ticket = Ticket { connection: 7, number: 0 };
         receiver.on_tunnel(&mut net, 1, Tunnel::Open(0, String::new()));
         receiver.on_tunnel(&mut net, 1, Tunnel::Reads(reads));
-        receiver.on_tunnel(&mut net, 1, Tunnel::Request(ticket, Request::Ping, Claim::default()));
+        receiver.on_tunnel(
+            &mut net,
+            1,
+            Tunnel::Request(ticket, Request::Ping, AuthContext::default()),
+        );
         let Some(Input::Request { ticket, .. }) = net.local.pop() else { panic!("no request") };
         (receiver, net, ticket)
     }
@@ -319,7 +323,7 @@ mod tests {
             sender.now = Time::from_millis(millis);
             of_receiver.now = sender.now;
             if receiver.serves && sender.can_send(SHARD, &request) {
-                sender.send(1, SHARD, request.clone(), Claim::default());
+                sender.send(1, SHARD, request.clone(), AuthContext::default());
                 receiver.serves = false;
             }
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::compound::{common, import, preparations, split, subscriptions, whole};
-use super::errors::{Outcome, refused, unreachable, withheld};
+use super::errors::{ShardResult, refused, unreachable, withheld};
 use super::messages::{awaits_subscription, shard_to_await};
 use super::net::Net;
 use super::task::{Target, Task, TaskContext, run_call};
-use crate::acl::{Calls, Claim};
+use crate::acl::{AuthContext, Calls};
 use crate::commands;
 use crate::fsm::entries::import_step::step_of;
 use crate::fsm::sharding::moves::slot_at;
@@ -55,7 +55,7 @@ pub enum Way {
     /// It goes to this shard, which is where its target is now.
     To(ShardId, Target),
     /// It needs a task, which this function starts.
-    Task(Box<dyn FnOnce(TaskContext) -> Task<Outcome<Finish>>>),
+    Task(Box<dyn FnOnce(TaskContext) -> Task<ShardResult<Finish>>>),
     /// It has to wait for the end of a move.
     Held,
     /// Its slot is in a move that waits for a shard which is down.
@@ -73,12 +73,12 @@ impl Way {
         Self::To(shard, Target::Shard(shard))
     }
 
-    fn task(work: impl AsyncFnOnce(&TaskContext) -> Outcome<Finish> + 'static) -> Self {
+    fn task(work: impl AsyncFnOnce(&TaskContext) -> ShardResult<Finish> + 'static) -> Self {
         Self::Task(Box::new(|cx| Box::pin(async move { work(&cx).await })))
     }
 
     /// The way of a task that makes the reply.
-    fn reply_by(work: impl AsyncFnOnce(&TaskContext) -> Outcome + 'static) -> Self {
+    fn reply_by(work: impl AsyncFnOnce(&TaskContext) -> ShardResult + 'static) -> Self {
         Self::task(async |cx| work(cx).await.map(Finish::Reply))
     }
 }
@@ -124,7 +124,12 @@ impl Client {
     }
 
     /// Whether a batch only counts the keys of this shard, as INFO and `/ready` do.
-    fn counts_own_keys(&self, batch: &Batch, consistency: Consistency, claim: &Claim) -> bool {
+    fn counts_own_keys(
+        &self,
+        batch: &Batch,
+        consistency: Consistency,
+        claim: &AuthContext,
+    ) -> bool {
         let counts = |command: &Command| {
             matches!(command, Command::Count { .. } | Command::CountExpiring { .. })
         };
@@ -331,7 +336,13 @@ impl Client {
     }
 
     /// The way of a batch that needs more than one slot.
-    fn way_of_several(&self, net: &Net, request: &Request, batch: &Batch, claim: &Claim) -> Way {
+    fn way_of_several(
+        &self,
+        net: &Net,
+        request: &Request,
+        batch: &Batch,
+        claim: &AuthContext,
+    ) -> Way {
         let cross_slot = Way::Refused(refused(CROSSSLOT));
         if !batch.guards.is_empty() {
             return cross_slot;
@@ -383,7 +394,7 @@ impl Client {
 
 /// The route in the row of the one command of Redis that a client has called. A transaction, and a
 /// request of another protocol, go by their keys.
-fn route_of(claim: &Claim) -> Route {
+fn route_of(claim: &AuthContext) -> Route {
     let Calls::One(command) = claim.calls else { return Route::ByKeys };
     commands::facts_of(command).map_or(Route::ByKeys, |facts| facts.route)
 }

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::errors::{Outcome, is_elsewhere, is_interrupted, is_unserved, unknown, unreachable};
+use super::errors::{ShardResult, is_elsewhere, is_interrupted, is_unserved, unknown, unreachable};
 use super::net::{Look, Net, RETRY_AFTER};
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::raft::Time;
 use crate::replica::group::Group;
 use crate::request::shards::{ShardId, ShardState, Stage, elsewhere, result_of};
@@ -56,7 +56,7 @@ pub fn run_call(call: Call) -> Request {
     Request::run(Command::Call(call))
 }
 
-pub fn answers_of(reply: Reply) -> Outcome<Vec<Answer>> {
+pub fn answers_of(reply: Reply) -> ShardResult<Vec<Answer>> {
     if let Reply::Answers(answers) = reply { Ok(answers) } else { Err(reply) }
 }
 
@@ -76,7 +76,7 @@ pub struct TaskContext {
     pub connection_id: u64,
     pub principal: Principal,
     /// The permissions with which it sends requests.
-    pub claim: Claim,
+    pub claim: AuthContext,
     /// The time after which no request is sent. `None` gives each request its own timeout.
     pub deadline: Option<Time>,
 }
@@ -123,7 +123,7 @@ impl TaskContext {
 
     /// Returns a context for this task with the permissions of a node.
     pub fn as_node(&self) -> Self {
-        Self { claim: Claim::OF_NODE, ..self.clone() }
+        Self { claim: AuthContext::OF_NODE, ..self.clone() }
     }
 
     /// Returns a context for this task that sends requests only for this long.
@@ -162,7 +162,7 @@ impl TaskContext {
     }
 
     /// Pauses before another attempt, or fails with this error if it is too late for one.
-    pub async fn retry(&self, end: Time, error: Reply) -> Outcome<()> {
+    pub async fn retry(&self, end: Time, error: Reply) -> ShardResult<()> {
         self.sleep(RETRY_AFTER).await;
         if self.now() < end { Ok(()) } else { Err(error) }
     }
@@ -177,7 +177,7 @@ impl TaskContext {
     }
 
     /// Waits until this node has applied everything that its shard has committed so far.
-    pub async fn catch_up(&self) -> Outcome<()> {
+    pub async fn catch_up(&self) -> ShardResult<()> {
         let connection_id = self.connection_id;
         let end = self.deadline();
         self.as_node().send(self.own(), run_all(Vec::new())).await?;
@@ -190,7 +190,7 @@ impl TaskContext {
     }
 
     /// Checks the limits and the permissions for a whole batch, before parts of it take effect.
-    pub async fn checked(&self, batch: Batch) -> Outcome<Batch> {
+    pub async fn checked(&self, batch: Batch) -> ShardResult<Batch> {
         let claim = self.claim.clone();
         let check = move |group: &Group| {
             group.fsm().check(&batch).map_err(|reason| Reply::Error(ErrorKind::Invalid, reason))?;
@@ -201,7 +201,7 @@ impl TaskContext {
     }
 
     /// Waits until a request can be sent to a shard.
-    pub async fn reach(&self, to: ShardId, request: &Request, end: Time) -> Outcome<()> {
+    pub async fn reach(&self, to: ShardId, request: &Request, end: Time) -> ShardResult<()> {
         let find = |net: &mut Net| {
             if self.principal == Principal::Client && net.is_down(to) {
                 return Some(Err(unreachable()));
@@ -214,7 +214,7 @@ impl TaskContext {
     }
 
     /// Sends a request to a shard, and again while it has no effect there for lack of a leader.
-    pub async fn send(&self, to: ShardId, request: impl Into<Request>) -> Outcome {
+    pub async fn send(&self, to: ShardId, request: impl Into<Request>) -> ShardResult {
         let request = request.into();
         let first_end = self.deadline();
         let mut end = first_end;
@@ -246,7 +246,7 @@ impl TaskContext {
     }
 
     /// Gives an order as a node, and returns its result.
-    pub async fn order<T: Wire>(&self, to: ShardId, order: impl Into<Request>) -> Outcome<T> {
+    pub async fn order<T: Wire>(&self, to: ShardId, order: impl Into<Request>) -> ShardResult<T> {
         let reply = self.as_node().send(to, order).await?;
         result_of(&answers_of(reply)?).ok_or_else(unknown)
     }
@@ -255,8 +255,8 @@ impl TaskContext {
     pub async fn at<T>(
         &self,
         target: Target,
-        attempt: impl AsyncFn(ShardId) -> Outcome<T>,
-    ) -> Outcome<T> {
+        attempt: impl AsyncFn(ShardId) -> ShardResult<T>,
+    ) -> ShardResult<T> {
         let end = self.deadline();
         loop {
             let find = |net: &mut Net| match target {

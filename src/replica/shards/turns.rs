@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::connection::Connection;
+use super::connection::ShardedConnection;
 use super::duties::Duties;
 use super::errors::unreachable;
 use super::ledger::Ledger;
@@ -13,11 +13,11 @@ use super::net::{Net, Paused};
 use super::orders::facts;
 use super::receiver::ReceivingNode;
 use super::warnings;
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::raft::NodeId;
 use crate::replica::group::requests::pending::PendingRequest;
 use crate::replica::group::{
-    ClientBuffers, Counts, Effects, Group, Input, Now, SharedPush, Source, Ticket, TunnelEnd,
+    ClientBuffers, Counts, Effects, Group, Input, Now, RequestSource, SharedPush, Ticket, TunnelEnd,
 };
 use crate::request::call::pubsub::changes_of;
 use crate::request::client_list::ClientList;
@@ -50,7 +50,7 @@ pub struct Shards {
     pub(super) net: Rc<RefCell<Net>>,
     receiver: ReceivingNode,
     duties: Duties,
-    pub(super) connections: BTreeMap<u64, Connection>,
+    pub(super) connections: BTreeMap<u64, ShardedConnection>,
     pub(super) ledger: Ledger,
     /// The other shards whose keyspace notifications the subscribers of this node get.
     notifiers: BTreeSet<ShardId>,
@@ -226,7 +226,7 @@ impl Shards {
 
     /// Takes over a blocking command of the router, unless it has come through this layer.
     pub fn adopt(&mut self, pending: PendingRequest) {
-        if pending.ticket.source() != Source::Client {
+        if pending.ticket.source() != RequestSource::Client {
             return;
         }
         let connection = self.connections.entry(pending.ticket.connection).or_default();
@@ -250,7 +250,7 @@ impl Shards {
     /// Whether the requests of a connection pass this layer.
     #[inline]
     fn is_routed(&self, id: u64) -> bool {
-        if !self.has_routed || Source::of(id) != Source::Client {
+        if !self.has_routed || RequestSource::of(id) != RequestSource::Client {
             return false;
         }
         self.routes || self.connections.get(&id).is_some_and(|connection| connection.is_routed)
@@ -322,7 +322,7 @@ impl Shards {
         }
     }
 
-    fn take_request(&mut self, ticket: Ticket, request: Request, claim: Claim) {
+    fn take_request(&mut self, ticket: Ticket, request: Request, claim: AuthContext) {
         // UNSUBSCRIBE never fails, and the operator's requests have to work under any load.
         let may_be_refused =
             matches!(request, Request::Run { .. }) && changes_of(&request).is_none();
@@ -413,9 +413,14 @@ impl Shards {
     fn deliver_pushes(&mut self) {
         let net = &mut *self.net.borrow_mut();
         for mut push in std::mem::take(&mut net.pushes) {
-            if push.to.iter().any(|&connection| Source::of(connection) == Source::Shard) {
+            if push
+                .to
+                .iter()
+                .any(|&connection| RequestSource::of(connection) == RequestSource::Shard)
+            {
                 self.receiver.push(net, &push);
-                let is_own = |&connection: &u64| Source::of(connection) == Source::Client;
+                let is_own =
+                    |&connection: &u64| RequestSource::of(connection) == RequestSource::Client;
                 push.to = push.to.iter().copied().filter(is_own).collect();
             }
 
@@ -536,7 +541,7 @@ impl Shards {
         net.traffic.replies.append(&mut effects.replies);
 
         for connection in effects.closed.drain(..) {
-            if Source::of(connection) == Source::Shard {
+            if RequestSource::of(connection) == RequestSource::Shard {
                 self.receiver.close(net, connection);
             } else {
                 net.disconnect(connection);

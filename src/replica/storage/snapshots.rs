@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::fsm::snapshot::Check;
 use crate::fsm::{Fsm, Limits, Restore};
 use crate::raft::{ClusterId, EntryId, Index, NodeId};
-use crate::replica::group::{SnapshotInfo, SnapshotJob, SnapshotReport, Verdict};
+use crate::replica::group::{FileIntegrity, SnapshotInfo, SnapshotJob, SnapshotReport};
 use crate::wal::snapshot_file::{self, BLOCK_LIMIT_BYTES};
 use crate::wal::{
     Disk, DiskFile, Identity, Result, SnapshotReader, SnapshotReceiver, SnapshotWriter, WalError,
@@ -108,7 +108,7 @@ fn checked_chunk<F: DiskFile>(
 }
 
 /// Passes a report on to the group.
-type Report<'a> = dyn FnMut(SnapshotReport) + 'a;
+type Reporter<'a> = dyn FnMut(SnapshotReport) + 'a;
 
 /// A snapshot that is being sent. All nodes that receive it share one open file.
 struct Outgoing<F> {
@@ -170,7 +170,7 @@ impl<D: Disk> SnapshotWorker<D> {
 
     /// Does one job, and reports the result. After an error that is returned, the disk can't be
     /// trusted, and the process has to exit.
-    pub fn run_job(&mut self, job: SnapshotJob, report: &mut Report) -> Result<()> {
+    pub fn run_job(&mut self, job: SnapshotJob, report: &mut Reporter) -> Result<()> {
         match job {
             SnapshotJob::Begin { meta, head } => {
                 let format = head.format;
@@ -232,7 +232,11 @@ impl<D: Disk> SnapshotWorker<D> {
 
     /// Gives up the snapshot that is being written if the disk is full. Passes on all other errors,
     /// which are fatal.
-    fn give_up_if_full<T>(&mut self, result: Result<T>, report: &mut Report) -> Result<Option<T>> {
+    fn give_up_if_full<T>(
+        &mut self,
+        result: Result<T>,
+        report: &mut Reporter,
+    ) -> Result<Option<T>> {
         match result {
             Ok(value) => Ok(Some(value)),
             Err(WalError::Full { file }) => {
@@ -248,7 +252,7 @@ impl<D: Disk> SnapshotWorker<D> {
         }
     }
 
-    fn write(&mut self, block: &[u8], report: &mut Report) -> Result<()> {
+    fn write(&mut self, block: &[u8], report: &mut Reporter) -> Result<()> {
         debug_assert!(block.len() <= BLOCK_LIMIT_BYTES, "a piece fits into a block");
         if let Some(writer) = &mut self.writing {
             let written = writer.write_block(block);
@@ -266,7 +270,7 @@ impl<D: Disk> SnapshotWorker<D> {
         }
     }
 
-    fn finish(&mut self, durable: Index, report: &mut Report) -> Result<()> {
+    fn finish(&mut self, durable: Index, report: &mut Reporter) -> Result<()> {
         let Some(writer) = &mut self.writing else { return Ok(()) };
         let is_intact = self.check.take().is_some_and(|check| check.finish().is_ok());
         if !is_intact {
@@ -309,7 +313,7 @@ impl<D: Disk> SnapshotWorker<D> {
     fn verify(&mut self, last: EntryId) -> SnapshotReport {
         let verdict = match self.verify_part(last) {
             Ok(true) => return SnapshotReport::Verifying(last),
-            Ok(false) => Verdict::Intact,
+            Ok(false) => FileIntegrity::Intact,
             Err(error) => {
                 let cause = error.without_rebuild_advice();
                 log::error!(
@@ -317,9 +321,9 @@ impl<D: Disk> SnapshotWorker<D> {
                      {cause}; check the disk"
                 );
                 if matches!(error, WalError::Io { .. }) {
-                    Verdict::Unknown
+                    FileIntegrity::Unknown
                 } else {
-                    Verdict::Damaged
+                    FileIntegrity::Damaged
                 }
             }
         };

@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use parking_lot::Mutex;
 
-use super::node_view::View;
+use super::node_view::NodeView;
 use crate::replica::group::Input;
 use crate::server::frontend::{Output, Wake};
 use crate::server::queues::bell::Bell;
@@ -74,7 +74,7 @@ struct Signals {
 
 /// What the ordering thread and all I/O threads have access to.
 pub struct Exchange {
-    pub view: View,
+    pub view: NodeView,
     /// Set after the first turn. Before that, a front end doesn't know the users, and would serve
     /// clients without their password.
     pub has_begun: OnceLock<()>,
@@ -92,7 +92,7 @@ impl Exchange {
         let by_thread = wakes.iter().map(|_| Mailbox::default()).collect();
         let signals = wakes.into_iter().map(|wake| Signals { wake, has_notices: false.into() });
         Self {
-            view: View::default(),
+            view: NodeView::default(),
             has_begun: OnceLock::new(),
             mailboxes: Mutex::new(Mailboxes { by_thread, ..Mailboxes::default() }),
             signals: signals.collect(),

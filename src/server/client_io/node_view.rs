@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::os;
 use crate::protocol::node_context::ProcessUsage;
 use crate::replica::group::{Counts, ReadPermit};
@@ -19,7 +19,7 @@ use crate::server::system::{logging, memory, platform};
 use crate::types::hidden::sources::ScriptSources;
 use crate::util::format::Format;
 
-/// The greatest age of a [`View`], unless the event loop is held up.
+/// The greatest age of a [`NodeView`], unless the event loop is held up.
 const VIEW_AGE: Duration = Duration::from_millis(50);
 
 /// A front end on the thread of the router can read the data between two turns.
@@ -69,7 +69,7 @@ impl Host for Router {
         permit: &mut ReadPermit,
         id: u64,
         request: &Request,
-        claim: &Claim,
+        claim: &AuthContext,
     ) -> Option<Reply> {
         self.try_serve_read(permit, id, request, claim, platform::now)
     }
@@ -84,16 +84,16 @@ impl Host for Router {
 }
 
 /// The state of the router, for front ends on other threads.
-pub struct View {
-    state: Mutex<State>,
+pub struct NodeView {
+    state: Mutex<NodeViewState>,
     /// Every request needs these two, so they have to be read without a lock.
     usable_format: AtomicU8,
     has_shards: AtomicBool,
 }
 
-/// The contents of a [`View`].
+/// The contents of a [`NodeView`].
 #[derive(Default)]
-pub struct State {
+pub struct NodeViewState {
     pub counts: Counts,
     pub memory: MemoryLimit,
     pub availability: Availability,
@@ -104,16 +104,17 @@ pub struct State {
     checked_at: Option<Instant>,
 }
 
-impl Default for View {
+impl Default for NodeView {
     fn default() -> Self {
-        let state = State { availability: Availability::Loading, ..State::default() };
+        let state =
+            NodeViewState { availability: Availability::Loading, ..NodeViewState::default() };
         let usable_format = AtomicU8::new(state.counts.usable_format.0);
         Self { state: Mutex::new(state), usable_format, has_shards: AtomicBool::new(false) }
     }
 }
 
-impl View {
-    pub fn state(&self) -> MutexGuard<'_, State> {
+impl NodeView {
+    pub fn state(&self) -> MutexGuard<'_, NodeViewState> {
         self.state.lock()
     }
 

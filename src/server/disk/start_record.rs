@@ -22,7 +22,7 @@ use tokio::sync::Mutex;
 use tokio::task::{spawn_blocking, spawn_local};
 
 use super::{set_aside, small_file};
-use crate::acl::requirepass::{MAX_OTHERS, Record, SaltedPassword};
+use crate::acl::requirepass::{MAX_OTHERS, SaltedPassword, SeenPasswords};
 use crate::request::security::PasswordHash;
 use crate::util::encoding::{Malformed, Reader, Wire};
 
@@ -36,7 +36,7 @@ const OTHERS_NAME: &str = "redis-passwords";
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StartRecord {
     pub node: u128,
-    pub passwords: Record,
+    pub passwords: SeenPasswords,
     /// The `dbfilename` of the first start.
     pub instance_name: String,
     /// The checksums of Redis' files at that start, or at the last import.
@@ -44,7 +44,7 @@ pub struct StartRecord {
 }
 
 /// Returns the recorded passwords of a data directory, or else those that a rebuild has set aside.
-pub fn passwords_in(dir: &Path) -> Record {
+pub fn passwords_in(dir: &Path) -> SeenPasswords {
     let of_old_copy = || StartRecord::load(&set_aside::newest_with(dir, NAME)?);
     StartRecord::load(dir).or_else(of_old_copy).unwrap_or_default().passwords
 }
@@ -64,7 +64,7 @@ impl StartRecord {
 
     /// The other passwords come first, so that no record of a rebuilt node is found without them.
     pub fn save(&self, dir: &Path) -> io::Result<()> {
-        let Record { cluster, others, .. } = &self.passwords;
+        let SeenPasswords { cluster, others, .. } = &self.passwords;
         if !others.is_empty() || dir.join(OTHERS_NAME).exists() {
             let others = Vec::from_iter(others.iter().map(|&password| Stored(Some(password))));
             save(dir, OTHERS_NAME, &(*cluster, others))?;
@@ -110,7 +110,7 @@ impl Wire for StartRecord {
         let (node, cluster) = Wire::decode(reader)?;
         let (Stored(own), Stored(_)) = Wire::decode(reader)?;
         let (instance_name, file_checksums) = Wire::decode(reader)?;
-        let passwords = Record { cluster, own, others: Vec::new() };
+        let passwords = SeenPasswords { cluster, own, others: Vec::new() };
         Ok(Self { node, passwords, instance_name, file_checksums })
     }
 }
@@ -224,7 +224,7 @@ mod tests {
     fn a_record_is_read_back_without_the_plain_hash_and_is_ignored_if_any_byte_is_damaged() {
         let dir = tempfile::tempdir().unwrap();
         let hash = PasswordHash::of(b"secret");
-        let passwords = Record {
+        let passwords = SeenPasswords {
             cluster: 2,
             own: Some(SaltedPassword::new(hash, 3)),
             others: vec![SaltedPassword::new(hash, 4)],

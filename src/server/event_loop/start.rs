@@ -95,7 +95,7 @@ impl EventLoop {
 
         let reports = Reports::new(bell.clone());
         let journal = Journal::new(unjoined, reports.clone(), shared.durations.sync.clone());
-        let parts = Parts::new(settings, &group, journal, beginning);
+        let parts = NodeParts::new(settings, &group, journal, beginning);
 
         let remembered = keys.addresses.clone();
         let sockets = Sockets::new(front_ends.sockets().registry()?);
@@ -151,14 +151,14 @@ impl EventLoop {
 }
 
 /// The parts that both the peers and the tasks of the lifecycle refer to.
-struct Parts<'a> {
+struct NodeParts<'a> {
     settings: &'a Settings,
     view: Rc<GroupView>,
     journal: Rc<Journal>,
     lifecycle: Rc<Handle>,
 }
 
-impl<'a> Parts<'a> {
+impl<'a> NodeParts<'a> {
     fn new(settings: &'a Settings, group: &Group, journal: Journal, beginning: Beginning) -> Self {
         let view = Rc::new(GroupView::new(settings, group));
         let observed = Rc::clone(&view);

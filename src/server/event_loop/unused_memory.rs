@@ -75,7 +75,7 @@ pub struct UnusedMemory {
     looks_to_skip: u32,
     skipped: u32,
     defragmenter: Defragmenter,
-    attempt: Job<Outcome>,
+    attempt: Job<AttemptResult>,
 }
 
 impl UnusedMemory {
@@ -109,7 +109,7 @@ impl UnusedMemory {
                 defragmenter.run(&data_set).await;
             }
             let was_worth_it = Footprint::of(&data_set).is_notably_below(before);
-            Outcome { defragmenter, was_worth_it }
+            AttemptResult { defragmenter, was_worth_it }
         });
     }
 
@@ -155,7 +155,7 @@ impl UnusedMemory {
 }
 
 /// The result of an attempt.
-struct Outcome {
+struct AttemptResult {
     defragmenter: Defragmenter,
     /// Whether the process has become notably smaller.
     was_worth_it: bool,

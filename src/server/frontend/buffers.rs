@@ -2,7 +2,7 @@
 //!
 //! A large string or message is one piece of memory, however many clients have yet to read it. So
 //! such a *shared part* counts once for the node, for as long as any connection holds it. All other
-//! bytes count for their connection, in its [`Usage`].
+//! bytes count for their connection, in its [`BufferUsage`].
 //!
 //! A client has *stalled* if it has neither read nor sent for a second, although the node waits for
 //! that. The unread replies of such clients are counted apart, because waiting doesn't free them.
@@ -22,7 +22,7 @@ pub const SHARED_FROM_BYTES: usize = 8 << 10;
 
 /// The memory of one connection or of several, without their shared parts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct BufferUsage {
     /// The requests that the router doesn't have yet.
     pub input_bytes: usize,
     /// The unread replies of clients that haven't stalled.
@@ -31,7 +31,7 @@ pub struct Usage {
     pub stalled_bytes: usize,
 }
 
-impl Usage {
+impl BufferUsage {
     pub fn total_bytes(self) -> usize {
         self.input_bytes + self.draining_bytes + self.stalled_bytes
     }
@@ -49,7 +49,7 @@ impl Usage {
     }
 }
 
-/// A [`Usage`] that one thread stores, and that others read without a lock.
+/// A [`BufferUsage`] that one thread stores, and that others read without a lock.
 #[derive(Default)]
 pub struct PublishedUsage {
     input_bytes: AtomicUsize,
@@ -58,14 +58,14 @@ pub struct PublishedUsage {
 }
 
 impl PublishedUsage {
-    pub fn store(&self, usage: Usage) {
+    pub fn store(&self, usage: BufferUsage) {
         self.input_bytes.store(usage.input_bytes, Relaxed);
         self.draining_bytes.store(usage.draining_bytes, Relaxed);
         self.stalled_bytes.store(usage.stalled_bytes, Relaxed);
     }
 
-    pub fn load(&self) -> Usage {
-        Usage {
+    pub fn load(&self) -> BufferUsage {
+        BufferUsage {
             input_bytes: self.input_bytes.load(Relaxed),
             draining_bytes: self.draining_bytes.load(Relaxed),
             stalled_bytes: self.stalled_bytes.load(Relaxed),
@@ -83,7 +83,7 @@ pub struct SharedParts {
 impl SharedParts {
     /// Counts a part for a connection, until the returned bytes and all their clones are dropped.
     pub fn hold(self: &Arc<Self>, connection: u64, bytes: Bytes) -> Bytes {
-        self.change(|table| table.add(connection, Part::of(&bytes)));
+        self.change(|table| table.add(connection, SharedPart::of(&bytes)));
         Bytes::from_owner(Held { bytes, connection, parts: Arc::clone(self) })
     }
 
@@ -93,7 +93,7 @@ impl SharedParts {
     }
 
     /// The size of the parts. A part counts as stalled if all its clients have stalled.
-    pub fn usage(&self) -> Usage {
+    pub fn usage(&self) -> BufferUsage {
         self.published.load()
     }
 
@@ -133,18 +133,18 @@ impl AsRef<[u8]> for Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        self.parts.change(|table| table.remove(self.connection, Part::of(&self.bytes)));
+        self.parts.change(|table| table.remove(self.connection, SharedPart::of(&self.bytes)));
     }
 }
 
 /// A shared part, known by its place in memory. Nothing else can be there while it is held.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Part {
+struct SharedPart {
     address: usize,
     len: usize,
 }
 
-impl Part {
+impl SharedPart {
     fn of(bytes: &Bytes) -> Self {
         Self { address: bytes.as_ptr().addr(), len: bytes.len() }
     }
@@ -162,13 +162,13 @@ impl Holders {
         if is_stalled { &mut self.stalled } else { &mut self.reading }
     }
 
-    fn usage_of(self, part: Part) -> Usage {
+    fn usage_of(self, part: SharedPart) -> BufferUsage {
         if self.reading > 0 {
-            Usage { draining_bytes: part.len, ..Usage::default() }
+            BufferUsage { draining_bytes: part.len, ..BufferUsage::default() }
         } else if self.stalled > 0 {
-            Usage { stalled_bytes: part.len, ..Usage::default() }
+            BufferUsage { stalled_bytes: part.len, ..BufferUsage::default() }
         } else {
-            Usage::default()
+            BufferUsage::default()
         }
     }
 }
@@ -177,15 +177,15 @@ impl Holders {
 #[derive(Default)]
 struct Table {
     /// How often each connection holds each of its parts.
-    holdings: BTreeMap<(u64, Part), usize>,
-    holders: HashMap<Part, Holders, FixedState>,
+    holdings: BTreeMap<(u64, SharedPart), usize>,
+    holders: HashMap<SharedPart, Holders, FixedState>,
     /// The connections whose clients have stalled.
     stalled: BTreeSet<u64>,
-    usage: Usage,
+    usage: BufferUsage,
 }
 
 impl Table {
-    fn add(&mut self, connection: u64, part: Part) {
+    fn add(&mut self, connection: u64, part: SharedPart) {
         let count = self.holdings.entry((connection, part)).or_default();
         *count += 1;
         if *count == 1 {
@@ -194,7 +194,7 @@ impl Table {
         }
     }
 
-    fn remove(&mut self, connection: u64, part: Part) {
+    fn remove(&mut self, connection: u64, part: SharedPart) {
         let count = self.holdings.get_mut(&(connection, part)).expect("the part was added");
         *count -= 1;
         if *count == 0 {
@@ -213,7 +213,7 @@ impl Table {
             return;
         }
 
-        let own = (connection, Part::default())..(connection + 1, Part::default());
+        let own = (connection, SharedPart::default())..(connection + 1, SharedPart::default());
         let parts = Vec::from_iter(self.holdings.range(own).map(|(&(_, part), _)| part));
         for part in parts {
             self.change_holders(part, |holders| {
@@ -223,7 +223,7 @@ impl Table {
         }
     }
 
-    fn change_holders(&mut self, part: Part, change: impl FnOnce(&mut Holders)) {
+    fn change_holders(&mut self, part: SharedPart, change: impl FnOnce(&mut Holders)) {
         let holders = self.holders.entry(part).or_default();
         self.usage.remove(holders.usage_of(part));
         change(holders);

@@ -44,7 +44,7 @@ pub const BYTES_PER_COMMAND: usize = 1 << 10;
 const CLIENTS_PER_COMMAND: usize = 8;
 
 /// Everything outside a connection that the connection and its codec can use.
-pub struct Context<'a> {
+pub struct ConnectionContext<'a> {
     /// The number of the connection that is being served. The process never uses a number twice.
     pub id: u64,
     /// The last reading of the clock.
@@ -59,7 +59,7 @@ pub struct Context<'a> {
     pub host: &'a mut dyn Host,
 }
 
-impl Context<'_> {
+impl ConnectionContext<'_> {
     /// Calls `visit` for each front end, this one included, and wakes those that have work
     /// afterwards. Meanwhile, other front ends may visit this one.
     ///
@@ -190,13 +190,13 @@ impl Context<'_> {
 }
 
 /// Names the client in log lines. CLIENT LIST shows the same address and number.
-impl fmt::Display for Context<'_> {
+impl fmt::Display for ConnectionContext<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "client {} (id={})", self.common.clients[&self.id].address, self.id)
     }
 }
 
-impl NodeContext for Context<'_> {
+impl NodeContext for ConnectionContext<'_> {
     fn format(&self) -> Format {
         self.host.usable_format()
     }

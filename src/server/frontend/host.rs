@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::protocol::node_context::ProcessUsage;
 use crate::replica::group::{Counts, Input, ReadPermit};
 use crate::request::directory::Directory;
@@ -74,7 +74,7 @@ pub trait Host {
         _permit: &mut ReadPermit,
         _id: u64,
         _request: &Request,
-        _claim: &Claim,
+        _claim: &AuthContext,
     ) -> Option<Reply> {
         None
     }

@@ -90,7 +90,7 @@ use crate::replica::group::{Input, SharedPush, Ticket};
 use crate::request::Reply;
 use crate::tls::Tls;
 use client::Client;
-use context::Context;
+use context::ConnectionContext;
 use net::connection::{Connection, earlier};
 use net::encryption::{Acceptor, Encryption};
 use net::excess::ExcessClients;
@@ -320,7 +320,8 @@ impl<S: Sockets> Frontend<S> {
         let position = self.position;
         let common = shared.members[position].common.lock();
         // `id` and `now` are placeholders. Both are set before a connection is served.
-        let mut cx = Context { id: 0, now: shared.started_at, common, position, shared, host };
+        let mut cx =
+            ConnectionContext { id: 0, now: shared.started_at, common, position, shared, host };
 
         for output in outputs {
             match output {

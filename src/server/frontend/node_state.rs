@@ -15,7 +15,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 
-use super::buffers::{PublishedUsage, SharedParts, Usage};
+use super::buffers::{BufferUsage, PublishedUsage, SharedParts};
 use super::logins::failures::FailedLogins;
 use super::net::sockets::Wake;
 use super::reports::metrics::Durations;
@@ -194,8 +194,10 @@ impl Shared {
     /// Measures the buffers of all clients. Small changes don't show.
     pub fn buffers(&self) -> ClientBuffers {
         // The mail comes first. Replies that leave it meanwhile then count twice, and are never missed.
-        let mut usage =
-            Usage { draining_bytes: self.mailed_bytes.load(Acquire), ..Usage::default() };
+        let mut usage = BufferUsage {
+            draining_bytes: self.mailed_bytes.load(Acquire),
+            ..BufferUsage::default()
+        };
         usage.add(self.shared_parts.usage());
         for member in &self.members {
             usage.add(member.usage.load());

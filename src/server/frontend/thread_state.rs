@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::buffers::Usage;
+use super::buffers::BufferUsage;
 use super::client::Client;
 use super::limits::ClientLimits;
 use super::logins::gate::Logins;
@@ -38,7 +38,7 @@ pub struct Common {
     /// Work that clients may still cause before the next turn, in commands.
     pub budget: usize,
     /// The memory of all its connections.
-    pub usage: Usage,
+    pub usage: BufferUsage,
     /// Bytes of unread messages at which a subscriber is closed, if that is more than by default.
     pub raised_subscriber_limit_bytes: Option<usize>,
     /// The connection that isn't read or decoded, because the total limit on buffers is exceeded

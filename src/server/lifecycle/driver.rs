@@ -27,7 +27,7 @@ use super::{old_members, rebuild};
 use crate::raft::ClusterId;
 use crate::replica::group::{Group, Ticket};
 use crate::replica::lifecycle::decision::{Answer, Restored};
-use crate::replica::lifecycle::machine::{Action, Event};
+use crate::replica::lifecycle::machine::{Event, LifecycleAction};
 use crate::replica::storage::backup::SEED;
 use crate::request::{ErrorKind, Reply};
 use crate::server::config::Settings;
@@ -129,45 +129,49 @@ impl Driver {
     }
 
     /// Does the I/O of one action. Returns the event that tells the state machine its outcome.
-    async fn perform(&self, action: Action, memory: &mut Memory) -> io::Result<Event> {
+    async fn perform(&self, action: LifecycleAction, memory: &mut Memory) -> io::Result<Event> {
         match action {
-            Action::Sleep(duration) => {
+            LifecycleAction::Sleep(duration) => {
                 timeout(duration, self.wake.notified()).await.ok();
                 return Ok(Event::Woke);
             }
-            Action::Survey => return Ok(Event::Surveyed(self.survey().await)),
-            Action::SurveyWithSeed => return self.survey_with_seed().await.map(Event::Surveyed),
-            Action::AskToJoin(addresses) => {
+            LifecycleAction::Survey => return Ok(Event::Surveyed(self.survey().await)),
+            LifecycleAction::SurveyWithSeed => {
+                return self.survey_with_seed().await.map(Event::Surveyed);
+            }
+            LifecycleAction::AskToJoin(addresses) => {
                 let joiner = memory.joiner.as_ref().expect("only a searching node asks");
                 let outcome = joiner.ask_among(addresses, memory.requests_to_join).await;
                 joiner.log_once(outcome);
                 memory.requests_to_join += 1;
             }
-            Action::Offer(voters) => {
+            LifecycleAction::Offer(voters) => {
                 match self.offer(voters).await {
                     Ok(offered) => memory.offered = Some(offered),
                     Err(reason) => return Ok(Event::Offered(Err(reason))),
                 }
                 return Ok(Event::Offered(Ok(())));
             }
-            Action::Create => self.create(memory.offered.take().expect("an offer comes first")),
+            LifecycleAction::Create => {
+                self.create(memory.offered.take().expect("an offer comes first"))
+            }
 
             // The actions on a seed do nothing if the operator is repeating `cached restore` or
             // `cached recover`, or has done so during the survey.
-            Action::CreateFromSeed(seed) => {
+            LifecycleAction::CreateFromSeed(seed) => {
                 let is_unchanged = self.lock_seed(seed);
                 if is_unchanged {
                     self.create_from_seed(seed).await?;
                 }
             }
-            Action::GiveUpSeed(seed) => {
+            LifecycleAction::GiveUpSeed(seed) => {
                 let is_unchanged = self.lock_seed(seed);
                 if is_unchanged {
                     from_backup::give_up(&self.settings, self.disk(), self.peers.own().node)?;
                     return Ok(Event::SeedGivenUp);
                 }
             }
-            Action::HoldSeed(seed) => {
+            LifecycleAction::HoldSeed(seed) => {
                 let is_unchanged = self.has_seed(seed);
                 if is_unchanged {
                     from_backup::hold(&self.settings.data_dir)?;

@@ -9,7 +9,7 @@ use super::handle::facts_of;
 use super::join::MembershipStatus;
 use crate::raft::{Membership, NodeId};
 use crate::replica::group::{Group, Run, RunVerdict, RunVerdicts};
-use crate::replica::lifecycle::facts::Facts;
+use crate::replica::lifecycle::facts::LifecycleFacts;
 use crate::server::config::Settings;
 use crate::server::system::platform;
 
@@ -17,7 +17,7 @@ use crate::server::system::platform;
 pub(crate) struct GroupView {
     peer_address: String,
     client_address: String,
-    facts: Cell<Facts>,
+    facts: Cell<LifecycleFacts>,
     verdicts: RefCell<RunVerdicts>,
     members: RefCell<Members>,
 }
@@ -65,8 +65,8 @@ impl GroupView {
     }
 
     /// The facts for the lifecycle's state machine, with the present time.
-    pub fn facts(&self) -> Facts {
-        Facts { now: platform::now().time, ..self.facts.get() }
+    pub fn facts(&self) -> LifecycleFacts {
+        LifecycleFacts { now: platform::now().time, ..self.facts.get() }
     }
 
     pub fn run_verdict(&self, node: NodeId, run: Run) -> RunVerdict {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::replica::group::Group;
 use crate::replica::lifecycle::calls::LISTEN_FOR;
 use crate::replica::lifecycle::decision::Holdings;
-use crate::replica::lifecycle::facts::Facts;
+use crate::replica::lifecycle::facts::LifecycleFacts;
 use crate::replica::lifecycle::machine::{Beginning, Lifecycle};
 use crate::server::system::platform;
 
@@ -17,12 +17,12 @@ const NO_LISTENING: &str = "RAFTCACHE_NO_LISTENING";
 /// The state machine of this node's life, and the source of the facts that it needs.
 pub struct Handle {
     machine: RefCell<Lifecycle>,
-    facts: Box<dyn Fn() -> Facts>,
+    facts: Box<dyn Fn() -> LifecycleFacts>,
 }
 
 impl Handle {
     /// Begins the life of a node. Its ports have to be open.
-    pub(crate) fn new(beginning: Beginning, facts: impl Fn() -> Facts + 'static) -> Self {
+    pub(crate) fn new(beginning: Beginning, facts: impl Fn() -> LifecycleFacts + 'static) -> Self {
         let is_spared = cfg!(debug_assertions) && std::env::var_os(NO_LISTENING).is_some();
         let listens_for = if is_spared { Duration::ZERO } else { LISTEN_FOR };
         let machine = Lifecycle::new(beginning, platform::now().time, listens_for);
@@ -35,13 +35,13 @@ impl Handle {
     }
 
     /// The present time, and the state of the group as tasks see it.
-    pub(crate) fn facts(&self) -> Facts {
+    pub(crate) fn facts(&self) -> LifecycleFacts {
         (self.facts)()
     }
 }
 
 /// Reads the clock, and what the state machine needs to know about a group.
-pub(crate) fn facts_of(group: &Group) -> Facts {
+pub(crate) fn facts_of(group: &Group) -> LifecycleFacts {
     let raft = group.raft();
     let is_shard = match (group.fsm().shard_state(), group.config().cluster) {
         // A backup from a time without other shards serves at once under its new id.
@@ -49,7 +49,7 @@ pub(crate) fn facts_of(group: &Group) -> Facts {
         _ => group.config().shard.is_some() && !group.awaits_link(),
     };
 
-    Facts {
+    LifecycleFacts {
         now: platform::now().time,
         holdings: holdings(group),
         has_log: !raft.membership().is_empty(),

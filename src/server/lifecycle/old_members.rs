@@ -16,7 +16,7 @@ use crate::client::Client;
 use crate::raft::{ClusterId, EntryId, Member, Membership, NodeId};
 use crate::replica::group::Peer;
 use crate::replica::lifecycle::decision::Answer;
-use crate::replica::peer::{Hello, Intent, JoinState, LinkClass, Stage, Step};
+use crate::replica::peer::{Hello, Intent, JoinStage, JoinState, LinkClass, Step};
 use crate::request::Status;
 use crate::server::peers::auth::access::Access;
 use crate::server::peers::auth::handshake::within;
@@ -37,7 +37,7 @@ pub struct Survivor {
 
 impl Survivor {
     pub(crate) fn join_state(&self, ClusterId(cluster): ClusterId, has_leader: bool) -> JoinState {
-        let stage = Stage::Joined { cluster, has_log: true, has_leader };
+        let stage = JoinStage::Joined { cluster, has_log: true, has_leader };
         JoinState { name: self.member.name.clone(), stage, ..JoinState::default() }
     }
 }

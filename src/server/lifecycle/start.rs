@@ -15,7 +15,7 @@ use crate::raft::{self, ClusterId, Member, Membership, NodeId, Raft, Recovered};
 use crate::replica::group::{self, Group, KeyChange, KeyRing, Peer};
 use crate::replica::lifecycle::machine::Beginning;
 use crate::replica::lifecycle::plan::{
-    Contents, Course, Directory, Plan, Refusal, StartFlags, Way, plan_start,
+    Contents, Course, Directory, Plan, StartFlags, StartRefusal, Way, plan_start,
 };
 use crate::replica::storage;
 use crate::replica::storage::backup::{SEED, UNFINISHED_SEED};
@@ -439,25 +439,25 @@ pub(super) fn restored_identity(settings: &Settings) -> Identity {
     Identity { node: NodeId(highest_bit | (identity.node.0 >> 1)), ..identity }
 }
 
-fn explain_refusal(settings: &Settings, refusal: Refusal) -> StartError {
+fn explain_refusal(settings: &Settings, refusal: StartRefusal) -> StartError {
     let dir = settings.data_dir.clone();
     match refusal {
-        Refusal::UnfinishedSeed => {
+        StartRefusal::UnfinishedSeed => {
             let advice = "`cached restore` or `cached recover` hasn't finished: run it again, or \
                           delete this file";
             StartError::Seed(dir.join(UNFINISHED_SEED), advice.to_owned())
         }
-        Refusal::SeedWithRebuild => {
+        StartRefusal::SeedWithRebuild => {
             let advice = "start without --rebuild, or delete this file to rebuild the node";
             StartError::Seed(dir.join(SEED), advice.to_owned())
         }
-        Refusal::OfAnotherProgram => StartError::OfAnotherProgram(dir),
-        Refusal::Occupied(file) => StartError::Occupied(dir, file),
-        Refusal::OtherName(theirs) => {
+        StartRefusal::OfAnotherProgram => StartError::OfAnotherProgram(dir),
+        StartRefusal::Occupied(file) => StartError::Occupied(dir, file),
+        StartRefusal::OtherName(theirs) => {
             StartError::OtherName { dir, theirs, ours: settings.name.clone() }
         }
-        Refusal::Unjoined => StartError::Unjoined(dir),
-        Refusal::Empty => match settings.extras.check_may_bootstrap() {
+        StartRefusal::Unjoined => StartError::Unjoined(dir),
+        StartRefusal::Empty => match settings.extras.check_may_bootstrap() {
             Ok(()) => StartError::Empty(dir),
             Err(missing_password) => missing_password.into(),
         },

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use crate::os;
 use crate::raft::{ClusterId, Index};
-use crate::replica::storage::history::changes::Change;
+use crate::replica::storage::history::changes::LoggedWrite;
 use crate::replica::storage::history::{FOLDER, History, Reach, explain, is_part_of_history};
 use crate::request::Key;
 use crate::server::disk::folder::{Folder, PlainFile};
@@ -88,7 +88,7 @@ pub fn show_place(index: Index, number: usize) -> String {
 }
 
 /// Formats a write with one of its keys.
-pub fn show_change(change: &Change, key: Option<&Key>) -> String {
+pub fn show_change(change: &LoggedWrite, key: Option<&Key>) -> String {
     let mut fields = vec![change.command.to_owned()];
     if let Some(db) = key.map(|key| key.db).or(change.db) {
         fields.push(format!("db{db}"));

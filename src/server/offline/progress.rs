@@ -20,7 +20,7 @@ const PERIOD: Duration = Duration::from_secs(30);
 
 /// A part of the work.
 #[derive(Debug, Clone, Copy)]
-pub enum Stage {
+pub enum WorkStage {
     ReadingLog,
     LoadingSnapshot,
     /// `applied` of `total` entries are done.
@@ -32,7 +32,7 @@ pub enum Stage {
 }
 
 /// Runs `work`, which begins in the stage `first` and reports each change to its argument.
-pub fn show<T>(first: Stage, work: impl FnOnce(&dyn Fn(Stage)) -> T) -> T {
+pub fn show<T>(first: WorkStage, work: impl FnOnce(&dyn Fn(WorkStage)) -> T) -> T {
     if !io::stderr().is_terminal() {
         // Standard error may be closed, which does the work no harm.
         return report(first, LOG_INTERVAL, |line| _ = writeln!(io::stderr(), "{line}"), work);
@@ -47,12 +47,12 @@ pub fn show<T>(first: Stage, work: impl FnOnce(&dyn Fn(Stage)) -> T) -> T {
 
 /// Calls `print` at each interval while `work` runs, and once the number of entries is known.
 fn report<T>(
-    first: Stage,
+    first: WorkStage,
     interval: Duration,
     print: impl Fn(String) + Sync,
-    work: impl FnOnce(&dyn Fn(Stage)) -> T,
+    work: impl FnOnce(&dyn Fn(WorkStage)) -> T,
 ) -> T {
-    let progress = Mutex::new(Progress { stage: first, speed: None });
+    let progress = Mutex::new(WorkProgress { stage: first, speed: None });
     let print_line = || {
         let line = progress.lock().line(Instant::now());
         print(line);
@@ -68,26 +68,26 @@ fn report<T>(
         });
         work(&|stage| {
             progress.lock().stage = stage;
-            if let Stage::Applying { applied: 0, .. } = stage {
+            if let WorkStage::Applying { applied: 0, .. } = stage {
                 print_line();
             }
         })
     })
 }
 
-struct Progress {
-    stage: Stage,
+struct WorkProgress {
+    stage: WorkStage,
     /// `None` until the first line about entries.
     speed: Option<Speed>,
 }
 
-impl Progress {
+impl WorkProgress {
     fn line(&mut self, now: Instant) -> String {
         let (applied, total) = match self.stage {
-            Stage::ReadingLog => return "reading the log".to_owned(),
-            Stage::LoadingSnapshot => return "loading a snapshot".to_owned(),
-            Stage::WritingBackup => return "writing the backup".to_owned(),
-            Stage::Applying { applied, total } => (applied, total),
+            WorkStage::ReadingLog => return "reading the log".to_owned(),
+            WorkStage::LoadingSnapshot => return "loading a snapshot".to_owned(),
+            WorkStage::WritingBackup => return "writing the backup".to_owned(),
+            WorkStage::Applying { applied, total } => (applied, total),
         };
 
         let sample = Sample { at: now, applied };
@@ -147,9 +147,9 @@ mod tests {
     #[test]
     fn the_estimate_follows_long_commands_that_come_after_many_short_ones() {
         let start = Instant::now();
-        let mut progress = Progress { stage: Stage::ReadingLog, speed: None };
+        let mut progress = WorkProgress { stage: WorkStage::ReadingLog, speed: None };
         let mut line_at = |seconds, applied| {
-            progress.stage = Stage::Applying { applied, total: 1_000_100 };
+            progress.stage = WorkStage::Applying { applied, total: 1_000_100 };
             progress.line(start + Duration::from_secs(seconds))
         };
 
@@ -167,10 +167,10 @@ mod tests {
     fn lines_come_while_one_entry_blocks_the_work() {
         let (sender, lines) = mpsc::channel();
         let print = |line| _ = sender.send(line);
-        report(Stage::LoadingSnapshot, Duration::from_millis(1), print, |enter| {
+        report(WorkStage::LoadingSnapshot, Duration::from_millis(1), print, |enter| {
             assert_eq!(lines.recv().unwrap(), "loading a snapshot");
-            enter(Stage::Applying { applied: 0, total: 2 });
-            enter(Stage::Applying { applied: 1, total: 2 });
+            enter(WorkStage::Applying { applied: 0, total: 2 });
+            enter(WorkStage::Applying { applied: 1, total: 2 });
             lines.iter().find(|line| line.starts_with("applied 1 of 2 entries, about "));
         });
     }

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use clap::Parser;
 
 use super::past::{self, parse_time, show_change, show_place, show_time};
-use super::progress::{self, Stage};
+use super::progress::{self, WorkStage};
 use crate::os;
 use crate::raft::Index;
-use crate::replica::storage::history::changes::Change;
+use crate::replica::storage::history::changes::LoggedWrite;
 use crate::replica::storage::history::{Moment, RewindError, explain};
 use crate::server::disk::folder::Folder;
 use crate::server::system::memory;
@@ -59,7 +59,7 @@ fn parse_moment(text: &str) -> Result<Moment, String> {
 }
 
 /// Lists the writes before which a rewind stops, in complete lines.
-fn describe_left_out(before: Moment, index: Index, writes: &[Change]) -> String {
+fn describe_left_out(before: Moment, index: Index, writes: &[LoggedWrite]) -> String {
     let number = if let Moment::Write { number, .. } = before { number } else { 1 };
     let index = show_place(index, number);
     let head = match writes.len() {
@@ -83,7 +83,8 @@ impl Rewind {
         // If memory runs out after all, Linux then kills this process and not the node.
         os::prefer_to_be_killed();
 
-        let (cluster, history) = progress::show(Stage::ReadingLog, |_| past::open(&self.data_dir))?;
+        let (cluster, history) =
+            progress::show(WorkStage::ReadingLog, |_| past::open(&self.data_dir))?;
         let available_range = past::describe(&history.reaches());
         let explain_rewind = |error: RewindError| match error {
             RewindError::OutOfReach | RewindError::BeyondEnd(_) => {
@@ -92,7 +93,7 @@ impl Rewind {
             _ => error.to_string(),
         };
         let locate = || history.locate(self.before, self.uncommitted);
-        let target = progress::show(Stage::ReadingLog, |_| locate()).map_err(explain_rewind)?;
+        let target = progress::show(WorkStage::ReadingLog, |_| locate()).map_err(explain_rewind)?;
 
         // The list comes before the long work, so that the operator sees a wrong index at once.
         let writes = history.writes_after(&target).map_err(explain_rewind)?;
@@ -104,15 +105,17 @@ impl Rewind {
         let has_memory = |bytes: u64| {
             os::free_memory_bytes().is_none_or(|free| free.saturating_sub(spare_bytes) >= bytes)
         };
-        let replay = progress::show(Stage::LoadingSnapshot, |enter| {
-            let on_progress = |applied, total| enter(Stage::Applying { applied, total });
+        let replay = progress::show(WorkStage::LoadingSnapshot, |enter| {
+            let on_progress = |applied, total| enter(WorkStage::Applying { applied, total });
             history.rebuild(&target, has_memory, on_progress)
         });
         let mut replay = replay.map_err(explain_rewind)?;
 
         let temporary = format!("{name}.{}.tmp", std::process::id());
-        progress::show(Stage::WritingBackup, |_| replay.write(&folder, cluster, &temporary, &name))
-            .map_err(|error| explain(&error))?;
+        progress::show(WorkStage::WritingBackup, |_| {
+            replay.write(&folder, cluster, &temporary, &name)
+        })
+        .map_err(|error| explain(&error))?;
 
         let fsm = &replay.fsm;
         let shard = fsm.shard_state().filter(|_| fsm.is_sharded());

@@ -19,7 +19,7 @@ pub const PIECE_BYTES: usize = 128 << 10;
 /// A checksum is about this many times as fast as a write, so its pieces are that much larger.
 const CHECKSUM_SPEEDUP: usize = 4;
 
-enum Part {
+enum FramePart {
     /// Bytes that can be written; at least one.
     Ready(Bytes),
     /// A frame that lacks its checksum.
@@ -30,7 +30,7 @@ enum Part {
 #[derive(Default)]
 pub struct FrameQueue {
     /// The large frames, and the bytes that were queued before the last of them.
-    parts: VecDeque<Part>,
+    parts: VecDeque<FramePart>,
     parts_bytes: usize,
     /// The work on `parts` since the last pause, in written bytes; at most a piece.
     worked_bytes: usize,
@@ -52,34 +52,36 @@ impl FrameQueue {
         let earlier = Bytes::from(std::mem::take(&mut self.buffer)).slice(self.written..);
         self.written = 0;
         if !earlier.is_empty() {
-            self.parts.push_back(Part::Ready(earlier));
+            self.parts.push_back(FramePart::Ready(earlier));
         }
-        self.parts.push_back(Part::Large(Box::new(frame)));
+        self.parts.push_back(FramePart::Large(Box::new(frame)));
     }
 
     /// Returns the next bytes to write. There are none if the queue is empty or needs a pause.
     pub fn front(&mut self) -> &[u8] {
-        if let Some(Part::Large(frame)) = self.parts.front_mut() {
+        if let Some(FramePart::Large(frame)) = self.parts.front_mut() {
             let finished = frame.advance(CHECKSUM_SPEEDUP * (PIECE_BYTES - self.worked_bytes));
             self.worked_bytes = PIECE_BYTES;
             if let Some(parts) = finished {
                 self.parts.pop_front();
                 for part in parts.into_iter().rev().filter(|part| !part.is_empty()) {
-                    self.parts.push_front(Part::Ready(part));
+                    self.parts.push_front(FramePart::Ready(part));
                 }
             }
         }
 
         match self.parts.front() {
-            Some(Part::Ready(bytes)) => &bytes[..bytes.len().min(PIECE_BYTES - self.worked_bytes)],
-            Some(Part::Large(_)) => &[],
+            Some(FramePart::Ready(bytes)) => {
+                &bytes[..bytes.len().min(PIECE_BYTES - self.worked_bytes)]
+            }
+            Some(FramePart::Large(_)) => &[],
             None => &self.buffer[self.written..],
         }
     }
 
     /// Removes this many bytes of those that [`Self::front`] has returned.
     pub fn advance(&mut self, count: usize) {
-        let Some(Part::Ready(bytes)) = self.parts.front_mut() else {
+        let Some(FramePart::Ready(bytes)) = self.parts.front_mut() else {
             self.written += count;
             return;
         };

@@ -27,7 +27,7 @@ use super::auth::accept;
 use super::auth::handshake::Conversation;
 use super::dial::configure_socket;
 use super::frame_queue::PIECE_BYTES;
-use super::sockets::{Progress, Received, Socket};
+use super::sockets::{Received, Socket, SocketState};
 use super::{Peers, tunnels};
 use crate::raft::NodeId;
 use crate::replica::group::{ARRIVAL_BYTES, Input, KeyRing, PeerMessage};
@@ -69,16 +69,16 @@ impl CloseRequest {
 
 /// Connections in one stage of their handshake, the oldest first.
 #[derive(Default)]
-struct Stage(RefCell<Vec<Place>>);
+struct HandshakeQueue(RefCell<Vec<QueuedHandshake>>);
 
-/// One connection in a [`Stage`].
-struct Place {
+/// One connection in a [`HandshakeQueue`].
+struct QueuedHandshake {
     source: IpAddr,
     /// Dropping this displaces the connection. It is closed once the connection has left the stage.
     displace: oneshot::Sender<()>,
 }
 
-impl Stage {
+impl HandshakeQueue {
     /// Runs `work`, a connection's part of this stage, unless a newer connection displaces it
     /// first. If the stage is full, it drops the oldest connection of the IP address that has the
     /// most connections in it.
@@ -89,7 +89,7 @@ impl Stage {
         work: impl Future<Output = T>,
     ) -> Result<T, LinkError> {
         let (displace, displaced) = oneshot::channel();
-        self.enter(limit, Place { source, displace });
+        self.enter(limit, QueuedHandshake { source, displace });
         tokio::select! {
             biased;
             result = work => Ok(result),
@@ -97,7 +97,7 @@ impl Stage {
         }
     }
 
-    fn enter(&self, limit: usize, new: Place) {
+    fn enter(&self, limit: usize, new: QueuedHandshake) {
         let mut places = self.0.borrow_mut();
         places.retain(|place| !place.displace.is_closed());
 
@@ -120,13 +120,13 @@ impl Stage {
 /// limited number of connections.
 struct ConnectionQuotas {
     /// Connections that haven't sent a byte yet.
-    silent: Stage,
+    silent: HandshakeQueue,
     /// Connections whose TLS handshake or first message, the hello, is being read.
-    greeting: Stage,
+    greeting: HandshakeQueue,
     /// Connections that have sent a hello, but haven't proved that they know a node key.
-    unproved: Stage,
+    unproved: HandshakeQueue,
     /// Connections that have proved that they know a node key, and are finishing the handshake.
-    proved: Stage,
+    proved: HandshakeQueue,
     /// One permit for each link that may be established.
     links: Arc<Semaphore>,
 }
@@ -134,10 +134,10 @@ struct ConnectionQuotas {
 /// Accepts connections of other nodes. This never ends.
 pub async fn accept(listener: TcpListener, peers: Rc<Peers>) {
     let quotas = Rc::new(ConnectionQuotas {
-        silent: Stage::default(),
-        greeting: Stage::default(),
-        unproved: Stage::default(),
-        proved: Stage::default(),
+        silent: HandshakeQueue::default(),
+        greeting: HandshakeQueue::default(),
+        unproved: HandshakeQueue::default(),
+        proved: HandshakeQueue::default(),
         links: Arc::new(Semaphore::new(peers.limits.incoming_connections)),
     });
     let serve = |stream, source: SocketAddr| {
@@ -428,7 +428,7 @@ struct LinkReader {
 impl LinkReader {
     /// Passes the messages that have arrived to the inbox, up to [`TURN_BYTES`] at a time. Fails if
     /// the connection no longer has the node key or the TLS that the cluster requires.
-    fn receive(&mut self, socket: &mut Socket) -> Result<Progress, LinkError> {
+    fn receive(&mut self, socket: &mut Socket) -> Result<SocketState, LinkError> {
         if self.changes.has_changed().unwrap_or(false) {
             self.changes.mark_unchanged();
             if !self.credentials.are_valid(&self.peers) {
@@ -436,7 +436,7 @@ impl LinkReader {
             }
         }
         if self.close_requested.is_sent.get() {
-            return Ok(Progress::Ended);
+            return Ok(SocketState::Ended);
         }
 
         loop {
@@ -445,17 +445,17 @@ impl LinkReader {
             if self.bytes_this_turn >= TURN_BYTES {
                 self.bytes_this_turn = 0;
                 self.peers.inbox.request_turn();
-                return Ok(Progress::Pauses);
+                return Ok(SocketState::Pauses);
             }
 
             if !socket.is_readable() {
-                return Ok(Progress::Waits);
+                return Ok(SocketState::Waits);
             }
             self.make_room();
             match socket.read(&mut self.input, PIECE_BYTES)? {
                 Received::Bytes(count) => self.note_received(count),
-                Received::Nothing => return Ok(Progress::Waits),
-                Received::End if self.input.is_empty() => return Ok(Progress::Ended),
+                Received::Nothing => return Ok(SocketState::Waits),
+                Received::End if self.input.is_empty() => return Ok(SocketState::Ended),
                 Received::End => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
             }
         }
@@ -530,7 +530,7 @@ mod tests {
 
     #[test]
     fn a_flood_displaces_its_own_oldest_connections() {
-        let stage = Stage::default();
+        let stage = HandshakeQueue::default();
         let mut context = Context::from_waker(Waker::noop());
         let enter = |host| Box::pin(stage.run(3, [127, 0, 0, host].into(), pending::<()>()));
         let mut all = [1, 2, 2, 2, 2].map(enter);

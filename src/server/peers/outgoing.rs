@@ -45,7 +45,7 @@ pub struct Link {
     endpoints: Endpoints,
     /// The peers refer to this link as well, until they close it.
     peers: Rc<Peers>,
-    state: RefCell<State>,
+    state: RefCell<LinkState>,
     /// Wakes the task, because the state has changed.
     wake: Notify,
     /// Notified when nothing waits to be written any more, or when the connection is lost.
@@ -54,7 +54,7 @@ pub struct Link {
     retry: Notify,
 }
 
-struct State {
+struct LinkState {
     stream: Option<Rc<TcpStream>>,
     /// The address that the link last connected to, and the process instance that it found there.
     address: String,
@@ -74,7 +74,7 @@ struct State {
     broken: Option<String>,
 }
 
-impl State {
+impl LinkState {
     fn new(closing: bool) -> Self {
         Self {
             stream: None,
@@ -110,7 +110,7 @@ impl State {
 impl Link {
     /// Creates a link that connects as soon as it has something to send.
     pub fn new(to: NodeId, class: LinkClass, endpoints: Endpoints, peers: Rc<Peers>) -> Self {
-        let state = RefCell::new(State::new(false));
+        let state = RefCell::new(LinkState::new(false));
         Self {
             to,
             class,
@@ -192,7 +192,7 @@ impl Link {
     }
 
     /// Writes queued frames without blocking. An error marks the connection as broken.
-    fn flush(&self, state: &mut State) {
+    fn flush(&self, state: &mut LinkState) {
         let Some(stream) = state.stream.clone() else { return };
         while state.queued_bytes() > 0 {
             match state.write_to(&stream) {
@@ -257,7 +257,7 @@ impl Link {
     /// Waits until all queued frames are written or the connection is lost. Returns at once if the
     /// link isn't connected.
     pub async fn wait_flushed(&self) {
-        let is_writing = |state: &State| state.stream.is_some() && state.queued_bytes() > 0;
+        let is_writing = |state: &LinkState| state.stream.is_some() && state.queued_bytes() > 0;
         while is_writing(&self.state.borrow()) {
             self.idle.notified().await;
         }
@@ -298,7 +298,7 @@ impl Link {
     /// Waits until the link is needed. Returns false if the link is closed.
     async fn wait_until_needed(&self) -> bool {
         let is_idle =
-            |state: &State| !state.closing && !state.is_wanted && state.queued_bytes() == 0;
+            |state: &LinkState| !state.closing && !state.is_wanted && state.queued_bytes() == 0;
         while is_idle(&self.state.borrow()) {
             self.wake.notified().await;
         }
@@ -424,7 +424,7 @@ impl Link {
     /// Drops the queued frames and tells the router. Returns whether the link is closed.
     fn reset(&self) -> bool {
         let mut state = self.state.borrow_mut();
-        *state = State::new(state.closing);
+        *state = LinkState::new(state.closing);
         self.idle.notify_one();
         if !state.closing {
             self.peers.inbox.submit(Input::LinkLost(self.to));

@@ -156,7 +156,7 @@ impl Socket {
 
 /// The state in which a handler leaves its socket.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum SocketState {
     /// There is nothing to do until the socket is ready again.
     Waits,
     /// There is more to do after the next poll.
@@ -165,9 +165,9 @@ pub(super) enum Progress {
     Ended,
 }
 
-struct Entry {
+struct RegisteredSocket {
     socket: Socket,
-    handler: Box<dyn FnMut(&mut Socket) -> Progress>,
+    handler: Box<dyn FnMut(&mut Socket) -> SocketState>,
 }
 
 /// The place of a socket in the poll. Dropping it closes the socket.
@@ -195,7 +195,7 @@ impl<E> Drop for Registration<'_, E> {
 #[derive(Default)]
 pub struct Sockets {
     registry: Option<Registry>,
-    open: RefCell<BTreeMap<usize, Rc<RefCell<Entry>>>>,
+    open: RefCell<BTreeMap<usize, Rc<RefCell<RegisteredSocket>>>>,
     /// The number of sockets that were ever added.
     added: Cell<usize>,
     /// The tokens of the sockets whose handlers are due.
@@ -215,7 +215,7 @@ impl Sockets {
     pub(super) fn add<E: 'static>(
         &self,
         mut socket: Socket,
-        mut handler: impl FnMut(&mut Socket) -> Result<Progress, E> + 'static,
+        mut handler: impl FnMut(&mut Socket) -> Result<SocketState, E> + 'static,
     ) -> io::Result<Registration<'_, E>> {
         let registry = self.registry.as_ref().ok_or(io::ErrorKind::Unsupported)?;
         let token = FIRST_PEER_TOKEN + self.added.get();
@@ -226,17 +226,19 @@ impl Sockets {
         let (end, ended) = oneshot::channel();
         let mut end = Some(end);
         let handler = Box::new(move |socket: &mut Socket| match handler(socket) {
-            Ok(progress @ (Progress::Waits | Progress::Pauses)) => progress,
+            Ok(progress @ (SocketState::Waits | SocketState::Pauses)) => progress,
             result => {
                 if let Some(end) = end.take() {
                     // The task may have stopped waiting.
                     let _ = end.send(result.map(drop));
                 }
-                Progress::Ended
+                SocketState::Ended
             }
         });
 
-        self.open.borrow_mut().insert(token, Rc::new(RefCell::new(Entry { socket, handler })));
+        self.open
+            .borrow_mut()
+            .insert(token, Rc::new(RefCell::new(RegisteredSocket { socket, handler })));
         self.wake(token);
         Ok(Registration { sockets: self, token, ended })
     }
@@ -283,18 +285,20 @@ impl Sockets {
 
         // A handler that pauses stays due.
         let mut due = self.due.take();
-        due.retain(|&token| self.call_handler(token) == Progress::Pauses);
+        due.retain(|&token| self.call_handler(token) == SocketState::Pauses);
         let woken_meanwhile = self.due.replace(due);
         for token in woken_meanwhile {
             self.wake(token);
         }
     }
 
-    fn call_handler(&self, token: usize) -> Progress {
-        let Some(entry) = self.open.borrow().get(&token).cloned() else { return Progress::Ended };
-        let Entry { socket, handler } = &mut *entry.borrow_mut();
+    fn call_handler(&self, token: usize) -> SocketState {
+        let Some(entry) = self.open.borrow().get(&token).cloned() else {
+            return SocketState::Ended;
+        };
+        let RegisteredSocket { socket, handler } = &mut *entry.borrow_mut();
         let progress = handler(socket);
-        if progress == Progress::Ended {
+        if progress == SocketState::Ended {
             self.remove(token);
         }
         progress

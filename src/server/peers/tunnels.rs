@@ -26,7 +26,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::auth::handshake::{Conversation, aside, denied, out_of_turn};
-use super::sockets::{Progress, Received, Socket};
+use super::sockets::{Received, Socket, SocketState};
 use super::{Peers, dial};
 use crate::replica::group::{Input, Tunnel, TunnelEnd};
 use crate::replica::lifecycle::unlinked_shards::{Links, UnlinkedShards};
@@ -54,7 +54,7 @@ const UNKNOWN_SHARD: &str = "the shards don't know each other's keys: see `cache
 
 /// The frames that wait for a socket.
 #[derive(Default)]
-struct Output {
+struct TunnelOutput {
     bytes: RefCell<Vec<u8>>,
     /// The token of the socket, once the handshake is complete.
     token: Cell<Option<usize>>,
@@ -65,7 +65,7 @@ struct Output {
 #[derive(Default)]
 pub struct Tunnels {
     shard_state: RefCell<Arc<ShardState>>,
-    outputs: RefCell<BTreeMap<u64, Rc<Output>>>,
+    outputs: RefCell<BTreeMap<u64, Rc<TunnelOutput>>>,
     accepted: Cell<u64>,
     unlinked_shards: RefCell<UnlinkedShards>,
 }
@@ -133,7 +133,7 @@ pub fn dispatch(
 async fn run_outgoing(
     peers: Rc<Peers>,
     id: u64,
-    output: Rc<Output>,
+    output: Rc<TunnelOutput>,
     shard: ShardId,
     address: String,
 ) {
@@ -151,7 +151,7 @@ async fn run_outgoing(
 async fn until_closed(
     peers: &Peers,
     id: u64,
-    output: &Output,
+    output: &TunnelOutput,
     work: impl Future<Output = io::Result<()>>,
 ) -> io::Result<()> {
     let result = tokio::select! {
@@ -295,7 +295,7 @@ async fn verify(
 async fn carry(
     peers: &Rc<Peers>,
     id: u64,
-    output: &Rc<Output>,
+    output: &Rc<TunnelOutput>,
     talk: Conversation,
     shard: ShardId,
     keys: Vec<Bytes>,
@@ -335,16 +335,16 @@ struct Carrier {
     peers: Rc<Peers>,
     id: u64,
     input: BytesMut,
-    output: Rc<Output>,
+    output: Rc<TunnelOutput>,
     /// Frames that were taken from `output` and aren't written yet.
     sending: Bytes,
 }
 
 impl Carrier {
-    fn write_and_read(&mut self, socket: &mut Socket) -> io::Result<Progress> {
+    fn write_and_read(&mut self, socket: &mut Socket) -> io::Result<SocketState> {
         // The router may have closed the tunnel, and its task may not have run since.
         if !self.peers.tunnels.outputs.borrow().contains_key(&self.id) {
-            return Ok(Progress::Ended);
+            return Ok(SocketState::Ended);
         }
         let has_more_to_write = self.write(socket)?;
 
@@ -358,9 +358,9 @@ impl Carrier {
         }
 
         Ok(match received {
-            Received::End => Progress::Ended,
-            _ if has_more_to_write || socket.is_readable() => Progress::Pauses,
-            _ => Progress::Waits,
+            Received::End => SocketState::Ended,
+            _ if has_more_to_write || socket.is_readable() => SocketState::Pauses,
+            _ => SocketState::Waits,
         })
     }
 

@@ -18,12 +18,12 @@ pub struct Reports(Arc<Channel>);
 
 #[derive(Default)]
 struct Channel {
-    queue: Mutex<Queue>,
+    queue: Mutex<ReportQueue>,
     bell: Bell,
 }
 
 #[derive(Default)]
-struct Queue {
+struct ReportQueue {
     reports: Vec<Report>,
     needs_turn: bool,
     can_wait: CanWait,

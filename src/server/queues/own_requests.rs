@@ -7,7 +7,7 @@ use std::rc::Rc;
 use tokio::sync::oneshot;
 
 use super::inbox::Inbox;
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::replica::group::{Input, Ticket};
 use crate::request::{Reply, Request};
 
@@ -28,8 +28,12 @@ impl OwnRequests {
     /// Makes a request. Like any other, it has a reply within the request timeout.
     pub async fn call(&self, request: Request) -> Reply {
         let ticket = |number| Ticket { connection: Ticket::OWN, number };
-        self.ask(|number| Input::Request { ticket: ticket(number), request, claim: Claim::OF_NODE })
-            .await
+        self.ask(|number| Input::Request {
+            ticket: ticket(number),
+            request,
+            claim: AuthContext::OF_NODE,
+        })
+        .await
     }
 
     /// Waits until this node has applied everything that is committed. Returns whether a leader has

@@ -37,14 +37,15 @@ const TICK: Duration = Duration::from_millis(200);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The lines on their way to the thread. An empty line makes it write the number of repetitions.
-struct Queue {
+struct LineQueue {
     /// The first line stays here while it is written.
     lines: VecDeque<String>,
     bytes: usize,
     dropped: u64,
 }
 
-static QUEUE: Mutex<Queue> = Mutex::new(Queue { lines: VecDeque::new(), bytes: 0, dropped: 0 });
+static QUEUE: Mutex<LineQueue> =
+    Mutex::new(LineQueue { lines: VecDeque::new(), bytes: 0, dropped: 0 });
 static CHANGED: Condvar = Condvar::new();
 
 static IS_JSON: AtomicBool = AtomicBool::new(false);
@@ -54,13 +55,13 @@ pub fn use_json() {
     IS_JSON.store(true, Ordering::Relaxed);
 }
 
-fn queue() -> MutexGuard<'static, Queue> {
+fn queue() -> MutexGuard<'static, LineQueue> {
     QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Begins to log to the end of a file, or else to standard error.
 pub fn start(level: LevelFilter, path: Option<PathBuf>) -> io::Result<()> {
-    let mut output = Output { writer: Box::new(io::stderr()), path, file_id: None };
+    let mut output = LogDestination { writer: Box::new(io::stderr()), path, file_id: None };
     output.open_file()?;
     std::thread::Builder::new().name("log".to_owned()).spawn(|| write_lines(output))?;
 
@@ -74,7 +75,7 @@ pub fn start(level: LevelFilter, path: Option<PathBuf>) -> io::Result<()> {
 }
 
 /// The destination of the lines.
-struct Output {
+struct LogDestination {
     writer: Box<dyn Write + Send>,
     /// The path of the file; `None` for standard error.
     path: Option<PathBuf>,
@@ -82,7 +83,7 @@ struct Output {
     file_id: Option<FileId>,
 }
 
-impl Output {
+impl LogDestination {
     /// Opens or creates the file that the path names now. After a failure, the earlier one stays open.
     fn open_file(&mut self) -> io::Result<()> {
         let Some(path) = &self.path else { return Ok(()) };
@@ -112,7 +113,7 @@ pub fn finish(last_line: String) {
 }
 
 /// Queues a line, and waits at most this long until it is written.
-fn submit(mut queue: MutexGuard<'_, Queue>, line: String, timeout: Duration) {
+fn submit(mut queue: MutexGuard<'_, LineQueue>, line: String, timeout: Duration) {
     queue.bytes += line.len();
     queue.lines.push_back(line);
     CHANGED.notify_all();
@@ -152,7 +153,7 @@ impl Write for ToQueue {
 
 /// The log's thread: writes the queued lines one by one, and reopens the file if that is due. A line
 /// that can't be written counts as dropped. Drops are reported once the queue is idle.
-fn write_lines(mut output: Output) {
+fn write_lines(mut output: LogDestination) {
     let mut repeats = Repeats::default();
     let mut reported_drops = 0;
     let mut has_reopening_failed = false;

@@ -84,7 +84,7 @@ pub type OtherKeys<'a> = &'a dyn Fn(&[u8]) -> Option<Object>;
 
 /// The inputs of a call besides its arguments and its keys.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Context {
+pub struct CallContext {
     /// The log time minus the grace period of an import.
     pub now_ms: u64,
     /// The time by which keys and fields outlive their expiry times during an import.
@@ -164,7 +164,7 @@ impl<'a> Data<'a> {
     pub fn new(
         slots: &'a mut [Slot],
         others: Option<OtherKeys<'a>>,
-        Context { now_ms, grace_ms, offset_ms, seed, classes, format }: Context,
+        CallContext { now_ms, grace_ms, offset_ms, seed, classes, format }: CallContext,
         mut budget: Budget,
         resp3: bool,
         events: &'a mut Events,

@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use super::args::Args;
 use super::data::{Data, Outcome};
-use super::facts::{Facts, Flags};
+use super::facts::{CommandFacts, Flags};
 use crate::util::format::Format;
 
 /// Says that a call may visit all rows of its keys.
@@ -71,7 +71,7 @@ pub struct Blocking {
 /// Everything that is known about a call.
 #[derive(Debug, Clone, Copy)]
 pub struct Definition {
-    pub facts: Facts,
+    pub facts: CommandFacts,
     pub code: Code,
     /// The first format that has the options in these arguments, if some are newer than the
     /// command. A cluster in an earlier format refuses the call. Its log may hold such arguments
@@ -116,7 +116,7 @@ impl Definition {
     /// The format that has added calls. The row of a later call has to name its own.
     pub const FIRST_FORMAT: Format = Format::V3;
 
-    pub const fn new(facts: Facts, code: Code) -> Self {
+    pub const fn new(facts: CommandFacts, code: Code) -> Self {
         let visits_all = facts.has(Flags::STORES) || matches!(code, Code::Query(_));
         Self {
             facts,
@@ -147,9 +147,9 @@ impl Definition {
 }
 
 impl Deref for Definition {
-    type Target = Facts;
+    type Target = CommandFacts;
 
-    fn deref(&self) -> &Facts {
+    fn deref(&self) -> &CommandFacts {
         &self.facts
     }
 }

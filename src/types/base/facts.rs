@@ -18,7 +18,7 @@ use crate::util::format::Format;
 /// "name" arity [flags] [categories] [keys], fact: value, … => function, field: value, …;
 /// ```
 ///
-/// The pairs before the arrow set further [`Facts`], and those after the function set further fields
+/// The pairs before the arrow set further [`CommandFacts`], and those after the function set further fields
 /// of the row's type. `commands/syntax.rs` has the notation of the syntax.
 macro_rules! commands {
     (
@@ -41,10 +41,10 @@ macro_rules! commands {
                 keys: const { &[$($(declaration::Access::$access$(.$method$arguments)+),+)?] },
                 summary: $summary.trim_ascii_start(),
             };
-            let facts = facts::Facts {
+            let facts = facts::CommandFacts {
                 $($fact: $fact_value,)*
                 flags: facts::Flags::empty()$(.union(facts::Flags::$flag))*,
-                ..facts::Facts::new(declaration, $syntax, $group, $row::FIRST_FORMAT)
+                ..facts::CommandFacts::new(declaration, $syntax, $group, $row::FIRST_FORMAT)
             };
             $row { $($field: $value,)* ..$row::new(facts, $function) }
         },)+)+];
@@ -131,7 +131,7 @@ pub enum Route {
 /// Everything that is known about a command apart from its code. [`Declaration`] is a part of the
 /// Rust API and can't gain a field, so new facts belong here.
 #[derive(Debug, Clone, Copy)]
-pub struct Facts {
+pub struct CommandFacts {
     pub declaration: Declaration,
     /// The name and the arguments in one line, such as `SREM key member [member ...]`.
     pub syntax: &'static str,
@@ -147,7 +147,7 @@ pub struct Facts {
     pub shown_args: Option<fn(&Args) -> usize>,
 }
 
-impl Facts {
+impl CommandFacts {
     /// Returns the facts of a command without flags.
     pub const fn new(
         declaration: Declaration,
@@ -180,7 +180,7 @@ impl Facts {
     }
 }
 
-impl Deref for Facts {
+impl Deref for CommandFacts {
     type Target = Declaration;
 
     fn deref(&self) -> &Declaration {

@@ -43,7 +43,8 @@ pub fn httl(args: &Args, data: &Data, unit: TimeUnit) -> Outcome {
 pub fn hexpire(args: &Args, data: &mut Data, unit: TimeUnit) -> Outcome {
     data.get(&args[1], Hash)?;
     let new_ms = expiry_time(data, parse_time(args, 2, unit, data.unix_ms())?);
-    let Options { fields, condition, .. } = Options::parse(args, data.unix_ms())?;
+    let FieldExpiryOptions { fields, condition, .. } =
+        FieldExpiryOptions::parse(args, data.unix_ms())?;
     let condition = condition.map(|i| args.keyword(i));
 
     set_expiry_times(args, data, fields, new_ms, |old_ms| {
@@ -70,7 +71,8 @@ pub fn hgetdel(args: &Args, data: &mut Data) -> Outcome {
 
 pub fn hgetex(args: &Args, data: &mut Data) -> Outcome {
     data.get(&args[1], Hash)?;
-    let Options { fields, expiry, .. } = Options::parse(args, data.unix_ms())?;
+    let FieldExpiryOptions { fields, expiry, .. } =
+        FieldExpiryOptions::parse(args, data.unix_ms())?;
     get_and_expire(args, data, fields, expiry.unwrap_or(Expiry::Keep))
 }
 
@@ -136,7 +138,8 @@ fn set_expiry_times(
 }
 
 pub fn hsetex(args: &Args, data: &mut Data) -> Outcome {
-    let Options { fields, condition, expiry } = Options::parse(args, data.unix_ms())?;
+    let FieldExpiryOptions { fields, condition, expiry } =
+        FieldExpiryOptions::parse(args, data.unix_ms())?;
     let pairs = args.pairs(fields.start).take(fields.len() / 2);
     let existing_fields = spend_values(data, &args[1], pairs.clone().map(|(name, _)| name))?;
 
@@ -174,7 +177,10 @@ pub fn hsetex(args: &Args, data: &mut Data) -> Outcome {
 
 /// Whether a call has EXAT or PXAT. The time 0 doesn't count, because it has passed by every clock.
 pub fn has_absolute_option(args: &Args) -> bool {
-    matches!(Options::parse(args, 0), Ok(Options { expiry: Some(Expiry::AtMs(1..)), .. }))
+    matches!(
+        FieldExpiryOptions::parse(args, 0),
+        Ok(FieldExpiryOptions { expiry: Some(Expiry::AtMs(1..)), .. })
+    )
 }
 
 /// The log time that an expiry names.
@@ -210,7 +216,7 @@ fn only_fields(args: &Args) -> Outcome<Range<usize>> {
 
 /// The arguments of HGETEX, HSETEX, and HEXPIRE with its relatives. They may come in any order.
 #[derive(Default)]
-struct Options {
+struct FieldExpiryOptions {
     /// The positions of the fields, which alternate with values in HSETEX.
     fields: Range<usize>,
     /// The position of an option such as NX or FXX.
@@ -218,7 +224,7 @@ struct Options {
     expiry: Option<Expiry>,
 }
 
-impl Options {
+impl FieldExpiryOptions {
     /// Parses the options of HGETEX, HSETEX, or HEXPIRE and its relatives.
     fn parse(args: &Args, unix_ms: u64) -> Outcome<Self> {
         let is_get = args.is(0, "hgetex");

@@ -38,14 +38,14 @@ pub const POSITION_BYTES: usize = 256;
 
 /// The value of the hidden key.
 #[derive(Clone, Copy, Default)]
-pub struct State<'a> {
+pub struct ImportMarker<'a> {
     pub position: &'a [u8],
     /// The number of commands in the import's transactions that have failed or stored nothing.
     /// Writes of other clients can count too; `fsm/execution/import.rs` says when.
     pub failures: u64,
 }
 
-impl<'a> State<'a> {
+impl<'a> ImportMarker<'a> {
     pub fn decode(value: &'a [u8]) -> Self {
         let (position, failures) = value.split_last_chunk().unwrap_or((&[], &[0; 8]));
         Self { position, failures: u64::from_le_bytes(*failures) }
@@ -111,13 +111,13 @@ impl Mode {
 }
 
 fn state(_: &Args, data: &Data) -> Outcome {
-    let State { position, failures } = State::of(data)?;
+    let ImportMarker { position, failures } = ImportMarker::of(data)?;
     let position = Value::Bytes(Bytes::copy_from_slice(position));
     Ok(Value::List(vec![position, Value::Integer(failures as i64)]))
 }
 
 fn step(args: &Args, data: &mut Data) -> Outcome {
-    let new = State { position: &args[3], ..State::of(data)? };
+    let new = ImportMarker { position: &args[3], ..ImportMarker::of(data)? };
     if new.position.is_empty() {
         *data.object_mut(KEY.as_bytes()) = None;
     } else {

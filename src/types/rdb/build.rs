@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::{DAMAGED, Data, Outcome, Part, Sink, ensure, open};
+use super::{DAMAGED, Data, Outcome, Sink, ValuePart, ensure, open};
 use crate::types::collection::{Kind, Name, Rows};
-use crate::types::stream::{Consumer, Entry, Group, Id, Pending, Progress};
+use crate::types::stream::{Consumer, Group, GroupProgress, Id, Pending, StreamEntry};
 use crate::types::{Content, hash, list, set, sorted_set};
 
 /// Returns the value in a payload, or `None` for a hash whose fields have all expired.
@@ -31,15 +31,22 @@ pub fn value(data: &Data, payload: &[u8]) -> Outcome<Option<Content>> {
 }
 
 /// The number of rows that a part becomes, and about the bytes of memory that they count for.
-pub fn cost(part: Part) -> (usize, usize) {
+pub fn cost(part: ValuePart) -> (usize, usize) {
     let (rows, bytes) = match part {
-        Part::String(bytes) | Part::Element(bytes) | Part::Member(bytes) => (1, bytes.len()),
-        Part::Scored(member, _) => (2, 2 * member.len() + 8),
-        Part::Field { name, value, expiry_ms: None } => (1, name.len() + value.len()),
-        Part::Field { name, value, .. } => (2, 2 * name.len() + value.len() + 8),
-        Part::Entry(_, elements) => (1, elements.iter().map(|element| element.len() + 1).sum()),
-        Part::Group { name, .. } | Part::Consumer { name, .. } => (3, 2 * name.len()),
-        Part::Counters(_) | Part::Pending(_) | Part::Owned(_) | Part::Released(_) => (3, 0),
+        ValuePart::String(bytes) | ValuePart::Element(bytes) | ValuePart::Member(bytes) => {
+            (1, bytes.len())
+        }
+        ValuePart::Scored(member, _) => (2, 2 * member.len() + 8),
+        ValuePart::Field { name, value, expiry_ms: None } => (1, name.len() + value.len()),
+        ValuePart::Field { name, value, .. } => (2, 2 * name.len() + value.len() + 8),
+        ValuePart::Entry(_, elements) => {
+            (1, elements.iter().map(|element| element.len() + 1).sum())
+        }
+        ValuePart::Group { name, .. } | ValuePart::Consumer { name, .. } => (3, 2 * name.len()),
+        ValuePart::Counters(_)
+        | ValuePart::Pending(_)
+        | ValuePart::Owned(_)
+        | ValuePart::Released(_) => (3, 0),
     };
     (rows, (14 * rows + bytes) * 9 / 8)
 }
@@ -73,43 +80,43 @@ impl Builder<'_> {
 }
 
 impl Sink for Builder<'_> {
-    fn take(&mut self, part: Part) -> Outcome<()> {
+    fn take(&mut self, part: ValuePart) -> Outcome<()> {
         let stream = &mut self.rows;
         let group = self.group;
         match part {
-            Part::String(bytes) => self.string = Some(Bytes::copy_from_slice(bytes)),
-            Part::Element(element) => list::push_back(self.rows_of(Kind::List), element),
-            Part::Member(member) => ensure(set::insert(self.rows_of(Kind::Set), member))?,
-            Part::Scored(member, score) => {
+            ValuePart::String(bytes) => self.string = Some(Bytes::copy_from_slice(bytes)),
+            ValuePart::Element(element) => list::push_back(self.rows_of(Kind::List), element),
+            ValuePart::Member(member) => ensure(set::insert(self.rows_of(Kind::Set), member))?,
+            ValuePart::Scored(member, score) => {
                 ensure(sorted_set::insert(self.rows_of(Kind::SortedSet), member, score))?;
             }
-            Part::Field { name, value, expiry_ms } => {
+            ValuePart::Field { name, value, expiry_ms } => {
                 let expiry_ms = expiry_ms.map(|ms| self.data.to_log_ms(ms));
                 let field = hash::Field { name, value, expiry_ms };
                 ensure(hash::insert(self.rows_of(Kind::Hash), field))?;
             }
-            Part::Entry(id, elements) => Entry::insert(stream, id, elements.iter()),
-            Part::Counters(counters) => counters.save(stream),
-            Part::Group { name, last, read } => {
+            ValuePart::Entry(id, elements) => StreamEntry::insert(stream, id, elements.iter()),
+            ValuePart::Counters(counters) => counters.save(stream),
+            ValuePart::Group { name, last, read } => {
                 ensure(Group::find(stream, name).is_none())?;
                 // Before Redis 7, a payload lacks the number of entries read, so it is derived if possible.
-                let read = read.or_else(|| Progress::of(stream).added_until(last));
+                let read = read.or_else(|| GroupProgress::of(stream).added_until(last));
                 self.group = Group::create(stream, name, last, read);
             }
-            Part::Pending(pending) => {
+            ValuePart::Pending(pending) => {
                 ensure(Pending::find(stream, group, pending.id).is_none())?;
                 // Owner 0 stands for none, until `Owned` or `Released` assigns the entry.
                 pending.give(stream, group, 0);
                 self.unowned += 1;
             }
-            Part::Consumer { name, seen_ms, active_ms } => {
+            ValuePart::Consumer { name, seen_ms, active_ms } => {
                 ensure(Consumer::find(stream, group, name).is_none())?;
                 self.consumer = Consumer::touch(stream, group, name, seen_ms, Some(active_ms));
             }
-            Part::Owned(id) => self.assign(id)?,
+            ValuePart::Owned(id) => self.assign(id)?,
             // XNACK has left this entry without a consumer. Each pending entry needs one here, so it gets
             // the consumer with the empty name, which is also what XPENDING shows in Redis.
-            Part::Released(id) => {
+            ValuePart::Released(id) => {
                 self.consumer =
                     Consumer::touch(stream, group, b"", self.data.unix_ms() as i64, None);
                 self.assign(id)?;

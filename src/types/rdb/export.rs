@@ -11,7 +11,7 @@
 
 use super::file::{DATABASE, END, EXPIRY_MS};
 use super::{CHECKSUM, code, libraries, write};
-use crate::types::base::data::{Budget, Content, Context, Data, Object};
+use crate::types::base::data::{Budget, CallContext, Content, Data, Object};
 use crate::types::base::event::Events;
 use crate::types::base::key::HIDDEN;
 use crate::types::collection::Kind;
@@ -52,7 +52,7 @@ pub(crate) struct TimedField;
 #[derive(Debug, Clone)]
 pub struct Writer {
     dialect: Dialect,
-    context: Context,
+    context: CallContext,
     /// The only database whose keys are written, if not all are.
     only_db: Option<u8>,
     /// The selected database; `None` before the first key.
@@ -73,7 +73,7 @@ impl Writer {
         };
         Self {
             dialect,
-            context: Context::default(),
+            context: CallContext::default(),
             only_db: None,
             db: None,
             pending: magic.into(),
@@ -89,7 +89,7 @@ impl Writer {
 
     /// Goes on with data of the log time `now_ms`, when the wall clock is `offset_ms` ahead.
     pub(crate) fn at(self, now_ms: u64, offset_ms: i64) -> Self {
-        Self { context: Context { now_ms, offset_ms, ..Context::default() }, ..self }
+        Self { context: CallContext { now_ms, offset_ms, ..CallContext::default() }, ..self }
     }
 
     /// Adds a key unless it has expired. Of the hidden database, it adds only the libraries.

@@ -16,11 +16,11 @@ use std::io::{self, Read};
 
 use crc::{Digest, Table};
 
-use super::read::{Decoder, Part, Sink};
+use super::read::{Decoder, Sink, ValuePart};
 use super::{CHECKSUM, DAMAGED, Outcome, REDIS_8_8, TOO_LARGE, VALKEY_9};
 use super::{build, code, ensure, memory_limit, open_intact, seal};
 use crate::types::slots::slot_of;
-use parts::Parts;
+use parts::ValueCommands;
 use version_15::{COMPACT_HASHES, HAS_COMPACT, HASH_TEMPLATE, REDIS_8_10};
 
 pub use super::libraries::from_payload as libraries_in;
@@ -188,7 +188,7 @@ struct Skip {
 }
 
 impl Sink for Skip {
-    fn take(&mut self, _: Part) -> Outcome<()> {
+    fn take(&mut self, _: ValuePart) -> Outcome<()> {
         Ok(())
     }
 
@@ -211,9 +211,9 @@ struct Measure {
 }
 
 impl Sink for Measure {
-    fn take(&mut self, part: Part) -> Outcome<()> {
+    fn take(&mut self, part: ValuePart) -> Outcome<()> {
         let expiry_ms = match part {
-            Part::Field { expiry_ms, .. } => expiry_ms,
+            ValuePart::Field { expiry_ms, .. } => expiry_ms,
             _ => None,
         };
         self.end_ms = self.end_ms.max(expiry_ms.unwrap_or(u64::MAX));
@@ -443,7 +443,7 @@ impl Converter<'_> {
         let temporary = temporary_name(key.name);
         (self.take)(Record::LargeKey(key, &temporary))?;
         let source = body[1..].chain(&mut input.source);
-        let sink = Parts::new(temporary.as_bytes(), self.take);
+        let sink = ValueCommands::new(temporary.as_bytes(), self.take);
         let mut large = Decoder { source, sink, is_valkey };
         large.value(code)?;
         large.sink.finish()

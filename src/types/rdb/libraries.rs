@@ -1,7 +1,7 @@
 //! The payloads of FUNCTION DUMP and FUNCTION RESTORE: a marker and a string for each library.
 
 use super::file::LIBRARY;
-use super::read::{Part, Sink};
+use super::read::{Sink, ValuePart};
 use super::{Data, Outcome, REDIS_7_0, open_intact, seal, write};
 
 /// Makes the payload for the sources of libraries.
@@ -29,7 +29,7 @@ pub fn from_payload(payload: &[u8]) -> Outcome<impl Iterator<Item = Outcome<Vec<
 }
 
 impl Sink for () {
-    fn take(&mut self, _: Part) -> Outcome<()> {
+    fn take(&mut self, _: ValuePart) -> Outcome<()> {
         Ok(())
     }
 }

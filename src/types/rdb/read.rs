@@ -26,7 +26,7 @@ const LZF_EXPANSION: u64 = 88;
 /// A piece of a value. Times are Unix times. A stream's parts come in the order of the variants,
 /// which repeats from `Group` on for each group.
 #[derive(Debug, Clone, Copy)]
-pub enum Part<'a> {
+pub enum ValuePart<'a> {
     String(&'a [u8]),
     /// The next element of a list.
     Element(&'a [u8]),
@@ -68,7 +68,7 @@ pub trait Sink {
         Ok(())
     }
 
-    fn take(&mut self, part: Part) -> Outcome<()>;
+    fn take(&mut self, part: ValuePart) -> Outcome<()>;
 
     /// Is called when a string or a block is too large. Without an error, the decoder continues to
     /// the end of the value, whose remaining parts are worthless.
@@ -130,14 +130,14 @@ impl<R: Read, S: Sink> Decoder<R, S> {
     fn element(&mut self, code: u8) -> Outcome<()> {
         let bytes = &self.string()?;
         let part = match code {
-            STRING => Part::String(bytes),
-            LIST => Part::Element(bytes),
-            SET => Part::Member(bytes),
+            STRING => ValuePart::String(bytes),
+            LIST => ValuePart::Element(bytes),
+            SET => ValuePart::Member(bytes),
             ZSET => scored(bytes, f64::from_le_bytes(self.array()?))?,
             _ => match self.array()? {
                 [253] => return Err(DAMAGED),
-                [254] => Part::Scored(bytes, f64::INFINITY),
-                [255] => Part::Scored(bytes, f64::NEG_INFINITY),
+                [254] => ValuePart::Scored(bytes, f64::INFINITY),
+                [255] => ValuePart::Scored(bytes, f64::NEG_INFINITY),
                 [length] => scored(bytes, parse_score(&self.bytes(length.into())?))?,
             },
         };
@@ -181,8 +181,8 @@ impl<R: Read, S: Sink> Decoder<R, S> {
             let first = &block.element()?;
             let sink = &mut self.sink;
             match code {
-                LIST => sink.take(Part::Element(first)),
-                SET => sink.take(Part::Member(first)),
+                LIST => sink.take(ValuePart::Element(first)),
+                SET => sink.take(ValuePart::Member(first)),
                 ZSET => sink.take(scored(first, parse_score(&block.element()?))?),
                 HASH => sink.take(field(first, &block.element()?, None)?),
                 _ => {
@@ -211,7 +211,7 @@ impl<R: Read, S: Sink> Decoder<R, S> {
             counters.added = self.number()? as i64;
         }
         ensure(counters.last >= found.last && counters.added >= found.added)?;
-        self.sink.take(Part::Counters(counters))?;
+        self.sink.take(ValuePart::Counters(counters))?;
 
         self.repeat(|this| this.group(code))?;
 
@@ -270,7 +270,7 @@ impl<R: Read, S: Sink> Decoder<R, S> {
                 }
                 all.push(element);
             }
-            self.sink.take(Part::Entry(id, &all))?;
+            self.sink.take(ValuePart::Entry(id, &all))?;
         }
         ensure(live_left == 0 && deleted_left == 0)
     }
@@ -281,30 +281,30 @@ impl<R: Read, S: Sink> Decoder<R, S> {
         let name = &self.string()?;
         let last = self.id()?;
         let read = if code >= STREAM_2 { Some(self.number()? as i64) } else { None };
-        self.sink.take(Part::Group { name, last, read })?;
+        self.sink.take(ValuePart::Group { name, last, read })?;
 
         self.repeat(|this| {
             let id = this.raw_id()?;
             let delivered_ms = this.time()?;
             let deliveries = this.number()? as i64;
-            this.sink.take(Part::Pending(Pending { id, owner: 0, delivered_ms, deliveries }))
+            this.sink.take(ValuePart::Pending(Pending { id, owner: 0, delivered_ms, deliveries }))
         })?;
 
         self.repeat(|this| {
             let name = &this.string()?;
             let seen_ms = this.time()?;
             let active_ms = if code >= STREAM_3 { this.time()? } else { seen_ms };
-            this.sink.take(Part::Consumer { name, seen_ms, active_ms })?;
+            this.sink.take(ValuePart::Consumer { name, seen_ms, active_ms })?;
             this.repeat(|this| {
                 let id = this.raw_id()?;
-                this.sink.take(Part::Owned(id))
+                this.sink.take(ValuePart::Owned(id))
             })
         })?;
 
         if code >= STREAM_5 {
             self.repeat(|this| {
                 let id = this.raw_id()?;
-                this.sink.take(Part::Released(id))
+                this.sink.take(ValuePart::Released(id))
             })?;
         }
         Ok(())
@@ -401,10 +401,10 @@ fn parse_score(text: &[u8]) -> f64 {
     str::from_utf8(text).ok().and_then(|text| text.parse().ok()).unwrap_or(f64::NAN)
 }
 
-fn scored(member: &[u8], score: f64) -> Outcome<Part<'_>> {
-    ensure(!score.is_nan()).map(|()| Part::Scored(member, score))
+fn scored(member: &[u8], score: f64) -> Outcome<ValuePart<'_>> {
+    ensure(!score.is_nan()).map(|()| ValuePart::Scored(member, score))
 }
 
-fn field<'a>(name: &'a [u8], value: &'a [u8], expiry_ms: Option<u64>) -> Outcome<Part<'a>> {
-    ensure(expiry_ms <= Some(MAX_EXPIRY_MS)).map(|()| Part::Field { name, value, expiry_ms })
+fn field<'a>(name: &'a [u8], value: &'a [u8], expiry_ms: Option<u64>) -> Outcome<ValuePart<'a>> {
+    ensure(expiry_ms <= Some(MAX_EXPIRY_MS)).map(|()| ValuePart::Field { name, value, expiry_ms })
 }

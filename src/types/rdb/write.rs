@@ -7,7 +7,7 @@ use super::export::Dialect;
 use super::packed::Listpack;
 use super::{Data, MAX_EXPIRY_MS, Outcome, SAME_FIELDS, code};
 use crate::types::collection::{Kind, Rows, joined};
-use crate::types::stream::{BLOCK_BYTES, BLOCK_ENTRIES, Counters, Entry, Group, Id};
+use crate::types::stream::{BLOCK_BYTES, BLOCK_ENTRIES, Counters, Group, Id, StreamEntry};
 use crate::types::{Content, hash, set, sorted_set};
 
 /// Returns the code of a value, followed by its encoding. Only [`Dialect::Valkey`] differs, and
@@ -92,8 +92,8 @@ impl Encoder<'_> {
         }
 
         let Counters { last, deleted, added, .. } = Counters::of(stream);
-        self.number(Entry::all(stream).len() as u64);
-        self.id(last).id(Entry::first_id(stream)).id(deleted).number(added as u64);
+        self.number(StreamEntry::all(stream).len() as u64);
+        self.id(last).id(StreamEntry::first_id(stream)).id(deleted).number(added as u64);
 
         self.each(Group::all(stream), |out, group| {
             out.string(group.name)?;
@@ -117,7 +117,7 @@ impl Encoder<'_> {
 
     /// Writes one block of a stream, which has at least one entry. Each entry refers to the id of
     /// the first one and, if it has the same fields, to those too.
-    fn block(&mut self, entries: &[Entry]) -> Outcome<()> {
+    fn block(&mut self, entries: &[StreamEntry]) -> Outcome<()> {
         const DELETED_ENTRIES: i64 = 0;
         const END_OF_HEAD: i64 = 0;
         const NO_FLAGS: i64 = 0;
@@ -207,8 +207,8 @@ impl Encoder<'_> {
 }
 
 /// Divides the entries into blocks of about the size that Redis would choose.
-fn blocks(stream: &Rows) -> impl Iterator<Item = Vec<Entry<'_>>> {
-    let mut entries = Entry::all(stream);
+fn blocks(stream: &Rows) -> impl Iterator<Item = Vec<StreamEntry<'_>>> {
+    let mut entries = StreamEntry::all(stream);
     std::iter::from_fn(move || {
         let mut block = Vec::new();
         let mut bytes = 0;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Entry, collect, ordered, parse_score, reply, score};
+use super::{ScoredMember, collect, ordered, parse_score, reply, score};
 use crate::types::base::args::Args;
 use crate::types::base::data::{Data, Outcome};
 use crate::types::base::reply::count;
@@ -19,19 +19,19 @@ pub enum Operator {
 
 /// What a command does with the result.
 #[derive(Clone, Copy, PartialEq)]
-enum Output {
+enum CombineOutput {
     List,
     Store,
     Count,
 }
 
-struct Source<'a> {
+struct CombineInput<'a> {
     rows: &'a Rows,
     has_scores: bool,
     weight: f64,
 }
 
-impl<'a> Source<'a> {
+impl<'a> CombineInput<'a> {
     fn open(data: &'a Data, key: &[u8]) -> Outcome<Self> {
         let sorted = data.get(key, Kind::SortedSet);
         let has_scores = sorted.is_ok();
@@ -69,31 +69,31 @@ pub fn format(args: &Args, counter: usize) -> Format {
 }
 
 pub fn list(args: &Args, data: &Data, operator: Operator) -> Outcome {
-    let (mut entries, with_scores) = combine(args, data, operator, Output::List)?;
+    let (mut entries, with_scores) = combine(args, data, operator, CombineOutput::List)?;
     entries.sort_unstable_by_key(|&entry| ordered(entry));
     reply(data, entries.into_iter(), with_scores)
 }
 
 pub fn store(args: &Args, data: &mut Data, operator: Operator) -> Outcome {
-    let (entries, _) = combine(args, data, operator, Output::Store)?;
+    let (entries, _) = combine(args, data, operator, CombineOutput::Store)?;
     let set = collect(data, entries)?;
     Ok(super::store(data, &args[1], set))
 }
 
 pub fn zintercard(args: &Args, data: &Data) -> Outcome {
-    let (entries, _) = combine(args, data, Operator::Intersection, Output::Count)?;
+    let (entries, _) = combine(args, data, Operator::Intersection, CombineOutput::Count)?;
     Ok(count(entries.len()))
 }
 
 /// Opens the keys from argument `first` on. The argument before them is their number.
-fn open_sources<'a>(args: &Args, data: &'a Data, first: usize) -> Outcome<Vec<Source<'a>>> {
+fn open_sources<'a>(args: &Args, data: &'a Data, first: usize) -> Outcome<Vec<CombineInput<'a>>> {
     if args.integer(first - 1)? < 1 {
         let error = format!("ERR at least 1 input key is needed for '{}' command", args.name());
         return Err(error.into());
     }
     let keys =
         args.at_least(first - 1, 1).filter(|&keys| keys <= args.len() - first).ok_or(SYNTAX)?;
-    args.from(first).take(keys).map(|key| Source::open(data, key)).collect()
+    args.from(first).take(keys).map(|key| CombineInput::open(data, key)).collect()
 }
 
 /// Returns the entries of the result, and whether the call has WITHSCORES.
@@ -101,13 +101,13 @@ fn combine<'a>(
     args: &Args,
     data: &'a Data,
     operator: Operator,
-    output: Output,
-) -> Outcome<(Vec<Entry<'a>>, bool)> {
-    let first_key = if output == Output::Store { 3 } else { 2 };
+    output: CombineOutput,
+) -> Outcome<(Vec<ScoredMember<'a>>, bool)> {
+    let first_key = if output == CombineOutput::Store { 3 } else { 2 };
     let mut sources = open_sources(args, data, first_key)?;
     let keys = sources.len();
 
-    let joins_scores = operator != Operator::Difference && output != Output::Count;
+    let joins_scores = operator != Operator::Difference && output != CombineOutput::Count;
     let mut aggregate: Aggregate = sum;
     // As in ZINTERCARD, 0 means no limit.
     let mut limit = 0;
@@ -132,8 +132,8 @@ fn combine<'a>(
                     _ => return Err(SYNTAX),
                 };
             }
-            b"withscores" if output == Output::List => with_scores = true,
-            b"limit" if output == Output::Count && options.next().is_some() => {
+            b"withscores" if output == CombineOutput::List => with_scores = true,
+            b"limit" if output == CombineOutput::Count && options.next().is_some() => {
                 limit = args.at_least(i + 1, 0).ok_or("ERR LIMIT can't be negative")?;
             }
             _ => return Err(SYNTAX),
@@ -160,7 +160,11 @@ fn combine<'a>(
     Ok((entries?, with_scores))
 }
 
-fn union<'a>(data: &Data, sources: &[Source<'a>], aggregate: Aggregate) -> Outcome<Vec<Entry<'a>>> {
+fn union<'a>(
+    data: &Data,
+    sources: &[CombineInput<'a>],
+    aggregate: Aggregate,
+) -> Outcome<Vec<ScoredMember<'a>>> {
     let mut scores = BTreeMap::new();
     for source in sources {
         for Row { name, value } in source.members() {
@@ -179,10 +183,10 @@ fn union<'a>(data: &Data, sources: &[Source<'a>], aggregate: Aggregate) -> Outco
 /// of them lack. A `limit` of 0 is no limit.
 fn select<'a>(
     data: &Data,
-    sources: &[Source<'a>],
+    sources: &[CombineInput<'a>],
     aggregate: Option<Aggregate>,
     limit: usize,
-) -> Outcome<Vec<Entry<'a>>> {
+) -> Outcome<Vec<ScoredMember<'a>>> {
     let mut entries = Vec::new();
     'members: for Row { name, value } in sources[0].members() {
         data.spend_row(name.bytes.len())?;

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::Order::{self, Ascending, Descending};
 use super::score::parse_bound;
-use super::{Entry, collect, len, rank, remove_ranks, reply, slice, store};
+use super::{ScoredMember, collect, len, rank, remove_ranks, reply, slice, store};
 use crate::types::base::args::{Args, positions};
 use crate::types::base::data::{Data, Outcome};
 use crate::types::base::reply::count;
@@ -108,7 +108,7 @@ fn select<'a>(
     data: &'a Data,
     fixed: Option<(By, Order)>,
     stores: bool,
-) -> Outcome<(impl Iterator<Item = Entry<'a>> + use<'a>, bool)> {
+) -> Outcome<(impl Iterator<Item = ScoredMember<'a>> + use<'a>, bool)> {
     let key = if stores { 2 } else { 1 };
     let (mut by, mut order) = fixed.unzip();
     let mut offset = 0;

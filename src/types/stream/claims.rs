@@ -21,7 +21,7 @@ pub fn most_claimed(args: &Args) -> usize {
     args.highest_after("count", 6, 1).unwrap_or(DEFAULT_CLAIMS)
 }
 
-fn claim_reply(data: &Data, entries: Vec<Entry>, only_ids: bool) -> Outcome {
+fn claim_reply(data: &Data, entries: Vec<StreamEntry>, only_ids: bool) -> Outcome {
     if only_ids {
         return data.list(entries.iter().map(|entry| entry.id.reply()));
     }
@@ -35,7 +35,7 @@ pub fn format_of_claim(args: &Args) -> Format {
 }
 
 /// The arguments of XCLAIM after the consumer.
-struct Claim {
+struct ClaimArguments {
     min_idle_ms: i64,
     ids: Vec<Id>,
     is_forced: bool,
@@ -49,7 +49,7 @@ struct Claim {
     last: Id,
 }
 
-impl Claim {
+impl ClaimArguments {
     fn parse(args: &Args, now_ms: i64, format: Format) -> Outcome<Self> {
         let number = |i, name| {
             args.integer(i).map_err(|_| format!("ERR Invalid {name} argument for XCLAIM"))
@@ -91,14 +91,22 @@ impl Claim {
 pub fn xclaim(args: &Args, data: &mut Data) -> Outcome {
     let (stream, mut group) = groups::find(args, data, 1, 2)?;
     let now_ms = data.unix_ms() as i64;
-    let Claim { min_idle_ms, ids, is_forced, only_ids, keeps_deleted, time_ms, deliveries, last } =
-        Claim::parse(args, now_ms, data.format)?;
+    let ClaimArguments {
+        min_idle_ms,
+        ids,
+        is_forced,
+        only_ids,
+        keeps_deleted,
+        time_ms,
+        deliveries,
+        last,
+    } = ClaimArguments::parse(args, now_ms, data.format)?;
 
     group.last = group.last.max(last);
     let mut delivery = Delivery::new(data, group, &args[3]);
     let mut claimed = Vec::new();
     for id in ids {
-        let entry = Entry::find(stream, id);
+        let entry = StreamEntry::find(stream, id);
         // An id whose entry was deleted from the stream is removed from the pending entries.
         if entry.is_none() && !keeps_deleted {
             delivery.gone.push(id);
@@ -162,7 +170,7 @@ pub fn xautoclaim(args: &Args, data: &mut Data) -> Outcome {
         }
 
         data.spend(2)?;
-        match Entry::find(stream, pending.id) {
+        match StreamEntry::find(stream, pending.id) {
             None => delivery.gone.push(pending.id),
             Some(_) if idle_ms(data, pending.delivered_ms) < min_idle_ms => {}
             Some(entry) => {

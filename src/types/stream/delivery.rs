@@ -160,11 +160,11 @@ pub fn ready(args: &Args, data: &Data) -> Outcome {
     const ALL: Value = Value::Integer(i64::MAX);
     if args.len() > 3 {
         let Ok((stream, group)) = groups::find(args, data, 1, 3) else { return Ok(ALL) };
-        return Ok(count(Entry::range(stream, group.last.after()).len()));
+        return Ok(count(StreamEntry::range(stream, group.last.after()).len()));
     }
 
     let last = if args.is(2, "+") { Id::ZERO } else { Id::parse(&args[2])? };
-    let has_new = Entry::range(data.get(&args[1], Stream)?, last.after()).next().is_some();
+    let has_new = StreamEntry::range(data.get(&args[1], Stream)?, last.after()).next().is_some();
     Ok(if has_new { ALL } else { count(false) })
 }
 
@@ -188,7 +188,7 @@ pub fn due(args: &Args, data: &Data) -> Outcome {
     let mut earliest_ms = None;
     for pending in all {
         let is_earlier = earliest_ms.is_none_or(|ms| pending.delivered_ms < ms);
-        if is_earlier && Entry::find(stream, pending.id).is_some() {
+        if is_earlier && StreamEntry::find(stream, pending.id).is_some() {
             earliest_ms = Some(pending.delivered_ms);
         }
     }
@@ -225,7 +225,7 @@ pub fn xread(args: &Args, data: &Data) -> Outcome {
         let stream = data.get(&args[key], Stream)?;
         let last = match &args[key + keys.len()] {
             b"$" => Id::MAX,
-            b"+" => Entry::all(stream).nth_back(1).map_or(Id::ZERO, |entry| entry.id),
+            b"+" => StreamEntry::all(stream).nth_back(1).map_or(Id::ZERO, |entry| entry.id),
             b">" => {
                 return Err(
                     "ERR The > ID can be specified only when calling XREADGROUP using the \
@@ -236,7 +236,7 @@ pub fn xread(args: &Args, data: &Data) -> Outcome {
             id => Id::parse(id)?,
         };
 
-        let entries = Entry::range(stream, last.after()).take(limit);
+        let entries = StreamEntry::range(stream, last.after()).take(limit);
         if entries.len() == 0 {
             return Ok(None);
         }
@@ -246,7 +246,7 @@ pub fn xread(args: &Args, data: &Data) -> Outcome {
 
 /// An entry in the reply to XREADGROUP with CLAIM. Both numbers are 0 if it is new to the group.
 struct EntryWithHistory<'a> {
-    entry: Entry<'a>,
+    entry: StreamEntry<'a>,
     idle_ms: i64,
     /// The number of deliveries before this one.
     deliveries: i64,
@@ -296,9 +296,9 @@ impl<'a> Delivery<'a> {
         stream: &'s Rows,
         limit: usize,
         needs_ack: bool,
-    ) -> impl ExactSizeIterator<Item = Outcome<Entry<'s>>> {
-        let progress = Progress::of(stream);
-        Entry::range(stream, self.group.last.after()).take(limit).map(move |entry| {
+    ) -> impl ExactSizeIterator<Item = Outcome<StreamEntry<'s>>> {
+        let progress = GroupProgress::of(stream);
+        StreamEntry::range(stream, self.group.last.after()).take(limit).map(move |entry| {
             progress.advance(&mut self.group, entry.id);
             if needs_ack {
                 self.give(data, Pending { id: entry.id, ..Pending::default() }, 1)?;
@@ -323,7 +323,7 @@ impl<'a> Delivery<'a> {
         data.spend(idle.len())?;
         idle.sort_unstable_by_key(|pending| (pending.delivered_ms, pending.id));
 
-        let with_entry = |pending: Pending| Some((pending, Entry::find(stream, pending.id)?));
+        let with_entry = |pending: Pending| Some((pending, StreamEntry::find(stream, pending.id)?));
         let mut claimed = Vec::new();
         for (pending, entry) in idle.into_iter().filter_map(with_entry).take(limit) {
             self.give(data, pending, 1)?;
@@ -361,10 +361,11 @@ impl<'a> Delivery<'a> {
         self.is_repeat = true;
         let consumer = Consumer::find(stream, self.group.serial, self.consumer).unwrap_or_default();
         data.list(consumer.pending(stream, last.after()).take(limit).map(|pending| {
-            let fields = Entry::find(stream, pending.id).map_or(Ok(data.no_list()), |entry| {
-                self.give(data, pending, 1)?;
-                data.list(entry.elements())
-            });
+            let fields =
+                StreamEntry::find(stream, pending.id).map_or(Ok(data.no_list()), |entry| {
+                    self.give(data, pending, 1)?;
+                    data.list(entry.elements())
+                });
             (pending.id.reply(), fields)
         }))
     }

@@ -135,16 +135,16 @@ pub fn xack(args: &Args, data: &mut Data) -> Outcome {
 }
 
 /// The facts from which Redis derives how far a group has read. XDEL can make that unknown.
-pub struct Progress {
+pub struct GroupProgress {
     counters: Counters,
     first: Id,
     len: i64,
 }
 
-impl Progress {
+impl GroupProgress {
     pub fn of(stream: &Rows) -> Self {
-        let len = Entry::all(stream).len() as i64;
-        Self { counters: Counters::of(stream), first: Entry::first_id(stream), len }
+        let len = StreamEntry::all(stream).len() as i64;
+        Self { counters: Counters::of(stream), first: StreamEntry::first_id(stream), len }
     }
 
     /// The number of entries that were ever added up to an id. It is known only at both ends.

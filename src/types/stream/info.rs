@@ -89,7 +89,7 @@ pub fn groups(args: &Args, data: &Data) -> Outcome {
             ("pending", count(group.pending(stream, ..).len())),
             ("last-delivered-id", group.last.reply()),
             ("entries-read", group.read.map_or(Null, Integer)),
-            ("lag", Progress::of(stream).lag(group).map_or(Null, Integer)),
+            ("lag", GroupProgress::of(stream).lag(group).map_or(Null, Integer)),
         ];
         describe(data, facts)
     }))
@@ -111,7 +111,7 @@ pub fn stream(args: &Args, data: &Data) -> Outcome {
     };
 
     let counters = Counters::of(stream);
-    let mut entries = Entry::all(stream);
+    let mut entries = StreamEntry::all(stream);
     let blocks = entries.len().div_ceil(BLOCK_ENTRIES);
     // There is no radix tree and no idempotent producer here, but clients expect those facts.
     let mut facts = vec![
@@ -121,7 +121,7 @@ pub fn stream(args: &Args, data: &Data) -> Outcome {
         ("last-generated-id", counters.last.reply()),
         ("max-deleted-entry-id", counters.deleted.reply()),
         ("entries-added", Integer(counters.added)),
-        ("recorded-first-entry-id", Entry::first_id(stream).reply()),
+        ("recorded-first-entry-id", StreamEntry::first_id(stream).reply()),
     ];
     facts.extend(["idmp-duration", "idmp-maxsize"].map(|name| (name, Integer(100))));
     let unused = ["pids-tracked", "iids-tracked", "iids-added", "iids-duplicates"];
@@ -132,7 +132,8 @@ pub fn stream(args: &Args, data: &Data) -> Outcome {
         facts.push(("entries", data.list(entries.take(limit).map(|entry| entry.reply(data)))?));
         facts.push(("groups", data.list(groups)?));
     } else {
-        let reply = |entry: Entry| data.list([entry.id.reply(), data.list(entry.elements())?]);
+        let reply =
+            |entry: StreamEntry| data.list([entry.id.reply(), data.list(entry.elements())?]);
         facts.push(("groups", count(Group::all(stream).len())));
         facts.push(("first-entry", entries.clone().next().map_or(Ok(Null), reply)?));
         facts.push(("last-entry", entries.next_back().map_or(Ok(Null), reply)?));
@@ -167,7 +168,7 @@ fn full_group(data: &Data, stream: &Rows, group: Group, limit: usize) -> Outcome
         ("name", data.bulk(Some(group.name))?),
         ("last-delivered-id", group.last.reply()),
         ("entries-read", group.read.map_or(Null, Integer)),
-        ("lag", Progress::of(stream).lag(group).map_or(Null, Integer)),
+        ("lag", GroupProgress::of(stream).lag(group).map_or(Null, Integer)),
         ("pel-count", count(pending.len())),
         ("nacked-count", Integer(0)),
         ("pending", data.list(pending.take(limit))?),

@@ -110,13 +110,13 @@ impl Counters {
 
 /// An id with fields and values.
 #[derive(Clone, Copy)]
-pub struct Entry<'a> {
+pub struct StreamEntry<'a> {
     pub id: Id,
     /// The number of fields and values, and each of them after its length.
     pub body: &'a [u8],
 }
 
-impl<'a> Entry<'a> {
+impl<'a> StreamEntry<'a> {
     /// The bytes of a name are the sequence number after its length, so that they sort like it.
     fn with_name<T>(id: Id, take: impl FnOnce(Name) -> T) -> T {
         let zeros = id.sequence().leading_zeros() as usize / 8;
@@ -203,7 +203,7 @@ impl<'a> Entry<'a> {
     }
 }
 
-impl Element for Entry<'_> {
+impl Element for StreamEntry<'_> {
     fn put(self, buffer: &mut Vec<u8>) -> Outcome<()> {
         Token::List(2).encode(buffer);
         self.put_parts(buffer)

@@ -119,7 +119,7 @@ impl Removal {
         data.spend(2 * removal.references.len())?;
 
         for &id in ids.iter().filter(|id| !kept.contains(id)) {
-            if let Some(entry) = Entry::find(stream, id) {
+            if let Some(entry) = StreamEntry::find(stream, id) {
                 removal.add(data, entry)?;
             }
         }
@@ -130,7 +130,7 @@ impl Removal {
     pub fn of_oldest<'a>(
         data: &Data,
         stream: &Rows,
-        oldest: impl Iterator<Item = Entry<'a>>,
+        oldest: impl Iterator<Item = StreamEntry<'a>>,
         wanted: usize,
         policy: Policy,
     ) -> Outcome<Self> {
@@ -152,7 +152,7 @@ impl Removal {
     fn of_acknowledged<'a>(
         data: &Data,
         stream: &Rows,
-        oldest: impl Iterator<Item = Entry<'a>>,
+        oldest: impl Iterator<Item = StreamEntry<'a>>,
         wanted: usize,
     ) -> Outcome<Self> {
         let mut removal = Self::default();
@@ -182,7 +182,7 @@ impl Removal {
         Ok(removal)
     }
 
-    fn add(&mut self, data: &Data, entry: Entry) -> Outcome<()> {
+    fn add(&mut self, data: &Data, entry: StreamEntry) -> Outcome<()> {
         // An entry without a body is the one that XADD adds. Its arguments have paid for it.
         if !entry.body.is_empty() {
             data.spend_row(entry.body.len())?;
@@ -197,10 +197,10 @@ impl Removal {
     }
 
     pub fn apply(&self, stream: &mut Rows) {
-        let was_cut = Entry::cut_if_adjacent(stream, &self.entries);
+        let was_cut = StreamEntry::cut_if_adjacent(stream, &self.entries);
         if !was_cut {
             for &id in &self.entries {
-                Entry::remove(stream, id);
+                StreamEntry::remove(stream, id);
             }
         }
         for reference in &self.references {

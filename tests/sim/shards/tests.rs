@@ -1,6 +1,6 @@
 //! Races that seeds seldom find, and the cost of a request with many shards.
 
-use raftcache::acl::Claim;
+use raftcache::acl::AuthContext;
 use raftcache::request::shards::{HOLD_MS, Move, SLOTS, slot_of};
 use raftcache::request::{Answer, Command, Condition, ErrorKind, Expiry, Key, Request};
 use raftcache::util::encoding::Wire;
@@ -64,7 +64,7 @@ impl World {
         self.shards.replies.clear();
         self.input(
             self.leader().unwrap(),
-            Input::Request { ticket, request, claim: Claim::OF_NODE },
+            Input::Request { ticket, request, claim: AuthContext::OF_NODE },
         );
         self.pass(10 * MS);
         self.shards.replies.remove(&self.shard)

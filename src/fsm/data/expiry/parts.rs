@@ -11,7 +11,7 @@ const GROUP_CHUNKS: usize = 128;
 const ENTRIES_PER_CACHE_LINE: usize = 64 / size_of::<ExpiryEntry>();
 
 /// Some neighbouring entries, in order. A part is never empty while a level has it.
-pub trait Part: Default {
+pub trait ExpiryPart: Default {
     /// A part of this width is split before it gets another entry.
     const MAX_WIDTH: usize;
 
@@ -57,7 +57,7 @@ impl Chunk {
     }
 }
 
-impl Part for Chunk {
+impl ExpiryPart for Chunk {
     const MAX_WIDTH: usize = CHUNK_ENTRIES;
 
     fn width(&self) -> usize {
@@ -119,7 +119,7 @@ pub struct Level<P> {
     count: usize,
 }
 
-impl<P: Part> Level<P> {
+impl<P: ExpiryPart> Level<P> {
     /// Removes the last part.
     pub fn pop(&mut self) -> Option<P> {
         self.firsts.pop();
@@ -155,7 +155,7 @@ impl<P: Part> Level<P> {
     }
 }
 
-impl<P: Part> Part for Level<P> {
+impl<P: ExpiryPart> ExpiryPart for Level<P> {
     const MAX_WIDTH: usize = GROUP_CHUNKS;
 
     fn width(&self) -> usize {

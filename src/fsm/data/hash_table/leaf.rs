@@ -12,9 +12,9 @@ use crate::fsm::data::key_hash::KeyHash;
 
 /// An item's tag (16 bits), then its location (48 bits).
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Entry(u64);
+pub(super) struct LeafEntry(u64);
 
-impl Entry {
+impl LeafEntry {
     pub fn new(key_hash: KeyHash, item: Location) -> Self {
         Self(item.tagged(key_hash.tag()))
     }
@@ -31,7 +31,7 @@ impl Entry {
 #[derive(Debug, Default)]
 pub(super) struct Leaf {
     /// They are sorted by tag. One may be replaced only by another with the same tag.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<LeafEntry>,
     /// The bits of use of each entry. Missing ones are 0, so they take no memory unless a policy of
     /// eviction needs them.
     usage: Box<[u32]>,
@@ -83,7 +83,7 @@ impl Leaf {
     }
 
     /// Adds an entry behind those with the same tag, and returns its position.
-    pub fn insert(&mut self, entry: Entry, usage: u32) -> usize {
+    pub fn insert(&mut self, entry: LeafEntry, usage: u32) -> usize {
         let count = self.entries.len();
         if count == self.entries.capacity() {
             // Doubling the capacity would leave a quarter of the memory unused on average. Smaller

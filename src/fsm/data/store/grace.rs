@@ -6,15 +6,15 @@
 use super::Store;
 use crate::request::Key;
 use crate::types::base::key::HIDDEN;
-use crate::types::hidden::import::{KEY, Mode, State, follows};
+use crate::types::hidden::import::{ImportMarker, KEY, Mode, follows};
 
 /// The grace period is a year. A part of the log's format.
 const GRACE_MS: u64 = 365 * 24 * 60 * 60 * 1000;
 
 impl Store {
-    pub(in crate::fsm) fn import(&self) -> State<'_> {
+    pub(in crate::fsm) fn import(&self) -> ImportMarker<'_> {
         let item = self.find(&Key { db: HIDDEN, name: KEY.into() });
-        item.map(|item| State::decode(item.value())).unwrap_or_default()
+        item.map(|item| ImportMarker::decode(item.value())).unwrap_or_default()
     }
 
     /// Sets the grace period after a key of the hidden database has changed.
@@ -24,7 +24,7 @@ impl Store {
             return;
         }
 
-        let State { position, failures } = self.import();
+        let ImportMarker { position, failures } = self.import();
         let mode = Mode::of(position);
         self.grace_ms = if follows(position) { GRACE_MS } else { 0 };
 

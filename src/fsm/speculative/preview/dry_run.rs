@@ -160,7 +160,7 @@ impl SpeculativeState {
 
     /// The progress of the last dry run, which has what is left of its limits.
     #[cfg(test)]
-    pub fn progress(&self) -> &crate::fsm::execution::execute::Progress {
+    pub fn progress(&self) -> &crate::fsm::execution::execute::ExecutionState {
         &self.progress
     }
 }

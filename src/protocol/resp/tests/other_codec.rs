@@ -30,7 +30,7 @@ enum AnyReply {
 }
 
 impl AnyReply {
-    fn write(&self, out: &mut Writer<'_>) {
+    fn write(&self, out: &mut ReplyWriter<'_>) {
         match self {
             Self::Simple(text) => out.simple(text),
             Self::Error(text) => out.error(text),

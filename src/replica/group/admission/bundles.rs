@@ -8,11 +8,11 @@
 //! So a bundle is forwarded only if none of its writes can be refused for its memory or its slot,
 //! and if this node's disk isn't full, as the leader's would then probably be.
 
-use super::memory::Verdict;
+use super::memory::MemoryDecision;
 use crate::raft::NodeId;
 use crate::replica::group::core::Core;
 use crate::replica::group::group::Group;
-use crate::replica::group::requests::pending::{NotTaken, PendingRequest, Stage, batch_of};
+use crate::replica::group::requests::pending::{NotTaken, PendingRequest, StageResult, batch_of};
 use crate::replica::group::requests::ticket::Ticket;
 use crate::replica::group::time::log_clock::Now;
 
@@ -32,7 +32,7 @@ impl Group {
     }
 
     /// Checks that a bundle of an own client can go to the node that executes it.
-    pub(super) fn check_bundle(&self, pending: &PendingRequest, executor: NodeId) -> Stage {
+    pub(super) fn check_bundle(&self, pending: &PendingRequest, executor: NodeId) -> StageResult {
         let stays_whole = if executor == self.core.raft.id() {
             will_serve_slots(&self.core, pending)
         } else {
@@ -43,16 +43,18 @@ impl Group {
 }
 
 /// Checks that the verdict on a bundle would also be that on each of its writes.
-pub(super) fn check_verdict(core: &Core, now: Now, verdict: Verdict) -> Stage {
+pub(super) fn check_verdict(core: &Core, now: Now, verdict: MemoryDecision) -> StageResult {
     // Full disks still take the deletes among them.
     if !core.raft.majority_has_room(now.time) {
         return Err(NotTaken::Split);
     }
 
     match verdict {
-        Verdict::Admit | Verdict::WaitForWork => Ok(()),
-        Verdict::WaitForMemory if has_memory_for_small_writes(core) => Ok(()),
-        Verdict::WaitForMemory | Verdict::Try | Verdict::Refuse => Err(NotTaken::Split),
+        MemoryDecision::Admit | MemoryDecision::WaitForWork => Ok(()),
+        MemoryDecision::WaitForMemory if has_memory_for_small_writes(core) => Ok(()),
+        MemoryDecision::WaitForMemory | MemoryDecision::Try | MemoryDecision::Refuse => {
+            Err(NotTaken::Split)
+        }
     }
 }
 

@@ -10,7 +10,9 @@
 use crate::fsm::costs::forecast::{Basis, Cost};
 use crate::raft::ProposeError;
 use crate::replica::group::core::Core;
-use crate::replica::group::requests::pending::{NO_LEADER, NotTaken, PendingRequest, Stage, Wait};
+use crate::replica::group::requests::pending::{
+    NO_LEADER, NotTaken, PendingRequest, StageResult, Wait,
+};
 use crate::replica::group::time::log_clock::Now;
 use crate::request::{ErrorKind, Reply, Request};
 
@@ -25,7 +27,7 @@ const NO_ROOM_FOR_DELETE: &str =
 pub const MAX_ENTRY_BYTES: u64 = 32 << 20;
 
 /// The error for a write that is not admitted.
-type Refusal = (ErrorKind, &'static str);
+type WriteRefusal = (ErrorKind, &'static str);
 
 /// Whether a write may enlarge the data. Sessions don't count, because our clients open one before
 /// they delete.
@@ -35,7 +37,7 @@ pub fn adds_data(request: &Request, cost: Cost) -> bool {
 }
 
 /// Checks that a majority has disk space for a write.
-pub fn check_disks(core: &Core, now: Now, adds_data: bool) -> Result<(), Refusal> {
+pub fn check_disks(core: &Core, now: Now, adds_data: bool) -> Result<(), WriteRefusal> {
     let has_space = if adds_data {
         core.raft.majority_has_room(now.time)
     } else {
@@ -63,7 +65,7 @@ pub fn check_grant(
     pending: &PendingRequest,
     cost: Cost,
     entry_bytes: impl FnOnce() -> usize,
-) -> Stage {
+) -> StageResult {
     let left_bytes =
         core.raft.grant_bytes().saturating_sub(core.capacity.backlog.growth().max_bytes);
     // On a roomy disk, this saves measuring the entry.
@@ -93,7 +95,7 @@ pub fn check_grant(
 }
 
 /// The error that a client gets when its write could not be proposed.
-pub fn explain(error: ProposeError) -> Refusal {
+pub fn explain(error: ProposeError) -> WriteRefusal {
     match error {
         ProposeError::NotLeader | ProposeError::Transferring => (ErrorKind::NoLeader, NO_LEADER),
         ProposeError::DiskFull => (ErrorKind::DiskFull, DISK_FULL),

@@ -26,7 +26,7 @@ pub const OUT_OF_MEMORY: &str =
 
 /// The leader's decision on a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum MemoryDecision {
     /// It may be proposed.
     Admit,
     /// It waits until the backlog is smaller, or until a snapshot has freed memory.
@@ -40,18 +40,20 @@ pub enum Verdict {
 }
 
 /// Decides whether the next write is admitted.
-pub fn check_write(core: &Core, now: Now, cost: Cost) -> Verdict {
+pub fn check_write(core: &Core, now: Now, cost: Cost) -> MemoryDecision {
     let is_busy = cost.work_bytes > 0
         && (core.capacity.backlog.is_full_for(cost.work_bytes)
             || is_log_full_for(core, cost)
             || core.capacity.allowance.holds_write(&core.fsm, core.proposals.writes.len())
             || core.capacity.backlog.is_overdue(&core.config, core.raft.commit(), now.time));
     if is_busy {
-        return Verdict::WaitForWork;
+        return MemoryDecision::WaitForWork;
     }
 
     match check_memory(core, cost) {
-        Verdict::Admit if cost.may_exceed_limit || needs_dry_run(core, cost) => Verdict::Try,
+        MemoryDecision::Admit if cost.may_exceed_limit || needs_dry_run(core, cost) => {
+            MemoryDecision::Try
+        }
         verdict => verdict,
     }
 }
@@ -68,15 +70,15 @@ fn is_log_full_for(core: &Core, cost: Cost) -> bool {
 /// Checks whether there is enough memory for the next write.
 ///
 /// `basis` says what the estimate of its growth was derived from, and so whether a dry run
-/// ([`Verdict::Try`]) could improve it. `reserve` says how far above the limit the write may go.
-pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> Verdict {
+/// ([`MemoryDecision::Try`]) could improve it. `reserve` says how far above the limit the write may go.
+pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> MemoryDecision {
     let Growth { likely_bytes, max_bytes } = growth;
     if max_bytes == 0 {
-        return Verdict::Admit;
+        return MemoryDecision::Admit;
     }
     // Without this rule, small writes would take the memory that is freed for a large one.
     if core.capacity.backlog.wanted_bytes.is_some() && reserve < Reserve::Whole {
-        return Verdict::WaitForMemory;
+        return MemoryDecision::WaitForMemory;
     }
 
     let limit_bytes = core.capacity.limit.bytes;
@@ -84,7 +86,7 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
     let pending = core.capacity.backlog.growth();
     let worst_total_bytes = used_bytes + pending.max_bytes + max_bytes;
     if worst_total_bytes <= limit_bytes {
-        return Verdict::Admit;
+        return MemoryDecision::Admit;
     }
 
     // Eviction takes time, so with it the data set may be somewhat above the limit before writes
@@ -98,10 +100,10 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
     // First the likely growth has to fit, unless the write may use the reserve.
     if reserve == Reserve::None && likely_bytes > 0 {
         if is_too_large {
-            return Verdict::Refuse;
+            return MemoryDecision::Refuse;
         }
         if can_evict && used_bytes + pending.max_bytes > soft_limit_bytes {
-            return Verdict::WaitForMemory;
+            return MemoryDecision::WaitForMemory;
         }
         let likely_total_bytes = used_bytes + pending.likely_bytes + likely_bytes;
         if !can_evict && likely_total_bytes > limit_bytes {
@@ -114,25 +116,25 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
         // The likely total leaves out the results that pending writes will store. Their true size
         // is known once they are applied.
         if !can_evict && likely_total_bytes + core.capacity.backlog.result_bytes() > limit_bytes {
-            return Verdict::WaitForMemory;
+            return MemoryDecision::WaitForMemory;
         }
     }
 
     // A write that stores a result computed from other keys has only an upper bound, so the checks
     // above say nothing about it.
     if basis == Basis::Sources && worst_total_bytes > soft_limit_bytes {
-        return Verdict::Try;
+        return MemoryDecision::Try;
     }
 
     // Then the upper bound has to fit below the ceiling. If it wouldn't even without the pending
     // writes, a dry run may find a lower one.
     let ceiling_bytes = core.capacity.ceiling.bytes_for(limit_bytes, reserve, can_evict);
     if worst_total_bytes <= ceiling_bytes {
-        return Verdict::Admit;
+        return MemoryDecision::Admit;
     }
     let can_improve_estimate = basis != Basis::Final;
     if can_improve_estimate && used_bytes + max_bytes > ceiling_bytes {
-        return Verdict::Try;
+        return MemoryDecision::Try;
     }
 
     // Keys are evicted for the likely growth only, so the rest has to fit above the limit.
@@ -143,6 +145,6 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
     wait_or_refuse(fits_after_evictions || fits_after_backlog || has_expired_data(&core.fsm))
 }
 
-fn wait_or_refuse(may_fit_later: bool) -> Verdict {
-    if may_fit_later { Verdict::WaitForMemory } else { Verdict::Refuse }
+fn wait_or_refuse(may_fit_later: bool) -> MemoryDecision {
+    if may_fit_later { MemoryDecision::WaitForMemory } else { MemoryDecision::Refuse }
 }

@@ -4,14 +4,14 @@ use super::route::Position;
 use crate::fsm::Origin;
 use crate::replica::group::group::Group;
 use crate::replica::group::requests::pending::{
-    NotTaken, PendingRequest, Stage, Wait, is_logged_write,
+    NotTaken, PendingRequest, StageResult, Wait, is_logged_write,
 };
 use crate::replica::group::requests::ticket::Ticket;
 use crate::replica::group::time::log_clock::Now;
 use crate::request::Request;
 
 /// The questions that the router answers only when a stage asks them.
-pub trait Caller {
+pub trait RouterQueries {
     /// What the entry has to name, if another node has forwarded the request.
     fn origin(&self, ticket: Ticket) -> Option<Origin>;
 
@@ -34,8 +34,8 @@ impl Group {
         now: Now,
         pending: &mut PendingRequest,
         position: &Position,
-        caller: &mut impl Caller,
-    ) -> Stage {
+        caller: &mut impl RouterQueries,
+    ) -> StageResult {
         // Only the log can put a write behind forwarded requests of its connection. And a node that
         // needs a relay gets no read index.
         if position.follows_forward || position.is_relayed {

@@ -7,20 +7,20 @@
 use crate::acl::Calls;
 use crate::fsm::Action;
 use crate::replica::group::group::Group;
-use crate::replica::group::requests::pending::{PendingRequest, Stage, Wait, batch_of};
+use crate::replica::group::requests::pending::{PendingRequest, StageResult, Wait, batch_of};
 use crate::replica::group::speculation::scripts::out_of_memory;
 use crate::request::{Category, Command, ErrorKind, Reply};
 use crate::util::format::Feature;
 
 impl Group {
     /// Lets a write that lacks memory wait, if its connection may be about to free some.
-    pub(super) fn await_own_removals(&self, pending: &mut PendingRequest) -> Stage {
+    pub(super) fn await_own_removals(&self, pending: &mut PendingRequest) -> StageResult {
         pending.awaits_removals = self.follows_removal(pending);
         if pending.awaits_removals { Err(Wait::Memory.into()) } else { Ok(()) }
     }
 
     /// Does the same for a write that is about to get this reply, if that is OOM.
-    pub(super) fn put_off_oom(&self, pending: &mut PendingRequest, reply: &Reply) -> Stage {
+    pub(super) fn put_off_oom(&self, pending: &mut PendingRequest, reply: &Reply) -> StageResult {
         if !self.follows_removal(pending) {
             return Ok(());
         }

@@ -2,7 +2,7 @@
 
 use super::disk::{adds_data, check_disks, check_grant};
 use super::estimate::{cost_before_scripts, estimate};
-use super::memory::{OUT_OF_MEMORY, Verdict, check_memory, check_write};
+use super::memory::{MemoryDecision, OUT_OF_MEMORY, check_memory, check_write};
 use super::route::Position;
 use super::{bundles, transactions};
 use crate::fsm::costs::forecast::{Basis, Cost, Measuring};
@@ -12,7 +12,7 @@ use crate::replica::group::core::Core;
 use crate::replica::group::group::Group;
 use crate::replica::group::members::upgrade::explain_format;
 use crate::replica::group::requests::pending::{
-    NotTaken, PendingRequest, Stage, Wait, batch_of, is_logged_write,
+    NotTaken, PendingRequest, StageResult, Wait, batch_of, is_logged_write,
 };
 use crate::replica::group::speculation::dry_run::Tried;
 use crate::replica::group::speculation::scripts::{ScriptEntry, out_of_memory};
@@ -44,7 +44,7 @@ impl Group {
         now: Now,
         pending: &mut PendingRequest,
         position: &Position,
-    ) -> Stage<Admission> {
+    ) -> StageResult<Admission> {
         if !is_logged_write(&pending.request) {
             return Ok(Admission::Estimated(Cost::NOTHING));
         }
@@ -85,17 +85,17 @@ impl Group {
         now: Now,
         pending: &mut PendingRequest,
         position: &Position,
-    ) -> Stage<Admission> {
+    ) -> StageResult<Admission> {
         let core = &mut self.core;
         let mut cost = estimate(core, pending);
         let mut verdict = verdict_or_split(core, now, cost, position)?;
-        if verdict == Verdict::Admit {
+        if verdict == MemoryDecision::Admit {
             check_grant(core, now, pending, cost, || pending.request.size_bytes())?;
             return Ok(Admission::Estimated(cost));
         }
 
         check_before_waiting(core, now, pending, cost)?;
-        if verdict == Verdict::Try {
+        if verdict == MemoryDecision::Try {
             if let Some(batch) = batch_of(&pending.request) {
                 self.speculation.begin_dry_run(core, pending.ticket, batch, cost)?;
                 return self.continue_speculation(now, pending);
@@ -108,7 +108,7 @@ impl Group {
     }
 
     /// Begins the scripts of a batch, if a short write could proceed.
-    fn admit_scripts(&mut self, now: Now, pending: &mut PendingRequest) -> Stage<Admission> {
+    fn admit_scripts(&mut self, now: Now, pending: &mut PendingRequest) -> StageResult<Admission> {
         let core = &mut self.core;
         let cost = cost_before_scripts(batch_in(pending));
         check_before_waiting(core, now, pending, cost)?;
@@ -116,7 +116,7 @@ impl Group {
         // In a full cache, a script may still read and remove. Its own commands are refused one by
         // one.
         let verdict = check_write(core, now, cost);
-        let is_full = verdict == Verdict::Refuse;
+        let is_full = verdict == MemoryDecision::Refuse;
         if is_full {
             self.await_own_removals(pending)?;
         }
@@ -131,7 +131,11 @@ impl Group {
     }
 
     /// Continues the batch of the log holder, and decides on its admission when it has finished.
-    fn continue_speculation(&mut self, now: Now, pending: &mut PendingRequest) -> Stage<Admission> {
+    fn continue_speculation(
+        &mut self,
+        now: Now,
+        pending: &mut PendingRequest,
+    ) -> StageResult<Admission> {
         let admission = if self.speculation.is_dry_run() {
             self.admit_after_dry_run(now, pending)
         } else {
@@ -152,7 +156,11 @@ impl Group {
 
     /// Continues the dry run of a batch, and admits the batch by its measured cost. If the dry run
     /// is given up, the estimate decides.
-    fn admit_after_dry_run(&mut self, now: Now, pending: &mut PendingRequest) -> Stage<Admission> {
+    fn admit_after_dry_run(
+        &mut self,
+        now: Now,
+        pending: &mut PendingRequest,
+    ) -> StageResult<Admission> {
         let core = &mut self.core;
         let Request::Run { batch, session, .. } = &pending.request else {
             unreachable!("only a batch gets a dry run")
@@ -177,7 +185,7 @@ impl Group {
             }
             Tried::GivenUp(cost) => {
                 let verdict = check_memory(core, cost);
-                if verdict == Verdict::Refuse {
+                if verdict == MemoryDecision::Refuse {
                     return Err(NotTaken::error(ErrorKind::OutOfMemory, TOO_LONG_TO_TRY));
                 }
                 enforce(core, now, pending, verdict, cost)?;
@@ -187,7 +195,11 @@ impl Group {
         }
     }
 
-    fn admit_after_scripts(&mut self, now: Now, pending: &mut PendingRequest) -> Stage<Admission> {
+    fn admit_after_scripts(
+        &mut self,
+        now: Now,
+        pending: &mut PendingRequest,
+    ) -> StageResult<Admission> {
         let batch = batch_in(pending);
         let mut reply = self.speculation.continue_scripts(&mut self.core, now, pending, batch)?;
         // A script stops at a limit by itself, but the other commands of its transaction don't.
@@ -202,10 +214,10 @@ impl Group {
         let entry = self.speculation.entry(core, now, pending, batch_in(pending), reply)?;
         let cost = entry.cost;
         let verdict = match self.speculation.gives_way(core, pending, cost) {
-            true => Verdict::WaitForWork,
+            true => MemoryDecision::WaitForWork,
             false => check_after_scripts(core, cost),
         };
-        if verdict == Verdict::Refuse {
+        if verdict == MemoryDecision::Refuse {
             return Err(out_of_memory(batch_in(pending)).into());
         }
         enforce(core, now, pending, verdict, cost)?;
@@ -221,7 +233,7 @@ fn batch_in(pending: &PendingRequest) -> &Batch {
 
 /// Refuses a write whose claim names a sealed table. Its entry won't name the table, so every seal
 /// before it has to be applied. Those of earlier terms are.
-fn check_seal(core: &Core, pending: &PendingRequest) -> Stage {
+fn check_seal(core: &Core, pending: &PendingRequest) -> StageResult {
     let Some(table) = pending.claim.dedup_table else { return Ok(()) };
     if core.applied < core.proposals.last_seal {
         return Err(Wait::Seal.into());
@@ -233,7 +245,7 @@ fn check_seal(core: &Core, pending: &PendingRequest) -> Stage {
 }
 
 /// Refuses a write during an import that keeps out the writes of clients.
-fn check_import(core: &Core, pending: &PendingRequest) -> Stage {
+fn check_import(core: &Core, pending: &PendingRequest) -> StageResult {
     let Some(reason) = refusal_for_import(core, &pending.request) else { return Ok(()) };
     pending.claim.check(core.users(), &pending.request).map_err(Reply::from)?;
     Err(NotTaken::error(ErrorKind::Refused, reason))
@@ -264,7 +276,7 @@ fn check_last_cost(
     now: Now,
     pending: &PendingRequest,
     position: &Position,
-) -> Stage {
+) -> StageResult {
     let Some(&cost) = pending.cost.as_deref() else { return Ok(()) };
     let verdict = verdict_or_split(core, now, cost, position)?;
     match reason_to_wait(core, verdict, cost) {
@@ -277,7 +289,12 @@ fn check_last_cost(
 }
 
 /// Returns the verdict on a write, unless that is a bundle whose writes each need their own.
-fn verdict_or_split(core: &Core, now: Now, cost: Cost, position: &Position) -> Stage<Verdict> {
+fn verdict_or_split(
+    core: &Core,
+    now: Now,
+    cost: Cost,
+    position: &Position,
+) -> StageResult<MemoryDecision> {
     let verdict = check_write(core, now, cost);
     if position.is_own_bundle {
         bundles::check_verdict(core, now, verdict)?;
@@ -286,7 +303,12 @@ fn verdict_or_split(core: &Core, now: Now, cost: Cost, position: &Position) -> S
 }
 
 /// Ends a write that will be refused anyway. It must neither wait nor make the leader evict keys.
-fn check_before_waiting(core: &Core, now: Now, pending: &PendingRequest, cost: Cost) -> Stage {
+fn check_before_waiting(
+    core: &Core,
+    now: Now,
+    pending: &PendingRequest,
+    cost: Cost,
+) -> StageResult {
     pending.claim.check(core.users(), &pending.request).map_err(Reply::from)?;
     check_disks(core, now, adds_data(&pending.request, cost))
         .map_err(|(kind, reason)| NotTaken::error(kind, reason))
@@ -294,11 +316,11 @@ fn check_before_waiting(core: &Core, now: Now, pending: &PendingRequest, cost: C
 
 /// Decides whether to admit a batch whose scripts have run. It began as a short write, and may have
 /// become a long one.
-fn check_after_scripts(core: &Core, cost: Cost) -> Verdict {
+fn check_after_scripts(core: &Core, cost: Cost) -> MemoryDecision {
     if core.capacity.backlog.is_long(cost.work_bytes)
         && core.capacity.backlog.is_full_for(cost.work_bytes)
     {
-        return Verdict::WaitForWork;
+        return MemoryDecision::WaitForWork;
     }
     check_memory(core, cost)
 }
@@ -308,14 +330,14 @@ fn enforce(
     core: &mut Core,
     now: Now,
     pending: &mut PendingRequest,
-    verdict: Verdict,
+    verdict: MemoryDecision,
     cost: Cost,
-) -> Stage {
+) -> StageResult {
     if let Some(reason) = reason_to_wait(core, verdict, cost) {
         pending.cost = Some(Box::new(cost));
         return Err(reason.into());
     }
-    if verdict != Verdict::Admit {
+    if verdict != MemoryDecision::Admit {
         return Err(NotTaken::error(ErrorKind::OutOfMemory, OUT_OF_MEMORY));
     }
 
@@ -327,18 +349,18 @@ fn enforce(
 }
 
 /// The reason for which a verdict makes its write wait, if it does.
-fn reason_to_wait(core: &mut Core, verdict: Verdict, cost: Cost) -> Option<Wait> {
+fn reason_to_wait(core: &mut Core, verdict: MemoryDecision, cost: Cost) -> Option<Wait> {
     let backlog = &mut core.capacity.backlog;
     match verdict {
-        Verdict::WaitForWork => {
+        MemoryDecision::WaitForWork => {
             backlog.is_long_write_waiting |= backlog.is_long(cost.work_bytes);
             Some(Wait::Backlog)
         }
-        Verdict::WaitForMemory => {
+        MemoryDecision::WaitForMemory => {
             // Keys are evicted only for the first write that waits.
             backlog.wanted_bytes.get_or_insert(cost.growth.likely_bytes);
             Some(Wait::Memory)
         }
-        Verdict::Admit | Verdict::Try | Verdict::Refuse => None,
+        MemoryDecision::Admit | MemoryDecision::Try | MemoryDecision::Refuse => None,
     }
 }

@@ -4,7 +4,7 @@ use super::disk::{adds_data, check_disks, explain};
 use super::own_removals::may_remove;
 use super::prepare::Admission;
 use super::victims;
-use crate::acl::{Calls, Claim};
+use crate::acl::{AuthContext, Calls};
 use crate::fsm::costs::forecast::Cost;
 use crate::fsm::speculative::preview::dry_run;
 use crate::fsm::{Action, Origin, Proposal};
@@ -28,9 +28,9 @@ struct Write {
     origin: Option<Origin>,
     cost: Cost,
     /// The claim of its client, if this node would have to repeat the write.
-    claim: Option<Claim>,
+    claim: Option<AuthContext>,
     /// The claim of its client, if its entry reads keys.
-    reader: Option<Box<Claim>>,
+    reader: Option<Box<AuthContext>>,
     /// Present if its request has scripts.
     scripts: Option<Scripts>,
     /// Whether its commands are separate writes of a pipeline.

@@ -5,7 +5,7 @@ use crate::raft::NodeId;
 use crate::replica::group::auth::key_rotation;
 use crate::replica::group::group::Group;
 use crate::replica::group::members::upgrade;
-use crate::replica::group::requests::pending::{PendingRequest, Stage, Wait};
+use crate::replica::group::requests::pending::{PendingRequest, StageResult, Wait};
 use crate::request::{Consistency, Request, SecurityChange};
 use crate::util::format::Feature;
 
@@ -38,7 +38,11 @@ pub enum Older {
 impl Group {
     /// Returns the node that can execute a request now.
     #[inline]
-    pub(super) fn route(&self, pending: &PendingRequest, position: &Position) -> Stage<NodeId> {
+    pub(super) fn route(
+        &self,
+        pending: &PendingRequest,
+        position: &Position,
+    ) -> StageResult<NodeId> {
         let raft = &self.core.raft;
         upgrade::check_format(&self.core, &pending.request)?;
         if matches!(pending.request, Request::Usage(_)) && self.core.fsm.is_applying() {
@@ -81,7 +85,7 @@ impl Group {
     }
 
     /// Checks that this node can execute a request as the leader.
-    fn check_at_leader(&self, pending: &PendingRequest) -> Stage {
+    fn check_at_leader(&self, pending: &PendingRequest) -> StageResult {
         let core = &self.core;
         let is_new = core.applied.term < core.raft.term();
         // A new leader may not have applied the last change of permissions yet.
@@ -103,7 +107,7 @@ impl Group {
     }
 
     /// Checks that a request can be forwarded.
-    fn check_forwarding(&self, pending: &PendingRequest) -> Stage {
+    fn check_forwarding(&self, pending: &PendingRequest) -> StageResult {
         let users = self.core.users();
         // A new node has checked the login against its flags, and not against the cluster's users.
         if users.is_provisional() && matches!(pending.request, Request::Run { .. }) {

@@ -36,7 +36,7 @@ use crate::fsm::without_effect::always_has_effect;
 use crate::raft::{ReadId, Time};
 use crate::replica::group::group::Group;
 use crate::replica::group::requests::pending::{
-    KeptReply, NotTaken, PendingRequest, Shortcut, Stage, Wait, is_logged_write,
+    KeptReply, NotTaken, PendingRequest, Shortcut, StageResult, Wait, is_logged_write,
 };
 use crate::replica::group::time::log_clock::Now;
 use crate::request::{Batch, Reply, Request};
@@ -92,7 +92,7 @@ impl Group {
         pending: &mut PendingRequest,
         older: Older,
         awaits_forward: impl FnOnce(u64) -> bool,
-    ) -> Stage {
+    ) -> StageResult {
         let PendingRequest {
             request: Request::Run { batch, .. }, shortcut: Some(shortcut), ..
         } = &*pending
@@ -128,7 +128,7 @@ impl Group {
         shortcut: &Shortcut,
         older: Older,
         awaits_forward: impl FnOnce(u64) -> bool,
-    ) -> Stage {
+    ) -> StageResult {
         // After a longer wait, as through an election, an earlier write may have been sent again
         // under an id that the shortcut doesn't know.
         let is_late = now.time >= shortcut.until;
@@ -179,7 +179,7 @@ impl Group {
         now: Now,
         pending: &mut PendingRequest,
         reply: Reply,
-    ) -> Stage<Reply> {
+    ) -> StageResult<Reply> {
         if !self.is_next_in_queue(pending) {
             return Ok(reply);
         }
@@ -200,7 +200,7 @@ impl Group {
         Err(Wait::ReadIndex.into())
     }
 
-    fn release_kept_reply(&mut self, now: Now, pending: &mut PendingRequest) -> Stage {
+    fn release_kept_reply(&mut self, now: Now, pending: &mut PendingRequest) -> StageResult {
         let mut shortcut = pending.shortcut.take().expect("the caller has found a kept reply");
         let kept = shortcut.kept.take().expect("the caller has found a kept reply");
 

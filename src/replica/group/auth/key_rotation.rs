@@ -10,7 +10,7 @@ use super::key_holders::{KeyReport, Recipient};
 use super::key_ring::{KeyChange, KeyRing, Stamp};
 use crate::raft::{NodeId, Time};
 use crate::replica::group::core::Core;
-use crate::replica::group::requests::pending::{NotTaken, Stage, Step, Wait, refused};
+use crate::replica::group::requests::pending::{NotTaken, StageResult, TaskStep, Wait, refused};
 use crate::request::ErrorKind;
 use crate::request::warnings::{self, Warning};
 use crate::util::format::Feature;
@@ -154,7 +154,7 @@ fn settled_stamp(core: &Core) -> Option<Stamp> {
 }
 
 /// Holds back a newcomer until it has the ring on its disk.
-pub fn await_newcomer(core: &mut Core, node: NodeId, recipient: Recipient) -> Option<Step> {
+pub fn await_newcomer(core: &mut Core, node: NodeId, recipient: Recipient) -> Option<TaskStep> {
     if core.keys.ring.is_none() || !core.latest_format().has(Feature::NodeKey) {
         return None;
     }
@@ -164,11 +164,11 @@ pub fn await_newcomer(core: &mut Core, node: NodeId, recipient: Recipient) -> Op
 
     core.keys.newcomers.insert(node, recipient);
     let has_ring = settled_stamp(core).is_some_and(|stamp| core.keys.stamp_of(node) == Some(stamp));
-    (!has_ring).then_some(Step::Wait)
+    (!has_ring).then_some(TaskStep::Wait)
 }
 
 /// Holds back an upgrade until all members have a key on their disks.
-pub fn await_members(core: &mut Core) -> Option<Step> {
+pub fn await_members(core: &mut Core) -> Option<TaskStep> {
     core.keys.ring.as_ref()?;
     core.keys.is_upgrading = true;
 
@@ -176,7 +176,7 @@ pub fn await_members(core: &mut Core) -> Option<Step> {
         Some(stamp) => list(core, |node| core.keys.stamp_of(node) != Some(stamp))?,
         None => core.config.name.clone(),
     };
-    Some(Step::Blocked(format!("retry when these members can store the node key: {missing}")))
+    Some(TaskStep::Blocked(format!("retry when these members can store the node key: {missing}")))
 }
 
 /// Names some of the other members, each with the failure of its last visit.
@@ -214,7 +214,7 @@ pub fn warning(core: &Core) -> Option<Warning> {
 
 /// Checks a request to require TLS, on the leader. It would cut off a member without a
 /// working certificate.
-pub fn check_certificates(core: &Core) -> Stage {
+pub fn check_certificates(core: &Core) -> StageResult {
     if core.keys.ring.is_none() || core.users().requires_tls {
         return Ok(());
     }

@@ -5,12 +5,12 @@
 //! configuration, and leaves as an effect.
 //!
 //! A node that replays its log sees users which the cluster has long replaced. So it records nothing,
-//! and its verdict stays open, until it has caught up. From then on, [`Verdict::Shared`] is final.
+//! and its verdict stays open, until it has caught up. From then on, [`PasswordRelation::Shared`] is final.
 //! Otherwise `cachecli passwd --retire` would have no effect at a running node.
 
 use std::sync::Arc;
 
-use crate::acl::requirepass::{self, Edit, Record, Start, Verdict};
+use crate::acl::requirepass::{self, Edit, PasswordRelation, RequirepassFacts, SeenPasswords};
 use crate::acl::{LocalPassword, Users};
 use crate::raft::ClusterId;
 use crate::replica::group::config::Requirepass;
@@ -20,7 +20,7 @@ use crate::util::format::Feature;
 
 /// The facts on which a verdict depends. It is made again only when one of them changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Facts {
+struct PasswordFacts {
     users_hash: u64,
     cluster: Option<ClusterId>,
     has_users: bool,
@@ -31,9 +31,9 @@ struct Facts {
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub struct OwnPassword {
-    facts: Option<Facts>,
+    facts: Option<PasswordFacts>,
     /// The present verdict; `None` unless the node is started like Redis, and has a password.
-    verdict: Option<Verdict>,
+    verdict: Option<PasswordRelation>,
     /// Whether the node has had the verdict `Shared` while it was caught up.
     is_settled: bool,
     /// Whether an operator has asked for `nopass` since then, and no login was required again.
@@ -45,7 +45,7 @@ pub struct OwnPassword {
     /// The users for the front ends, if those differ from the cluster's.
     local_users: Option<Arc<Users>>,
     /// The record as it last left this node's group.
-    record: Record,
+    record: SeenPasswords,
     /// The passwords that the node's user had at the start, or at the last update of the record.
     known: Option<Vec<PasswordHash>>,
 }
@@ -60,10 +60,10 @@ impl OwnPassword {
     }
 
     /// Follows the state in which a turn has left the node. Returns the record if that has to be stored.
-    pub fn follow(&mut self, core: &Core, is_caught_up: bool) -> Option<Record> {
+    pub fn follow(&mut self, core: &Core, is_caught_up: bool) -> Option<SeenPasswords> {
         let settings = core.config.requirepass.as_ref()?;
         let users = core.users();
-        let facts = Facts {
+        let facts = PasswordFacts {
             users_hash: users.hash(),
             cluster: core.config.cluster,
             has_users: core.latest_format().has(Feature::Users),
@@ -77,7 +77,7 @@ impl OwnPassword {
         let mut record = self.record.clone();
         let cluster = facts.cluster.map_or(0, |cluster| cluster.0);
         if record.cluster != cluster {
-            record = Record { cluster, ..Record::default() };
+            record = SeenPasswords { cluster, ..SeenPasswords::default() };
         }
         let had_caught_up = self.was_alone.is_some();
         if facts.is_caught_up {
@@ -99,7 +99,7 @@ impl OwnPassword {
     }
 
     /// Notes what only the state at the first catch-up can tell.
-    fn on_first_catch_up(&mut self, core: &Core, record: &Record, facts: Facts) {
+    fn on_first_catch_up(&mut self, core: &Core, record: &SeenPasswords, facts: PasswordFacts) {
         self.was_alone = Some(facts.is_only_member);
 
         let users = core.users();
@@ -122,7 +122,7 @@ impl OwnPassword {
     }
 
     /// Records the node's password if its user has it, and the others that this user has gained.
-    fn update_record(&mut self, core: &Core, settings: &Requirepass, record: &mut Record) {
+    fn update_record(&mut self, core: &Core, settings: &Requirepass, record: &mut SeenPasswords) {
         let own = core.config.credentials.as_ref().map(|&(_, password)| password);
         let own = own.filter(|_| !settings.is_contradicted);
         let present = passwords_of_own_user(core);
@@ -138,11 +138,17 @@ impl OwnPassword {
         self.known = Some(present);
     }
 
-    fn decide(&mut self, core: &Core, settings: &Requirepass, record: &Record, facts: Facts) {
+    fn decide(
+        &mut self,
+        core: &Core,
+        settings: &Requirepass,
+        record: &SeenPasswords,
+        facts: PasswordFacts,
+    ) {
         let Some((user, password)) = &core.config.credentials else { return };
         let users = core.users();
         let is_contradicted = settings.is_contradicted;
-        let start = Start { user, password: *password, record, is_contradicted };
+        let start = RequirepassFacts { user, password: *password, record, is_contradicted };
 
         // Only an operator may open a settled node. A running shard can also get users without a
         // password from a first shard that was restored from an old backup.
@@ -152,7 +158,7 @@ impl OwnPassword {
             self.is_settled && is_open && (has_nopass || self.is_opened_by_operator);
 
         let verdict = if self.is_settled && (!is_open || self.is_opened_by_operator) {
-            Verdict::Shared
+            PasswordRelation::Shared
         } else {
             requirepass::decide(users, start)
         };
@@ -161,25 +167,25 @@ impl OwnPassword {
         // A node that has become alone since its start, or has served with the cluster's passwords,
         // may have clients that use those.
         let is_alone = facts.is_only_member && self.was_alone != Some(false) && !self.is_settled;
-        self.is_settled |= facts.is_caught_up && verdict == Verdict::Shared;
+        self.is_settled |= facts.is_caught_up && verdict == PasswordRelation::Shared;
         self.edits.clear();
         if facts.has_users {
             self.edits = requirepass::edits(users, start, verdict, is_alone);
         }
 
         self.local_users = None;
-        if verdict != Verdict::Shared {
+        if verdict != PasswordRelation::Shared {
             let local = LocalPassword {
                 user: user.clone(),
                 hash: *password,
-                is_cluster_open: verdict == Verdict::Unrequired,
+                is_cluster_open: verdict == PasswordRelation::Unrequired,
                 removed: removed_by(&self.edits),
             };
             self.local_users = Some(Arc::new(users.with_local_password(local)));
         }
     }
 
-    pub(crate) fn verdict(&self) -> Option<Verdict> {
+    pub(crate) fn verdict(&self) -> Option<PasswordRelation> {
         self.verdict
     }
 

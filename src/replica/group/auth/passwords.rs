@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::own_password::{OwnPassword, is_only_member};
-use crate::acl::requirepass::{Record, Verdict};
+use crate::acl::requirepass::{PasswordRelation, SeenPasswords};
 use crate::fsm::{Action, Proposal};
 use crate::raft::{Entry, NodeId, Payload, Time};
 use crate::replica::group::core::Core;
@@ -70,7 +70,7 @@ impl Passwords {
     }
 
     /// Follows the state in which a turn has left the node. Returns its record if that has changed.
-    pub fn end_turn(&mut self, core: &Core, is_caught_up: bool) -> Option<Record> {
+    pub fn end_turn(&mut self, core: &Core, is_caught_up: bool) -> Option<SeenPasswords> {
         let had_edit = self.own.next_edit().is_some();
         let record = self.own.follow(core, is_caught_up);
 
@@ -191,7 +191,7 @@ impl Passwords {
         let place = place_of_passwd(core);
 
         match self.own.verdict() {
-            Some(Verdict::Unrequired) => {
+            Some(PasswordRelation::Unrequired) => {
                 let of_cluster = &core.users().default_user().passwords;
                 let has_other = of_cluster.iter().any(|other| other != password);
                 let other = if has_other { "another, optional password works too; " } else { "" };
@@ -200,7 +200,7 @@ impl Passwords {
                      passwd --require`"
                 )))
             }
-            Some(Verdict::Edited) => {
+            Some(PasswordRelation::Edited) => {
                 let others = self.own_tag(core).map(|tag| self.members_without(core, now, tag));
                 let mut names = others.unwrap_or_default().join(", ");
                 if !names.is_empty() {
@@ -212,7 +212,7 @@ impl Passwords {
                      passwd --new-password-file FILE`{place}"
                 )))
             }
-            Some(Verdict::Shared) | None => {
+            Some(PasswordRelation::Shared) | None => {
                 let is_offered = self.own_tag(core).is_some();
                 let has_users = core.latest_format().has(Feature::Users);
                 let is_unknown = !core.users().has_password(name, *password);

@@ -23,7 +23,7 @@ const FEW_WRITES: usize = 32;
 
 /// How much of its allowance a snapshot uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Usage {
+pub enum BudgetUsage {
     Within,
     Beyond,
     QuarterBeyond,
@@ -51,12 +51,12 @@ impl Allowance {
     }
 
     #[inline]
-    pub fn usage(&self, fsm: &Fsm) -> Usage {
+    pub fn usage(&self, fsm: &Fsm) -> BudgetUsage {
         match fsm.snapshot_growth_bytes().saturating_sub(self.bytes) {
-            0 => Usage::Within,
-            excess if excess <= self.bytes / 4 => Usage::Beyond,
-            excess if excess <= self.bytes => Usage::QuarterBeyond,
-            _ => Usage::Double,
+            0 => BudgetUsage::Within,
+            excess if excess <= self.bytes / 4 => BudgetUsage::Beyond,
+            excess if excess <= self.bytes => BudgetUsage::QuarterBeyond,
+            _ => BudgetUsage::Double,
         }
     }
 
@@ -64,9 +64,9 @@ impl Allowance {
     #[inline]
     pub fn holds_write(&self, fsm: &Fsm, pending_writes: usize) -> bool {
         match self.usage(fsm) {
-            Usage::Within => false,
-            Usage::Beyond => pending_writes >= FEW_WRITES,
-            Usage::QuarterBeyond | Usage::Double => true,
+            BudgetUsage::Within => false,
+            BudgetUsage::Beyond => pending_writes >= FEW_WRITES,
+            BudgetUsage::QuarterBeyond | BudgetUsage::Double => true,
         }
     }
 }

@@ -69,7 +69,7 @@ const MAX_READ_ELSEWHERE: usize = 1 << 16;
 
 /// A key of a sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Candidate {
+struct SampledKey {
     /// The key with the highest score is evicted first.
     score: u64,
     db: u8,
@@ -110,7 +110,7 @@ pub struct Evictions {
     /// key, so the use is noted only when the key would be chosen.
     read_elsewhere: HashSet<u64, FixedState>,
     /// The rest of the last sample, and the number of victims that it may still give.
-    sample: BinaryHeap<Candidate>,
+    sample: BinaryHeap<SampledKey>,
     victims_left: usize,
     /// Victims that are not proposed yet, and the length of their names together.
     chosen: Vec<Victim>,
@@ -348,7 +348,7 @@ impl Evictions {
             let count_before = candidates.len();
             fsm.store().sample(self.rng.random(), is_volatile, |db, sampled, deadline_ms| {
                 let score = self.score(Usage(sampled.usage), deadline_ms, now);
-                candidates.push(Candidate { score, db, sampled });
+                candidates.push(SampledKey { score, db, sampled });
             });
             if candidates.len() == count_before {
                 break;
@@ -377,8 +377,8 @@ impl Evictions {
 
     /// Reads the item of a candidate. Returns it as a victim, unless it has been used since the sample
     /// or must not be evicted now.
-    fn victim_for(&self, candidate: Candidate, fsm: &Fsm) -> Option<Victim> {
-        let Candidate { db, sampled, .. } = candidate;
+    fn victim_for(&self, candidate: SampledKey, fsm: &Fsm) -> Option<Victim> {
+        let SampledKey { db, sampled, .. } = candidate;
         for item in fsm.store().unused_since(db, sampled) {
             let hash = hash_of(fsm, db, item.name());
             if self.may_evict(candidate, item, fsm) && !self.victim_hashes.contains(&hash) {
@@ -394,7 +394,7 @@ impl Evictions {
         None
     }
 
-    fn may_evict(&self, Candidate { score, db, .. }: Candidate, item: Item, fsm: &Fsm) -> bool {
+    fn may_evict(&self, SampledKey { score, db, .. }: SampledKey, item: Item, fsm: &Fsm) -> bool {
         // Expired keys are deleted anyway.
         if !item.is_live(fsm.log_time_ms()) {
             return false;

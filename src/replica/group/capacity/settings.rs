@@ -23,7 +23,7 @@ use crate::fsm::{Fsm, MemorySettings};
 use crate::raft::{EntryId, NodeId, Raft, Term, Time};
 use crate::replica::group::config::Config;
 use crate::replica::group::messages::{MemoryReport, Peer};
-use crate::replica::group::requests::pending::{Step, refused};
+use crate::replica::group::requests::pending::{TaskStep, refused};
 use crate::request::warnings::{self, Warning};
 use crate::request::{MemoryChange, MemoryValues};
 
@@ -143,8 +143,8 @@ impl Memory {
         fsm: &Fsm,
         capacity: &Capacity,
         node: NodeId,
-    ) -> Option<Step> {
-        let Some(report) = self.report_of(raft, node) else { return Some(Step::Wait) };
+    ) -> Option<TaskStep> {
+        let Some(report) = self.report_of(raft, node) else { return Some(TaskStep::Wait) };
         explain_much_too_small(fsm, capacity, &raft.name_of(node), report.machine_bytes)
             .map(refused)
     }

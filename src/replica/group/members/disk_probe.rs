@@ -5,7 +5,7 @@
 
 use crate::raft::{EntryId, NodeId, Time};
 use crate::replica::group::core::Core;
-use crate::replica::group::requests::pending::Step;
+use crate::replica::group::requests::pending::TaskStep;
 
 /// The progress of such a check on the leader.
 #[derive(Debug, Clone, Default)]
@@ -23,7 +23,7 @@ impl DiskProbe {
         now: Time,
         nodes: &[NodeId],
         needed: usize,
-    ) -> Option<Step> {
+    ) -> Option<TaskStep> {
         if let Some((entry, since)) = self.awaited
             && entry.term == core.raft.term()
         {
@@ -33,7 +33,7 @@ impl DiskProbe {
             if stored < needed {
                 let mut names: Vec<_> = lacking.map(|&node| core.raft.name_of(node)).collect();
                 names.sort();
-                return Some(Step::Blocked(format!(
+                return Some(TaskStep::Blocked(format!(
                     "too few voters would store entries after that change: first start these, or \
                      check their disks: {}",
                     names.join(", ")
@@ -47,6 +47,6 @@ impl DiskProbe {
         }
 
         self.awaited = core.raft.propose_noop().map(|entry| (entry, now));
-        Some(Step::Wait)
+        Some(TaskStep::Wait)
     }
 }

@@ -16,9 +16,9 @@ use crate::replica::group::auth::key_holders::Recipient;
 use crate::replica::group::auth::key_rotation::await_newcomer;
 use crate::replica::group::capacity::settings::check_newcomer;
 use crate::replica::group::core::Core;
-use crate::replica::group::effects::Output;
+use crate::replica::group::effects::GroupOutput;
 use crate::replica::group::messages::Peer;
-use crate::replica::group::requests::pending::{Step, refused};
+use crate::replica::group::requests::pending::{TaskStep, refused};
 use crate::request::Reply;
 use crate::util::format::Feature;
 
@@ -38,7 +38,7 @@ pub struct Joining {
 
 impl Joining {
     /// Takes the next step for the node that was found at the address.
-    pub fn try_add_member(&mut self, core: &mut Core, now: Time, peer: &Peer) -> Step {
+    pub fn try_add_member(&mut self, core: &mut Core, now: Time, peer: &Peer) -> TaskStep {
         if let Some(step) = self.check_node(core, peer) {
             return step;
         }
@@ -126,7 +126,7 @@ impl Joining {
 
     /// Refuses or holds back a node that can't be a member. Returns `None` if it may proceed. A
     /// removed node is also told of its removal.
-    fn check_node(&self, core: &mut Core, peer: &Peer) -> Option<Step> {
+    fn check_node(&self, core: &mut Core, peer: &Peer) -> Option<TaskStep> {
         let Self { name, address, .. } = self;
         if !name.is_empty() && peer.name != *name {
             return Some(refused(format!(
@@ -156,14 +156,14 @@ impl Joining {
         }
         // The change in progress may be the removal of this node.
         if core.raft.is_changing() {
-            return Some(Step::Wait);
+            return Some(TaskStep::Wait);
         }
 
         // A removed node asks until it learns of its removal. If it became a member again, it would
         // stop at that entry of the log, perhaps as a voter that the majority needs.
         let is_removed = core.raft.has_removed(peer.node);
         if is_removed {
-            core.outputs.queue.push_back(Output::FormerMember(peer.node, address.clone()));
+            core.outputs.queue.push_back(GroupOutput::FormerMember(peer.node, address.clone()));
             tell_if_removed(core, peer.node);
         } else if !peer.member {
             return check_newcomer(&core.fsm, &core.capacity, peer).map(refused);
@@ -215,7 +215,7 @@ impl Joining {
         peer: &Peer,
         member: Member,
         old: NodeId,
-    ) -> Step {
+    ) -> TaskStep {
         let node = peer.node;
         let membership = core.raft.membership();
         let replacement = Replacement { old, is_requested: self.may_displace(core, peer, old) };
@@ -252,7 +252,7 @@ impl Joining {
     }
 
     /// Holds back a node that isn't a member until it has stored the node key.
-    fn await_key(&self, core: &mut Core, node: NodeId, member: &Member) -> Option<Step> {
+    fn await_key(&self, core: &mut Core, node: NodeId, member: &Member) -> Option<TaskStep> {
         if core.raft.membership().contains(node) {
             return None;
         }
@@ -273,12 +273,18 @@ pub fn explain_read_replica_format() -> String {
 
 /// Refuses to replace a member with the node `new` at `address`, unless it has been silent for long
 /// enough.
-fn await_silence(core: &Core, now: Time, node: NodeId, new: &Peer, address: &str) -> Option<Step> {
+fn await_silence(
+    core: &Core,
+    now: Time,
+    node: NodeId,
+    new: &Peer,
+    address: &str,
+) -> Option<TaskStep> {
     let name = core.raft.name_of(node);
     let lost_after = core.config.lost_after;
     let known = &core.raft.membership().get(node)?.peer_address;
     if !core.raft.is_settled(now) {
-        return Some(Step::Wait);
+        return Some(TaskStep::Wait);
     }
 
     // A member whose address leads to the new node is no longer running, however recently it has
@@ -300,7 +306,7 @@ fn await_silence(core: &Core, now: Time, node: NodeId, new: &Peer, address: &str
     None
 }
 
-fn update_addresses(core: &mut Core, now: Time, node: NodeId, found: Member) -> Step {
+fn update_addresses(core: &mut Core, now: Time, node: NodeId, found: Member) -> TaskStep {
     let membership = core.raft.membership();
     let known = membership.get(node).expect("the caller has found the member");
     let Member { peer_address, client_address, .. } = found;
@@ -323,11 +329,11 @@ fn is_loopback(address: &str) -> bool {
 }
 
 /// Refuses a request that names no member.
-pub fn no_member(name: &str) -> Step {
+pub fn no_member(name: &str) -> TaskStep {
     refused(format!("no member is called {name:?}: `cachecli members` lists them"))
 }
 
 /// Finishes a request whose goal is reached, once the last change is committed.
-pub fn finish_when_committed(core: &Core) -> Step {
-    if core.raft.is_changing() { Step::Wait } else { Step::Finished(Reply::Done) }
+pub fn finish_when_committed(core: &Core) -> TaskStep {
+    if core.raft.is_changing() { TaskStep::Wait } else { TaskStep::Finished(Reply::Done) }
 }

@@ -5,13 +5,13 @@
 
 use crate::raft::Time;
 use crate::replica::group::core::Core;
-use crate::replica::group::requests::pending::{Step, refused};
+use crate::replica::group::requests::pending::{TaskStep, refused};
 
 /// The number of members at which a further read replica is refused.
 pub const FULL_FOR_READ_REPLICAS: usize = 27;
 
 /// Refuses a further read replica, if the cluster has no place for it.
-pub fn check_room(core: &Core, now: Time) -> Option<Step> {
+pub fn check_room(core: &Core, now: Time) -> Option<TaskStep> {
     let members = core.raft.membership().iter().count();
     if members < FULL_FOR_READ_REPLICAS {
         return None;
@@ -25,10 +25,10 @@ pub fn check_room(core: &Core, now: Time) -> Option<Step> {
 }
 
 /// Refuses a request for lack of a free place, and says how to make one.
-pub fn refuse_as_full(core: &Core, now: Time, reason: &str) -> Step {
+pub fn refuse_as_full(core: &Core, now: Time, reason: &str) -> TaskStep {
     // A new leader doesn't know yet which members respond.
     if !core.raft.is_settled(now) {
-        return Step::Blocked(reason.to_owned());
+        return TaskStep::Blocked(reason.to_owned());
     }
 
     let replicas = core.raft.membership().read_replicas().iter();

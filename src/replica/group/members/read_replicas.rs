@@ -24,7 +24,7 @@ use super::removal::propose_change;
 use crate::raft::{Change, NodeId, Time};
 use crate::replica::group::capacity::settings::Memory;
 use crate::replica::group::core::Core;
-use crate::replica::group::requests::pending::{Step, refused};
+use crate::replica::group::requests::pending::{TaskStep, refused};
 use crate::request::warnings::{self, Warning};
 
 /// Takes the next step towards making the member with this name a voter.
@@ -34,7 +34,7 @@ pub fn promote(
     name: &str,
     memory: &Memory,
     disks: &mut DiskProbe,
-) -> Step {
+) -> TaskStep {
     let membership = core.raft.membership();
     let node = match member_called(membership, name, None) {
         Ok(Some(node)) => node,
@@ -50,13 +50,13 @@ pub fn promote(
 
     // A new leader doesn't know yet which members respond.
     if !core.raft.is_settled(now) {
-        return Step::Wait;
+        return TaskStep::Wait;
     }
     if let Some(reason) = explain_unfit(core, now, node) {
         return refused(reason);
     }
     if !core.raft.is_ready_to_vote(node, now) {
-        return Step::Blocked(format!("{name} lags behind: wait until it has caught up"));
+        return TaskStep::Blocked(format!("{name} lags behind: wait until it has caught up"));
     }
     if let Some(step) = memory.check_promotion(&core.raft, &core.fsm, &core.capacity, node) {
         return step;

@@ -9,7 +9,7 @@ use super::places::{FULL_FOR_READ_REPLICAS, refuse_as_full};
 use super::removal::Removal;
 use crate::raft::{NodeId, Time};
 use crate::replica::group::core::Core;
-use crate::replica::group::requests::pending::{Step, refused};
+use crate::replica::group::requests::pending::{TaskStep, refused};
 use crate::request::{RebuildReason, Reply};
 
 /// The progress of such a request on the leader.
@@ -26,7 +26,7 @@ impl Rebuild {
     }
 
     /// Holds back a node that would not be admitted after it has set its data aside.
-    fn check_way_back(&self, core: &Core, now: Time) -> Option<Step> {
+    fn check_way_back(&self, core: &Core, now: Time) -> Option<TaskStep> {
         let membership = core.raft.membership();
         if let RebuildReason::Unwanted(node) = self.reason
             && membership.contains(NodeId(node))
@@ -49,7 +49,7 @@ impl Rebuild {
         if !core.raft.heard_lately(named, now) {
             return None;
         }
-        Some(Step::Blocked(format!(
+        Some(TaskStep::Blocked(format!(
             "a member called {:?} is alive at {}: check --id and --data-dir",
             self.name,
             member.peer_address.escape_debug()
@@ -57,9 +57,9 @@ impl Rebuild {
     }
 
     /// Takes the next step. The reply `Done` allows the node to set its data aside.
-    pub fn try_approve(&mut self, core: &mut Core, now: Time) -> Step {
+    pub fn try_approve(&mut self, core: &mut Core, now: Time) -> TaskStep {
         if core.raft.is_changing() || !core.raft.is_settled(now) {
-            return Step::Wait;
+            return TaskStep::Wait;
         }
         if let Some(step) = self.check_way_back(core, now) {
             return step;
@@ -81,7 +81,7 @@ impl Rebuild {
             // A removed node must not come back by itself.
             (RebuildReason::Damaged, None) => return no_member(&self.name),
             (RebuildReason::Damaged, _) if membership.replacements().keys().any(needs_data) => {
-                return Step::Blocked("another node is being replaced".to_owned());
+                return TaskStep::Blocked("another node is being replaced".to_owned());
             }
             (RebuildReason::Damaged, _) => named,
         };
@@ -102,14 +102,14 @@ impl Rebuild {
 
         // Only a node that still takes part is removed first.
         let (RebuildReason::Unwanted(_), Some(node)) = (self.reason, node) else {
-            return Step::Finished(Reply::Done);
+            return TaskStep::Finished(Reply::Done);
         };
         // The node is admitted again by its key, which the removal could retire.
         if let Some(ring) = &core.keys.ring
             && node != core.raft.id()
             && core.keys.lags(node, ring)
         {
-            return Step::Wait;
+            return TaskStep::Wait;
         }
         self.removal.try_remove(core, now, node)
     }

@@ -9,7 +9,7 @@ use super::places::refuse_as_full;
 use crate::raft::{Change, ChangeError, InvalidChange, NodeId, Time};
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
-use crate::replica::group::requests::pending::{Step, refused};
+use crate::replica::group::requests::pending::{TaskStep, refused};
 use crate::util::format::Feature;
 
 /// The reason why a leader can't hand over leadership.
@@ -25,9 +25,9 @@ pub struct Removal {
 
 impl Removal {
     /// Takes the next step towards removing a member.
-    pub fn try_remove(&mut self, core: &mut Core, now: Time, node: NodeId) -> Step {
+    pub fn try_remove(&mut self, core: &mut Core, now: Time, node: NodeId) -> TaskStep {
         if core.raft.is_changing() || core.raft.is_transferring() {
-            return Step::Wait;
+            return TaskStep::Wait;
         }
         let remaining: Vec<_> =
             core.raft.membership().voters().filter(|&voter| voter != node).collect();
@@ -39,7 +39,7 @@ impl Removal {
         let is_own_removal = node == core.raft.id();
         let successor = if is_own_removal { core.raft.successor(now) } else { None };
         if is_own_removal && successor.is_none() {
-            return Step::Blocked(NO_SUCCESSOR.to_owned());
+            return TaskStep::Blocked(NO_SUCCESSOR.to_owned());
         }
 
         if core.raft.membership().is_voter(node)
@@ -51,7 +51,7 @@ impl Removal {
 
         if let Some(successor) = successor {
             core.raft.transfer_leadership(now, successor);
-            return Step::Wait;
+            return TaskStep::Wait;
         }
         let is_recorded = core.latest_format().has(Feature::RecordedRemovals);
         let change = if is_recorded { Change::RemoveAndRecord(node) } else { Change::Remove(node) };
@@ -60,17 +60,17 @@ impl Removal {
 }
 
 /// Proposes a change of the members.
-pub fn propose_change(core: &mut Core, now: Time, change: &Change) -> Step {
+pub fn propose_change(core: &mut Core, now: Time, change: &Change) -> TaskStep {
     let force = false;
     match core.raft.change_membership(now, change, force) {
-        Ok(_) => Step::Proposed,
+        Ok(_) => TaskStep::Proposed,
         Err(ChangeError::Invalid(reason @ InvalidChange::Full)) => {
             refuse_as_full(core, now, &reason.to_string())
         }
         Err(ChangeError::Invalid(reason)) => refused(reason.to_string()),
-        Err(error @ ChangeError::NoLiveQuorum) => Step::Blocked(error.to_string()),
+        Err(error @ ChangeError::NoLiveQuorum) => TaskStep::Blocked(error.to_string()),
         // The other errors are temporary: this leader is new, or another change is in progress.
-        Err(_) => Step::Wait,
+        Err(_) => TaskStep::Wait,
     }
 }
 

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use super::removal::{Removal, propose_change};
 use crate::raft::{Change, NodeId, Replacement, Time};
 use crate::replica::group::core::Core;
-use crate::replica::group::requests::pending::Step;
+use crate::replica::group::requests::pending::TaskStep;
 use crate::request::warnings::{self, Warning};
 
 /// The leader's progress with one replacement.
@@ -52,7 +52,7 @@ impl Replacements {
         for (new, replacement) in recorded.clone() {
             let progress = self.0.entry(new).or_default();
             let step = take_step(core, now, new, replacement, &mut progress.removal);
-            progress.obstacle = if let Step::Blocked(why) = step { Some(why) } else { None };
+            progress.obstacle = if let TaskStep::Blocked(why) = step { Some(why) } else { None };
         }
     }
 
@@ -77,21 +77,21 @@ fn take_step(
     new: NodeId,
     Replacement { old, is_requested }: Replacement,
     removal: &mut Removal,
-) -> Step {
+) -> TaskStep {
     let is_learner = !core.raft.membership().is_voter(new);
     let responds = core.raft.heard_lately(old, now);
     if is_learner && responds && !is_requested {
         // The old member wasn't lost after all, so two machines have been given the same name.
         let name = core.raft.name_of(old);
         let step = removal.try_remove(core, now, new);
-        if matches!(step, Step::Proposed) {
+        if matches!(step, TaskStep::Proposed) {
             log::warn!("{name} responds again, so the new node in its place is removed");
         }
         return step;
     }
 
     if !core.raft.is_ready_to_vote(new, now) {
-        return Step::Wait;
+        return TaskStep::Wait;
     }
 
     // The majority may need a living member until the new one votes. Beside a dead one, a further

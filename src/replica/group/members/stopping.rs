@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::raft::Time;
 use crate::replica::group::core::Core;
-use crate::replica::group::effects::Output;
+use crate::replica::group::effects::GroupOutput;
 use crate::replica::group::requests::pending::NO_LEADER;
 use crate::request::{ErrorKind, Reply};
 
@@ -42,7 +42,7 @@ impl Stopping {
         if !has_started {
             *self = Self::NoSuccessor;
             let error = Reply::Error(ErrorKind::NoLeader, NO_LEADER.to_owned());
-            core.outputs.queue.push_back(Output::Unavailable(error));
+            core.outputs.queue.push_back(GroupOutput::Unavailable(error));
         }
     }
 

@@ -20,10 +20,12 @@ use crate::acl::Calls;
 use crate::raft::{NodeId, Time};
 use crate::replica::group::capacity::settings::Memory;
 use crate::replica::group::core::Core;
-use crate::replica::group::effects::Output;
+use crate::replica::group::effects::GroupOutput;
 use crate::replica::group::messages::Peer;
 use crate::replica::group::requests::await_durable::Wait;
-use crate::replica::group::requests::pending::{OUTCOME_UNKNOWN, PendingRequest, Step, refused};
+use crate::replica::group::requests::pending::{
+    OUTCOME_UNKNOWN, PendingRequest, TaskStep, refused,
+};
 use crate::request::{ErrorKind, Reply, Request};
 
 /// The maximum number of pending requests of those kinds.
@@ -164,10 +166,11 @@ impl Tasks {
 
         for mut task in std::mem::take(&mut self.0) {
             match take_step(core, now, &mut task, memory, stops) {
-                Step::Finished(reply) => finish_task(core, &task, reply),
+                TaskStep::Finished(reply) => finish_task(core, &task, reply),
                 step => {
-                    task.has_effect |= matches!(step, Step::Proposed);
-                    task.obstacle = if let Step::Blocked(why) = step { Some(why) } else { None };
+                    task.has_effect |= matches!(step, TaskStep::Proposed);
+                    task.obstacle =
+                        if let TaskStep::Blocked(why) = step { Some(why) } else { None };
                     self.0.push(task);
                 }
             }
@@ -182,7 +185,7 @@ impl Tasks {
             if task.has_effect {
                 core.refuse(task.pending.ticket, ErrorKind::Unknown, OUTCOME_UNKNOWN);
             } else if !task.is_transferring() {
-                core.outputs.queue.push_back(Output::Returned(Box::new(task.pending)));
+                core.outputs.queue.push_back(GroupOutput::Returned(Box::new(task.pending)));
             } else if let Some(leader) = leader {
                 finish_transfer(core, &task, leader);
             } else {
@@ -228,7 +231,13 @@ fn finish_transfer(core: &mut Core, task: &Task, leader: NodeId) {
     core.reply(task.pending.ticket, reply);
 }
 
-fn take_step(core: &mut Core, now: Time, task: &mut Task, memory: &Memory, stops: bool) -> Step {
+fn take_step(
+    core: &mut Core,
+    now: Time,
+    task: &mut Task,
+    memory: &Memory,
+    stops: bool,
+) -> TaskStep {
     match &mut task.goal {
         Goal::Member { joining, found: Some(peer), .. } => joining.try_add_member(core, now, peer),
         Goal::Member { joining, probe, .. } => {
@@ -237,7 +246,7 @@ fn take_step(core: &mut Core, now: Time, task: &mut Task, memory: &Memory, stops
                 let invited_name = invites.then(|| joining.name.clone());
                 *probe = Some(core.outputs.probe(joining.address.clone(), invited_name));
             }
-            Step::Wait
+            TaskStep::Wait
         }
         Goal::Upgraded { check, progress } => upgrade(core, now, *check, progress),
         Goal::Voter { name, disks } => promote(core, now, name, memory, disks),
@@ -258,7 +267,7 @@ fn remove_members(
     name: &str,
     nodes: &mut Vec<NodeId>,
     removal: &mut Removal,
-) -> Step {
+) -> TaskStep {
     let membership = core.raft.membership();
     if nodes.is_empty() {
         let node = match member_called(membership, name, None) {
@@ -285,15 +294,15 @@ fn transfer_leadership(
     now: Time,
     to: Option<&str>,
     has_started: &mut bool,
-) -> Step {
+) -> TaskStep {
     if *has_started {
-        return if core.raft.is_transferring() { Step::Wait } else { refused(GIVEN_UP) };
+        return if core.raft.is_transferring() { TaskStep::Wait } else { refused(GIVEN_UP) };
     }
 
     let successor = match to {
         None => core.raft.successor(now),
         Some(name) => match core.raft.membership().by_name(name) {
-            Some((node, _)) if node == core.raft.id() => return Step::Finished(Reply::Done),
+            Some((node, _)) if node == core.raft.id() => return TaskStep::Finished(Reply::Done),
             Some((node, _)) => Some(node),
             None => return no_member(name),
         },
@@ -301,7 +310,7 @@ fn transfer_leadership(
     let Some(node) = successor else { return refused(NO_SUCCESSOR) };
 
     *has_started = core.raft.transfer_leadership(now, node);
-    if *has_started { Step::Wait } else { refused(CANNOT_LEAD) }
+    if *has_started { TaskStep::Wait } else { refused(CANNOT_LEAD) }
 }
 
 /// Whether a request changes the cluster's members, its leader or its format.

@@ -21,7 +21,7 @@ use crate::raft::{Index, Message, NodeId, Time};
 use crate::replica::group::auth::key_rotation::await_members;
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
-use crate::replica::group::requests::pending::{NotTaken, Stage, Step, Wait, refused};
+use crate::replica::group::requests::pending::{NotTaken, StageResult, TaskStep, Wait, refused};
 use crate::request::warnings::{self, Warning};
 use crate::request::{ErrorKind, Reply, Request, Upgrade};
 use crate::util::format::{Feature, Format, Program};
@@ -104,7 +104,7 @@ pub fn configures_own_node(core: &Core, request: &Request) -> bool {
 
 /// Holds back or refuses a request that another node might not understand.
 #[inline]
-pub fn check_format(core: &Core, request: &Request) -> Stage {
+pub fn check_format(core: &Core, request: &Request) -> StageResult {
     let refuse = |reason: String| Err(NotTaken::error(ErrorKind::Refused, reason));
     match request {
         Request::Configure(change) if configures_own_node(core, request) => {
@@ -147,12 +147,17 @@ pub fn explain_format(core: &Core, needed: Format) -> String {
 
 /// Takes the next step towards the highest format that any member reads.
 /// With `check`, it only reports what an upgrade would do, and proposes nothing.
-pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradeProgress) -> Step {
+pub fn upgrade(
+    core: &mut Core,
+    now: Time,
+    check: bool,
+    progress: &mut UpgradeProgress,
+) -> TaskStep {
     let from = core.fsm.format();
     // The members and the format have to be committed, and the members need time to respond to
     // a new leader.
     if core.raft.is_changing() || core.latest_format() > from || !core.raft.is_settled(now) {
-        return Step::Wait;
+        return TaskStep::Wait;
     }
 
     let members = || core.raft.membership().iter().map(|(node, _)| node);
@@ -161,7 +166,7 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
     // the operator is told.
     let (index, until) = *progress.awaited.get_or_insert((core.raft.commit(), now + STORE_TIMEOUT));
     if now < until && members().any(|node| core.raft.durable_at(node) < Some(index)) {
-        return Step::Wait;
+        return TaskStep::Wait;
     }
 
     let programs = members().filter_map(|node| program_of(core, node));
@@ -169,7 +174,7 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
     let upgrade = progress.proposed.unwrap_or(Upgrade { from, to });
     // Either there is nothing to raise, or the entry that an earlier call has proposed is applied.
     if upgrade.to <= from {
-        return Step::Finished(Reply::Upgrade(upgrade));
+        return TaskStep::Finished(Reply::Upgrade(upgrade));
     }
 
     let mut obstacles: Vec<_> =
@@ -179,7 +184,7 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
         return refused(obstacles.join("; "));
     }
     if check {
-        return Step::Finished(Reply::Upgrade(upgrade));
+        return TaskStep::Finished(Reply::Upgrade(upgrade));
     }
 
     // All members have to store the node key first.
@@ -187,15 +192,15 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
         return step;
     }
     if core.proposals.is_log_held() {
-        return Step::Wait;
+        return TaskStep::Wait;
     }
     match core.raft.propose_format(to) {
         Ok(entry) => {
             progress.awaited = Some((entry.index, now + STORE_TIMEOUT));
             progress.proposed = Some(upgrade);
-            Step::Proposed
+            TaskStep::Proposed
         }
-        Err(error) => Step::Blocked(format!("{error}: retry later")),
+        Err(error) => TaskStep::Blocked(format!("{error}: retry later")),
     }
 }
 

@@ -6,7 +6,7 @@
 //! synced their logs up to it. Up to that index, the leader's log holds every write that was
 //! acknowledged to the connection before, by this leader or an earlier one.
 
-use super::pending::Step;
+use super::pending::TaskStep;
 use crate::raft::{Index, Raft, Time};
 use crate::request::{Answer, Reply};
 
@@ -25,15 +25,15 @@ pub struct Wait {
 
 impl Wait {
     /// Finishes the request if enough disks hold the log, its time is over, or the node `stops`.
-    pub fn check(&self, raft: &Raft, now: Time, stops: bool) -> Step {
+    pub fn check(&self, raft: &Raft, now: Time, stops: bool) -> TaskStep {
         let holds = |node| node != raft.id() && raft.durable_at(node) >= Some(self.upto);
         let others: u32 = raft.membership().iter().map(|(node, _)| u32::from(holds(node))).sum();
         let own = raft.durable_index() >= self.upto;
 
         let is_durable = others >= self.others && (own || !self.own);
         if !is_durable && now < self.until && !stops {
-            return Step::Wait;
+            return TaskStep::Wait;
         }
-        Step::Finished(Reply::Answers([others.into(), own.into()].map(Answer::Integer).into()))
+        TaskStep::Finished(Reply::Answers([others.into(), own.into()].map(Answer::Integer).into()))
     }
 }

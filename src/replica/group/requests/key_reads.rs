@@ -13,14 +13,14 @@
 //! A follower tells the leader about its uses. It also notes the uses of the reads that it forwards,
 //! because its clients ask it for idle times.
 
-use crate::acl::{Calls, Claim, command_like};
+use crate::acl::{AuthContext, Calls, command_like};
 use crate::commands::facts_of;
 use crate::fsm::data::lookups::Lookup;
 use crate::raft::Time;
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::request::{Answer, Batch, Category, Command, Declaration, Key, Reply};
-use crate::types::{Facts, Flags};
+use crate::types::{CommandFacts, Flags};
 use crate::util::format::Feature;
 
 impl Core {
@@ -35,7 +35,13 @@ impl Core {
 
     /// Counts the reads of a query that has just run. It has no reply if it continues as a job.
     #[inline]
-    pub fn count_query(&mut self, now: Time, batch: &Batch, claim: &Claim, reply: Option<&Reply>) {
+    pub fn count_query(
+        &mut self,
+        now: Time,
+        batch: &Batch,
+        claim: &AuthContext,
+        reply: Option<&Reply>,
+    ) {
         let [command @ Command::Get(key)] = &batch.commands[..] else {
             let lookups = self.fsm.lookups().end();
             self.count_lookups(now, &lookups, batch, claim);
@@ -60,7 +66,13 @@ impl Core {
     }
 
     /// Counts what the state machine has recorded for a batch.
-    pub fn count_lookups(&mut self, now: Time, lookups: &[Lookup], batch: &Batch, claim: &Claim) {
+    pub fn count_lookups(
+        &mut self,
+        now: Time,
+        lookups: &[Lookup],
+        batch: &Batch,
+        claim: &AuthContext,
+    ) {
         if matches!(claim.calls, Calls::Exempt) {
             return;
         }
@@ -93,7 +105,7 @@ impl Core {
     }
 
     /// Notes the uses of the reads in a batch that the leader will execute.
-    pub fn note_forwarded_reads(&mut self, now: Time, batch: &Batch, claim: &Claim) {
+    pub fn note_forwarded_reads(&mut self, now: Time, batch: &Batch, claim: &AuthContext) {
         let has_reads = || !batch.commands.iter().all(Command::changes_keys);
         if !self.capacity.evictions.notes_use()
             || !has_reads()
@@ -114,7 +126,7 @@ impl Core {
     }
 
     #[inline]
-    fn count_hit(&mut self, row: &Facts, is_found: bool) {
+    fn count_hit(&mut self, row: &CommandFacts, is_found: bool) {
         if !row.has(Flags::NO_HITS) {
             self.counts.count_lookup(is_found);
         }
@@ -155,7 +167,7 @@ impl Core {
         &mut self,
         command: &Command,
         called: Option<&'static Declaration>,
-    ) -> &'static Facts {
+    ) -> &'static CommandFacts {
         if let Command::Call(call) = command {
             return &call.definition().facts;
         }

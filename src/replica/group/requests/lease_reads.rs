@@ -8,7 +8,7 @@
 //! A read must be executed as of a time after its arrival. So a [`ReadPermit`] is valid only for
 //! the requests that had arrived when the clock was read for it, and only until the next turn.
 
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::replica::group::group::Group;
 use crate::replica::group::time::log_clock::Now;
 use crate::request::{Batch, Reply};
@@ -54,7 +54,7 @@ impl Group {
         view: LeaseView,
         connection: u64,
         batch: &Batch,
-        claim: &Claim,
+        claim: &AuthContext,
     ) -> Option<Reply> {
         let LeaseView { now, at_ms, is_due } = view;
         let is_next = self.queues.is_idle(connection, self.core.applied);

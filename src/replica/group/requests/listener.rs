@@ -2,7 +2,7 @@
 
 use super::long_calls::LongCalls;
 use super::pending::Reclaimed;
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::raft::EntryId;
 use crate::replica::group::core::Core;
 use crate::request::event::Event;
@@ -39,7 +39,7 @@ impl<'a> BetweenEntries<'a> {
 
     /// Executes a read as of the entry. Returns `None` if the read has to take the usual way,
     /// because it is long or would be refused.
-    pub fn read(&mut self, batch: &Batch, claim: &Claim) -> Option<Reply> {
+    pub fn read(&mut self, batch: &Batch, claim: &AuthContext) -> Option<Reply> {
         let core = self.core;
         if core.fault.is_some() || core.raft.is_loading() {
             return None;

@@ -4,7 +4,7 @@ use super::deadlines::is_committed;
 use super::pending::PendingRequest;
 use super::reads::Read;
 use super::ticket::Ticket;
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::raft::{EntryId, Time};
 use crate::replica::group::group::Group;
 use crate::request::{Batch, Consistency};
@@ -81,6 +81,13 @@ impl Group {
     pub(crate) fn catch_up(&mut self, ticket: Ticket, deadline: Time) {
         let batch = Batch::default();
         let level = Consistency::Linearizable;
-        self.queues.start_read(&mut self.core, ticket, batch, Claim::OF_NODE, level, deadline);
+        self.queues.start_read(
+            &mut self.core,
+            ticket,
+            batch,
+            AuthContext::OF_NODE,
+            level,
+            deadline,
+        );
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::ticket::Ticket;
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::fsm::costs::forecast::Cost;
 use crate::raft::{EntryId, ReadId, Term, Time};
 pub use crate::request::released::{NO_LEADER, OUTCOME_UNKNOWN};
@@ -62,7 +62,7 @@ pub struct PendingRequest {
     /// The request itself.
     pub request: Request,
     /// The client and its commands.
-    pub claim: Claim,
+    pub claim: AuthContext,
     /// When the client is told that the request had no effect.
     pub deadline: Time,
     /// The earliest time to dispatch the request. It is in the future if the leader has just
@@ -97,7 +97,7 @@ pub(crate) enum Reservation {
 
 impl PendingRequest {
     /// A request that can be dispatched at once.
-    pub fn new(ticket: Ticket, request: Request, claim: Claim, deadline: Time) -> Self {
+    pub fn new(ticket: Ticket, request: Request, claim: AuthContext, deadline: Time) -> Self {
         Self {
             ticket,
             request,
@@ -117,7 +117,7 @@ impl PendingRequest {
     pub fn arriving(
         ticket: Ticket,
         request: Request,
-        claim: Claim,
+        claim: AuthContext,
         now: Time,
         timeout: Duration,
     ) -> Self {
@@ -176,7 +176,7 @@ pub struct Reclaimed {
 }
 
 /// The result of a stage of admission.
-pub type Stage<T = ()> = Result<T, NotTaken>;
+pub type StageResult<T = ()> = Result<T, NotTaken>;
 
 /// The reason why the group hasn't taken a request. The request has had no effect.
 #[derive(Debug)]
@@ -265,7 +265,7 @@ pub enum Wait {
 }
 
 /// The result of trying the next step of a request that waits on the leader, such as a join.
-pub enum Step {
+pub enum TaskStep {
     /// The step can't be taken yet.
     Wait,
     /// The step is in the log. The next one has to wait until it is committed.
@@ -277,8 +277,8 @@ pub enum Step {
 }
 
 /// Finishes a request with an error.
-pub fn refused(reason: impl Into<String>) -> Step {
-    Step::Finished(Reply::Error(ErrorKind::Refused, reason.into()))
+pub fn refused(reason: impl Into<String>) -> TaskStep {
+    TaskStep::Finished(Reply::Error(ErrorKind::Refused, reason.into()))
 }
 
 /// The batch of a request, if it has one.

@@ -12,14 +12,14 @@ use hashbrown::HashMap;
 use super::deadlines::{is_committed, leader_busy, leads_with_majority};
 use super::long_calls::LongCalls;
 use super::pending::{NO_LEADER, PendingRequest, Reclaimed, reads_of};
-use super::reads::{Progress, Read, Reads};
-use super::ticket::{Source, Ticket};
+use super::reads::{Read, ReadProgress, Reads};
+use super::ticket::{RequestSource, Ticket};
 use super::writes::PendingWrite;
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::fsm::costs::replies::LargeWrites;
 use crate::raft::{EntryId, ReadId, Time};
 use crate::replica::group::core::Core;
-use crate::replica::group::effects::{Outcome, Output};
+use crate::replica::group::effects::{GroupOutput, RequestOutcome};
 use crate::replica::group::time::log_clock::Now;
 use crate::request::{Batch, Consistency, ErrorKind, Reply, Request};
 use crate::util::format::Feature;
@@ -87,7 +87,7 @@ impl ConnectionQueues {
         core: &mut Core,
         ticket: Ticket,
         batch: Batch,
-        claim: Claim,
+        claim: AuthContext,
         level: Consistency,
         deadline: Time,
     ) {
@@ -169,7 +169,7 @@ impl ConnectionQueues {
         }
 
         self.confirmed = core.raft.released_reads().or(self.confirmed);
-        let progress = Progress { confirmed: self.confirmed, applied: core.applied };
+        let progress = ReadProgress { confirmed: self.confirmed, applied: core.applied };
         self.reads.note_progress(progress);
         // Reads that waited for log time can be served if it has come, or if their keys changed so
         // that none of them is due.
@@ -195,7 +195,7 @@ impl ConnectionQueues {
     }
 
     /// Serves a read that has its read index and its entry, unless it has to wait for log time.
-    fn serve_or_park(&mut self, core: &mut Core, now: Now, read: Read, progress: Progress) {
+    fn serve_or_park(&mut self, core: &mut Core, now: Now, read: Read, progress: ReadProgress) {
         // If the read has waited for log time before, it keeps that time.
         let at_ms = match read.stamp_ms {
             0 => read_time_ms(core, now, &read),
@@ -222,7 +222,7 @@ impl ConnectionQueues {
         now: Now,
         (ticket, deadline): (Ticket, Time),
         batch: &Batch,
-        claim: &Claim,
+        claim: &AuthContext,
         at_ms: u64,
     ) {
         if let Err(denial) = claim.check_batch(core.users(), batch) {
@@ -266,11 +266,13 @@ impl ConnectionQueues {
         let request = write.into_request();
         match request {
             Some(pending) => {
-                core.outputs.queue.push_back(Output::Returned(Box::new(pending)));
+                core.outputs.queue.push_back(GroupOutput::Returned(Box::new(pending)));
                 // The reads of the connection have to keep their places before and behind the
                 // write.
                 for read in self.reads.take_all_of(ticket.connection) {
-                    core.outputs.queue.push_back(Output::Returned(Box::new(read.into_request())));
+                    core.outputs
+                        .queue
+                        .push_back(GroupOutput::Returned(Box::new(read.into_request())));
                 }
             }
             None if !self.reads.has_any_of(ticket.connection) => {
@@ -278,7 +280,7 @@ impl ConnectionQueues {
             }
             // Later reads of the connection don't wait for this write any more, so they may be
             // served before a retry of it.
-            None => core.end_request(ticket, Outcome::Overtaken),
+            None => core.end_request(ticket, RequestOutcome::Overtaken),
         }
         self.forget_if_applied(core, ticket);
     }
@@ -289,7 +291,7 @@ impl ConnectionQueues {
         // These reads were sent before a write that the snapshot may contain. They would see it.
         let tickets = skipped.iter().map(|(_, write)| write.ticket);
         for Read { ticket, .. } in self.reads.take_before_writes(tickets) {
-            core.end_request(ticket, Outcome::Overtaken);
+            core.end_request(ticket, RequestOutcome::Overtaken);
         }
         self.abandon(core, skipped);
     }
@@ -308,7 +310,7 @@ impl ConnectionQueues {
         let later = now + core.config.request_timeout;
         let follower_waits = core.fsm.format().has(Feature::PipelineTimeouts);
         let postponed = |read: &Read| {
-            if read.ticket.source() == Source::Peer && !follower_waits {
+            if read.ticket.source() == RequestSource::Peer && !follower_waits {
                 return None;
             }
             let write = core.proposals.writes.get(read.after)?;
@@ -316,9 +318,9 @@ impl ConnectionQueues {
         };
         for Read { ticket, .. } in self.reads.take_expired(now, postponed) {
             let outcome = if leads_with_majority(core, now) {
-                Outcome::Reply(leader_busy())
+                RequestOutcome::Reply(leader_busy())
             } else {
-                Outcome::Overtaken
+                RequestOutcome::Overtaken
             };
             core.end_request(ticket, outcome);
         }
@@ -329,7 +331,7 @@ impl ConnectionQueues {
         let all = core.proposals.writes.take_all();
         self.abandon(core, all);
         for Read { ticket, .. } in self.reads.take(|_| true) {
-            core.end_request(ticket, Outcome::Reply(error.clone()));
+            core.end_request(ticket, RequestOutcome::Reply(error.clone()));
         }
     }
 
@@ -339,12 +341,12 @@ impl ConnectionQueues {
         for (entry, write) in writes {
             let ticket = write.ticket;
             let outcome = match write.into_request().map(|pending| pending.request) {
-                Some(Request::Run { batch, .. }) if batch.only_reads() => Outcome::Overtaken,
+                Some(Request::Run { batch, .. }) if batch.only_reads() => RequestOutcome::Overtaken,
                 Some(Request::Run { batch, .. }) => {
-                    core.outputs.queue.push_back(Output::Abandoned(ticket, batch, entry));
-                    Outcome::Unknown
+                    core.outputs.queue.push_back(GroupOutput::Abandoned(ticket, batch, entry));
+                    RequestOutcome::Unknown
                 }
-                _ => Outcome::Unknown,
+                _ => RequestOutcome::Unknown,
             };
             core.end_request(ticket, outcome);
             if self.last_write_of(ticket.connection) == entry {

@@ -22,7 +22,7 @@ use hashbrown::HashMap;
 
 use super::pending::{EarliestDeadline, PendingRequest};
 use super::ticket::Ticket;
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::raft::{EntryId, ReadId, Time};
 use crate::request::{Batch, Consistency, Request};
 
@@ -40,7 +40,7 @@ pub struct Read {
     /// The commands, none of which writes.
     pub batch: Batch,
     /// The client and its commands.
-    pub claim: Claim,
+    pub claim: AuthContext,
     /// The id under which Raft confirms the read index; `None` if the read may be stale.
     pub read_id: Option<ReadId>,
     /// The last write of the read's connection. This entry, or a later one, has to be applied
@@ -83,7 +83,7 @@ enum Awaited {
 
 /// The reads of one connection.
 #[derive(Debug)]
-struct Queue {
+struct ReadQueue {
     /// The reads, in the order of their arrival. Only a ready connection may have none.
     reads: VecDeque<Read>,
     awaited: Awaited,
@@ -102,7 +102,7 @@ struct Lists {
 impl Lists {
     /// Makes a connection ready, unless it is.
     #[inline]
-    fn wake(&mut self, connection: u64, queue: &mut Queue) {
+    fn wake(&mut self, connection: u64, queue: &mut ReadQueue) {
         match queue.awaited {
             Awaited::Turn => return,
             Awaited::ReadIndex(id) => self.for_read_index.remove(&(id, connection)),
@@ -114,7 +114,7 @@ impl Lists {
     }
 
     /// Lets the first ready connection wait. `queue` is its queue.
-    fn park_first(&mut self, queue: &mut Queue, awaited: Awaited) {
+    fn park_first(&mut self, queue: &mut ReadQueue, awaited: Awaited) {
         let connection = self.ready.pop_front().expect("the connection is ready");
         queue.awaited = awaited;
         match awaited {
@@ -128,14 +128,14 @@ impl Lists {
 
 /// How far this node has come, as far as reads wait for that.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Progress {
+pub(super) struct ReadProgress {
     /// The last read whose read index is confirmed and applied.
     pub confirmed: Option<ReadId>,
     /// The last applied entry.
     pub applied: EntryId,
 }
 
-impl Progress {
+impl ReadProgress {
     /// The read index or the entry that a read still needs.
     #[inline]
     fn missing_for(self, read: &Read) -> Option<Awaited> {
@@ -152,7 +152,7 @@ impl Progress {
 #[derive(Debug, Default)]
 pub(in crate::replica::group) struct Reads {
     /// The queues, by the numbers of their connections.
-    queues: HashMap<u64, Queue, FixedState>,
+    queues: HashMap<u64, ReadQueue, FixedState>,
     lists: Lists,
     spare_queues: Vec<VecDeque<Read>>,
     /// The last applied entry when the connections that wait for log time were checked.
@@ -173,7 +173,7 @@ impl Reads {
         let connection = read.ticket.connection;
         let queue = self.queues.entry(connection).or_insert_with(|| {
             self.lists.ready.push_back(connection);
-            Queue { reads: self.spare_queues.pop().unwrap_or_default(), awaited: Awaited::Turn }
+            ReadQueue { reads: self.spare_queues.pop().unwrap_or_default(), awaited: Awaited::Turn }
         });
         queue.reads.push_back(read);
     }
@@ -191,7 +191,7 @@ impl Reads {
     }
 
     /// Makes the connections ready whose first read has got its read index or its entry.
-    pub(super) fn note_progress(&mut self, Progress { confirmed, applied }: Progress) {
+    pub(super) fn note_progress(&mut self, ReadProgress { confirmed, applied }: ReadProgress) {
         while let Some(&(id, connection)) = self.lists.for_read_index.first()
             && Some(id) <= confirmed
         {
@@ -231,7 +231,7 @@ impl Reads {
     /// Removes the next read that has its read index and its entry. The ready connections before it
     /// begin to wait for theirs.
     #[inline]
-    pub(super) fn next_ready(&mut self, progress: Progress) -> Option<Read> {
+    pub(super) fn next_ready(&mut self, progress: ReadProgress) -> Option<Read> {
         loop {
             let connection = self.lists.ready.front()?;
             let queue = self.queues.get_mut(connection).expect("a ready connection has a queue");
@@ -257,7 +257,7 @@ impl Reads {
     }
 
     /// Puts back the read that [`Self::next_ready`] has just returned, until log time is `at_ms`.
-    pub(super) fn wait_for_log_time(&mut self, read: Read, at_ms: u64, progress: Progress) {
+    pub(super) fn wait_for_log_time(&mut self, read: Read, at_ms: u64, progress: ReadProgress) {
         self.count += 1;
         self.bytes += read.bytes;
         let queue = self.queues.get_mut(&read.ticket.connection).expect("its connection is ready");
@@ -366,7 +366,7 @@ impl Reads {
             return Vec::new();
         }
 
-        for Queue { reads, .. } in self.queues.values_mut() {
+        for ReadQueue { reads, .. } in self.queues.values_mut() {
             // Once a read fails, the others of its connection are postponed no more.
             if reads.iter().any(|read| read.deadline <= now && postponed(read).is_none()) {
                 continue;
@@ -414,7 +414,7 @@ impl Reads {
         assert_eq!(listed, self.queues.len(), "each queue of reads must be listed once");
 
         let ready = BTreeSet::from_iter(ready);
-        for (&connection, Queue { reads, awaited }) in &self.queues {
+        for (&connection, ReadQueue { reads, awaited }) in &self.queues {
             let is_listed = match (*awaited, reads.front()) {
                 (Awaited::Turn, _) => ready.contains(&connection),
                 (_, None) => false,

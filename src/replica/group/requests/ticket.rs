@@ -24,7 +24,7 @@ pub struct Ticket {
 
 /// The sender of the requests of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum RequestSource {
     /// A client of this node.
     Client,
     /// The sharding layer, for one of its tasks or for a client of another shard.
@@ -46,9 +46,9 @@ impl Ticket {
     pub const CATCH_UP: u64 = FIRST_OF_NODE;
     /// The connection of the requests that the tasks of the server make.
     pub const OWN: u64 = FIRST_OF_NODE + 1;
-    /// The connection of [`Source::Settling`].
+    /// The connection of [`RequestSource::Settling`].
     pub(crate) const SETTLING: u64 = FIRST_OF_NODE + 2;
-    /// The connection of [`Source::Subscriptions`].
+    /// The connection of [`RequestSource::Subscriptions`].
     pub(crate) const SUBSCRIPTIONS: u64 = FIRST_OF_NODE + 3;
     /// The connection of the changes that the router asks for by itself.
     pub(crate) const OWN_CHANGES: u64 = FIRST_OF_NODE + 4;
@@ -63,8 +63,8 @@ impl Ticket {
 
     /// The sender of the request.
     #[inline]
-    pub(crate) fn source(self) -> Source {
-        Source::of(self.connection)
+    pub(crate) fn source(self) -> RequestSource {
+        RequestSource::of(self.connection)
     }
 
     /// Whether the sharding layer has given the request its number.
@@ -74,7 +74,7 @@ impl Ticket {
 
     /// Whether a task of the server waits for the reply.
     pub(crate) fn is_of_server(self) -> bool {
-        matches!(self.source(), Source::Node | Source::CatchUp)
+        matches!(self.source(), RequestSource::Node | RequestSource::CatchUp)
             && self.number > Self::FIRST_OWN_NUMBER
     }
 
@@ -84,7 +84,7 @@ impl Ticket {
     }
 }
 
-impl Source {
+impl RequestSource {
     /// The sender behind the number of a connection.
     #[inline]
     pub fn of(connection: u64) -> Self {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::pending::{EarliestDeadline, PendingRequest};
 use super::ticket::Ticket;
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::fsm::{Action, Proposal};
 use crate::raft::{EntryId, Index, Term, Time};
 use crate::request::{Consistency, Reply, Request};
@@ -24,9 +24,9 @@ pub struct PendingWrite {
     /// The size of its command in the log, and of its omitted reply.
     pub entry_bytes: usize,
     /// The request, in case its entry is replaced. It is absent if another node would repeat it.
-    pub original: Option<(Original, Claim)>,
+    pub original: Option<(Original, AuthContext)>,
     /// The claim of its client, if its entry reads keys and this node has to count that.
-    pub reader: Option<Box<Claim>>,
+    pub reader: Option<Box<AuthContext>>,
     /// The reply of its scripts, if its entry has an empty one in its place.
     pub omitted_reply: Option<Box<Reply>>,
 }

@@ -31,7 +31,7 @@ const DISK_FULL: &str = "this node's disk has no room for a snapshot: back up fr
 const DISK_HANGS: &str = "this node's disk hangs: back up from another node";
 
 #[derive(Debug, Clone, Copy)]
-enum Stage {
+enum BackupStage {
     /// The node waits until it has applied everything that was committed when the backup began.
     CatchingUp(ReadId),
     /// The backup needs a snapshot that covers this index.
@@ -44,7 +44,7 @@ enum Stage {
 
 #[derive(Debug)]
 struct Backup {
-    stage: Stage,
+    stage: BackupStage,
     /// The steps that have no reply yet, the oldest first.
     pending: VecDeque<PendingRequest>,
     advanced_at: Time,
@@ -52,14 +52,14 @@ struct Backup {
 
 impl Backup {
     fn copies_other_than(&self, snapshot: Option<SnapshotInfo>) -> bool {
-        matches!(self.stage, Stage::Copying(file) if Some(file) != snapshot)
+        matches!(self.stage, BackupStage::Copying(file) if Some(file) != snapshot)
     }
 }
 
 impl Backup {
     /// Whether a step may begin now. Only reads may follow each other without a reply.
     fn takes(&self, step: BackupStep) -> bool {
-        let is_read = matches!((self.stage, step), (Stage::Copying(_), BackupStep::Read(_)));
+        let is_read = matches!((self.stage, step), (BackupStage::Copying(_), BackupStep::Read(_)));
         let limit = if is_read { TransferWindow::MAX_CHUNKS as usize } else { 1 };
         self.pending.len() < limit
     }
@@ -96,8 +96,8 @@ impl Backups {
             return core.refuse(ticket, ErrorKind::Refused, NOT_BEGUN);
         };
         match (backup.stage, step) {
-            (Stage::Failed(kind, reason), _) => core.refuse(ticket, kind, reason),
-            (Stage::Copying(SnapshotInfo { last, .. }), BackupStep::Read(offset)) => {
+            (BackupStage::Failed(kind, reason), _) => core.refuse(ticket, kind, reason),
+            (BackupStage::Copying(SnapshotInfo { last, .. }), BackupStep::Read(offset)) => {
                 backup.pending.push_back(pending);
                 core.outputs.effects.snapshots.push(SnapshotJob::ReadBackup {
                     connection,
@@ -107,7 +107,7 @@ impl Backups {
             }
             // The snapshot isn't ready. An empty chunk makes the client ask again.
             (_, BackupStep::Read(_)) => core.reply(ticket, Reply::Backup(Box::default())),
-            (Stage::Copying(SnapshotInfo { last, size_bytes }), BackupStep::Finish) => {
+            (BackupStage::Copying(SnapshotInfo { last, size_bytes }), BackupStep::Finish) => {
                 log::info!("{}: backed up {size_bytes} bytes at {last}", core.config.name);
                 // A shard that isn't added yet would bring the time of its empty backup along.
                 let is_listed = core.fsm.shard_state().is_some_and(|own| own.is_listed());
@@ -132,7 +132,7 @@ impl Backups {
             return core.refuse(ticket, ErrorKind::DiskFull, DISK_FULL);
         }
 
-        let stage = Stage::CatchingUp(core.raft.read());
+        let stage = BackupStage::CatchingUp(core.raft.read());
         let pending = [pending].into();
         self.0.insert(ticket.connection, Backup { stage, pending, advanced_at: now });
     }
@@ -157,7 +157,7 @@ impl Backups {
         own.backup_since = Index(0);
 
         for backup in self.0.values_mut() {
-            if let Stage::CatchingUp(read) = backup.stage
+            if let BackupStage::CatchingUp(read) = backup.stage
                 && Some(read) <= confirmed
                 && let Some(PendingRequest { ticket, request, claim, .. }) =
                     backup.pending.pop_front()
@@ -166,24 +166,24 @@ impl Backups {
                 // copies.
                 match claim.check(core.users(), &request) {
                     Ok(()) => {
-                        backup.stage = Stage::Preparing(core.applied.index);
+                        backup.stage = BackupStage::Preparing(core.applied.index);
                         core.reply(ticket, Reply::Done);
                     }
                     Err(denial) => {
-                        backup.stage = Stage::Failed(ErrorKind::Refused, NOT_BEGUN);
+                        backup.stage = BackupStage::Failed(ErrorKind::Refused, NOT_BEGUN);
                         core.reply(ticket, denial.into());
                     }
                 }
             }
 
-            let Stage::Preparing(since) = backup.stage else { continue };
+            let BackupStage::Preparing(since) = backup.stage else { continue };
             if let Some(newest) = own.newest
                 && newest.last.index >= since
             {
-                backup.stage = Stage::Copying(newest);
+                backup.stage = BackupStage::Copying(newest);
             } else if let Some(kind) = failure {
                 let reason = if kind == ErrorKind::DiskFull { DISK_FULL } else { DISK_HANGS };
-                backup.stage = Stage::Failed(kind, reason);
+                backup.stage = BackupStage::Failed(kind, reason);
             } else {
                 own.backup_since = own.backup_since.max(since);
             }
@@ -202,7 +202,7 @@ impl Backups {
                 continue;
             }
 
-            backup.stage = Stage::Failed(ErrorKind::DiskFull, DISK_FULL);
+            backup.stage = BackupStage::Failed(ErrorKind::DiskFull, DISK_FULL);
             core.outputs.effects.snapshots.push(SnapshotJob::CloseBackup(connection));
             for step in backup.pending.drain(..) {
                 core.refuse(step.ticket, ErrorKind::DiskFull, DISK_FULL);
@@ -220,7 +220,7 @@ impl Backups {
         bytes: Option<Bytes>,
     ) {
         let Some(backup) = self.0.get_mut(&connection) else { return };
-        let Stage::Copying(SnapshotInfo { size_bytes, .. }) = backup.stage else { return };
+        let BackupStage::Copying(SnapshotInfo { size_bytes, .. }) = backup.stage else { return };
         backup.advanced_at = now;
 
         let is_asked =
@@ -244,7 +244,7 @@ impl Backups {
     /// Notes that the node has written a piece of a snapshot, which backups may wait for.
     pub fn on_piece_written(&mut self, now: Time) {
         for backup in self.0.values_mut() {
-            if matches!(backup.stage, Stage::Preparing(_)) {
+            if matches!(backup.stage, BackupStage::Preparing(_)) {
                 backup.advanced_at = now;
             }
         }
@@ -255,7 +255,7 @@ impl Backups {
         let mut ended = Vec::new();
         for (&connection, backup) in &mut self.0 {
             while let Some(late) = backup.pending.pop_front_if(|step| step.deadline <= now) {
-                if let Stage::CatchingUp(_) = backup.stage {
+                if let BackupStage::CatchingUp(_) = backup.stage {
                     core.refuse(late.ticket, ErrorKind::NoLeader, NO_LEADER);
                     ended.push(connection);
                 } else {

@@ -7,7 +7,7 @@
 //! Otherwise a node could apply an entry that it can't store, and its snapshot would wait for its log.
 //!
 //! A node is *short* if its grant is below a segment, or below a command that waits. It then takes the
-//! first [`Step`] that applies, and measures again. The history is no step: it counts as free, because
+//! first [`FreeingStep`] that applies, and measures again. The history is no step: it counts as free, because
 //! it makes room by itself.
 //!
 //! A short node without a step is *full*, until it isn't short any more. Ordinary grants leave two
@@ -17,8 +17,8 @@
 
 use std::time::Duration;
 
-use super::disk_needs::{SECTOR_BYTES, Sizes};
-use super::jobs::Verdict;
+use super::disk_needs::{DiskSizes, SECTOR_BYTES};
+use super::jobs::FileIntegrity;
 use crate::raft::{EntryId, Time};
 use crate::replica::group::effects::DiskUsage;
 
@@ -48,7 +48,7 @@ const VERIFY_AGAIN: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy)]
 pub struct Situation {
     pub now: Time,
-    pub sizes: Sizes,
+    pub sizes: DiskSizes,
     /// The last entry of the newest snapshot.
     pub newest: Option<EntryId>,
     /// The journal's written bytes, once it has stored all entries that Raft has accepted.
@@ -80,7 +80,7 @@ pub struct Transfers {
 
 /// What a short node does to free itself, in the order in which it tries them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum FreeingStep {
     /// It gives up the log that it keeps for its peers.
     Unpin,
     /// It verifies the file of the newest snapshot, and passes the result to [`DiskBudget::on_verified`].
@@ -110,7 +110,7 @@ enum Verification {
 
 /// A snapshot that has failed for lack of space.
 #[derive(Debug, Clone, Copy)]
-struct Failure {
+struct FailedSnapshot {
     /// The size that its file had reached.
     written_bytes: u64,
     data_bytes: u64,
@@ -132,13 +132,13 @@ pub struct DiskBudget {
     /// This is negative if even the needed bytes aren't free.
     spare_bytes: i64,
     is_short: bool,
-    step: Option<Step>,
+    step: Option<FreeingStep>,
     /// The last time at which the node wasn't short, or a step was running.
     coped_at: Option<Time>,
     /// The last time at which a step has ended the transfers of older snapshots.
     closed_files_at: Option<Time>,
     verification: Verification,
-    failure: Option<Failure>,
+    failure: Option<FailedSnapshot>,
     /// The bytes that a full node lacks; `None` if it isn't full.
     missing_bytes: Option<u64>,
     /// The size that keys and unapplied entries may reach in the space that is allocated already.
@@ -163,7 +163,7 @@ pub struct Decision {
     /// `None` lets Raft use up the last grant.
     pub grant: Option<Grant>,
     /// The step that the caller has to begin.
-    pub new_step: Option<Step>,
+    pub new_step: Option<FreeingStep>,
 }
 
 impl DiskBudget {
@@ -196,7 +196,7 @@ impl DiskBudget {
     }
 
     /// The step that is running or due.
-    pub fn step(&self) -> Option<Step> {
+    pub fn step(&self) -> Option<FreeingStep> {
         self.step
     }
 
@@ -207,7 +207,10 @@ impl DiskBudget {
 
     /// Whether the node is about to delete files, for which a snapshot has to wait.
     pub fn is_freeing(&self) -> bool {
-        matches!(self.step, Some(Step::Unpin | Step::Verify(_) | Step::GiveUpFallback(_)))
+        matches!(
+            self.step,
+            Some(FreeingStep::Unpin | FreeingStep::Verify(_) | FreeingStep::GiveUpFallback(_))
+        )
     }
 
     /// Whether the journal must not prepare its next segment in advance.
@@ -221,13 +224,13 @@ impl DiskBudget {
     }
 
     /// Whether the leader's snapshot fits now, beside a running one of this node.
-    pub fn fits_download(&self, size_bytes: u64, sizes: &Sizes) -> bool {
+    pub fn fits_download(&self, size_bytes: u64, sizes: &DiskSizes) -> bool {
         size_bytes.saturating_add(sizes.running_bytes()) <= self.available_bytes()
     }
 
     /// Whether a snapshot is due, because the log has taken half of what two snapshots leave of the
     /// space. The other half is for the writes that arrive while it is written.
-    pub fn is_log_large(&self, sizes: &Sizes, percent_early: u64) -> bool {
+    pub fn is_log_large(&self, sizes: &DiskSizes, percent_early: u64) -> bool {
         let DiskUsage { journal_bytes, fallback_bytes, unused_bytes, segment_bytes, .. } =
             self.usage;
         let usable_bytes = self.available_bytes().saturating_add(journal_bytes);
@@ -245,19 +248,19 @@ impl DiskBudget {
         self.is_measured = true;
 
         // Another segment may have become deletable, so the same step begins again.
-        if matches!(self.step, Some(Step::GiveUpFallback(_))) {
+        if matches!(self.step, Some(FreeingStep::GiveUpFallback(_))) {
             self.step = None;
         }
     }
 
-    /// Notes the result of a [`Step::Verify`]. Returns whether the fallback will be given up.
-    pub fn on_verified(&mut self, now: Time, last: EntryId, verdict: Verdict) -> bool {
+    /// Notes the result of a [`FreeingStep::Verify`]. Returns whether the fallback will be given up.
+    pub fn on_verified(&mut self, now: Time, last: EntryId, verdict: FileIntegrity) -> bool {
         self.verification = match verdict {
-            Verdict::Intact if self.is_short => Verification::Intact(last),
+            FileIntegrity::Intact if self.is_short => Verification::Intact(last),
             // The file may be damaged by the time that the node is short again.
-            Verdict::Intact => Verification::None,
-            Verdict::Damaged => Verification::Damaged(last),
-            Verdict::Unknown => Verification::Postponed(last, now + VERIFY_AGAIN),
+            FileIntegrity::Intact => Verification::None,
+            FileIntegrity::Damaged => Verification::Damaged(last),
+            FileIntegrity::Unknown => Verification::Postponed(last, now + VERIFY_AGAIN),
         };
         self.verification == Verification::Intact(last)
     }
@@ -271,7 +274,7 @@ impl DiskBudget {
     /// needs the space may try again at `retry_at`.
     pub fn on_not_written(&mut self, written_bytes: u64, data_bytes: u64, retry_at: Time) {
         let attempts = self.failure.map_or(1, |failure| failure.attempts.saturating_add(1));
-        self.failure = Some(Failure { written_bytes, data_bytes, retry_at, attempts });
+        self.failure = Some(FailedSnapshot { written_bytes, data_bytes, retry_at, attempts });
     }
 
     /// Returns whether the journal has to measure the disk now. It does so by itself as the log grows,
@@ -370,7 +373,7 @@ impl DiskBudget {
     }
 
     /// The available bytes that a full node can give to further segments without harm.
-    fn expendable_bytes(&self, sizes: &Sizes) -> u64 {
+    fn expendable_bytes(&self, sizes: &DiskSizes) -> u64 {
         let available_bytes = self.available_bytes();
         let beside_needed_bytes = available_bytes.saturating_sub(self.needed_bytes);
         let Some(volume_bytes) = self.usage.volume_bytes else { return beside_needed_bytes };
@@ -463,7 +466,7 @@ impl DiskBudget {
 /// The steps.
 impl DiskBudget {
     /// Sets the step. Returns it if it has to begin now.
-    fn choose_step(&mut self, situation: &Situation) -> Option<Step> {
+    fn choose_step(&mut self, situation: &Situation) -> Option<FreeingStep> {
         let before = self.step.take();
         if !self.is_short {
             self.failure.take_if(|failure| situation.now >= failure.retry_at);
@@ -471,12 +474,14 @@ impl DiskBudget {
         }
 
         self.step = self.next_step(situation);
-        let closes_files =
-            matches!(self.step, Some(Step::GiveUpFallback(_) | Step::CloseOlderFiles));
+        let closes_files = matches!(
+            self.step,
+            Some(FreeingStep::GiveUpFallback(_) | FreeingStep::CloseOlderFiles)
+        );
         if closes_files && situation.transfers.holds_older_file {
             self.closed_files_at = Some(situation.now);
         }
-        if let Some(Step::Verify(last)) = self.step {
+        if let Some(FreeingStep::Verify(last)) = self.step {
             let running = Verification::Running(last);
             let was_running = std::mem::replace(&mut self.verification, running) == running;
             return self.step.filter(|_| !was_running);
@@ -484,11 +489,11 @@ impl DiskBudget {
         self.step.filter(|_| self.step != before)
     }
 
-    fn next_step(&self, situation: &Situation) -> Option<Step> {
+    fn next_step(&self, situation: &Situation) -> Option<FreeingStep> {
         let Situation { sizes, transfers, .. } = situation;
         // A short node pins nothing, so the journal is about to delete these bytes.
         if self.usage.pinned_bytes > 0 {
-            return Some(Step::Unpin);
+            return Some(FreeingStep::Unpin);
         }
         if let Some(step) = self.step_for_fallback(situation) {
             return Some(step);
@@ -500,23 +505,27 @@ impl DiskBudget {
         // No write waits for a whole snapshot so that a backup can go on.
         let can_put_off_closing = (is_writing || can_begin) && self.grant_with(0) > 0;
         if can_close && !can_put_off_closing {
-            return Some(Step::CloseOlderFiles);
+            return Some(FreeingStep::CloseOlderFiles);
         }
         if is_writing {
-            return Some(Step::Wait);
+            return Some(FreeingStep::Wait);
         }
         if can_begin {
-            return Some(if self.is_pausing(situation.now) { Step::Wait } else { Step::Snapshot });
+            return Some(if self.is_pausing(situation.now) {
+                FreeingStep::Wait
+            } else {
+                FreeingStep::Snapshot
+            });
         }
 
         let log_bytes = sizes.applied_log_bytes + sizes.unapplied_bytes;
         let will_be_useful = log_bytes > self.worthwhile_bytes(sizes);
-        (situation.is_applying && will_be_useful).then_some(Step::Wait)
+        (situation.is_applying && will_be_useful).then_some(FreeingStep::Wait)
     }
 
-    fn step_for_fallback(&self, situation: &Situation) -> Option<Step> {
+    fn step_for_fallback(&self, situation: &Situation) -> Option<FreeingStep> {
         if let Verification::Running(last) = self.verification {
-            return Some(Step::Verify(last));
+            return Some(FreeingStep::Verify(last));
         }
         if self.usage.fallback_bytes == 0 || self.needs_fallback(situation) {
             return None;
@@ -524,7 +533,11 @@ impl DiskBudget {
 
         let newest = situation.newest?;
         let is_intact = self.verification == Verification::Intact(newest);
-        Some(if is_intact { Step::GiveUpFallback(newest) } else { Step::Verify(newest) })
+        Some(if is_intact {
+            FreeingStep::GiveUpFallback(newest)
+        } else {
+            FreeingStep::Verify(newest)
+        })
     }
 
     /// Whether the newest snapshot has failed its verification.
@@ -539,7 +552,7 @@ impl DiskBudget {
     }
 
     /// A full node has no room for much more log, so each segment is worth a snapshot.
-    fn worthwhile_bytes(&self, sizes: &Sizes) -> u64 {
+    fn worthwhile_bytes(&self, sizes: &DiskSizes) -> u64 {
         let segment_bytes = self.usage.segment_bytes;
         if self.is_full() { segment_bytes } else { sizes.worthwhile_bytes(segment_bytes) }
     }
@@ -557,18 +570,18 @@ impl DiskBudget {
     }
 
     /// Whether a step is worth waiting for. A snapshot that has failed before isn't.
-    fn has_promising_step(&self, sizes: &Sizes) -> bool {
+    fn has_promising_step(&self, sizes: &DiskSizes) -> bool {
         self.is_freeing() || (self.step.is_some() && !self.has_failed(sizes))
     }
 
     /// Whether a snapshot has failed for lack of space, and the next one is likely to fail too.
-    fn has_failed(&self, sizes: &Sizes) -> bool {
+    fn has_failed(&self, sizes: &DiskSizes) -> bool {
         let seems_to_fit = sizes.bound_bytes() <= self.available_bytes();
         self.failure.is_some_and(|failure| !seems_to_fit || failure.attempts >= MAX_ATTEMPTS)
     }
 
     /// Whether anything has changed since a snapshot has failed. Each attempt fills the disk for a moment.
-    fn may_succeed(&self, sizes: &Sizes) -> bool {
+    fn may_succeed(&self, sizes: &DiskSizes) -> bool {
         let Some(failure) = self.failure else { return true };
         let available_bytes = self.available_bytes();
         sizes.bound_bytes() <= available_bytes
@@ -607,7 +620,7 @@ impl DiskBudget {
 
 /// The most that the keys take once the whole log is applied. Sessions don't count, because our clients
 /// open one before they delete.
-fn key_bytes(sizes: &Sizes) -> u64 {
+fn key_bytes(sizes: &DiskSizes) -> u64 {
     sizes.data_bytes.saturating_sub(sizes.sessions_bytes) + sizes.unapplied_bytes
 }
 

@@ -38,7 +38,7 @@ pub struct Running {
 
 /// The sizes of a node's data and files. See the [module](self).
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Sizes {
+pub struct DiskSizes {
     /// D.
     pub data_bytes: u64,
     /// The part of D that sessions take.
@@ -54,7 +54,7 @@ pub struct Sizes {
     pub running: Option<Running>,
 }
 
-impl Sizes {
+impl DiskSizes {
     fn log_bytes(&self) -> u64 {
         self.applied_log_bytes + self.unapplied_bytes
     }
@@ -107,36 +107,36 @@ mod tests {
     use super::*;
 
     /// Data of 100 bytes that doesn't compress, and is being overwritten.
-    fn steady(applied_log_bytes: u64) -> Sizes {
+    fn steady(applied_log_bytes: u64) -> DiskSizes {
         let data_bytes = 100;
-        Sizes {
+        DiskSizes {
             data_bytes,
             earlier_data_bytes: data_bytes,
             file_bytes: data_bytes,
             applied_log_bytes,
-            ..Sizes::default()
+            ..DiskSizes::default()
         }
     }
 
     #[test]
     fn new_log_counts_as_if_it_did_not_compress_up_to_the_size_of_the_data() {
-        let bound = |log_bytes| Sizes { file_bytes: 10, ..steady(log_bytes) }.bound_bytes();
+        let bound = |log_bytes| DiskSizes { file_bytes: 10, ..steady(log_bytes) }.bound_bytes();
         assert_eq!([0, 30, 500].map(bound), [10, 40, 100]);
-        assert_eq!(Sizes { unapplied_bytes: 7, ..steady(50) }.bound_bytes(), 107);
+        assert_eq!(DiskSizes { unapplied_bytes: 7, ..steady(50) }.bound_bytes(), 107);
     }
 
     #[test]
     fn data_that_has_grown_without_log_needs_room_for_two_snapshots() {
         assert_eq!(steady(50).needed_bytes(1), 100);
-        let copied = Sizes { earlier_data_bytes: 10, file_bytes: 10, ..steady(1) };
+        let copied = DiskSizes { earlier_data_bytes: 10, file_bytes: 10, ..steady(1) };
         assert_eq!(copied.needed_bytes(1), 190);
     }
 
     #[test]
     fn a_running_snapshot_frees_no_later_log_and_does_not_shrink_with_the_data() {
-        let begun = Sizes { earlier_data_bytes: 10, file_bytes: 10, ..steady(12) };
+        let begun = DiskSizes { earlier_data_bytes: 10, file_bytes: 10, ..steady(12) };
         let running = Some(begun.begin());
-        assert_eq!(Sizes { running, applied_log_bytes: 500, ..begun }.needed_bytes(1), 180);
-        assert_eq!(Sizes { running, data_bytes: 0, ..begun }.needed_bytes(1), 100);
+        assert_eq!(DiskSizes { running, applied_log_bytes: 500, ..begun }.needed_bytes(1), 180);
+        assert_eq!(DiskSizes { running, data_bytes: 0, ..begun }.needed_bytes(1), 100);
     }
 }

@@ -133,7 +133,7 @@ pub enum SnapshotReport {
         /// The last entry of the snapshot.
         last: EntryId,
         /// The result.
-        verdict: Verdict,
+        verdict: FileIntegrity,
     },
     /// This node's own snapshot with this last entry was deleted, because its items differ from the
     /// state hash.
@@ -196,7 +196,7 @@ pub enum SnapshotReport {
 
 /// The result of verifying a snapshot file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum FileIntegrity {
     /// All of it was read, and its checksums are right.
     Intact,
     /// It is missing or unreadable, or a checksum is wrong.

@@ -9,7 +9,7 @@ use crate::raft::Index;
 
 /// A place in the journal.
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct BatchEnd {
     /// The last entry before it.
     last: Index,
     /// The bytes that the journal had written up to there.
@@ -26,7 +26,7 @@ pub struct LogGrowth {
     /// The size up to the newest snapshot.
     covered_bytes: u64,
     /// The ends of the batches whose entries aren't applied yet, in order.
-    unapplied: VecDeque<Place>,
+    unapplied: VecDeque<BatchEnd>,
 }
 
 impl LogGrowth {
@@ -34,7 +34,7 @@ impl LogGrowth {
     pub fn on_written(&mut self, last: Index, written_bytes: u64) {
         // Entries that were replaced are freed together with those that replace them.
         while self.unapplied.pop_back_if(|place| place.last >= last).is_some() {}
-        self.unapplied.push_back(Place { last, written_bytes });
+        self.unapplied.push_back(BatchEnd { last, written_bytes });
         self.written_bytes = written_bytes;
     }
 

@@ -17,14 +17,14 @@ use std::time::Duration;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-use super::disk_budget::{DiskBudget, Situation, Step, Transfers};
-use super::disk_needs::{Running, SECTOR_BYTES, Sizes};
-use super::jobs::{SnapshotInfo, SnapshotJob, Verdict};
+use super::disk_budget::{DiskBudget, FreeingStep, Situation, Transfers};
+use super::disk_needs::{DiskSizes, Running, SECTOR_BYTES};
+use super::jobs::{FileIntegrity, SnapshotInfo, SnapshotJob};
 use super::log_growth::LogGrowth;
 use super::replay::loading_time;
 use crate::fsm::{Fsm, SnapshotProgress};
 use crate::raft::{EntryId, Index, SnapshotMeta, Time};
-use crate::replica::group::capacity::allowance::Usage;
+use crate::replica::group::capacity::allowance::BudgetUsage;
 use crate::replica::group::core::Core;
 use crate::replica::group::effects::DiskUsage;
 use crate::request::ErrorKind;
@@ -171,9 +171,9 @@ impl OwnSnapshots {
         self.log.written_bytes() + unsynced_bytes.next_multiple_of(SECTOR_BYTES)
     }
 
-    fn sizes(&self, core: &Core) -> Sizes {
+    fn sizes(&self, core: &Core) -> DiskSizes {
         let is_covered = self.newest.is_some_and(|newest| newest.last.index >= core.applied.index);
-        let mut sizes = Sizes {
+        let mut sizes = DiskSizes {
             data_bytes: core.fsm.uncompressed_bytes(),
             sessions_bytes: core.fsm.sessions_bytes(),
             earlier_data_bytes: self.newest_data_bytes,
@@ -207,7 +207,7 @@ impl OwnSnapshots {
         core: &mut Core,
         now: Time,
         transfers: Transfers,
-    ) -> Option<Step> {
+    ) -> Option<FreeingStep> {
         self.log.on_applied(core.applied.index);
         let raft = &core.raft;
         let dropped_bytes = raft.dropped_bytes();
@@ -250,7 +250,7 @@ impl OwnSnapshots {
     }
 
     /// Notes whether the newest snapshot is intact, so that a short node can give up the older one.
-    pub fn on_verified(&mut self, core: &Core, now: Time, last: EntryId, verdict: Verdict) {
+    pub fn on_verified(&mut self, core: &Core, now: Time, last: EntryId, verdict: FileIntegrity) {
         let gives_up_fallback = self.disk.on_verified(now, last, verdict);
         if gives_up_fallback {
             let name = &core.config.name;
@@ -284,7 +284,7 @@ impl OwnSnapshots {
     /// Whether this node wants a snapshot for its own sake.
     fn is_due(&self, core: &Core, is_receiving: bool) -> bool {
         if self.disk.is_short() {
-            return self.disk.step() == Some(Step::Snapshot);
+            return self.disk.step() == Some(FreeingStep::Snapshot);
         }
         if is_receiving && !self.disk.can_spare(self.sizes(core).bound_bytes()) {
             return false;
@@ -423,7 +423,7 @@ impl OwnSnapshots {
     fn is_too_costly(&mut self, core: &Core, now: Time) -> bool {
         let Some(own) = &mut self.current else { return false };
         let usage = core.capacity.allowance.usage(&core.fsm);
-        if usage < Usage::QuarterBeyond && !core.holds_entries() {
+        if usage < BudgetUsage::QuarterBeyond && !core.holds_entries() {
             own.stops_writes_since = None;
             return false;
         }
@@ -433,7 +433,7 @@ impl OwnSnapshots {
         let doublings = self.abandoned.saturating_sub(1).min(MAX_DOUBLINGS);
         let patience = core.config.request_timeout / 2 * (1 << doublings);
         let since = *own.stops_writes_since.get_or_insert(now);
-        let keeps_growing = usage == Usage::Double && core.leads && core.raft.has_committed();
+        let keeps_growing = usage == BudgetUsage::Double && core.leads && core.raft.has_committed();
         keeps_growing || now.since(since) >= patience
     }
 

@@ -97,7 +97,7 @@ struct Receiving {
 
 /// The last snapshot that didn't fit on the disk, and the time in which offers are refused.
 #[derive(Debug, Clone, Copy)]
-struct Refusal {
+struct OfferRefusal {
     snapshot: SnapshotInfo,
     since: Time,
     length: Duration,
@@ -113,7 +113,7 @@ pub struct Snapshots {
     receiving: Option<Receiving>,
     /// The last offer that had to wait for disk space, and its time.
     waiting_offer: Option<(SnapshotInfo, Time)>,
-    refusal: Option<Refusal>,
+    refusal: Option<OfferRefusal>,
     /// The state of the snapshot that is being loaded; `None` also after a piece was invalid.
     loading: Option<Box<Restore>>,
 }
@@ -143,7 +143,7 @@ impl Snapshots {
 
     /// Says that this node needs a snapshot which doesn't fit on its disk, if so.
     pub fn warning(&self) -> Option<Warning> {
-        let Refusal { snapshot, length, .. } = self.refusal?;
+        let OfferRefusal { snapshot, length, .. } = self.refusal?;
         Some(warnings::snapshot_too_large(snapshot.size_bytes, length.as_secs()))
     }
 
@@ -560,7 +560,7 @@ impl Snapshots {
     fn refuse_offers(&mut self, core: &Core, now: Time, snapshot: SnapshotInfo) {
         let length = self.refusal.map_or(FIRST_REFUSAL, |last| 2 * last.length);
         let length = length.min(core.config.longest_snapshot_refusal);
-        self.refusal = Some(Refusal { snapshot, since: now, length });
+        self.refusal = Some(OfferRefusal { snapshot, since: now, length });
         if let Some(warning) = self.warning() {
             log::error!("{}: {warning}", core.config.name);
         }

@@ -13,7 +13,7 @@ use crate::fsm::costs::forecast::{Basis, Cost};
 use crate::fsm::speculative::preview::Delay;
 use crate::fsm::speculative::preview::dry_run::{self, DryRun};
 use crate::replica::group::core::Core;
-use crate::replica::group::requests::pending::Stage;
+use crate::replica::group::requests::pending::StageResult;
 use crate::replica::group::requests::ticket::Ticket;
 use crate::replica::group::time::log_clock::Now;
 use crate::request::{Batch, Reply, SessionStamp};
@@ -41,7 +41,7 @@ impl Speculation {
         ticket: Ticket,
         batch: &Batch,
         estimate: Cost,
-    ) -> Stage {
+    ) -> StageResult {
         self.check_turn()?;
         let estimate = Cost { basis: Basis::Final, ..estimate };
         let state = DryRunState { run: DryRun::of(batch), estimate, stamp_ms: None };

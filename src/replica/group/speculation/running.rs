@@ -13,7 +13,7 @@ use crate::lua::stack::{Need, Stack};
 use crate::raft::{EntryId, Index, Payload, Term, Time};
 use crate::replica::group::core::Core;
 use crate::replica::group::requests::long_calls::Work;
-use crate::replica::group::requests::pending::{PendingRequest, Stage, Wait};
+use crate::replica::group::requests::pending::{PendingRequest, StageResult, Wait};
 use crate::replica::group::requests::ticket::Ticket;
 use crate::request::SessionStamp;
 use crate::request::shards::Place;
@@ -151,7 +151,7 @@ impl Speculation {
     }
 
     /// Checks that a batch may begin in this turn. If not, the next turn follows at once.
-    pub fn check_turn(&mut self) -> Stage {
+    pub fn check_turn(&mut self) -> StageResult {
         if self.is_held || self.is_turn_full() {
             self.turn.wants_next = true;
             return Err(Wait::Script.into());

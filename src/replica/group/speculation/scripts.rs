@@ -21,7 +21,7 @@ use foldhash::quality::FixedState;
 
 use super::limits::{OUT_OF_MEMORY, check_changes, check_commands, check_entry, check_sizes};
 use super::running::{Running, ScriptState, Speculation, slice_of, time_limit};
-use crate::acl::{Calls, Claim};
+use crate::acl::{AuthContext, Calls};
 use crate::fsm::costs::forecast::{Cost, Measuring, Reserve};
 use crate::fsm::speculative::preview::{Delay, SpeculativeState};
 use crate::fsm::{Action, Proposal, to_wall_ms};
@@ -31,7 +31,7 @@ use crate::lua::stack::{Need, Resume, Setting, Stack};
 use crate::raft::Time;
 use crate::replica::group::admission::disk::check_disks;
 use crate::replica::group::core::Core;
-use crate::replica::group::requests::pending::{NotTaken, PendingRequest, Stage, Wait};
+use crate::replica::group::requests::pending::{NotTaken, PendingRequest, StageResult, Wait};
 use crate::replica::group::time::log_clock::Now;
 use crate::request::bytes::encode_reply;
 use crate::request::shards::dedup::{TABLE_ENDED, WriteId};
@@ -62,7 +62,7 @@ impl Speculation {
         pending: &PendingRequest,
         batch: &Batch,
         is_full: bool,
-    ) -> Stage {
+    ) -> StageResult {
         self.check_turn()?;
         let write_id = write_id_of(core, &pending.request)?;
         check_batch(pending, batch)?;
@@ -101,7 +101,7 @@ impl Speculation {
         now: Now,
         pending: &PendingRequest,
         batch: &Batch,
-    ) -> Stage<Reply> {
+    ) -> StageResult<Reply> {
         self.turn.was_continued = true;
         let reply = self.run(core, now, pending, batch)?;
         reply.ok_or(NotTaken::Wait(Wait::Script))
@@ -269,7 +269,7 @@ fn run_and_count(
     speculative: &mut SpeculativeState,
     now: Time,
     commands: &Batch,
-    claim: &Claim,
+    claim: &AuthContext,
 ) -> Result<Reply, Delay> {
     let changed_bytes_before = speculative.changes.bytes;
     speculative.lookups().begin();
@@ -286,7 +286,7 @@ fn run_and_count(
 
 /// The stamp of a batch with scripts. Only that of a deduplication table is allowed, because no write
 /// is sent twice with it. A retry in a session would run on its own effects.
-fn write_id_of(core: &Core, request: &Request) -> Stage<Option<SessionStamp>> {
+fn write_id_of(core: &Core, request: &Request) -> StageResult<Option<SessionStamp>> {
     let Request::Run { session: Some(stamp), .. } = *request else { return Ok(None) };
     if WriteId::of(stamp).is_none() || !core.fsm.format().has(Feature::ScriptWriteIds) {
         return Err(NotTaken::error(ErrorKind::Invalid, "a script can't be a write of a session"));
@@ -295,7 +295,7 @@ fn write_id_of(core: &Core, request: &Request) -> Stage<Option<SessionStamp>> {
 }
 
 /// Refuses a batch in which no script can run.
-fn check_batch(pending: &PendingRequest, batch: &Batch) -> Stage {
+fn check_batch(pending: &PendingRequest, batch: &Batch) -> StageResult {
     let invalid = |reason| Err(NotTaken::error(ErrorKind::Invalid, reason));
     // The speculative state doesn't have the versions that the other commands would test and return.
     if batch.commands.len() > 1 && pending.claim.calls == Calls::Implied {

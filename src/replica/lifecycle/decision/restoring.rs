@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::{Answer, Failure, HOLD_FOR, called, nodes, refusal};
 use crate::raft::ClusterId;
-use crate::replica::peer::Stage;
+use crate::replica::peer::JoinStage;
 
 /// A cluster counts as working once it has had a leader for this long. A member that has just lost
 /// its majority still names its leader for a moment.
@@ -59,8 +59,8 @@ impl Restored {
     pub const NONE_CHOSEN: u128 = 0;
 
     /// The stage of a node that has chosen the node `founder` to bootstrap the cluster.
-    pub fn stage(self, founder: u128) -> Stage {
-        Stage::Restored { backup: self.backup, index: self.index, founder }
+    pub fn stage(self, founder: u128) -> JoinStage {
+        JoinStage::Restored { backup: self.backup, index: self.index, founder }
     }
 
     /// Returns the next step of the node `own`, and the stage that it tells the others. It also
@@ -72,7 +72,7 @@ impl Restored {
         caller: Option<&str>,
         seen: &mut Sightings,
         now: Duration,
-    ) -> (Restoring, Stage) {
+    ) -> (Restoring, JoinStage) {
         // An address that has never answered gets the time 0, so it too is waited for at first.
         for Answer { address, nodes, .. } in answers {
             let answered_at = seen.answered_at.entry(address.clone()).or_default();
@@ -90,7 +90,7 @@ impl Restored {
         // node with the smallest identity is chosen to bootstrap the cluster.
         let rivals = || {
             nodes(answers).filter(|(_, peer)| {
-                peer.node != own && matches!(peer.stage, Stage::Restored { .. })
+                peer.node != own && matches!(peer.stage, JoinStage::Restored { .. })
             })
         };
         let chosen = rivals().map(|(_, peer)| peer.node).fold(own, u128::min);
@@ -128,7 +128,7 @@ impl Restored {
         let mut clusters = BTreeMap::<_, BTreeMap<_, _>>::new();
         let mut with_leader = BTreeSet::new();
         for (answer, node) in nodes(answers) {
-            if let Stage::Joined { cluster, has_leader, .. } = node.stage
+            if let JoinStage::Joined { cluster, has_leader, .. } = node.stage
                 && !(self.is_copy && cluster == self.original)
             {
                 clusters.entry(cluster).or_default().insert(&node.name, &answer.address);
@@ -184,12 +184,12 @@ impl Restored {
         }
 
         let others = nodes(answers).filter_map(|(Answer { address, .. }, node)| match &node.stage {
-            Stage::Restored { backup, index, .. } if *backup != self.backup => Some(format!(
+            JoinStage::Restored { backup, index, .. } if *backup != self.backup => Some(format!(
                 "{:?} at {address} has restored different data, up to index {index}, and this node \
                  up to {}: choose one, and start the other with a new, empty data directory",
                 node.name, self.index
             )),
-            Stage::Waiting { voters, .. } if !voters.is_empty() => Some(format!(
+            JoinStage::Waiting { voters, .. } if !voters.is_empty() => Some(format!(
                 "{address} is about to bootstrap an empty cluster: name this node in its --join"
             )),
             _ => None,

@@ -6,7 +6,7 @@
 use super::{Lifecycle, Phase};
 use crate::raft::Membership;
 use crate::replica::lifecycle::decision::Holdings;
-use crate::replica::lifecycle::facts::Facts;
+use crate::replica::lifecycle::facts::LifecycleFacts;
 
 /// The reason why a node with a password declines an invitation.
 pub const UNPROVED: &str = "it has a password that the other cluster hasn't proved: start it with \
@@ -87,7 +87,11 @@ impl Lifecycle {
 
     /// Accepts an invitation, or returns why this node stays. Accepting makes the node restart, set
     /// its files aside, and join the inviter's cluster.
-    pub fn on_invited(&mut self, facts: Facts, invitation: Invitation) -> Result<(), &'static str> {
+    pub fn on_invited(
+        &mut self,
+        facts: LifecycleFacts,
+        invitation: Invitation,
+    ) -> Result<(), &'static str> {
         let Invitation { name, address, is_proved } = invitation;
         let holdings = facts.holdings.ok_or("it hasn't applied its log yet: retry later")?;
         if holdings != Holdings::UnusedCluster {
@@ -130,7 +134,7 @@ impl Lifecycle {
     }
 
     /// Returns how a node starts again after its last turn; `None` if its process exits.
-    pub fn restart(&self, facts: Facts) -> Option<Restart> {
+    pub fn restart(&self, facts: LifecycleFacts) -> Option<Restart> {
         let Phase::Restarting(restart) = &self.phase else { return None };
 
         // A write or an entry may have arrived while the node was stopping.

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use super::{LeftOut, Lifecycle, Phase};
 use crate::raft::{ClusterId, Membership, NodeId, Time};
-use crate::replica::lifecycle::calls::{Call, CallKind};
+use crate::replica::lifecycle::calls::{CallKind, Contact};
 use crate::replica::lifecycle::decision::{
     Answer, Decision, Holdings, agrees, decide, first_present,
 };
-use crate::replica::lifecycle::facts::{Facts, Restrictions};
+use crate::replica::lifecycle::facts::{LifecycleFacts, Restrictions};
 use crate::replica::lifecycle::join_list::Connected;
-use crate::replica::peer::Stage;
+use crate::replica::peer::JoinStage;
 use crate::replica::router::Hold;
 use crate::request::warnings::Warning;
 
@@ -32,14 +32,14 @@ impl Lifecycle {
     }
 
     /// The answer of this node to a survey.
-    pub fn stage(&self, facts: Facts) -> Stage {
+    pub fn stage(&self, facts: LifecycleFacts) -> JoinStage {
         let Some(ClusterId(cluster)) = self.origin.cluster else { return self.stage.clone() };
-        Stage::Joined { cluster, has_log: facts.has_log, has_leader: facts.has_leader }
+        JoinStage::Joined { cluster, has_log: facts.has_log, has_leader: facts.has_leader }
     }
 
     /// Whether this node waits with a seed. No cluster may take it in meanwhile.
     pub fn is_restored(&self) -> bool {
-        self.origin.cluster.is_none() && matches!(self.stage, Stage::Restored { .. })
+        self.origin.cluster.is_none() && matches!(self.stage, JoinStage::Restored { .. })
     }
 
     /// The cluster that this node ignores, because it was restored with `--copy`.
@@ -53,14 +53,14 @@ impl Lifecycle {
     }
 
     /// Whether this node stores the key of the cluster that `sender` offers to these voters.
-    pub fn agrees(&self, facts: Facts, sender: NodeId, voters: &[u128]) -> bool {
+    pub fn agrees(&self, facts: LifecycleFacts, sender: NodeId, voters: &[u128]) -> bool {
         let is_undisturbed = self.is_undisturbed(facts);
         let is_searching = matches!(self.phase, Phase::Searching(_));
         is_undisturbed && is_searching && agrees(&self.stage, sender.0, voters)
     }
 
     /// Notes a connection from a node that names a cluster.
-    pub fn on_call(&mut self, facts: Facts, call: Call) {
+    pub fn on_call(&mut self, facts: LifecycleFacts, call: Contact) {
         self.calls.note(self.origin, facts.now, call);
     }
 
@@ -70,7 +70,7 @@ impl Lifecycle {
     }
 
     /// Returns the next round of calls to the list. A node without data makes none.
-    pub fn due_calls(&self, facts: Facts) -> Option<DueCalls> {
+    pub fn due_calls(&self, facts: LifecycleFacts) -> Option<DueCalls> {
         let (kind, cluster) = if self.is_restored() {
             (CallKind::Restored, ClusterId(self.origin.seed?.backup.into()))
         } else if facts.holdings == Some(Holdings::Data) {
@@ -91,7 +91,7 @@ impl Lifecycle {
     }
 
     /// Decides before a turn which requests the node serves.
-    pub fn restrict(&mut self, facts: Facts) -> Restrictions {
+    pub fn restrict(&mut self, facts: LifecycleFacts) -> Restrictions {
         let has_refused = self.calls.hold == Some(Hold::Refuse);
         let restrictions = self.calls.restrict(self.origin, facts);
         if restrictions.hold == Some(Hold::Refuse)
@@ -104,7 +104,7 @@ impl Lifecycle {
     }
 
     /// The warnings for the status of this node.
-    pub fn warnings(&self, facts: Facts, members: &Membership) -> Vec<Warning> {
+    pub fn warnings(&self, facts: LifecycleFacts, members: &Membership) -> Vec<Warning> {
         let mut warnings = Vec::from_iter(self.warning.clone());
         warnings.extend(self.calls.warning(self.origin, facts));
 
@@ -119,7 +119,7 @@ impl Lifecycle {
     /// permission, which later steps use within `LEFT_OUT_FOR`.
     pub fn leave_out(
         &mut self,
-        facts: Facts,
+        facts: LifecycleFacts,
         addresses: Vec<String>,
         answers: &[Answer],
     ) -> Result<(), String> {

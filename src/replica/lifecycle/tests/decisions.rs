@@ -5,13 +5,13 @@ mod interleavings;
 use std::time::Duration;
 
 use crate::raft::{ClusterId, Member, Membership, NodeId, Time};
-use crate::replica::lifecycle::calls::{Call, CallKind, LISTEN_FOR};
+use crate::replica::lifecycle::calls::{CallKind, Contact, LISTEN_FOR};
 use crate::replica::lifecycle::decision::*;
-use crate::replica::lifecycle::facts::Facts;
+use crate::replica::lifecycle::facts::LifecycleFacts;
 use crate::replica::lifecycle::join_list::JoinList;
-use crate::replica::lifecycle::machine::{Action, Beginning, Event, Lifecycle};
+use crate::replica::lifecycle::machine::{Beginning, Event, Lifecycle, LifecycleAction};
 use crate::replica::lifecycle::plan::{Directory, Plan, StartFlags, plan_start};
-use crate::replica::peer::{JoinState, Stage};
+use crate::replica::peer::{JoinStage, JoinState};
 
 /// The nodes behind each address of a list.
 type Nodes<'a> = &'a [&'a [&'a JoinState]];
@@ -20,17 +20,17 @@ fn own(node: u128) -> Own {
     Own { node, is_willing: true, is_read_replica: false, is_closed: false }
 }
 
-fn join_state(node: u128, stage: Stage) -> JoinState {
+fn join_state(node: u128, stage: JoinStage) -> JoinState {
     let [client_address, peer_address, list] = [":1", ":2", "x:1,y:1"].map(str::to_owned);
     JoinState { node, name: format!("n{node}"), client_address, peer_address, list, stage }
 }
 
 fn waiting(node: u128, voters: &[u128]) -> JoinState {
-    join_state(node, Stage::Waiting { voters: voters.to_vec(), is_forced: false })
+    join_state(node, JoinStage::Waiting { voters: voters.to_vec(), is_forced: false })
 }
 
 fn member(node: u128, cluster: u128, has_leader: bool) -> JoinState {
-    join_state(node, Stage::Joined { cluster, has_log: true, has_leader })
+    join_state(node, JoinStage::Joined { cluster, has_log: true, has_leader })
 }
 
 fn address(place: usize) -> String {
@@ -62,7 +62,7 @@ fn assert_says(result: impl std::fmt::Debug, parts: &str) {
 #[test]
 fn a_read_replica_takes_no_part_in_bootstrapping() {
     let [two, three] = &[2, 3].map(|node| waiting(node, &[2, 3]));
-    let [replica, other] = &[1, 4].map(|node| join_state(node, Stage::ReadReplica));
+    let [replica, other] = &[1, 4].map(|node| join_state(node, JoinStage::ReadReplica));
     let decide_as = |own, nodes: Nodes| decide(own, &list(nodes), &[], None);
 
     // The read replica has the smallest identity.
@@ -87,7 +87,7 @@ fn an_empty_node_decides_by_the_answers() {
     let unready = &waiting(3, &[]);
     let other = &waiting(3, &[1, 3, 4]);
     let twin = &JoinState { name: "n2".into(), ..three.clone() };
-    let never = &join_state(3, Stage::Unwilling);
+    let never = &join_state(3, JoinStage::Unwilling);
     let led = &member(2, 7, true);
     let unled = &member(2, 7, false);
     let foreign = &member(3, 8, true);
@@ -149,7 +149,7 @@ fn a_bootstrap_needs_all_nodes_to_be_willing_and_to_have_the_password() {
 #[test]
 fn only_a_silent_minority_is_left_out() {
     let [one, two] = &[1, 2].map(|node| waiting(node, &[1, 2]));
-    let forced = &join_state(2, Stage::Waiting { voters: vec![1, 2], is_forced: true });
+    let forced = &join_state(2, JoinStage::Waiting { voters: vec![1, 2], is_forced: true });
     let table: [(Nodes, &[usize], &str); 6] = [
         (&[&[one], &[two], &[]], &[2], "Found … is_forced: true"),
         (&[&[one], &[forced], &[]], &[], "Found … is_forced: false"),
@@ -170,7 +170,7 @@ fn only_a_silent_minority_is_left_out() {
 
 #[test]
 fn a_member_leaves_only_a_cluster_in_which_it_has_nothing() {
-    let bare = &join_state(1, Stage::Joined { cluster: 7, has_log: false, has_leader: false });
+    let bare = &join_state(1, JoinStage::Joined { cluster: 7, has_log: false, has_leader: false });
     let empty = &waiting(2, &[]);
     let ours = &member(2, 7, false);
     let foreign = &member(2, 8, true);
@@ -256,7 +256,7 @@ fn a_list_that_can_bootstrap_has_to_name_most_voters() {
 }
 
 /// Returns one of the empty nodes 1 and 2, and its action after a survey that has found both ready.
-fn after_survey(node: u128, facts: Facts) -> (Lifecycle, Action) {
+fn after_survey(node: u128, facts: LifecycleFacts) -> (Lifecycle, LifecycleAction) {
     let flags =
         StartFlags { join: vec![address(0), address(1)], bootstrap: true, ..Default::default() };
     let Plan { way, course, .. } = plan_start(&flags, &Directory::default());
@@ -275,24 +275,29 @@ fn after_survey(node: u128, facts: Facts) -> (Lifecycle, Action) {
     (machine, action)
 }
 
-fn foreign_call() -> Call {
-    Call { kind: CallKind::Expecting, cluster: ClusterId(7), name: "c".into(), address: address(2) }
+fn foreign_call() -> Contact {
+    Contact {
+        kind: CallKind::Expecting,
+        cluster: ClusterId(7),
+        name: "c".into(),
+        address: address(2),
+    }
 }
 
 #[test]
 fn a_call_during_an_offer_prevents_the_cluster() {
-    let facts = Facts { now: Time::ZERO + LISTEN_FOR, ..Facts::default() };
+    let facts = LifecycleFacts { now: Time::ZERO + LISTEN_FOR, ..LifecycleFacts::default() };
     let (mut machine, action) = after_survey(1, facts);
-    assert!(matches!(action, Action::Offer(_)));
-    assert_eq!(machine.step(facts, Event::Offered(Ok(()))), Action::Create);
+    assert!(matches!(action, LifecycleAction::Offer(_)));
+    assert_eq!(machine.step(facts, Event::Offered(Ok(()))), LifecycleAction::Create);
 
     machine.on_call(facts, foreign_call());
-    assert!(matches!(machine.step(facts, Event::Offered(Ok(()))), Action::Sleep(_)));
+    assert!(matches!(machine.step(facts, Event::Offered(Ok(()))), LifecycleAction::Sleep(_)));
 }
 
 #[test]
 fn a_voter_agrees_only_after_it_has_listened_and_until_it_is_called() {
-    let mut facts = Facts::default();
+    let mut facts = LifecycleFacts::default();
     let (mut machine, _) = after_survey(2, facts);
     assert!(!machine.agrees(facts, NodeId(1), &[1, 2]));
 

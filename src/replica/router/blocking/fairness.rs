@@ -24,7 +24,7 @@ use std::time::Duration;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-use super::wait_queues::{Place, WaitQueues, size_bytes};
+use super::wait_queues::{QueuePosition, WaitQueues, size_bytes};
 use super::waiters::is_nil;
 use crate::raft::{NodeId, Time};
 use crate::replica::group::requests::pending::PendingRequest;
@@ -66,7 +66,7 @@ struct Waiter {
     node: Option<u128>,
     /// Whether younger waiters are held back for it.
     is_awaited: bool,
-    place: Place,
+    place: QueuePosition,
     call: Call,
     /// The queries of its queues. It joins them when it gets a nil or meets other waiters.
     queries: Vec<Call>,
@@ -160,7 +160,7 @@ impl WaiterOrder {
         let waiter = Waiter {
             node,
             is_awaited,
-            place: Place { arrival: self.arrivals, connection },
+            place: QueuePosition { arrival: self.arrivals, connection },
             call: call.clone(),
             queries: Vec::new(),
             ends_at: now + timeout.min(LONGEST_WAIT),
@@ -269,7 +269,7 @@ impl WaiterOrder {
         let arrival_of_other = self.waiters[&other].place.arrival;
         for (connection, arrival) in [(one, arrival_of_other), (other, arrival_of_one)] {
             let waiter = self.waiters.get_mut(&connection).expect("both waiters are known");
-            let old = std::mem::replace(&mut waiter.place, Place { arrival, connection });
+            let old = std::mem::replace(&mut waiter.place, QueuePosition { arrival, connection });
             for query in &waiter.queries {
                 self.queues.join(query, waiter.place);
                 self.queues.leave(query, old);

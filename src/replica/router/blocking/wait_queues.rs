@@ -18,7 +18,7 @@ const KEY_BYTES: usize = 1 << 10;
 
 /// A waiter's place in its queues. Older waiters have lower places.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct QueuePosition {
     /// The waiter's number in the order of arrival.
     pub arrival: u64,
     pub connection: u64,
@@ -26,12 +26,12 @@ pub struct Place {
 
 /// The waiters that have the same query.
 #[derive(Debug)]
-pub struct Queue {
+pub struct WaitQueue {
     pub query: Batch,
-    pub places: BTreeSet<Place>,
+    pub places: BTreeSet<QueuePosition>,
 }
 
-impl Queue {
+impl WaitQueue {
     /// The number of waiters that the key can serve now. No entry may be applied in part.
     pub fn servable(&self, group: &Group) -> usize {
         // The refusal of their attempts sends the waiters to the slot's next owner.
@@ -75,7 +75,7 @@ impl Selection {
 
 /// The queues of each key. No queue is empty.
 #[derive(Debug, Default)]
-pub struct WaitQueues(HashMap<Key, BTreeMap<QueryName, Queue>, FixedState>);
+pub struct WaitQueues(HashMap<Key, BTreeMap<QueryName, WaitQueue>, FixedState>);
 
 pub fn key_of(query: &Call) -> &Key {
     let (key, _) = &query.keys()[0];
@@ -111,15 +111,15 @@ impl WaitQueues {
         self.0.keys()
     }
 
-    pub fn of_key(&self, key: &Key) -> impl Iterator<Item = &Queue> {
+    pub fn of_key(&self, key: &Key) -> impl Iterator<Item = &WaitQueue> {
         self.0.get(key).into_iter().flat_map(BTreeMap::values)
     }
 
-    pub fn of_query(&self, query: &Call) -> Option<&Queue> {
+    pub fn of_query(&self, query: &Call) -> Option<&WaitQueue> {
         self.0.get(key_of(query))?.get(&name_of(query))
     }
 
-    pub fn selected(&self, selection: &Selection) -> impl Iterator<Item = &Queue> {
+    pub fn selected(&self, selection: &Selection) -> impl Iterator<Item = &WaitQueue> {
         let names = match &selection.query {
             Some(name) => (Bound::Included(name), Bound::Included(name)),
             None => (Bound::Unbounded, Bound::Unbounded),
@@ -128,14 +128,15 @@ impl WaitQueues {
         queues.into_iter().flatten().map(|(_, queue)| queue)
     }
 
-    pub fn join(&mut self, query: &Call, place: Place) {
-        let new = || Queue { query: Batch::of(Command::Call(query.clone())), places: [].into() };
+    pub fn join(&mut self, query: &Call, place: QueuePosition) {
+        let new =
+            || WaitQueue { query: Batch::of(Command::Call(query.clone())), places: [].into() };
         let queues = self.0.entry(key_of(query).clone()).or_default();
         queues.entry(name_of(query)).or_insert_with(new).places.insert(place);
     }
 
     /// Removes a waiter from a queue. Returns whether others remain in it.
-    pub fn leave(&mut self, query: &Call, place: Place) -> bool {
+    pub fn leave(&mut self, query: &Call, place: QueuePosition) -> bool {
         let key = key_of(query);
         let name = name_of(query);
         let Some(queues) = self.0.get_mut(key) else { return false };

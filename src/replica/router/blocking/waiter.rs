@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::wait_queues::Place;
-use crate::acl::Claim;
+use super::wait_queues::QueuePosition;
+use crate::acl::AuthContext;
 use crate::raft::{EntryId, Time};
 use crate::replica::group::Ticket;
 use crate::replica::group::requests::pending::NO_LEADER;
@@ -47,10 +47,10 @@ impl Phase {
 #[derive(Debug)]
 pub struct Waiter {
     pub ticket: Ticket,
-    pub place: Place,
+    pub place: QueuePosition,
     pub call: Call,
     pub consistency: Consistency,
-    pub claim: Claim,
+    pub claim: AuthContext,
     pub phase: Phase,
     /// The end of its timeout. Unblocking moves it to the beginning of time.
     pub deadline: Time,
@@ -69,8 +69,8 @@ pub struct Waiter {
 
 /// Moves a waiter in a schedule. `own` is the waiter's copy of its time there.
 fn reschedule(
-    schedule: &mut BTreeSet<(Time, Place)>,
-    place: Place,
+    schedule: &mut BTreeSet<(Time, QueuePosition)>,
+    place: QueuePosition,
     own: &mut Option<Time>,
     at: Option<Time>,
 ) {
@@ -88,11 +88,11 @@ fn empty_read() -> Request {
 }
 
 impl Waiter {
-    pub fn set_timer(&mut self, timers: &mut BTreeSet<(Time, Place)>, at: Option<Time>) {
+    pub fn set_timer(&mut self, timers: &mut BTreeSet<(Time, QueuePosition)>, at: Option<Time>) {
         reschedule(timers, self.place, &mut self.timer, at);
     }
 
-    pub fn set_look(&mut self, looks: &mut BTreeSet<(Time, Place)>, at: Option<Time>) {
+    pub fn set_look(&mut self, looks: &mut BTreeSet<(Time, QueuePosition)>, at: Option<Time>) {
         reschedule(looks, self.place, &mut self.looks_at, at);
     }
 
@@ -107,7 +107,7 @@ impl Waiter {
     }
 
     /// Makes it attempt in this turn, unless it is about to anyway.
-    pub fn wake(&mut self, timers: &mut BTreeSet<(Time, Place)>) {
+    pub fn wake(&mut self, timers: &mut BTreeSet<(Time, QueuePosition)>) {
         if self.timer == Some(self.deadline) {
             self.set_timer(timers, Some(Time::ZERO));
         }

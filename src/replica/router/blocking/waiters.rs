@@ -24,9 +24,9 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use super::idle_entries::{self, FIRST_LOOK_AFTER, Look};
-use super::wait_queues::{Place, Selection, WaitQueues, count_in, size_bytes};
+use super::wait_queues::{QueuePosition, Selection, WaitQueues, count_in, size_bytes};
 use super::waiter::{Phase, Waiter};
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::raft::{EntryId, Time};
 use crate::replica::group::requests::listener::BetweenEntries;
 use crate::replica::group::requests::pending::PendingRequest;
@@ -64,8 +64,8 @@ pub struct Waiters {
     /// key selects all of its queues. A waiter selects only its own, because a stream may have a
     /// queue for each of thousands of waiters.
     to_check: BTreeSet<(EntryId, Selection)>,
-    timers: BTreeSet<(Time, Place)>,
-    looks: BTreeSet<(Time, Place)>,
+    timers: BTreeSet<(Time, QueuePosition)>,
+    looks: BTreeSet<(Time, QueuePosition)>,
     /// The connections whose end is among the inputs of this turn.
     ending: BTreeSet<u64>,
     arrivals: u64,
@@ -149,7 +149,7 @@ impl Waiters {
         &mut self,
         ticket: Ticket,
         request: &Request,
-        claim: &Claim,
+        claim: &AuthContext,
         is_behind: impl FnOnce() -> bool,
     ) -> Option<Request> {
         let (call, timeout) = claim.blocking_call(request)?;
@@ -159,7 +159,7 @@ impl Waiters {
         self.arrivals += 1;
         let waiter = Waiter {
             ticket,
-            place: Place { arrival: self.arrivals, connection: ticket.connection },
+            place: QueuePosition { arrival: self.arrivals, connection: ticket.connection },
             call: call.clone(),
             consistency,
             claim: claim.clone(),
@@ -358,11 +358,12 @@ impl Waiters {
             }
             self.reads += 1;
 
-            let is_reader = |place: &Place| !self.by_connection[&place.connection].call.is_write();
+            let is_reader =
+                |place: &QueuePosition| !self.by_connection[&place.connection].call.is_write();
             if !queue.places.first().is_some_and(is_reader) {
                 continue;
             }
-            let reply = state.read(&queue.query, &Claim::OF_NODE);
+            let reply = state.read(&queue.query, &AuthContext::OF_NODE);
             if reply.is_some_and(|reply| count_in(&reply) > 0) {
                 let places = queue.places.iter().take(READS_PER_TURN - self.reads);
                 self.reads += places.len();
@@ -401,14 +402,14 @@ impl Waiters {
         group: &Group,
         now: Now,
         replies: &mut Vec<(Ticket, Reply)>,
-    ) -> Vec<(Ticket, Request, Claim)> {
+    ) -> Vec<(Ticket, Request, AuthContext)> {
         self.reads = 0;
         self.check_keys(group);
         self.take_looks(group, now);
 
         let mut attempts = Vec::new();
         for _ in 0..STEPS_PER_TURN {
-            let Some(&(at, Place { connection, .. })) = self.timers.first() else { break };
+            let Some(&(at, QueuePosition { connection, .. })) = self.timers.first() else { break };
             if at > self.now {
                 break;
             }
@@ -440,7 +441,9 @@ impl Waiters {
 
             let Some((_, selection)) = self.to_check.pop_first() else { return };
             for queue in self.queues.selected(&selection) {
-                for Place { connection, .. } in queue.places.iter().take(queue.servable(group)) {
+                for QueuePosition { connection, .. } in
+                    queue.places.iter().take(queue.servable(group))
+                {
                     let waiter =
                         self.by_connection.get_mut(connection).expect("a place has a waiter");
                     waiter.wake(&mut self.timers);
@@ -491,7 +494,7 @@ mod tests {
     fn wait(waiters: &mut Waiters, connection: u64, group: u64) {
         let line = format!("XREADGROUP GROUP {group} me BLOCK 0 STREAMS events >");
         let call = Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap();
-        let claim = Claim { calls: Calls::One(call.declaration()), ..Claim::default() };
+        let claim = AuthContext { calls: Calls::One(call.declaration()), ..AuthContext::default() };
         let ticket = Ticket { connection, number: 1 };
         waiters.add(ticket, &Request::run(Command::Call(call)), &claim, || false).unwrap();
 

@@ -37,17 +37,19 @@ use std::time::Duration;
 use super::ids::{SentForward, SentForwards};
 use super::inquiries::{COMMIT_NOTICE, NOTICE_SPAN};
 use super::relay::{self, Path};
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::raft::{Index, NodeId, Raft, Term, Time};
 use crate::replica::group::requests::pending::{
     OUTCOME_UNKNOWN, PendingRequest, Reclaimed, batch_of, is_logged_write, is_retryable, no_leader,
     reads_of,
 };
-use crate::replica::group::{Author, Forward, Group, Inquiry, LeaderReply, Outcome, PeerMessage};
+use crate::replica::group::{
+    Author, Forward, Group, Inquiry, LeaderReply, PeerMessage, RequestOutcome,
+};
 use crate::replica::router::requests::connection::Forwarded;
 use crate::replica::router::requests::connections::Connections;
 use crate::replica::router::requests::replies::Clients;
-use crate::replica::router::requests::timeouts::Start;
+use crate::replica::router::requests::timeouts::TimeoutStart;
 use crate::replica::router::requests::unsettled::Whereabouts;
 use crate::replica::router::tracking::delayed_replies::DelayedReplies;
 use crate::request::bytes::LIST_LIMIT;
@@ -119,7 +121,7 @@ impl Forwarding {
         let no_touch =
             pending.claim.no_touch && group.fsm().format().has(Feature::ForwardedNoTouch);
         let author = has_author.then(|| Author {
-            claim: Claim { no_touch, ..pending.claim.clone() },
+            claim: AuthContext { no_touch, ..pending.claim.clone() },
             run: group.config().run,
             // The leader may drop its records up to this id, and must execute none of those
             // requests.
@@ -264,7 +266,7 @@ impl Forwarding {
         if precedes_invalidation {
             return self.delayed.add(now, pending.ticket, LeaderReply { reply, applied });
         }
-        clients.tell(pending.ticket, Outcome::Reply(reply), applied);
+        clients.tell(pending.ticket, RequestOutcome::Reply(reply), applied);
     }
 
     /// Removes a write whose entry is about to be applied here, and the reads before it.
@@ -342,7 +344,7 @@ impl Forwarding {
                     clients.requeue(group, pending);
                 }
                 request if !sent.is_traced && !is_retryable(request) => {
-                    clients.tell(pending.ticket, Outcome::Unknown, group.applied());
+                    clients.tell(pending.ticket, RequestOutcome::Unknown, group.applied());
                 }
                 _ if forwarded.is_overtaken(&pending) => {
                     clients.reply(group, pending.ticket, no_leader());
@@ -379,10 +381,10 @@ impl Forwarding {
 
             let Some(forwarded) = note_ended(&mut clients.connections, &sent) else { continue };
             let outcome = if has_no_effect {
-                Outcome::Overtaken
+                RequestOutcome::Overtaken
             } else {
                 forwarded.forbid_retries_before(&sent.pending);
-                Outcome::Unknown
+                RequestOutcome::Unknown
             };
             clients.tell(sent.pending.ticket, outcome, group.applied());
         }
@@ -434,11 +436,11 @@ fn later_deadline(
 ) -> Option<Time> {
     let connection = connections.get(pending.ticket.connection)?;
     let timeout = group.config().request_timeout;
-    let deadline = match Start::of(group, connection, pending) {
-        Start::Fixed => return None,
-        Start::At(start) => start + timeout,
+    let deadline = match TimeoutStart::of(group, connection, pending) {
+        TimeoutStart::Fixed => return None,
+        TimeoutStart::At(start) => start + timeout,
         // It is looked at again soon, so that it fails together with the earlier request.
-        Start::BehindOwn => (connection.progress_at + timeout).max(now + INQUIRY_INTERVAL),
+        TimeoutStart::BehindOwn => (connection.progress_at + timeout).max(now + INQUIRY_INTERVAL),
     };
     (deadline > now).then_some(deadline)
 }

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 const SPARE_PLACES: usize = 1024;
 
 #[derive(Debug, Clone)]
-struct Place<T> {
+struct IdSlot<T> {
     id: u64,
     /// `None` in a gap.
     value: Option<T>,
@@ -20,7 +20,7 @@ struct Place<T> {
 /// Invariants: the ids ascend, the first place has a value, and `len` counts the values.
 #[derive(Debug, Clone)]
 pub struct IdMap<T> {
-    places: VecDeque<Place<T>>,
+    places: VecDeque<IdSlot<T>>,
     len: usize,
 }
 
@@ -55,9 +55,9 @@ impl<T> IdMap<T> {
             Ok(at) if self.places[at].value.is_some() => return,
             Ok(at) => self.places[at].value = Some(value),
             Err(at) if at == self.places.len() => {
-                self.places.push_back(Place { id, value: Some(value) })
+                self.places.push_back(IdSlot { id, value: Some(value) })
             }
-            Err(at) => self.places.insert(at, Place { id, value: Some(value) }),
+            Err(at) => self.places.insert(at, IdSlot { id, value: Some(value) }),
         }
         self.len += 1;
     }

@@ -8,7 +8,7 @@ use super::relay::Path;
 use crate::raft::{NodeId, Term, Time};
 use crate::replica::group::requests::pending::{EarliestDeadline, PendingRequest, is_logged_write};
 use crate::replica::group::requests::ticket::Ticket;
-use crate::replica::group::{Forward, Inquiry, Origin, Run, Source};
+use crate::replica::group::{Forward, Inquiry, Origin, RequestSource, Run};
 
 /// The number of lower bits of a request id that count the requests. The bits above them differ
 /// between processes.
@@ -299,7 +299,7 @@ impl ReceivedForwards {
 
 /// The number of a ticket, if its request has come from another node.
 fn number_of(ticket: Ticket) -> Option<u64> {
-    (ticket.source() == Source::Peer).then_some(ticket.number)
+    (ticket.source() == RequestSource::Peer).then_some(ticket.number)
 }
 
 /// The number that stands for a connection of another node. Two connections may get the same
@@ -401,7 +401,7 @@ mod tests {
 
         assert!(first.connection == second.connection && first.number < second.number);
         assert_ne!(first.connection, other.connection);
-        assert_eq!(first.source(), Source::Peer);
+        assert_eq!(first.source(), RequestSource::Peer);
         assert_eq!(received_forwards.remove(second), Some(sender(1, 101)));
     }
 }

@@ -52,7 +52,7 @@ struct Offer {
 
 /// The state of a node that asks the members for a path.
 #[derive(Debug, Default)]
-struct Search {
+struct RelaySearch {
     /// Number of times that it has asked.
     questions: u32,
     ask_at: Time,
@@ -64,7 +64,7 @@ struct Search {
 pub struct Pathfinder {
     /// The direct path at the last call of [`Self::search_for_relay`].
     direct: Option<Path>,
-    search: Option<Search>,
+    search: Option<RelaySearch>,
 }
 
 impl Pathfinder {

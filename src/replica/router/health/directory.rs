@@ -36,7 +36,7 @@ pub struct Objections {
 
 /// The last report of a member.
 #[derive(Debug, Clone, Copy)]
-struct Report {
+struct DirectoryReport {
     at: Time,
     applied: Index,
     /// The index that it has to reach. A node that is still before the entry which has added it reports
@@ -48,7 +48,7 @@ struct Report {
 struct Watched {
     state: MemberState,
     /// `None` if it is down, or hasn't reported since it was.
-    report: Option<Report>,
+    report: Option<DirectoryReport>,
     /// The last time at which it was known to be down, or no leader could tell.
     down_at: Time,
 }
@@ -65,7 +65,7 @@ impl MemberStates {
         // A process that has restarted begins at its snapshot.
         let earlier = member.report.filter(|report| report.applied <= applied);
         let goal = earlier.map_or(raft.last().index, |report| report.goal);
-        member.report = Some(Report { at: now, applied, goal });
+        member.report = Some(DirectoryReport { at: now, applied, goal });
     }
 
     /// Decides anew about each member.

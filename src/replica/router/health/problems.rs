@@ -59,7 +59,7 @@ struct Awaited {
 
 /// The problems that a node has reported at one time.
 #[derive(Debug, Default)]
-struct Report {
+struct ProblemReport {
     problems: Vec<Problem>,
     at: Time,
 }
@@ -74,9 +74,9 @@ pub struct Problems {
     /// The awaited entry of each member that this node watches.
     awaited: BTreeMap<NodeId, Awaited>,
     /// The last report of each member.
-    reports: BTreeMap<NodeId, Report>,
+    reports: BTreeMap<NodeId, ProblemReport>,
     /// The last report of this node.
-    sent: Report,
+    sent: ProblemReport,
     look_at: Time,
     is_ready: bool,
 }
@@ -84,7 +84,7 @@ pub struct Problems {
 impl Problems {
     pub fn on_report(&mut self, raft: &Raft, now: Time, from: NodeId, problems: &[Problem]) {
         if raft.membership().contains(from) {
-            self.reports.insert(from, Report { problems: problems.to_vec(), at: now });
+            self.reports.insert(from, ProblemReport { problems: problems.to_vec(), at: now });
         }
     }
 
@@ -112,7 +112,7 @@ impl Problems {
         if !is_due || !group.fsm().format().has(Feature::ProblemReports) {
             return None;
         }
-        self.sent = Report { problems: seen.clone(), at: now };
+        self.sent = ProblemReport { problems: seen.clone(), at: now };
         Some(PeerMessage::Problems(seen))
     }
 

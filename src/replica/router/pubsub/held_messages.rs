@@ -35,7 +35,7 @@ impl Message {
 }
 
 #[derive(Debug, Default)]
-struct Queue {
+struct MessageQueue {
     /// Number of the connection's requests for which messages are collected.
     requests: usize,
     messages: VecDeque<Rc<Message>>,
@@ -45,7 +45,7 @@ struct Queue {
 /// The queues of the connections that collect messages.
 #[derive(Debug, Default)]
 pub struct HeldMessages {
-    queues: BTreeMap<u64, Queue>,
+    queues: BTreeMap<u64, MessageQueue>,
     bytes: usize,
     /// The connections whose messages have exceeded a limit. They have to be closed.
     pub overflowed: Vec<u64>,

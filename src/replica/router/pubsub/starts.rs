@@ -15,7 +15,7 @@ const COMMIT_MARGIN_MS: u64 = 100;
 
 /// A request that has yet to collect messages. It begins at the first entry that passes either test.
 #[derive(Debug)]
-struct Start {
+struct CollectionStart {
     sequence: u64,
     /// The entry has a higher index than this; `None` until the node has been sent a commit index.
     after: Option<Index>,
@@ -26,7 +26,7 @@ struct Start {
 /// The requests that have yet to collect messages, in the order of their arrival.
 #[derive(Debug, Default)]
 pub struct Starts {
-    waiting: VecDeque<Start>,
+    waiting: VecDeque<CollectionStart>,
     /// The highest index that the node knew to be committed before this turn. A later one won't do:
     /// a read may have been answered between the arrival of a request and the turn that takes it.
     known_commit: Option<Index>,
@@ -62,12 +62,12 @@ impl Starts {
             // process instance.
             None => self.started_ms.max(Some(self.wall_ms.saturating_sub(COMMIT_MARGIN_MS))),
         };
-        self.waiting.push_back(Start { sequence, after: self.known_commit, since_ms });
+        self.waiting.push_back(CollectionStart { sequence, after: self.known_commit, since_ms });
     }
 
     /// Removes a request that collects from this entry on, and returns its number.
     pub fn take_due(&mut self, index: Index, wall_ms: u64) -> Option<u64> {
-        let is_due = |start: &mut Start| {
+        let is_due = |start: &mut CollectionStart| {
             start.after.is_some_and(|after| after < index)
                 || start.since_ms.is_some_and(|since_ms| since_ms <= wall_ms)
         };

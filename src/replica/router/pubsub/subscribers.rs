@@ -18,7 +18,7 @@ use std::time::Duration;
 use super::delivery::Audiences;
 use super::held_messages::HeldMessages;
 use super::starts::Starts;
-use super::topics::{Stage, TopicState, Topics, state_in};
+use super::topics::{SubscribeStage, TopicState, Topics, state_in};
 use crate::raft::{EntryId, Index, Time};
 use crate::replica::group::{Group, SharedPush, Ticket};
 use crate::replica::router::requests::replies::Clients;
@@ -58,7 +58,7 @@ struct Pending {
 
 /// A step of the delivery, in the order of the log.
 #[derive(Debug)]
-enum Step {
+enum DeliveryStep {
     Event(Event),
     /// The request with this number collects messages from here on.
     Collect(u64),
@@ -91,7 +91,7 @@ pub struct Subscribers {
     retry_at: Time,
     instances_due_at: Time,
     deadlines_due_at: Time,
-    backlog: VecDeque<Step>,
+    backlog: VecDeque<DeliveryStep>,
     backlog_bytes: usize,
     /// The last applied entry, and the time since which the node seems unable to get further.
     stuck: Option<(EntryId, Time)>,
@@ -149,7 +149,7 @@ impl Subscribers {
         for topic in added(&changes) {
             let asked = topics.entry(topic.clone()).or_default();
             asked.number = ticket.number;
-            asked.stage = Stage::Sent;
+            asked.stage = SubscribeStage::Sent;
         }
 
         let mut replicated = changes.clone();
@@ -205,7 +205,7 @@ impl Subscribers {
         for topic in added(&pending.changes).filter(|topic| is_replicated(topic)) {
             let Some(asked) = topics.get_mut(topic) else { continue };
             if asked.number == number {
-                asked.stage = Stage::Collecting;
+                asked.stage = SubscribeStage::Collecting;
             }
             self.audiences.add(topic, connection);
         }
@@ -227,7 +227,7 @@ impl Subscribers {
             let Some(asked) = topics.get_mut(&topic) else { continue };
             if is_on && reply == Reply::Done {
                 if asked.number == ticket.number {
-                    asked.stage = Stage::Confirmed;
+                    asked.stage = SubscribeStage::Confirmed;
                 }
                 asked.is_live = true;
                 self.audiences.add(&topic, connection);
@@ -235,10 +235,10 @@ impl Subscribers {
                 // The request removes the topic or has failed to add it, and no later one adds it.
                 topics.remove(&topic);
                 self.audiences.remove(&topic, connection);
-            } else if asked.stage != Stage::Confirmed {
+            } else if asked.stage != SubscribeStage::Confirmed {
                 // A later request of the pipeline adds the topic again.
                 asked.is_live = false;
-                if asked.stage == Stage::Sent {
+                if asked.stage == SubscribeStage::Sent {
                     self.audiences.remove(&topic, connection);
                 }
             }
@@ -366,18 +366,18 @@ impl Subscribers {
 
         if self.backlog_bytes > MAX_BACKLOG_BYTES {
             log::warn!("messages arrive faster than this node can deliver them");
-            self.backlog = [Step::Event(Gap)].into();
+            self.backlog = [DeliveryStep::Event(Gap)].into();
             self.backlog_bytes = 0;
         }
 
         self.backlog_bytes += events.iter().map(size_bytes).sum::<usize>();
         for event in events {
             let Entry { index, wall_ms } = event else {
-                self.backlog.push_back(Step::Event(event));
+                self.backlog.push_back(DeliveryStep::Event(event));
                 continue;
             };
             while let Some(sequence) = self.starts.take_due(Index(index), wall_ms) {
-                self.backlog.push_back(Step::Collect(sequence));
+                self.backlog.push_back(DeliveryStep::Collect(sequence));
             }
         }
     }
@@ -426,17 +426,19 @@ impl Subscribers {
             self.disconnect_overflowed(clients);
 
             // Any other step may change who gets the messages behind it.
-            let is_other = |step: &mut Step| !matches!(step, Step::Event(Event::Message { .. }));
+            let is_other = |step: &mut DeliveryStep| {
+                !matches!(step, DeliveryStep::Event(Event::Message { .. }))
+            };
             match self.backlog.pop_front_if(is_other) {
-                Some(Step::Collect(sequence)) => self.collect(sequence),
-                Some(Step::Event(Event::Subscriptions { run, sequence })) => {
+                Some(DeliveryStep::Collect(sequence)) => self.collect(sequence),
+                Some(DeliveryStep::Event(Event::Subscriptions { run, sequence })) => {
                     if run == group.config().run.0
                         && let Some(pending) = self.pending.remove(&sequence)
                     {
                         self.confirm(pending);
                     }
                 }
-                Some(Step::Event(Event::Gap | Event::Stalled)) => {
+                Some(DeliveryStep::Event(Event::Gap | Event::Stalled)) => {
                     self.disconnect_all(group, clients)
                 }
                 _ => {}
@@ -448,7 +450,7 @@ impl Subscribers {
     fn deliver_messages(&mut self, steps: &mut usize) {
         let mut delivery = self.audiences.begin_delivery();
         while *steps < STEPS_PER_TURN
-            && let Some(Step::Event(event)) = self.backlog.front()
+            && let Some(DeliveryStep::Event(event)) = self.backlog.front()
             && let Event::Message { channel, payload, is_shard } = event
         {
             *steps += delivery.add(channel, payload, *is_shard);

@@ -9,14 +9,14 @@ use crate::request::call::pubsub::Topic;
 pub struct Asked {
     /// The number and the stage of the last request that adds the topic.
     pub number: u64,
-    pub stage: Stage,
+    pub stage: SubscribeStage,
     /// Whether the client gets messages now, by this request or by an earlier one.
     pub is_live: bool,
 }
 
 /// The progress of a request that adds topics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Stage {
+pub enum SubscribeStage {
     #[default]
     Sent,
     Collecting,

@@ -1,8 +1,8 @@
 //! Handles the requests of this node's own clients, from their arrival until they are accepted.
 
 use super::replies::Clients;
-use super::timeouts::Start;
-use crate::acl::Claim;
+use super::timeouts::TimeoutStart;
+use crate::acl::AuthContext;
 use crate::replica::group::requests::buffers::{ClientBuffers, if_large};
 use crate::replica::group::requests::pending::{PendingRequest, TOO_MANY_PENDING, no_leader};
 use crate::replica::group::{Now, Ticket};
@@ -22,7 +22,7 @@ impl Router {
         now: Now,
         ticket: Ticket,
         request: Request,
-        claim: Claim,
+        claim: AuthContext,
     ) {
         let Clients { waiters, connections, .. } = &mut self.clients;
         // A blocking command becomes a waiter, and only its attempts proceed as requests.
@@ -74,7 +74,11 @@ impl Router {
         while let Some(mut pending) = self.clients.connections.release_next(&mut self.group) {
             let connection = self.clients.connections.get(pending.ticket.connection);
             let connection = connection.expect("it has just had this request");
-            Start::of(&self.group, connection, &pending).apply(&self.group, now.time, &mut pending);
+            TimeoutStart::of(&self.group, connection, &pending).apply(
+                &self.group,
+                now.time,
+                &mut pending,
+            );
 
             self.begin(now, pending);
             // The next request has to find those that this one has caused to be returned.
@@ -122,7 +126,7 @@ impl Router {
             self.flush_waiting_writes(now, ticket.connection);
             let replacement = self.subscribers.change(&self.group, now.time, ticket, changes);
             let Some((ticket, request)) = replacement else { return };
-            return self.accept_new(now, ticket, request, Claim::OF_NODE);
+            return self.accept_new(now, ticket, request, AuthContext::OF_NODE);
         }
 
         // This records the keys of a WATCH. It fails an EXEC unless each watched key that was absent

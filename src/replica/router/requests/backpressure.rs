@@ -82,7 +82,7 @@ const KEPT_REQUESTS: usize = 16;
 
 /// The number and the size of requests in flight, and the expected size of their replies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Sizes {
+pub struct InFlightSizes {
     requests: usize,
     request_bytes: usize,
     reply_bytes: usize,
@@ -92,7 +92,7 @@ pub struct Sizes {
     pub reserved_reply_bytes: usize,
 }
 
-impl Sizes {
+impl InFlightSizes {
     pub fn add(&mut self, other: Self) {
         self.requests += other.requests;
         self.request_bytes += other.request_bytes;
@@ -135,7 +135,7 @@ fn count_requests(group: &Group, pending: &PendingRequest) -> usize {
 #[derive(Debug)]
 struct Charge {
     number: u64,
-    sizes: Sizes,
+    sizes: InFlightSizes,
 }
 
 /// What has to happen before the older generation of a window's [`OwnWrites`] can be dropped.
@@ -164,7 +164,7 @@ pub struct Succeeded {
 /// The sums over all windows.
 #[derive(Debug, Default)]
 pub struct Totals {
-    charged: Sizes,
+    charged: InFlightSizes,
     /// The rows that estimates have used in this turn.
     pub tried_rows: usize,
     /// The successes of this turn.
@@ -173,7 +173,7 @@ pub struct Totals {
 
 impl Totals {
     /// The sum of all charges.
-    pub fn charged(&self) -> Sizes {
+    pub fn charged(&self) -> InFlightSizes {
         self.charged
     }
 
@@ -197,7 +197,7 @@ pub struct Window {
     /// The requests, by their numbers.
     charges: VecDeque<Charge>,
     /// The sum of their sizes.
-    charged: Sizes,
+    charged: InFlightSizes,
     /// What its writes may put into their keys, beyond the state that this node has applied.
     own_writes: OwnWrites,
     older_writes: OlderWrites,
@@ -220,12 +220,12 @@ impl Window {
     }
 
     /// The charges of the requests in flight.
-    pub fn charges(&self) -> impl Iterator<Item = Sizes> {
+    pub fn charges(&self) -> impl Iterator<Item = InFlightSizes> {
         self.charges.iter().map(|charge| charge.sizes)
     }
 
     /// The sum of these charges.
-    pub fn charged(&self) -> Sizes {
+    pub fn charged(&self) -> InFlightSizes {
         self.charged
     }
 
@@ -254,11 +254,11 @@ impl Window {
 
         // Rough estimates may take half of the window. The rest is left to measured ones.
         let spare_bytes = (max_reply_bytes / 2).saturating_sub(self.charged.reply_bytes);
-        let sizes = Sizes {
+        let sizes = InFlightSizes {
             requests: count_requests(group, pending),
             request_bytes: pending.request.size_bytes(),
             reply_bytes: self.forecast_reply(totals, group, pending, spare_bytes),
-            ..Sizes::default()
+            ..InFlightSizes::default()
         };
         self.charges.push_back(Charge { number: pending.ticket.number, sizes });
         self.charged.add(sizes);
@@ -306,7 +306,11 @@ impl Window {
         reserved_request_bytes: usize,
         reserved_reply_bytes: usize,
     ) {
-        let reserved = Sizes { reserved_request_bytes, reserved_reply_bytes, ..Sizes::default() };
+        let reserved = InFlightSizes {
+            reserved_request_bytes,
+            reserved_reply_bytes,
+            ..InFlightSizes::default()
+        };
         let place = self.place_of(number);
         self.charges[place].sizes.add(reserved);
         self.charged.add(reserved);
@@ -322,7 +326,7 @@ impl Window {
 
         for (place, write) in (first..).zip(writes) {
             let request_bytes = write.request.size_bytes();
-            let sizes = Sizes { requests: 1, request_bytes, ..Sizes::default() };
+            let sizes = InFlightSizes { requests: 1, request_bytes, ..InFlightSizes::default() };
             self.charges.insert(place, Charge { number: write.ticket.number, sizes });
             self.charged.add(sizes);
             totals.charged.add(sizes);

@@ -26,10 +26,10 @@ use smallvec::SmallVec;
 
 use super::backpressure::NARROW_WINDOW_REQUESTS;
 use super::replies::Clients;
-use crate::acl::{Calls, Claim};
+use crate::acl::{AuthContext, Calls};
 use crate::replica::group::requests::buffers::LARGE_BYTES;
 use crate::replica::group::requests::pending::{PendingRequest, reads_of};
-use crate::replica::group::{Group, Input, Source, Ticket};
+use crate::replica::group::{Group, Input, RequestSource, Ticket};
 use crate::request::shards::moved::Moved;
 use crate::request::shards::slot_of;
 use crate::request::{Batch, Call, Category, Command, Condition, Declaration, Key, Reply, Request};
@@ -118,7 +118,7 @@ impl Bundles {
             writes.push(PendingRequest {
                 ticket,
                 request: Request::Run { batch: Batch::of(command), consistency, session: None },
-                claim: Claim { calls, ..bundle.claim },
+                claim: AuthContext { calls, ..bundle.claim },
                 cost: None,
                 shortcut: None,
                 ..bundle
@@ -172,7 +172,7 @@ fn slot_of_write(command: &Command) -> usize {
 }
 
 /// Adds a command of Redis to those of a bundle, each of which has its number of repetitions.
-fn note_call(called: &mut Vec<(&'static Declaration, u32)>, claim: &Claim) {
+fn note_call(called: &mut Vec<(&'static Declaration, u32)>, claim: &AuthContext) {
     let Calls::One(command) = claim.calls else { unreachable!("a bundle has only such commands") };
     match called.last_mut() {
         Some((last, count)) if *last == command => *count += 1,
@@ -215,7 +215,7 @@ fn count_sharing(group: &Group, clients: &Clients, first: &Input, rest: &[Input]
 
 /// The largest number of commands in a bundle that begins with this request, or 0 if none may.
 fn max_commands(group: &Group, clients: &Clients, first: Ticket) -> usize {
-    if first.source() != Source::Client || !group.fsm().format().has(Feature::Bundles) {
+    if first.source() != RequestSource::Client || !group.fsm().format().has(Feature::Bundles) {
         return 0;
     }
     if group.may_forward_bundle(first) {
@@ -233,7 +233,11 @@ fn max_commands(group: &Group, clients: &Clients, first: Ticket) -> usize {
 }
 
 /// The command of a request, if that is one small write of Redis which is valid and allowed.
-fn small_write_in<'a>(group: &Group, request: &'a Request, claim: &Claim) -> Option<&'a Command> {
+fn small_write_in<'a>(
+    group: &Group,
+    request: &'a Request,
+    claim: &AuthContext,
+) -> Option<&'a Command> {
     let Request::Run { batch, session: None, .. } = request else { return None };
     let ([command], Calls::One(_)) = (&batch.commands[..], &claim.calls) else { return None };
 
@@ -248,7 +252,7 @@ fn small_write_in<'a>(group: &Group, request: &'a Request, claim: &Claim) -> Opt
     is_valid.then_some(command)
 }
 
-fn is_allowed(group: &Group, claim: &Claim, batch: &Batch) -> bool {
+fn is_allowed(group: &Group, claim: &AuthContext, batch: &Batch) -> bool {
     claim.check_batch(group.users(), batch).is_ok()
 }
 

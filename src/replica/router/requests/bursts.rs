@@ -190,11 +190,11 @@ impl Bursts {
     }
 
     /// Ends a turn. Returns the progress that it has made for the requests that wait.
-    pub fn end_turn(&mut self, group: &Group, now: Time, totals: &mut Totals) -> Progress {
+    pub fn end_turn(&mut self, group: &Group, now: Time, totals: &mut Totals) -> TimeoutStarts {
         let succeeded = std::mem::take(&mut totals.succeeded);
         self.is_half_lifted &= self.buffers.draining_bytes >= self.buffers.budget_bytes / 2;
 
-        let mut progress = Progress::default();
+        let mut progress = TimeoutStarts::default();
         if self.is_request_waiting && succeeded.has_large_request {
             progress.for_requests_at = Some(now);
         }
@@ -219,12 +219,12 @@ impl Bursts {
 
 /// The times from which the timeouts of waiting requests begin anew; `None` if they don't.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct TimeoutStarts {
     for_requests_at: Option<Time>,
     for_replies_at: Option<Time>,
 }
 
-impl Progress {
+impl TimeoutStarts {
     /// The time for a request that waits for this reason.
     pub fn at(&self, reason: Wait) -> Option<Time> {
         match reason {

@@ -15,7 +15,7 @@
 use std::collections::VecDeque;
 
 use super::backpressure::Window;
-use super::queued_writes::{Exit, QueuedWrites, Record};
+use super::queued_writes::{Exit, QueuedWrite, QueuedWrites};
 use crate::raft::Time;
 use crate::replica::group::admission::route::Older;
 use crate::replica::group::requests::buffers::if_large;
@@ -74,7 +74,7 @@ struct Queued {
     /// taken it.
     bytes: usize,
     is_resend: bool,
-    record: Record,
+    record: QueuedWrite,
 }
 
 impl Queued {
@@ -127,7 +127,7 @@ impl Forwarded {
 ///
 /// Invariants: the numbers in `queue` rise, and `mark` is at most its length.
 #[derive(Debug, Default)]
-pub struct Connection {
+pub struct RouterConnection {
     queue: VecDeque<Queued>,
     /// The number of begun requests, which is the position of the first paused one.
     mark: usize,
@@ -149,7 +149,7 @@ pub struct Connection {
     pub redirected_at: Option<Time>,
 }
 
-impl Connection {
+impl RouterConnection {
     /// Whether a begun request waits.
     #[inline]
     pub fn has_waiting(&self) -> bool {

@@ -9,14 +9,14 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use super::backpressure::Totals;
-use super::bursts::{Bursts, Progress};
-use super::connection::{Connection, Forwarded, Loads};
+use super::bursts::{Bursts, TimeoutStarts};
+use super::connection::{Forwarded, Loads, RouterConnection};
 use super::queued_writes::Exit;
 use crate::raft::Time;
 use crate::replica::group::requests::cutoff::Cutoff;
 use crate::replica::group::requests::deadlines::leader_busy;
 use crate::replica::group::requests::pending::{PendingRequest, Wait};
-use crate::replica::group::{Group, Source, Ticket};
+use crate::replica::group::{Group, RequestSource, Ticket};
 use crate::request::{ErrorKind, Reply};
 
 /// See the [module](self).
@@ -24,7 +24,7 @@ use crate::request::{ErrorKind, Reply};
 pub struct Connections {
     /// The time of the present turn.
     pub now: Time,
-    table: HashMap<u64, Connection, FixedState>,
+    table: HashMap<u64, RouterConnection, FixedState>,
     pub loads: Loads,
     pub totals: Totals,
     pub bursts: Bursts,
@@ -41,17 +41,17 @@ pub struct Connections {
 
 impl Connections {
     #[inline]
-    pub fn get(&self, id: u64) -> Option<&Connection> {
+    pub fn get(&self, id: u64) -> Option<&RouterConnection> {
         self.table.get(&id)
     }
 
     #[inline]
-    pub fn get_mut(&mut self, id: u64) -> Option<&mut Connection> {
+    pub fn get_mut(&mut self, id: u64) -> Option<&mut RouterConnection> {
         self.table.get_mut(&id)
     }
 
     /// All records with the numbers of their connections, in no particular order.
-    pub fn iter(&self) -> impl Iterator<Item = (u64, &Connection)> {
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &RouterConnection)> {
         self.table.iter().map(|(&id, connection)| (id, connection))
     }
 
@@ -63,19 +63,20 @@ impl Connections {
     /// Whether a connection has a request that has begun, and waits.
     #[inline]
     pub fn has_waiting(&self, id: u64) -> bool {
-        self.loads.waiting.count > 0 && self.get(id).is_some_and(Connection::has_waiting)
+        self.loads.waiting.count > 0 && self.get(id).is_some_and(RouterConnection::has_waiting)
     }
 
     /// Whether a connection has a request in its queue, begun or paused.
     #[inline]
     pub fn has_queued(&self, id: u64) -> bool {
         self.has_waiting(id)
-            || (self.loads.paused.count > 0 && self.get(id).is_some_and(Connection::is_paused))
+            || (self.loads.paused.count > 0
+                && self.get(id).is_some_and(RouterConnection::is_paused))
     }
 
     /// Whether a client of this node has a request without a reply.
     pub fn is_busy(&self, id: u64) -> bool {
-        self.get(id).is_some_and(Connection::is_busy)
+        self.get(id).is_some_and(RouterConnection::is_busy)
     }
 
     /// The clients of this node that have a request without a reply.
@@ -217,8 +218,8 @@ impl Connections {
         // that node would repeat them, perhaps behind a still later write that is already on its
         // way here.
         let reply = match (ticket.source(), reply) {
-            (Source::Peer, Reply::Error(ErrorKind::NoLeader, _)) => return Vec::new(),
-            (Source::Peer, Reply::Error(ErrorKind::Unknown, _)) => &leader_busy(),
+            (RequestSource::Peer, Reply::Error(ErrorKind::NoLeader, _)) => return Vec::new(),
+            (RequestSource::Peer, Reply::Error(ErrorKind::Unknown, _)) => &leader_busy(),
             _ => reply,
         };
         let Some(cutoff) = Cutoff::after(reply, ticket.number, connection.last_number) else {
@@ -323,7 +324,7 @@ impl Connections {
 
         self.unlist_idle();
         let progress = self.bursts.end_turn(group, self.now, &mut self.totals);
-        if progress != Progress::default() {
+        if progress != TimeoutStarts::default() {
             self.restart_timeouts(&progress);
         }
         if !self.idle_writers.is_empty() {
@@ -359,11 +360,11 @@ impl Connections {
 
     /// Restarts the timeouts of the requests that wait for memory. The client of another shard's node
     /// has its deadline there, and this node wouldn't see it hang up.
-    fn restart_timeouts(&mut self, progress: &Progress) {
+    fn restart_timeouts(&mut self, progress: &TimeoutStarts) {
         for &id in &self.waiting {
             let connection = self.table.get_mut(&id).expect("a listed connection has a record");
             if let Some(at) = progress.at(connection.waits_for)
-                && Source::of(id) == Source::Client
+                && RequestSource::of(id) == RequestSource::Client
                 && !connection.has_hung_up
             {
                 connection.progress_at = connection.progress_at.max(at);
@@ -418,7 +419,7 @@ impl Connections {
 
             connection.is_listed = false;
             connection.shrink();
-            if Source::of(*id) == Source::Peer {
+            if RequestSource::of(*id) == RequestSource::Peer {
                 self.table.remove(id);
             }
             false

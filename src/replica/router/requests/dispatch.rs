@@ -9,8 +9,8 @@ use super::hold::{self, Hold};
 use super::queued_writes::Exit;
 use super::replies::Clients;
 use super::stages::try_request;
-use super::timeouts::Start;
-use crate::acl::Claim;
+use super::timeouts::TimeoutStart;
+use crate::acl::AuthContext;
 use crate::raft::Time;
 use crate::replica::group::admission::route::Older;
 use crate::replica::group::requests::buffers::if_large;
@@ -18,7 +18,7 @@ use crate::replica::group::requests::pending::{
     NotTaken, PendingRequest, Reservation, TOO_MANY_PENDING, Wait, is_logged_write, no_leader,
     reads_of,
 };
-use crate::replica::group::{Now, Source, Ticket};
+use crate::replica::group::{Now, RequestSource, Ticket};
 use crate::replica::router::forwarding::relay::Path;
 use crate::replica::router::router::Router;
 use crate::request::{ErrorKind, Reply, Request};
@@ -30,7 +30,7 @@ impl Router {
         now: Now,
         ticket: Ticket,
         request: Request,
-        claim: Claim,
+        claim: AuthContext,
     ) {
         let timeout = self.group.config().request_timeout;
         self.accept(now, PendingRequest::arriving(ticket, request, claim, now.time, timeout));
@@ -62,7 +62,7 @@ impl Router {
         let count = waiting.count + forwarding.sent.len();
         let bytes = waiting.small_bytes() + forwarding.sent.bytes() + clients.unsettled.bytes();
         // An empty write frees memory, so the limits don't hold it up.
-        let load = if ticket.source() == Source::Settling { (0, 0) } else { (count, bytes) };
+        let load = if ticket.source() == RequestSource::Settling { (0, 0) } else { (count, bytes) };
         if let Err((kind, reason)) = group.admit(&pending.request, load) {
             return clients.reply(group, ticket, Reply::Error(kind, reason));
         }
@@ -73,7 +73,7 @@ impl Router {
         }
 
         // The shortcut notes which writes were ahead of the request, so it is made on arrival.
-        if ticket.source() != Source::Peer && !clients.waiters.has(ticket) {
+        if ticket.source() != RequestSource::Peer && !clients.waiters.has(ticket) {
             pending.shortcut = group.shortcut_for(now.time, &pending, forwarding.sent.last_id());
         }
 
@@ -149,7 +149,7 @@ impl Router {
     fn dispatch_first(&mut self, now: Now, id: u64, path: Option<Path>) -> bool {
         let Some(connection) = self.clients.connections.get(id) else { return false };
         let Some(first) = connection.first() else { return false };
-        let start = Start::of(&self.group, connection, first);
+        let start = TimeoutStart::of(&self.group, connection, first);
         let older = connection.older_than_first(&self.clients.connections.loads);
 
         // The request may have been lost on its way, while a later one has taken effect.
@@ -346,7 +346,7 @@ impl Router {
             self.clients.unsettled.take_empty_writes(now.time, term, self.group.fsm().format());
         let has_writes = !writes.is_empty();
         for (ticket, request) in writes {
-            self.accept_new(now, ticket, request, Claim::OF_NODE);
+            self.accept_new(now, ticket, request, AuthContext::OF_NODE);
         }
         has_writes
     }

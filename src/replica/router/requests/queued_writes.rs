@@ -17,7 +17,7 @@ use crate::request::Request;
 
 /// The record of one queued request. That of a request which writes nothing has no keys.
 #[derive(Debug, Default)]
-pub struct Record {
+pub struct QueuedWrite {
     /// Counts the queued writes in the order of their arrival.
     number: u64,
     keys: KeyHashes,
@@ -44,18 +44,18 @@ pub struct QueuedWrites {
 
 impl QueuedWrites {
     /// Notes that a request enters a queue.
-    pub fn add(&mut self, request: &Request) -> Record {
+    pub fn add(&mut self, request: &Request) -> QueuedWrite {
         let Some(batch) = batch_of(request).filter(|batch| !batch.only_reads()) else {
-            return Record::default();
+            return QueuedWrite::default();
         };
         self.last_number += 1;
-        let record = Record { number: self.last_number, keys: key_hashes(batch) };
+        let record = QueuedWrite { number: self.last_number, keys: key_hashes(batch) };
         self.by_key.extend(record.keys.iter().map(|&key| (key, record.number)));
         record
     }
 
     /// Notes that a request leaves its queue.
-    pub fn remove(&mut self, record: &Record, exit: Exit) {
+    pub fn remove(&mut self, record: &QueuedWrite, exit: Exit) {
         let is_behind_entry = self.behind_entry.remove(&record.number);
         for &key in &record.keys {
             self.by_key.remove(&(key, record.number));
@@ -85,7 +85,7 @@ impl QueuedWrites {
     }
 
     /// The older writes of the keys of a queued request.
-    pub fn before(&self, record: &Record) -> Older {
+    pub fn before(&self, record: &QueuedWrite) -> Older {
         if self.behind_entry.contains(&record.number) {
             return Older::Proceeded;
         }

@@ -9,7 +9,9 @@ use crate::replica::group::requests::cutoff::Cutoff;
 use crate::replica::group::requests::pending::{
     OUTCOME_UNKNOWN, PendingRequest, Wait, is_logged_write, no_leader,
 };
-use crate::replica::group::{Group, LeaderReply, Outcome, Output, Source, Ticket};
+use crate::replica::group::{
+    Group, GroupOutput, LeaderReply, RequestOutcome, RequestSource, Ticket,
+};
 use crate::replica::router::blocking::fairness::WaiterOrder;
 use crate::replica::router::blocking::waiters::Waiters;
 use crate::replica::router::forwarding::inquiries::StoredReplies;
@@ -47,32 +49,32 @@ impl Clients {
     fn handle_outputs(&mut self, group: &mut Group) {
         while let Some(output) = group.next_output() {
             match output {
-                Output::Ended(ticket, Outcome::Reply(reply), applied)
+                GroupOutput::Ended(ticket, RequestOutcome::Reply(reply), applied)
                     if is_from_peer(ticket) && is_too_large_to_forward(group, &reply) =>
                 {
                     // `Unknown`, because the request may have changed data.
                     let error = Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned());
-                    self.tell(ticket, Outcome::Reply(error), applied);
+                    self.tell(ticket, RequestOutcome::Reply(error), applied);
                 }
-                Output::Ended(ticket, outcome, applied) => self.tell(ticket, outcome, applied),
-                Output::Message(to, message) => self.outbox.messages.push((to, *message)),
-                Output::FormerMember(node, address) => {
+                GroupOutput::Ended(ticket, outcome, applied) => self.tell(ticket, outcome, applied),
+                GroupOutput::Message(to, message) => self.outbox.messages.push((to, *message)),
+                GroupOutput::FormerMember(node, address) => {
                     self.remote.peers.note_former_member(node, address)
                 }
                 // A node that has forwarded a request sends it to the next leader itself.
-                Output::Returned(pending) if is_from_peer(pending.ticket) => {
+                GroupOutput::Returned(pending) if is_from_peer(pending.ticket) => {
                     self.reply(group, pending.ticket, no_leader());
                 }
-                Output::Returned(pending) => self.requeue(group, *pending),
-                Output::Abandoned(ticket, batch, entry) => {
+                GroupOutput::Returned(pending) => self.requeue(group, *pending),
+                GroupOutput::Abandoned(ticket, batch, entry) => {
                     self.unsettled.note_unknown(ticket, &batch, Whereabouts::Appended(entry));
                 }
-                Output::SteppedDown => {
+                GroupOutput::SteppedDown => {
                     self.remote.stored_replies = StoredReplies::default();
                     self.waiter_order.clear();
                     self.refuse_waiting(group, is_from_peer, &no_leader());
                 }
-                Output::Unavailable(error) => self.refuse_waiting(group, |_| true, &error),
+                GroupOutput::Unavailable(error) => self.refuse_waiting(group, |_| true, &error),
             }
         }
     }
@@ -106,19 +108,19 @@ impl Clients {
     }
 
     pub fn reply(&mut self, group: &Group, ticket: Ticket, reply: Reply) {
-        self.tell(ticket, Outcome::Reply(reply), group.applied());
+        self.tell(ticket, RequestOutcome::Reply(reply), group.applied());
     }
 
     /// Tells a client the outcome of its request, which ended when this entry was `applied`.
-    pub fn tell(&mut self, ticket: Ticket, outcome: Outcome, applied: EntryId) {
+    pub fn tell(&mut self, ticket: Ticket, outcome: RequestOutcome, applied: EntryId) {
         let reply = match outcome {
-            Outcome::Reply(reply) => reply,
-            Outcome::Unknown => self.remote.peers.outcome_unknown(),
+            RequestOutcome::Reply(reply) => reply,
+            RequestOutcome::Unknown => self.remote.peers.outcome_unknown(),
             // A node that has forwarded the request would retry it out of order.
-            Outcome::Overtaken if is_from_peer(ticket) => {
+            RequestOutcome::Overtaken if is_from_peer(ticket) => {
                 Reply::Error(ErrorKind::Unknown, OUTCOME_UNKNOWN.to_owned())
             }
-            Outcome::Overtaken => self.remote.peers.no_leader(),
+            RequestOutcome::Overtaken => self.remote.peers.no_leader(),
         };
 
         // A failed attempt of a waiter is repeated, so it isn't the failure of a request.
@@ -136,8 +138,8 @@ impl Clients {
     fn deliver(&mut self, ticket: Ticket, reply: Reply, applied: EntryId) {
         self.waiter_order.on_reply(ticket, &reply);
         match ticket.source() {
-            Source::Peer => self.deliver_to_peer(ticket, reply, applied),
-            Source::Settling => {
+            RequestSource::Peer => self.deliver_to_peer(ticket, reply, applied),
+            RequestSource::Settling => {
                 self.unsettled.on_reply(self.connections.now, ticket.number, &reply, applied);
             }
             _ if self.waiters.has(ticket) => {
@@ -161,7 +163,7 @@ impl Clients {
 }
 
 fn is_from_peer(ticket: Ticket) -> bool {
-    ticket.source() == Source::Peer
+    ticket.source() == RequestSource::Peer
 }
 
 /// Whether a reply exceeds what the other nodes accept.

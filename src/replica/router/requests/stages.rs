@@ -8,10 +8,12 @@ use super::connections::Connections;
 use super::timeouts;
 use super::unsettled::Unsettled;
 use crate::raft::Time;
-use crate::replica::group::admission::offer::Caller;
+use crate::replica::group::admission::offer::RouterQueries;
 use crate::replica::group::admission::route::{Older, Position};
-use crate::replica::group::requests::pending::{PendingRequest, Stage, Wait, batch_of, reads_of};
-use crate::replica::group::{Group, Now, Origin, Source, Ticket};
+use crate::replica::group::requests::pending::{
+    PendingRequest, StageResult, Wait, batch_of, reads_of,
+};
+use crate::replica::group::{Group, Now, Origin, RequestSource, Ticket};
 use crate::replica::router::blocking::fairness::WaiterOrder;
 use crate::replica::router::blocking::waiters::Waiters;
 use crate::replica::router::forwarding::forward::Forwarding;
@@ -29,8 +31,8 @@ pub fn try_request(
     now: Now,
     pending: &mut PendingRequest,
     older: Older,
-    mut view: View,
-) -> Stage {
+    mut view: RouterView,
+) -> StageResult {
     // This node may have lost its disk, so its data may be that of the wrong cluster.
     if view.is_held {
         return Err(Wait::Bootstrap.into());
@@ -51,7 +53,7 @@ pub fn try_request(
     }
     // A forwarded read may go on waiting in the group. Its deadline is made earlier, so that a BUSY
     // reaches the follower before that gives up.
-    if source == Source::Peer && reads_of(&pending.request).is_some() {
+    if source == RequestSource::Peer && reads_of(&pending.request).is_some() {
         pending.deadline = timeouts::gives_up_at(pending.arrived_at, pending.deadline);
     }
 
@@ -62,7 +64,12 @@ pub fn try_request(
 /// Answers a request at the [cluster port](cluster_port) with MOVED, or lets it wait for that. It
 /// passes this stage if this node serves it.
 #[inline(never)]
-fn redirect(group: &Group, now: Time, pending: &mut PendingRequest, view: &mut View) -> Stage {
+fn redirect(
+    group: &Group,
+    now: Time,
+    pending: &mut PendingRequest,
+    view: &mut RouterView,
+) -> StageResult {
     let ticket = pending.ticket;
     let other_leader = cluster_port::live_leader(group.raft(), now, view.path);
     let leads = group.raft().leader() == Some(group.raft().id());
@@ -118,7 +125,7 @@ fn redirect(group: &Group, now: Time, pending: &mut PendingRequest, view: &mut V
 }
 
 /// Lets a read after READONLY accept stale data, once the node has given up on finding a leader.
-fn fall_back_to_stale(group: &Group, now: Time, pending: &mut PendingRequest, view: &View) {
+fn fall_back_to_stale(group: &Group, now: Time, pending: &mut PendingRequest, view: &RouterView) {
     // A request that has to wait anyway may find a leader afterwards.
     if view.forwarded.count > 0 || now < pending.not_before {
         return;
@@ -135,7 +142,7 @@ fn fall_back_to_stale(group: &Group, now: Time, pending: &mut PendingRequest, vi
 }
 
 /// The state of the router, as far as it concerns one request.
-pub struct View<'a> {
+pub struct RouterView<'a> {
     is_held: bool,
     path: Option<Path>,
     /// The forwarded requests of its connection.
@@ -150,7 +157,7 @@ pub struct View<'a> {
     bundles: &'a Bundles,
 }
 
-impl View<'_> {
+impl RouterView<'_> {
     #[inline]
     fn position(&self, pending: &PendingRequest, older: Older) -> Position {
         let leader = match self.path {
@@ -168,7 +175,7 @@ impl View<'_> {
     }
 }
 
-impl Caller for View<'_> {
+impl RouterQueries for RouterView<'_> {
     fn origin(&self, ticket: Ticket) -> Option<Origin> {
         self.received.origin_of(ticket)
     }
@@ -191,9 +198,9 @@ impl Router {
         &mut self,
         connection: u64,
         path: Option<Path>,
-    ) -> (&mut Group, &mut Connections, View<'_>) {
+    ) -> (&mut Group, &mut Connections, RouterView<'_>) {
         let clients = &mut self.clients;
-        let view = View {
+        let view = RouterView {
             is_held: self.hold.is_some(),
             path,
             forwarded: self.forwarding.of(&clients.connections, connection),

@@ -16,7 +16,7 @@
 
 use std::time::Duration;
 
-use super::connection::Connection;
+use super::connection::RouterConnection;
 use super::connections::Connections;
 use super::queued_writes::Exit;
 use super::replies::Clients;
@@ -24,7 +24,7 @@ use crate::acl::Calls;
 use crate::raft::Time;
 use crate::replica::group::requests::deadlines::leader_busy;
 use crate::replica::group::requests::pending::{PendingRequest, Wait};
-use crate::replica::group::{Group, Outcome, Source};
+use crate::replica::group::{Group, RequestOutcome, RequestSource};
 use crate::request::{ErrorKind, Reply};
 use crate::util::format::Feature;
 
@@ -40,7 +40,7 @@ pub fn gives_up_at(since: Time, deadline: Time) -> Time {
 
 /// The beginning of the timeout of a request, as far as the rest of its connection has moved that.
 #[derive(Debug, Clone, Copy)]
-pub enum Start {
+pub enum TimeoutStart {
     /// The request keeps the deadline with which it has arrived.
     Fixed,
     /// The timeout runs, from this time on unless the request has arrived later.
@@ -49,11 +49,11 @@ pub enum Start {
     BehindOwn,
 }
 
-impl Start {
+impl TimeoutStart {
     /// The beginning for a request of this connection.
-    pub fn of(group: &Group, connection: &Connection, pending: &PendingRequest) -> Self {
+    pub fn of(group: &Group, connection: &RouterConnection, pending: &PendingRequest) -> Self {
         let ticket = pending.ticket;
-        let is_of_peer = ticket.source() == Source::Peer;
+        let is_of_peer = ticket.source() == RequestSource::Peer;
 
         // The requests that a node makes itself share a connection, but not a purpose. And a follower
         // of an older version wouldn't wait as long as its leader.
@@ -86,7 +86,7 @@ impl Start {
 /// The length of a request's timeout. Another node has said how long it still waits.
 fn timeout_of(group: &Group, pending: &PendingRequest) -> Duration {
     match pending.ticket.source() {
-        Source::Peer => pending.deadline.since(pending.arrived_at),
+        RequestSource::Peer => pending.deadline.since(pending.arrived_at),
         _ => group.config().request_timeout,
     }
 }
@@ -150,14 +150,14 @@ impl Timeouts {
 /// The time at which the first request of a connection fails; `None` if no timeout runs.
 fn end_of_first(
     group: &Group,
-    connection: &Connection,
+    connection: &RouterConnection,
     serves_since: Option<Time>,
 ) -> Option<Time> {
     let first = connection.first()?;
-    let (start, deadline) = match Start::of(group, connection, first) {
-        Start::Fixed => (first.arrived_at, first.deadline),
-        Start::At(start) => (start, first.deadline.max(start + timeout_of(group, first))),
-        Start::BehindOwn => return None,
+    let (start, deadline) = match TimeoutStart::of(group, connection, first) {
+        TimeoutStart::Fixed => (first.arrived_at, first.deadline),
+        TimeoutStart::At(start) => (start, first.deadline.max(start + timeout_of(group, first))),
+        TimeoutStart::BehindOwn => return None,
     };
 
     // Only a leader that serves gives up before the deadline.
@@ -168,11 +168,11 @@ fn end_of_first(
 }
 
 /// The outcome of a request that has waited too long for this reason.
-fn outcome_of_late(group: &Group, now: Time, reason: Wait) -> Outcome {
+fn outcome_of_late(group: &Group, now: Time, reason: Wait) -> RequestOutcome {
     if !group.leads_with_majority(now) {
-        return Outcome::Overtaken;
+        return RequestOutcome::Overtaken;
     }
-    Outcome::Reply(match reason {
+    RequestOutcome::Reply(match reason {
         Wait::UnknownWrite => Reply::Error(ErrorKind::Busy, UNKNOWN_WRITE.to_owned()),
         _ => leader_busy(),
     })
@@ -181,7 +181,7 @@ fn outcome_of_late(group: &Group, now: Time, reason: Wait) -> Outcome {
 /// Whether a request is a forwarded attempt that hasn't begun, and that its node repeats after a
 /// BUSY.
 fn is_repeated_by_sender(group: &Group, pending: &PendingRequest) -> bool {
-    pending.ticket.source() == Source::Peer
+    pending.ticket.source() == RequestSource::Peer
         && group.fsm().format().has(Feature::BlockedCallsRepeated)
         && pending.claim.blocking_call(&pending.request).is_some()
         && !group.is_running(pending.ticket)

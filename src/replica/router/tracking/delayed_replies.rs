@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::raft::{EntryId, Time};
-use crate::replica::group::{LeaderReply, Outcome, Ticket};
+use crate::replica::group::{LeaderReply, RequestOutcome, Ticket};
 use crate::replica::router::requests::replies::Clients;
 
 /// The longest time for which a reply waits.
@@ -38,7 +38,7 @@ impl DelayedReplies {
             if answer.applied > applied {
                 clients.outbox.pushes.extend(clients.trackers.invalidate_unseen(ticket));
             }
-            clients.tell(ticket, Outcome::Reply(answer.reply), answer.applied);
+            clients.tell(ticket, RequestOutcome::Reply(answer.reply), answer.applied);
         }
     }
 

@@ -101,7 +101,7 @@ fn broken_redirect(connection: u64, target: u64) -> SharedPush {
 
 /// A change of a key. Changes sort by their keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Change<'a> {
+struct TrackedChange<'a> {
     key: &'a Bytes,
     /// The connection that has made it, if that wants no invalidation for its own writes.
     skipped: Option<u64>,
@@ -109,7 +109,7 @@ struct Change<'a> {
 
 /// Encodes the keys with a prefix among sorted changes, without the changes that `reader` skips.
 /// Returns `None` if no key is left.
-fn encode_matches(changes: &[Change], prefix: &Bytes, reader: Option<u64>) -> Option<Bytes> {
+fn encode_matches(changes: &[TrackedChange], prefix: &Bytes, reader: Option<u64>) -> Option<Bytes> {
     let start = changes.partition_point(|change| change.key < prefix);
     let matches = changes[start..].iter().take_while(|change| change.key.starts_with(prefix));
     let wanted = matches.filter(|change| reader.is_none() || change.skipped != reader);
@@ -292,7 +292,7 @@ impl Trackers {
             let own_keys = own_writes.last_mut().filter(|_| is_own).map(|write| &mut write.keys);
             match event {
                 Event::Changed(key) | Event::Removed(key) if key.db != HIDDEN => {
-                    changes.push(Change { key: &key.name, skipped });
+                    changes.push(TrackedChange { key: &key.name, skipped });
                     if let Some(Some(keys)) = own_keys {
                         keys.push(&key.name);
                     }
@@ -406,9 +406,9 @@ impl Trackers {
 
     /// Makes the invalidations for changed keys. Once they take too much memory, it stops and
     /// invalidates all keys.
-    fn invalidate_changed(&mut self, changes: Vec<Change>) {
+    fn invalidate_changed(&mut self, changes: Vec<TrackedChange>) {
         self.turn_bytes = 0;
-        for &Change { key, skipped } in &changes {
+        for &TrackedChange { key, skipped } in &changes {
             self.invalidate(key, skipped);
             if self.turn_bytes > MAX_TURN_BYTES {
                 return self.invalidate_all();
@@ -488,7 +488,7 @@ impl Trackers {
     }
 
     /// Makes one invalidation for each prefix with changes, until the turn has made too many.
-    fn broadcast(&mut self, mut changes: Vec<Change>) {
+    fn broadcast(&mut self, mut changes: Vec<TrackedChange>) {
         if self.prefixes.is_empty() || changes.is_empty() {
             return;
         }

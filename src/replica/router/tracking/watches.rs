@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use crate::acl::{Calls, Claim};
+use crate::acl::{AuthContext, Calls};
 use crate::raft::Index;
 use crate::replica::group::Ticket;
 use crate::request::event::Event;
@@ -68,13 +68,13 @@ impl Watches {
 
     /// Whether a request has to pass [`Self::admit`], even if it could be served at once.
     #[inline]
-    pub fn concern(claim: &Claim, batch: &Batch) -> bool {
+    pub fn concern(claim: &AuthContext, batch: &Batch) -> bool {
         claim.calls.is_watch() || is_watched_exec(claim, batch)
     }
 
     /// Takes a request of a client before it begins. Returns false for an EXEC that has to fail.
     #[inline]
-    pub fn admit(&mut self, ticket: Ticket, request: &Request, claim: &Claim) -> bool {
+    pub fn admit(&mut self, ticket: Ticket, request: &Request, claim: &AuthContext) -> bool {
         let Request::Run { batch, .. } = request else { return true };
         if is_watched_exec(claim, batch) {
             return self.end(ticket.connection, batch);
@@ -186,7 +186,7 @@ impl Watches {
 
 /// Whether a batch is an EXEC after WATCH. The guards of other protocols only compare versions.
 #[inline]
-fn is_watched_exec(claim: &Claim, batch: &Batch) -> bool {
+fn is_watched_exec(claim: &AuthContext, batch: &Batch) -> bool {
     !batch.guards.is_empty() && matches!(claim.calls, Calls::Many(_))
 }
 

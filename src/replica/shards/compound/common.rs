@@ -1,6 +1,6 @@
 //! Changes what all shards have in common: users, functions, stored scripts, and some settings.
 
-use crate::replica::shards::errors::{Outcome, unknown};
+use crate::replica::shards::errors::{ShardResult, unknown};
 use crate::replica::shards::task::{Target, TaskContext, run_call, side_by_side};
 use crate::request::shards::{Change, Order, ShardId};
 use crate::request::{Answer, Call, Command, ErrorKind, Reply, Request, Value};
@@ -18,7 +18,7 @@ fn has_succeeded(reply: &Reply) -> bool {
 
 /// Changes users or functions in the first shard, and copies them to all others. With
 /// `allows_reload`, a FUNCTION LOAD succeeds even if its exact source is loaded already.
-pub async fn change(cx: &TaskContext, request: Request, allows_reload: bool) -> Outcome {
+pub async fn change(cx: &TaskContext, request: Request, allows_reload: bool) -> ShardResult {
     let first = cx.first();
     let fetch = async || cx.order::<Change>(first, Order::Common).await.or(Err(unknown()));
     let mut reply = cx.send(first, request.clone()).await?;
@@ -56,7 +56,7 @@ fn reload_of(request: &Request, common: &Change) -> Option<Call> {
 
 /// Stops requiring TLS. That very requirement may be what keeps this shard from reaching the first,
 /// so it begins here. If the first shard still requires TLS later, it will say so again.
-pub async fn allow_plain(cx: &TaskContext, request: Request) -> Outcome {
+pub async fn allow_plain(cx: &TaskContext, request: Request) -> ShardResult {
     let allows_reload = false;
     if cx.own() == cx.first() {
         return change(cx, request, allows_reload).await;
@@ -73,7 +73,7 @@ pub async fn spread_scripts(
     request: Request,
     target: Target,
     calls: Vec<Call>,
-) -> Outcome {
+) -> ShardResult {
     let run = async |shard| cx.send(shard, request.clone()).await.map(|reply| (reply, shard));
     let (reply, source) = cx.at(target, run).await?;
     if reply == Reply::GuardFailed {
@@ -118,7 +118,7 @@ async fn send_to_others(cx: &TaskContext, source: ShardId, call: &Call) {
 
 /// Answers SCRIPT EXISTS, beginning at the shard `source`. A script counts only if each shard that has
 /// slots and answers has it. Otherwise a client would never load again what one shard has missed.
-pub async fn find_scripts(cx: &TaskContext, request: Request, source: ShardId) -> Outcome {
+pub async fn find_scripts(cx: &TaskContext, request: Request, source: ShardId) -> ShardResult {
     let reply = cx.send(source, request.clone()).await?;
     let Some(mut flags) = list_in(&reply) else { return Ok(reply) };
 
@@ -148,7 +148,7 @@ fn list_in(reply: &Reply) -> Option<Vec<Value>> {
 
 /// Changes the settings for notifications in this shard. With `notify-all-shards`, a subscriber
 /// expects the same events from all shards, so the others get both settings too.
-pub async fn configure_notifications(cx: &TaskContext, request: Request) -> Outcome {
+pub async fn configure_notifications(cx: &TaskContext, request: Request) -> ShardResult {
     let concerns_all =
         |command: &Command| matches!(command, Command::Call(call) if sets_all_shards(call));
     let names_all =
@@ -167,7 +167,7 @@ pub async fn configure_notifications(cx: &TaskContext, request: Request) -> Outc
 }
 
 /// Gives another shard the settings for notifications of this one.
-pub async fn copy_notifications(cx: &TaskContext, to: ShardId) -> Outcome<()> {
+pub async fn copy_notifications(cx: &TaskContext, to: ShardId) -> ShardResult<()> {
     let cx = cx.as_node();
     let classes = cx.look(|group| group.fsm().notified_classes()).await;
     cx.send(to, run_call(set_classes(classes))).await?;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::replica::shards::errors::{Outcome, refused, unknown};
+use crate::replica::shards::errors::{ShardResult, refused, unknown};
 use crate::replica::shards::task::{
     Target, TaskContext, answers_of, run_all, run_call, side_by_side,
 };
@@ -16,21 +16,21 @@ use crate::request::{Answer, Batch, Call, Command, Reply, Value};
 use crate::types::hidden::import::{MIXED, follows};
 
 /// The reply of one shard to IMPORT STATE.
-struct State {
+struct ImportState {
     position: Bytes,
     failures: i64,
 }
 
 /// The commands of a step that one shard gets.
 #[derive(Default)]
-struct Part {
+struct ShardCommands {
     commands: Vec<Command>,
     /// For each of them, the place of the command in the client's batch that it comes from.
     places: Vec<usize>,
 }
 
 /// Returns the newest map, with only the shards that have slots. This node's own may be old.
-async fn newest_map(cx: &TaskContext) -> Outcome<Map> {
+async fn newest_map(cx: &TaskContext) -> ShardResult<Map> {
     let report: Report = cx.order(cx.first(), Order::Report).await?;
     let mut map = report.standing.unwrap_or_default().map;
     map.shards.retain(|shard| !shard.slots.is_empty());
@@ -43,23 +43,23 @@ async fn is_paused(cx: &TaskContext, map: &Map) -> bool {
     map.moving.is_none() && details.is_ok_and(|details| details.is_paused)
 }
 
-async fn state_of(cx: &TaskContext, shard: ShardId) -> Outcome<State> {
+async fn state_of(cx: &TaskContext, shard: ShardId) -> ShardResult<ImportState> {
     let request = run_call(Call::internal([&b"import"[..], b"state"]));
     let mut answers = answers_of(cx.send(shard, request).await?)?;
     if let Some(Answer::Value(value)) = answers.pop()
         && let Ok(Value::List(list)) = value.unpacked()
         && let [Value::Bytes(position), Value::Integer(failures)] = &list[..]
     {
-        return Ok(State { position: position.clone(), failures: *failures });
+        return Ok(ImportState { position: position.clone(), failures: *failures });
     }
     Err(unknown())
 }
 
 /// Answers IMPORT STATE. If the positions differ, the import can only be ended.
-pub async fn state(cx: &TaskContext) -> Outcome {
+pub async fn state(cx: &TaskContext) -> ShardResult {
     let map = newest_map(cx).await?;
     let states = side_by_side(map.shards.iter().map(|shard| state_of(cx, shard.id))).await;
-    let states = states.into_iter().collect::<Outcome<Vec<State>>>()?;
+    let states = states.into_iter().collect::<ShardResult<Vec<ImportState>>>()?;
 
     let position = match &states[..] {
         [first, rest @ ..] if rest.iter().all(|state| state.position == first.position) => {
@@ -76,7 +76,7 @@ pub async fn state(cx: &TaskContext) -> Outcome {
 }
 
 /// Runs a batch that begins with IMPORT STEP from the position `old`.
-pub async fn step(cx: &TaskContext, batch: Batch, old: Bytes) -> Outcome {
+pub async fn step(cx: &TaskContext, batch: Batch, old: Bytes) -> ShardResult {
     let batch = cx.checked(batch).await?;
     let map = newest_map(cx).await?;
     if old.is_empty() && !cx.shard_state().map.is_balanced() && !is_paused(cx, &map).await {
@@ -88,7 +88,7 @@ pub async fn step(cx: &TaskContext, batch: Batch, old: Bytes) -> Outcome {
 
     let parts = divide(&batch, &map)?;
     let cx = &cx.as_node();
-    let run = async |(&shard, part): (&ShardId, &Part)| {
+    let run = async |(&shard, part): (&ShardId, &ShardCommands)| {
         let mut commands = part.commands.clone();
         // An import whose shards have different positions is ended in each at its own.
         if old.ends_with(MIXED.as_bytes()) {
@@ -99,7 +99,7 @@ pub async fn step(cx: &TaskContext, batch: Batch, old: Bytes) -> Outcome {
         cx.at(Target::Shard(shard), send).await
     };
     let replies = side_by_side(parts.iter().map(run)).await;
-    let replies = replies.into_iter().collect::<Outcome<Vec<Reply>>>()?;
+    let replies = replies.into_iter().collect::<ShardResult<Vec<Reply>>>()?;
 
     let mut answers = vec![Answer::Done; batch.commands.len()];
     for (part, reply) in parts.values().zip(replies) {
@@ -110,8 +110,9 @@ pub async fn step(cx: &TaskContext, batch: Batch, old: Bytes) -> Outcome {
     Ok(Reply::Answers(answers))
 }
 
-fn divide(batch: &Batch, map: &Map) -> Outcome<BTreeMap<ShardId, Part>> {
-    let mut parts = BTreeMap::from_iter(map.shards.iter().map(|shard| (shard.id, Part::default())));
+fn divide(batch: &Batch, map: &Map) -> ShardResult<BTreeMap<ShardId, ShardCommands>> {
+    let mut parts =
+        BTreeMap::from_iter(map.shards.iter().map(|shard| (shard.id, ShardCommands::default())));
     for (place, command) in batch.commands.iter().enumerate() {
         let singles = match command {
             Command::Many(many) => Command::all_of(many).collect(),
@@ -132,7 +133,7 @@ fn divide(batch: &Batch, map: &Map) -> Outcome<BTreeMap<ShardId, Part>> {
 }
 
 /// The shard that has to run a command; `None` if all have to.
-fn only_shard_of(command: &Command, map: &Map) -> Outcome<Option<ShardId>> {
+fn only_shard_of(command: &Command, map: &Map) -> ShardResult<Option<ShardId>> {
     let mut place = Place::Anywhere;
     Place::each_of(command, &mut |other| place = place.and(other));
     match place {

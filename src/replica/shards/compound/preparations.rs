@@ -1,7 +1,7 @@
 //! Steps that some requests need before they can be sent to their shard. After such a step, the
 //! request is routed again.
 
-use crate::replica::shards::errors::Outcome;
+use crate::replica::shards::errors::ShardResult;
 use crate::replica::shards::task::{Target, TaskContext, answers_of};
 use crate::request::shards::{Change, Order, ShardId};
 use crate::request::{Answer, Call, ErrorKind, Reply, Request};
@@ -9,7 +9,7 @@ use crate::types::Pinned;
 
 /// Makes a client's session known to `shard`, unless that shard knows it already. Sessions are
 /// opened in the first shard, so the session's owner is looked up there.
-pub async fn introduce(cx: &TaskContext, session: u64, shard: ShardId) -> Outcome<()> {
+pub async fn introduce(cx: &TaskContext, session: u64, shard: ShardId) -> ShardResult<()> {
     let owner_in = async |shard| cx.order::<Option<u64>>(shard, Order::Owner(session)).await;
     if owner_in(shard).await?.is_some() {
         return Ok(());
@@ -28,7 +28,7 @@ pub async fn pin_ids(
     target: Target,
     call: Call,
     query: Request,
-) -> Outcome<Call> {
+) -> ShardResult<Call> {
     let ask = async |shard| cx.send(shard, query.clone()).await;
     let mut answers = answers_of(cx.at(target, ask).await?)?;
     let Some(Answer::Value(ids)) = answers.pop() else { return Ok(call) };
@@ -38,7 +38,7 @@ pub async fn pin_ids(
 /// Waits until the first shard, which has all subscriptions, has published the pub/sub messages
 /// that a client has sent through `shard`. Like any task, this begins only after the client's
 /// earlier requests have ended.
-pub async fn await_messages(cx: &TaskContext, shard: ShardId) -> Outcome<()> {
+pub async fn await_messages(cx: &TaskContext, shard: ShardId) -> ShardResult<()> {
     if shard != cx.first() {
         match cx.order::<()>(shard, Order::Relayed).await {
             // A node of version 0.3 refuses this order, so there is no way to wait for it.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::replica::shards::errors::{
-    Outcome, failure_of, is_elsewhere, may_have_run, unreachable,
+    ShardResult, failure_of, is_elsewhere, may_have_run, unreachable,
 };
 use crate::replica::shards::task::{TaskContext, answers_of, run_all, side_by_side};
 use crate::request::shards::{ShardId, elsewhere, slot_of};
@@ -11,7 +11,7 @@ use crate::request::{Answer, Batch, Command, FORMAT_1_PARTS, Many, Reply, Verb, 
 use crate::util::format::Format;
 
 /// Runs a batch whose commands have one key each, or one packed list of them.
-pub async fn run(cx: &TaskContext, batch: Batch) -> Outcome {
+pub async fn run(cx: &TaskContext, batch: Batch) -> ShardResult {
     let batch = cx.checked(batch).await?;
     let mut scatter = Scatter { has_written: false };
     match batch.many() {
@@ -28,7 +28,7 @@ struct Scatter {
 
 impl Scatter {
     /// Runs a long list in pieces, and makes the one answer that its command has.
-    async fn run_packed(&mut self, cx: &TaskContext, many: &Many) -> Outcome {
+    async fn run_packed(&mut self, cx: &TaskContext, many: &Many) -> ShardResult {
         let limit_bytes = max_answer_bytes(Format::NEWEST);
         let mut commands = Command::all_of(many);
         let mut values = Vec::new();
@@ -61,7 +61,7 @@ impl Scatter {
     }
 
     /// Sends each shard its commands, in rounds: a refused part is split again.
-    async fn run(&mut self, cx: &TaskContext, commands: Vec<Command>) -> Outcome<Vec<Answer>> {
+    async fn run(&mut self, cx: &TaskContext, commands: Vec<Command>) -> ShardResult<Vec<Answer>> {
         let mut answers = vec![None; commands.len()];
         let end = cx.deadline();
         loop {
@@ -88,7 +88,7 @@ impl Scatter {
         cx: &TaskContext,
         commands: &[Command],
         answers: &mut [Option<Answer>],
-    ) -> Outcome<()> {
+    ) -> ShardResult<()> {
         // A part is a list of places in `commands`.
         let mut parts = BTreeMap::<ShardId, Vec<usize>>::new();
         for (place, command) in commands.iter().enumerate() {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::replica::shards::errors::{Outcome, may_have_run, unknown};
+use crate::replica::shards::errors::{ShardResult, may_have_run, unknown};
 use crate::replica::shards::net::Net;
 use crate::replica::shards::task::{TaskContext, side_by_side};
 use crate::request::Reply;
@@ -14,12 +14,17 @@ use crate::request::call::pubsub::{
 use crate::request::shards::{ShardId, Stage};
 
 /// The changes that each shard has to make.
-pub type Parts = BTreeMap<ShardId, Changes>;
+pub type ShardSubscriptions = BTreeMap<ShardId, Changes>;
 
 /// Divides the changes of a connection. `receives_from_all` says that it gets the notifications of
 /// all shards.
-pub fn divide(net: &Net, connection_id: u64, changes: Changes, receives_from_all: bool) -> Parts {
-    let mut parts = Parts::new();
+pub fn divide(
+    net: &Net,
+    connection_id: u64,
+    changes: Changes,
+    receives_from_all: bool,
+) -> ShardSubscriptions {
+    let mut parts = ShardSubscriptions::new();
     for (topic, is_on) in changes {
         parts.entry(home_of(net, &topic)).or_default().insert(topic.clone(), is_on);
         if !may_get_notifications(&topic) {
@@ -53,7 +58,7 @@ fn home_of(net: &Net, topic: &Topic) -> ShardId {
 ///
 /// The front end checks the permissions once a subscription is confirmed, and needs current users
 /// for that. If another shard confirms it, only `catches_up` gives this node those users.
-pub async fn change(cx: &TaskContext, parts: Parts, catches_up: bool) -> Outcome {
+pub async fn change(cx: &TaskContext, parts: ShardSubscriptions, catches_up: bool) -> ShardResult {
     if catches_up {
         cx.catch_up().await?;
     }
@@ -67,7 +72,7 @@ pub async fn change(cx: &TaskContext, parts: Parts, catches_up: bool) -> Outcome
 
     // A shard that has a limit replies with the text of an error, and has changed nothing.
     let has_changed =
-        |reply: &Outcome| may_have_run(reply) && !matches!(reply, Ok(Reply::Answers(_)));
+        |reply: &ShardResult| may_have_run(reply) && !matches!(reply, Ok(Reply::Answers(_)));
     if replies.iter().any(has_changed) {
         // The client would get some of the messages, after an error that says that it gets none.
         cx.net().traffic.closed.push(cx.connection_id);

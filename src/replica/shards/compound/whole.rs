@@ -6,7 +6,7 @@
 use crate::fsm::sharding::moves::{cursor_at, slot_at};
 use crate::raft::Time;
 use crate::replica::shards::errors::{
-    Outcome, failure_of, may_have_run, unknown, unreachable, withheld,
+    ShardResult, failure_of, may_have_run, unknown, unreachable, withheld,
 };
 use crate::replica::shards::net::Net;
 use crate::replica::shards::task::{Target, TaskContext, answers_of, side_by_side};
@@ -15,7 +15,7 @@ use crate::request::{Answer, Command, Reply, Request};
 use crate::types::hidden::outbox::slots_query;
 
 /// The answer of one shard.
-struct Part {
+struct ShardAnswer {
     answer: Answer,
     /// The slots that the shard served at that moment.
     served: Slots,
@@ -23,18 +23,18 @@ struct Part {
     stored: Slots,
 }
 
-async fn ask(cx: &TaskContext, shard: ShardId, request: &Request) -> Outcome<Part> {
+async fn ask(cx: &TaskContext, shard: ShardId, request: &Request) -> ShardResult<ShardAnswer> {
     let mut request = request.clone();
     if let Request::Run { batch, .. } = &mut request {
         batch.commands.push(Command::Call(slots_query()));
     }
     let mut answers = answers_of(cx.send(shard, request).await?)?;
     let (served, stored) = result_of(&answers).ok_or_else(unknown)?;
-    Ok(Part { answer: answers.swap_remove(0), served, stored })
+    Ok(ShardAnswer { answer: answers.swap_remove(0), served, stored })
 }
 
 /// Waits until no slot is moving.
-async fn await_end_of_move(cx: &TaskContext, end: Time) -> Outcome<()> {
+async fn await_end_of_move(cx: &TaskContext, end: Time) -> ShardResult<()> {
     let find_outcome = |net: &mut Net| {
         if net.is_move_stuck() {
             return Some(Err(unreachable()));
@@ -45,7 +45,7 @@ async fn await_end_of_move(cx: &TaskContext, end: Time) -> Outcome<()> {
 }
 
 /// Counts or flushes in all shards, and again until that has covered each slot exactly once.
-pub async fn count_or_flush(cx: &TaskContext, request: Request, is_flush: bool) -> Outcome {
+pub async fn count_or_flush(cx: &TaskContext, request: Request, is_flush: bool) -> ShardResult {
     let end = cx.deadline();
     let mut has_written = false;
     loop {
@@ -88,7 +88,7 @@ pub async fn count_or_flush(cx: &TaskContext, request: Request, is_flush: bool) 
 }
 
 /// Takes a step of a scan, which stops at a slot that the shard doesn't serve.
-pub async fn scan(cx: &TaskContext, request: Request, cursor: u64) -> Outcome {
+pub async fn scan(cx: &TaskContext, request: Request, cursor: u64) -> ShardResult {
     let step = async |shard| {
         let part = ask(cx, shard, &request).await?;
         let end_slot = part.served.range_of(slot_at(cursor)).ok_or_else(elsewhere)?.end;
@@ -108,7 +108,7 @@ pub async fn scan(cx: &TaskContext, request: Request, cursor: u64) -> Outcome {
 }
 
 /// Takes a step of a scan of this shard alone.
-pub async fn scan_own(cx: &TaskContext, request: Request) -> Outcome {
+pub async fn scan_own(cx: &TaskContext, request: Request) -> ShardResult {
     let part = ask(cx, cx.own(), &request).await?;
     Ok(Reply::Answers(vec![part.answer]))
 }

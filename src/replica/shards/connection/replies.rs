@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Connection, Progress, Scope, Sent};
+use super::{RequestProgress, Scope, Sent, ShardedConnection};
 use crate::replica::group::Ticket;
 use crate::replica::group::requests::cutoff::{Cutoff, asks_for_retry};
 use crate::replica::group::requests::pending::{PendingRequest, TOO_MANY_PENDING};
@@ -16,28 +16,32 @@ use crate::types::hidden::scripts::NO_SCRIPT;
 
 const AFTER_HANG_UP: &str = "an earlier request of this closed connection has failed, not applied";
 
-impl Connection {
+impl ShardedConnection {
     /// Takes the reply to a request that is in flight.
     pub fn on_reply(&mut self, ledger: &mut Ledger, net: &mut Net, number: u64, reply: Reply) {
         self.count_reply(&reply);
         let Some(place) = self.place_of(number) else { return };
         let sent = &mut self.sent[place];
         let shard = sent.shard;
-        let progress = std::mem::replace(&mut sent.progress, Progress::Ended);
-        let Progress::InFlight(pending) = progress else {
+        let progress = std::mem::replace(&mut sent.progress, RequestProgress::Ended);
+        let RequestProgress::InFlight(pending) = progress else {
             unreachable!("the caller has checked that the request is in flight")
         };
         self.in_flight -= 1;
 
         // This node's own router has already waited for a leader.
         if is_elsewhere(&reply) || (is_unserved(&reply) && shard != net.own.id) {
-            sent.progress = Progress::Refused(pending, reply);
+            sent.progress = RequestProgress::Refused(pending, reply);
             self.queue = None;
         } else {
             self.pass_on_reply(ledger, net, shard, &pending, reply);
         }
 
-        while self.sent.pop_front_if(|sent| matches!(sent.progress, Progress::Ended)).is_some() {}
+        while self
+            .sent
+            .pop_front_if(|sent| matches!(sent.progress, RequestProgress::Ended))
+            .is_some()
+        {}
         if self.in_flight == 0 {
             self.repeat_refused(ledger, net);
         }
@@ -111,7 +115,7 @@ impl Connection {
         // The targets for which a later request has ended. An earlier one must not run after that.
         let mut overtaken = BTreeSet::new();
         while let Some(Sent { shard, target, progress, .. }) = self.sent.pop_back() {
-            let Progress::Refused(mut pending, refusal) = progress else {
+            let RequestProgress::Refused(mut pending, refusal) = progress else {
                 overtaken.insert(target);
                 continue;
             };

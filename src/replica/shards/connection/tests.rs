@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::raft::Time;
 use crate::replica::group::Input;
 use crate::request::shards::{Map, Move, Shard, ShardState, Slots};
@@ -14,12 +14,12 @@ fn ticket(number: u64) -> Ticket {
 }
 
 fn request(number: u64) -> PendingRequest {
-    PendingRequest::new(ticket(number), Request::OpenSession, Claim::default(), Time::MAX)
+    PendingRequest::new(ticket(number), Request::OpenSession, AuthContext::default(), Time::MAX)
 }
 
 /// Returns a connection of a node that is in no shard yet, with this many requests in flight.
-fn with_requests(count: u64) -> (Connection, Ledger, Rc<RefCell<Net>>) {
-    let mut connection = Connection::default();
+fn with_requests(count: u64) -> (ShardedConnection, Ledger, Rc<RefCell<Net>>) {
+    let mut connection = ShardedConnection::default();
     let mut ledger = Ledger::default();
     let mut net = Net::default();
     net.own.is_sharded = true;
@@ -51,7 +51,7 @@ fn waiting_requests_go_on_only_when_the_client_has_taken_a_large_reply() {
 fn a_paused_shard_is_resumed_by_the_client_or_by_a_refusal_before_it() {
     for is_refused in [false, true] {
         let (mut connection, mut ledger, net) = with_requests(2);
-        connection.queue = Some(Queue::Slots { moved_at: 0 });
+        connection.queue = Some(RequestClass::Slots { moved_at: 0 });
         assert!(connection.on_paused(&mut ledger, 1));
         connection.start_waiting_requests(&mut ledger, &net, None);
         assert!(ledger.paused == [ticket(1)] && net.borrow().local.is_empty());
@@ -81,7 +81,7 @@ fn the_writes_behind_a_failed_task_are_refused_for_every_shard() {
 
     let shard = net.borrow().own.id;
     let step = connection.send(&ledger, &mut net.borrow_mut(), second, shard, Target::Slot(0));
-    assert!(matches!(step, Step::Fails(_, Reply::Error(ErrorKind::Busy, _))));
+    assert!(matches!(step, NextRequest::Fails(_, Reply::Error(ErrorKind::Busy, _))));
 }
 
 #[test]
@@ -96,12 +96,12 @@ fn the_writes_behind_one_that_has_timed_out_in_a_moving_slot_are_refused() {
     let write = connection.waiting.pop_front().unwrap();
     let shard = net.own.id;
     let step = connection.send(&ledger, net, write, shard, Target::Slot(0));
-    assert!(matches!(step, Step::Fails(_, Reply::Error(ErrorKind::Busy, _))));
+    assert!(matches!(step, NextRequest::Fails(_, Reply::Error(ErrorKind::Busy, _))));
 }
 
 fn write(number: u64) -> PendingRequest {
     let request = Request::run(Command::set(Key::new("k"), "v"));
-    PendingRequest::new(ticket(number), request, Claim::default(), Time::MAX)
+    PendingRequest::new(ticket(number), request, AuthContext::default(), Time::MAX)
 }
 
 #[test]
@@ -115,10 +115,10 @@ fn a_failure_stops_the_writes_for_other_shards_only_if_the_client_has_hung_up() 
         connection.on_reply(&mut ledger, net, 0, Reply::Error(kind, "failed".to_owned()));
 
         let step = connection.send(&ledger, net, write(1), OTHER_SHARD, Target::Slot(0));
-        assert!(matches!(step, Step::Delayed(..)), "it only waits for a tunnel");
+        assert!(matches!(step, NextRequest::Delayed(..)), "it only waits for a tunnel");
         connection.has_hung_up = true;
         let step = connection.send(&ledger, net, write(1), OTHER_SHARD, Target::Slot(0));
-        assert!(matches!(step, Step::Fails(..)), "{kind:?}");
+        assert!(matches!(step, NextRequest::Fails(..)), "{kind:?}");
     }
 }
 
@@ -177,7 +177,7 @@ fn requests_for_slots_that_move_from_or_to_a_shard_that_is_down_fail_at_once() {
     for (source, target, fails) in [(3, 1, true), (1, 3, true), (1, 2, false)] {
         for request in commands.clone().map(Request::run) {
             let net = with_move(source, target);
-            let mut connection = Connection::default();
+            let mut connection = ShardedConnection::default();
             let mut ledger = Ledger::default();
             let pending = PendingRequest { request: request.clone(), ..write(0) };
             connection.add(&mut ledger, &mut net.borrow_mut(), pending);

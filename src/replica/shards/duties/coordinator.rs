@@ -20,7 +20,7 @@ use std::time::Duration;
 use super::reachability;
 use super::reports::{INTERVAL, Reports};
 use crate::raft::Time;
-use crate::replica::shards::errors::{Outcome, refused, unreachable};
+use crate::replica::shards::errors::{ShardResult, refused, unreachable};
 use crate::replica::shards::net::Net;
 use crate::replica::shards::task::TaskContext;
 use crate::request::Reply;
@@ -33,7 +33,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(16);
 
 /// A move that would bring the slots closer to their balance.
 #[derive(Debug, Clone, Copy)]
-struct Candidate<'a> {
+struct CandidateMove<'a> {
     source: &'a Shard,
     target: &'a Shard,
     /// The most slots that it may have.
@@ -135,7 +135,7 @@ impl Coordinator<'_> {
 
     fn warn_and_back_off(
         &mut self,
-        Candidate { source, target, .. }: Candidate<'_>,
+        CandidateMove { source, target, .. }: CandidateMove<'_>,
         error: &Reply,
     ) {
         let reason = if let Reply::Error(_, reason) = error { reason } else { "no reply" };
@@ -148,7 +148,7 @@ impl Coordinator<'_> {
     }
 
     /// Opens a move, and decides it for the target. After an error, [`updated`] aborts it.
-    async fn move_slots(&self, candidate: Candidate<'_>) -> Outcome<()> {
+    async fn move_slots(&self, candidate: CandidateMove<'_>) -> ShardResult<()> {
         let cx = self.cx;
         let source = candidate.source.id;
         let target = candidate.target.id;
@@ -183,7 +183,7 @@ impl Coordinator<'_> {
         commit(cx, map).await
     }
 
-    async fn await_revision(&self, shards: [ShardId; 2], revision: u64) -> Outcome<()> {
+    async fn await_revision(&self, shards: [ShardId; 2], revision: u64) -> ShardResult<()> {
         let both_have = |_: &mut Net| {
             shards.iter().all(|&shard| self.reports.has(shard, revision)).then_some(())
         };
@@ -201,7 +201,7 @@ fn is_held(net: &Net) -> bool {
 }
 
 /// Makes a changed copy of a map its next revision.
-async fn commit(cx: &TaskContext, map: Map) -> Outcome<()> {
+async fn commit(cx: &TaskContext, map: Map) -> ShardResult<()> {
     let replaces = map.revision;
     cx.order(map.first(), Change::Map(replaces, Map { revision: replaces + 1, ..map })).await
 }
@@ -253,7 +253,7 @@ fn update_shard(shard: &mut Shard, report: &Report, old: &Map, is_spread: bool) 
 }
 
 /// Lists the possible moves between shards that answer.
-fn candidates<'a>(map: &'a Map, reports: &Reports) -> Vec<Candidate<'a>> {
+fn candidates<'a>(map: &'a Map, reports: &Reports) -> Vec<CandidateMove<'a>> {
     if map.moving.is_some() {
         return Vec::new();
     }
@@ -263,7 +263,7 @@ fn candidates<'a>(map: &'a Map, reports: &Reports) -> Vec<Candidate<'a>> {
     for (source, excess) in answering.clone().filter(|&(_, excess)| excess > 0) {
         for (target, lack) in answering.clone().filter(|&(_, excess)| excess < 0) {
             let count = excess.unsigned_abs().min(lack.unsigned_abs());
-            candidates.push(Candidate { source, target, count });
+            candidates.push(CandidateMove { source, target, count });
         }
     }
     candidates

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use super::net::Net;
 use super::orders::{self, facts};
 use super::task::{Principal, Task, TaskContext, poll};
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::replica::group::{Group, Ticket};
 use crate::request::shards::{Order, ShardId, ShardState, Stage};
 use crate::util::format::Feature;
@@ -86,7 +86,7 @@ impl Duties {
             shared: Rc::clone(net),
             connection_id,
             principal: Principal::Node,
-            claim: Claim::OF_NODE,
+            claim: AuthContext::OF_NODE,
             deadline: None,
         };
         self.tasks.insert(connection_id, (duty, Box::pin(async move { work(&cx).await })));

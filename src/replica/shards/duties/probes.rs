@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::raft::{NodeId, Time};
 use crate::replica::group::Group;
-use crate::replica::shards::errors::Outcome;
+use crate::replica::shards::errors::ShardResult;
 use crate::replica::shards::health::Members;
 use crate::replica::shards::net::Net;
 use crate::replica::shards::task::TaskContext;
@@ -31,7 +31,12 @@ pub async fn probe(cx: &TaskContext, shard: ShardId) {
 }
 
 /// Stores the result of a probe, and wakes the waiting connections if it is news.
-fn store_result(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<(Survey, Members)>) {
+fn store_result(
+    net: &mut Net,
+    shard: ShardId,
+    begun_at: Time,
+    result: ShardResult<(Survey, Members)>,
+) {
     let probes = net.probes.entry(shard).or_default();
     let was_down = probes.is_down();
     let is_first = probes.survey.is_none();
@@ -54,7 +59,7 @@ fn store_result(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<(
 
 /// Probes a shard once, with the newest kind of order that it understands. Returns its answer, the
 /// *survey*, and as much about its members as that kind of order tells.
-async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<(Survey, Members)> {
+async fn ask(cx: &TaskContext, shard: ShardId) -> ShardResult<(Survey, Members)> {
     let order = Order::Survey(cx.own());
     cx.reach(shard, &order.clone().into(), cx.deadline()).await?;
 

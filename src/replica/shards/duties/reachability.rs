@@ -4,7 +4,7 @@
 //! requests on to every shard, and a move needs a tunnel from its source to its target. So each shard
 //! is asked what its own probes have found.
 
-use crate::replica::shards::errors::{Outcome, refused};
+use crate::replica::shards::errors::{ShardResult, refused};
 use crate::replica::shards::task::TaskContext;
 use crate::request::shards::{Order, Overview, Shard, ShardId};
 use crate::util::format::Feature;
@@ -13,7 +13,7 @@ use crate::util::format::Feature;
 ///
 /// It returns false while some probes have no result. It doesn't wait for them, because they may need
 /// a corrected address that the coordinator has yet to put into the map.
-pub async fn check(cx: &TaskContext, new: &Shard) -> Outcome<bool> {
+pub async fn check(cx: &TaskContext, new: &Shard) -> ShardResult<bool> {
     // In an older format, nodes may run a version that doesn't probe.
     let format = cx.look(|group| group.fsm().format()).await;
     if !format.has(Feature::ShardProbes) {
@@ -36,7 +36,7 @@ pub async fn check(cx: &TaskContext, new: &Shard) -> Outcome<bool> {
 }
 
 /// Whether a node of one shard reaches another shard; `None` while that isn't known.
-async fn reaches(cx: &TaskContext, from: ShardId, to: ShardId) -> Outcome<Option<bool>> {
+async fn reaches(cx: &TaskContext, from: ShardId, to: ShardId) -> ShardResult<Option<bool>> {
     let Some(format) = cx.net().reported_format(from) else { return Ok(None) };
     // A node of version 0.3 would close the tunnel at the question.
     if !format.has(Feature::ShardProbes) {

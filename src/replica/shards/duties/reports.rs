@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::replica::group::Group;
 use crate::replica::shards::compound::common::copy_notifications;
-use crate::replica::shards::errors::Outcome;
+use crate::replica::shards::errors::ShardResult;
 use crate::replica::shards::net::Net;
 use crate::replica::shards::orders::facts;
 use crate::replica::shards::task::TaskContext;
@@ -77,7 +77,7 @@ impl Reports {
         cx: &TaskContext,
         shard: ShardId,
         equivalent: &mut Option<CommonHashes>,
-    ) -> Outcome<()> {
+    ) -> ShardResult<()> {
         let report: Report = cx.order(shard, Order::Report).await?;
         let mut revision = report.standing.as_ref().map_or(0, |own| own.map.revision);
 
@@ -124,7 +124,7 @@ impl Reports {
 ///
 /// A shard with keys keeps its secret, and an empty cluster that has replaced the first shard has
 /// another one. Without the returned hashes, each report would cause another copy.
-async fn copy_common(cx: &TaskContext, shard: ShardId) -> Outcome<Option<CommonHashes>> {
+async fn copy_common(cx: &TaskContext, shard: ShardId) -> ShardResult<Option<CommonHashes>> {
     let read = |group: &Group| {
         let fsm = group.fsm();
         (facts::common(group), fsm.common_hash(), fsm.applied())

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::replica::group::requests::cutoff::asks_for_retry;
-use crate::replica::shards::errors::Outcome;
+use crate::replica::shards::errors::ShardResult;
 use crate::replica::shards::net::Net;
 use crate::replica::shards::task::{TaskContext, answers_of, run_call};
 use crate::request::Call;
@@ -45,7 +45,7 @@ fn store_renewal(
     shard: ShardId,
     opened: u64,
     asked: &[u64],
-    result: &Outcome<Vec<SealedTable>>,
+    result: &ShardResult<Vec<SealedTable>>,
 ) {
     let now = net.now;
     let Some(link) = net.link_mut(shard) else { return };
@@ -67,7 +67,7 @@ pub async fn relay(cx: &TaskContext) {
     }
 }
 
-async fn try_to_relay(cx: &TaskContext) -> Outcome<()> {
+async fn try_to_relay(cx: &TaskContext) -> ShardResult<()> {
     let outbox = cx.look(|group| group.fsm().hidden_rows(OUTBOX)).await;
     let messages = outbox.in_section(MESSAGES).take(RELAYED_AT_ONCE);
     let Some(first_number) = messages.clone().next().map(|row| row.name.number) else {

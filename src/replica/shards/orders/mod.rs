@@ -10,7 +10,7 @@ mod slots;
 
 use std::time::Duration;
 
-use super::errors::{Outcome, unreachable};
+use super::errors::{ShardResult, unreachable};
 use super::health::Members;
 use super::task::TaskContext;
 use crate::raft::NodeId;
@@ -26,7 +26,7 @@ use crate::types::hidden::outbox::{OUTBOX, waiting_in};
 const OUTBOX_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Executes an order that isn't a change.
-pub async fn execute(cx: &TaskContext, order: Order) -> Outcome {
+pub async fn execute(cx: &TaskContext, order: Order) -> ShardResult {
     // Most orders first wait for a read index, so that their answers are current. These don't:
     // reports on health must work without a leader, and many probes must cost the shard nothing.
     let is_survey = matches!(
@@ -78,7 +78,7 @@ pub async fn execute(cx: &TaskContext, order: Order) -> Outcome {
     })
 }
 
-async fn survey(cx: &TaskContext, asker: ShardId) -> Outcome<Survey> {
+async fn survey(cx: &TaskContext, asker: ShardId) -> ShardResult<Survey> {
     if !cx.net().own.has_leader {
         return Err(unreachable());
     }
@@ -134,7 +134,7 @@ async fn overview_with_replicas(cx: &TaskContext) -> (Overview, Vec<Vitals>) {
 }
 
 /// Waits until the messages that are in the outbox now have left it.
-async fn await_relay(cx: &TaskContext) -> Outcome<()> {
+async fn await_relay(cx: &TaskContext) -> ShardResult<()> {
     let waiting = |group: &Group| waiting_in(&group.fsm().hidden_rows(OUTBOX));
     let end = cx.deadline();
     let next_number = cx.look(waiting).await.end;
@@ -149,7 +149,7 @@ async fn await_relay(cx: &TaskContext) -> Outcome<()> {
 
 /// Begins, renews or ends the hold of a backup. After the reply, each shard has the slots that it
 /// will keep for as long as the hold lasts.
-async fn hold(cx: &TaskContext, holder: u64, is_on: bool) -> Outcome<()> {
+async fn hold(cx: &TaskContext, holder: u64, is_on: bool) -> ShardResult<()> {
     if !cx.net().own.is_sharded || !cx.net().is_listed() {
         return Ok(());
     }
@@ -167,7 +167,11 @@ async fn hold(cx: &TaskContext, holder: u64, is_on: bool) -> Outcome<()> {
     Ok(())
 }
 
-async fn await_map(cx: &TaskContext, shard: ShardId, fits: impl Fn(&Map) -> bool) -> Outcome<Map> {
+async fn await_map(
+    cx: &TaskContext,
+    shard: ShardId,
+    fits: impl Fn(&Map) -> bool,
+) -> ShardResult<Map> {
     loop {
         let report: Report = cx.order(shard, Order::Report).await?;
         let map = report.standing.unwrap_or_default().map;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::fsm::sharding::moves::Departure;
 use crate::replica::group::Group;
-use crate::replica::shards::errors::{Outcome, refused};
+use crate::replica::shards::errors::{ShardResult, refused};
 use crate::replica::shards::task::{TaskContext, run_call};
 use crate::request::Value;
 use crate::request::shards::{Change, MAX_SLOT_BYTES, Move, Slots, Stage};
@@ -26,7 +26,7 @@ const FENCED: &str =
     "the source shard was rolled back to an old copy: run `cachecli shards relink`";
 
 /// Chooses at most `count` slots, from the highest one downwards. Returns them with their size.
-pub fn pick(group: &Group, count: u32) -> Outcome<(Slots, u64)> {
+pub fn pick(group: &Group, count: u32) -> ShardResult<(Slots, u64)> {
     let fsm = group.fsm();
     let own = fsm.shard_state().ok_or_else(|| refused("this cluster is not a shard"))?;
     if fsm.is_importing() {
@@ -61,7 +61,7 @@ pub fn pick(group: &Group, count: u32) -> Outcome<(Slots, u64)> {
 }
 
 /// The open move with this id. A node that is loading a snapshot has none.
-fn open_move(group: &Group, id: u64) -> Outcome<Move> {
+fn open_move(group: &Group, id: u64) -> ShardResult<Move> {
     let not_open = || refused("the move isn't open at its source");
     let own = group.fsm().shard_state().filter(|_| group.serves()).ok_or_else(not_open)?;
     let open = own.map.open_move().filter(|open| open.id == id).ok_or_else(not_open)?;
@@ -77,7 +77,7 @@ fn open_move(group: &Group, id: u64) -> Outcome<Move> {
 
 /// Writes the slots of a move, which have this size, to the log of its target. Any failure ends the
 /// move permanently.
-pub async fn copy(cx: &TaskContext, id: u64, bytes: u64) -> Outcome<()> {
+pub async fn copy(cx: &TaskContext, id: u64, bytes: u64) -> ShardResult<()> {
     let target = cx.look(move |group| open_move(group, id)).await?.target;
 
     // A shard gets the stored scripts with its first slots. Later ones reach all shards as they arrive.
@@ -93,7 +93,7 @@ pub async fn copy(cx: &TaskContext, id: u64, bytes: u64) -> Outcome<()> {
         let encode_next = move |group: &Group| {
             let open = open_move(group, id)?;
             let piece = departure.next_piece(group.fsm(), &open.slots);
-            Outcome::Ok((piece, departure))
+            ShardResult::Ok((piece, departure))
         };
         let (piece, advanced) = cx.look(encode_next).await?;
         let Some(records) = piece else { break };
@@ -112,7 +112,7 @@ pub fn count_keys(group: &Group, slot: usize) -> u64 {
 }
 
 /// Returns the names of at most `count` keys that this shard stores in a slot.
-pub async fn list_keys(cx: &TaskContext, slot: usize, count: u64) -> Outcome<Vec<Value>> {
+pub async fn list_keys(cx: &TaskContext, slot: usize, count: u64) -> ShardResult<Vec<Value>> {
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let mut names = Vec::new();
     let mut name_bytes = 0;

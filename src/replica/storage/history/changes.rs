@@ -25,7 +25,7 @@ const SCRIPT: &str = "script";
 /// The name of a write that stores functions.
 const LOAD: &str = "function|load";
 
-/// Returns the name that [`Change::is_called`] needs for a command's name in lower case, if that is
+/// Returns the name that [`LoggedWrite::is_called`] needs for a command's name in lower case, if that is
 /// another one, or if it stands for more than a command.
 pub fn stored_name(typed: &str) -> Option<&'static str> {
     let has = |&&(stored, others): &&(&str, &str)| {
@@ -36,7 +36,7 @@ pub fn stored_name(typed: &str) -> Option<&'static str> {
 
 /// A write in an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
+pub struct LoggedWrite {
     /// The name of its command, in lower case. That of a subcommand has a `|`.
     pub command: &'static str,
     /// The database that it changes, if that is one.
@@ -49,7 +49,7 @@ pub struct Change {
     pub is_scripted: bool,
 }
 
-impl Change {
+impl LoggedWrite {
     fn without_keys(command: &'static str) -> Self {
         Self { command, db: None, keys: Vec::new(), clears: false, is_scripted: false }
     }
@@ -64,13 +64,13 @@ impl Change {
 }
 
 /// The writes in an action. The entries that nodes make for themselves have none.
-pub fn changes_of(action: &Action) -> Vec<Change> {
+pub fn changes_of(action: &Action) -> Vec<LoggedWrite> {
     let (batch, is_scripted) = match action {
         Action::Run { batch, .. } => (batch, false),
         Action::Scripted { batch, .. } => (batch, true),
-        Action::Secure { .. } => return vec![Change::without_keys("acl")],
-        Action::Configure(_) => return vec![Change::without_keys("config")],
-        Action::Shard(_) => return vec![Change::without_keys("shards")],
+        Action::Secure { .. } => return vec![LoggedWrite::without_keys("acl")],
+        Action::Configure(_) => return vec![LoggedWrite::without_keys("config")],
+        Action::Shard(_) => return vec![LoggedWrite::without_keys("shards")],
         Action::Tick
         | Action::OpenSession(_)
         | Action::SetWallOffset(_)
@@ -84,14 +84,16 @@ pub fn changes_of(action: &Action) -> Vec<Change> {
 
     let steps = batch.commands.iter().flat_map(Command::steps);
     // Loading a library runs its Lua, but is no write of a script.
-    let mark =
-        |change: Change| Change { is_scripted: is_scripted && change.command != LOAD, ..change };
+    let mark = |change: LoggedWrite| LoggedWrite {
+        is_scripted: is_scripted && change.command != LOAD,
+        ..change
+    };
     steps.filter_map(change_of).map(mark).collect()
 }
 
 /// Describes a command without nested ones. Returns `None` for a read, and for a call that nodes make
 /// for themselves. The caller sets `is_scripted`.
-fn change_of(step: &Command) -> Option<Change> {
+fn change_of(step: &Command) -> Option<LoggedWrite> {
     if !step.is_write() {
         return None;
     }
@@ -126,5 +128,5 @@ fn change_of(step: &Command) -> Option<Change> {
 
     let db = keys.first().map(|key| key.db).or(step.database());
     let clears = matches!(step, Command::Clear { .. });
-    Some(Change { command, db, keys, clears, is_scripted: false })
+    Some(LoggedWrite { command, db, keys, clears, is_scripted: false })
 }

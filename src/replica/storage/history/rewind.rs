@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use super::changes::{Change, changes_of};
+use super::changes::{LoggedWrite, changes_of};
 use super::{History, Replay, Snapshot, explain, is_bundle, proposal_of};
 use crate::fsm::Action;
 use crate::raft::{Entry, EntryId, Index, Payload};
@@ -141,7 +141,7 @@ impl<F: DiskFile> History<F> {
 
     /// The writes that follow a state, and that a rewind can only leave out together. There are none
     /// if the log lacks their entry.
-    pub(crate) fn writes_after(&self, target: &Target) -> Result<Vec<Change>, RewindError> {
+    pub(crate) fn writes_after(&self, target: &Target) -> Result<Vec<LoggedWrite>, RewindError> {
         let Some(entry) = self.entry_at(target.last.next())? else { return Ok(Vec::new()) };
         let is_bundle = is_bundle(&entry);
         let writes =

@@ -1,7 +1,7 @@
 //! Reads the settings that restrict clients: `rename-command`, `user` and `aclfile`.
 
-use super::directive::{Directive, Directives, Origin};
-use super::files::{Reader, cannot_read};
+use super::directive::{Directive, DirectiveOrigin, Directives};
+use super::files::{DirectiveReader, cannot_read};
 use crate::acl::DisabledCommands;
 use crate::commands::is_name_in_redis;
 use crate::request::security::{DEFAULT_USER, Password, PasswordHash, Rule};
@@ -43,7 +43,7 @@ pub fn check_users(directives: &Directives, password: Option<&Password>) -> Resu
 
     let Some(directive) = directives.get("aclfile") else { return Ok(()) };
     let Some(file) = directives.file("aclfile")? else { return Ok(()) };
-    let content = Reader::default().load(&file);
+    let content = DirectiveReader::default().load(&file);
     let content = content.map_err(|error| directive.explain(cannot_read(&file, &error)))?;
 
     for (line, number) in content.split(|&byte| byte == b'\n').zip(1..) {
@@ -52,7 +52,7 @@ pub fn check_users(directives: &Directives, password: Option<&Password>) -> Resu
             continue;
         }
 
-        let user = Directive::parse(line, Origin::Line { file: file.clone(), number });
+        let user = Directive::parse(line, DirectiveOrigin::Line { file: file.clone(), number });
         if !user.is_some_and(|user| user.setting == "user" && changes_nothing(&user, password)) {
             return Err(directive.explain(USERS));
         }

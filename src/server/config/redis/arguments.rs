@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Arg, Command};
 
-use super::directive::{Directive, Origin, SECRETS, shown};
+use super::directive::{Directive, DirectiveOrigin, SECRETS, shown};
 use super::table;
 
 /// The names under which the program starts like Redis.
@@ -108,7 +108,7 @@ impl Arguments {
             all.appended.push(Directive {
                 setting: "include".into(),
                 values,
-                origin: Origin::Flag,
+                origin: DirectiveOrigin::Flag,
             });
         }
         all.appended.extend(further.directives);
@@ -177,13 +177,14 @@ fn redis_flag(args: &[OsString]) -> Result<Option<(Directive, usize)>, String> {
         return Ok(None);
     }
 
-    let mut directive = Directive { setting: name, values: Vec::new(), origin: Origin::Flag };
+    let mut directive =
+        Directive { setting: name, values: Vec::new(), origin: DirectiveOrigin::Flag };
     if let Some(value) = rest.strip_prefix(b"=") {
         directive.values.push(value.to_vec());
     } else if !rest.is_empty() {
         // Compose files often have a name and its values in one argument.
         let without_dashes = &args[0].as_encoded_bytes()["--".len()..];
-        let parsed = Directive::parse(without_dashes, Origin::Flag);
+        let parsed = Directive::parse(without_dashes, DirectiveOrigin::Flag);
         directive = parsed.ok_or_else(|| directive.explain("the quotes are unbalanced"))?;
     }
 

@@ -32,7 +32,7 @@ pub fn shown(text: impl Display) -> String {
 
 /// The place of a directive.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Origin {
+pub enum DirectiveOrigin {
     /// A line of a file. The first one has the number 1.
     Line { file: PathBuf, number: usize },
     /// The command line.
@@ -46,10 +46,10 @@ pub struct Directive {
     /// The name of the setting, in lower case.
     pub setting: String,
     pub values: Vec<Vec<u8>>,
-    pub origin: Origin,
+    pub origin: DirectiveOrigin,
 }
 
-impl Origin {
+impl DirectiveOrigin {
     /// Makes a message about this place, without the name of a setting.
     pub fn explain(&self, reason: impl Display) -> String {
         match self {
@@ -71,7 +71,7 @@ impl Display for Directive {
 impl Directive {
     /// Splits a text into a name and its values, with the quotes and escapes of Redis. Returns `None`
     /// if it has no name, or unbalanced quotes.
-    pub fn parse(text: &[u8], origin: Origin) -> Option<Self> {
+    pub fn parse(text: &[u8], origin: DirectiveOrigin) -> Option<Self> {
         let args = split_args(text).ok()?;
         let mut words = args.from(0);
         let setting = String::from_utf8_lossy(words.next()?).to_ascii_lowercase();
@@ -80,7 +80,7 @@ impl Directive {
     }
 
     pub fn is_flag(&self) -> bool {
-        self.origin == Origin::Flag
+        self.origin == DirectiveOrigin::Flag
     }
 
     /// Makes a message about this directive.

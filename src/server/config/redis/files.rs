@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
-use super::directive::{Directive, Directives, Origin, shown};
-use super::wildcards::{Search, is_pattern};
+use super::directive::{Directive, DirectiveOrigin, Directives, shown};
+use super::wildcards::{FileSearch, is_pattern};
 use crate::os;
 
 /// The maximum size of all files together. A stock file has about 120 KiB, nearly all in comments.
@@ -26,23 +26,23 @@ const MAX_FILES: usize = 1024;
 /// Returns the directives in a text. It starts at the maximum depth, so an `include` is refused
 /// before any file is looked up.
 pub fn parse_without_includes(content: &[u8]) -> Result<Directives, String> {
-    let mut reader = Reader { depth: MAX_DEPTH, ..Reader::default() };
+    let mut reader = DirectiveReader { depth: MAX_DEPTH, ..DirectiveReader::default() };
     reader.add_lines(Path::new("redis.conf"), content)?;
     Ok(reader.directives)
 }
 
 /// Collects the directives of files and flags.
 #[derive(Default)]
-pub struct Reader {
+pub struct DirectiveReader {
     pub directives: Directives,
-    search: Search,
+    search: FileSearch,
     read_directives: usize,
     read_bytes: usize,
     read_files: usize,
     depth: usize,
 }
 
-impl Reader {
+impl DirectiveReader {
     /// Adds the directives of a file that the command line names.
     pub fn read(&mut self, file: &Path) -> Result<(), String> {
         let content = self.load(file).map_err(|error| cannot_read(file, &error))?;
@@ -116,7 +116,7 @@ impl Reader {
                 continue;
             }
 
-            let origin = Origin::Line { file: file.to_owned(), number };
+            let origin = DirectiveOrigin::Line { file: file.to_owned(), number };
             if line.len() > MAX_LINE_BYTES {
                 return Err(origin.explain(format!("a line can have {MAX_LINE_BYTES} bytes")));
             }

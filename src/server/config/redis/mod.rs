@@ -57,7 +57,7 @@ use arguments::Arguments;
 use data::FindEarlierStart;
 use directive::{Directive, Directives};
 use extra_flags::EXTRA_FLAGS;
-use files::Reader;
+use files::DirectiveReader;
 #[doc(hidden)]
 pub use isolated::check_isolated;
 use own_flags::Translation;
@@ -136,7 +136,7 @@ fn translate(command: &Command, arguments: &Arguments) -> Result<Flags, clap::Er
 }
 
 fn read_directives(arguments: &Arguments) -> Result<Directives, String> {
-    let mut reader = Reader::default();
+    let mut reader = DirectiveReader::default();
     for file in &arguments.files {
         reader.read(file)?;
     }

@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use super::directive::{Directive, Directives, Origin};
+use super::directive::{Directive, DirectiveOrigin, Directives};
 use super::extra_flags::EXTRA_FLAGS;
 use super::own_flags::Translation;
 use crate::request::security::{MAX_PASSWORD_BYTES, Password};
@@ -38,7 +38,7 @@ impl Overridden {
     /// Returns `None` unless the directive is a line of a file that has a password.
     fn new(directive: Option<&Directive>, variable: &'static str) -> Result<Option<Self>, String> {
         let Some(directive) = directive else { return Ok(None) };
-        let Origin::Line { file, number } = &directive.origin else { return Ok(None) };
+        let DirectiveOrigin::Line { file, number } = &directive.origin else { return Ok(None) };
         let Some(password) = password_in(directive)? else { return Ok(None) };
         Ok(Some(Self { password, file: file.clone(), line_number: *number, variable }))
     }

@@ -19,7 +19,7 @@ pub enum Treatment {
 
 /// Settings with the same treatment.
 #[derive(Debug)]
-pub struct Row {
+pub struct SettingGroup {
     /// Their names, with spaces between them. One that ends with `*` stands for all that begin like
     /// it.
     pub names: &'static str,
@@ -28,12 +28,12 @@ pub struct Row {
     pub text: &'static str,
 }
 
-const fn row(names: &'static str, treatment: Treatment, text: &'static str) -> Row {
-    Row { names, treatment, text }
+const fn row(names: &'static str, treatment: Treatment, text: &'static str) -> SettingGroup {
+    SettingGroup { names, treatment, text }
 }
 
 /// The first row that has a name counts.
-pub const TABLE: &[Row] = &[
+pub const TABLE: &[SettingGroup] = &[
     row("include", Translated, "reads further files; the path may have wildcards"),
     row("bind port", Translated, "`--listen`, and the default of `--peer-listen`"),
     row("protected-mode", Translated, "without a password, all ports are on loopback"),
@@ -244,7 +244,7 @@ pub fn has_name(names: &str, name: &str) -> bool {
 }
 
 /// Finds the row of a setting, whose name is in lower case.
-pub fn find(name: &str) -> Option<&'static Row> {
+pub fn find(name: &str) -> Option<&'static SettingGroup> {
     let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
 
     // A pattern such as `hash-*` must not hide a password whose line was joined to the one before.

@@ -20,11 +20,11 @@ pub fn is_pattern(path: &Path) -> bool {
 
 /// The search for the files of a configuration.
 #[derive(Default)]
-pub struct Search {
+pub struct FileSearch {
     visits: usize,
 }
 
-impl Search {
+impl FileSearch {
     /// Returns the files that match, in the order of their bytes. A relative pattern counts from `dir`,
     /// whose own name is no pattern.
     pub fn expand(&mut self, dir: &Path, pattern: &Path) -> io::Result<Vec<PathBuf>> {

@@ -11,16 +11,16 @@ use crate::acl::{User, Users};
 use crate::protocol::Codec;
 use crate::protocol::resp::find_declaration;
 use crate::server::frontend::client::Client;
-use crate::server::frontend::context::Context;
+use crate::server::frontend::context::ConnectionContext;
 
 /// The users before and after a change.
 #[derive(Clone, Copy)]
-pub struct Change<'a> {
+pub struct UsersUpdate<'a> {
     pub old: &'a Users,
     pub new: &'a Users,
 }
 
-impl<'a> Change<'a> {
+impl<'a> UsersUpdate<'a> {
     /// The user of a client after the change; `None` if it has no valid login then.
     fn user_of(self, client: &Client) -> Option<&'a User> {
         self.new.user_of(client.gate.login.after_change(self.old, self.new)).ok()
@@ -53,7 +53,7 @@ impl<'a> Change<'a> {
     /// A target may belong to another front end than its tracker. Each front end does this for the
     /// whole node, before it adopts the new users. So the first front end that learns of the change
     /// closes the target, before a later invalidation can reach it.
-    pub fn close_targets(self, cx: &mut Context) {
+    pub fn close_targets(self, cx: &mut ConnectionContext) {
         let own_changes = cx.common.logins.changes;
 
         // Each target has a flag that says whether one of its trackers has lost its permission.

@@ -25,8 +25,8 @@ use super::sockets::{Readiness, Socket, is_still_readable, unless_blocked};
 use crate::protocol::Protocol;
 use crate::protocol::node_context::NodeContext;
 use crate::request::tracking::Note;
-use crate::server::frontend::buffers::Usage;
-use crate::server::frontend::context::Context;
+use crate::server::frontend::buffers::BufferUsage;
+use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::pipeline::pipeline::{BUFFER_BYTES, Pipeline};
 
 /// Bytes that are read from one client before the next client is served.
@@ -111,7 +111,7 @@ pub struct Connection {
     /// Bytes of its requests and replies, with those that it shares.
     buffered_bytes: usize,
     /// Its share of the memory that is counted for all connections.
-    usage: Usage,
+    usage: BufferUsage,
     /// Whether its client counts as stalled.
     has_stalled: bool,
     /// Whether the last byte has been read that the client will send, or that is discarded.
@@ -166,7 +166,7 @@ impl Connection {
             awaits_notices: false,
             timer: None,
             buffered_bytes: 0,
-            usage: Usage::default(),
+            usage: BufferUsage::default(),
             has_stalled: false,
             is_input_over: false,
             lingering: None,
@@ -190,7 +190,7 @@ impl Connection {
     }
 
     /// The first half of a round: continues with what had to wait, then reads and decodes.
-    pub fn begin_round(&mut self, cx: &mut Context) -> io::Result<()> {
+    pub fn begin_round(&mut self, cx: &mut ConnectionContext) -> io::Result<()> {
         self.pipeline.is_closing |= cx.common.is_stopping;
         self.is_woken_by_push = false;
         if self.ready.has_failed {
@@ -223,7 +223,7 @@ impl Connection {
 
     /// The second half of a round: writes, and checks the limits. Returns the time at which the
     /// connection needs another round even if nothing happens. Fails if a timeout has expired.
-    pub fn end_round(&mut self, cx: &mut Context) -> io::Result<Option<Instant>> {
+    pub fn end_round(&mut self, cx: &mut ConnectionContext) -> io::Result<Option<Instant>> {
         self.write(cx)?;
 
         // Only a write shows that the socket is still full. A jam lifts the limit on unread replies,
@@ -267,7 +267,7 @@ impl Connection {
     }
 
     /// Ends the connection after its last reply, or lets it linger if the client may still be sending.
-    fn finish(&mut self, cx: &mut Context) -> io::Result<()> {
+    fn finish(&mut self, cx: &mut ConnectionContext) -> io::Result<()> {
         let is_all_written = self.close_tls(cx)?;
         if !is_all_written {
             return Ok(());
@@ -296,7 +296,7 @@ impl Connection {
 
     /// Notes whether the client and the node wait for each other. If that isn't clear yet, returns
     /// when it will be.
-    fn check_jam(&mut self, cx: &mut Context) -> Option<Instant> {
+    fn check_jam(&mut self, cx: &mut ConnectionContext) -> Option<Instant> {
         self.pipeline.is_jammed = false;
         let full_since = self.waits.room?;
         let is_still_sending = self.ready.is_readable && !self.ready.has_hung_up;
@@ -319,7 +319,7 @@ impl Connection {
 
     /// Writes to a socket that was full, to see whether its client reads slowly. Linux reports room
     /// only when a third of its buffer is free, but a write finds less.
-    fn try_full_socket(&mut self, cx: &mut Context) {
+    fn try_full_socket(&mut self, cx: &mut ConnectionContext) {
         if self.waits.room.is_some() {
             self.ready.is_writable = true;
             self.send(cx);
@@ -328,25 +328,25 @@ impl Connection {
 
     /// Handles a failed call on the socket. That ends only the replies.
     #[cold]
-    fn give_up_replies(&mut self, error: &io::Error, cx: &Context) {
+    fn give_up_replies(&mut self, error: &io::Error, cx: &ConnectionContext) {
         log::debug!("lost the socket of {cx}: {error}");
         self.note_readiness(Readiness { has_failed: true, ..Readiness::default() });
         self.pipeline.lose_client(cx);
     }
 
     /// Whether another round would make progress, given a budget.
-    pub fn has_work(&self, cx: &Context) -> bool {
+    pub fn has_work(&self, cx: &ConnectionContext) -> bool {
         (self.ready.is_writable && self.has_unsent())
             || self.pipeline.can_encode(&cx.common.limits)
             || (self.pipeline.has_requests && self.can_decode(cx))
             || (self.ready.is_readable && self.wants_input(cx))
     }
 
-    fn can_decode(&self, cx: &Context) -> bool {
+    fn can_decode(&self, cx: &ConnectionContext) -> bool {
         self.pipeline.has_room(&cx.common.limits) && !cx.is_paused()
     }
 
-    fn wants_input(&self, cx: &Context) -> bool {
+    fn wants_input(&self, cx: &ConnectionContext) -> bool {
         // A client that doesn't read its replies may be waiting to send the rest of its pipeline.
         let is_stuck = || !self.ready.is_writable && self.has_unsent();
         let can_take_more = || self.pipeline.is_closing || self.may_read_ahead(cx);
@@ -359,7 +359,7 @@ impl Connection {
     }
 
     /// Whether there is room for requests that would have to wait.
-    fn may_read_ahead(&self, cx: &Context) -> bool {
+    fn may_read_ahead(&self, cx: &ConnectionContext) -> bool {
         !self.pipeline.is_closing
             && !cx.is_paused()
             && self.pipeline.waiting_bytes() < cx.common.limits.buffers_per_client_bytes()
@@ -370,7 +370,7 @@ impl Connection {
     }
 
     /// Ends the wait of plain lines once the client is silent. Until then, returns when that is.
-    fn look_ahead(&mut self, cx: &mut Context) -> Option<Instant> {
+    fn look_ahead(&mut self, cx: &mut ConnectionContext) -> Option<Instant> {
         if !self.pipeline.is_looking_ahead() {
             return None;
         }
@@ -398,7 +398,7 @@ impl Connection {
     }
 
     /// Ends TLS after the last reply. Returns whether all encrypted bytes are written.
-    fn close_tls(&mut self, cx: &mut Context) -> io::Result<bool> {
+    fn close_tls(&mut self, cx: &mut ConnectionContext) -> io::Result<bool> {
         let Some(tls) = &mut self.tls else { return Ok(true) };
         tls.close()?;
         self.write(cx)?;
@@ -410,7 +410,7 @@ impl Connection {
         Ok(is_all_written)
     }
 
-    fn read(&mut self, cx: &mut Context) -> io::Result<()> {
+    fn read(&mut self, cx: &mut ConnectionContext) -> io::Result<()> {
         let may_have_requests = self.receive(cx)?;
         if may_have_requests {
             self.decode(cx);
@@ -423,7 +423,7 @@ impl Connection {
     /// Otherwise each part of it would wait a whole timeout, or be executed although an earlier
     /// request has failed.
     #[cold]
-    fn read_before_error(&mut self, cx: &mut Context) -> io::Result<()> {
+    fn read_before_error(&mut self, cx: &mut ConnectionContext) -> io::Result<()> {
         // Many such clients together must not reach the limit at which connections are closed.
         let has_memory = cx.buffered_bytes() < cx.common.limits.buffers_total_bytes / 2;
 
@@ -440,7 +440,7 @@ impl Connection {
 
     /// Makes room in the input buffer, and returns the number of bytes that the next read may take.
     #[inline]
-    fn reserve_input(&mut self, cx: &Context) -> usize {
+    fn reserve_input(&mut self, cx: &ConnectionContext) -> usize {
         let input = &mut self.pipeline.input;
         // Waiting requests share the buffer. If each of them had a new one, they would keep far more
         // memory than is counted for them.
@@ -463,7 +463,7 @@ impl Connection {
     }
 
     /// Reads from the socket once. Returns whether there may be new requests to decode.
-    fn receive(&mut self, cx: &mut Context) -> io::Result<bool> {
+    fn receive(&mut self, cx: &mut ConnectionContext) -> io::Result<bool> {
         let room = self.reserve_input(cx);
         let input = &mut self.pipeline.input;
         // The count is `None` if nothing has arrived, and 0 at the end of the input.
@@ -502,7 +502,7 @@ impl Connection {
 
     /// Makes the last `count` bytes of the input ready for decoding, or discards the input.
     #[inline]
-    fn take_received(&mut self, count: usize, cx: &Context) -> io::Result<()> {
+    fn take_received(&mut self, count: usize, cx: &ConnectionContext) -> io::Result<()> {
         if let Some(lingering) = &mut self.lingering {
             self.pipeline.input.clear();
             lingering.discarded_bytes += count;
@@ -538,7 +538,7 @@ impl Connection {
         Ok(())
     }
 
-    fn decode(&mut self, cx: &mut Context) {
+    fn decode(&mut self, cx: &mut ConnectionContext) {
         if !self.pipeline.has_work() || cx.is_paused() || self.awaits_notices {
             return;
         }
@@ -557,7 +557,7 @@ impl Connection {
     }
 
     /// Encodes and writes replies, as far as the socket and the budget allow.
-    fn write(&mut self, cx: &mut Context) -> io::Result<()> {
+    fn write(&mut self, cx: &mut ConnectionContext) -> io::Result<()> {
         if !self.has_unsent() {
             return Ok(());
         }
@@ -581,7 +581,7 @@ impl Connection {
 
     /// Writes to the socket once, if there are bytes that are ready for it.
     #[inline]
-    fn send(&mut self, cx: &mut Context) {
+    fn send(&mut self, cx: &mut ConnectionContext) {
         let output = match &mut self.tls {
             Some(tls) => &mut tls.output,
             None => &mut self.pipeline.output,

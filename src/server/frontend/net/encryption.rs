@@ -21,7 +21,7 @@ use rustls::ServerConnection;
 use super::output::OutputQueue;
 use super::refusal::refusal;
 use crate::replica::peer::JOIN_QUESTION;
-use crate::server::frontend::context::Context;
+use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::pipeline::pipeline::Pipeline;
 use crate::server::frontend::worker::{Job, Priority, Worker};
 use crate::tls::{ClientRefusal, FIRST_BYTE, Session, Tls};
@@ -35,10 +35,10 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 const ONLY_TLS: &str = "this node accepts only TLS: connect with --tls, rediss:// or https://";
 
 /// A session at the worker.
-pub type Step = Job<Progress>;
+pub type HandshakeJob = Job<HandshakeProgress>;
 
 /// The result of one step of a handshake.
-pub struct Progress {
+pub struct HandshakeProgress {
     pub session: Session,
     /// The data that followed the handshake.
     pub data: io::Result<Vec<u8>>,
@@ -63,7 +63,7 @@ impl Acceptor {
     }
 
     /// Gives the worker the next bytes of a handshake. Returns `None` if its queue is full.
-    pub fn submit(&self, id: u64, mut session: Session, received: Vec<u8>) -> Option<Step> {
+    pub fn submit(&self, id: u64, mut session: Session, received: Vec<u8>) -> Option<HandshakeJob> {
         let priority = if session.has_answered_hello() { Priority::Begun } else { Priority::New };
         let tls = Arc::clone(&self.tls);
         self.worker.submit_with(priority, id, move || {
@@ -71,11 +71,11 @@ impl Acceptor {
             let data = session.decrypt(&received, &mut data).map(|()| data);
             let is_complete = !session.is_handshaking();
             let refusal = if is_complete { tls.check_client(&session).err() } else { None };
-            Progress { session, data, refusal }
+            HandshakeProgress { session, data, refusal }
         })
     }
 
-    fn log_refusal(&self, reason: &str, cx: &Context) {
+    fn log_refusal(&self, reason: &str, cx: &ConnectionContext) {
         let mut warned_at = self.warned_at.lock().expect("only one thread takes this lock");
         let mut level = log::Level::Debug;
         if warned_at.is_none_or(|at| at + WARNING_INTERVAL <= cx.now) {
@@ -86,18 +86,18 @@ impl Acceptor {
     }
 }
 
-enum State {
+enum EncryptionState {
     /// No byte has arrived.
     Unknown,
     Open(Session),
-    AtWorker(Step),
+    AtWorker(HandshakeJob),
     Closed,
 }
 
 /// The encryption of one connection.
 pub struct Encryption {
     acceptor: Arc<Acceptor>,
-    state: State,
+    state: EncryptionState,
     /// Bytes that were received for an incomplete handshake.
     handshake_bytes: usize,
     /// Whether the step at the worker is the costly one that answers the client's hello.
@@ -111,7 +111,7 @@ impl Encryption {
         let output = OutputQueue::default();
         Box::new(Self {
             acceptor,
-            state: State::Unknown,
+            state: EncryptionState::Unknown,
             handshake_bytes: 0,
             awaits_answer: false,
             output,
@@ -125,13 +125,15 @@ impl Encryption {
         &mut self,
         pipeline: &mut Pipeline,
         count: usize,
-        cx: &Context,
+        cx: &ConnectionContext,
     ) -> io::Result<bool> {
         let input = &mut pipeline.input;
-        let mut session = match std::mem::replace(&mut self.state, State::Closed) {
-            State::Open(session) => session,
-            State::Unknown if input.starts_with(&[FIRST_BYTE]) => self.acceptor.begin()?,
-            State::Unknown => {
+        let mut session = match std::mem::replace(&mut self.state, EncryptionState::Closed) {
+            EncryptionState::Open(session) => session,
+            EncryptionState::Unknown if input.starts_with(&[FIRST_BYTE]) => {
+                self.acceptor.begin()?
+            }
+            EncryptionState::Unknown => {
                 // A joining node may always ask for the address of the peer port without TLS.
                 if self.acceptor.tls.is_only() && !input.starts_with(JOIN_QUESTION.as_bytes()) {
                     self.acceptor.log_refusal("it doesn't use TLS, but --tls=only is set", cx);
@@ -140,14 +142,16 @@ impl Encryption {
                 }
                 return Ok(false);
             }
-            State::AtWorker(_) | State::Closed => return Err(io::ErrorKind::NotConnected.into()),
+            EncryptionState::AtWorker(_) | EncryptionState::Closed => {
+                return Err(io::ErrorKind::NotConnected.into());
+            }
         };
 
         let received = input[input.len() - count..].to_vec();
         input.truncate(input.len() - count);
         if !session.is_handshaking() {
             let result = session.decrypt(&received, input);
-            self.state = State::Open(session);
+            self.state = EncryptionState::Open(session);
             return result.map(|()| true);
         }
 
@@ -160,15 +164,15 @@ impl Encryption {
             );
             return Err(io::ErrorKind::ResourceBusy.into());
         };
-        self.state = State::AtWorker(job);
+        self.state = EncryptionState::AtWorker(job);
         self.resume(pipeline, cx)?;
         Ok(true)
     }
 
     /// Continues the handshake, if the worker has finished a step of it.
-    pub fn resume(&mut self, pipeline: &mut Pipeline, cx: &Context) -> io::Result<()> {
-        let State::AtWorker(job) = &mut self.state else { return Ok(()) };
-        let Some(Progress { mut session, data, refusal }) = job.take() else {
+    pub fn resume(&mut self, pipeline: &mut Pipeline, cx: &ConnectionContext) -> io::Result<()> {
+        let EncryptionState::AtWorker(job) = &mut self.state else { return Ok(()) };
+        let Some(HandshakeProgress { mut session, data, refusal }) = job.take() else {
             // A client that has given up can't finish its handshake. Closing cancels the step.
             let is_useless = pipeline.has_hung_up && self.awaits_answer;
             return if is_useless { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) };
@@ -189,11 +193,11 @@ impl Encryption {
                 if !session.is_handshaking() {
                     self.handshake_bytes = 0;
                 }
-                self.state = State::Open(session);
+                self.state = EncryptionState::Open(session);
             }
             Err(error) => {
                 self.acceptor.log_refusal(&error.to_string(), cx);
-                self.state = State::Closed;
+                self.state = EncryptionState::Closed;
                 pipeline.is_closing = true;
             }
         }
@@ -202,7 +206,7 @@ impl Encryption {
 
     /// Takes the next piece off the replies, unless the last one is still unsent.
     pub fn encrypt(&mut self, replies: &mut OutputQueue) -> io::Result<()> {
-        let State::Open(session) = &mut self.state else { return Ok(()) };
+        let EncryptionState::Open(session) = &mut self.state else { return Ok(()) };
         if self.output.has_remaining() {
             return Ok(());
         }
@@ -219,14 +223,14 @@ impl Encryption {
 
     /// Queues the notice that no more replies follow, once.
     pub fn close(&mut self) -> io::Result<()> {
-        match std::mem::replace(&mut self.state, State::Closed) {
-            State::Open(session) => session.close(&mut self.output.buffer),
+        match std::mem::replace(&mut self.state, EncryptionState::Closed) {
+            EncryptionState::Open(session) => session.close(&mut self.output.buffer),
             _ => Ok(()),
         }
     }
 
     pub fn is_at_worker(&self) -> bool {
-        matches!(self.state, State::AtWorker(_))
+        matches!(self.state, EncryptionState::AtWorker(_))
     }
 
     pub fn is_handshaking(&self) -> bool {
@@ -234,13 +238,13 @@ impl Encryption {
     }
 
     pub fn has_partial_record(&self) -> bool {
-        matches!(&self.state, State::Open(session) if session.has_partial_record())
+        matches!(&self.state, EncryptionState::Open(session) if session.has_partial_record())
     }
 
     /// Whether the client has announced the end of its input (close_notify). The socket may stay
     /// open.
     pub fn has_client_closed(&self) -> bool {
-        matches!(&self.state, State::Open(session) if session.has_peer_closed())
+        matches!(&self.state, EncryptionState::Open(session) if session.has_peer_closed())
     }
 
     pub fn buffered_bytes(&self) -> usize {

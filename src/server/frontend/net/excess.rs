@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 
-use super::encryption::{Acceptor, Progress, Step};
+use super::encryption::{Acceptor, HandshakeJob, HandshakeProgress};
 use super::refusal::refusal;
 use super::sockets::{Socket, unless_blocked};
 use crate::tls::{FIRST_BYTE, Session};
@@ -74,7 +74,7 @@ struct Excess {
     socket: Box<dyn Socket>,
     accepted_at: Instant,
     session: Option<Session>,
-    step: Option<Step>,
+    step: Option<HandshakeJob>,
 }
 
 impl Excess {
@@ -97,7 +97,9 @@ impl Excess {
         // ones, until a request is decrypted. Without TLS, the first bytes are the request.
         let request = loop {
             if let Some(step) = &mut self.step {
-                let Some(Progress { session, data, .. }) = step.take() else { return Ok(true) };
+                let Some(HandshakeProgress { session, data, .. }) = step.take() else {
+                    return Ok(true);
+                };
                 self.step = None;
                 let session = self.session.insert(session);
                 let mut output = Vec::new();

@@ -20,7 +20,7 @@ pub fn large_value(reply: &Reply) -> Option<&Bytes> {
 }
 
 /// A shared value, or the bytes before one.
-struct Part {
+struct OutputPart {
     bytes: Bytes,
     is_shared: bool,
 }
@@ -29,7 +29,7 @@ struct Part {
 #[derive(Default)]
 pub struct OutputQueue {
     /// The shared values, and the bytes before the last of them. None is empty.
-    parts: VecDeque<Part>,
+    parts: VecDeque<OutputPart>,
     parts_bytes: usize,
     /// The size of the shared values among the parts.
     shared_bytes: usize,
@@ -46,8 +46,8 @@ impl OutputQueue {
         self.parts_bytes += at + value.len();
         self.shared_bytes += value.len();
 
-        let before = Part { bytes: self.buffer.split_to(at).freeze(), is_shared: false };
-        let parts = [before, Part { bytes: value, is_shared: true }];
+        let before = OutputPart { bytes: self.buffer.split_to(at).freeze(), is_shared: false };
+        let parts = [before, OutputPart { bytes: value, is_shared: true }];
         self.parts.extend(parts.into_iter().filter(|part| !part.bytes.is_empty()));
     }
 

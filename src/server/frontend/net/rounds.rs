@@ -13,8 +13,8 @@ use crate::protocol::node_context::NodeContext;
 use crate::replica::group::requests::buffers::LARGE_BYTES;
 use crate::replica::group::{Input, SharedPush, Ticket};
 use crate::request::Reply;
-use crate::server::frontend::context::Context;
-use crate::server::frontend::logins::revocation::Change;
+use crate::server::frontend::context::ConnectionContext;
+use crate::server::frontend::logins::revocation::UsersUpdate;
 use crate::server::frontend::node_state::Shared;
 use crate::server::frontend::pipeline::codecs::port_of;
 use crate::server::frontend::pipeline::replies::SlotReply;
@@ -74,9 +74,9 @@ impl Connections {
 
     /// Ends the logins that are no longer valid. Closes the connections of deleted users, and those
     /// that are no longer permitted to receive their pushes, after their last replies.
-    pub fn set_users(&mut self, users: Arc<Users>, cx: &mut Context) {
+    pub fn set_users(&mut self, users: Arc<Users>, cx: &mut ConnectionContext) {
         let old = Arc::clone(cx.common.logins.users());
-        let change = Change { old: &old, new: &users };
+        let change = UsersUpdate { old: &old, new: &users };
         // These are the connections to which CLIENT TRACKING REDIRECT sends invalidations.
         change.close_targets(cx);
 
@@ -113,7 +113,7 @@ impl Connections {
 
     /// Closes the connections at the cluster port whose clients would keep taking this node for a
     /// replica, after their last replies. They connect again at once, and ask for its role.
-    pub fn end_with_outdated_role(&mut self, cx: &mut Context) {
+    pub fn end_with_outdated_role(&mut self, cx: &mut ConnectionContext) {
         for (&id, connection) in &mut self.open {
             cx.id = id;
             let description = &cx.client().description;
@@ -126,7 +126,7 @@ impl Connections {
         }
     }
 
-    pub fn push(&mut self, push: &SharedPush, cx: &mut Context) {
+    pub fn push(&mut self, push: &SharedPush, cx: &mut ConnectionContext) {
         for &id in push.to.iter() {
             let Some(connection) = self.open.get_mut(&id) else { continue };
             cx.id = id;
@@ -178,13 +178,13 @@ impl Connections {
 
     /// Serves deferred connections while the budget lasts, and then all woken ones. Without a
     /// budget, those only check their limits and are deferred.
-    pub fn serve(&mut self, cx: &mut Context) {
+    pub fn serve(&mut self, cx: &mut ConnectionContext) {
         let mut round: Vec<u64> = cx.common.woken.drain(..).collect();
         round.extend(self.timers.iter().map_while(|&(at, id)| (at <= cx.now).then_some(id)));
         let woken_count = round.len();
 
         let mut served = 0;
-        let mut begin_round = |connection: &mut Connection, cx: &mut Context| {
+        let mut begin_round = |connection: &mut Connection, cx: &mut ConnectionContext| {
             let result = connection.begin_round(cx);
             served += 1;
             if served == CONNECTIONS_PER_ROUND {
@@ -236,7 +236,7 @@ impl Connections {
     /// Closes stalled clients while all buffers together exceed their total, and then pauses the
     /// connection with the largest buffers. Closes it if that lasts, or if the others grow by a
     /// further share meanwhile.
-    fn limit_buffers(&mut self, cx: &mut Context) {
+    fn limit_buffers(&mut self, cx: &mut ConnectionContext) {
         let paused = self.relieve_buffers(cx);
         cx.publish_buffered_bytes();
 
@@ -264,7 +264,7 @@ impl Connections {
     /// is enough. A pause is enough for [`OVERFLOW_TIMEOUT`], while the excess is at most the share
     /// of one client. Returns the connection to pause, and the time at which it will be closed.
     #[inline]
-    fn relieve_buffers(&mut self, cx: &mut Context) -> Option<(u64, Instant)> {
+    fn relieve_buffers(&mut self, cx: &mut ConnectionContext) -> Option<(u64, Instant)> {
         let shared = cx.shared;
         let total = cx.common.limits.buffers_total_bytes;
         let share = cx.common.limits.buffers_per_client_bytes();
@@ -314,8 +314,8 @@ impl Connections {
     fn visit<T>(
         &mut self,
         id: u64,
-        cx: &mut Context,
-        step: impl FnOnce(&mut Connection, &mut Context) -> io::Result<T>,
+        cx: &mut ConnectionContext,
+        step: impl FnOnce(&mut Connection, &mut ConnectionContext) -> io::Result<T>,
     ) -> Option<T> {
         let connection = self.open.get_mut(&id)?;
         cx.id = id;
@@ -342,7 +342,7 @@ impl Connections {
 }
 
 /// All connections of the node, in the order in which they are closed for their memory.
-fn holders_of_memory(cx: &mut Context) -> BinaryHeap<Holder> {
+fn holders_of_memory(cx: &mut ConnectionContext) -> BinaryHeap<Holder> {
     let shared_bytes = cx.shared.shared_parts.bytes_by_connection();
     let mut holders = BinaryHeap::new();
     cx.visit_all(|common| {

@@ -5,12 +5,12 @@ use bytes::Bytes;
 
 use super::pipeline::Pipeline;
 use super::replies::SlotReply;
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::protocol::Protocol;
 use crate::replica::group::{Input, Ticket};
 use crate::request::call::pubsub::changes_of;
 use crate::request::{ErrorKind, Reply, Request};
-use crate::server::frontend::context::Context;
+use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::thread_state::Common;
 use crate::types::Unblock;
 
@@ -25,8 +25,8 @@ impl Pipeline {
         &mut self,
         ticket: Ticket,
         request: Request,
-        claim: Claim,
-        cx: &mut Context,
+        claim: AuthContext,
+        cx: &mut ConnectionContext,
     ) {
         if claim.blocking_call(&request).is_some() {
             self.blocking = Some(ticket.number);
@@ -48,7 +48,7 @@ impl Pipeline {
     }
 
     /// Ends the wait of a client that may be gone, or whose connection has to end.
-    pub fn unblock_if_ending(&self, cx: &mut Context) {
+    pub fn unblock_if_ending(&self, cx: &mut ConnectionContext) {
         // A request over HTTP may ask for the end of the connection after its reply.
         let closes = || self.is_closing && !matches!(self.codec, Some((Protocol::Http, _)));
         if self.blocking.is_some() && (self.has_hung_up || cx.common.is_stopping || closes()) {

@@ -7,7 +7,7 @@ use std::task::{Poll, ready};
 use crate::acl::{Calls, User};
 use crate::commands::state::Port;
 use crate::protocol::binary::{BinaryCodec, CasheCodec};
-use crate::protocol::calls::Caller;
+use crate::protocol::calls::CallCodec;
 use crate::protocol::http::HttpCodec;
 use crate::protocol::node_context::{Judgement, LoginScope, NodeContext};
 use crate::protocol::plain_lines::{PlainLines, ends_in_option, is_word_with_options};
@@ -17,7 +17,7 @@ use crate::protocol::{Codec, Protocol};
 use crate::replica::group::Input;
 use crate::request::security::DEFAULT_USER;
 use crate::request::{Command, ErrorKind, Reply, Request};
-use crate::server::frontend::context::Context;
+use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::reports::monitors::show_batch;
 use crate::util::address::has_password;
 
@@ -37,7 +37,7 @@ fn is_at(local: SocketAddr, bound: &[SocketAddr]) -> bool {
 }
 
 /// The port to which the client has connected.
-pub fn port_of(cx: &mut Context) -> Port {
+pub fn port_of(cx: &mut ConnectionContext) -> Port {
     let local = cx.client().local_address;
     if is_at(local, &cx.common.cluster_addresses) {
         Port::Cluster
@@ -49,12 +49,12 @@ pub fn port_of(cx: &mut Context) -> Port {
 }
 
 /// Creates the codec for a client that speaks this protocol.
-pub fn new_codec(protocol: Protocol, cx: &mut Context) -> Box<dyn Codec + Send> {
+pub fn new_codec(protocol: Protocol, cx: &mut ConnectionContext) -> Box<dyn Codec + Send> {
     let limits = cx.common.limits.of(protocol);
     let local = cx.client().local_address;
     cx.client().description.resp = if protocol == Protocol::Resp { 2 } else { 0 };
     let seed = cx.common.seed.get_or_insert_with(|| cx.host.seed()).wrapping_add(cx.id);
-    let caller = Caller::new(limits, cx.id, seed);
+    let caller = CallCodec::new(limits, cx.id, seed);
 
     match protocol {
         Protocol::Binary if is_at(local, &cx.common.cashe_addresses) => {
@@ -74,7 +74,7 @@ pub fn new_codec(protocol: Protocol, cx: &mut Context) -> Box<dyn Codec + Send> 
 }
 
 /// Creates a codec of HTTP with the node's settings.
-pub fn http_codec(cx: &mut Context) -> HttpCodec {
+pub fn http_codec(cx: &mut ConnectionContext) -> HttpCodec {
     let limits = cx.common.limits.of(Protocol::Http);
     let is_loopback = cx.client().address.ip().to_canonical().is_loopback();
     HttpCodec::of_client(limits, Arc::clone(&cx.common.http), is_loopback)
@@ -86,7 +86,7 @@ pub fn http_codec(cx: &mut Context) -> HttpCodec {
 pub fn authorize_request(
     request: &Request,
     calls: &Calls,
-    cx: &mut Context,
+    cx: &mut ConnectionContext,
 ) -> Poll<Option<Reply>> {
     let check = &|user: &User| user.check_request(calls, request);
     let verdict = match request {
@@ -147,7 +147,7 @@ fn names_password(request: &Request) -> bool {
 
 /// Warns if a permitted request of the text protocol is a SET that was probably meant for Redis.
 /// Returns its refusal if that is almost certain: a lock with NX would be granted to every caller.
-pub fn check_text_set(request: &Request, cx: &mut Context) -> Option<Reply> {
+pub fn check_text_set(request: &Request, cx: &mut ConnectionContext) -> Option<Reply> {
     let Request::Run { batch, .. } = request else { return None };
     let [Command::Set { value, .. }] = &batch.commands[..] else { return None };
     if cx.common.limits.plain_lines != PlainLines::Text {

@@ -6,16 +6,16 @@ use bytes::Bytes;
 
 use super::pipeline::Pipeline;
 use super::replies::SlotReply;
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::replica::group::Ticket;
 use crate::request::Request;
-use crate::server::frontend::context::Context;
+use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::logins::gate::Wait;
 
 /// The last decoded request, if it can't be executed or answered yet.
 pub(super) enum Delayed {
     /// A request that waits for the end of a CLIENT PAUSE.
-    Request(Request, Claim),
+    Request(Request, AuthContext),
     /// A request whose authorisation is pending. It has no slot yet.
     Verdict,
     /// The reply to DEBUG SLEEP, which is sent at this time.
@@ -25,7 +25,7 @@ pub(super) enum Delayed {
 impl Pipeline {
     /// Executes the delayed request or releases the delayed reply, if it is due. If it isn't,
     /// returns when it will be.
-    pub fn release_delayed(&mut self, cx: &mut Context) -> Option<Instant> {
+    pub fn release_delayed(&mut self, cx: &mut ConnectionContext) -> Option<Instant> {
         let until = match self.delayed.as_ref()? {
             Delayed::Verdict => return self.await_verdict(cx),
             Delayed::Request(request, _) => cx.common.pause.holds_until(request, cx.now),
@@ -54,7 +54,7 @@ impl Pipeline {
     }
 
     /// Lets decoding proceed once the gate has stopped waiting. Returns the end of a delay.
-    fn await_verdict(&mut self, cx: &mut Context) -> Option<Instant> {
+    fn await_verdict(&mut self, cx: &mut ConnectionContext) -> Option<Instant> {
         let now = cx.now;
         let gate = &mut cx.client().gate;
         gate.update_wait(now);

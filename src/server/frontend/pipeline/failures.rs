@@ -15,7 +15,7 @@ use crate::request::Reply;
 
 /// The last failure of a connection.
 #[derive(Debug, Default)]
-pub struct Failure {
+pub struct LastFailure {
     /// The number of the request that has failed.
     number: u64,
     /// The bytes that had been read when the error was sent, from the beginning of the next request.
@@ -28,7 +28,7 @@ pub struct Failure {
     is_unsent: bool,
 }
 
-impl Failure {
+impl LastFailure {
     /// Looks at the reply to a request.
     #[inline]
     pub fn note_reply(&mut self, number: u64, reply: &Reply) {

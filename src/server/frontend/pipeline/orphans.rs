@@ -16,12 +16,12 @@ use std::time::Instant;
 use super::delays::Delayed;
 use super::pipeline::Pipeline;
 use crate::replica::group::Input;
-use crate::server::frontend::context::Context;
+use crate::server::frontend::context::ConnectionContext;
 
 impl Pipeline {
     /// Tells the router that a client with requests there may be gone. Its socket fails only after the
     /// first reply, which is too late if that is an error.
-    pub fn report_hang_up(&mut self, cx: &mut Context) {
+    pub fn report_hang_up(&mut self, cx: &mut ConnectionContext) {
         if self.replies.unanswered > 0 && !self.is_hang_up_reported {
             self.is_hang_up_reported = true;
             cx.common.inputs.push(Input::HungUp { connection: cx.id });
@@ -30,7 +30,7 @@ impl Pipeline {
 
     /// Notes that no reply can reach the client any more.
     #[cold]
-    pub fn lose_client(&mut self, cx: &Context) {
+    pub fn lose_client(&mut self, cx: &ConnectionContext) {
         self.gives_up_at.get_or_insert(cx.now + cx.common.request_timeout);
         self.is_closing |= self.failure.holds();
     }
@@ -47,7 +47,7 @@ impl Pipeline {
     }
 
     /// Stops at WAIT or DEBUG SLEEP, which block without the router's waiters.
-    pub fn stop_if_blocked(&mut self, cx: &Context) {
+    pub fn stop_if_blocked(&mut self, cx: &ConnectionContext) {
         let is_paused = matches!(self.delayed, Some(Delayed::Request(..)));
         if is_paused || !self.is_stalled() || !cx.common.blocked.contains(&cx.id) {
             return;

@@ -4,7 +4,7 @@ use bytes::Buf;
 
 use super::pipeline::Pipeline;
 use crate::replica::group::{Input, Ticket};
-use crate::server::frontend::context::Context;
+use crate::server::frontend::context::ConnectionContext;
 
 /// A request that the router has held back, and that has no reply yet. With shards, each of them
 /// may hold back another one.
@@ -28,7 +28,7 @@ impl Pipeline {
     /// Tells the router about each held request before which all replies are encoded, if the output
     /// has room for more.
     #[inline]
-    pub fn resume_if_taken(&mut self, cx: &mut Context) {
+    pub fn resume_if_taken(&mut self, cx: &mut ConnectionContext) {
         if self.pauses.is_empty() {
             return;
         }

@@ -11,10 +11,10 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::codecs::{authorize_request, check_text_set};
 use super::delays::Delayed;
-use super::failures::Failure;
+use super::failures::LastFailure;
 use super::replies::{Label, ReplyQueue, SlotReply, Unforeseen};
 use super::{pauses, read_only_scripts};
-use crate::acl::{Calls, Claim};
+use crate::acl::{AuthContext, Calls};
 use crate::commands::native;
 use crate::protocol::node_context::NodeContext;
 use crate::protocol::plain_lines::LineScanner;
@@ -25,7 +25,7 @@ use crate::replica::group::{ReadPermit, SharedPush, Ticket};
 use crate::request::shards::Slots;
 use crate::request::{Command, Reply, Request, expected, spare};
 use crate::server::frontend::buffers::SHARED_FROM_BYTES;
-use crate::server::frontend::context::{BYTES_PER_COMMAND, Context};
+use crate::server::frontend::context::{BYTES_PER_COMMAND, ConnectionContext};
 use crate::server::frontend::limits::ClientLimits;
 use crate::server::frontend::net::output::{OutputQueue, large_value};
 use crate::server::frontend::thread_state::Common;
@@ -71,7 +71,7 @@ pub struct Pipeline {
     pub(super) delayed: Option<Delayed>,
     pub(super) pauses: Vec<pauses::Pause>,
     /// The last request that timed out, and the requests that were held behind it.
-    pub failure: Failure,
+    pub failure: LastFailure,
     /// The number of the blocking command that the router has.
     pub(super) blocking: Option<u64>,
     /// The request whose authorisation is pending, unless the codec keeps it.
@@ -100,7 +100,7 @@ impl Pipeline {
 
     /// Decodes and handles requests, as far as the limits and the budget allow. Returns whether
     /// there was a complete one.
-    pub fn decode(&mut self, cx: &mut Context) -> bool {
+    pub fn decode(&mut self, cx: &mut ConnectionContext) -> bool {
         if self.has_requests && self.codec.is_none() && !self.is_closing {
             self.recognise(cx);
         }
@@ -162,7 +162,7 @@ impl Pipeline {
 
     /// Ends the subscriptions to the shard channels of the slots that have left this shard.
     #[cold]
-    fn leave_lost_slots(&mut self, cx: &mut Context) {
+    fn leave_lost_slots(&mut self, cx: &mut ConnectionContext) {
         let slots = std::mem::take(&mut self.lost_slots);
         let Some((_, codec)) = &mut self.codec else { return };
         if let Some(request) = codec.leave_slots(&slots, cx) {
@@ -171,7 +171,7 @@ impl Pipeline {
     }
 
     /// Waits for an authorisation, or for the rest of a request.
-    fn wait_for_more(&mut self, cx: &mut Context) {
+    fn wait_for_more(&mut self, cx: &mut ConnectionContext) {
         if cx.client().gate.wait.is_some() {
             self.delayed = Some(Delayed::Verdict);
             return;
@@ -188,7 +188,7 @@ impl Pipeline {
 
     /// Takes one request off the input. Returns `None` if it is incomplete or invalid, or if its
     /// authorisation is pending.
-    fn decode_one(&mut self, cx: &mut Context) -> Option<Decoded> {
+    fn decode_one(&mut self, cx: &mut ConnectionContext) -> Option<Decoded> {
         let (protocol, codec) = self.codec.as_mut()?;
         let before = self.input.len();
         let mut decoded = match self.held.take() {
@@ -237,14 +237,14 @@ impl Pipeline {
 
     /// Ends a connection whose input is invalid. The client gets the error after all replies.
     #[cold]
-    fn close_with_error(&mut self, error: ProtocolError, cx: &Context) {
+    fn close_with_error(&mut self, error: ProtocolError, cx: &ConnectionContext) {
         log::info!("closing the connection of {cx}: {error}");
         self.has_invalid_resp = matches!(error, ProtocolError::Resp(_) | ProtocolError::NoBulk(_));
         self.farewell = Some(error);
         self.is_closing = true;
     }
 
-    fn handle(&mut self, decoded: Decoded, permit: &mut ReadPermit, cx: &mut Context) {
+    fn handle(&mut self, decoded: Decoded, permit: &mut ReadPermit, cx: &mut ConnectionContext) {
         let reply = match decoded {
             Decoded::Request(request) => return self.submit(request, self.label, permit, cx),
             Decoded::NoReply => return,
@@ -273,7 +273,7 @@ impl Pipeline {
         mut request: Request,
         label: Label,
         permit: &mut ReadPermit,
-        cx: &mut Context,
+        cx: &mut ConnectionContext,
     ) {
         match &mut request {
             Request::Run { batch, .. } => cx.spend_commands(batch.work()),
@@ -291,7 +291,7 @@ impl Pipeline {
         let client = cx.client();
         let claim = match &self.codec {
             Some((_, codec)) => codec.claim(client.gate.login),
-            None => Claim::new(client.gate.login, Calls::Implied),
+            None => AuthContext::new(client.gate.login, Calls::Implied),
         };
         if claim.calls.is_watch() {
             // EXEC has to catch up with the writes after this WATCH, even if they arrived together.
@@ -366,7 +366,7 @@ impl Pipeline {
 
     /// Sends messages behind the replies to all decoded requests, but not behind a blocked one. An
     /// invalidation names a reply that it has to precede.
-    pub fn push(&mut self, push: &SharedPush, cx: &Context) {
+    pub fn push(&mut self, push: &SharedPush, cx: &ConnectionContext) {
         let Some((_, codec)) = &self.codec else { return };
         let Some(resp3) = codec.pushes_resp3() else { return };
         if !push.lost_slots.is_empty() {
@@ -403,7 +403,7 @@ impl Pipeline {
     }
 
     /// Encodes the replies that are next, until the output is so large that decoding pauses.
-    pub fn encode(&mut self, cx: &mut Context) {
+    pub fn encode(&mut self, cx: &mut ConnectionContext) {
         if self.replies.is_ready() {
             cx.read_clock();
         }
@@ -414,7 +414,7 @@ impl Pipeline {
     /// ended. If the codec needs a further request to finish a command, as for KEYS, this submits
     /// that follow-up. After the last reply, it encodes the error that ends the connection, if
     /// there is one.
-    fn encode_since_reading(&mut self, cx: &mut Context) {
+    fn encode_since_reading(&mut self, cx: &mut ConnectionContext) {
         // One call encodes only a part, because it doesn't look at the budget.
         let part_end = self.output.remaining() + cx.common.limits.output_pause_bytes;
         let pause_bytes = self.pause_bytes(&cx.common.limits).min(part_end);
@@ -564,7 +564,7 @@ fn encode_reply(
     protocol: Protocol,
     codec: &mut (dyn Codec + Send),
     output: &mut OutputQueue,
-    cx: &mut Context,
+    cx: &mut ConnectionContext,
 ) -> Option<(Label, Request)> {
     // The codec forgets a request when it encodes the reply, so the slow log's copy comes first.
     let is_slow = took.is_some_and(|took| cx.common.latency.is_slow(took));

@@ -8,16 +8,16 @@
 //! At other times the call stays as it is, because a node that lags would make a function fail that
 //! has just lost its flag.
 
-use crate::acl::{Calls, Claim, Users};
+use crate::acl::{AuthContext, Calls, Users};
 use crate::protocol::node_context::NodeContext;
 use crate::request::{Batch, Command, Consistency, Request};
-use crate::server::frontend::context::Context;
+use crate::server::frontend::context::ConnectionContext;
 use crate::util::format::{Feature, Format};
 
 /// Turns the scripts of a request into read-only ones, if they count as reads and nothing else in it
 /// writes.
 #[inline]
-pub(super) fn mark_as_reads(request: &mut Request, claim: &Claim, cx: &Context) {
+pub(super) fn mark_as_reads(request: &mut Request, claim: &AuthContext, cx: &ConnectionContext) {
     let Request::Run { batch, consistency, session: None } = request else { return };
     if !batch.has_script() || batch.only_reads() {
         return;
@@ -31,7 +31,7 @@ pub(super) fn mark_as_reads(request: &mut Request, claim: &Claim, cx: &Context) 
     }
 }
 
-fn as_reads(batch: &Batch, claim: &Claim, cx: &Context) -> Option<Batch> {
+fn as_reads(batch: &Batch, claim: &AuthContext, cx: &ConnectionContext) -> Option<Batch> {
     let sources = cx.host.script_sources();
     let mut reads = batch.clone();
     for command in &mut reads.commands {
@@ -50,10 +50,10 @@ fn as_reads(batch: &Batch, claim: &Claim, cx: &Context) -> Option<Batch> {
     is_read.then_some(reads)
 }
 
-fn is_allowed_at_leader(reads: &Batch, claim: &Claim, users: &Users, format: Format) -> bool {
+fn is_allowed_at_leader(reads: &Batch, claim: &AuthContext, users: &Users, format: Format) -> bool {
     if format.has(Feature::ScriptsAsReads) {
         return claim.check_batch(users, reads).is_ok();
     }
     // A leader of version 0.5 asks for the permission to run the read-only commands themselves.
-    Claim::new(claim.login, Calls::Implied).check_batch(users, reads).is_ok()
+    AuthContext::new(claim.login, Calls::Implied).check_batch(users, reads).is_ok()
 }

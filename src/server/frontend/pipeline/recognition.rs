@@ -10,7 +10,7 @@ use crate::protocol::node_context::NodeContext;
 use crate::protocol::plain_lines::{Finding, LineScanner};
 use crate::protocol::{Protocol, Recognition, recognise};
 use crate::replica::peer::JOIN_QUESTION;
-use crate::server::frontend::context::Context;
+use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::net::refusal::refusal;
 
 /// This many bytes of plain lines at once are probably the beginning of a file.
@@ -25,7 +25,7 @@ const ONLY_A_SENTINEL: &str = "-ERR this port is only a sentinel: use the port o
 impl Pipeline {
     /// Creates the codec for the client's protocol, if enough bytes have arrived to tell. A client
     /// that can't be served gets a refusal instead, and its connection ends.
-    pub(super) fn recognise(&mut self, cx: &mut Context) {
+    pub(super) fn recognise(&mut self, cx: &mut ConnectionContext) {
         // A joining node knows only the client port, and asks there for the address of the peer
         // port.
         if self.input.starts_with(JOIN_QUESTION.as_bytes()) {
@@ -67,7 +67,12 @@ impl Pipeline {
     /// Refuses a client that lacks the demanded certificate. Only HTTP has requests that need none,
     /// so there the codec refuses all others.
     #[cold]
-    fn serve_without_certificate(&mut self, protocol: Protocol, why: String, cx: &mut Context) {
+    fn serve_without_certificate(
+        &mut self,
+        protocol: Protocol,
+        why: String,
+        cx: &mut ConnectionContext,
+    ) {
         if protocol == Protocol::Http && port_of(cx) != Port::Sentinel {
             self.codec = Some((protocol, Box::new(http_codec(cx).without_certificate(why))));
             self.replies = ReplyQueue::new(cx.common.limits.of(protocol).reply_bytes);
@@ -82,7 +87,7 @@ impl Pipeline {
     /// Changes the codec if the plain lines turn out not to be the text protocol's. Returns whether
     /// the next line can be decoded.
     #[cold]
-    pub(super) fn scan_lines(&mut self, cx: &mut Context) -> bool {
+    pub(super) fn scan_lines(&mut self, cx: &mut ConnectionContext) -> bool {
         let Some(scanner) = &mut self.lines else { return true };
         if self.held.is_some() {
             return true;
@@ -121,7 +126,7 @@ impl Pipeline {
 
     /// Gives the waiting lines to the text protocol. If they look like a file, the node warns, but
     /// only once, because clients of the text protocol may send files too.
-    pub fn stop_looking_ahead(&mut self, cx: &mut Context) {
+    pub fn stop_looking_ahead(&mut self, cx: &mut ConnectionContext) {
         if self.input.len() >= FILE_FROM_BYTES && cx.has_login() {
             static WARNING: Once = Once::new();
             WARNING.call_once(|| {

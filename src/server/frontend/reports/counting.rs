@@ -7,11 +7,11 @@ use crate::protocol::node_context::CommandEvent;
 use crate::protocol::slow_log::SlowRequest;
 use crate::protocol::{Decoded, Protocol};
 use crate::request::Request;
-use crate::server::frontend::context::Context;
+use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::node_state::now_s;
 use crate::server::frontend::pipeline::replies::Label;
 
-impl Context<'_> {
+impl ConnectionContext<'_> {
     /// Counts a decoded request, and returns its label.
     pub fn count_request(&mut self, protocol: Protocol, decoded: &Decoded) -> Label {
         let command = self.common.decoded_command.take();

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 
-use crate::acl::Claim;
+use crate::acl::AuthContext;
 use crate::fsm::{self, Action, Fsm, Proposal};
 use crate::replica::group::{Counts, Input, ReadPermit, Ticket};
 use crate::request::{
@@ -243,7 +243,7 @@ impl Host for FakeHost {
         permit: &mut ReadPermit,
         _: u64,
         request: &Request,
-        _: &Claim,
+        _: &AuthContext,
     ) -> Option<Reply> {
         let Request::Run { batch, .. } = request else { return None };
         if batch.is_write() || matches!(permit, ReadPermit::Denied) {

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use crate::raft::{Member, Membership, NodeId};
 use crate::replica::group::KeyRing;
 use crate::replica::lifecycle::decision::{Answer, Failure};
-use crate::replica::peer::{Hello, Intent, JoinState, LinkClass, Stage, Step};
+use crate::replica::peer::{Hello, Intent, JoinStage, JoinState, LinkClass, Step};
 use crate::server::lifecycle::handle::Handle;
 use crate::server::lifecycle::join::{PROBE_TIMEOUT, find_peer_address, first_release_status};
 use crate::server::lifecycle::old_members;
@@ -80,7 +80,7 @@ async fn ask_address(address: String, lifecycle: &Handle, peers: &Peers) -> Answ
 
     // A node that refuses to talk may hold data. So one refusal outweighs the other answers, unless
     // they have already shown a member of a cluster.
-    let is_member = |node: &JoinState| matches!(node.stage, Stage::Joined { .. });
+    let is_member = |node: &JoinState| matches!(node.stage, JoinStage::Joined { .. });
     let refusal = errors.iter().find(|error| error.kind() == io::ErrorKind::PermissionDenied);
     let nodes = match refusal {
         Some(error) if !nodes.iter().any(is_member) => {
@@ -183,7 +183,7 @@ async fn ask_first_release(socket: &str) -> io::Result<JoinState> {
         client_address: socket.to_owned(),
         peer_address: String::new(),
         list: String::new(),
-        stage: Stage::Joined { cluster: status.cluster, has_log, has_leader },
+        stage: JoinStage::Joined { cluster: status.cluster, has_log, has_leader },
     })
 }
 
@@ -219,12 +219,12 @@ pub async fn answer(
     // An older caller can't read the newer stages.
     let mut stage = lifecycle.machine().stage(lifecycle.facts());
     let needed = match stage {
-        Stage::Restored { .. } => Some(Feature::RestoredStage),
-        Stage::ReadReplica => Some(Feature::ReadReplicas),
+        JoinStage::Restored { .. } => Some(Feature::RestoredStage),
+        JoinStage::ReadReplica => Some(Feature::ReadReplicas),
         _ => None,
     };
     if needed.is_some_and(|feature| !hello.sender.program.reads.has(feature)) {
-        stage = Stage::Unwilling;
+        stage = JoinStage::Unwilling;
     }
 
     let own = JoinState {

@@ -47,10 +47,15 @@ const NO_REQUIREPASS: &str = "the member has a requirepass, and the node has no 
                               the same requirepass";
 
 type Exchange = Spake2<Ed25519Group>;
-type Start = fn(&Password, &Identity, &Identity) -> (Exchange, Vec<u8>);
+type StartExchange = fn(&Password, &Identity, &Identity) -> (Exchange, Vec<u8>);
 
 /// Starts SPAKE2 for one connection only, so that it can't be relayed.
-fn start(side: Start, hash: PasswordHash, user: &str, binding: Binding) -> (Exchange, Bytes) {
+fn start(
+    side: StartExchange,
+    hash: PasswordHash,
+    user: &str,
+    binding: Binding,
+) -> (Exchange, Bytes) {
     let user = Identity::new(user.as_bytes());
     let connection = binding.confirm(b"admission");
     let (exchange, share) = side(&Password::new(hash.0), &user, &Identity::new(&connection));

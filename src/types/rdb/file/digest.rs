@@ -9,7 +9,7 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Outcome, Part, Sink, TOO_LARGE};
+use super::{Outcome, Sink, TOO_LARGE, ValuePart};
 use crate::types::stream::Id;
 
 /// The beginning of a HyperLogLog, and the place of its cached count.
@@ -137,20 +137,20 @@ impl Sink for Digester {
         self.has_lost
     }
 
-    fn take(&mut self, part: Part) -> Outcome<()> {
+    fn take(&mut self, part: ValuePart) -> Outcome<()> {
         match part {
-            Part::String(value) => self.string(value),
-            Part::Element(element) => self.element(element),
-            Part::Member(member) => self.member(member),
-            Part::Scored(member, score) => self.scored(member, score),
-            Part::Field { name, value, expiry_ms } => self.field(name, value, expiry_ms),
-            Part::Entry(id, elements) => self.entry(&text(id), elements),
-            Part::Counters(counters) => self.last_id(&text(counters.last)),
-            Part::Group { name, last, .. } => self.group(name, &text(last)),
-            Part::Consumer { name, .. } => self.consumer = name.to_vec(),
-            Part::Pending(_) => {}
-            Part::Owned(id) => self.pending(&self.consumer.clone(), &text(id)),
-            Part::Released(id) => self.pending(b"", &text(id)),
+            ValuePart::String(value) => self.string(value),
+            ValuePart::Element(element) => self.element(element),
+            ValuePart::Member(member) => self.member(member),
+            ValuePart::Scored(member, score) => self.scored(member, score),
+            ValuePart::Field { name, value, expiry_ms } => self.field(name, value, expiry_ms),
+            ValuePart::Entry(id, elements) => self.entry(&text(id), elements),
+            ValuePart::Counters(counters) => self.last_id(&text(counters.last)),
+            ValuePart::Group { name, last, .. } => self.group(name, &text(last)),
+            ValuePart::Consumer { name, .. } => self.consumer = name.to_vec(),
+            ValuePart::Pending(_) => {}
+            ValuePart::Owned(id) => self.pending(&self.consumer.clone(), &text(id)),
+            ValuePart::Released(id) => self.pending(b"", &text(id)),
         }
         Ok(())
     }

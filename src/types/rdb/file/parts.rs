@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::{DAMAGED, Outcome, Part, Record, Sink, TOO_LARGE};
+use super::{DAMAGED, Outcome, Record, Sink, TOO_LARGE, ValuePart};
 use crate::types::hash::MAX_UNIX_MS;
 use crate::types::stream::{Id, Pending};
 
 /// A command ends once its elements have this size, with some bytes for each.
 const COMMAND_BYTES: usize = 64 << 10;
 
-pub struct Parts<'a> {
+pub struct ValueCommands<'a> {
     key: &'a [u8],
     take: &'a mut dyn FnMut(Record) -> Outcome<()>,
     /// The name of the unfinished command, its arguments after the key, and their size.
@@ -33,7 +33,7 @@ fn digits(number: impl ToString) -> Vec<u8> {
     number.to_string().into()
 }
 
-impl<'a> Parts<'a> {
+impl<'a> ValueCommands<'a> {
     pub fn new(key: &'a [u8], take: &'a mut dyn FnMut(Record) -> Outcome<()>) -> Self {
         Self {
             key,
@@ -90,7 +90,7 @@ impl<'a> Parts<'a> {
     }
 }
 
-impl Sink for Parts<'_> {
+impl Sink for ValueCommands<'_> {
     fn lose(&mut self) -> Outcome<()> {
         self.has_lost = true;
         Ok(())
@@ -100,7 +100,7 @@ impl Sink for Parts<'_> {
         self.has_lost
     }
 
-    fn take(&mut self, part: Part) -> Outcome<()> {
+    fn take(&mut self, part: ValuePart) -> Outcome<()> {
         // After a string that was too large, the rest of the value is skipped, and `finish` fails.
         if self.has_lost {
             return Ok(());
@@ -108,22 +108,22 @@ impl Sink for Parts<'_> {
 
         let key = self.key;
         match part {
-            Part::String(value) => self.send(&[b"SET", key, value]),
-            Part::Element(element) => self.add("RPUSH", &[element]),
-            Part::Member(member) => self.add("SADD", &[member]),
-            Part::Scored(member, score) => {
+            ValuePart::String(value) => self.send(&[b"SET", key, value]),
+            ValuePart::Element(element) => self.add("RPUSH", &[element]),
+            ValuePart::Member(member) => self.add("SADD", &[member]),
+            ValuePart::Scored(member, score) => {
                 self.add("ZADD", &[format!("{score:e}").as_bytes(), member])
             }
-            Part::Field { name, value, expiry_ms: None } => self.add("HSET", &[name, value]),
-            Part::Field { name, value, expiry_ms: Some(ms) } => {
+            ValuePart::Field { name, value, expiry_ms: None } => self.add("HSET", &[name, value]),
+            ValuePart::Field { name, value, expiry_ms: Some(ms) } => {
                 let ms = &digits(ms.min(MAX_UNIX_MS));
                 self.send(&[b"HSETEX", key, b"PXAT", ms, b"FIELDS", b"1", name, value])
             }
-            Part::Entry(id, elements) => {
+            ValuePart::Entry(id, elements) => {
                 self.has_entries = true;
                 self.send(&[&[b"XADD", key, &text(id)][..], elements].concat())
             }
-            Part::Counters(counters) => {
+            ValuePart::Counters(counters) => {
                 // XSETID needs an existing stream, so an empty one is created first.
                 if !self.has_entries {
                     self.send(&[b"XADD", key, b"MAXLEN", b"0", b"0-1", b"", b""])?;
@@ -133,23 +133,23 @@ impl Sink for Parts<'_> {
                 let deleted = &text(counters.deleted);
                 self.send(&[b"XSETID", key, last, b"ENTRIESADDED", added, b"MAXDELETEDID", deleted])
             }
-            Part::Group { name, last, read } => {
+            ValuePart::Group { name, last, read } => {
                 self.group = name.to_vec();
                 let read = &digits(read.unwrap_or(-1));
                 self.send(&[b"XGROUP", b"CREATE", key, name, &text(last), b"ENTRIESREAD", read])
             }
             // XCLAIM needs the entry's consumer, which only a later `Owned` or `Released` tells.
-            Part::Pending(pending) => {
+            ValuePart::Pending(pending) => {
                 self.pending.insert(pending.id, pending);
                 Ok(())
             }
-            Part::Consumer { name, .. } => {
+            ValuePart::Consumer { name, .. } => {
                 self.consumer = name.to_vec();
                 self.send(&[b"XGROUP", b"CREATECONSUMER", key, &self.group.clone(), name])
             }
-            Part::Owned(id) => self.claim(id),
+            ValuePart::Owned(id) => self.claim(id),
             // An entry without a consumer goes to the one with the empty name.
-            Part::Released(id) => {
+            ValuePart::Released(id) => {
                 self.consumer.clear();
                 self.claim(id)
             }

@@ -5,11 +5,11 @@ const MIB: u64 = 1 << 20;
 /// A leader with a snapshot of 100 MiB and no log after it, at which a write of 20 MiB waits.
 fn with_large_write(now: Time, holds_older_file: bool) -> Situation {
     let data_bytes = 100 * MIB;
-    let sizes = Sizes {
+    let sizes = DiskSizes {
         data_bytes,
         earlier_data_bytes: data_bytes,
         file_bytes: data_bytes,
-        ..Sizes::default()
+        ..DiskSizes::default()
     };
     Situation {
         now,
@@ -35,7 +35,7 @@ fn a_large_write_waits_while_a_deleted_snapshot_is_closed() {
 
     let closed_at = Time::ZERO + Duration::from_secs(10);
     let decision = budget.decide(&with_large_write(closed_at, true));
-    assert_eq!(decision.new_step, Some(Step::CloseOlderFiles));
+    assert_eq!(decision.new_step, Some(FreeingStep::CloseOlderFiles));
 
     let mut may_fit_after = |time| {
         let decision = budget.decide(&with_large_write(closed_at + time, false));

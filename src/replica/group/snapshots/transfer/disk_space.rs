@@ -5,7 +5,7 @@ use super::{RESEND_DELAY, Sending, Snapshots, TRANSFER_TIMEOUT};
 use crate::raft::Time;
 use crate::replica::group::core::Core;
 use crate::replica::group::effects::DiskUsage;
-use crate::replica::group::snapshots::disk_budget::{Step, Transfers};
+use crate::replica::group::snapshots::disk_budget::{FreeingStep, Transfers};
 use crate::replica::group::snapshots::jobs::{SnapshotInfo, SnapshotJob};
 
 impl Snapshots {
@@ -24,15 +24,15 @@ impl Snapshots {
 
         let new_step = self.own.grant_disk_space(core, now, self.transfers());
         match new_step {
-            Some(Step::Verify(last)) => {
+            Some(FreeingStep::Verify(last)) => {
                 core.outputs.effects.snapshots.push(SnapshotJob::Verify(last))
             }
-            Some(Step::GiveUpFallback(last)) => {
+            Some(FreeingStep::GiveUpFallback(last)) => {
                 // A follower couldn't continue from an older snapshot without the log after it.
                 self.offer_newest_instead(core, now);
                 core.outputs.effects.gives_up_fallback = Some(last);
             }
-            Some(Step::CloseOlderFiles) => {
+            Some(FreeingStep::CloseOlderFiles) => {
                 log::warn!(
                     "{} ends the backups and transfers of deleted snapshots, because it needs their \
                      disk space: enlarge the volume, or make them faster",
@@ -41,11 +41,11 @@ impl Snapshots {
                 self.offer_newest_instead(core, now);
                 self.backups.fail_copies_of_older_files(core, self.own.newest);
             }
-            Some(Step::Unpin | Step::Snapshot | Step::Wait) | None => {}
+            Some(FreeingStep::Unpin | FreeingStep::Snapshot | FreeingStep::Wait) | None => {}
         }
 
         let may_proceed = was_waiting && core.raft.grant_bytes() >= awaited_bytes;
-        may_proceed || new_step == Some(Step::Snapshot)
+        may_proceed || new_step == Some(FreeingStep::Snapshot)
     }
 
     fn transfers(&self) -> Transfers {

@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::{BACKUP, address, answer, join_state, own};
 use crate::replica::lifecycle::decision::*;
-use crate::replica::peer::Stage;
+use crate::replica::peer::JoinStage;
 use crate::tiers::few_or_all;
 
 /// A data directory. `key` is the cluster whose node key it has.
@@ -24,7 +24,7 @@ struct Disk {
 /// The memory of a running node.
 #[derive(Clone, Default)]
 struct Process {
-    stage: Stage,
+    stage: JoinStage,
     without: Vec<String>,
     answers: Vec<Answer>,
     /// The cluster that it offers, its voters, and the number of those that have agreed.
@@ -79,7 +79,7 @@ impl Model {
     fn ask(&self, place: usize) -> Answer {
         let Disk { node, key, is_bound, has_log, .. } = self.disks[place];
         let stage = |process: &Process| match is_bound {
-            true => Stage::Joined { cluster: key, has_log, has_leader: self.has_leader(key) },
+            true => JoinStage::Joined { cluster: key, has_log, has_leader: self.has_leader(key) },
             false => process.stage.clone(),
         };
         answer(
@@ -295,7 +295,7 @@ fn play_restore(seed: u64) {
             let is_killed = step > 700 && step < 1500 && model.rng.random_bool(0.001);
             let is_up =
                 starts.get(place).map_or(!down.contains(&step), |&at| step >= at && !is_killed);
-            let stage = model.disks[place].seed.map_or(Stage::Unwilling, |seed| seed.stage(0));
+            let stage = model.disks[place].seed.map_or(JoinStage::Unwilling, |seed| seed.stage(0));
             if is_up {
                 process.get_or_insert(Process { stage, ..Process::default() });
             } else {

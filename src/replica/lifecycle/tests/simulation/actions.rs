@@ -8,9 +8,9 @@ use super::world::{Crashed, World, address, host_at};
 use crate::raft::{ClusterId, NodeId, Time};
 use crate::replica::lifecycle::calls::CallKind;
 use crate::replica::lifecycle::decision::{Answer, Failure};
-use crate::replica::lifecycle::machine::{Action, Event};
+use crate::replica::lifecycle::machine::{Event, LifecycleAction};
 use crate::replica::lifecycle::plan::Contents;
-use crate::replica::peer::{JoinState, Stage};
+use crate::replica::peer::{JoinStage, JoinState};
 use crate::wal::Identity;
 
 /// The action that a process is performing.
@@ -57,11 +57,13 @@ impl World {
     fn step(&mut self, host: usize, event: Event, offered: Option<Log>) -> Result<Task, Crashed> {
         self.note_connections(host);
         match self.tell(host, |machine, facts| machine.step(facts, event)) {
-            Action::Sleep(duration) => return Ok(Task::Waiting(self.now + duration, Event::Woke)),
-            Action::Survey => return Ok(Task::Surveying(self.questions_to_list(host))),
-            Action::SurveyWithSeed => return Ok(self.survey_with_seed(host)),
-            Action::AskToJoin(addresses) => self.ask_to_join(host, &addresses),
-            Action::Offer(voters) => {
+            LifecycleAction::Sleep(duration) => {
+                return Ok(Task::Waiting(self.now + duration, Event::Woke));
+            }
+            LifecycleAction::Survey => return Ok(Task::Surveying(self.questions_to_list(host))),
+            LifecycleAction::SurveyWithSeed => return Ok(self.survey_with_seed(host)),
+            LifecycleAction::AskToJoin(addresses) => self.ask_to_join(host, &addresses),
+            LifecycleAction::Offer(voters) => {
                 let cluster = ClusterId(self.rng.random());
                 self.hosts[host].disk.key = Some(cluster);
                 let seats =
@@ -69,13 +71,13 @@ impl World {
                 let first = Log::first(cluster, seats);
                 return Ok(Task::Offering { first, position: 1, at: self.arrival() });
             }
-            Action::Create => self.create(host, offered.unwrap())?,
-            Action::CreateFromSeed(_) => {
+            LifecycleAction::Create => self.create(host, offered.unwrap())?,
+            LifecycleAction::CreateFromSeed(_) => {
                 self.check_may_create(host);
                 return Ok(Task::Loading(self.within_ms(3000)));
             }
-            Action::GiveUpSeed(_) => return self.give_up_seed(host),
-            Action::HoldSeed(_) => {
+            LifecycleAction::GiveUpSeed(_) => return self.give_up_seed(host),
+            LifecycleAction::HoldSeed(_) => {
                 self.note(host, "holds its seed");
                 let (seed, _) = self.hosts[host].disk.seed.as_mut().unwrap();
                 seed.is_held = true;
@@ -258,7 +260,7 @@ impl World {
 /// The cluster of the node that has answered.
 pub fn cluster_in(answer: &Answer) -> Option<u128> {
     match answer.nodes.as_ref().ok()?[0].stage {
-        Stage::Joined { cluster, .. } => Some(cluster),
+        JoinStage::Joined { cluster, .. } => Some(cluster),
         _ => None,
     }
 }

@@ -7,7 +7,7 @@ use super::consensus::{Data, Role};
 use super::world::{HOSTS, World, address};
 use crate::raft::{ClusterId, Membership};
 use crate::replica::lifecycle::calls::LISTEN_FOR;
-use crate::replica::peer::Stage;
+use crate::replica::peer::JoinStage;
 
 /// The time in which a procedure has to end after the faults.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -31,7 +31,7 @@ impl World {
             let cluster = cluster_in(answer).map(ClusterId);
             assert!(cluster.is_none() || cluster == process.machine.original(), "{answer:?}");
             for node in answer.nodes.iter().flatten() {
-                if let Stage::Restored { backup, .. } = node.stage {
+                if let JoinStage::Restored { backup, .. } = node.stage {
                     assert_eq!(Some(backup), digest, "{answer:?}");
                 }
             }

@@ -8,12 +8,12 @@ use super::consensus::Log;
 use super::world::{Crashed, HOSTS, World, address, host_at};
 use crate::raft::{ClusterId, NodeId, Time};
 use crate::replica::group::Run;
-use crate::replica::lifecycle::calls::{CALL_INTERVAL, Call, CallKind, LISTEN_FOR};
+use crate::replica::lifecycle::calls::{CALL_INTERVAL, CallKind, Contact, LISTEN_FOR};
 use crate::replica::lifecycle::decision::{Answer, Holdings};
-use crate::replica::lifecycle::facts::Facts;
+use crate::replica::lifecycle::facts::LifecycleFacts;
 use crate::replica::lifecycle::machine::{Beginning, Event, Lifecycle, Restart};
 use crate::replica::lifecycle::plan::{
-    Cleanup, Contents, Course, Defect, Plan, Refusal, Way, plan_rebuild, plan_start,
+    Cleanup, Contents, Course, Defect, Plan, StartRefusal, Way, plan_rebuild, plan_start,
 };
 use crate::request::RebuildReason;
 use crate::util::format::Format;
@@ -48,7 +48,7 @@ impl World {
         self.hosts[host].disk.log.as_ref()
     }
 
-    pub fn facts(&self, host: usize) -> Facts {
+    pub fn facts(&self, host: usize) -> LifecycleFacts {
         let has_applied = self.hosts[host].process.as_ref().unwrap().applied_at <= self.now;
         let holdings = match self.log(host) {
             None => Some(Holdings::Nothing),
@@ -58,11 +58,15 @@ impl World {
         };
         let has_log = self.log(host).is_some();
         let has_leader = has_applied && self.has_leader(host);
-        Facts { now: self.now, holdings, has_log, has_leader, ..Facts::default() }
+        LifecycleFacts { now: self.now, holdings, has_log, has_leader, ..LifecycleFacts::default() }
     }
 
     /// Passes an event to the state machine of a running node.
-    pub fn tell<T>(&mut self, host: usize, event: impl FnOnce(&mut Lifecycle, Facts) -> T) -> T {
+    pub fn tell<T>(
+        &mut self,
+        host: usize,
+        event: impl FnOnce(&mut Lifecycle, LifecycleFacts) -> T,
+    ) -> T {
         let facts = self.facts(host);
         event(&mut self.process(host).machine, facts)
     }
@@ -81,7 +85,7 @@ impl World {
         let defect = match way {
             Ok(Way::Resume) if self.hosts[host].disk.is_damaged => Defect::Damage,
             Ok(way) => return self.open(host, way, course),
-            Err(Refusal::OtherName(_)) => Defect::Other,
+            Err(StartRefusal::OtherName(_)) => Defect::Other,
             Err(_) => return Ok(()),
         };
         let Some(reason) = plan_rebuild(&flags, &course, defect) else { return Ok(()) };
@@ -180,11 +184,11 @@ impl World {
         self.process(host).machine.set_connected(connected);
     }
 
-    pub fn call_from(&self, host: usize, kind: CallKind, cluster: ClusterId) -> Call {
-        Call { kind, cluster, name: self.hosts[host].flags.name.clone(), address: address(host) }
+    pub fn call_from(&self, host: usize, kind: CallKind, cluster: ClusterId) -> Contact {
+        Contact { kind, cluster, name: self.hosts[host].flags.name.clone(), address: address(host) }
     }
 
-    pub fn receive_call(&mut self, host: usize, call: Call) {
+    pub fn receive_call(&mut self, host: usize, call: Contact) {
         if self.hosts[host].process.is_some() {
             self.tell(host, |machine, facts| machine.on_call(facts, call));
         }

@@ -6,8 +6,8 @@ use super::Connection;
 use crate::protocol::node_context::Buffers;
 use crate::replica::group::requests::buffers::LARGE_BYTES;
 use crate::request::event::MAX_PUSHED_BYTES;
-use crate::server::frontend::buffers::Usage;
-use crate::server::frontend::context::Context;
+use crate::server::frontend::buffers::BufferUsage;
+use crate::server::frontend::context::ConnectionContext;
 
 /// A client that has neither read nor sent for this long has stalled. One with large buffers is
 /// checked again after each further such time.
@@ -16,7 +16,7 @@ const STALL_TIME: Duration = Duration::from_secs(1);
 impl Connection {
     /// Notes whether the client has stalled. Returns the time of the next check, if there is one.
     #[inline]
-    pub(super) fn check_stall(&mut self, cx: &mut Context) -> Option<Instant> {
+    pub(super) fn check_stall(&mut self, cx: &mut ConnectionContext) -> Option<Instant> {
         let silent_since = self.waits.silent_since().filter(|_| self.buffered_bytes >= LARGE_BYTES);
         self.set_stalled(silent_since.is_some_and(|since| since + STALL_TIME <= cx.now), cx);
 
@@ -26,7 +26,7 @@ impl Connection {
     }
 
     #[inline]
-    fn set_stalled(&mut self, has_stalled: bool, cx: &mut Context) {
+    fn set_stalled(&mut self, has_stalled: bool, cx: &mut ConnectionContext) {
         if has_stalled != self.has_stalled {
             self.has_stalled = has_stalled;
             cx.client().has_stalled = has_stalled;
@@ -36,8 +36,8 @@ impl Connection {
 
     /// Updates this connection's share of the memory in all buffers.
     #[inline]
-    pub(super) fn count_usage(&mut self, cx: &mut Context) {
-        let mut usage = Usage::default();
+    pub(super) fn count_usage(&mut self, cx: &mut ConnectionContext) {
+        let mut usage = BufferUsage::default();
         if self.buffered_bytes > 0 {
             usage.input_bytes = self.buffered_bytes - self.pipeline.unsent_bytes();
             match self.has_stalled {
@@ -49,7 +49,7 @@ impl Connection {
     }
 
     #[inline]
-    fn set_usage(&mut self, usage: Usage, cx: &mut Context) {
+    fn set_usage(&mut self, usage: BufferUsage, cx: &mut ConnectionContext) {
         if usage != self.usage {
             cx.common.usage.remove(self.usage);
             cx.common.usage.add(usage);
@@ -59,14 +59,14 @@ impl Connection {
     }
 
     /// Takes a connection that ends out of the counts of all buffers.
-    pub fn forget_usage(&mut self, cx: &mut Context) {
+    pub fn forget_usage(&mut self, cx: &mut ConnectionContext) {
         self.set_stalled(false, cx);
-        self.set_usage(Usage::default(), cx);
+        self.set_usage(BufferUsage::default(), cx);
     }
 
     /// Updates the size of this connection's buffers. Ends the connection if its unread replies exceed
     /// their limit.
-    pub(super) fn count_buffers(&mut self, cx: &mut Context) {
+    pub(super) fn count_buffers(&mut self, cx: &mut ConnectionContext) {
         let in_tls = self.tls.as_ref().map_or(0, |tls| tls.buffered_bytes());
         let total_bytes = self.pipeline.buffered_bytes() + in_tls;
         let before = std::mem::replace(&mut self.buffered_bytes, total_bytes);

@@ -11,7 +11,7 @@ use super::{
 use crate::protocol::Protocol;
 use crate::protocol::node_context::NodeContext;
 use crate::replica::group::requests::buffers::LARGE_BYTES;
-use crate::server::frontend::context::Context;
+use crate::server::frontend::context::ConnectionContext;
 
 /// The times since which a connection has been waiting. `None` if it doesn't wait.
 #[derive(Default)]
@@ -43,7 +43,7 @@ impl Waits {
 impl Connection {
     /// Starts and stops the timeouts in [`Waits`]. Returns the time at which the connection is
     /// closed unless it makes progress.
-    pub(super) fn close_deadline(&mut self, cx: &Context) -> Option<Instant> {
+    pub(super) fn close_deadline(&mut self, cx: &ConnectionContext) -> Option<Instant> {
         let pipeline = &self.pipeline;
         let limits = &cx.common.limits;
         let has_input = !pipeline.input.is_empty()
@@ -81,7 +81,7 @@ impl Connection {
 
     /// The time at which a client is closed that doesn't finish its request, or read its replies.
     #[inline]
-    fn silence_deadline(&self, cx: &Context) -> Option<Instant> {
+    fn silence_deadline(&self, cx: &ConnectionContext) -> Option<Instant> {
         let silent_since = self.waits.silent_since()?;
         let limits = &cx.common.limits;
         let input_timeout = match (self.lingering, &self.pipeline.codec) {
@@ -115,7 +115,7 @@ impl Connection {
 
 /// Whether the setting `timeout` is on, and applies to the client.
 #[inline]
-fn has_idle_timeout(cx: &Context) -> bool {
+fn has_idle_timeout(cx: &ConnectionContext) -> bool {
     if cx.common.limits.idle_timeout.is_zero() {
         return false;
     }
