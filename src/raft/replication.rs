@@ -152,6 +152,24 @@ impl Leader {
         drops.filter(|&(_, at)| now.since(at) < DROPPED_ENTRIES_KEPT).map(|(index, _)| index).min()
     }
 
+    /// The full followers that have been dropping the same entry for at least this long.
+    pub(super) fn stuck_followers(
+        &self,
+        core: &RaftCore,
+        now: Time,
+        time: Duration,
+    ) -> Vec<NodeId> {
+        let is_stuck = |node, progress: &Progress| {
+            let has_waited = |(index, at)| index == progress.matched && now.since(at) >= time;
+            !progress.has_room
+                && progress.drops_entries
+                && progress.last_drop.is_some_and(has_waited)
+                && self.heard_lately(core, node, now)
+        };
+        let stuck = self.progress.iter().filter(|&(&node, progress)| is_stuck(node, progress));
+        stuck.map(|(&node, _)| node).collect()
+    }
+
     /// Sends entries that the journal has read, if the follower still needs them.
     pub fn on_entries_read(
         &mut self,

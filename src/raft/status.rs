@@ -299,6 +299,13 @@ impl Raft {
         matches!(&self.role, Role::Leader(leader) if leader.majority_takes_deletes(&self.core, now))
     }
 
+    /// The full followers that have been dropping the same entry for at least this long. Only a leader
+    /// knows any.
+    pub(crate) fn stuck_followers(&self, now: Time, time: Duration) -> Vec<NodeId> {
+        let Role::Leader(leader) = &self.role else { return Vec::new() };
+        leader.stuck_followers(&self.core, now, time)
+    }
+
     /// Whether a node's disk is known to be full. Only a leader knows that of other nodes.
     pub fn is_full(&self, node: NodeId) -> bool {
         if node == self.id() {

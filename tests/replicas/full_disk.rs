@@ -698,6 +698,25 @@ fn a_full_follower_still_gets_entries_while_the_majority_has_room() {
     assert_eq!(cluster.nodes[&full].router.group().fsm().keys(), 0);
 }
 
+/// The follower has no room for an entry before the deletes, but it has for the data that they leave.
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_full_follower_that_drops_an_entry_gets_a_smaller_snapshot_after_deletes() {
+    let mut cluster = crate::with_journals_of(3, 1 << 20).upgrade();
+    let [leader, full, _] = cluster.roles();
+    leave_free(&mut cluster, full, 4 << 20);
+    cluster.run_ms(SETTLING_MS);
+    assert!(is_stored(&cluster.call(leader, 1, set("large", &"x".repeat(5 << 20)))));
+    cluster.run_ms(3000);
+    assert!(last_index(&cluster, full) < last_index(&cluster, leader));
+    assert_eq!(cluster.nodes[&full].files.begun, 0);
+
+    cluster.call(leader, 1, delete("large"));
+    cluster.run_ms(1000);
+    assert_eq!(cluster.nodes[&full].files.received, 1);
+    crate::all_agree(&mut cluster);
+}
+
 #[test]
 fn full_nodes_take_deletes_at_each_node_unless_their_journals_have_no_room() {
     let mut cluster = Cluster::upgraded(3);

@@ -406,6 +406,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::ReserveNotRestored, "wal", "restores_the_room_for_votes"),
     (Mutant::ClosedFileNotAwaited, "lib", "while_a_deleted_snapshot_is_closed"),
     (Mutant::ShrunkDataNotOffered, "replicas", "gets_a_smaller_snapshot"),
+    (Mutant::DroppingFollowerForgotten, "replicas", "drops_an_entry_gets_a_smaller"),
     (Mutant::FullVoterGoesLast, "replicas", "deleted_its_oversized_entry"),
     (Mutant::StartMissesMembers, "wal", "start::"),
     (Mutant::StartMissesUsers, "wal", "start::"),

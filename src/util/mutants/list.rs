@@ -508,6 +508,8 @@ mutants_of_replication_and! {
     ClosedFileNotAwaited,
     /// A leader keeps offering its large snapshot to a small disk, although the data has shrunk.
     ShrunkDataNotOffered,
+    /// A full follower that drops an entry gets no snapshot, although the data has shrunk.
+    DroppingFollowerForgotten,
     /// A full node that has deleted its oversized entry still lets other voters campaign first.
     FullVoterGoesLast,
     /// A start doesn't know the memberships in the part of the log that it leaves on the disk.

@@ -14,15 +14,16 @@
 //! - *Requesting:* a follower may want a snapshot that its log doesn't need; see `wanted`.
 //! - *Refusing:* a snapshot that doesn't fit on the disk waits while the node frees space; see
 //!   `disk_space`. If that doesn't help, the node ignores offers for a while, and twice as long each
-//!   time. If the data shrinks meanwhile, the leader takes a smaller snapshot and offers that.
+//!   time. If the data shrinks meanwhile, the leader offers a smaller snapshot; see `shrunk_data`.
 //!
 //! A chunk has 1 MiB. The wait after a snapshot that didn't fit grows from 2 seconds to 5 minutes,
 //! and the part that has arrived is deleted.
 
 mod disk_space;
 mod loading;
+mod shrunk_data;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -110,6 +111,8 @@ pub struct Snapshots {
     pub backups: Backups,
     pub(in crate::replica::group) outgrown: Outgrown,
     sending: BTreeMap<NodeId, Sending>,
+    /// The full followers for which this leader is taking a smaller snapshot.
+    awaiting_smaller: BTreeSet<NodeId>,
     receiving: Option<Receiving>,
     /// The last offer that had to wait for disk space, and its time.
     waiting_offer: Option<(SnapshotInfo, Time)>,

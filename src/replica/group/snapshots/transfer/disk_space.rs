@@ -1,7 +1,7 @@
 //! Carries out what the [budget](crate::replica::group::snapshots::disk_budget) of the disk decides, and
 //! tells it what transfers and backups need and hold.
 
-use super::{RESEND_DELAY, Sending, Snapshots, TRANSFER_TIMEOUT};
+use super::{Sending, Snapshots, TRANSFER_TIMEOUT};
 use crate::raft::Time;
 use crate::replica::group::core::Core;
 use crate::replica::group::effects::DiskUsage;
@@ -67,28 +67,6 @@ impl Snapshots {
         let has_waited = self.waiting_offer.replace((offered, now)).is_some();
         if has_waited && self.own.disk.step().is_none() {
             self.refuse_offers(core, now, offered);
-        }
-    }
-
-    /// Offers a smaller snapshot to each follower that ignores its offers, if the data has shrunk. Such a
-    /// follower may lack disk space, and deletes would otherwise not help it before the next snapshot is due.
-    pub(super) fn offer_smaller_snapshot(&mut self, core: &mut Core, now: Time) {
-        let Some(newest) = self.own.newest else { return };
-        for (&node, sending) in &mut self.sending {
-            let is_ignored = !sending.has_arrived
-                && now.since(sending.last_contact_at) >= 2 * RESEND_DELAY
-                && core.raft.heard_lately(node, now);
-            if !is_ignored {
-                continue;
-            }
-
-            if self.own.has_data_shrunk(core) {
-                self.own.needed_since = self.own.needed_since.max(newest.last.index.next());
-            }
-            if newest.size_bytes < sending.snapshot.size_bytes {
-                *sending = Sending::new(newest, sending.is_repair, now);
-                core.outputs.effects.snapshots.push(SnapshotJob::Close(node));
-            }
         }
     }
 

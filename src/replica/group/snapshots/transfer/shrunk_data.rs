@@ -1,0 +1,57 @@
+//! Lets deletes help a follower that has fallen behind for lack of disk space.
+//!
+//! Such a follower has no room for the leader's snapshot, or for an entry before the deletes. It does have
+//! room for a snapshot of the data that is left. But deletes make little log, so the leader's next
+//! snapshot might never be due. The leader therefore takes one whenever its data has shrunk by an eighth
+//! while a follower is stuck. The sizes of these snapshots add up to at most eight times the data.
+
+use std::time::Duration;
+
+use super::{Sending, Snapshots};
+use crate::raft::Time;
+use crate::replica::group::core::Core;
+use crate::replica::group::snapshots::jobs::{SnapshotInfo, SnapshotJob};
+
+/// A follower is stuck once it has ignored an offer, or has dropped the same entry, for this long.
+const STUCK_AFTER: Duration = Duration::from_secs(2);
+
+impl Snapshots {
+    /// Takes a snapshot for the stuck followers if the data has shrunk, and offers it to them.
+    pub(super) fn offer_smaller_snapshot(&mut self, core: &mut Core, now: Time) {
+        let Some(newest) = self.own.newest else { return };
+        let is_offer_ignored = self.replace_ignored_offers(core, now, newest);
+
+        let since = self.own.needed_since;
+        if newest.last.index >= since {
+            while let Some(node) = self.awaiting_smaller.pop_first() {
+                self.send_repair(core, now, node, since);
+            }
+        }
+
+        if self.own.has_data_shrunk(core) {
+            let stuck = core.raft.stuck_followers(now, STUCK_AFTER);
+            if is_offer_ignored || !stuck.is_empty() {
+                self.own.needed_since = since.max(newest.last.index.next());
+            }
+            self.awaiting_smaller.extend(stuck);
+        }
+    }
+
+    /// Offers the newest snapshot to each follower that ignores the offer of a larger one. Returns whether
+    /// any follower ignores its offer.
+    fn replace_ignored_offers(&mut self, core: &mut Core, now: Time, newest: SnapshotInfo) -> bool {
+        let mut is_any_ignored = false;
+        for (&node, sending) in &mut self.sending {
+            let is_ignored = !sending.has_arrived
+                && now.since(sending.last_contact_at) >= STUCK_AFTER
+                && core.raft.heard_lately(node, now);
+            is_any_ignored |= is_ignored;
+
+            if is_ignored && newest.size_bytes < sending.snapshot.size_bytes {
+                *sending = Sending::new(newest, sending.is_repair, now);
+                core.outputs.effects.snapshots.push(SnapshotJob::Close(node));
+            }
+        }
+        is_any_ignored
+    }
+}
