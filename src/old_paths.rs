@@ -102,6 +102,16 @@ pub mod start {
     }
 }
 
+pub mod storage {
+    #[doc(hidden)]
+    pub use crate::replica::storage::GroupCommitDelay as Gathering;
+
+    #[doc(hidden)]
+    pub mod gathering {
+        pub use super::Gathering;
+    }
+}
+
 pub mod resp {
     use std::time::Duration;
 

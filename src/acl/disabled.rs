@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::claim::Calls;
+use super::auth_context::Calls;
 use super::user::{Denial, User};
 use crate::request::security::{Rule, Target};
 use crate::request::{Declaration, Request};

@@ -17,7 +17,7 @@
 //! |---|---|
 //! | `user` | one user: passwords, commands, patterns |
 //! | `users` | all users, their changes, and logins |
-//! | `claim` | the permissions that a request needs |
+//! | `auth_context` | the permissions that a request needs |
 //! | `disabled` | the commands that one node refuses |
 //! | `requirepass` | what the password of a node means for its cluster |
 //!
@@ -27,7 +27,7 @@
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operate/passwords.md"))]
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/reference/permissions.md"))]
 
-mod claim;
+mod auth_context;
 mod disabled;
 #[cfg(feature = "server")]
 pub mod requirepass;
@@ -37,8 +37,8 @@ mod user;
 mod users;
 
 #[cfg(feature = "server")]
-pub(crate) use claim::command_like;
-pub use claim::{AuthContext, Calls, NATIVE_COMMANDS};
+pub(crate) use auth_context::command_like;
+pub use auth_context::{AuthContext, Calls, NATIVE_COMMANDS};
 pub use disabled::DisabledCommands;
 pub use user::{Denial, User};
 #[cfg(feature = "server")]

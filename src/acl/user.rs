@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::claim::{BACKUP, LEADER, UPGRADE};
+use super::auth_context::{BACKUP, LEADER, UPGRADE};
 use crate::request::glob::{Pattern, first_special};
 use crate::request::security::{KeyAccess, PasswordHash, Rule, Target};
 use crate::request::{Declaration, ErrorKind, KEYS_WITHHELD, Reply};

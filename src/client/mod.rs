@@ -33,7 +33,7 @@ use tokio::time::timeout;
 
 pub use calls::SetOutcome;
 use connection::ClientConnection;
-use pending::{Frame, Loss, PendingCall, explain_loss, give_up_before_last_write, unsettled};
+use pending::{Frame, Loss, PendingCall, explain_loss, give_up_before_last_write, indeterminate};
 use session::OpenSession;
 pub use subscription::Subscription;
 
@@ -234,7 +234,7 @@ impl Client {
         }
 
         let unsent = Error::Unreachable("not sent, because a request before it failed".to_owned());
-        for call in unsettled(&mut calls[begin..]) {
+        for call in indeterminate(&mut calls[begin..]) {
             call.note_error(unsent.clone());
         }
         calls.into_iter().map(|call| call.result).collect()
@@ -256,11 +256,11 @@ impl Client {
     /// one. Returns an error only if no session could be opened; the write then has that error too.
     async fn run_stamped(&mut self, calls: &mut [PendingCall]) -> Result<(), Error> {
         for is_last_round in [false, true] {
-            if unsettled(calls).next().is_none() {
+            if indeterminate(calls).next().is_none() {
                 break;
             }
             if let Err(error) = self.stamp(calls).await {
-                for call in unsettled(calls) {
+                for call in indeterminate(calls) {
                     call.give_up(error.clone());
                 }
                 return Err(error);
@@ -289,7 +289,7 @@ impl Client {
 
     /// Stamps the writes that are still to be sent, if this client stamps its writes.
     async fn stamp(&mut self, calls: &mut [PendingCall]) -> Result<(), Error> {
-        for call in unsettled(calls) {
+        for call in indeterminate(calls) {
             if !self.needs_stamp(call) {
                 continue;
             }
@@ -337,13 +337,13 @@ impl Client {
             match self.take_or_connect().await {
                 Ok(connection) => self.exchange(connection, calls).await,
                 Err(Error::Unreachable(reason)) => {
-                    for call in unsettled(calls) {
+                    for call in indeterminate(calls) {
                         call.note_unreachable(&reason);
                     }
                 }
                 // All nodes have the same users, so the next one would refuse the login too.
                 Err(error) => {
-                    for call in unsettled(calls) {
+                    for call in indeterminate(calls) {
                         call.note_error(error.clone());
                     }
                     return;
@@ -351,7 +351,7 @@ impl Client {
             }
 
             give_up_before_last_write(calls);
-            if unsettled(calls).next().is_none() {
+            if indeterminate(calls).next().is_none() {
                 return;
             }
             self.use_next_address();
@@ -367,7 +367,7 @@ impl Client {
 
         // This only queues the requests. So an error means that a request is invalid, and not that
         // the connection has failed.
-        for call in unsettled(calls) {
+        for call in indeterminate(calls) {
             let encoded = match &call.frame {
                 Frame::Request(request) => connection.send(request, &self.limits),
                 Frame::Call(call) => connection.send_call(call, &self.limits),
@@ -380,7 +380,7 @@ impl Client {
         let mut failure: Option<Loss> = None;
         let mut needs_login = false;
         let mut cannot_serve = false;
-        for call in unsettled(calls) {
+        for call in indeterminate(calls) {
             if let Some(loss) = &failure {
                 call.note_lost(loss);
                 continue;

@@ -255,7 +255,7 @@ impl PendingCall {
     }
 }
 
-pub(super) fn unsettled(calls: &mut [PendingCall]) -> impl Iterator<Item = &mut PendingCall> {
+pub(super) fn indeterminate(calls: &mut [PendingCall]) -> impl Iterator<Item = &mut PendingCall> {
     calls.iter_mut().filter(|call| !call.is_settled)
 }
 
@@ -264,7 +264,7 @@ pub(super) fn unsettled(calls: &mut [PendingCall]) -> impl Iterator<Item = &mut 
 pub(super) fn give_up_before_last_write(calls: &mut [PendingCall]) {
     let last = calls.iter().rposition(|call| call.is_write() && call.may_have_taken_effect());
     let Some(last) = last else { return };
-    for call in unsettled(&mut calls[..last]) {
+    for call in indeterminate(&mut calls[..last]) {
         call.is_settled = true;
     }
 }

@@ -1,4 +1,4 @@
-//! COMMAND: what the rows of the table tell clients and tools.
+//! COMMAND: what the specs of the table tell clients and tools.
 
 use super::plan::{Invocation, PlanResult, Spec};
 use super::reply::writer::ReplyWriter;

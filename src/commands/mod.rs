@@ -1,7 +1,7 @@
 //! The commands of Redis: their single table, and how a client's arguments become a plan.
 //!
 //! ```text
-//! args --table--> row --permissions--> planner --+--> Plan::Reply    the reply is known already
+//! args --table--> spec --permissions--> planner --+--> Plan::Reply    the reply is known already
 //!                                                +--> Plan::Execute  state machine commands,
 //!                                                |                   and the shape of the reply
 //!                                                +--> Plan::Request  any other request, and how to
@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A [`CommandSession`] takes a client through these steps, whichever protocol it speaks. Scripts take the
-//! same steps in `lua/calls.rs`. The rows of the calls are in `types`; the table has them too, and
+//! same steps in `lua/calls.rs`. The specs of the calls are in `types`; the table has them too, and
 //! plans each as one command with its arguments.
 //!
 //! Each part imports only those before it in this table.
@@ -19,8 +19,8 @@
 //! | `context` | the limits, and what a session can ask of its node |
 //! | `reply` | the answers of the state machine as replies, in three dialects |
 //! | `pending_commands` | the commands that have no reply yet, as `SLOWLOG` shows them |
-//! | `unknown`, `syntax` | the error for a command that we lack; the line of syntax in a row |
-//! | `state`, `plan` | the state of a connection; a row, one invocation, and its plan |
+//! | `unknown`, `syntax` | the error for a command that we lack; the line of syntax in a spec |
+//! | `state`, `plan` | the state of a connection; a spec, one invocation, and its plan |
 //! | `peek` | reading only a part of a value, or its type and length |
 //! | `known_scripts` | the scripts of common libraries, which run without Lua; skip it on a first reading |
 //! | `strings`, `keys`, `transaction` | the commands on strings and on whole keys; `MULTI` |

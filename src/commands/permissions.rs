@@ -2,7 +2,7 @@
 //!
 //! [`check`] is the only authorisation check for clients, for the commands of scripts, for ACL
 //! DRYRUN and for `redis.acl_check_cmd`. The group then checks the request again, because the
-//! node's users may be out of date; see `acl/claim.rs`.
+//! node's users may be out of date; see `acl/auth_context.rs`.
 
 use std::task::Poll;
 

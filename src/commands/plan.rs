@@ -26,7 +26,7 @@ pub type Planner = fn(&mut Invocation<'_>) -> PlanResult;
 /// Checks whether the reply of a command can be made of these answers, or returns the error of a limit.
 pub type AnswerLimit = fn(&[Answer]) -> Result<(), &'static str>;
 
-/// The row of a command or a subcommand, as the table has it.
+/// The spec of a command or a subcommand, as the table has it.
 #[derive(Clone, Copy)]
 pub struct Spec {
     pub facts: CommandFacts,
@@ -56,7 +56,7 @@ impl Deref for Spec {
 }
 
 impl Spec {
-    /// A planned command becomes requests that every format has, unless its row names a later one.
+    /// A planned command becomes requests that every format has, unless its spec names a later one.
     pub const FIRST_FORMAT: Format = Format::V1;
 
     pub const fn new(facts: CommandFacts, planner: Planner) -> Self {

@@ -1,4 +1,4 @@
-//! Reads the line of syntax in a command's row, for COMMAND DOCS.
+//! Reads the line of syntax in a command's spec, for COMMAND DOCS.
 //!
 //! | notation | meaning |
 //! |---|---|

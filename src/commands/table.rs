@@ -1,6 +1,6 @@
-//! The one table of all commands. It collects the rows of all files, and finds them by name.
+//! The one table of all commands. It collects the specs of all files, and finds them by name.
 //!
-//! The rows of the commands that need the whole table are in this file.
+//! The specs of the commands that need the whole table are in this file.
 
 use std::sync::LazyLock;
 

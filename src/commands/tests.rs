@@ -65,7 +65,7 @@ fn a_command_is_split_among_shards_exactly_if_all_its_arguments_are_keys_or_valu
     }
 }
 
-/// The group refuses a request by its format, so that has to be the one in the command's row.
+/// The group refuses a request by its format, so that has to be the one in the command's spec.
 #[test]
 fn a_request_needs_the_format_in_the_row_of_its_command() {
     let mut count = 0;

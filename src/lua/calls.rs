@@ -128,7 +128,7 @@ impl ScriptConnection {
         if users.is_initial() {
             return Ok(());
         }
-        permissions::check(users.user_of(self.run.setting.claim.login)?, spec, args, None)
+        permissions::check(users.user_of(self.run.setting.auth.login)?, spec, args, None)
     }
 
     fn plan(&self, spec: &'static Spec, planner: Planner, args: &Args) -> PlanResult {

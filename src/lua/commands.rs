@@ -123,14 +123,14 @@ impl Interpreter {
 
     /// Runs an internal call on the hidden collections.
     fn own(&self, args: &[&[u8]]) -> Result<Value> {
-        match self.sandbox.guard().ask(|host| host.own(Args::of(args.iter().copied())))? {
+        match self.sandbox.resources().ask(|host| host.own(Args::of(args.iter().copied())))? {
             Value::Error(message) => refuse(message),
             reply => Ok(reply),
         }
     }
 
     fn check_memory(&self) -> Result<()> {
-        if self.sandbox.guard().ask(|host| Ok(host.is_full()))? {
+        if self.sandbox.resources().ask(|host| Ok(host.is_full()))? {
             return refuse(OUT_OF_MEMORY);
         }
         Ok(())
@@ -140,7 +140,7 @@ impl Interpreter {
         if source.len() > MAX_SOURCE_BYTES {
             return refuse(SOURCE_TOO_LONG);
         }
-        sha1(self.sandbox.guard(), source).as_bytes().try_into().or_else(refuse)
+        sha1(self.sandbox.resources(), source).as_bytes().try_into().or_else(refuse)
     }
 
     fn recent_digest(&mut self, source: &[u8]) -> Result<Digest> {
@@ -170,12 +170,12 @@ impl Interpreter {
     /// Returns whether the source of a compiled script is stored, and keeps it from being evicted.
     /// Its age needs a check only if other sources have been stored since the last one.
     fn keep_stored(&mut self, digest: &Digest) -> Result<bool> {
-        if !self.sandbox.guard().ask(|host| Ok(host.format()))?.has(Feature::ScriptRenewal) {
+        if !self.sandbox.resources().ask(|host| Ok(host.format()))?.has(Feature::ScriptRenewal) {
             return Ok(self.own(&[b"_hasscript", digest])? != Value::Integer(0));
         }
 
         // The lookup costs as much as a command of the script, and the sources seldom change.
-        let version = self.sandbox.guard().ask(|host| Ok(host.sources_version()))?;
+        let version = self.sandbox.resources().ask(|host| Ok(host.sources_version()))?;
         if version.is_some() && self.cache[&digest[..]].found_in == version {
             return Ok(true);
         }
@@ -248,7 +248,7 @@ impl Interpreter {
 
         let oom = if has(ALLOW_OOM) { Oom::Allow } else { Oom::Refuse };
         let may_write = !only_reads && !has(NO_WRITES);
-        self.sandbox.guard().mode.set(Mode { resp3: false, may_write, oom });
+        self.sandbox.resources().mode.set(Mode { resp3: false, may_write, oom });
         self.sandbox.call(function, name, call.args(), keys)
     }
 

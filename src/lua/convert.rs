@@ -3,7 +3,7 @@
 //! This uses the C API, because `mlua` can't hold the 8,000 arguments that a command may get.
 //!
 //! # Safety
-//! Each function takes a guarded state inside a protected call, and can raise an error.
+//! Each function takes a limited state inside a protected call, and can raise an error.
 
 #![expect(unsafe_code, reason = "values are converted through the C API of Lua")]
 
@@ -14,7 +14,7 @@ use std::ops::Range;
 use mlua::ffi::{self, LUA_TBOOLEAN, LUA_TNIL, LUA_TNUMBER, LUA_TSTRING, LUA_TTABLE, lua_State};
 use smallvec::SmallVec;
 
-use super::guard::{MAX_ARGUMENT_BYTES, NO_BUFFERS, ResourceLimits, unwind};
+use super::resource_limits::{MAX_ARGUMENT_BYTES, NO_BUFFERS, ResourceLimits, unwind};
 use crate::request::value::{MAX_LEVELS, Token, Value};
 use crate::types::hidden::scripts::number_text;
 use crate::types::{Args, Budget};
@@ -125,9 +125,9 @@ unsafe fn push_packed(state: *mut lua_State, rest: &mut &[u8]) {
 unsafe fn push_token(state: *mut lua_State, token: Token, rest: &mut &[u8]) {
     // SAFETY: `push_reply` has made room on the stack, and a token has no destructor.
     unsafe {
-        let guard = ResourceLimits::of(state);
-        let resp3 = guard.mode.get().resp3;
-        if !guard.step() {
+        let resources = ResourceLimits::of(state);
+        let resp3 = resources.mode.get().resp3;
+        if !resources.step() {
             unwind(state);
         }
 
@@ -180,7 +180,7 @@ unsafe fn push_token(state: *mut lua_State, token: Token, rest: &mut &[u8]) {
 pub unsafe fn pop_reply(state: *mut lua_State, out: &mut Vec<u8>, level: usize) {
     // SAFETY: The caller follows the rules of this module. A string is copied before it is popped.
     unsafe {
-        let guard = ResourceLimits::of(state);
+        let resources = ResourceLimits::of(state);
         let top = ffi::lua_gettop(state);
         match ffi::lua_type(state, -1) {
             LUA_TSTRING => Token::Bytes(string_at(state, -1)).encode(out),
@@ -191,16 +191,17 @@ pub unsafe fn pop_reply(state: *mut lua_State, out: &mut Vec<u8>, level: usize) 
                 Token::Integer(if fits { number as i64 } else { i64::MIN }).encode(out);
             }
             LUA_TBOOLEAN if ffi::lua_toboolean(state, -1) == 1 => Token::Integer(1).encode(out),
-            LUA_TBOOLEAN if guard.mode.get().resp3 => Token::Integer(0).encode(out),
+            LUA_TBOOLEAN if resources.mode.get().resp3 => Token::Integer(0).encode(out),
             LUA_TTABLE => encode_table(state, out, level),
             _ => Token::Null.encode(out),
         }
         ffi::lua_settop(state, top - 1);
 
         if out.len() > Budget::ENTRY.reply_bytes {
-            guard.halt("ERR the reply of the script exceeds 56 MiB, and the script had no effect");
+            resources
+                .halt("ERR the reply of the script exceeds 56 MiB, and the script had no effect");
         }
-        if !guard.step() {
+        if !resources.step() {
             unwind(state);
         }
     }

@@ -12,7 +12,7 @@
 //! | `sandbox.rs`, `sandbox.lua`, `natives.rs` | the read-only globals, and the table `redis` |
 //! | `libraries.rs` | `cjson`, `cmsgpack`, `bit`, `struct`, and stock functions that have to tick |
 //! | `convert.rs` | Lua's values to arguments and replies, and back |
-//! | `guard.rs` | the limits on time and memory |
+//! | `resource_limits.rs` | the limits on time and memory |
 //! | `isolated.rs` | scripts without a node, for the fuzzer |
 //!
 //! # The sandbox
@@ -36,11 +36,11 @@ mod calls;
 pub(crate) mod clock;
 mod commands;
 mod convert;
-mod guard;
 mod host;
 pub(crate) mod isolated;
 mod libraries;
 mod natives;
+mod resource_limits;
 mod sandbox;
 pub mod stack;
 #[cfg(test)]
@@ -50,9 +50,9 @@ use std::rc::Rc;
 
 use commands::Interpreter;
 use convert::one_line;
-use guard::Guarded;
 pub use host::{Host, Stop};
 pub(crate) use host::{LEAST_MEMORY_BYTES, MOST_MEMORY_BYTES};
+use resource_limits::LimitedState;
 
 use crate::request::{Call, Value};
 
@@ -80,16 +80,16 @@ impl Engine {
         });
 
         // Freeing memory ticks. So it needs the host, and can still stop the script.
-        let guard = interpreter.sandbox.state.guard.clone();
+        let resources = interpreter.sandbox.state.resources.clone();
         let is_reusable = result.is_ok() && shrink_to_limit(&interpreter.sandbox.state);
-        if is_reusable && guard.stop.get().is_none() {
+        if is_reusable && resources.stop.get().is_none() {
             self.0 = Some(interpreter);
         } else {
             drop(interpreter);
         }
-        guard.host.take();
+        resources.host.take();
 
-        if let Some(stop) = guard.stop.get() {
+        if let Some(stop) = resources.stop.get() {
             return Err(stop.clone());
         }
         result
@@ -97,10 +97,10 @@ impl Engine {
 }
 
 /// Collects the garbage of a large state. Returns whether the state is small enough to be kept.
-fn shrink_to_limit(Guarded { lua, guard }: &Guarded) -> bool {
-    if guard.used_bytes.get() <= MAX_KEPT_BYTES * 3 / 2 {
+fn shrink_to_limit(LimitedState { lua, resources }: &LimitedState) -> bool {
+    if resources.used_bytes.get() <= MAX_KEPT_BYTES * 3 / 2 {
         return true;
     }
     lua.expire_registry_values();
-    lua.gc_collect().is_ok() && guard.used_bytes.get() <= MAX_KEPT_BYTES
+    lua.gc_collect().is_ok() && resources.used_bytes.get() <= MAX_KEPT_BYTES
 }

@@ -13,8 +13,8 @@ use mlua::ffi::{self, lua_State, lua_upvalueindex};
 use mlua::{BorrowedBytes, Result, Table};
 
 use super::convert::{push_reply, to_args};
-use super::guard::{Guarded, NO_BUFFERS, ResourceLimits, set_interval};
 use super::host::{Host, Mode, Stop};
+use super::resource_limits::{LimitedState, NO_BUFFERS, ResourceLimits, set_interval};
 use crate::request::Value;
 use crate::types::Args;
 use crate::util::encoding::digest;
@@ -24,7 +24,7 @@ const MAX_LOGGED_LINES: usize = 100;
 const MAX_LOGGED_BYTES: usize = 1024;
 
 /// Returns these functions by name. `seed` starts the generator of random numbers.
-pub fn table(Guarded { lua, guard: shared }: &Guarded, seed: u64) -> Result<Table> {
+pub fn table(LimitedState { lua, resources: shared }: &LimitedState, seed: u64) -> Result<Table> {
     let table = lua.create_table()?;
     let functions: [(_, ffi::lua_CFunction); _] = [
         ("call", call::<true>),
@@ -36,30 +36,30 @@ pub fn table(Guarded { lua, guard: shared }: &Guarded, seed: u64) -> Result<Tabl
         ("exhaust", exhaust),
     ];
     for (name, function) in functions {
-        // SAFETY: The state is guarded. Scripts get only those that check their arguments.
+        // SAFETY: The state has resource limits. Scripts get only those that check their arguments.
         table.set(name, unsafe { lua.create_c_function(function) }?)?;
     }
 
-    let guard = shared.clone();
+    let resources = shared.clone();
     let set_resp3 = move |_: &_, resp3| {
-        guard.mode.update(|mode| Mode { resp3, ..mode });
+        resources.mode.update(|mode| Mode { resp3, ..mode });
         Ok(())
     };
     table.set("set_resp3", lua.create_function(set_resp3)?)?;
 
-    let guard = shared.clone();
-    let hash = move |_: &_, text: BorrowedBytes| Ok(sha1(&guard, &text));
+    let resources = shared.clone();
+    let hash = move |_: &_, text: BorrowedBytes| Ok(sha1(&resources, &text));
     table.set("sha1", lua.create_function(hash)?)?;
 
-    let guard = shared.clone();
-    let clock = move |_: &_, ()| guard.ask(|host| Ok(host.clock().as_secs_f64()));
+    let resources = shared.clone();
+    let clock = move |_: &_, ()| resources.ask(|host| Ok(host.clock().as_secs_f64()));
     table.set("clock", lua.create_function(clock)?)?;
 
-    let guard = shared.clone();
+    let resources = shared.clone();
     let log = move |_: &_, (level, text): (usize, BorrowedBytes)| {
         let level = [Level::Trace, Level::Debug, Level::Info, Level::Warn][level % 4];
-        if guard.logged_lines.get() < MAX_LOGGED_LINES && log::log_enabled!(level) {
-            guard.logged_lines.update(|lines| lines + 1);
+        if resources.logged_lines.get() < MAX_LOGGED_LINES && log::log_enabled!(level) {
+            resources.logged_lines.update(|lines| lines + 1);
             log::log!(level, "script: {}", text[..text.len().min(MAX_LOGGED_BYTES)].escape_ascii());
         }
         Ok(())
@@ -79,10 +79,10 @@ pub fn table(Guarded { lua, guard: shared }: &Guarded, seed: u64) -> Result<Tabl
     Ok(table)
 }
 
-pub fn sha1(guard: &ResourceLimits, text: &[u8]) -> String {
+pub fn sha1(resources: &ResourceLimits, text: &[u8]) -> String {
     let mut hash = sha1_smol::Sha1::new();
     for chunk in text.chunks(4096) {
-        if !guard.step() {
+        if !resources.step() {
             break;
         }
         hash.update(chunk);
@@ -96,32 +96,32 @@ unsafe fn command(
     raises: bool,
     run: fn(&dyn Host, Args, Mode) -> std::result::Result<Value, Stop>,
 ) -> c_int {
-    // SAFETY: Lua passes a thread of a guarded state. The guard owns the reply while an error can
+    // SAFETY: Lua passes a thread of a limited state. `ResourceLimits` owns the reply while an error can
     // be raised, and nothing replaces it during `push_reply`.
     unsafe {
-        let guard = ResourceLimits::of(state);
-        guard.tick();
-        let ask = |args| guard.ask(|host| run(host, args, guard.mode.get()));
-        guard.reply.set(match to_args(state) {
+        let resources = ResourceLimits::of(state);
+        resources.tick();
+        let ask = |args| resources.ask(|host| run(host, args, resources.mode.get()));
+        resources.reply.set(match to_args(state) {
             Ok(args) => ask(args).map_or(Value::Null, Value::packed),
             Err(error) => Value::Error(error.to_owned()),
         });
 
         ffi::lua_settop(state, 0);
-        push_reply(state, &*guard.reply.as_ptr());
-        let has_failed = matches!(guard.reply.replace(Value::Null), Value::Error(_));
+        push_reply(state, &*resources.reply.as_ptr());
+        let has_failed = matches!(resources.reply.replace(Value::Null), Value::Error(_));
         if has_failed && raises { ffi::lua_error(state) } else { 1 }
     }
 }
 
 unsafe extern "C-unwind" fn call<const RAISES: bool>(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua passes a thread of a guarded state, and the closure owns nothing.
+    // SAFETY: Lua passes a thread of a limited state, and the closure owns nothing.
     unsafe { command(state, RAISES, |host, args, mode| host.call(args, mode)) }
 }
 
 unsafe extern "C-unwind" fn may_run(state: *mut lua_State) -> c_int {
     let raises = true;
-    // SAFETY: Lua passes a thread of a guarded state, and the closure owns nothing.
+    // SAFETY: Lua passes a thread of a limited state, and the closure owns nothing.
     unsafe { command(state, raises, |host, args, _| host.may_run(args)) }
 }
 
@@ -168,21 +168,21 @@ unsafe extern "C-unwind" fn diverted(state: *mut lua_State) -> c_int {
 
 /// Makes the hook run at every instruction for the rest of the script.
 unsafe extern "C-unwind" fn watch(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua passes a thread of a guarded state.
+    // SAFETY: Lua passes a thread of a limited state.
     unsafe { set_interval(state, 1) };
     0
 }
 
 /// Stops a script whose library function has exceeded the limit on buffers.
 unsafe extern "C-unwind" fn exhaust(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua passes a thread of a guarded state.
+    // SAFETY: Lua passes a thread of a limited state.
     unsafe { ResourceLimits::of(state) }.halt(NO_BUFFERS);
     0
 }
 
 /// The handler for uncaught errors. It notes the innermost line of the script's own source.
 pub unsafe extern "C-unwind" fn note_line(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua passes a thread of a guarded state. Zeros are a valid `lua_Debug`, and `source`
+    // SAFETY: Lua passes a thread of a limited state. Zeros are a valid `lua_Debug`, and `source`
     // is read only after `lua_getinfo` has set it.
     unsafe {
         let mut frame: ffi::lua_Debug = std::mem::zeroed();

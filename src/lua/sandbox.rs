@@ -11,8 +11,8 @@ use mlua::{
 };
 
 use super::convert::{one_line, pop_reply, push_args, push_field, string_at};
-use super::guard::{Guarded, NO_BUFFERS, ResourceLimits};
 use super::host::Host;
+use super::resource_limits::{LimitedState, NO_BUFFERS, ResourceLimits};
 use super::{libraries, natives};
 use crate::request::value::{Token, Value};
 use crate::types::Args;
@@ -38,19 +38,19 @@ pub struct Sandbox {
     globals: RegistryKey,
     environment: Table,
     load_library: Function,
-    pub state: Guarded,
+    pub state: LimitedState,
 }
 
 impl Sandbox {
     pub fn new(host: &Rc<dyn Host>) -> Result<Self> {
         let stock = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
-        let state = Guarded::new(Lua::new_with(stock, LuaOptions::new())?)?;
+        let state = LimitedState::new(Lua::new_with(stock, LuaOptions::new())?)?;
         let lua = &state.lua;
 
-        let guard = state.guard.clone();
-        let tick = move || if guard.tick() { Ok(()) } else { Err(Error::runtime("stopped")) };
-        let guard = state.guard.clone();
-        libraries::install(lua, Rc::new(tick), Box::new(move |reason| guard.halt(reason)))?;
+        let resources = state.resources.clone();
+        let tick = move || if resources.tick() { Ok(()) } else { Err(Error::runtime("stopped")) };
+        let resources = state.resources.clone();
+        libraries::install(lua, Rc::new(tick), Box::new(move |reason| resources.halt(reason)))?;
 
         let natives = natives::table(&state, host.clock().as_nanos() as u64)?;
         natives.set("BAD_NAME", BAD_NAME)?;
@@ -61,8 +61,8 @@ impl Sandbox {
         Ok(Self { globals, environment, load_library, state })
     }
 
-    pub fn guard(&self) -> &ResourceLimits {
-        &self.state.guard
+    pub fn resources(&self) -> &ResourceLimits {
+        &self.state.resources
     }
 
     pub fn compile(&self, text: &[u8], source: SourceKind) -> Result<Function> {
@@ -135,7 +135,7 @@ impl Sandbox {
         // SAFETY: The closure leaves the stack empty, and an error in it skips no destructor.
         unsafe { self.state.lua.exec_raw::<()>((), run) }?;
 
-        let error_line = self.guard().error_line.take();
+        let error_line = self.resources().error_line.take();
         if let Some(text) = failure {
             let Some(line) = error_line else { return Ok(Value::Error(text)) };
             let name = one_line(name);
@@ -159,7 +159,7 @@ fn or_error<T>(result: Either<T, LuaString>, context: &str) -> Result<T> {
 
 /// Makes the text for the uncaught error on top of the stack.
 unsafe fn describe_error(state: *mut ffi::lua_State) -> String {
-    // SAFETY: The caller is in a protected call of a guarded state. The error stays on the stack
+    // SAFETY: The caller is in a protected call of a limited state. The error stays on the stack
     // while its text is used.
     unsafe {
         let text: &[u8] = match ffi::lua_type(state, -1) {

@@ -45,7 +45,7 @@ pub struct Setting {
     pub users: Arc<Users>,
     pub disabled_commands: DisabledCommands,
     /// The client, and the commands of which its batch was made.
-    pub claim: AuthContext,
+    pub auth: AuthContext,
     /// The stamp of the batch, by the wall clock.
     pub unix_ms: u64,
     pub clock: Rc<ScriptClock>,
@@ -74,7 +74,7 @@ pub enum Resume {
 pub enum Need {
     /// The next turn, because the time of this one is over.
     Turn,
-    /// The reply to these commands. The claim says how their reads count.
+    /// The reply to these commands. The auth context says how their reads count.
     Reply(Batch, AuthContext),
     /// The next batch, because the last one has this result.
     Batch(Result<Vec<Answer>, Stop>),
@@ -124,13 +124,13 @@ impl RunningBatch {
     /// Executes commands on the speculative state. `calls` names the command of Redis that they
     /// stand for.
     pub fn execute(&self, batch: Batch, calls: Calls) -> Result<Reply, Stop> {
-        self.suspend(Need::Reply(batch, AuthContext { calls, ..self.setting.claim }))
+        self.suspend(Need::Reply(batch, AuthContext { calls, ..self.setting.auth }))
     }
 
     /// Checks the caller's permissions for a command, and for the batch that was built from it.
     pub fn check(&self, command: &'static Declaration, batch: &Batch) -> Result<(), Denial> {
-        let claim = AuthContext::new(self.setting.claim.login, Calls::One(command));
-        claim.check_batch(&self.setting.users, batch)
+        let auth = AuthContext::new(self.setting.auth.login, Calls::One(command));
+        auth.check_batch(&self.setting.users, batch)
     }
 
     /// A steady clock.
@@ -213,7 +213,7 @@ fn answer(
 ) -> Result<Vec<Answer>, Stop> {
     let mut answers = Vec::new();
     let mut bytes = 0;
-    for (command, called) in commands.into_iter().zip(run.setting.claim.calls.of_each_command()) {
+    for (command, called) in commands.into_iter().zip(run.setting.auth.calls.of_each_command()) {
         let calls = called.map_or(Calls::Implied, Calls::One);
         let answer = match command {
             Command::Call(call) if call.is_script() => {

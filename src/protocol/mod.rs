@@ -196,8 +196,8 @@ pub trait Codec {
         false
     }
 
-    /// The claim of the last request, if its sender has this login.
-    fn claim(&self, login: Login) -> AuthContext {
+    /// The auth context of the last request, if its sender has this login.
+    fn auth_context(&self, login: Login) -> AuthContext {
         let follows_readonly = self.follows_readonly();
         let no_touch = self.no_touch();
         AuthContext { follows_readonly, no_touch, ..AuthContext::new(login, self.calls()) }

@@ -2,7 +2,7 @@
 //!
 //! A *call* is a command that is replicated as its list of arguments. The log holds them as the
 //! client sent them, and every node runs the same function on them. The file of each type begins
-//! with the rows that declare its commands, and continues with their functions.
+//! with the specs that declare its commands, and continues with their functions.
 //! `src/docs/internals/contributing.md` shows how to add one.
 //!
 //! | part | contents |
@@ -12,7 +12,7 @@
 //! | `sort`, `blocking` | SORT, and the pops that wait |
 //! | `rdb` | DUMP, RESTORE, and the files of Redis |
 //! | `hidden` | what the hidden database holds: scripts, functions, subscriptions and more |
-//! | `base` | what all of them are made of: keys, values, arguments, and the form of a row |
+//! | `base` | what all of them are made of: keys, values, arguments, and the form of a spec |
 //! | `collection` | sorted rows, the one structure behind all value types; it imports no other part |
 //! | `slots` | the slot of a key, and the map that gives slots to shards; it imports no other part |
 //! | `call`, `encodings` | one call and its encoding; the reply to OBJECT ENCODING |

@@ -1,12 +1,12 @@
-//! Writing: batches, syncs, marks, and the next segment.
+//! Writing: batches, syncs, watermarks, and the next segment.
 //!
 //! ```text
 //!  append()       sync()                                     append()       sync()
-//!  write batch 8  fdatasync  write a mark  acknowledge       write batch 9  fdatasync
-//!                 (batch 8)  "8 is synced"                                  (batch 9, mark)
+//!  write batch 8  fdatasync  write a watermark  acknowledge  write batch 9  fdatasync
+//!                 (batch 8)  "8 is synced"                                  (batch 9, watermark)
 //! ```
 //!
-//! A mark is written after every eighth batch or so. If none waits for a sync, the real disk joins
+//! A watermark is written after every eighth batch or so. If none waits for a sync, the real disk joins
 //! the write and the `fdatasync` of a batch in [one call](super::disk::StdFile).
 //!
 //! Only one batch is in flight at a time: a batch is not written before the previous one is synced.
@@ -22,9 +22,9 @@
 use super::contents::{Contents, KeptSnapshots};
 use super::disk::{Disk, DiskFile};
 use super::error::{FileContext, Result, WalError};
-use super::mark::Mark;
 use super::record::{Batch, HEADER_BYTES, Kind, SECTOR_BYTES, round_up};
 use super::segment::{self, DATA_START, Header, Spare};
+use super::watermark::Watermark;
 use super::{Identity, Wal, snapshot_file};
 use crate::raft::entry::encode_id;
 use crate::raft::{DiskWrite, EntryId, HardState, NodeId, Payload, Term, WriteSeq};
@@ -53,7 +53,7 @@ impl Content {
     }
 }
 
-/// Whether a mark says that the log continues in the next segment.
+/// Whether a watermark says that the log continues in the next segment.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SegmentState {
     Open,
@@ -225,34 +225,36 @@ impl<D: Disk> Wal<D> {
         Ok(self.synced_seq)
     }
 
-    /// Syncs the batch. If a mark is due, it is written now; the next sync makes it durable.
+    /// Syncs the batch. If a watermark is due, it is written now; the next sync makes it durable.
     pub(super) fn sync_batch(&mut self) -> Result<()> {
         self.sync_current()?;
-        self.unmarked_batches += 1;
-        if self.unmarked_batches >= self.config.mark_every_batches {
-            self.write_mark(SegmentState::Open)?;
+        self.batches_after_watermark += 1;
+        if self.batches_after_watermark >= self.config.watermark_every_batches {
+            self.write_watermark(SegmentState::Open)?;
         }
         Ok(())
     }
 
-    fn write_mark(&mut self, state: SegmentState) -> Result<()> {
-        assert!(!self.mark_unsynced, "the previous mark must be synced first");
+    fn write_watermark(&mut self, state: SegmentState) -> Result<()> {
+        assert!(!self.watermark_unsynced, "the previous mark must be synced first");
         let segment = self.current().header.number;
         let closed = state == SegmentState::Closed;
-        let mark = Mark { segment, end: self.end, position: self.position, closed };
-        let written = self.current_file().write_at(Mark::SLOTS[self.mark_slot], &mark.encode());
+        let watermark = Watermark { segment, end: self.end, position: self.position, closed };
+        let written = self
+            .current_file()
+            .write_at(Watermark::SLOTS[self.watermark_slot], &watermark.encode());
         self.stop_on_error(written.at("write", || self.current_path()))?;
 
-        self.mark_slot = 1 - self.mark_slot;
-        self.mark_unsynced = true;
-        self.unmarked_batches = 0;
+        self.watermark_slot = 1 - self.watermark_slot;
+        self.watermark_unsynced = true;
+        self.batches_after_watermark = 0;
         Ok(())
     }
 
     /// Marks the current segment as closed, once its successor is durable. If the successor is
-    /// missing at a later start, recovery knows by this mark that it was lost.
+    /// missing at a later start, recovery knows by this watermark that it was lost.
     fn close_segment(&mut self) -> Result<()> {
-        self.write_mark(SegmentState::Closed)?;
+        self.write_watermark(SegmentState::Closed)?;
         self.sync_current()?;
         if let Some(closed) = self.segments.back_mut() {
             closed.file = None;
@@ -263,20 +265,20 @@ impl<D: Disk> Wal<D> {
     fn sync_current(&mut self) -> Result<()> {
         let synced = self.current_file().sync_data().synced(|| self.current_path());
         self.stop_on_error(synced)?;
-        self.mark_unsynced = false;
+        self.watermark_unsynced = false;
         Ok(())
     }
 
-    /// Does work that can wait until nothing is queued: syncs the mark, deletes what an installed
+    /// Does work that can wait until nothing is queued: syncs the watermark, deletes what an installed
     /// snapshot has replaced, and prepares a part of the next segment. Returns whether there is
     /// more to do.
     pub fn do_idle_work(&mut self) -> Result<bool> {
         self.check_running()?;
         assert!(self.unsynced_seq.is_none(), "the last batch must be synced first");
-        if self.unmarked_batches > 0 {
-            self.write_mark(SegmentState::Open)?;
+        if self.batches_after_watermark > 0 {
+            self.write_watermark(SegmentState::Open)?;
         }
-        if self.mark_unsynced {
+        if self.watermark_unsynced {
             self.sync_current()?;
         }
 
@@ -444,8 +446,9 @@ impl<D: Disk> Wal<D> {
     /// Continues the log in a new segment of at least `size` bytes, and marks the current one as closed.
     fn start_segment(&mut self, size: u64) -> Result<()> {
         self.prepare(size)?;
-        // Closing the segment writes a mark, and only one of its two marks may be unsynced at a time.
-        if self.mark_unsynced {
+        // Closing the segment writes a watermark, and only one of its two watermarks may be unsynced
+        // at a time.
+        if self.watermark_unsynced {
             self.sync_current()?;
         }
 
@@ -471,8 +474,8 @@ impl<D: Disk> Wal<D> {
 
         self.segments.push_back(segment);
         self.end = DATA_START;
-        self.mark_slot = 0;
-        self.mark_unsynced = false;
+        self.watermark_slot = 0;
+        self.watermark_unsynced = false;
         self.written = written;
         Ok(())
     }

@@ -18,7 +18,7 @@
 //! was started: then no entry in it is needed. Its other records aren't needed either, because the
 //! next segment's header repeats what they say.
 //!
-//! A node that is short of disk space gives up its *fallback*: the older snapshot, and the log up to
+//! A node that is low on disk space gives up its previous snapshot, and the log up to
 //! the newest one. It takes the same steps, with a record that lists only the newest snapshot. The
 //! directory then looks like that of a node which has received its snapshot from the leader.
 //!
@@ -93,16 +93,16 @@ impl<D: Disk> Wal<D> {
         self.segment_bytes_up_to(covered).saturating_sub(self.segment_bytes_up_to(after))
     }
 
-    /// The bytes that [`Wal::give_up_fallback`] would free.
-    pub fn fallback_bytes(&self) -> u64 {
+    /// The bytes that [`Wal::give_up_previous_snapshot`] would free.
+    pub fn previous_snapshot_bytes(&self) -> u64 {
         let KeptSnapshots { previous, newest: Some(newest) } = self.contents.kept else { return 0 };
         let previous_bytes = previous.map_or(0, |previous| self.snapshot_bytes(previous));
-        previous_bytes + self.segment_bytes_up_to(self.end_of_fallback(newest))
+        previous_bytes + self.segment_bytes_up_to(self.end_of_previous_snapshot(newest))
     }
 
-    /// The last entry that is deleted with the fallback. The segment before the current one stays, unless
-    /// a large batch has made it larger than a segment should be.
-    fn end_of_fallback(&self, newest: EntryId) -> Index {
+    /// The last entry that is deleted with the previous snapshot. The segment before the current one
+    /// stays, unless a large batch has made it larger than a segment should be.
+    fn end_of_previous_snapshot(&self, newest: EntryId) -> Index {
         match self.segments.iter().nth_back(1) {
             Some(segment)
                 if segment.header.size <= segment_file_bytes(self.segment_limit_bytes) =>
@@ -128,7 +128,7 @@ impl<D: Disk> Wal<D> {
     /// Deletes the older snapshot, and the log that the newest one covers, but for the last two segments.
     /// `checked` is the last entry of the snapshot whose file the caller has found intact. Nothing happens
     /// unless it is the newest.
-    pub fn give_up_fallback(&mut self, checked: EntryId) -> Result<()> {
+    pub fn give_up_previous_snapshot(&mut self, checked: EntryId) -> Result<()> {
         self.check_running()?;
         if self.contents.kept.newest != Some(checked) {
             return Ok(());
@@ -137,12 +137,13 @@ impl<D: Disk> Wal<D> {
         if self.contents.kept.previous.is_some() {
             self.save_kept_snapshots(KeptSnapshots::only(checked))?;
         }
-        self.remove_files_up_to(self.end_of_fallback(checked))
+        self.remove_files_up_to(self.end_of_previous_snapshot(checked))
     }
 
-    /// Gives up the fallback together with the last two segments, for a node that has no peers left.
+    /// Gives up the previous snapshot together with the last two segments, for a node that has no
+    /// peers left.
     pub fn delete_all_before(&mut self, checked: EntryId) -> Result<()> {
-        self.give_up_fallback(checked)?;
+        self.give_up_previous_snapshot(checked)?;
         if self.contents.kept.newest != Some(checked) {
             return Ok(());
         }

@@ -38,7 +38,7 @@ pub struct KeptSnapshots {
 }
 
 impl KeptSnapshots {
-    /// The list after a snapshot was installed. It has no fallback, because the node's earlier
+    /// The list after a snapshot was installed. It has no previous snapshot, because the node's earlier
     /// snapshots may hold a state that turned out to be wrong.
     pub fn only(newest: EntryId) -> Self {
         Self { previous: None, newest: Some(newest) }
@@ -46,7 +46,7 @@ impl KeptSnapshots {
 
     /// The list after the node has taken one more snapshot of the same log.
     pub fn with(self, newest: EntryId) -> Self {
-        // A snapshot with a higher index can't serve as the fallback.
+        // A snapshot with a higher index can't serve as the previous one.
         let previous = self.newest.filter(|before| before.index < newest.index);
         Self { previous, newest: Some(newest) }
     }
@@ -302,9 +302,9 @@ mod tests {
     }
 
     /// A wrong state may be replaced by an older snapshot. The snapshots of the wrong state must
-    /// not serve as a fallback then.
+    /// not serve as the previous one then.
     #[test]
-    fn only_an_older_snapshot_of_the_same_log_is_a_fallback() {
+    fn only_an_older_snapshot_of_the_same_log_is_a_previous_snapshot() {
         let id = |index| EntryId::new(1, index);
         let kept = KeptSnapshots { previous: Some(id(3)), newest: Some(id(5)) };
         assert_eq!(kept.with(id(9)), KeptSnapshots { previous: Some(id(5)), newest: Some(id(9)) });

@@ -16,7 +16,7 @@
 //! ```
 //!
 //! The log is kept from the older snapshot on, so that a node can start from either. These two are
-//! the *fallback*, which a node gives up if it is short of disk space.
+//! the *previous snapshot*, which a node gives up if it is low on disk space.
 //!
 //! # How a batch is written
 //!
@@ -24,16 +24,16 @@
 //!    last record is the seal. It holds the hard state: term, vote and commit index.
 //! 2. The batch is written behind the previous one, and the file is synced (fdatasync). When that
 //!    returns, the entries may be acknowledged and the vote may be sent.
-//! 3. After some batches, a mark records up to where the segment is synced.
+//! 3. After some batches, a watermark records up to where the segment is synced.
 //!
 //! # What recovery decides
 //!
 //! At startup, [`Wal::recover`] reads all segments up to the first batch that isn't complete.
 //! There are three explanations for that place:
 //!
-//! - *The log ends there.* Only zeros follow, and no mark says that there was more.
+//! - *The log ends there.* Only zeros follow, and no watermark says that there was more.
 //! - *The last write was interrupted.* Nothing of that batch was acknowledged, so it is erased.
-//! - *The disk has lost data.* A mark or a later batch proves that this batch was synced, so it may
+//! - *The disk has lost data.* A watermark or a later batch proves that this batch was synced, so it may
 //!   have been acknowledged. The node refuses to start, and has to be rebuilt from its peers.
 //!
 //! # The files of this module
@@ -41,8 +41,8 @@
 //! | file | what |
 //! |---|---|
 //! | `record`, `segment` | the bytes of records, batches and segments |
-//! | `mark` | how recovery tells the zeros behind the log from lost data |
-//! | `append` | writing: batches, syncs, marks, and the next segment |
+//! | `watermark` | how recovery tells the zeros behind the log from lost data |
+//! | `append` | writing: batches, syncs, watermarks, and the next segment |
 //! | `recovery` | what happens at startup, and why no crash loses an acknowledged write |
 //! | `window` | reading a segment for that, a part at a time |
 //! | `contents` | which entries the journal holds, and where |
@@ -62,7 +62,7 @@
 //! - [`Wal::recover`] opens the journal. Everything that it holds then is durable.
 //! - [`Wal::write_and_sync`] makes queued writes durable, with one write and one sync.
 //! - [`Wal::do_idle_work`] is called when nothing is queued, until it returns false. It syncs the
-//!   mark and prepares the next segment.
+//!   watermark and prepares the next segment.
 //! - [`Wal::snapshot_taken`] is called when this node has written a snapshot file. A snapshot that
 //!   was received from the leader comes as the `base` of a write instead.
 //!
@@ -95,7 +95,6 @@ mod contents;
 pub mod disk;
 mod error;
 pub mod identity;
-mod mark;
 pub(crate) mod past;
 mod read;
 mod record;
@@ -104,6 +103,7 @@ pub(crate) mod segment;
 pub mod snapshot_file;
 pub mod stream;
 mod temporary_file;
+mod watermark;
 mod window;
 
 use std::collections::VecDeque;
@@ -143,11 +143,11 @@ pub struct Config {
     /// The free space in the current segment below which the next one has to be prepared. On a
     /// full disk, up to half of it is kept for terms, votes, no-ops and membership changes.
     pub reserve_bytes: u64,
-    /// The number of batches after which a mark is written. When the journal is idle, it writes one
-    /// earlier. Rare marks make batches cheaper, because a mark is one more page to sync. But if
-    /// all batches since the last durable mark turn to zeros, recovery takes that for an
+    /// The number of batches after which a watermark is written. When the journal is idle, it writes one
+    /// earlier. Rare watermarks make batches cheaper, because a watermark is one more page to sync.
+    /// But if all batches since the last durable watermark turn to zeros, recovery takes that for an
     /// interrupted write.
-    pub mark_every_batches: u32,
+    pub watermark_every_batches: u32,
     /// The number of zeros that are written behind a small batch, if that part of the segment was
     /// only reserved so far. The first write to reserved space makes the file system update its
     /// metadata, which is two or three blocks more for a batch of one block; with the zeros, many
@@ -170,7 +170,7 @@ impl Config {
             create: false,
             segment_bytes: 64 << 20,
             reserve_bytes: 8 << 20,
-            mark_every_batches: 8,
+            watermark_every_batches: 8,
             zeros_bytes: 256 << 10,
             pin_limit_bytes: 4 << 30,
             window_bytes: 1 << 20,
@@ -196,12 +196,12 @@ pub struct Wal<D: Disk> {
     written: u64,
     /// See [`Wal::written_bytes`].
     written_bytes: u64,
-    /// Which of the two mark sectors is written next, and whether the previous mark isn't synced
-    /// yet.
-    mark_slot: usize,
-    mark_unsynced: bool,
-    /// The number of synced batches since the last mark.
-    unmarked_batches: u32,
+    /// Which of the two watermark sectors is written next, and whether the previous watermark isn't
+    /// synced yet.
+    watermark_slot: usize,
+    watermark_unsynced: bool,
+    /// The number of synced batches since the last watermark.
+    batches_after_watermark: u32,
     spare: Option<Spare<D::File>>,
     /// Whether there was no space when the next segment was last prepared.
     disk_full: bool,
@@ -262,9 +262,9 @@ impl<D: Disk> Wal<D> {
             end: 0,
             written: 0,
             written_bytes: 0,
-            mark_slot: 0,
-            mark_unsynced: false,
-            unmarked_batches: 0,
+            watermark_slot: 0,
+            watermark_unsynced: false,
+            batches_after_watermark: 0,
             spare: None,
             disk_full: false,
             is_sparing: false,
@@ -286,7 +286,7 @@ impl<D: Disk> Wal<D> {
         wal.contents = found.contents;
         wal.position = found.position;
         wal.end = found.end;
-        wal.mark_slot = found.mark_slot;
+        wal.watermark_slot = found.watermark_slot;
 
         let kept = found.kept;
         if kept != wal.contents.kept {

@@ -15,9 +15,9 @@ use bytes::Bytes;
 use super::contents::Contents;
 use super::disk::DiskFile;
 use super::error::{FileContext, Result, WalError};
-use super::mark::Mark;
 use super::record::{Kind, LogRecord, Position, SECTOR_BYTES, SealedBatch};
 use super::segment::{DATA_START, Header};
+use super::watermark::Watermark;
 use crate::raft::entry::decode_id;
 use crate::raft::{Entry, EntryId, Index};
 use crate::util::encoding::{Malformed, Reader};
@@ -39,9 +39,14 @@ impl<F: DiskFile> PastSegment<F> {
     pub fn open(file: F, path: String) -> Result<Self> {
         let header = Header::read(&file, || path.clone())?;
         let mut start = vec![0; DATA_START as usize];
-        let mark =
-            file.read_at(0, &mut start).ok().and_then(|()| Mark::find(&start, header.number));
-        Ok(Self { path, file, header, was_closed: mark.is_some_and(|(_, mark)| mark.closed) })
+        let watermark =
+            file.read_at(0, &mut start).ok().and_then(|()| Watermark::find(&start, header.number));
+        Ok(Self {
+            path,
+            file,
+            header,
+            was_closed: watermark.is_some_and(|(_, watermark)| watermark.closed),
+        })
     }
 
     /// Reads the whole file. An unreadable sector counts as one with garbage.
@@ -67,8 +72,9 @@ impl<F: DiskFile> PastSegment<F> {
 
     /// Whether the batch at this offset and position was synced, although it can't be read.
     fn is_damaged_at(&self, bytes: &Bytes, at: usize, position: Position) -> Result<bool> {
-        let mark = Mark::find(bytes, self.header.number);
-        let is_marked = mark.is_some_and(|(_, mark)| mark.position.batch > position.batch);
+        let watermark = Watermark::find(bytes, self.header.number);
+        let is_marked =
+            watermark.is_some_and(|(_, watermark)| watermark.position.batch > position.batch);
         let is_later = |at| {
             LogRecord::parse(bytes, at, self.header.tag())
                 .is_some_and(|record| record.batch > position.batch)

@@ -14,15 +14,15 @@
 //! segment follows, this must be exactly the place that the next header names. In the last segment,
 //! that batch is one of these:
 //!
-//! 1. *The end of the log*, if only zeros follow, and no mark says that there was more.
-//! 2. *An interrupted write*, if it is behind the mark and no record of a later batch follows. A
+//! 1. *The end of the log*, if only zeros follow, and no watermark says that there was more.
+//! 2. *An interrupted write*, if it is behind the watermark and no record of a later batch follows. A
 //!    batch is only written when the previous one is synced. So a later record proves that this
 //!    batch was synced, and it may have been acknowledged.
-//! 3. *Damage* in all other cases, also where a mark says that a batch was synced and the file
+//! 3. *Damage* in all other cases, also where a watermark says that a batch was synced and the file
 //!    holds zeros. The node refuses to start, because it can't know which entries and votes it
 //!    acknowledged.
 //!
-//! It is also damage if both marks were written and neither can be read; see [`Mark`].
+//! It is also damage if both watermarks were written and neither can be read; see [`Watermark`].
 //!
 //! A power cut can leave the sector that was being written unreadable. So one such sector in a
 //! segment is treated as if it held garbage. A second one is damage: a disk that fails all reads
@@ -30,7 +30,7 @@
 //!
 //! So a killed process loses nothing. After a power cut, damage is mistaken for an interrupted
 //! write in two cases only: if it hit nothing but the very last batch, or if nothing is left of all
-//! batches since the last durable mark.
+//! batches since the last durable watermark.
 //!
 //! # 3. Choose a snapshot
 //!
@@ -45,7 +45,7 @@
 //!
 //! # 4. Repair
 //!
-//! The batches behind the mark may have been read from the page cache, and the disk may lack them:
+//! The batches behind the watermark may have been read from the page cache, and the disk may lack them:
 //! the previous process may have been killed between a write and its sync, or after a failed sync,
 //! when the kernel treats pages as clean that never reached the disk. So these batches are written
 //! again and synced before the node relies on them. They replace the same bytes, so a crash in
@@ -53,7 +53,7 @@
 //!
 //! What is left of an interrupted batch is overwritten with zeros. Otherwise, its last records
 //! could seem to follow the batch that is written there next. The directory is synced, because file
-//! names may only be in the cache, too. Finally, a mark is written.
+//! names may only be in the cache, too. Finally, a watermark is written.
 //!
 //! A crash may have come between the start of the last segment and the closing of the one before. That
 //! one is closed now, or a later loss of the last segment would go unnoticed.
@@ -64,10 +64,10 @@ use super::Config;
 use super::contents::{Contents, KeptSnapshots};
 use super::disk::{Disk, DiskFile};
 use super::error::{FileContext, Result, WalError};
-use super::mark::Mark;
 use super::record::{Kind, LogRecord, Position, SealedBatch};
 use super::segment::{self, DATA_START, Header, Segment};
 use super::snapshot_file::{self, SnapshotReader};
+use super::watermark::Watermark;
 use super::window::Window;
 use crate::raft::entry::decode_id;
 use crate::raft::{Entry, EntryId, Index, SnapshotMeta};
@@ -80,8 +80,8 @@ pub struct Recovery<F, S> {
     pub position: Position,
     /// The offset of the next batch in the last segment.
     pub end: u64,
-    /// Which of the two mark sectors is written next.
-    pub mark_slot: usize,
+    /// Which of the two watermark sectors is written next.
+    pub watermark_slot: usize,
     /// The snapshots to keep from now on. If a damaged snapshot was skipped, the journal lists
     /// more.
     pub kept: KeptSnapshots,
@@ -120,14 +120,14 @@ pub fn recover<D: Disk, S>(
     })?;
 
     // All checks have passed, so the disk may be changed from here on.
-    let mark_slot = repair(disk, open_file(&segments), &mut last, replay.position)?;
+    let watermark_slot = repair(disk, open_file(&segments), &mut last, replay.position)?;
     if let Some(closing) = closing {
         closing.write(disk)?;
     }
 
     let Replay { contents, position } = replay;
     let end = last.end as u64;
-    Ok(Some(Recovery { segments, contents, position, end, mark_slot, kept, snapshot }))
+    Ok(Some(Recovery { segments, contents, position, end, watermark_slot, kept, snapshot }))
 }
 
 /// The journal after the scan and the check, which found nothing wrong.
@@ -136,25 +136,25 @@ struct ScannedJournal<F> {
     replay: Replay,
     /// The scan of the last segment.
     last: Scan,
-    /// The mark that closes the segment before it, unless that is known to be durable.
-    closing: Option<ClosingMark>,
+    /// The watermark that closes the segment before it, unless that is known to be durable.
+    closing: Option<ClosingWatermark>,
 }
 
-/// The mark that says that a segment has a successor.
-struct ClosingMark {
-    mark: Mark,
-    /// Which of the two mark sectors it belongs in.
+/// The watermark that says that a segment has a successor.
+struct ClosingWatermark {
+    watermark: Watermark,
+    /// Which of the two watermark sectors it belongs in.
     slot: usize,
-    /// Whether the scan has found such a mark in the segment.
+    /// Whether the scan has found such a watermark in the segment.
     was_found: bool,
 }
 
-impl ClosingMark {
+impl ClosingWatermark {
     fn write<D: Disk>(&self, disk: &D) -> Result<()> {
-        let name = segment::name(self.mark.segment);
+        let name = segment::name(self.watermark.segment);
         let path = || disk.path(&name);
         let file = disk.open(&name).at("open", path)?;
-        file.write_at(Mark::SLOTS[self.slot], &self.mark.encode()).at("write", path)?;
+        file.write_at(Watermark::SLOTS[self.slot], &self.watermark.encode()).at("write", path)?;
         file.sync_data().synced(path)
     }
 }
@@ -164,14 +164,14 @@ fn scan<D: Disk>(disk: &D, config: &Config, numbers: Vec<u64>) -> Result<Scanned
     let mut replay: Option<Replay> = None;
     let mut segments: VecDeque<Segment<D::File>> = VecDeque::new();
     let mut last: Option<Scan> = None;
-    let mut closing: Option<ClosingMark> = None;
+    let mut closing: Option<ClosingWatermark> = None;
     for number in numbers {
         let segment = open_segment(disk, config, number)?;
         let replay = replay.get_or_insert_with(|| Replay::new(&segment.header));
 
         if let Some(before) = last.take() {
             before.check_next_header(replay, &segment.header)?;
-            closing = Some(before.closing_mark(replay.position));
+            closing = Some(before.closing_watermark(replay.position));
         }
         if let Some(before) = segments.back_mut() {
             before.file = None;
@@ -189,14 +189,15 @@ fn scan<D: Disk>(disk: &D, config: &Config, numbers: Vec<u64>) -> Result<Scanned
     let mut last = last.expect("there is a segment");
     let number = last.header.number;
     // A segment is marked as closed only once its successor is durable.
-    if last.mark.is_some_and(|(_, mark)| mark.closed) {
+    if last.watermark.is_some_and(|(_, watermark)| watermark.closed) {
         let missing = disk.path(&segment::name(number + 1));
         return Err(WalError::damaged(missing, 0, "this segment is missing"));
     }
     last.check_end(open_file(&segments), &replay)?;
 
-    // The closing mark of the segment before the last has to be written again if it is missing, or if it
-    // may only be in the page cache. A batch in the last segment proves that the mark was synced.
+    // The closing watermark of the segment before the last has to be written again if it is missing,
+    // or if it may only be in the page cache. A batch in the last segment proves that the watermark
+    // was synced.
     let has_batch = last.end as u64 != DATA_START;
     let closing = closing.filter(|closing| !closing.was_found || !has_batch);
     Ok(ScannedJournal { segments, replay, last, closing })
@@ -300,8 +301,8 @@ struct Scan {
     window: Window,
     /// The sectors before the first batch.
     head: Vec<u8>,
-    /// The latest mark, after the number of its sector.
-    mark: Option<(usize, Mark)>,
+    /// The latest watermark, after the number of its sector.
+    watermark: Option<(usize, Watermark)>,
     /// The offset after the last batch that was replayed.
     end: usize,
 }
@@ -315,8 +316,8 @@ impl Scan {
     ) -> Result<Self> {
         let mut window = Window::new(file, &header, path.clone(), window_bytes);
         let head = window.head(file)?;
-        let mark = Mark::find(&head, header.number);
-        Ok(Self { header, path, window, head, mark, end: DATA_START as usize })
+        let watermark = Watermark::find(&head, header.number);
+        Ok(Self { header, path, window, head, watermark, end: DATA_START as usize })
     }
 
     fn damaged(&self, offset: usize, replay: &Replay, what: impl ToString) -> WalError {
@@ -327,29 +328,29 @@ impl Scan {
 
     /// Replays all complete batches.
     fn replay_batches(&mut self, file: &impl DiskFile, replay: &mut Replay) -> Result<()> {
-        if Mark::are_destroyed(&self.head, self.header.number) {
-            let at = Mark::SLOTS[0] as usize;
+        if Watermark::are_destroyed(&self.head, self.header.number) {
+            let at = Watermark::SLOTS[0] as usize;
             return Err(self.damaged(at, replay, "both marks of the segment are unreadable"));
         }
 
-        self.check_mark(replay)?;
+        self.check_watermark(replay)?;
         while let Some(batch) = self.window.batch(file, self.end, replay.position)? {
             let result = replay.apply_batch(&batch, self.header.number);
             result.map_err(|error| self.damaged(self.end, replay, error))?;
             replay.contents.add_batch((batch.end - self.end) as u64);
             self.end = batch.end;
-            self.check_mark(replay)?;
+            self.check_watermark(replay)?;
         }
         Ok(())
     }
 
-    /// Checks the batches against the mark. A mark is written after the sync that it reports, so a
-    /// batch has to end exactly where the mark says.
-    fn check_mark(&self, replay: &Replay) -> Result<()> {
-        let Some((_, mark)) = self.mark else { return Ok(()) };
-        let is_before_segment = mark.position.batch < self.header.position.batch;
-        let is_for_this_batch = mark.position.batch == replay.position.batch;
-        let ends_here = mark.end == self.end as u64 && mark.position == replay.position;
+    /// Checks the batches against the watermark. A watermark is written after the sync that it
+    /// reports, so a batch has to end exactly where the watermark says.
+    fn check_watermark(&self, replay: &Replay) -> Result<()> {
+        let Some((_, watermark)) = self.watermark else { return Ok(()) };
+        let is_before_segment = watermark.position.batch < self.header.position.batch;
+        let is_for_this_batch = watermark.position.batch == replay.position.batch;
+        let ends_here = watermark.end == self.end as u64 && watermark.position == replay.position;
         if is_before_segment || (is_for_this_batch && !ends_here) {
             return Err(self.damaged(self.end, replay, "the mark contradicts the batches"));
         }
@@ -358,10 +359,11 @@ impl Scan {
 
     /// Tells an interrupted write from damage: rules 1 to 3 of the module.
     fn check_end(&mut self, file: &impl DiskFile, replay: &Replay) -> Result<()> {
-        if let Some((_, mark)) = self.mark
-            && mark.position.batch > replay.position.batch
+        if let Some((_, watermark)) = self.watermark
+            && watermark.position.batch > replay.position.batch
         {
-            let what = format!("unreadable, although the file was synced up to byte {}", mark.end);
+            let what =
+                format!("unreadable, although the file was synced up to byte {}", watermark.end);
             return Err(self.damaged(self.end, replay, what));
         }
 
@@ -393,30 +395,30 @@ impl Scan {
         Err(self.damaged(self.end, replay, "the next segment's header contradicts this one"))
     }
 
-    /// The mark that closes this segment.
-    fn closing_mark(&self, position: Position) -> ClosingMark {
+    /// The watermark that closes this segment.
+    fn closing_watermark(&self, position: Position) -> ClosingWatermark {
         let segment = self.header.number;
-        let was_found = self.mark.is_some_and(|(_, mark)| mark.closed);
+        let was_found = self.watermark.is_some_and(|(_, watermark)| watermark.closed);
 
-        let mut slot = match self.mark {
+        let mut slot = match self.watermark {
             Some((latest, _)) if was_found => latest,
             Some((latest, _)) => 1 - latest,
             None => 0,
         };
         // Without this, a crash during the write could leave both sectors destroyed.
-        if Mark::is_destroyed(&self.head, segment, 1 - slot) {
+        if Watermark::is_destroyed(&self.head, segment, 1 - slot) {
             slot = 1 - slot;
         }
 
-        let mark = Mark { segment, end: self.end as u64, position, closed: true };
-        ClosingMark { mark, slot, was_found }
+        let watermark = Watermark { segment, end: self.end as u64, position, closed: true };
+        ClosingWatermark { watermark, slot, was_found }
     }
 
-    /// Writes the batches behind the mark again. Each is checked once more, because the page cache may
-    /// have dropped it since the scan.
-    fn rewrite_unmarked(&mut self, file: &impl DiskFile) -> Result<()> {
-        let (mut at, mut position) = match self.mark {
-            Some((_, mark)) => (mark.end as usize, mark.position),
+    /// Writes the batches behind the watermark again. Each is checked once more, because the page
+    /// cache may have dropped it since the scan.
+    fn rewrite_after_watermark(&mut self, file: &impl DiskFile) -> Result<()> {
+        let (mut at, mut position) = match self.watermark {
+            Some((_, watermark)) => (watermark.end as usize, watermark.position),
             None => (DATA_START as usize, self.header.position),
         };
 
@@ -486,24 +488,24 @@ fn choose_snapshot<D: Disk, S>(
     }))
 }
 
-/// Writes what the scan has found back to the disk: step 4 of the module. Returns which mark sector
+/// Writes what the scan has found back to the disk: step 4 of the module. Returns which watermark sector
 /// is written next.
 fn repair<D: Disk>(disk: &D, file: &D::File, last: &mut Scan, position: Position) -> Result<usize> {
     let number = last.header.number;
     let path = || disk.path(&segment::name(number));
 
-    // The batches behind the mark may only be in the page cache.
-    last.rewrite_unmarked(file)?;
+    // The batches behind the watermark may only be in the page cache.
+    last.rewrite_after_watermark(file)?;
     // The rest of an interrupted batch could seem to follow the batch that is written next.
     last.erase_rest(file)?;
     file.sync_data().synced(path)?;
     disk.sync_dir().synced(|| disk.path(""))?;
 
-    // A mark may only be written after the sync that it reports. The two mark sectors take turns, so
-    // that an interrupted write leaves the previous mark intact.
-    let slot = last.mark.map_or(0, |(slot, _)| 1 - slot);
-    let mark = Mark { segment: number, end: last.end as u64, position, closed: false };
-    file.write_at(Mark::SLOTS[slot], &mark.encode()).at("write", path)?;
+    // A watermark may only be written after the sync that it reports. The two watermark sectors take
+    // turns, so that an interrupted write leaves the previous watermark intact.
+    let slot = last.watermark.map_or(0, |(slot, _)| 1 - slot);
+    let watermark = Watermark { segment: number, end: last.end as u64, position, closed: false };
+    file.write_at(Watermark::SLOTS[slot], &watermark.encode()).at("write", path)?;
     file.sync_data().synced(path)?;
     Ok(1 - slot)
 }

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!  sector 0   header   written once, before the segment gets its name
-//!         1   mark     ┐ see `mark`
-//!         2   mark     ┘
+//!         1   watermark     ┐ see `watermark`
+//!         2   watermark     ┘
 //!         3 … batches  see `record`; zeros behind the last one
 //!
 //!  header                                                          bytes
@@ -30,10 +30,10 @@
 //! file reads as zeros. If the file system allows it, space is only reserved for them, and they are
 //! not written. The next segment is started in these steps:
 //!
-//! 1. The mark of the previous segment is synced.
+//! 1. The watermark of the previous segment is synced.
 //! 2. The header is written into the prepared file and synced.
 //! 3. The file is renamed, and the directory is synced.
-//! 4. The mark of the previous segment says that it is closed, and is synced.
+//! 4. The watermark of the previous segment says that it is closed, and is synced.
 //! 5. Only now a batch is written to the new segment, and only after that anything in it is
 //!    acknowledged.
 //!

@@ -44,7 +44,7 @@ impl Window {
         (at..self.size).step_by(SECTOR_BYTES)
     }
 
-    /// Returns a copy of the sectors before the first batch, which hold the marks.
+    /// Returns a copy of the sectors before the first batch, which hold the watermarks.
     pub fn head(&mut self, file: &impl DiskFile) -> Result<Vec<u8>> {
         self.move_to(file, 0)?;
         Ok(self.bytes[..self.bytes.len().min(DATA_START as usize)].to_vec())

@@ -46,9 +46,9 @@ fn send_for_next_turn(cluster: &mut Cluster, node: NodeId, line: &str) -> Asked 
 
 pub fn send_with_ticket(cluster: &mut Cluster, node: NodeId, ticket: Ticket, line: &str) -> Asked {
     let call = Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap();
-    let claim = AuthContext { calls: Calls::One(call.declaration()), ..AuthContext::default() };
+    let auth = AuthContext { calls: Calls::One(call.declaration()), ..AuthContext::default() };
     cluster
-        .input(node, Input::Request { ticket, request: Request::run(Command::Call(call)), claim });
+        .input(node, Input::Request { ticket, request: Request::run(Command::Call(call)), auth });
     (node, ticket)
 }
 

@@ -27,8 +27,8 @@ fn send(cluster: &mut Cluster, node: NodeId, requests: Vec<Request>) -> Vec<(Nod
         };
         let calls = Calls::One(find_declaration(name.as_bytes()).unwrap());
         let ticket = Ticket { connection: cluster.now_ms, number };
-        let claim = AuthContext { calls, ..AuthContext::default() };
-        cluster.input(node, Input::Request { ticket, request, claim });
+        let auth = AuthContext { calls, ..AuthContext::default() };
+        cluster.input(node, Input::Request { ticket, request, auth });
         (node, ticket)
     };
     (1 << 32..).zip(requests).map(send).collect()

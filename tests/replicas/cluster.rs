@@ -78,7 +78,7 @@ pub struct Cluster {
     pub snapshot_log_bytes: u64,
     /// The time of applied entries at which nodes take snapshots; by default they never do.
     pub snapshot_replay_time: Duration,
-    pub snapshot_allowance_bytes: u64,
+    pub copy_on_write_bytes: u64,
     /// The bytes of snapshots that these nodes write per millisecond. Others need no time.
     pub snapshot_rates: BTreeMap<NodeId, i64>,
     pub limits: Limits,
@@ -197,7 +197,7 @@ impl Cluster {
             machine_limit_bytes: 1 << 30,
             snapshot_log_bytes: u64::MAX,
             snapshot_replay_time: Duration::MAX,
-            snapshot_allowance_bytes: Config::new("", 0).snapshot_allowance_bytes,
+            copy_on_write_bytes: Config::new("", 0).copy_on_write_bytes,
             snapshot_rates: BTreeMap::new(),
             limits: Limits::default(),
             applied_bytes_per_turn: Config::new("", 0).applied_bytes_per_turn,
@@ -269,7 +269,7 @@ impl Cluster {
             cluster: (!journal.entries.is_empty()).then_some(CLUSTER),
             snapshot_log_bytes: self.snapshot_log_bytes,
             snapshot_replay_time: self.snapshot_replay_time,
-            snapshot_allowance_bytes: self.snapshot_allowance_bytes,
+            copy_on_write_bytes: self.copy_on_write_bytes,
             memory: self.memory,
             default_memory_bytes: self.is_memory_default.then_some(self.memory.bytes),
             machine_limit_bytes: self.machine_limit_bytes,
@@ -434,11 +434,11 @@ impl Cluster {
         node: NodeId,
         connection: u64,
         request: Request,
-        claim: AuthContext,
+        auth: AuthContext,
     ) -> (NodeId, Ticket) {
         self.last_number += 1;
         let ticket = Ticket { connection, number: self.last_number };
-        let input = Input::Request { ticket, request, claim };
+        let input = Input::Request { ticket, request, auth };
         self.nodes.get_mut(&node).expect("the node runs").inbox.push(input);
         (node, ticket)
     }

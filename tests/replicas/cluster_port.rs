@@ -64,7 +64,7 @@ fn send_as(
     let ticket = Ticket { connection: CLIENT, number };
     cluster.input(
         node,
-        Input::Request { ticket, request, claim: AuthContext { calls, ..AuthContext::default() } },
+        Input::Request { ticket, request, auth: AuthContext { calls, ..AuthContext::default() } },
     );
     (node, ticket)
 }
@@ -72,8 +72,8 @@ fn send_as(
 /// Sends a GET of a client that has sent READONLY.
 fn send_after_readonly(cluster: &mut Cluster, node: NodeId, key: &str) -> (NodeId, Ticket) {
     let calls = Calls::One(find_declaration(b"get").unwrap());
-    let claim = AuthContext { calls, follows_readonly: true, ..AuthContext::default() };
-    cluster.send_with_claim(node, CLIENT, get(key), claim)
+    let auth = AuthContext { calls, follows_readonly: true, ..AuthContext::default() };
+    cluster.send_with_claim(node, CLIENT, get(key), auth)
 }
 
 fn read_after_readonly(cluster: &mut Cluster, node: NodeId, key: &str) -> Option<String> {

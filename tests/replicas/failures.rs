@@ -136,7 +136,7 @@ fn a_turn_reads_the_clock_once_after_taking_all_inputs() {
         (remaining.get() > 0).then_some(Input::Request {
             ticket,
             request: Request::Ping,
-            claim: Default::default(),
+            auth: Default::default(),
         })
     });
     let effects = router.turn(arrived, || {

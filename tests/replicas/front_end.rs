@@ -111,9 +111,9 @@ impl Host for SimulatedHost<'_> {
         permit: &mut ReadPermit,
         id: u64,
         request: &Request,
-        claim: &AuthContext,
+        auth: &AuthContext,
     ) -> Option<Reply> {
-        self.router.try_serve_read(permit, id, request, claim, || self.now)
+        self.router.try_serve_read(permit, id, request, auth, || self.now)
     }
 }
 

@@ -578,11 +578,11 @@ fn with_a_late_follower() -> (Cluster, NodeId, NodeId) {
     (cluster, leader, late)
 }
 
-/// A measurement of a node's disk, on which a segment and the fallback take 1 MiB each.
-fn usage_with_fallback(cluster: &Cluster, node: NodeId, free_bytes: u64) -> DiskUsage {
+/// A measurement of a node's disk, on which a segment and the previous snapshot take 1 MiB each.
+fn usage_with_previous_snapshot(cluster: &Cluster, node: NodeId, free_bytes: u64) -> DiskUsage {
     let mut usage = DiskUsage::default();
     usage.free_bytes = Some(free_bytes);
-    usage.fallback_bytes = 1 << 20;
+    usage.previous_snapshot_bytes = 1 << 20;
     usage.segment_bytes = 1 << 20;
     usage.newest_snapshot = cluster.nodes[&node].journal.snapshot.as_ref().map(|it| it.last);
     usage
@@ -596,7 +596,7 @@ fn a_short_leader_gives_up_the_log_for_its_peers_before_its_older_snapshot() {
 
     // Returns whether the leader still pins its log, and whether it has verified its snapshot.
     let mut measure = |free_bytes, history_bytes, pinned_bytes| {
-        let mut usage = usage_with_fallback(&cluster, leader, free_bytes);
+        let mut usage = usage_with_previous_snapshot(&cluster, leader, free_bytes);
         usage.history_bytes = history_bytes;
         usage.pinned_bytes = pinned_bytes;
         cluster.input(leader, Input::DiskUsage(Box::new(usage)));
@@ -611,7 +611,7 @@ fn a_short_leader_gives_up_the_log_for_its_peers_before_its_older_snapshot() {
     assert_eq!(measure(1 << 20, 0, 0), (false, true));
 }
 
-/// Makes a leader short of space while it sends its older snapshot, and returns its files afterwards.
+/// Makes a leader low on space while it sends its older snapshot, and returns its files afterwards.
 fn become_short_during_a_transfer(is_newest_damaged: bool) -> Files {
     let (mut cluster, leader, late) = with_a_late_follower();
     cluster.run_until("a transfer", |cluster| !cluster.nodes[&leader].files.sending.is_empty());
@@ -625,7 +625,7 @@ fn become_short_during_a_transfer(is_newest_damaged: bool) -> Files {
     cluster.run_ms(10);
     assert_eq!(cluster.nodes[&leader].files.sending.get(&late), Some(&sent));
 
-    let usage = usage_with_fallback(&cluster, leader, 1 << 20);
+    let usage = usage_with_previous_snapshot(&cluster, leader, 1 << 20);
     cluster.nodes.get_mut(&leader).unwrap().files.fails_verification = is_newest_damaged;
     cluster.input(leader, Input::DiskUsage(Box::new(usage)));
     cluster.run_ms(10);
@@ -676,7 +676,7 @@ fn a_follower_drops_a_command_that_exceeds_its_grant_and_asks_again_once_it_fits
     assert_eq!(last_index(&cluster, short), last_index(&cluster, leader));
 }
 
-/// A node that is short without a step is full after this time, and its leader knows that.
+/// A node that is low on space without a step is full after this time, and its leader knows that.
 const SETTLING_MS: u64 = 1200;
 
 fn delete(key: &str) -> Request {

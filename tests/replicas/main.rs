@@ -4,14 +4,12 @@
 #![expect(clippy::unwrap_used, reason = "a test fails where a step fails")]
 
 mod agreement;
-mod allowance;
 mod await_durable;
 mod backlog;
 mod backups;
 mod blocking;
 mod bundles;
 mod bursts;
-mod ceiling;
 mod chaos;
 mod clocks;
 mod cluster;
@@ -19,6 +17,7 @@ mod cluster_port;
 mod collections;
 mod commits;
 mod connections;
+mod copy_on_write;
 #[path = "../support/counted_memory.rs"]
 mod counted_memory;
 mod eviction;
@@ -29,6 +28,7 @@ mod files;
 mod forwarded_writes;
 mod front_end;
 mod full_disk;
+mod hard_limit;
 mod health;
 mod lag;
 mod lease_reads;

@@ -78,8 +78,8 @@ fn while_it_is_cut_off_it_serves_only_stale_reads_and_never_campaigns() {
     assert_eq!(value(&cluster.call(id(4), 2, stale("precious"))).as_deref(), Some("right"));
     // Clients of Redis Cluster send READONLY by themselves.
     cluster.input(id(4), Input::ClusterClient(3));
-    let claim = AuthContext { follows_readonly: true, ..AuthContext::default() };
-    let asked = cluster.send_with_claim(id(4), 3, get("precious"), claim);
+    let auth = AuthContext { follows_readonly: true, ..AuthContext::default() };
+    let asked = cluster.send_with_claim(id(4), 3, get("precious"), auth);
     assert_eq!(error(&cluster.wait_for(asked)).0, ErrorKind::NoLeader);
     for _ in 0..3000 {
         cluster.run_ms(1);

@@ -251,7 +251,7 @@ impl Nodes {
         self.nodes.get_mut(&node).unwrap().inbox.push(Input::Request {
             ticket,
             request,
-            claim: Default::default(),
+            auth: Default::default(),
         });
         (0..20_000).find_map(|_| self.run_one_ms()).expect("a reply within 20 s")
     }

@@ -211,7 +211,7 @@ fn lose_disk(cluster: &mut Cluster, old: NodeId, name: &str) -> String {
 fn ask_as_node(cluster: &mut Cluster, via: NodeId, name: &str, address: &str) -> Reply {
     let request = Request::Join { name: name.to_owned(), peer_address: address.to_owned() };
     let ticket = Ticket { connection: 7, number: cluster.now_ms };
-    cluster.input(via, Input::Request { ticket, request, claim: AuthContext::OF_NODE });
+    cluster.input(via, Input::Request { ticket, request, auth: AuthContext::OF_NODE });
     cluster.wait_for((via, ticket))
 }
 

@@ -249,9 +249,9 @@ fn a_client_whose_first_attempt_waits_for_a_script_can_be_unblocked() {
     let [leader, ..] = cluster.roles();
     cluster.send(leader, 1, eval("while true do end"));
     let pop = Call::parse(0, &["BLPOP", "list", "0"]).unwrap();
-    let claim = AuthContext { calls: Calls::One(pop.declaration()), ..AuthContext::default() };
+    let auth = AuthContext { calls: Calls::One(pop.declaration()), ..AuthContext::default() };
     let (ticket, request) = (Ticket { connection: 2, number: 1 }, Request::run(Command::Call(pop)));
-    cluster.input(leader, Input::Request { ticket, request, claim });
+    cluster.input(leader, Input::Request { ticket, request, auth });
     cluster.input(leader, Input::Unblock(2, Unblock::Timeout));
     assert_eq!(
         cluster.wait_for((leader, ticket)),

@@ -169,7 +169,7 @@ fn each_pipelined_step_of_an_import_gets_its_dry_run() {
     assert_eq!(repeated, Reply::GuardFailed);
 }
 
-/// The bounds of these transactions are several times the ceiling.
+/// The bounds of these transactions are several times the hard limit.
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_bound_on_memory_refuses_no_transaction_that_fits() {

@@ -136,7 +136,7 @@ fn a_follower_that_is_behind_applies_more_per_turn() {
 fn a_snapshot_keeps_up_with_the_writes_of_each_turn() {
     let mut cluster = Cluster::with(1, |cluster| {
         cluster.snapshot_log_bytes = 30 << 20;
-        cluster.snapshot_allowance_bytes = 16 << 20;
+        cluster.copy_on_write_bytes = 16 << 20;
     });
     let node = cluster.leader().expect("a leader");
     let value = bytes::Bytes::from("x".repeat(512 << 10));

@@ -138,8 +138,8 @@ fn a_session_serves_only_the_user_who_opened_it() {
     let private = cluster.call(leader, 1, stamped(increment("n"), 1));
     for number in [1, 2] {
         let (ticket, request) = (Ticket { connection: 2, number }, stamped(set("own", ""), number));
-        let claim = AuthContext { login: Login { user, password: None }, ..AuthContext::default() };
-        cluster.input(leader, Input::Request { ticket, request, claim });
+        let auth = AuthContext { login: Login { user, password: None }, ..AuthContext::default() };
+        cluster.input(leader, Input::Request { ticket, request, auth });
         assert_ne!(cluster.wait_for((leader, ticket)), private);
     }
     assert!(is_stored(&cluster.call(leader, 1, stamped(set("k", "w"), 2))));
@@ -158,9 +158,9 @@ fn a_follower_that_has_missed_off_and_on_brings_no_login_back() {
         cluster.call(leader, 1, set_user("app", rule));
         cluster.call(leader, 1, declare.clone());
         cluster.cut_links.clear();
-        let (ticket, claim) =
+        let (ticket, auth) =
             (Ticket { connection: 2, number }, AuthContext { login, ..AuthContext::default() });
-        cluster.input(follower, Input::Request { ticket, request: set("k", "w"), claim });
+        cluster.input(follower, Input::Request { ticket, request: set("k", "w"), auth });
         assert_eq!(is_stored(&cluster.wait_for((follower, ticket))), lasts, "{rule}");
     }
 }

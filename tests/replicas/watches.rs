@@ -27,8 +27,8 @@ fn send(cluster: &mut Cluster, node: NodeId, batch: Batch, calls: Calls) -> (Nod
     // This number is above those of the connection's earlier requests.
     let ticket = Ticket { connection: WATCHER, number: (1 << 32) + cluster.now_ms };
     let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
-    let claim = AuthContext { calls, ..AuthContext::default() };
-    cluster.input(node, Input::Request { ticket, request, claim });
+    let auth = AuthContext { calls, ..AuthContext::default() };
+    cluster.input(node, Input::Request { ticket, request, auth });
     (node, ticket)
 }
 

@@ -77,7 +77,7 @@ const LAYERS: [(&str, &str); 28] = [
     ("replica/router", "format types request acl raft group shards"),
     ("replica/peer", "encoding format types request acl protocol raft group old_paths"),
     ("replica/lifecycle", "address request raft wal group router protocol peer"),
-    ("replica/storage", "encoding format types request raft fsm wal group"),
+    ("replica/storage", "encoding format types request raft fsm wal group old_paths"),
     ("server/frontend", "address format types request acl commands group protocol peer tls os"),
 ];
 

@@ -248,7 +248,7 @@ impl World {
         (number < self.clients.len()).then_some(number)
     }
 
-    /// The claim of a request. At the cluster port, READONLY is a mark and no consistency.
+    /// The auth context of a request. At the cluster port, READONLY is a mark and no consistency.
     pub fn claim_of(&self, ticket: Ticket) -> AuthContext {
         let client = self.client_of(ticket).map(|number| &self.clients[number]);
         let waiting =
@@ -842,7 +842,7 @@ impl World {
             is_retry: false,
             delay: Delay::default(),
         });
-        self.input(machine, Input::Request { ticket, request, claim: Default::default() });
+        self.input(machine, Input::Request { ticket, request, auth: Default::default() });
 
         let until = self.now + 4 * SECOND * self.plan.timeouts();
         let is_told = self.run_until(until, |world| world.clients[0].waiting.is_none());

@@ -27,7 +27,7 @@ pub fn input_for(ticket: Ticket, batch: Batch) -> Input {
         _ => Calls::Implied,
     };
     let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
-    Input::Request { ticket, request, claim: AuthContext { calls, ..AuthContext::default() } }
+    Input::Request { ticket, request, auth: AuthContext { calls, ..AuthContext::default() } }
 }
 
 /// Sets the field `value` of both hashes, lets them grow, and runs random commands on other keys.

@@ -255,12 +255,12 @@ impl Invariants {
         let limit = if plan.has_bulk_load { 20 << 20 } else { MEMORY_LIMIT_BYTES };
         assert!(fsm.memory_bytes() < limit, "{name}: the state takes too much memory");
         if let Some(load) = plan.load
-            && let Some(ceiling_bytes) = load.ceiling_bytes()
+            && let Some(hard_limit_bytes) = load.hard_limit_bytes()
         {
             let bytes = process.router.counts().peak_memory_bytes;
             assert!(
-                bytes <= ceiling_bytes,
-                "{name}: the data set has taken {bytes} bytes, more than the ceiling of {ceiling_bytes}"
+                bytes <= hard_limit_bytes,
+                "{name}: the data set has taken {bytes} bytes, more than the ceiling of {hard_limit_bytes}"
             );
             if load.memory.is_some_and(|limit| fsm.memory_bytes() > limit.bytes * 9 / 10) {
                 trace.count("turns with a full cache");

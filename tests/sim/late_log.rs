@@ -12,7 +12,7 @@ use super::plan::SECOND;
 const REST_US: u64 = 5 * SECOND;
 
 /// The log that arrives during a snapshot stays until this many more are written. The first of them
-/// covers it, and the second ends the use of that snapshot as the fallback.
+/// covers it, and the second ends the use of that snapshot as the previous snapshot.
 const KEPT_SNAPSHOTS: usize = 2;
 
 /// The late log of one machine.

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | overload | The leader's backlog stays level. A write that is refused has no effect. |
 //! | overload without faults | Also, no outcome is unknown, so no job is lost. |
-//! | full cache | No node's data set grows beyond the ceiling. The cluster takes writes in the end. |
+//! | full cache | No node's data set grows beyond the hard limit. The cluster takes writes in the end. |
 
 use raftcache::replica::group::{Config, Ticket};
 use raftcache::request::{
@@ -93,7 +93,7 @@ impl Load {
     }
 
     /// The size that no data set may exceed, if the cache is filled.
-    pub fn ceiling_bytes(&self) -> Option<u64> {
+    pub fn hard_limit_bytes(&self) -> Option<u64> {
         let limit_bytes = self.memory?.bytes;
         Some(limit_bytes + self.reserve_bytes.max(limit_bytes / 8) + VALUE_MEMORY_BYTES)
     }

@@ -6,7 +6,7 @@ use raftcache::util::format::Format;
 use rand::RngExt;
 
 use super::plan::{MS, SECOND};
-use super::read_replicas::unsettled;
+use super::read_replicas::indeterminate;
 use super::world::{Event, World};
 
 /// The time after which the operator sees that `--rebuild` doesn't displace a member that responds.
@@ -46,7 +46,7 @@ impl World {
         let node = self.machines[machine].process.as_ref()?.node();
         let is_at_rest = self.operator.is_at_rest(self.now)
             && raft.applied_membership() == raft.membership()
-            && unsettled(raft.membership()).next().is_none();
+            && indeterminate(raft.membership()).next().is_none();
         let is_intact_member = raft.membership().contains(node) && !self.machines[machine].damaged;
         (is_at_rest && is_intact_member).then_some(node)
     }

@@ -369,7 +369,7 @@ fn group_config(
         ..group::Config::new(machine.name.clone(), 1 << 30)
     };
     if plan.has_bulk_load {
-        config.snapshot_allowance_bytes = 256 << 10;
+        config.copy_on_write_bytes = 256 << 10;
     }
 
     if plan.applies_slowly {

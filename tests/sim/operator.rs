@@ -8,7 +8,7 @@ use super::faulty_disk::Crash;
 use super::mistakes::{HungDisk, Namesakes};
 use super::node::Process;
 use super::plan::{MS, SECOND};
-use super::read_replicas::unsettled;
+use super::read_replicas::indeterminate;
 use super::world::{Event, World};
 use super::wrong_disks::WrongDisk;
 
@@ -94,7 +94,7 @@ impl World {
 
         let Some(own) = &self.machines[number].process else { return false };
         let own = own.node();
-        if unsettled(members).any(|node| node != own) {
+        if indeterminate(members).any(|node| node != own) {
             return false;
         }
 
@@ -120,7 +120,7 @@ impl World {
         let Some(leader) = self.leader() else { return };
         let Some(leading) = &self.machines[leader].process else { return };
         let voters = leading.raft().membership().voters().count();
-        let is_settled = unsettled(leading.raft().membership()).next().is_none();
+        let is_settled = indeterminate(leading.raft().membership()).next().is_none();
         if !is_settled || !self.operator.is_at_rest(self.now) {
             return;
         }

@@ -103,7 +103,8 @@ pub struct Passwords {
 }
 
 impl World {
-    /// The claim of a request. If nodes have passwords, its sender has logged in as `default` for good.
+    /// The auth context of a request. If nodes have passwords, its sender has logged in as `default`
+    /// for good.
     pub fn usual_claim(&self) -> AuthContext {
         if self.machines[0].redis.is_none() {
             return AuthContext::default();

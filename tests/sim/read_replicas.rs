@@ -15,7 +15,7 @@ use super::world::{Event, World};
 const MOST: usize = 2;
 
 /// The members that are about to become voters, or to replace a read replica.
-pub fn unsettled(members: &Membership) -> impl Iterator<Item = NodeId> {
+pub fn indeterminate(members: &Membership) -> impl Iterator<Item = NodeId> {
     let learners = members.iter().filter(|(_, member)| !member.voter).map(|(node, _)| node);
     learners
         .filter(|node| !members.is_read_replica(*node) || members.replacements().contains_key(node))

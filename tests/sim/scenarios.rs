@@ -11,7 +11,7 @@ use rand::seq::SliceRandom;
 use super::faulty_disk::Crash;
 use super::node::Machine;
 use super::plan::{Fault, MS, SECOND};
-use super::read_replicas::unsettled;
+use super::read_replicas::indeterminate;
 use super::world::{Event, World};
 
 /// The scenarios that are in progress.
@@ -207,7 +207,7 @@ impl World {
         let Some(process) = &self.machines[leader].process else { return };
         let members = process.raft().membership();
         let voters = members.voters().count();
-        if unsettled(members).next().is_none() && self.operator.is_at_rest(self.now) {
+        if indeterminate(members).next().is_none() && self.operator.is_at_rest(self.now) {
             self.scenarios.split_change = SplitChange::Wanted;
             if voters < 5 { _ = self.add_node() } else { self.remove(leader) }
         }
@@ -301,7 +301,7 @@ impl World {
             _ => false,
         };
 
-        let learners: Vec<NodeId> = unsettled(members).collect();
+        let learners: Vec<NodeId> = indeterminate(members).collect();
         if learners.len() > 1 && self.now >= self.scenarios.learners_from {
             self.trace.count("leaders left with learners");
             self.scenarios.learners_from = self.now + 5 * SECOND;

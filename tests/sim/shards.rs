@@ -312,8 +312,8 @@ impl World {
             let machine = world.leader().unwrap_or(0);
             let ticket = Ticket { connection: TOOL, number: world.next_number() };
             let request = order.into();
-            let claim = world.usual_claim();
-            world.input(machine, Input::Request { ticket, request, claim });
+            let auth = world.usual_claim();
+            world.input(machine, Input::Request { ticket, request, auth });
         });
     }
 

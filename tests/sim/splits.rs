@@ -71,11 +71,11 @@ impl World {
 
     fn send_split(&mut self, machine: usize, number: u64, name: &str, commands: [Command; 2]) {
         let calls = Calls::One(find_declaration(name.as_bytes()).unwrap());
-        let claim = AuthContext { calls, ..AuthContext::default() };
+        let auth = AuthContext { calls, ..AuthContext::default() };
         let batch = Batch::all(commands.into());
         let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
         let ticket = Ticket { connection: SPLITS + number, number };
-        self.input(machine, Input::Request { ticket, request, claim });
+        self.input(machine, Input::Request { ticket, request, auth });
     }
 
     pub fn split_reply(&mut self, Ticket { connection, number }: Ticket, reply: &Reply) {

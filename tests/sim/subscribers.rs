@@ -112,7 +112,7 @@ impl World {
         let is_subscribed = true;
         let request = request_for(&[((kind, "news".into()), is_subscribed)].into());
         let ticket = Ticket { connection, number: 0 };
-        self.input(machine, Input::Request { ticket, request, claim: Default::default() });
+        self.input(machine, Input::Request { ticket, request, auth: Default::default() });
     }
 
     fn open_subscribers(&self) -> impl Iterator<Item = (&u64, &Subscriber)> {
@@ -136,7 +136,7 @@ impl World {
         let publish = call(&["PUBLISH", "news", &format!("#{}", ticket.number)]);
         let batch = Batch::all(vec![call(&["HINCRBY", "places", "news", "1"]), publish]);
         let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
-        self.input(machine, Input::Request { ticket, request, claim: Default::default() });
+        self.input(machine, Input::Request { ticket, request, auth: Default::default() });
     }
 
     fn publish_by_script(&mut self, machine: usize) {

@@ -166,7 +166,7 @@ impl World {
             {
                 Format::V6
             }
-            Tunnel::Request(_, _, claim) if claim.dedup_table.is_some() => Format::V6,
+            Tunnel::Request(_, _, auth) if auth.dedup_table.is_some() => Format::V6,
             Tunnel::Request(_, request, _) => request.format(),
             _ => Format::V3,
         };

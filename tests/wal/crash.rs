@@ -25,7 +25,7 @@ fn config() -> Config {
         create: true,
         segment_bytes: 32 << 10,
         reserve_bytes: 4 << 10,
-        mark_every_batches: 2,
+        watermark_every_batches: 2,
         zeros_bytes: 8 << 10,
         window_bytes: 1,
         ..Config::new(NodeId(1), CLUSTER)

@@ -23,7 +23,7 @@ fn config() -> Config {
         create: true,
         segment_bytes: 64 << 10,
         reserve_bytes: 8 << 10,
-        mark_every_batches: 1,
+        watermark_every_batches: 1,
         zeros_bytes: 2 * SECTOR as usize,
         window_bytes: 1,
         ..Config::new(NodeId(1), CLUSTER)
@@ -195,7 +195,7 @@ fn a_mark_is_durable_after_idle_work_and_after_a_start() {
     let disk = disk.crash(Crash::Lost);
     disk.zero(&segment(1), batch(4)).unwrap();
     assert!(damage_error(&disk).contains("log index 4"));
-    // The last batch was acknowledged, but the durable mark covers only the one before it.
+    // The last batch was acknowledged, but the durable watermark covers only the one before it.
     let disk = four_batches().0.crash(Crash::Lost);
     assert_eq!(last(&open(&disk).unwrap().1), 4, "the node relies on batch 4 from now on");
     let disk = disk.crash(Crash::Lost);
@@ -203,12 +203,12 @@ fn a_mark_is_durable_after_idle_work_and_after_a_start() {
     assert!(damage_error(&disk).contains("log index 4"));
 }
 
-/// A mark isn't written after every batch. Zeros are damage if the last durable mark covers them,
-/// if a later batch follows, or if the journal was idle since.
+/// A watermark isn't written after every batch. Zeros are damage if the last durable watermark covers
+/// them, if a later batch follows, or if the journal was idle since.
 #[test]
 fn a_mark_covers_all_earlier_batches() {
     let rarely = |disk: &FaultyDisk, batches: u64| {
-        let config = Config { mark_every_batches: 3, ..config() };
+        let config = Config { watermark_every_batches: 3, ..config() };
         let mut wal = Wal::open(disk.clone(), config).unwrap().0;
         for index in 1..=batches {
             wal.write_and_sync(&[write(index, index..=index, 100)]).unwrap();
@@ -216,7 +216,7 @@ fn a_mark_covers_all_earlier_batches() {
         wal
     };
     let zeros_from = |number: u64| batch(number).start..64 << 10;
-    // The sync of batch 7 has made the mark for batch 6 durable.
+    // The sync of batch 7 has made the watermark for batch 6 durable.
     for (damaged, batches, refused_at) in
         [(zeros_from(6), 7, Some(6)), (zeros_from(7), 7, None), (batch(7), 8, Some(7))]
     {
@@ -254,7 +254,7 @@ fn an_older_batch_in_place_of_the_marked_one_is_damage() {
     assert!(damage_error(&disk).contains("the mark contradicts"));
 }
 
-/// Under load, the durable mark is one batch behind. So after a power cut, only damage to the very
+/// Under load, the durable watermark is one batch behind. So after a power cut, only damage to the very
 /// last batch can't be recognized.
 #[test]
 fn under_load_only_damage_to_the_last_batch_is_not_recognized() {
@@ -268,7 +268,7 @@ fn under_load_only_damage_to_the_last_batch_is_not_recognized() {
     damage_error(&lost(batch(3).start..batch(4).end));
 }
 
-/// The power goes when batch 5 has reached the disk, but the mark for batch 4 has not. Batch 5 was
+/// The power goes when batch 5 has reached the disk, but the watermark for batch 4 has not. Batch 5 was
 /// only written after batch 4 was synced, so batch 4 was acknowledged.
 #[test]
 fn a_later_batch_proves_that_a_batch_was_synced() {
@@ -280,8 +280,8 @@ fn a_later_batch_proves_that_a_batch_was_synced() {
     assert!(damage_error(&disk).contains("a later batch"));
 }
 
-/// A power cut can destroy the sector that is being written, here the one with the mark for batch
-/// 4. The other sector still has the mark for batch 3.
+/// A power cut can destroy the sector that is being written, here the one with the watermark for batch
+/// 4. The other sector still has the watermark for batch 3.
 #[test]
 fn after_a_destroyed_mark_the_previous_one_counts() {
     let (disk, _wal) = four_batches();
@@ -295,7 +295,7 @@ fn after_a_destroyed_mark_the_previous_one_counts() {
     assert!(damage_error(&disk).contains("log index 3"));
 }
 
-/// A start writes a mark, too: the one for batch 4 replaces the one for batch 2.
+/// A start writes a watermark, too: the one for batch 4 replaces the one for batch 2.
 #[test]
 fn after_a_mark_destroyed_at_a_start_the_previous_one_counts() {
     let disk = four_batches().0.crash(Crash::Lost);
@@ -310,7 +310,7 @@ fn after_a_mark_destroyed_at_a_start_the_previous_one_counts() {
     assert!(damage_error(&disk).contains("log index 3"));
 }
 
-/// A crash destroys at most one of the two marks. If recovery accepted the loss of both, it would
+/// A crash destroys at most one of the two watermarks. If recovery accepted the loss of both, it would
 /// take a zeroed tail for the end of the log, and drop acknowledged batches.
 #[test]
 fn two_destroyed_marks_are_damage() {
@@ -333,7 +333,7 @@ fn two_destroyed_marks_are_damage() {
     wal.write_and_sync(&[write(1, 1..=1, 100)]).unwrap();
     let disk = disk.crash(Crash::Lost);
     for _ in 0..2 {
-        // The mark that replaces it can be torn, too.
+        // The watermark that replaces it can be torn, too.
         scribble(&disk, SECTOR);
         assert_eq!(last(&open(&disk).unwrap().1), 1);
     }
@@ -529,7 +529,7 @@ fn damage_journal(places: &[(u64, u64, u64, u8)]) -> (FaultyDisk, Recovered) {
 proptest! {
     #![proptest_config(crate::properties::cases(300))]
 
-    /// After idle work the mark covers everything, so recovery has to return all of it or refuse.
+    /// After idle work the watermark covers everything, so recovery has to return all of it or refuse.
     #[test]
     fn random_damage_is_refused_or_harmless(
         places in prop::collection::vec((1..=2u64, 0..(64u64 << 10), 1..9000u64, any::<u8>()), 1..4)
@@ -537,13 +537,13 @@ proptest! {
         let (disk, whole) = damage_journal(&places);
         match open(&disk) {
             Ok((_, found)) => {
-                // If both marks of the last segment were hit, its end can't be recognized.
-                let marks = places.iter().any(|&(number, at, length, _)| {
+                // If both watermarks of the last segment were hit, its end can't be recognized.
+                let watermarks = places.iter().any(|&(number, at, length, _)| {
                     number == 2 && at < DATA && at + length > SECTOR
                 });
                 let kept = found.entries.len();
                 prop_assert_eq!(&found.entries[..], &whole.entries[..kept], "recovery returned entries that were not written");
-                prop_assert!(marks || found == whole, "entries that the mark covers are lost: {:?}", found);
+                prop_assert!(watermarks || found == whole, "entries that the mark covers are lost: {:?}", found);
             }
             Err(WalError::Damaged { .. }) => {}
             Err(error) => prop_assert!(false, "{error}"),
@@ -678,7 +678,7 @@ fn one_unreadable_sector_of_an_interrupted_write_is_repaired() {
         offsets.iter().for_each(|&offset| disk.fail_reads(&segment(1), offset).unwrap());
         disk
     };
-    // The power cut can hit each sector of the batch, the zeros behind it, or a mark.
+    // The power cut can hit each sector of the batch, the zeros behind it, or a watermark.
     let of_batch = (5..=7).map(|number| (batch(number).start + 9, 4));
     for (offset, expected) in of_batch.chain([(batch(8).start, 7), (SECTOR, 7), (2 * SECTOR, 7)]) {
         let disk = interrupted(&[offset]);
@@ -758,7 +758,7 @@ fn if_the_first_snapshot_is_damaged_the_whole_log_is_used() {
 }
 
 #[test]
-fn an_installed_snapshot_has_no_fallback() {
+fn an_installed_snapshot_has_no_previous_snapshot() {
     let (disk, mut wal) = four_batches();
     make_snapshot(&disk, 50);
     let last = EntryId::new(1, 50);
@@ -773,7 +773,7 @@ fn an_installed_snapshot_has_no_fallback() {
 /// A snapshot can replace a wrong state. The snapshots of the wrong state must not serve as a
 /// fallback then.
 #[test]
-fn an_installed_snapshot_in_the_middle_of_the_log_has_no_fallback() {
+fn an_installed_snapshot_in_the_middle_of_the_log_has_no_previous_snapshot() {
     let (disk, mut wal) = compacted();
     make_snapshot(&disk, 12);
     let base = SnapshotMeta { last: EntryId::new(1, 12), membership: Membership::default() };
@@ -804,7 +804,7 @@ fn an_installed_snapshot_must_exist_and_reach_the_log() {
 
 /// The log begins behind the older snapshot, so the node can't start from that one any more.
 #[test]
-fn a_snapshot_that_the_log_does_not_continue_is_no_fallback() {
+fn a_snapshot_that_the_log_does_not_continue_is_no_previous_snapshot() {
     let (disk, wal) = compacted();
     let front = segment(2);
     assert_eq!(wal.first(), Index(4));

@@ -185,7 +185,7 @@ impl Node {
         for request in requests {
             self.requests += 1;
             let ticket = Ticket { connection: 1, number: self.requests };
-            self.inbox.push(Input::Request { ticket, request, claim: Default::default() });
+            self.inbox.push(Input::Request { ticket, request, auth: Default::default() });
         }
 
         let deadline_ms = self.now_ms + 20_000;

@@ -106,7 +106,7 @@ impl Workload {
             create: true,
             segment_bytes: 32 << 10,
             reserve_bytes: 4 << 10,
-            mark_every_batches: 2,
+            watermark_every_batches: 2,
             zeros_bytes: 8 << 10,
             ..Config::new(NodeId(1), CLUSTER)
         };

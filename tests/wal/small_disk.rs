@@ -1,4 +1,4 @@
-//! A node lives within its disk, and frees itself when it is short of space.
+//! A node lives within its disk, and frees itself when it is low on space.
 
 use raftcache::raft::{DiskWrite, Entry, EntryId, HardState, Index, Payload, Term, WriteSeq};
 use raftcache::request::{BackupStep, Batch, Command, ErrorKind, Expiry, Reply, Request};
@@ -93,7 +93,7 @@ fn writes_wait_for_a_slow_snapshot_that_needs_the_rest_of_the_disk() {
     assert!(node.snapshots_written() >= 2);
 }
 
-/// One batch would otherwise take that space before the node has noticed that it is short.
+/// One batch would otherwise take that space before the node has noticed that it is low on space.
 #[test]
 fn a_sudden_pipeline_does_not_take_the_space_of_the_next_snapshot() {
     let mut node = Node::on_disk_of(3 * DATA_BYTES + 5 * SEGMENT_BYTES, NEVER);
@@ -138,7 +138,7 @@ fn a_slow_snapshot_that_just_fits_on_a_full_disk_is_finished() {
     write(&mut node, writes..writes + 10);
 }
 
-/// A node that waited until it is short would have no grant left for these writes.
+/// A node that waited until it is low on space would have no grant left for these writes.
 #[test]
 fn a_snapshot_begins_early_enough_that_no_write_waits_for_it() {
     let mut node = Node::on_volume_of(PROMISED_VOLUME);
@@ -432,7 +432,7 @@ fn a_pin_is_limited_by_what_it_adds_and_not_by_the_whole_log() {
     assert_eq!((wal.first(), wal.pinned_bytes()), (Index(21), 0));
 }
 
-/// A short node would otherwise wait for ever until the journal has deleted that segment.
+/// A node that is low on space would otherwise wait for ever until the journal has deleted that segment.
 #[test]
 fn a_segment_without_entries_does_not_count_as_pinned() {
     let config = wal::Config { create: true, segment_bytes: 32 << 10, ..wal_config() };
@@ -451,13 +451,16 @@ fn the_fallback_is_given_up_only_for_the_newest_snapshot_and_not_the_log_after_i
     }
     wal.do_idle_work().unwrap();
     let occupied_bytes = wal.occupied_bytes();
-    let fallback_bytes = wal.fallback_bytes();
+    let previous_snapshot_bytes = wal.previous_snapshot_bytes();
 
-    wal.give_up_fallback(EntryId::new(1, 3)).unwrap();
+    wal.give_up_previous_snapshot(EntryId::new(1, 3)).unwrap();
     assert_eq!(wal.occupied_bytes(), occupied_bytes);
 
-    wal.give_up_fallback(EntryId::new(1, 6)).unwrap();
-    assert_eq!((wal.occupied_bytes(), wal.fallback_bytes()), (occupied_bytes - fallback_bytes, 0));
+    wal.give_up_previous_snapshot(EntryId::new(1, 6)).unwrap();
+    assert_eq!(
+        (wal.occupied_bytes(), wal.previous_snapshot_bytes()),
+        (occupied_bytes - previous_snapshot_bytes, 0)
+    );
     assert_eq!(wal.first(), Index(7));
 }
 
@@ -470,7 +473,7 @@ fn only_a_recovery_deletes_the_segment_before_the_current_one_whatever_their_siz
             append(&mut wal, index == 9);
         }
 
-        wal.give_up_fallback(EntryId::new(1, 9)).unwrap();
+        wal.give_up_previous_snapshot(EntryId::new(1, 9)).unwrap();
         let first_kept = wal.first();
         wal.delete_all_before(EntryId::new(1, 9)).unwrap();
         assert!(first_kept < wal.first(), "{segment_bytes}: {first_kept:?} is the first anyway");

@@ -61,7 +61,7 @@ pub struct Arguments {
     pub values: Vec<Bytes>,
 }
 
-/// Builds the rows: name, keys, arguments, function, calls, both digests, and lines of calls.
+/// Builds the specs: name, keys, arguments, function, calls, both digests, and lines of calls.
 macro_rules! scripts {
     ($($name:literal $keys:literal $arguments:literal $run:path, $calls:literal,
         $digest:literal $token_digest:literal $call_lines:expr;)+) => {

@@ -4,7 +4,7 @@
 //! from the [sizes](super::sizes) of their sources, which the writes before them in the log may
 //! still change.
 //!
-//! [`Growth::max_bytes`] is a true upper bound, because the ceiling of memory rests on it. It takes
+//! [`Growth::max_bytes`] is a true upper bound, because the hard memory limit rests on it. It takes
 //! no credit for what a write replaces or a pending write removes: that memory may be freed earlier,
 //! and be given to another write. All other figures are estimates.
 

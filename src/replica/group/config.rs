@@ -54,7 +54,7 @@ pub struct Config {
     /// The largest number of such pieces that wait to be written.
     pub snapshot_pieces_under_way: usize,
     /// The memory for the items that change during a snapshot, however little the machine has free.
-    pub snapshot_allowance_bytes: u64,
+    pub copy_on_write_bytes: u64,
     /// The longest time for which a node refuses snapshots after one didn't fit on its disk.
     pub longest_snapshot_refusal: Duration,
     /// A turn applies entries until their work reaches this limit, given as the bytes that could be
@@ -158,7 +158,7 @@ impl Config {
             snapshot_replay_time: Duration::from_secs(2),
             snapshot_piece_keys: 1024,
             snapshot_pieces_under_way: 8,
-            snapshot_allowance_bytes: 256 << 20,
+            copy_on_write_bytes: 256 << 20,
             longest_snapshot_refusal: Duration::from_secs(300),
             applied_bytes_per_turn: 512 << 10,
             max_backlog_bytes: 64 << 20,

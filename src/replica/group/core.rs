@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::auth::early_users::EarlyUsers;
 use super::auth::key_holders::KeyHolders;
-use super::capacity::allowance::BudgetUsage;
+use super::capacity::copy_on_write::BudgetUsage;
 use super::capacity::state::Capacity;
 use super::config::Config;
 use super::counts::Counts;
@@ -48,7 +48,7 @@ pub struct Core {
     pub early_users: Option<EarlyUsers>,
     /// The row by which the last read has counted. Most often the next is the same, which saves
     /// a search.
-    pub last_row: Option<&'static CommandFacts>,
+    pub last_facts: Option<&'static CommandFacts>,
     /// The versions that nodes have announced on their present connections to this one.
     pub programs: BTreeMap<NodeId, Program>,
     /// The counters that no other part of the group has.
@@ -76,7 +76,7 @@ impl Core {
             outputs: Outputs::default(),
             replay_time: ReplayTime::default(),
             early_users: EarlyUsers::at_start(&config, &raft, &fsm),
-            last_row: None,
+            last_facts: None,
             programs: BTreeMap::new(),
             counts: Counts::default(),
             keys: KeyHolders::default(),
@@ -112,7 +112,7 @@ impl Core {
     /// Whether this node applies no further entry until its snapshot has freed memory.
     #[inline]
     pub fn holds_entries(&self) -> bool {
-        !self.leads && self.capacity.allowance.usage(&self.fsm) > BudgetUsage::Within
+        !self.leads && self.capacity.copy_on_write.usage(&self.fsm) > BudgetUsage::Within
     }
 
     /// Whether this node takes and applies entries, as a follower must to reach a read index.
@@ -125,7 +125,7 @@ impl Core {
     /// Whether this node lags because of its own snapshot.
     #[inline]
     pub fn is_paced(&self) -> bool {
-        self.applied.index < self.capacity.allowance.paced_until
+        self.applied.index < self.capacity.copy_on_write.paced_until
     }
 
     /// Whether this member has a leader, and has applied the entries of all earlier ones.
@@ -155,7 +155,7 @@ impl Core {
     /// Proposes an entry of the node's own, which is stamped with the current log time. Returns
     /// `None` if the log takes no entry now.
     pub fn propose(&mut self, now: Now, action: Action) -> Option<EntryId> {
-        if self.proposals.is_log_held() {
+        if self.proposals.is_write_locked() {
             return None;
         }
 

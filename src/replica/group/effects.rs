@@ -37,7 +37,7 @@ pub enum Input {
         /// The request.
         request: Request,
         /// The client and its commands.
-        claim: AuthContext,
+        auth: AuthContext,
     },
     /// A connection waits until this node has applied everything that is committed by now. The
     /// reply has the ticket [`Ticket::CATCH_UP`]. It is an error if no leader has confirmed that in
@@ -220,7 +220,7 @@ pub struct DiskUsage {
     /// The part of that which is kept only for peers.
     pub pinned_bytes: u64,
     /// The part of that which a start needs only if the newest snapshot is damaged.
-    pub fallback_bytes: u64,
+    pub previous_snapshot_bytes: u64,
     /// The size of all batches so far, as in [`Input::Durable`].
     pub written_bytes: u64,
     /// The size that segments grow to.
@@ -313,8 +313,8 @@ pub struct Effects {
     /// if there is no such need.
     pub pinned: Option<Index>,
     /// The last entry of a snapshot whose file was found intact. If it is the newest, the journal has
-    /// to delete the older one and the log before this one, because the disk is short of space.
-    pub gives_up_fallback: Option<EntryId>,
+    /// to delete the older one and the log before this one, because the disk is low on space.
+    pub gives_up_previous_snapshot: Option<EntryId>,
     /// Whether the journal must take no disk space in advance, because a snapshot needs it.
     pub spares_disk: bool,
     /// The record of passwords that the node has to store, if it has changed. The next start gets it in

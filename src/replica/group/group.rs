@@ -157,7 +157,7 @@ impl Group {
             }
             GroupInput::BytesArrived(node) => core.raft.bytes_arrived(node),
             GroupInput::FreeMemory(bytes) => {
-                core.capacity.allowance.follow_free_memory(&core.fsm, bytes)
+                core.capacity.copy_on_write.follow_free_memory(&core.fsm, bytes)
             }
             GroupInput::Durable { seq, journal_bytes, written_bytes, room_bytes } => {
                 core.raft.durable(seq);

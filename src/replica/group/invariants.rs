@@ -15,9 +15,9 @@ pub fn check_turn(group: &Group, effects: &Effects) {
     // An output that stays here would delay a reply or a message until some later turn.
     assert!(!group.has_output(), "the router must take all outputs within their turn");
 
-    // Only the end of a batch releases the log, so a holder without one would stop all writes.
+    // Only the end of a batch releases the write lock, so a holder without one would stop all writes.
     assert_eq!(
-        group.core.proposals.is_log_held(),
+        group.core.proposals.is_write_locked(),
         group.speculation.is_running(),
         "the log must be held exactly while a batch runs"
     );
@@ -43,8 +43,8 @@ pub fn tickets(group: &Group) -> impl Iterator<Item = Ticket> {
 }
 
 /// The request that holds back other writes, if there is one.
-pub fn log_holder(group: &Group) -> Option<Ticket> {
-    group.core.proposals.log_holder
+pub fn write_lock_holder(group: &Group) -> Option<Ticket> {
+    group.core.proposals.write_lock_holder
 }
 
 fn check_writes(core: &Core) {

@@ -187,7 +187,7 @@ pub struct Forward {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Author {
     /// The client and its commands.
-    pub claim: AuthContext,
+    pub auth: AuthContext,
     /// The process instance of the sender. The entry of a write has to name it.
     pub run: Run,
     /// Requests up to this id are not executed any more, and their replies are not asked for. It is

@@ -437,7 +437,7 @@ impl Group {
     /// Notes the uses of the reads in a request that this node is about to forward.
     pub(crate) fn note_forwarded(&mut self, now: Time, pending: &PendingRequest) {
         if let Some(batch) = batch_of(&pending.request) {
-            self.core.note_forwarded_reads(now, batch, &pending.claim);
+            self.core.note_forwarded_reads(now, batch, &pending.auth);
         }
     }
 

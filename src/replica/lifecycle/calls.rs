@@ -47,7 +47,7 @@ pub enum CallKind {
 
 /// A connection from a node that names a cluster.
 #[derive(Debug, Clone)]
-pub struct Contact {
+pub struct PeerCall {
     pub kind: CallKind,
     pub cluster: ClusterId,
     /// The sender's name, and its address for clients.
@@ -55,7 +55,7 @@ pub struct Contact {
     pub address: String,
 }
 
-impl Contact {
+impl PeerCall {
     fn describe(&self) -> String {
         let Self { name, cluster, .. } = self;
         let address = self.address.escape_debug();
@@ -77,7 +77,7 @@ pub struct OwnData {
 }
 
 impl OwnData {
-    fn is_foreign(self, call: &Contact) -> bool {
+    fn is_foreign(self, call: &PeerCall) -> bool {
         if call.kind != CallKind::Restored {
             return ![self.cluster, self.original].contains(&Some(call.cluster));
         }
@@ -94,7 +94,7 @@ impl OwnData {
 pub struct Calls {
     /// The last call of each recent caller, with its time. They stay in the order of their first calls,
     /// because a reason to wait is shown only once it has lasted.
-    recent: Vec<(Contact, Time)>,
+    recent: Vec<(PeerCall, Time)>,
     shards: ShardCalls,
     pub listens_until: Time,
     /// The hold of the last turn.
@@ -107,7 +107,7 @@ impl Calls {
     }
 
     /// Notes a connection if it is a call.
-    pub fn note(&mut self, origin: OwnData, now: Time, call: Contact) {
+    pub fn note(&mut self, origin: OwnData, now: Time, call: PeerCall) {
         if !origin.is_foreign(&call) {
             return;
         }
@@ -124,7 +124,7 @@ impl Calls {
         }
 
         self.recent.retain(|&(_, at)| now < at + HOLD_FOR);
-        let is_same = |known: &Contact| known.cluster == call.cluster && known.name == call.name;
+        let is_same = |known: &PeerCall| known.cluster == call.cluster && known.name == call.name;
         if let Some(known) = self.recent.iter_mut().find(|(known, _)| is_same(known)) {
             *known = (call, now);
         } else {
@@ -137,11 +137,11 @@ impl Calls {
     pub fn caller(&self, origin: OwnData, facts: LifecycleFacts) -> Option<String> {
         // A restored node that finds a cluster with data waits and warns by itself.
         let has_data = facts.holdings == Some(Holdings::Data);
-        let is_harmless = |call: &Contact| has_data && call.kind == CallKind::Restored;
+        let is_harmless = |call: &PeerCall| has_data && call.kind == CallKind::Restored;
 
         let recent = self.recent.iter().filter(|&&(_, at)| facts.now < at + HOLD_FOR);
         let mut calls = recent.map(|(call, _)| call);
-        calls.find(|call| origin.is_foreign(call) && !is_harmless(call)).map(Contact::describe)
+        calls.find(|call| origin.is_foreign(call) && !is_harmless(call)).map(PeerCall::describe)
     }
 
     /// Decides before a turn which requests the node serves.
@@ -208,7 +208,7 @@ mod tests {
         ] {
             let mut calls = Calls { hold, ..Calls::default() };
             let cluster = ClusterId(cluster);
-            let call = Contact { kind, cluster, name: "b".into(), address: "b:1".into() };
+            let call = PeerCall { kind, cluster, name: "b".into(), address: "b:1".into() };
             calls.note(origin, Time::ZERO, call);
             let caller = calls.caller(origin, LifecycleFacts::default());
             assert_eq!(caller.is_some(), is_call, "{kind:?} {hold:?}");

@@ -56,7 +56,7 @@ use super::decision::{
 };
 use super::facts::LifecycleFacts;
 use super::join_list::JoinList;
-use super::plan::{Course, StartFlags, Way};
+use super::plan::{DiscoverySettings, StartFlags, Way};
 use crate::raft::{ClusterId, Membership, NodeId, Time};
 use crate::replica::peer::{JoinStage, JoinState};
 use crate::request::warnings::{self, Warning};
@@ -130,7 +130,7 @@ enum Phase {
 #[derive(Debug, Clone)]
 pub struct Beginning {
     pub flags: StartFlags,
-    pub course: Course,
+    pub discovery: DiscoverySettings,
     pub way: Way,
     pub node: NodeId,
     pub cluster: Option<ClusterId>,
@@ -141,7 +141,7 @@ pub struct Beginning {
 impl Beginning {
     /// Whether the node runs with its old data only until a leader agrees to its rebuild.
     pub fn asks_for_rebuild(&self) -> bool {
-        self.course.wants_rebuild && self.cluster.is_some()
+        self.discovery.wants_rebuild && self.cluster.is_some()
     }
 }
 
@@ -177,7 +177,7 @@ impl Lifecycle {
     /// Begins the life of a node whose ports are open. For the time `listens_for`, it waits for calls
     /// from an existing cluster before it takes part in a bootstrap.
     pub fn new(beginning: Beginning, now: Time, listens_for: Duration) -> Self {
-        let Beginning { flags, course, cluster, .. } = &beginning;
+        let Beginning { flags, discovery, cluster, .. } = &beginning;
         let phase = match cluster {
             Some(_) => Phase::Member(None),
             None if beginning.way == Way::Restore => Phase::Restored(Sightings::default()),
@@ -185,11 +185,11 @@ impl Lifecycle {
             None => Phase::Searching(None),
         };
 
-        let is_new = !course.is_rebuilding && !matches!(phase, Phase::Rejoining);
+        let is_new = !discovery.is_rebuilding && !matches!(phase, Phase::Rejoining);
         let own = Own {
             node: beginning.node.0,
-            is_willing: is_new && flags.bootstrap && !course.joins_as_read_replica,
-            is_read_replica: is_new && course.joins_as_read_replica,
+            is_willing: is_new && flags.bootstrap && !discovery.joins_as_read_replica,
+            is_read_replica: is_new && discovery.joins_as_read_replica,
             is_closed: flags.has_password,
         };
         let stage = match phase {
@@ -208,7 +208,7 @@ impl Lifecycle {
             since: now,
             origin: OwnData { cluster: *cluster, ..OwnData::default() },
             stage,
-            list: JoinList::new(course.list.clone()),
+            list: JoinList::new(discovery.list.clone()),
             calls: Calls::listening_until(now + listens_for),
             left_out: LeftOut::default(),
             inviting: 0,
@@ -410,7 +410,7 @@ impl Lifecycle {
                 self.log_warning();
             }
             // The next start would set the directory aside again, whatever it holds by then.
-            Review::StartOver(_) if self.beginning.course.is_rebuilding => {}
+            Review::StartOver(_) if self.beginning.discovery.is_rebuilding => {}
             Review::StartOver(reason) => self.start_over(Restart::AsNewNode, &reason),
         }
     }

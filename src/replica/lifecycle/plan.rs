@@ -113,7 +113,7 @@ pub enum Defect {
 
 /// The settings of a running node that follow from its flags and its markers together.
 #[derive(Debug, Clone, Default)]
-pub struct Course {
+pub struct DiscoverySettings {
     /// The addresses of `--join`, or else that of an inviter.
     pub list: Vec<String>,
     /// Whether the node takes the place of a member with its name, and so creates no cluster.
@@ -123,7 +123,7 @@ pub struct Course {
     pub joins_as_read_replica: bool,
 }
 
-impl Course {
+impl DiscoverySettings {
     /// Whether nothing ties the node to other nodes.
     pub fn is_alone(&self) -> bool {
         self.list.is_empty() && !self.is_rebuilding
@@ -136,7 +136,7 @@ pub struct Plan {
     /// These come first, in this order.
     pub cleanups: Vec<Cleanup>,
     pub way: Result<Way, StartRefusal>,
-    pub course: Course,
+    pub discovery: DiscoverySettings,
 }
 
 /// Plans a start: the changes of the directory that have to be finished first, how the node gets
@@ -165,7 +165,7 @@ pub fn plan_start(flags: &StartFlags, found: &Directory) -> Plan {
     // After a restore or a recovery, the cluster that a rebuild would copy is gone.
     let is_superseded = dir.has_seed;
     let follows_inviter = flags.join.is_empty() && !flags.rebuild && !dir.has_seed;
-    let course = Course {
+    let discovery = DiscoverySettings {
         list: if follows_inviter {
             Vec::from_iter(dir.invited.clone())
         } else {
@@ -183,21 +183,28 @@ pub fn plan_start(flags: &StartFlags, found: &Directory) -> Plan {
     // first entry would name only itself, and not the other nodes of its list. No other node knows
     // that cluster, so it can start again as an empty node.
     let is_half_bootstrapped = identity.is_some_and(|own| own.founder && !own.has_journal);
-    if is_half_bootstrapped && !course.list.is_empty() && !dir.has_seed && !dir.has_unfinished_seed
+    if is_half_bootstrapped
+        && !discovery.list.is_empty()
+        && !dir.has_seed
+        && !dir.has_unfinished_seed
     {
         cleanups.push(Cleanup::DiscardBootstrap);
         dir.contents = Contents::Empty;
     }
 
-    Plan { cleanups, way: choose_way(flags, dir, &course), course }
+    Plan { cleanups, way: choose_way(flags, dir, &discovery), discovery }
 }
 
-fn choose_way(flags: &StartFlags, dir: Directory, course: &Course) -> Result<Way, StartRefusal> {
+fn choose_way(
+    flags: &StartFlags,
+    dir: Directory,
+    discovery: &DiscoverySettings,
+) -> Result<Way, StartRefusal> {
     if dir.has_unfinished_seed {
         return Err(StartRefusal::UnfinishedSeed);
     }
     if dir.has_seed {
-        return if course.is_rebuilding {
+        return if discovery.is_rebuilding {
             Err(StartRefusal::SeedWithRebuild)
         } else {
             Ok(Way::Restore)
@@ -205,7 +212,7 @@ fn choose_way(flags: &StartFlags, dir: Directory, course: &Course) -> Result<Way
     }
 
     match dir.contents {
-        Contents::Empty if !course.is_alone() => Ok(Way::Join),
+        Contents::Empty if !discovery.is_alone() => Ok(Way::Join),
         Contents::Empty if flags.bootstrap => Ok(Way::Create),
         Contents::Empty => Err(StartRefusal::Empty),
         Contents::OfAnotherProgram => Err(StartRefusal::OfAnotherProgram),
@@ -214,12 +221,12 @@ fn choose_way(flags: &StartFlags, dir: Directory, course: &Course) -> Result<Way
         Contents::Stray(name) => Err(StartRefusal::Occupied(name)),
         // A node without a cluster has no log, so it has stored neither an entry nor a vote. Its
         // identity may be in another node's log under the old name, so it gets a new one.
-        Contents::Node(own) if own.name != flags.name && may_be_renamed(&own, course) => {
+        Contents::Node(own) if own.name != flags.name && may_be_renamed(&own, discovery) => {
             Ok(Way::Join)
         }
         Contents::Node(own) if own.name != flags.name => Err(StartRefusal::OtherName(own.name)),
         // Another cluster may have this node in its log already.
-        Contents::Node(own) if own.cluster.is_none() && course.is_alone() => {
+        Contents::Node(own) if own.cluster.is_none() && discovery.is_alone() => {
             Err(StartRefusal::Unjoined)
         }
         // Opening an unreadable identity shows what is wrong with it.
@@ -228,14 +235,18 @@ fn choose_way(flags: &StartFlags, dir: Directory, course: &Course) -> Result<Way
 }
 
 /// A node that is rebuilding has to keep its name, by which it takes the place of a member.
-fn may_be_renamed(own: &Identity, course: &Course) -> bool {
-    own.cluster.is_none() && !course.list.is_empty() && !course.is_rebuilding
+fn may_be_renamed(own: &Identity, discovery: &DiscoverySettings) -> bool {
+    own.cluster.is_none() && !discovery.list.is_empty() && !discovery.is_rebuilding
 }
 
 /// Returns the reason with which a node that can't start asks a leader whether it may set its data
 /// aside. `None` if it has to exit.
-pub fn plan_rebuild(flags: &StartFlags, course: &Course, defect: Defect) -> Option<RebuildReason> {
-    if course.wants_rebuild {
+pub fn plan_rebuild(
+    flags: &StartFlags,
+    discovery: &DiscoverySettings,
+    defect: Defect,
+) -> Option<RebuildReason> {
+    if discovery.wants_rebuild {
         return Some(RebuildReason::Unusable);
     }
     (flags.repair && defect == Defect::Damage).then_some(RebuildReason::Damaged)

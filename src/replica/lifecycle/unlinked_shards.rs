@@ -17,7 +17,7 @@ use crate::request::warnings::{self, Warning};
 
 /// The last call of a shard.
 #[derive(Debug)]
-struct ShardContact {
+struct ShardCall {
     /// The client address of the node that has made it.
     address: String,
     /// The time until which it counts.
@@ -28,7 +28,7 @@ struct ShardContact {
 #[derive(Debug, Default)]
 pub struct UnlinkedShards {
     /// The last calls of at most [`MAX_SHARDS`] shards.
-    calls: BTreeMap<ShardId, ShardContact>,
+    calls: BTreeMap<ShardId, ShardCall>,
     /// The last [`MAX_SHARDS`] shards that have given all their slots away to leave, the oldest first.
     removed: VecDeque<ShardId>,
 }
@@ -56,7 +56,7 @@ impl UnlinkedShards {
 
         let has_room = self.calls.len() < MAX_SHARDS || self.calls.contains_key(&caller);
         if has_room && !links.include(caller) && !self.removed.contains(&caller) {
-            self.calls.insert(caller, ShardContact { address, counts_until: now + HOLD_FOR });
+            self.calls.insert(caller, ShardCall { address, counts_until: now + HOLD_FOR });
         }
     }
 
@@ -79,7 +79,7 @@ impl UnlinkedShards {
     /// A warning for each recent caller.
     pub fn warnings(&self, now: Time) -> Vec<Warning> {
         let recent = self.calls.iter().filter(|(_, call)| now < call.counts_until);
-        let warn = |(&shard, call): (&ShardId, &ShardContact)| {
+        let warn = |(&shard, call): (&ShardId, &ShardCall)| {
             warnings::unlinked_shard_calls(ClusterId(shard), call.address.escape_debug())
         };
         recent.map(warn).collect()

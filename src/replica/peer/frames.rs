@@ -232,14 +232,14 @@ fn encode_forward(forward: &Forward, buffer: &mut Vec<u8>) {
     forward.connection.encode(buffer);
     encode_request(buffer, &forward.request);
 
-    if let Some(Author { claim, run, ended_id }) = &forward.author {
-        encode_claim(claim, buffer);
+    if let Some(Author { auth, run, ended_id }) = &forward.author {
+        encode_auth_context(auth, buffer);
         (*run, *ended_id).encode(buffer);
     }
 }
 
-pub(super) fn encode_claim(claim: &AuthContext, buffer: &mut Vec<u8>) {
-    let AuthContext { login, calls, dedup_table, no_touch, .. } = claim;
+pub(super) fn encode_auth_context(auth: &AuthContext, buffer: &mut Vec<u8>) {
+    let AuthContext { login, calls, dedup_table, no_touch, .. } = auth;
     (login.user, login.password.map_or(0, u64::from)).encode(buffer);
 
     if let Some(table) = dedup_table {
@@ -267,7 +267,7 @@ pub(super) fn encode_claim(claim: &AuthContext, buffer: &mut Vec<u8>) {
 }
 
 /// If only the sender's version knows a command, the request is authorised by its effects.
-pub(super) fn decode_claim(reader: &mut Reader) -> Result<AuthContext, Malformed> {
+pub(super) fn decode_auth_context(reader: &mut Reader) -> Result<AuthContext, Malformed> {
     let login = Login { user: reader.u64()?, password: reader.u64()?.try_into().ok() };
 
     let mut kind = reader.u8()?;
@@ -387,7 +387,7 @@ fn decode_forwarding(kind: u8, reader: &mut Reader) -> Result<PeerMessage, Malfo
             author: match kind {
                 FORWARD => None,
                 _ => Some(Author {
-                    claim: decode_claim(reader)?,
+                    auth: decode_auth_context(reader)?,
                     run: Wire::decode(reader)?,
                     ended_id: reader.u64()?,
                 }),

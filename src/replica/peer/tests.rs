@@ -246,26 +246,26 @@ fn the_bytes_of_format_5_do_not_change() {
 }
 
 #[test]
-fn no_touch_travels_with_a_claim() {
+fn no_touch_travels_with_a_auth_context() {
     for dedup_table in [None, NonZeroU64::new(7)] {
-        let claim = AuthContext { no_touch: true, dedup_table, ..AuthContext::default() };
+        let auth = AuthContext { no_touch: true, dedup_table, ..AuthContext::default() };
         let mut bytes = Vec::new();
-        claim.encode(&mut bytes);
+        auth.encode(&mut bytes);
         assert!(bytes.ends_with(&[5, 0]), "{bytes:?}");
-        assert_eq!(AuthContext::decode_all(bytes.into()), Ok(claim));
+        assert_eq!(AuthContext::decode_all(bytes.into()), Ok(auth));
     }
 }
 
 #[test]
 fn the_bytes_of_format_2_do_not_change() {
-    let claim = AuthContext {
+    let auth = AuthContext {
         login: Login { user: 5, password: NonZeroU64::new(6) },
         ..AuthContext::default()
     };
     let term = Term(3);
     let timeout = Duration::from_secs(3);
     let request = Request::OpenSession;
-    let author = Some(Author { claim, run: Run(9), ended_id: 10 });
+    let author = Some(Author { auth, run: Run(9), ended_id: 10 });
     let forward = Forward { id: 1, term, timeout, connection: 8, request, author };
     let passed = || Box::new(PeerMessage::Forward(forward.clone()));
 
@@ -605,7 +605,7 @@ fn a_large_forward_is_not_copied_and_is_checksummed_in_pieces_at_both_ends() {
     let request = Request::run(Command::Many(many));
     let term = Term(2);
     let timeout = Duration::from_secs(3);
-    let author = Some(Author { claim: AuthContext::OF_NODE, run: Run(5), ended_id: 0 });
+    let author = Some(Author { auth: AuthContext::OF_NODE, run: Run(5), ended_id: 0 });
     let message =
         PeerMessage::Forward(Forward { id: 1, term, timeout, connection: 4, request, author });
 

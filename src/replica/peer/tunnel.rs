@@ -7,7 +7,7 @@
 use bytes::{Buf, BytesMut};
 
 use super::PeerError;
-use super::frames::{FRAME_HEAD_BYTES, decode_claim, encode_claim};
+use super::frames::{FRAME_HEAD_BYTES, decode_auth_context, encode_auth_context};
 use crate::acl::AuthContext;
 use crate::replica::group::{SharedPush, Ticket, Tunnel};
 use crate::request::bytes::{decode_reply, decode_request, encode_reply, encode_request};
@@ -21,7 +21,7 @@ wire_enum! { Tunnel, "unknown event of a tunnel";
     1 (Tunnel::Closed);
     2 (Tunnel::Alive);
     3 (Tunnel::Leaving);
-    4 (Tunnel::Request(ticket, request, claim)) ticket, request, claim;
+    4 (Tunnel::Request(ticket, request, auth)) ticket, request, auth;
     5 (Tunnel::Unblock(connection, how)) connection, how;
     6 (Tunnel::End(connection)) connection;
     7 (Tunnel::Reply(ticket, reply)) ticket, reply;
@@ -72,7 +72,7 @@ macro_rules! wire_by {
 wire_by! {
     Request: encode_request, decode_request;
     Reply: encode_reply, decode_reply;
-    AuthContext: |buffer, claim| encode_claim(claim, buffer), decode_claim;
+    AuthContext: |buffer, auth| encode_auth_context(auth, buffer), decode_auth_context;
     std::sync::Arc<[u64]>: |buffer, all: &Self| all.to_vec().encode(buffer),
         |reader| Vec::decode(reader).map(Self::from);
 }

@@ -25,7 +25,7 @@ pub struct Invariants {
     unanswered: BTreeMap<Ticket, usize>,
     /// The connections whose end was an input.
     closed: BTreeSet<u64>,
-    /// The log holder, if it had left its queue at the end of the last turn.
+    /// The holder of the write lock, if it had left its queue at the end of the last turn.
     departed_holder: Option<Ticket>,
     turns_until_scan: usize,
 }
@@ -53,7 +53,7 @@ impl Invariants {
     /// which.
     pub fn check(&mut self, router: &Router, effects: &Effects) {
         self.check_replies(effects);
-        self.check_log_holder(router);
+        self.check_write_lock_holder(router);
         group::invariants::check_turn(&router.group, effects);
 
         if self.turns_until_scan > 0 {
@@ -104,9 +104,10 @@ impl Invariants {
         }
     }
 
-    /// Only a queued request continues its batch, so any other log holder would stop all writes. It
-    /// may leave its queue late in a turn, and then the next turn has to release the log.
-    fn check_log_holder(&mut self, router: &Router) {
+    /// Only a queued request continues its batch, so any other holder of the write lock would stop
+    /// all writes. It may leave its queue late in a turn, and then the next turn has to release the
+    /// log.
+    fn check_write_lock_holder(&mut self, router: &Router) {
         let clients = &router.clients;
         let is_queued = |holder: Ticket| {
             let connection = clients.connections.get(holder.connection);
@@ -115,7 +116,7 @@ impl Invariants {
             queued.any(|pending| pending.ticket == holder) || clients.waiters.has(holder)
         };
 
-        let holder = group::invariants::log_holder(&router.group);
+        let holder = group::invariants::write_lock_holder(&router.group);
         let departed = holder.filter(|&holder| !is_queued(holder));
         assert!(
             departed.is_none() || departed != self.departed_holder,

@@ -18,7 +18,7 @@ struct WhileApplying<'a> {
 
 impl Listener for WhileApplying<'_> {
     fn reclaim(&mut self, id: u64, entry: EntryId) -> Option<Reclaimed> {
-        self.clients.unsettled.note_committed(id, entry);
+        self.clients.indeterminate.note_committed(id, entry);
         self.forwarding.reclaim(&mut self.clients.connections, id)
     }
 

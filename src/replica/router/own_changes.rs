@@ -84,7 +84,7 @@ impl BackupNote {
         let ticket = tickets.next(Ticket::OWN_CHANGES);
         self.in_flight = Some((ticket, backup_ms));
         let request = Request::run(Command::Call(backups::note(backup_ms)));
-        Some(Input::Request { ticket, request, claim: AuthContext::OF_NODE })
+        Some(Input::Request { ticket, request, auth: AuthContext::OF_NODE })
     }
 
     fn take_reply(&mut self, replies: &mut Vec<(Ticket, Reply)>) {
@@ -147,7 +147,7 @@ impl ExposedKey {
                 let ticket = tickets.next(Ticket::OWN_CHANGES);
                 self.progress = Replacement::Requested(ticket);
                 let request = Request::Secure(SecurityChange::NewNodeKey);
-                Some(Input::Request { ticket, request, claim: AuthContext::OF_NODE })
+                Some(Input::Request { ticket, request, auth: AuthContext::OF_NODE })
             }
             (Replacement::CaughtUp, false) => {
                 self.progress = Replacement::Due;

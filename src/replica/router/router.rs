@@ -179,11 +179,11 @@ impl Router {
         permit: &mut ReadPermit,
         connection: u64,
         request: &Request,
-        claim: &AuthContext,
+        auth: &AuthContext,
         read_clock: impl FnOnce() -> Now,
     ) -> Option<Reply> {
         let batch = reads_of(request)?;
-        if claim.blocking_call(request).is_some() {
+        if auth.blocking_call(request).is_some() {
             return None;
         }
 
@@ -192,20 +192,20 @@ impl Router {
         }
         let ReadPermit::Granted(view) = *permit else { return None };
 
-        let Clients { connections, unsettled, .. } = &mut self.clients;
+        let Clients { connections, indeterminate, .. } = &mut self.clients;
         // In each of these cases, a turn would make the read wait or would have to note it.
         let needs_turn = connections.has_queued(connection)
             || self.forwarding.of(connections, connection).count > 0
             || self.hold.is_some()
             || !connections.bursts.lets_reads_skip_turn(&connections.totals)
-            || unsettled.holds_back(request)
-            || Watches::concern(claim, batch)
+            || indeterminate.holds_back(request)
+            || Watches::concern(auth, batch)
             || !self.shards.lets_pass(connection, batch);
         if needs_turn {
             return None;
         }
 
-        self.group.try_serve_read(view, connection, batch, claim)
+        self.group.try_serve_read(view, connection, batch, auth)
     }
 
     /// Whether this node is sure, without asking another, that it has applied all committed entries.

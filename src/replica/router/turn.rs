@@ -81,9 +81,9 @@ impl Router {
         self.clients.waiter_order.wake_at = None;
 
         // A write that had no effect, and waits to be sent to the next leader, may still take
-        // effect. So it stays unsettled during that wait; see `requests/unsettled.rs`.
+        // effect. So it stays indeterminate during that wait; see `requests/indeterminate.rs`.
         if self.clients.connections.loads.waiting.resends > 0 {
-            self.clients.unsettled.note_resend(now.time);
+            self.clients.indeterminate.note_resend(now.time);
         }
 
         let commit = self.group.raft().commit().max(self.forwarding.highest_applied);
@@ -142,9 +142,7 @@ impl Router {
         self.prefetch.before(&self.group, &input, rest.as_slice());
 
         match input {
-            Input::Request { ticket, request, claim } => {
-                self.on_arrival(now, ticket, request, claim)
-            }
+            Input::Request { ticket, request, auth } => self.on_arrival(now, ticket, request, auth),
             Input::Resume(ticket) => self.clients.connections.resume(ticket),
             Input::Held { ticket, failed } => self.clients.connections.note_held(ticket, failed),
             Input::HungUp { connection } => self.clients.connections.note_hang_up(connection),
@@ -301,13 +299,13 @@ impl Router {
     /// Tries the blocked clients and the waiting requests once more. Returns whether any request
     /// has made progress.
     fn retry(&mut self, now: Now) -> bool {
-        let Clients { waiters, outbox, unsettled, .. } = &mut self.clients;
-        unsettled.note_applied(self.group.applied());
+        let Clients { waiters, outbox, indeterminate, .. } = &mut self.clients;
+        indeterminate.note_applied(self.group.applied());
 
         let attempts = waiters.expire_and_wake(&self.group, now, &mut outbox.replies);
         let mut has_moved = !attempts.is_empty();
-        for (ticket, attempt, claim) in attempts {
-            self.accept_new(now, ticket, attempt, claim);
+        for (ticket, attempt, auth) in attempts {
+            self.accept_new(now, ticket, attempt, auth);
         }
 
         self.relay_reads(now.time);
@@ -378,7 +376,7 @@ impl Router {
         earliest.include_any(self.pathfinder.wake_at());
         earliest.include_any(clients.waiters.wake_at(group));
         earliest.include_any(clients.waiter_order.wake_at);
-        earliest.include_any(clients.unsettled.wake_at(now));
+        earliest.include_any(clients.indeterminate.wake_at(now));
         earliest.at()
     }
 }

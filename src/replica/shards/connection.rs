@@ -190,7 +190,7 @@ impl ShardedConnection {
     }
 
     pub fn add(&mut self, ledger: &mut Ledger, net: &mut Net, pending: PendingRequest) {
-        self.block = pending.claim.blocking_call(&pending.request).map(|(_, timeout)| Block {
+        self.block = pending.auth.blocking_call(&pending.request).map(|(_, timeout)| Block {
             ticket: pending.ticket,
             ends_at: net.now + timeout,
             ending: None,
@@ -483,7 +483,7 @@ impl ShardedConnection {
                     shared: Rc::clone(shared),
                     connection_id,
                     principal: Principal::Client,
-                    claim: pending.claim.clone(),
+                    auth: pending.auth.clone(),
                     deadline: Some(net.now + net.timeout),
                 });
                 self.task = Some((pending, task));
@@ -540,7 +540,7 @@ impl ShardedConnection {
 
         let is_down = net.is_down(shard);
         let is_reachable = !is_down && net.can_send(shard, &pending.request);
-        if !is_reachable || net.awaits_write_id(shard, &pending.request, &pending.claim) {
+        if !is_reachable || net.awaits_write_id(shard, &pending.request, &pending.auth) {
             // Requests wait for an unreachable shard only while half of this layer's memory is
             // free. A shard that has just died must not take the memory that the others need.
             let is_large = pending.request.size_bytes() >= LARGE_BYTES;
@@ -566,7 +566,7 @@ impl ShardedConnection {
 
         let shortened = block.and_then(|block| block.with_time_left(&pending, net.now));
         let request = shortened.unwrap_or_else(|| pending.request.clone());
-        let ticket = net.send(pending.ticket.connection, shard, request, pending.claim.clone());
+        let ticket = net.send(pending.ticket.connection, shard, request, pending.auth.clone());
         self.add_in_flight(ticket.number, shard, target, pending);
         self.queue = Some(queue);
         NextRequest::Started

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::errors::{interrupted, unknown};
-use super::unsettled::Unsettled;
+use super::indeterminate::Indeterminate;
 use crate::fsm::sessions::reply;
 use crate::raft::Time;
 use crate::replica::group::Ticket;
@@ -38,7 +38,7 @@ pub struct DedupTables {
     /// The ids of the writes whose replies are awaited.
     awaited: BTreeSet<WriteId>,
     lost: BTreeMap<Ticket, LostWrite>,
-    pub unsettled: Unsettled,
+    pub indeterminate: Indeterminate,
     /// The error of the last renewal, if the shard takes no writes at all, as with a full disk.
     pub refusal: Option<Reply>,
     /// Whether the task that renews tables was woken since the last renewal.
@@ -91,7 +91,7 @@ impl DedupTables {
 
     /// Notes that the tunnel of a write has broken.
     pub fn lose(&mut self, ticket: Ticket, write_id: WriteId, deadline: Time) {
-        self.unsettled.add_table(write_id.table);
+        self.indeterminate.add_table(write_id.table);
         self.lost.insert(ticket, LostWrite { write_id, deadline });
     }
 
@@ -112,8 +112,8 @@ impl DedupTables {
 
     /// Returns the tables to seal, if a new table has to be opened now.
     pub fn due_renewal(&self, now: Time) -> Option<Vec<u64>> {
-        if self.unsettled.needs_seal() {
-            return Some(self.unsettled.tables().collect());
+        if self.indeterminate.needs_seal() {
+            return Some(self.indeterminate.tables().collect());
         }
 
         // One write can wait for as long as its client doesn't read, and blocks the window.
@@ -124,8 +124,8 @@ impl DedupTables {
         // first replaced, and then sealed as soon as that can refuse no write in flight.
         let is_open = |table| self.open.as_ref().is_some_and(|open| open.id == table);
         let is_drained = |&table: &u64| !is_open(table) && !self.awaits_write_in(table);
-        let drained = Vec::from_iter(self.unsettled.tables().filter(is_drained));
-        let is_due = !is_usable || !drained.is_empty() || self.unsettled.tables().any(is_open);
+        let drained = Vec::from_iter(self.indeterminate.tables().filter(is_drained));
+        let is_due = !is_usable || !drained.is_empty() || self.indeterminate.tables().any(is_open);
         is_due.then_some(drained)
     }
 
@@ -153,7 +153,7 @@ impl DedupTables {
         self.open = Some(OpenTable { id: opened, last_number: 0, opened_at: now });
         self.refusal = None;
         self.is_renewal_announced = false;
-        self.unsettled.on_sealed(asked);
+        self.indeterminate.on_sealed(asked);
 
         self.end_lost(|write| {
             let WriteId { table, number } = write.write_id;
@@ -222,7 +222,7 @@ mod tests {
             let (write_id, _) = tables.issue().unwrap();
             tables.lose(Ticket { connection: 1, number }, write_id, Time::MAX);
         }
-        tables.unsettled.on_tunnel_closed();
+        tables.indeterminate.on_tunnel_closed();
         assert_eq!(tables.due_renewal(Time::ZERO), Some(vec![FIRST_DEDUP_TABLE]));
 
         let stored = Reply::Answers(vec![Answer::Integer(7)]);
@@ -240,7 +240,7 @@ mod tests {
     fn the_table_of_an_unknown_write_is_sealed_once_its_other_writes_have_replies() {
         let mut tables = with_table();
         let (in_flight, _) = tables.issue().unwrap();
-        tables.unsettled.add_table(FIRST_DEDUP_TABLE);
+        tables.indeterminate.add_table(FIRST_DEDUP_TABLE);
         assert_eq!(tables.due_renewal(Time::ZERO), Some(vec![]));
 
         tables.renew(Time::ZERO, FIRST_DEDUP_TABLE + 1, &[], &[]);

@@ -115,8 +115,9 @@ impl Link {
     /// sent again.
     pub fn takes(&self, request: &Request) -> bool {
         let tables = &self.dedup_tables;
-        let is_held = batch_of(request)
-            .is_some_and(|batch| tables.has_lost_writes() || tables.unsettled.holds_back(batch));
+        let is_held = batch_of(request).is_some_and(|batch| {
+            tables.has_lost_writes() || tables.indeterminate.holds_back(batch)
+        });
         self.phase == Phase::Ready && !is_held
     }
 
@@ -175,7 +176,7 @@ impl Link {
         &mut self,
         ticket: Ticket,
         mut request: Request,
-        mut claim: AuthContext,
+        mut auth: AuthContext,
         format: Format,
         out: &mut Traffic,
     ) {
@@ -188,29 +189,29 @@ impl Link {
         }
 
         let mut loss = if is_harmless(&request) { Loss::Harmless } else { Loss::Unknown };
-        let needs_table = self.needs_table(&request, &claim, format);
+        let needs_table = self.needs_table(&request, &auth, format);
         if let Request::Run { consistency, session, .. } = &mut request {
             // A stale read could miss the client's earlier writes, which may have gone through
             // another receiving node.
             *consistency = Consistency::Linearizable;
             if needs_table {
-                match self.enter_in_table(session, &mut claim) {
+                match self.enter_in_table(session, &mut auth) {
                     Ok(entered) => loss = entered,
                     Err(error) => return out.replies.push((ticket, error)),
                 }
             }
         }
 
-        claim.no_touch &= self.receiver_reads.has(Feature::ForwardedNoTouch);
+        auth.no_touch &= self.receiver_reads.has(Feature::ForwardedNoTouch);
         let has_subscribed = self.connections.entry(ticket.connection).or_default();
         *has_subscribed |= changes_of(&request).is_some();
         self.requests.insert(ticket, loss);
-        self.emit(Tunnel::Request(ticket, request, claim), out);
+        self.emit(Tunnel::Request(ticket, request, auth), out);
     }
 
     /// Whether a request is a write of a client that a table can cover in a shard of this format. A
     /// blocking pop makes several attempts, so one id wouldn't do.
-    pub fn needs_table(&self, request: &Request, claim: &AuthContext, format: Format) -> bool {
+    pub fn needs_table(&self, request: &Request, auth: &AuthContext, format: Format) -> bool {
         let Request::Run { batch, session, .. } = request else { return false };
         let is_supported = match session {
             // The shard may have been restored by an older version since it has reported its format.
@@ -220,22 +221,22 @@ impl Link {
         };
         is_supported
             && !batch.only_reads()
-            && claim.blocking_call(request).is_none()
-            && claim.calls != Calls::Exempt
+            && auth.blocking_call(request).is_none()
+            && auth.calls != Calls::Exempt
             && changes_of(request).is_none()
     }
 
-    /// Lets a write name the open table: as its session, or else in its claim.
+    /// Lets a write name the open table: as its session, or else in its auth context.
     fn enter_in_table(
         &mut self,
         session: &mut Option<SessionStamp>,
-        claim: &mut AuthContext,
+        auth: &mut AuthContext,
     ) -> ShardResult<Loss> {
         let Some((write_id, stamp)) = self.dedup_tables.issue() else {
             return Err(self.dedup_tables.refusal.clone().unwrap_or_else(interrupted));
         };
         if session.is_some() {
-            claim.dedup_table = NonZeroU64::new(write_id.table);
+            auth.dedup_table = NonZeroU64::new(write_id.table);
             return Ok(Loss::Sealable(write_id));
         }
         *session = Some(stamp);
@@ -301,7 +302,7 @@ impl Link {
                 reply = interrupted();
             }
             if is_undecided(&reply) {
-                self.dedup_tables.unsettled.add_table(write_id.table);
+                self.dedup_tables.indeterminate.add_table(write_id.table);
             }
         }
 
@@ -323,13 +324,13 @@ impl Link {
                 Loss::Traceable(write_id) => self.dedup_tables.lose(ticket, write_id, deadline),
                 Loss::Sealable(write_id) => {
                     self.dedup_tables.forget(write_id);
-                    self.dedup_tables.unsettled.add_table(write_id.table);
+                    self.dedup_tables.indeterminate.add_table(write_id.table);
                     out.replies.push((ticket, unknown()));
                 }
                 Loss::Unknown => out.replies.push((ticket, unknown())),
             }
         }
-        self.dedup_tables.unsettled.on_tunnel_closed();
+        self.dedup_tables.indeterminate.on_tunnel_closed();
 
         for (connection_id, has_subscribed) in std::mem::take(&mut self.connections) {
             if has_subscribed {

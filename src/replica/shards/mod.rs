@@ -31,7 +31,7 @@
 //! # A move
 //!
 //! The first shard's leader is the *coordinator*. It sends each new map to all shards, and moves a few
-//! slots at a time until every shard has its share of the slots. `duties/coordinator.rs` has the
+//! slots at a time until every shard has its share of the slots. `background/coordinator.rs` has the
 //! three steps of a move.
 //!
 //! # A shard that is down, replaced or rolled back
@@ -45,7 +45,7 @@
 //! | file | content |
 //! |---|---|
 //! | `errors` | the replies with which this layer refuses a request, and the meaning of the errors that a shard returns |
-//! | `pulse`, `unsettled`, `dedup_tables`, `link` | a tunnel's sending end: heartbeats, unknown outcomes, deduplication, requests |
+//! | `pulse`, `indeterminate`, `dedup_tables`, `link` | a tunnel's sending end: heartbeats, unknown outcomes, deduplication, requests |
 //! | `health` | what the probes have found |
 //! | `script_sources` | whether a script might publish a pub/sub message |
 //! | `net` | sending a request to any shard, and waking the connections that wait |
@@ -57,7 +57,7 @@
 //! | `route` | the route of a request |
 //! | `ledger`, `connection` | keeping a client's requests in order, and retrying them |
 //! | `orders` | the answers to *orders*, which are the control requests of other shards and of `cachecli` |
-//! | `duties` | the node's own tasks: coordinating, probing, relaying messages |
+//! | `background` | the node's own tasks: coordinating, probing, relaying messages |
 //! | `warnings` | what the status says about shards |
 //! | `turns` | what this layer does in each turn of the event loop |
 //! | `invariants` | what must hold after every turn |
@@ -67,13 +67,14 @@
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/operate/shards.md"))]
 
+mod background;
 mod client_lists;
 mod compound;
 mod connection;
 mod dedup_tables;
-mod duties;
 mod errors;
 mod health;
+mod indeterminate;
 pub(crate) mod invariants;
 mod ledger;
 mod link;
@@ -86,7 +87,6 @@ mod route;
 mod script_sources;
 mod task;
 mod turns;
-mod unsettled;
 mod warnings;
 
 pub(crate) use turns::Shards;

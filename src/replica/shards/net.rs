@@ -228,13 +228,13 @@ impl Net {
         Some(self.probes.get(&shard)?.survey.as_ref()?.format)
     }
 
-    /// Marks the keys of a request as unsettled, if the shard's reply leaves its outcome open.
+    /// Marks the keys of a request as indeterminate, if the shard's reply leaves its outcome open.
     pub fn track_undecided_write(&mut self, shard: ShardId, request: &Request, reply: &Reply) {
         if is_undecided(reply)
             && let Request::Run { batch, .. } = request
             && let Some(link) = self.links.get_mut(&shard)
         {
-            link.dedup_tables.unsettled.add_keys(batch);
+            link.dedup_tables.indeterminate.add_keys(batch);
         }
     }
 
@@ -266,14 +266,14 @@ impl Net {
 
     /// Whether a write has to wait for a deduplication table. If it were sent without one, nothing
     /// could settle its outcome after its tunnel has broken.
-    pub fn awaits_write_id(&self, shard: ShardId, request: &Request, claim: &AuthContext) -> bool {
+    pub fn awaits_write_id(&self, shard: ShardId, request: &Request, auth: &AuthContext) -> bool {
         let Some(link) = self.links.get(&shard) else { return false };
         if !self.keeps_dedup_tables || !link.dedup_tables.awaits_renewal() {
             return false;
         }
 
         // Before its first answer, the shard may have any format.
-        link.needs_table(request, claim, self.reported_format(shard).unwrap_or(Format::NEWEST))
+        link.needs_table(request, auth, self.reported_format(shard).unwrap_or(Format::NEWEST))
     }
 
     /// Sends a request after [`Self::can_send`]. Its reply will have the returned ticket.
@@ -282,10 +282,10 @@ impl Net {
         connection_id: u64,
         to: ShardId,
         request: Request,
-        claim: AuthContext,
+        auth: AuthContext,
     ) -> Ticket {
         let ticket = Ticket { connection: connection_id, number: self.next_number() };
-        if is_logged_write(&request) && claim.calls != Calls::Exempt {
+        if is_logged_write(&request) && auth.calls != Calls::Exempt {
             self.written.insert(connection_id, to);
         }
         if let Request::Run { batch, .. } = &request
@@ -297,8 +297,8 @@ impl Net {
 
         let format = self.format_of(to);
         match self.links.get_mut(&to) {
-            Some(link) => link.send(ticket, request, claim, format, &mut self.traffic),
-            None => self.local.push(Input::Request { ticket, request, claim }),
+            Some(link) => link.send(ticket, request, auth, format, &mut self.traffic),
+            None => self.local.push(Input::Request { ticket, request, auth }),
         }
         ticket
     }

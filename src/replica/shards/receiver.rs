@@ -73,12 +73,12 @@ impl ReceivingNode {
                 sender.knows_pauses = true;
                 net.traffic.events.push((tunnel, Tunnel::Reads(self.readable_format)));
             }
-            Tunnel::Request(Ticket { connection: remote_id, number }, request, claim) => {
+            Tunnel::Request(Ticket { connection: remote_id, number }, request, auth) => {
                 let new_id = net.next_number();
                 let connection = *sender.connections.entry(remote_id).or_insert(new_id);
                 self.origins.insert(connection, RemoteOrigin { tunnel, remote_id });
                 let ticket = Ticket { connection, number };
-                net.local.push(Input::Request { ticket, request, claim });
+                net.local.push(Input::Request { ticket, request, auth });
                 // The sending node sent this before it learned that it has to leave. The request is
                 // still submitted, but must not block.
                 if sender.is_leaving {

@@ -86,13 +86,13 @@ impl Way {
 impl Client {
     /// Decides where a request goes: to a shard, through a task, or to an error.
     pub fn way(&self, net: &Net, pending: &PendingRequest) -> Way {
-        let PendingRequest { ticket, request, claim, .. } = pending;
+        let PendingRequest { ticket, request, auth, .. } = pending;
         let own = Way::to_shard(net.own.id);
         if !net.own.is_sharded {
             return own;
         }
         if let Request::Run { batch, consistency, .. } = request
-            && self.counts_own_keys(batch, *consistency, claim)
+            && self.counts_own_keys(batch, *consistency, auth)
         {
             return own;
         }
@@ -124,12 +124,7 @@ impl Client {
     }
 
     /// Whether a batch only counts the keys of this shard, as INFO and `/ready` do.
-    fn counts_own_keys(
-        &self,
-        batch: &Batch,
-        consistency: Consistency,
-        claim: &AuthContext,
-    ) -> bool {
+    fn counts_own_keys(&self, batch: &Batch, consistency: Consistency, auth: &AuthContext) -> bool {
         let counts = |command: &Command| {
             matches!(command, Command::Count { .. } | Command::CountExpiring { .. })
         };
@@ -140,8 +135,8 @@ impl Client {
             return true;
         }
 
-        match claim.calls {
-            Calls::One(_) => route_of(claim) != Route::Count,
+        match auth.calls {
+            Calls::One(_) => route_of(auth) != Route::Count,
             Calls::Many(_) => false,
             _ => consistency == Consistency::Stale && batch.commands[0].database() == Some(0),
         }
@@ -189,7 +184,7 @@ impl Client {
     /// Routes a batch. Imports, subscriptions and the settings of notifications have their own
     /// ways. Any other batch goes by the slots of its keys.
     fn way_of_batch(&self, net: &Net, pending: &PendingRequest, batch: &Batch) -> Way {
-        let PendingRequest { ticket, request, claim, .. } = pending;
+        let PendingRequest { ticket, request, auth, .. } = pending;
         // IMPORT STEP names the position that the import has had so far, and its new one.
         if let Some([old_position, _]) = batch.commands.first().and_then(step_of) {
             let batch = batch.clone();
@@ -200,7 +195,7 @@ impl Client {
             return self.way_of_subscriptions(net, ticket.connection, changes);
         }
 
-        let route = route_of(claim);
+        let route = route_of(auth);
         if route == Route::ImportState {
             return Way::reply_by(import::state);
         }
@@ -218,7 +213,7 @@ impl Client {
 
         let place = Place::of(batch);
         if place == Place::Several {
-            return self.way_of_several(net, request, batch, claim);
+            return self.way_of_several(net, request, batch, auth);
         }
         let suits_any_shard = matches!(route, Route::AnyShard | Route::FindScripts);
         let way = if suits_any_shard && net.is_down(net.shard_state().first) {
@@ -260,7 +255,7 @@ impl Client {
     fn preparation(
         &self,
         net: &Net,
-        PendingRequest { ticket, request, claim, .. }: &PendingRequest,
+        PendingRequest { ticket, request, auth, .. }: &PendingRequest,
         batch: &Batch,
         shard: ShardId,
         target: Target,
@@ -283,7 +278,7 @@ impl Client {
         if self.has_stream_ids {
             return None;
         }
-        let (call, _) = claim.blocking_call(request)?;
+        let (call, _) = auth.blocking_call(request)?;
         let query = run_call(call.last_ids(Pinned::BeforeAttempt)?);
         let call = call.clone();
         Some(Way::task(async move |cx| {
@@ -341,14 +336,14 @@ impl Client {
         net: &Net,
         request: &Request,
         batch: &Batch,
-        claim: &AuthContext,
+        auth: &AuthContext,
     ) -> Way {
         let cross_slot = Way::Refused(refused(CROSSSLOT));
         if !batch.guards.is_empty() {
             return cross_slot;
         }
 
-        let is_transaction = matches!(claim.calls, Calls::Many(_));
+        let is_transaction = matches!(auth.calls, Calls::Many(_));
         match batch.commands[..] {
             [Command::Scan { cursor, .. } | Command::ScanKind { cursor, .. }]
                 if !is_transaction =>
@@ -364,7 +359,7 @@ impl Client {
         // One stamp can't cover several parts.
         let is_stamped =
             matches!(request, Request::Run { session: Some(_), .. }) && batch.is_write();
-        if route_of(claim) != Route::Split || is_stamped || self.knows_slots {
+        if route_of(auth) != Route::Split || is_stamped || self.knows_slots {
             return cross_slot;
         }
         let batch = batch.clone();
@@ -394,8 +389,8 @@ impl Client {
 
 /// The route in the row of the one command of Redis that a client has called. A transaction, and a
 /// request of another protocol, go by their keys.
-fn route_of(claim: &AuthContext) -> Route {
-    let Calls::One(command) = claim.calls else { return Route::ByKeys };
+fn route_of(auth: &AuthContext) -> Route {
+    let Calls::One(command) = auth.calls else { return Route::ByKeys };
     commands::facts_of(command).map_or(Route::ByKeys, |facts| facts.route)
 }
 

@@ -76,7 +76,7 @@ pub struct TaskContext {
     pub connection_id: u64,
     pub principal: Principal,
     /// The permissions with which it sends requests.
-    pub claim: AuthContext,
+    pub auth: AuthContext,
     /// The time after which no request is sent. `None` gives each request its own timeout.
     pub deadline: Option<Time>,
 }
@@ -123,7 +123,7 @@ impl TaskContext {
 
     /// Returns a context for this task with the permissions of a node.
     pub fn as_node(&self) -> Self {
-        Self { claim: AuthContext::OF_NODE, ..self.clone() }
+        Self { auth: AuthContext::OF_NODE, ..self.clone() }
     }
 
     /// Returns a context for this task that sends requests only for this long.
@@ -191,10 +191,10 @@ impl TaskContext {
 
     /// Checks the limits and the permissions for a whole batch, before parts of it take effect.
     pub async fn checked(&self, batch: Batch) -> ShardResult<Batch> {
-        let claim = self.claim.clone();
+        let auth = self.auth.clone();
         let check = move |group: &Group| {
             group.fsm().check(&batch).map_err(|reason| Reply::Error(ErrorKind::Invalid, reason))?;
-            claim.check_batch(group.users(), &batch)?;
+            auth.check_batch(group.users(), &batch)?;
             Ok(batch)
         };
         self.look(check).await
@@ -207,7 +207,7 @@ impl TaskContext {
                 return Some(Err(unreachable()));
             }
             let is_ready =
-                net.can_send(to, request) && !net.awaits_write_id(to, request, &self.claim);
+                net.can_send(to, request) && !net.awaits_write_id(to, request, &self.auth);
             is_ready.then_some(Ok(()))
         };
         self.until(end, find).await.unwrap_or_else(|| Err(unreachable()))
@@ -236,7 +236,7 @@ impl TaskContext {
     }
 
     async fn send_once(&self, to: ShardId, request: Request) -> Reply {
-        let ticket = self.net().send(self.connection_id, to, request, self.claim.clone());
+        let ticket = self.net().send(self.connection_id, to, request, self.auth.clone());
         self.net().mail.insert(ticket, None);
 
         let take = || self.net().mail.get_mut(&ticket).and_then(Option::take);

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::background::BackgroundTasks;
 use super::connection::ShardedConnection;
-use super::duties::Duties;
 use super::errors::unreachable;
 use super::ledger::Ledger;
 use super::net::{Net, Paused};
@@ -49,7 +49,7 @@ pub struct Shards {
     is_stopping: bool,
     pub(super) net: Rc<RefCell<Net>>,
     receiver: ReceivingNode,
-    duties: Duties,
+    background: BackgroundTasks,
     pub(super) connections: BTreeMap<u64, ShardedConnection>,
     pub(super) ledger: Ledger,
     /// The other shards whose keyspace notifications the subscribers of this node get.
@@ -143,7 +143,7 @@ impl Shards {
         self.has_routed |= self.routes;
         self.is_active = self.has_routed
             || group.fsm().shard_state().is_some()
-            || self.duties.are_any()
+            || self.background.are_any()
             || !self.connections.is_empty()
             || !self.inputs.is_empty();
         self.net.borrow_mut().now = now.time;
@@ -280,8 +280,8 @@ impl Shards {
         self.ledger.limit_bytes = group.config().max_pending_bytes;
 
         match input {
-            Input::Request { ticket, request, claim } if self.is_routed(ticket.connection) => {
-                self.take_request(ticket, request, claim);
+            Input::Request { ticket, request, auth } if self.is_routed(ticket.connection) => {
+                self.take_request(ticket, request, auth);
             }
             Input::Unblock(id, how) => {
                 if let Some(connection) = self.connections.get_mut(&id) {
@@ -322,7 +322,7 @@ impl Shards {
         }
     }
 
-    fn take_request(&mut self, ticket: Ticket, request: Request, claim: AuthContext) {
+    fn take_request(&mut self, ticket: Ticket, request: Request, auth: AuthContext) {
         // UNSUBSCRIBE never fails, and the operator's requests have to work under any load.
         let may_be_refused =
             matches!(request, Request::Run { .. }) && changes_of(&request).is_none();
@@ -332,7 +332,7 @@ impl Shards {
         }
 
         let net = &mut self.net.borrow_mut();
-        let pending = PendingRequest::arriving(ticket, request, claim, net.now, net.timeout);
+        let pending = PendingRequest::arriving(ticket, request, auth, net.now, net.timeout);
         connection.add(&mut self.ledger, net, pending);
         net.woken.insert(ticket.connection);
     }
@@ -391,7 +391,7 @@ impl Shards {
             Input::Request { ticket, request: Request::Shards(order), .. }
                 if !matches!(*order, Order::Change(_)) =>
             {
-                self.duties.execute(&self.net, ticket, *order);
+                self.background.execute(&self.net, ticket, *order);
             }
             _ => self.inputs.push(input),
         }
@@ -490,7 +490,7 @@ impl Shards {
 
     fn wake(&mut self, group: &Group, connection_id: u64) {
         let Some(connection) = self.connections.get_mut(&connection_id) else {
-            return self.duties.wake(&self.net, connection_id);
+            return self.background.wake(&self.net, connection_id);
         };
 
         let unlisted = warnings::unlisted(group).filter(|_| self.net.borrow().own.is_ready);
@@ -516,7 +516,7 @@ impl Shards {
 
         self.take_effects(effects);
         self.run(group);
-        self.duties.assign(&self.net, group, is_ready);
+        self.background.assign(&self.net, group, is_ready);
 
         let net = &mut self.net.borrow_mut();
         effects.pushes = std::mem::take(&mut self.pushes);

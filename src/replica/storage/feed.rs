@@ -39,8 +39,8 @@ impl JournalFeed {
         if let Some(last) = effects.snapshot_taken.take() {
             submit(JournalJob::SnapshotTaken(last));
         }
-        if let Some(checked) = effects.gives_up_fallback.take() {
-            submit(JournalJob::GiveUpFallback(checked));
+        if let Some(checked) = effects.gives_up_previous_snapshot.take() {
+            submit(JournalJob::GiveUpPreviousSnapshot(checked));
         }
         if std::mem::take(&mut effects.measures_disk) {
             submit(JournalJob::Measure);

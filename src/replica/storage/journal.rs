@@ -53,7 +53,7 @@ pub enum JournalJob {
     Pin(Option<Index>),
     /// The file of the snapshot that ends with this entry is intact. If that is the newest one, delete
     /// the older snapshot and the log before this one.
-    GiveUpFallback(EntryId),
+    GiveUpPreviousSnapshot(EntryId),
     /// Take no disk space in advance, because a snapshot needs it. `false` ends that.
     SpareDisk(bool),
     /// Report the usage of the disk, once the file system shows all changes so far.
@@ -70,7 +70,7 @@ pub struct JournalWorker<D: Disk> {
     is_refused: bool,
     /// The last entry of a new snapshot of this node that the journal doesn't list yet.
     unrecorded_snapshot: Option<EntryId>,
-    /// The snapshot of a [`JournalJob::GiveUpFallback`] that isn't done yet.
+    /// The snapshot of a [`JournalJob::GiveUpPreviousSnapshot`] that isn't done yet.
     checked_snapshot: Option<EntryId>,
     /// The journal's [written bytes](Wal::written_bytes) from which on its usage is reported again.
     usage_due_at_bytes: u64,
@@ -156,7 +156,7 @@ impl<D: Disk> JournalWorker<D> {
             unused_bytes: self.wal.unused_bytes(),
             written_bytes: self.wal.written_bytes(),
             pinned_bytes: self.wal.pinned_bytes(),
-            fallback_bytes: self.wal.fallback_bytes(),
+            previous_snapshot_bytes: self.wal.previous_snapshot_bytes(),
             segment_bytes,
             newest_snapshot: self.wal.kept_snapshots().newest,
         })));
@@ -191,7 +191,7 @@ impl<D: Disk> JournalWorker<D> {
                 self.wal.unpin()?;
                 self.note_usage_changed();
             }
-            JournalJob::GiveUpFallback(checked) => self.checked_snapshot = Some(checked),
+            JournalJob::GiveUpPreviousSnapshot(checked) => self.checked_snapshot = Some(checked),
             JournalJob::SpareDisk(is_sparing) => {
                 self.wal.spare_disk(is_sparing);
                 self.idle_work = IdleWork::NotDue;
@@ -221,7 +221,7 @@ impl<D: Disk> JournalWorker<D> {
         self.write_queued(report)?;
         self.wal.compact_if_due()?;
         self.record_snapshot(report)?;
-        self.give_up_fallback()?;
+        self.give_up_previous_snapshot()?;
 
         if self.room_bytes() != self.reported_room_bytes {
             self.report_space(report);
@@ -273,7 +273,7 @@ impl<D: Disk> JournalWorker<D> {
         !self.wal.has_room()
     }
 
-    /// Syncs the mark before the process exits. Writes that don't fit on a full disk are dropped,
+    /// Syncs the watermark before the process exits. Writes that don't fit on a full disk are dropped,
     /// because they were never acknowledged.
     pub fn close(&mut self) -> Result<()> {
         self.wal.do_idle_work().map(|_| ())
@@ -362,10 +362,10 @@ impl<D: Disk> JournalWorker<D> {
         Ok(())
     }
 
-    /// Does a [`JournalJob::GiveUpFallback`], unless the disk has no room even for its record.
-    fn give_up_fallback(&mut self) -> Result<()> {
+    /// Does a [`JournalJob::GiveUpPreviousSnapshot`], unless the disk has no room even for its record.
+    fn give_up_previous_snapshot(&mut self) -> Result<()> {
         let Some(checked) = self.checked_snapshot else { return Ok(()) };
-        match self.wal.give_up_fallback(checked) {
+        match self.wal.give_up_previous_snapshot(checked) {
             Err(WalError::Full { .. }) => return Ok(()),
             other => other?,
         }

@@ -21,7 +21,7 @@
 //! | `tail` | reading the log after the snapshot at a start, with bounded memory |
 //! | `feed` | turning the effects of a turn into jobs for the journal |
 //! | [`journal`] | making writes durable, and reading entries back |
-//! | [`gathering`] | how long to wait for further writes before a sync |
+//! | [`group_commit`] | how long to wait for further writes before a sync |
 //! | [`snapshots`] | encoding, writing, reading and checking snapshot files |
 //! | [`backup`] | checking a backup, and bootstrapping a new cluster from one |
 //! | `replay` | applying entries outside of a node, and writing the result as a snapshot file |
@@ -29,7 +29,7 @@
 
 pub mod backup;
 mod feed;
-pub mod gathering;
+pub mod group_commit;
 pub mod history;
 pub mod journal;
 pub mod open;
@@ -37,8 +37,9 @@ mod replay;
 pub mod snapshots;
 mod tail;
 
+pub use crate::old_paths::storage::*;
 pub use feed::JournalFeed;
-pub use gathering::Gathering;
+pub use group_commit::GroupCommitDelay;
 pub use journal::{JournalJob, JournalWorker};
 pub use open::{Founding, Opened, adopt, open, open_with_voters};
 pub use snapshots::{SnapshotConfig, SnapshotWorker, restore};

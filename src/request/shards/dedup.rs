@@ -6,8 +6,8 @@
 //! replies that it has kept. So for each write, the node either gets its stored reply, or knows
 //! that it had no effect.
 //!
-//! A write that has a stamp of its client's session keeps it, and names the table in its claim. The
-//! seal stops it too, but only the client can ask for its reply.
+//! A write that has a stamp of its client's session keeps it, and names the table in its auth
+//! context. The seal stops it too, but only the client can ask for its reply.
 //!
 //! Unlike other sessions, a table stays in its shard when slots move, and no write is sent twice
 //! with the same stamp.

@@ -148,12 +148,12 @@ impl IoThreads {
                 router.group().fsm().prefetch(&Expected::new(chunk.iter().filter_map(key_of_read)));
             }
             for input in chunk {
-                let Input::Request { ticket, request, claim } = input else { continue };
+                let Input::Request { ticket, request, auth } = input else { continue };
                 let id = ticket.connection;
                 if *room_bytes > 0
                     && !self.waiting_connections.contains(&id)
                     && let Some(reply) =
-                        router.try_serve_read(permit, id, request, claim, platform::now)
+                        router.try_serve_read(permit, id, request, auth, platform::now)
                 {
                     let reply_bytes = reply.size_bytes().max(1);
                     *room_bytes = room_bytes.saturating_sub(reply_bytes);

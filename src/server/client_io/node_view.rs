@@ -69,9 +69,9 @@ impl Host for Router {
         permit: &mut ReadPermit,
         id: u64,
         request: &Request,
-        claim: &AuthContext,
+        auth: &AuthContext,
     ) -> Option<Reply> {
-        self.try_serve_read(permit, id, request, claim, platform::now)
+        self.try_serve_read(permit, id, request, auth, platform::now)
     }
 
     fn is_caught_up(&self) -> bool {

@@ -113,7 +113,7 @@ pub(in crate::server) fn await_discarded() -> bool {
 }
 
 /// The bytes that are free on the file system of a directory, or are about to be freed. Without the
-/// latter, a node would seem to be short of space after each compaction.
+/// latter, a node would seem to be low on space after each compaction.
 pub(in crate::server) fn free_bytes(dir: &Path) -> Option<u64> {
     let pending_bytes = PENDING_BYTES.load(SeqCst);
     Some(platform::free_disk_bytes(dir)?.saturating_add(pending_bytes))

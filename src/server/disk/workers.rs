@@ -8,7 +8,7 @@ use prometheus_client::metrics::histogram::Histogram;
 
 use crate::os;
 use crate::replica::group::{Input, SnapshotJob};
-use crate::replica::storage::{Gathering, JournalJob, JournalWorker, SnapshotWorker};
+use crate::replica::storage::{GroupCommitDelay, JournalJob, JournalWorker, SnapshotWorker};
 use crate::server::queues::disk_reports::Reports;
 use crate::wal::{StdDisk, WalError};
 
@@ -17,7 +17,7 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The disk thread. It takes all jobs that are queued, makes their writes durable with one fsync,
 /// and reports them. The next batch gathers while an fsync runs. On a slow disk, the thread may
-/// also [wait a little](Gathering) for further entries.
+/// also [wait a little](GroupCommitDelay) for further entries.
 pub(super) struct DiskThread {
     pub queue: Receiver<JournalJob>,
     pub reports: Reports,
@@ -49,7 +49,7 @@ impl DiskThread {
 
         let mut last_idle_work_at = Instant::now();
         let mut measured_at = Instant::now();
-        let mut gathering = Gathering::default();
+        let mut group_commit = GroupCommitDelay::default();
         loop {
             if measured_at.elapsed() >= MEASURE_INTERVAL {
                 journal.report_usage(report);
@@ -71,14 +71,14 @@ impl DiskThread {
                     last_idle_work_at = Instant::now();
                     // After a pause, the next fsync shouldn't wait for the clients of earlier
                     // batches.
-                    gathering = Gathering::default();
+                    group_commit = GroupCommitDelay::default();
                 }
                 Err(RecvTimeoutError::Disconnected) => return journal.close(),
             }
 
             let mut has_jobs = true;
             while has_jobs {
-                has_jobs = self.sync(journal, &mut gathering)?;
+                has_jobs = self.sync(journal, &mut group_commit)?;
             }
         }
     }
@@ -88,11 +88,12 @@ impl DiskThread {
     fn sync(
         &self,
         journal: &mut JournalWorker<StdDisk>,
-        gathering: &mut Gathering,
+        group_commit: &mut GroupCommitDelay,
     ) -> Result<bool, WalError> {
         let report = &mut |input| self.report(input);
         let begun = Instant::now();
-        while let Some(wait) = gathering.remaining_wait(journal.queued_entries(), begun.elapsed())
+        while let Some(wait) =
+            group_commit.remaining_wait(journal.queued_entries(), begun.elapsed())
             && let Ok(job) = self.queue.recv_timeout(wait)
         {
             journal.accept_job(job, report)?;
@@ -111,7 +112,7 @@ impl DiskThread {
         let took = begun.elapsed();
         self.sync_duration.observe(took.as_secs_f64());
         let has_jobs = self.accept_queued(journal)?;
-        gathering.note_sync(took, entries, journal.queued_entries());
+        group_commit.note_sync(took, entries, journal.queued_entries());
         Ok(has_jobs)
     }
 

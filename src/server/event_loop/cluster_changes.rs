@@ -28,8 +28,8 @@ impl EventLoop {
         self.inputs.retain_mut(|input| {
             // The requests of clients that lack the permission stay, so that the router refuses
             // them.
-            if let Input::Request { ticket, request, claim } = input
-                && claim.check(&users, request).is_ok()
+            if let Input::Request { ticket, request, auth } = input
+                && auth.check(&users, request).is_ok()
                 && let Request::Found { without } = request
             {
                 self.driver.force(*ticket, std::mem::take(without));

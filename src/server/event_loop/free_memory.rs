@@ -9,7 +9,7 @@ use crate::os;
 use crate::replica::group::Input;
 use crate::server::queues::inbox::Inbox;
 
-/// With less data than this, a snapshot stays far below its smallest allowance.
+/// With less data than this, a snapshot stays far below its smallest copy-on-write budget.
 const SMALL_DATA_BYTES: u64 = 32 << 20;
 
 /// Measures the free memory on another thread, and submits the result.

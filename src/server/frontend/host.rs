@@ -74,7 +74,7 @@ pub trait Host {
         _permit: &mut ReadPermit,
         _id: u64,
         _request: &Request,
-        _claim: &AuthContext,
+        _auth: &AuthContext,
     ) -> Option<Reply> {
         None
     }

@@ -9,18 +9,18 @@ use super::handle::Handle;
 use super::{invitation, rebuild_approval};
 use crate::raft::ClusterId;
 use crate::replica::group::Peer;
-use crate::replica::lifecycle::calls::{CallKind, Contact};
+use crate::replica::lifecycle::calls::{CallKind, PeerCall};
 use crate::replica::peer::{Hello, Intent};
 use crate::server::peers::Peers;
 use crate::server::peers::auth::handshake::{Conversation, out_of_turn};
-use crate::server::peers::hooks::{Lifecycle, LocalFuture, ProvedPeer};
+use crate::server::peers::hooks::{Lifecycle, LocalFuture, ProvedCaller};
 use crate::util::address;
 
 /// The [`Lifecycle`] of a running node.
 pub(crate) struct PeerHooks(pub Rc<Handle>);
 
 /// Returns what a hello shows about the data of its sender, if anything.
-fn call_of(hello: &Hello, intent: Intent, source: IpAddr) -> Option<Contact> {
+fn call_of(hello: &Hello, intent: Intent, source: IpAddr) -> Option<PeerCall> {
     let sender = &hello.sender;
     let kind = match (intent, hello.to) {
         (Intent::Tunnel, _) => CallKind::Tunnel,
@@ -31,7 +31,7 @@ fn call_of(hello: &Hello, intent: Intent, source: IpAddr) -> Option<Contact> {
         (_, None) => CallKind::Question,
     };
     let address = address::with_host(&sender.client_address, source);
-    Some(Contact { kind, cluster: sender.cluster?, name: sender.name.clone(), address })
+    Some(PeerCall { kind, cluster: sender.cluster?, name: sender.name.clone(), address })
 }
 
 impl Lifecycle for PeerHooks {
@@ -60,7 +60,7 @@ impl Lifecycle for PeerHooks {
     fn answer<'a>(
         &'a self,
         talk: &'a mut Conversation,
-        ProvedPeer { hello, source, intent, is_proved }: ProvedPeer<'a>,
+        ProvedCaller { hello, source, intent, is_proved }: ProvedCaller<'a>,
         peers: &'a Peers,
     ) -> LocalFuture<'a, io::Result<()>> {
         let Self(lifecycle) = self;

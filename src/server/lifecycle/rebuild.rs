@@ -17,7 +17,7 @@ use crate::os;
 use crate::raft::NodeId;
 use crate::replica::group::Peer;
 use crate::replica::lifecycle::machine::Restart;
-use crate::replica::lifecycle::plan::{Course, Defect, plan_rebuild, plan_start};
+use crate::replica::lifecycle::plan::{Defect, DiscoverySettings, plan_rebuild, plan_start};
 use crate::request::RebuildReason;
 use crate::server::config::Settings;
 use crate::server::disk::key_file::KeyFile;
@@ -44,15 +44,15 @@ pub(in crate::server) const MAX_OLD_COPIES: usize = 2;
 
 /// Opens the data directory. If its contents are unusable, this sets them aside where that is allowed.
 pub fn open_or_rebuild(settings: &Settings) -> Result<Started, StartError> {
-    open_or_rebuild_with(settings, |course, disk, reason| {
-        await_approval(settings, course, disk, reason)
+    open_or_rebuild_with(settings, |discovery, disk, reason| {
+        await_approval(settings, discovery, disk, reason)
     })
 }
 
 /// Does what [`open_or_rebuild`] does. `await_approval` returns once a leader has agreed.
 pub(super) fn open_or_rebuild_with(
     settings: &Settings,
-    await_approval: impl FnOnce(&Course, &StdDisk, RebuildReason) -> io::Result<()>,
+    await_approval: impl FnOnce(&DiscoverySettings, &StdDisk, RebuildReason) -> io::Result<()>,
 ) -> Result<Started, StartError> {
     let unusable = start::unusable(settings);
     let flags = start::start_flags(settings);
@@ -63,14 +63,14 @@ pub(super) fn open_or_rebuild_with(
         Err(error) => error,
     };
 
-    let reason = defect_of(&error).and_then(|defect| plan_rebuild(&flags, &plan.course, defect));
+    let reason = defect_of(&error).and_then(|defect| plan_rebuild(&flags, &plan.discovery, defect));
     let Some(reason) = reason else { return Err(error) };
     let cause = match &error {
         StartError::Journal(error) => error.without_rebuild_advice(),
         other => other.to_string(),
     };
 
-    let await_approval = |disk: &StdDisk| await_approval(&plan.course, disk, reason);
+    let await_approval = |disk: &StdDisk| await_approval(&plan.discovery, disk, reason);
     if reason != RebuildReason::Damaged {
         replace(settings, &cause, await_approval).map_err(unusable)?;
     } else if let Err(obstacle) = repair(settings, &cause, await_approval) {
@@ -144,7 +144,7 @@ fn repair(
 /// loop yet, so this blocks on a runtime of its own.
 fn await_approval(
     settings: &Settings,
-    course: &Course,
+    discovery: &DiscoverySettings,
     disk: &StdDisk,
     reason: RebuildReason,
 ) -> io::Result<()> {
@@ -169,7 +169,7 @@ fn await_approval(
     };
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let asking = keep_asking(&course.list, &remembered, &own, reason, &access);
+    let asking = keep_asking(&discovery.list, &remembered, &own, reason, &access);
     let outcome = LocalSet::new().block_on(&runtime, asking);
     // This doesn't wait for a lookup of a host name that is still running.
     runtime.shutdown_background();

@@ -15,7 +15,7 @@ use crate::raft::{self, ClusterId, Member, Membership, NodeId, Raft, Recovered};
 use crate::replica::group::{self, Group, KeyChange, KeyRing, Peer};
 use crate::replica::lifecycle::machine::Beginning;
 use crate::replica::lifecycle::plan::{
-    Contents, Course, Directory, Plan, StartFlags, StartRefusal, Way, plan_start,
+    Contents, Directory, DiscoverySettings, Plan, StartFlags, StartRefusal, Way, plan_start,
 };
 use crate::replica::storage;
 use crate::replica::storage::backup::{SEED, UNFINISHED_SEED};
@@ -86,11 +86,11 @@ pub(super) fn start_flags(settings: &Settings) -> StartFlags {
 
 /// Takes the steps that were planned for the directory as it was `found`: cleans it up, locks it,
 /// and loads the identity, the node keys and the data. `way` says whether the node resumes, creates
-/// a cluster, joins one or restores one. `course` says how it then finds its cluster.
+/// a cluster, joins one or restores one. `discovery` says how it then finds its cluster.
 pub(super) fn carry_out(
     settings: &Settings,
     found: &Directory,
-    Plan { cleanups, way, course }: Plan,
+    Plan { cleanups, way, discovery }: Plan,
 ) -> Result<Started, StartError> {
     let unusable = unusable(settings);
     for cleanup in cleanups {
@@ -107,13 +107,13 @@ pub(super) fn carry_out(
     }
     let keys = match way {
         Way::Restore => KeyFile::default(),
-        _ => load_keys(settings, &disk, &identity, &course).map_err(unusable)?,
+        _ => load_keys(settings, &disk, &identity, &discovery).map_err(unusable)?,
     };
     permissions::restrict(&settings.data_dir);
 
     let beginning = Beginning {
         flags: start_flags(settings),
-        course,
+        discovery,
         way,
         node: identity.node,
         cluster: identity.cluster,
@@ -121,10 +121,10 @@ pub(super) fn carry_out(
     };
     let started = load(settings, disk, identity, keys, beginning)?;
 
-    let Beginning { course, cluster, .. } = &started.beginning;
+    let Beginning { discovery, cluster, .. } = &started.beginning;
     // A node without a cluster has no data to replace. The mark keeps `--rebuild` from replacing
     // the data that it is about to copy, at its next start.
-    if course.wants_rebuild && cluster.is_none() && !found.is_rebuilt {
+    if discovery.wants_rebuild && cluster.is_none() && !found.is_rebuilt {
         directory::mark_rebuilt(settings).map_err(unusable)?;
     }
     log_start(&started);
@@ -188,10 +188,10 @@ fn load(
         cluster: identity.cluster,
         name: settings.name.clone(),
         client_address: settings.advertise.clone(),
-        rebuild: beginning.course.is_rebuilding,
+        rebuild: beginning.discovery.is_rebuilding,
         // The event loop sets this after each turn.
         member: false,
-        read_replica: beginning.course.joins_as_read_replica,
+        read_replica: beginning.discovery.joins_as_read_replica,
         program: Program::current(),
         run: settings.run,
         machine_limit_bytes: Some(settings.machine_limit_bytes),
@@ -220,14 +220,14 @@ fn load(
 }
 
 fn log_start(Started { group, keys, beginning, .. }: &Started) {
-    let Beginning { flags, course, cluster, .. } = beginning;
+    let Beginning { flags, discovery, cluster, .. } = beginning;
     let name = &flags.name;
-    let addresses = if course.list.is_empty() { &keys.addresses } else { &course.list };
+    let addresses = if discovery.list.is_empty() { &keys.addresses } else { &discovery.list };
     if cluster.is_none() && !addresses.is_empty() {
         log::info!("{name}: looking for a cluster at {}", addresses.join(", "));
     }
 
-    if cluster.is_some() && flags.rebuild && !course.wants_rebuild {
+    if cluster.is_some() && flags.rebuild && !discovery.wants_rebuild {
         log::warn!(
             "{name}: --rebuild is ignored, because this node has been rebuilt; take the flag or \
              CACHED_REBUILD out, so that it works again after the next start"
@@ -364,7 +364,7 @@ fn load_keys(
     config: &ServerConfig,
     disk: &StdDisk,
     identity: &Identity,
-    course: &Course,
+    discovery: &DiscoverySettings,
 ) -> io::Result<KeyFile> {
     let is_ours =
         |file: &KeyFile| identity.cluster.is_none_or(|cluster| cluster.0 == file.ring.cluster);
@@ -377,7 +377,7 @@ fn load_keys(
     file.ring.is_demanded = identity.format.has(Feature::NodeKey);
     if identity.founder && !identity.has_journal {
         file.ring = first_ring(config, ClusterId(file.ring.cluster));
-    } else if course.is_rebuilding
+    } else if discovery.is_rebuilding
         && let Some(old) = keys_set_aside(&config.data_dir)
     {
         file = old;

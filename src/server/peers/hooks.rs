@@ -17,7 +17,7 @@ use crate::replica::peer::{Hello, Intent};
 pub(crate) type LocalFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// A node that has connected to this one, after the exchange of proofs.
-pub(crate) struct ProvedPeer<'a> {
+pub(crate) struct ProvedCaller<'a> {
     pub hello: &'a Hello,
     /// The address from which it has connected.
     pub source: IpAddr,
@@ -51,7 +51,7 @@ pub(crate) trait Lifecycle {
     fn answer<'a>(
         &'a self,
         talk: &'a mut Conversation,
-        caller: ProvedPeer<'a>,
+        caller: ProvedCaller<'a>,
         peers: &'a Peers,
     ) -> LocalFuture<'a, io::Result<()>>;
 
@@ -86,7 +86,7 @@ impl Lifecycle for OnlyLinks {
     fn answer<'a>(
         &'a self,
         _: &'a mut Conversation,
-        _: ProvedPeer<'a>,
+        _: ProvedCaller<'a>,
         _: &'a Peers,
     ) -> LocalFuture<'a, io::Result<()>> {
         Box::pin(async { Err(out_of_turn()) })

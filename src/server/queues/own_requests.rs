@@ -31,7 +31,7 @@ impl OwnRequests {
         self.ask(|number| Input::Request {
             ticket: ticket(number),
             request,
-            claim: AuthContext::OF_NODE,
+            auth: AuthContext::OF_NODE,
         })
         .await
     }

@@ -1,4 +1,4 @@
-//! The row of a call: its facts, its function, and what it costs.
+//! The spec of a call: its facts, its function, and what it costs.
 
 use std::ops::Deref;
 
@@ -113,7 +113,7 @@ pub struct Definition {
 }
 
 impl Definition {
-    /// The format that has added calls. The row of a later call has to name its own.
+    /// The format that has added calls. The spec of a later call has to name its own.
     pub const FIRST_FORMAT: Format = Format::V3;
 
     pub const fn new(facts: CommandFacts, code: Code) -> Self {

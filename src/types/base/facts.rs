@@ -1,4 +1,4 @@
-//! The facts that the row of every command has, and the macro that declares rows.
+//! The facts that the spec of every command has, and the macro that declares specs.
 //!
 //! Code that treats some commands differently asks for one of these facts. Only the file that
 //! declares a command may compare its name, which `tests/repository/tidy.rs` checks.
@@ -9,7 +9,7 @@ use super::args::Args;
 use super::declaration::{Declaration, KeySpec};
 use crate::util::format::Format;
 
-/// Declares the commands of a file. The rows are of the type `Definition` for calls, and `Spec` for
+/// Declares the commands of a file. The specs are of the type `Definition` for calls, and `Spec` for
 /// the commands that are planned in `commands`.
 ///
 /// ```text
@@ -19,10 +19,10 @@ use crate::util::format::Format;
 /// ```
 ///
 /// The pairs before the arrow set further [`CommandFacts`], and those after the function set further fields
-/// of the row's type. `commands/syntax.rs` has the notation of the syntax.
+/// of the spec's type. `commands/syntax.rs` has the notation of the syntax.
 macro_rules! commands {
     (
-        static COMMANDS: [$row:ident];
+        static COMMANDS: [$spec:ident];
         $(group $group:literal $(
             #[doc = $summary:literal]
             $syntax:literal
@@ -32,7 +32,7 @@ macro_rules! commands {
             => $function:expr $(, $field:ident: $value:expr)*;
         )+)+
     ) => {
-        pub static COMMANDS: &[$row] = &[$($({
+        pub static COMMANDS: &[$spec] = &[$($({
             use $crate::types::base::{declaration, facts};
             let declaration = declaration::Declaration {
                 name: $name,
@@ -44,9 +44,9 @@ macro_rules! commands {
             let facts = facts::CommandFacts {
                 $($fact: $fact_value,)*
                 flags: facts::Flags::empty()$(.union(facts::Flags::$flag))*,
-                ..facts::CommandFacts::new(declaration, $syntax, $group, $row::FIRST_FORMAT)
+                ..facts::CommandFacts::new(declaration, $syntax, $group, $spec::FIRST_FORMAT)
             };
-            $row { $($field: $value,)* ..$row::new(facts, $function) }
+            $spec { $($field: $value,)* ..$spec::new(facts, $function) }
         },)+)+];
     };
 }

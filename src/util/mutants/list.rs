@@ -161,7 +161,7 @@ mutants_of_replication_and! {
     /// Nodes never compare their state hashes, because the messages about them get lost.
     StateHashIgnored,
 
-    // The ceiling of memory, and the leader's backlog.
+    // The hard memory limit, and the leader's backlog.
     /// The bound of a copy or a stored result ignores what pending writes add to its sources.
     BoundMissesPendingWrites,
     /// A write is admitted as if the pending writes added nothing.
@@ -400,9 +400,9 @@ mutants_of_replication_and! {
     OneChunkInFlight,
     /// A chunk is requested again because it is late.
     TimeRequestsChunks,
-    /// A leader admits writes beyond its snapshot's allowance.
+    /// A leader admits writes beyond its snapshot's copy-on-write budget.
     LeaderOutrunsSnapshot,
-    /// A follower applies entries beyond its snapshot's allowance.
+    /// A follower applies entries beyond its snapshot's copy-on-write budget.
     FollowerOutrunsSnapshot,
     /// The lag that a snapshot causes counts like any other.
     PacedFollowerCountsAsSlow,
@@ -452,9 +452,9 @@ mutants_of_replication_and! {
     // The disk, the start and the memory.
     /// Only the entries of a batch count towards the next snapshot, and not its padding.
     PaddingUncounted,
-    /// A node that is short of disk space takes no snapshot for that reason.
+    /// A node that is low on disk space takes no snapshot for that reason.
     ShortNodeWaits,
-    /// A node that is short of disk space takes snapshots that free nothing.
+    /// A node that is low on disk space takes snapshots that free nothing.
     SnapshotWithoutGain,
     /// The next snapshot is estimated as if it weren't compressed.
     CompressionIgnored,
@@ -462,7 +462,7 @@ mutants_of_replication_and! {
     FallbackGoesUnverified,
     /// A node gives up its older snapshot, although it has room.
     FallbackGoesWithRoom,
-    /// A node that is short of disk space still keeps its log for its peers.
+    /// A node that is low on disk space still keeps its log for its peers.
     ShortNodePins,
     /// The limit of a pin counts the whole log.
     PinCountsWholeLog,
@@ -478,9 +478,9 @@ mutants_of_replication_and! {
     FollowerIgnoresGrant,
     /// A write needs no grant for the data that it copies.
     CopiesNeedNoGrant,
-    /// On a small volume, a snapshot begins only when the node is short.
+    /// On a small volume, a snapshot begins only when the node is low on space.
     SnapshotBeginsLate,
-    /// A short node lets a backup keep a deleted snapshot open.
+    /// A node that is low on space lets a backup keep a deleted snapshot open.
     DeletedFilesStayOpen,
     /// The file of a download that has timed out isn't deleted.
     AbandonedDownloadStays,
@@ -498,9 +498,9 @@ mutants_of_replication_and! {
     LastSegmentUsedUp,
     /// A leader sends entries to a full follower that doesn't ask for them.
     FullFollowerFlooded,
-    /// A short node deletes even the latest entries that its snapshot covers.
+    /// A node that is low on space deletes even the latest entries that its snapshot covers.
     RecentLogDeleted,
-    /// A node that has just become short is full at once if it has no step.
+    /// A node that has just become low on space is full at once if it has no step.
     ShortNodeFullAtOnce,
     /// A node that spares its disk for a snapshot stays without room for votes after a start.
     ReserveNotRestored,

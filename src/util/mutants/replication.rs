@@ -315,7 +315,7 @@ macro_rules! mutants_of_replication_and {
         SyncErrorIgnored,
         /// The disk skips the sync of the directory after a segment got its name.
         SegmentNameNotSynced,
-        /// The mark of a batch is written before the batch is synced.
+        /// The watermark of a batch is written before the batch is synced.
         MarkBeforeSync,
         /// The header of a new segment lacks the vote.
         VoteLostWithSegment,
@@ -327,7 +327,7 @@ macro_rules! mutants_of_replication_and {
         ChainUnchecked,
         /// Recovery takes damage in the middle of the log for its end.
         DamageIsTheEnd,
-        /// Recovery takes zeros for the end of the log, even where a mark says that batches were
+        /// Recovery takes zeros for the end of the log, even where a watermark says that batches were
         /// synced.
         ZerosAreTheEnd,
         /// A member whose journal is missing starts with an empty one, and votes.

@@ -90,7 +90,8 @@ impl Volume {
         let Some(journal) = &process.journal else { return };
         let wal = journal.worker.wal();
         let prepared = machine.disk.open("journal-next.tmp").and_then(|file| file.size());
-        let kept_bytes = wal.occupied_bytes() - wal.fallback_bytes() - prepared.unwrap_or(0);
+        let kept_bytes =
+            wal.occupied_bytes() - wal.previous_snapshot_bytes() - prepared.unwrap_or(0);
         let state_bytes = state_bytes(process);
 
         let name = &machine.name;

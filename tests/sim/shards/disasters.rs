@@ -126,7 +126,7 @@ impl World {
         self.wait_for("a leader", TIMEOUT_US, |world| world.leader().is_some());
 
         let ticket = Ticket { connection: CONSOLE, number: self.next_number() };
-        let input = Input::Request { ticket, request: request.into(), claim: self.usual_claim() };
+        let input = Input::Request { ticket, request: request.into(), auth: self.usual_claim() };
         self.input(self.leader().unwrap(), input);
 
         self.wait_for("a reply", TIMEOUT_US, |world| world.shards.answers.contains_key(&ticket));

@@ -64,7 +64,7 @@ impl World {
         self.shards.replies.clear();
         self.input(
             self.leader().unwrap(),
-            Input::Request { ticket, request, claim: AuthContext::OF_NODE },
+            Input::Request { ticket, request, auth: AuthContext::OF_NODE },
         );
         self.pass(10 * MS);
         self.shards.replies.remove(&self.shard)

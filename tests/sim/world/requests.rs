@@ -48,8 +48,8 @@ impl World {
         if let Some(reply) = self.try_serve_read(machine, ticket, &request) {
             return self.reply(ticket, reply);
         }
-        let claim = self.claim_of(ticket);
-        self.input(machine, Input::Request { ticket, request, claim });
+        let auth = self.claim_of(ticket);
+        self.input(machine, Input::Request { ticket, request, auth });
     }
 
     /// Tries to serve a read without a turn. Sometimes it doesn't try, because otherwise some nodes

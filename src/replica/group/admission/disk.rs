@@ -78,7 +78,7 @@ pub fn check_grant(
     }
 
     // A write that will be refused anyway must not make the leader give up files.
-    pending.claim.check(core.users(), &pending.request).map_err(Reply::from)?;
+    pending.auth.check(core.users(), &pending.request).map_err(Reply::from)?;
     check_disks(core, now, adds_data(&pending.request, cost))
         .map_err(|(kind, reason)| NotTaken::error(kind, reason))?;
 

@@ -16,13 +16,13 @@ use crate::request::{Batch, Request};
 pub fn estimate(core: &mut Core, pending: &PendingRequest) -> Cost {
     match &pending.request {
         Request::Run { batch, .. } => {
-            let cost = if transactions::is_transaction(batch, &pending.claim.calls) {
-                transactions::estimate(core, batch, &pending.claim.calls)
+            let cost = if transactions::is_transaction(batch, &pending.auth.calls) {
+                transactions::estimate(core, batch, &pending.auth.calls)
             } else {
                 let measuring = core.capacity.backlog.measuring(&core.config);
                 core.capacity.backlog.forecast.cost(&core.fsm, batch, measuring)
             };
-            if matches!(pending.claim.calls, Calls::Exempt) {
+            if matches!(pending.auth.calls, Calls::Exempt) {
                 return Cost { work_bytes: 0, ..cost };
             }
             cost

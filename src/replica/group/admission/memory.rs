@@ -8,7 +8,7 @@
 //!
 //! | rule | reason |
 //! |---|---|
-//! | A write's likely growth is checked against the limit, and its true upper bound against the ceiling. | The bound is often far too high to refuse a write or to evict keys for it. |
+//! | A write's likely growth is checked against the limit, and its true upper bound against the hard limit. | The bound is often far too high to refuse a write or to evict keys for it. |
 //! | What a write copies, or pads with zeros, counts only in its bound. | Its source may be gone by then, and the string may be long already. |
 //! | A write whose bound doesn't fit gets a dry run. | Its true growth is then known. |
 //! | Behind a write that waits for memory, all writes that add data wait too. | They would take the memory that is freed for it. |
@@ -44,7 +44,7 @@ pub fn check_write(core: &Core, now: Now, cost: Cost) -> MemoryDecision {
     let is_busy = cost.work_bytes > 0
         && (core.capacity.backlog.is_full_for(cost.work_bytes)
             || is_log_full_for(core, cost)
-            || core.capacity.allowance.holds_write(&core.fsm, core.proposals.writes.len())
+            || core.capacity.copy_on_write.holds_write(&core.fsm, core.proposals.writes.len())
             || core.capacity.backlog.is_overdue(&core.config, core.raft.commit(), now.time));
     if is_busy {
         return MemoryDecision::WaitForWork;
@@ -93,7 +93,7 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> M
     // have to wait.
     let can_evict = core.capacity.can_evict(&core.fsm, core.applied);
     let soft_limit_bytes =
-        if can_evict { core.capacity.ceiling.eviction_bytes(limit_bytes) } else { limit_bytes };
+        if can_evict { core.capacity.hard_limit.eviction_bytes(limit_bytes) } else { limit_bytes };
     // No key is evicted for a write that wouldn't fit even into an empty data set.
     let is_too_large = core.fsm.sessions_bytes() + likely_bytes > limit_bytes;
 
@@ -126,22 +126,22 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> M
         return MemoryDecision::Try;
     }
 
-    // Then the upper bound has to fit below the ceiling. If it wouldn't even without the pending
+    // Then the upper bound has to fit below the hard limit. If it wouldn't even without the pending
     // writes, a dry run may find a lower one.
-    let ceiling_bytes = core.capacity.ceiling.bytes_for(limit_bytes, reserve, can_evict);
-    if worst_total_bytes <= ceiling_bytes {
+    let hard_limit_bytes = core.capacity.hard_limit.bytes_for(limit_bytes, reserve, can_evict);
+    if worst_total_bytes <= hard_limit_bytes {
         return MemoryDecision::Admit;
     }
     let can_improve_estimate = basis != Basis::Final;
-    if can_improve_estimate && used_bytes + max_bytes > ceiling_bytes {
+    if can_improve_estimate && used_bytes + max_bytes > hard_limit_bytes {
         return MemoryDecision::Try;
     }
 
     // Keys are evicted for the likely growth only, so the rest has to fit above the limit.
     let unsure_bytes = max_bytes.saturating_sub(likely_bytes);
     let fits_after_evictions =
-        can_evict && !is_too_large && unsure_bytes <= ceiling_bytes - limit_bytes;
-    let fits_after_backlog = used_bytes + max_bytes <= ceiling_bytes;
+        can_evict && !is_too_large && unsure_bytes <= hard_limit_bytes - limit_bytes;
+    let fits_after_backlog = used_bytes + max_bytes <= hard_limit_bytes;
     wait_or_refuse(fits_after_evictions || fits_after_backlog || has_expired_data(&core.fsm))
 }
 

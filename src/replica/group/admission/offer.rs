@@ -39,7 +39,7 @@ impl Group {
         // Only the log can put a write behind forwarded requests of its connection. And a node that
         // needs a relay gets no read index.
         if position.follows_forward || position.is_relayed {
-            pending.shortcut = None;
+            pending.fast_path = None;
         }
         let executor = self.route(pending, position)?;
         if position.is_own_bundle {
@@ -47,8 +47,8 @@ impl Group {
         }
 
         // Any node can answer a write that changes nothing, so this precedes forwarding.
-        if pending.shortcut.is_some() {
-            self.try_shortcut(now, pending, position.older, |id| caller.awaits_forward(now, id))?;
+        if pending.fast_path.is_some() {
+            self.try_fast_path(now, pending, position.older, |id| caller.awaits_forward(now, id))?;
         }
         if executor != self.core.raft.id() {
             return Err(NotTaken::Forward);
@@ -74,13 +74,13 @@ impl Group {
 
     /// Whether a queued request holds back other writes, for its scripts or its dry run.
     pub(crate) fn is_running(&self, ticket: Ticket) -> bool {
-        self.core.proposals.log_holder == Some(ticket)
+        self.core.proposals.write_lock_holder == Some(ticket)
     }
 
     /// Whether a request is a write that can't proceed in this turn, because of other requests'
     /// scripts.
     pub(crate) fn waits_for_scripts(&self, pending: &PendingRequest) -> bool {
-        let has_to_wait = match self.core.proposals.log_holder {
+        let has_to_wait = match self.core.proposals.write_lock_holder {
             Some(holder) => holder != pending.ticket,
             None => self.speculation.is_turn_full(),
         };
@@ -95,7 +95,7 @@ impl Group {
         // A write that still has to wait says so again, unless a script keeps it from being tried.
         let capacity = &mut self.core.capacity;
         capacity.backlog.wanted_bytes = None;
-        capacity.backlog.is_long_write_waiting &= self.core.proposals.is_log_held();
+        capacity.backlog.is_long_write_waiting &= self.core.proposals.is_write_locked();
         capacity.awaited_grant_bytes = 0;
     }
 

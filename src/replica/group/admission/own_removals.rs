@@ -32,7 +32,7 @@ impl Group {
 
     fn follows_removal(&self, pending: &PendingRequest) -> bool {
         // In these cases the wait may count against the timeout, and BUSY would cut the pipeline off.
-        if pending.claim.calls == Calls::Exempt
+        if pending.auth.calls == Calls::Exempt
             || !self.core.fsm.format().has(Feature::PipelineTimeouts)
         {
             return false;

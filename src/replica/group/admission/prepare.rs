@@ -54,13 +54,13 @@ impl Group {
         {
             return Err(Wait::LargeEntry.into());
         }
-        if self.core.proposals.log_holder.is_some_and(|holder| holder != pending.ticket) {
+        if self.core.proposals.write_lock_holder.is_some_and(|holder| holder != pending.ticket) {
             return Err(Wait::Script.into());
         }
 
         self.speculation.follow_term(&mut self.core);
-        // Only this request itself can be the log holder here.
-        if self.core.proposals.is_log_held() {
+        // Only this request itself can be the holder of the write lock here.
+        if self.core.proposals.is_write_locked() {
             return self.continue_speculation(now, pending);
         }
 
@@ -130,7 +130,8 @@ impl Group {
         self.continue_speculation(now, pending)
     }
 
-    /// Continues the batch of the log holder, and decides on its admission when it has finished.
+    /// Continues the batch of the holder of the write lock, and decides on its admission when it has
+    /// finished.
     fn continue_speculation(
         &mut self,
         now: Now,
@@ -143,12 +144,12 @@ impl Group {
         };
 
         // Any other batch has had no effect, so it can run again after a wait.
-        let holds_log = matches!(
+        let holds_write_lock = matches!(
             admission,
             Ok(Admission::Tried { .. } | Admission::Scripted(_))
                 | Err(NotTaken::Wait(Wait::Script))
         );
-        if !holds_log {
+        if !holds_write_lock {
             self.speculation.abandon(&mut self.core);
         }
         admission
@@ -173,8 +174,8 @@ impl Group {
 
         match tried {
             Tried::Measured { cost, reply, stamp_ms } => {
-                if transactions::is_transaction(batch, &pending.claim.calls) {
-                    transactions::check_reply(core, &pending.claim.calls, &reply)?;
+                if transactions::is_transaction(batch, &pending.auth.calls) {
+                    transactions::check_reply(core, &pending.auth.calls, &reply)?;
                 }
                 enforce(core, now, pending, check_memory(core, cost), cost)?;
                 Ok(Admission::Tried { cost, stamp_ms })
@@ -204,10 +205,10 @@ impl Group {
         let mut reply = self.speculation.continue_scripts(&mut self.core, now, pending, batch)?;
         // A script stops at a limit by itself, but the other commands of its transaction don't.
         if batch.commands.len() > 1 {
-            transactions::check_reply(&self.core, &pending.claim.calls, &reply)?;
+            transactions::check_reply(&self.core, &pending.auth.calls, &reply)?;
         }
         if self.speculation.needs_no_entry(batch) {
-            reply = self.try_shortcut_after_scripts(now, pending, reply)?;
+            reply = self.try_fast_path_after_scripts(now, pending, reply)?;
         }
 
         let core = &mut self.core;
@@ -231,10 +232,10 @@ fn batch_in(pending: &PendingRequest) -> &Batch {
     batch_of(&pending.request).expect("only a batch has scripts")
 }
 
-/// Refuses a write whose claim names a sealed table. Its entry won't name the table, so every seal
+/// Refuses a write whose auth context names a sealed table. Its entry won't name the table, so every seal
 /// before it has to be applied. Those of earlier terms are.
 fn check_seal(core: &Core, pending: &PendingRequest) -> StageResult {
-    let Some(table) = pending.claim.dedup_table else { return Ok(()) };
+    let Some(table) = pending.auth.dedup_table else { return Ok(()) };
     if core.applied < core.proposals.last_seal {
         return Err(Wait::Seal.into());
     }
@@ -247,7 +248,7 @@ fn check_seal(core: &Core, pending: &PendingRequest) -> StageResult {
 /// Refuses a write during an import that keeps out the writes of clients.
 fn check_import(core: &Core, pending: &PendingRequest) -> StageResult {
     let Some(reason) = refusal_for_import(core, &pending.request) else { return Ok(()) };
-    pending.claim.check(core.users(), &pending.request).map_err(Reply::from)?;
+    pending.auth.check(core.users(), &pending.request).map_err(Reply::from)?;
     Err(NotTaken::error(ErrorKind::Refused, reason))
 }
 
@@ -309,7 +310,7 @@ fn check_before_waiting(
     pending: &PendingRequest,
     cost: Cost,
 ) -> StageResult {
-    pending.claim.check(core.users(), &pending.request).map_err(Reply::from)?;
+    pending.auth.check(core.users(), &pending.request).map_err(Reply::from)?;
     check_disks(core, now, adds_data(&pending.request, cost))
         .map_err(|(kind, reason)| NotTaken::error(kind, reason))
 }

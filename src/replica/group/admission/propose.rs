@@ -27,9 +27,9 @@ struct Write {
     /// The node that has forwarded it, if any.
     origin: Option<Origin>,
     cost: Cost,
-    /// The claim of its client, if this node would have to repeat the write.
-    claim: Option<AuthContext>,
-    /// The claim of its client, if its entry reads keys.
+    /// The auth context of its client, if this node would have to repeat the write.
+    auth: Option<AuthContext>,
+    /// The auth context of its client, if its entry reads keys.
     reader: Option<Box<AuthContext>>,
     /// Present if its request has scripts.
     scripts: Option<Scripts>,
@@ -46,9 +46,9 @@ struct Scripts {
 impl Write {
     fn of(pending: &PendingRequest, origin: Option<Origin>, cost: Cost) -> Self {
         let &PendingRequest { ticket, deadline, .. } = pending;
-        let claim = ticket.source().is_own_client().then(|| pending.claim.clone());
-        let is_bundle = pending.claim.calls.is_bundle();
-        Self { ticket, deadline, origin, cost, claim, reader: None, scripts: None, is_bundle }
+        let auth = ticket.source().is_own_client().then(|| pending.auth.clone());
+        let is_bundle = pending.auth.calls.is_bundle();
+        Self { ticket, deadline, origin, cost, auth, reader: None, scripts: None, is_bundle }
     }
 }
 
@@ -91,7 +91,7 @@ impl Group {
         let writes_and_reads =
             |batch: &Batch| batch.is_write() && batch.commands.iter().any(Command::has_read_key);
         if batch_of(&pending.request).is_some_and(writes_and_reads) {
-            write.reader = Some(Box::new(pending.claim.clone()));
+            write.reader = Some(Box::new(pending.auth.clone()));
         }
 
         let adds_data = adds_data(&pending.request, cost);
@@ -109,10 +109,10 @@ impl Group {
     /// Checks a request. Returns its action if it needs an entry, and otherwise starts or ends it.
     fn start_unless_write(&mut self, now: Now, pending: PendingRequest) -> Option<Action> {
         let PendingRequest { ticket, deadline, .. } = pending;
-        let user = pending.claim.login.user;
+        let user = pending.auth.login.user;
         // The permissions for a read are checked when it is served.
         let is_read = reads_of(&pending.request).is_some();
-        if !is_read && let Err(denial) = pending.claim.check(self.core.users(), &pending.request) {
+        if !is_read && let Err(denial) = pending.auth.check(self.core.users(), &pending.request) {
             self.core.reply(ticket, denial.into());
             return None;
         }
@@ -123,7 +123,7 @@ impl Group {
                     &mut self.core,
                     ticket,
                     batch,
-                    pending.claim,
+                    pending.auth,
                     consistency,
                     deadline,
                 );
@@ -144,7 +144,7 @@ impl Group {
                 // against the limit of RESP. So the limit of the other protocols, whose requests
                 // have `Calls::Implied`, is checked here. A transaction was checked before.
                 if batch.many().is_some()
-                    && pending.claim.calls == Calls::Implied
+                    && pending.auth.calls == Calls::Implied
                     && !session.is_some_and(|stamp| self.core.fsm.is_retry(stamp))
                     && let Err(error) =
                         self.core.fsm.check_answers(&batch, max_answer_bytes(Format::V1))
@@ -167,7 +167,7 @@ impl Group {
             }
             Request::OpenSession => return Some(Action::OpenSession(user)),
             Request::Secure(change) => {
-                let is_of_client = pending.claim.calls != Calls::Exempt;
+                let is_of_client = pending.auth.calls != Calls::Exempt;
                 let author = self.core.users().get(user).filter(|_| is_of_client);
                 let by = author.map(|author| author.name.clone());
                 return Some(Action::Secure { change, by });
@@ -218,7 +218,7 @@ impl Group {
     /// no entry is returned.
     fn append_write(&mut self, now: Now, write: Write, proposal: Proposal) -> Option<EntryId> {
         let Self { core, queues, .. } = self;
-        let Write { ticket, deadline, origin, cost, claim, reader, scripts, is_bundle } = write;
+        let Write { ticket, deadline, origin, cost, auth, reader, scripts, is_bundle } = write;
         let seals_dedup_tables = matches!(&proposal.action, Action::Shard(change)
             if matches!(&**change, Change::Receipts(_, sealed) if !sealed.is_empty()));
         let changes_slots = matches!(&proposal.action, Action::Shard(change)
@@ -256,8 +256,8 @@ impl Group {
         let entry_bytes = command_bytes + omitted_reply.as_deref().map_or(0, Reply::size_bytes);
 
         // If another leader replaces the entry, this node has to repeat the write of its own
-        // client. Only such a write has a `claim`, and keeps its original request.
-        let original = claim.map(|claim| (original, claim));
+        // client. Only such a write has an `auth`, and keeps its original request.
+        let original = auth.map(|auth| (original, auth));
         let write = PendingWrite { ticket, deadline, entry_bytes, original, reader, omitted_reply };
         core.proposals.writes.insert(entry, write);
         Some(entry)

@@ -18,7 +18,7 @@ pub struct Position {
     pub is_relayed: bool,
     /// Whether an earlier request of the connection was forwarded, and has no reply yet.
     pub follows_forward: bool,
-    /// The older writes of its keys. They matter only if the request has a shortcut.
+    /// The older writes of its keys. They matter only if the request has a fast path.
     pub older: Older,
     /// Whether the request is a bundle that this node has made, and so can split.
     pub is_own_bundle: bool,
@@ -99,7 +99,7 @@ impl Group {
         // Requiring TLS would cut off a member without a certificate. Only a user who may do it
         // learns which members those are.
         if let Request::Secure(SecurityChange::RequireTls(true)) = pending.request
-            && pending.claim.check(core.users(), &pending.request).is_ok()
+            && pending.auth.check(core.users(), &pending.request).is_ok()
         {
             return key_rotation::check_certificates(core);
         }
@@ -118,7 +118,7 @@ impl Group {
             return Err(Wait::Format.into());
         }
         // The sending shard may know a format that this node hasn't applied, or that a restore has undone.
-        if pending.claim.dedup_table.is_some()
+        if pending.auth.dedup_table.is_some()
             && !self.core.fsm.format().has(Feature::SealableSessions)
         {
             return Err(Wait::Format.into());

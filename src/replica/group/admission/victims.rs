@@ -23,7 +23,7 @@ fn may_choose(core: &Core) -> bool {
     let is_current = leader.noop() <= core.applied.index;
     let can_propose = core.capacity.evictions.can_propose()
         && !core.raft.is_transferring()
-        && !core.proposals.is_log_held();
+        && !core.proposals.is_write_locked();
     // Ticks are about to free the memory of the expired keys, so live ones need not go for it.
     let awaits_expiry = has_expired_data(&core.fsm);
     // Sessions can't be evicted. If they fill the memory alone, it helps nothing to evict keys.
@@ -67,7 +67,7 @@ pub fn is_due(core: &Core, now: Now) -> bool {
         && may_choose(core)
         && !core.raft.awaits_grant()
         && core.raft.majority_takes_deletes(now.time);
-    needs_more || (core.capacity.evictions.has_chosen() && !core.proposals.is_log_held())
+    needs_more || (core.capacity.evictions.has_chosen() && !core.proposals.is_write_locked())
 }
 
 /// After the inputs of a turn, chooses victims if memory is short, and proposes all victims that

@@ -36,7 +36,7 @@ use crate::fsm::without_effect::always_has_effect;
 use crate::raft::{ReadId, Time};
 use crate::replica::group::group::Group;
 use crate::replica::group::requests::pending::{
-    KeptReply, NotTaken, PendingRequest, Shortcut, StageResult, Wait, is_logged_write,
+    FastPath, KeptReply, NotTaken, PendingRequest, StageResult, Wait, is_logged_write,
 };
 use crate::replica::group::time::log_clock::Now;
 use crate::request::{Batch, Reply, Request};
@@ -49,21 +49,21 @@ const LONGEST_WAIT: Duration = Duration::from_millis(100);
 const MAX_KEPT_BYTES: usize = 16 << 10;
 
 impl Group {
-    /// Returns the shortcut for a request of an own client that has just arrived, if it can have one.
+    /// Returns the fast path for a request of an own client that has just arrived, if it can have one.
     /// `last_forward` is the id of the last request that this node has forwarded.
     #[inline]
-    pub(crate) fn shortcut_for(
+    pub(crate) fn fast_path_for(
         &self,
         now: Time,
         pending: &PendingRequest,
         last_forward: u64,
-    ) -> Option<Box<Shortcut>> {
+    ) -> Option<Box<FastPath>> {
         let Request::Run { batch, session: None, .. } = &pending.request else { return None };
-        if pending.claim.calls == Calls::Exempt || always_has_effect(batch) || !batch.is_write() {
+        if pending.auth.calls == Calls::Exempt || always_has_effect(batch) || !batch.is_write() {
             return None;
         }
 
-        Some(Box::new(Shortcut {
+        Some(Box::new(FastPath {
             read_id: self.core.raft.next_read(),
             last_appended: self.queues.last_appended,
             last_forward,
@@ -75,7 +75,7 @@ impl Group {
     /// Whether a request that has just arrived is a write that will probably need an entry.
     /// `follows_read` says that a read of its connection will be in flight when its turn comes.
     pub(crate) fn will_need_entry(&self, pending: &PendingRequest, follows_read: bool) -> bool {
-        let (Request::Run { batch, .. }, Some(_)) = (&pending.request, &pending.shortcut) else {
+        let (Request::Run { batch, .. }, Some(_)) = (&pending.request, &pending.fast_path) else {
             return is_logged_write(&pending.request);
         };
         // Only running a script shows whether it changes anything.
@@ -85,8 +85,8 @@ impl Group {
     /// Decides on a write that is next in its connection, and that this node could propose or forward.
     /// It passes this stage if it needs an entry.
     ///
-    /// `awaits_forward` tells whether a forwarded write up to an id is still unsettled.
-    pub(super) fn try_shortcut(
+    /// `awaits_forward` tells whether a forwarded write up to an id is still indeterminate.
+    pub(super) fn try_fast_path(
         &mut self,
         now: Now,
         pending: &mut PendingRequest,
@@ -94,27 +94,27 @@ impl Group {
         awaits_forward: impl FnOnce(u64) -> bool,
     ) -> StageResult {
         let PendingRequest {
-            request: Request::Run { batch, .. }, shortcut: Some(shortcut), ..
+            request: Request::Run { batch, .. }, fast_path: Some(fast_path), ..
         } = &*pending
         else {
             return Ok(());
         };
-        if shortcut.kept.is_some() {
+        if fast_path.kept.is_some() {
             return self.release_kept_reply(now, pending);
         }
 
         // Only running a script shows whether it changes anything. It sees all appended writes.
         if batch.has_script() && self.core.leads {
             if older == Older::Queued && !batch.only_reads() {
-                pending.shortcut = None;
+                pending.fast_path = None;
             }
             return Ok(());
         }
 
         if self.may_answer(now, pending, batch) {
-            self.answer_or_wait(now, pending, batch, shortcut, older, awaits_forward)?;
+            self.answer_or_wait(now, pending, batch, fast_path, older, awaits_forward)?;
         }
-        pending.shortcut = None;
+        pending.fast_path = None;
         Ok(())
     }
 
@@ -125,22 +125,22 @@ impl Group {
         now: Now,
         pending: &PendingRequest,
         batch: &Batch,
-        shortcut: &Shortcut,
+        fast_path: &FastPath,
         older: Older,
         awaits_forward: impl FnOnce(u64) -> bool,
     ) -> StageResult {
         // After a longer wait, as through an election, an earlier write may have been sent again
-        // under an id that the shortcut doesn't know.
-        let is_late = now.time >= shortcut.until;
+        // under an id that the fast path doesn't know.
+        let is_late = now.time >= fast_path.until;
         if is_late || older == Older::Proceeded {
             return Ok(());
         }
 
-        let follows_unsettled =
-            self.core.applied < shortcut.last_appended || awaits_forward(shortcut.last_forward);
+        let follows_indeterminate =
+            self.core.applied < fast_path.last_appended || awaits_forward(fast_path.last_forward);
         let is_current =
-            self.is_confirmed(shortcut.read_id) || self.core.raft.can_serve_reads(now.time);
-        if is_current && !follows_unsettled {
+            self.is_confirmed(fast_path.read_id) || self.core.raft.can_serve_reads(now.time);
+        if is_current && !follows_indeterminate {
             // An older write that only waited for its read index would have been answered by now.
             if older == Older::Queued {
                 return Ok(());
@@ -156,9 +156,9 @@ impl Group {
 
         // Both waits run side by side, so that the write needs no second round trip.
         if !is_current {
-            self.ask_for_read_index(shortcut.read_id);
+            self.ask_for_read_index(fast_path.read_id);
         }
-        if follows_unsettled {
+        if follows_indeterminate {
             self.poll_commit_index();
             return Err(Wait::EarlierWrites.into());
         }
@@ -174,7 +174,7 @@ impl Group {
 
     /// Answers a batch whose scripts have changed nothing, or keeps its reply until this node has
     /// confirmed that it leads. Hands the reply back if it needs an entry.
-    pub(super) fn try_shortcut_after_scripts(
+    pub(super) fn try_fast_path_after_scripts(
         &mut self,
         now: Now,
         pending: &mut PendingRequest,
@@ -183,10 +183,11 @@ impl Group {
         if !self.is_next_in_queue(pending) {
             return Ok(reply);
         }
-        let Some(shortcut) = &mut pending.shortcut else { return Ok(reply) };
+        let Some(fast_path) = &mut pending.fast_path else { return Ok(reply) };
 
         // The speculative state contains all entries of the log, so they needn't be applied.
-        let is_due = self.is_confirmed(shortcut.read_id) || self.core.raft.has_read_lease(now.time);
+        let is_due =
+            self.is_confirmed(fast_path.read_id) || self.core.raft.has_read_lease(now.time);
         if !is_due && reply.size_bytes() > MAX_KEPT_BYTES {
             return Ok(reply);
         }
@@ -195,24 +196,24 @@ impl Group {
         if is_due {
             return Err(NotTaken::Answered(reply));
         }
-        shortcut.kept = Some(KeptReply { reply, term: self.core.raft.term() });
-        self.ask_for_read_index(shortcut.read_id);
+        fast_path.kept = Some(KeptReply { reply, term: self.core.raft.term() });
+        self.ask_for_read_index(fast_path.read_id);
         Err(Wait::ReadIndex.into())
     }
 
     fn release_kept_reply(&mut self, now: Now, pending: &mut PendingRequest) -> StageResult {
-        let mut shortcut = pending.shortcut.take().expect("the caller has found a kept reply");
-        let kept = shortcut.kept.take().expect("the caller has found a kept reply");
+        let mut fast_path = pending.fast_path.take().expect("the caller has found a kept reply");
+        let kept = fast_path.kept.take().expect("the caller has found a kept reply");
 
         // A later leader's read index may include entries that the script hasn't seen.
         let is_valid = self.core.leads && self.core.raft.term() == kept.term;
-        if is_valid && self.is_confirmed(shortcut.read_id) {
+        if is_valid && self.is_confirmed(fast_path.read_id) {
             return Err(NotTaken::Answered(kept.reply));
         }
-        if is_valid && now.time < shortcut.until {
-            self.ask_for_read_index(shortcut.read_id);
-            shortcut.kept = Some(kept);
-            pending.shortcut = Some(shortcut);
+        if is_valid && now.time < fast_path.until {
+            self.ask_for_read_index(fast_path.read_id);
+            fast_path.kept = Some(kept);
+            pending.fast_path = Some(fast_path);
             return Err(Wait::ReadIndex.into());
         }
         Ok(())
@@ -260,7 +261,7 @@ impl Group {
         let has_memory = growth_bytes == 0
             || core.capacity.can_evict(&core.fsm, core.applied)
             || core.fsm.fits(growth_bytes, 0, core.capacity.limit.bytes);
-        let is_allowed = pending.claim.check(core.users(), &pending.request).is_ok();
+        let is_allowed = pending.auth.check(core.users(), &pending.request).is_ok();
         if !has_memory || !is_allowed || batch.format() > core.fsm.format() {
             return None;
         }
@@ -280,7 +281,7 @@ impl Group {
 
         // A write that needs an entry counts when that is applied.
         let reply = reply?;
-        core.count_lookups(now.time, &lookups, batch, &pending.claim);
+        core.count_lookups(now.time, &lookups, batch, &pending.auth);
         core.note_writes_without_entry(now.time, batch);
         Some(reply)
     }

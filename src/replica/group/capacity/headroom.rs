@@ -48,7 +48,7 @@ impl Headroom {
         config.script_memory_bytes =
             self.share(lua::MOST_MEMORY_BYTES, 4).max(lua::LEAST_MEMORY_BYTES);
         config.max_backlog_bytes = self.share(config.max_backlog_bytes, 8);
-        config.snapshot_allowance_bytes = config.snapshot_allowance_bytes.min(self.0 / 8);
+        config.copy_on_write_bytes = config.copy_on_write_bytes.min(self.0 / 8);
 
         // A piece has about 1 MiB, and a second one keeps the disk busy.
         let pieces = self.share(config.snapshot_pieces_under_way, 32 << 20);
@@ -85,7 +85,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// The tail of the log, the backlog and the allowance in MiB, and the number of pieces.
+    /// The tail of the log, the backlog and the copy-on-write budget in MiB, and the number of pieces.
     fn sizes(system_mib: u64, limit_mib: u64) -> [u64; 4] {
         let headroom = Headroom::new(system_mib * MIB, limit_mib * MIB);
         let mut raft = raft::Config::new(NodeId(1), 1);
@@ -95,7 +95,7 @@ mod tests {
         [
             raft.log_tail_bytes as u64 / MIB,
             group.max_backlog_bytes as u64 / MIB,
-            group.snapshot_allowance_bytes / MIB,
+            group.copy_on_write_bytes / MIB,
             group.snapshot_pieces_under_way as u64,
         ]
     }

@@ -7,18 +7,18 @@
 //! |---|---|
 //! | `state` | the memory limit, and the parts below |
 //! | `backlog` | the growth and the work of the entries that the leader hasn't applied |
-//! | `allowance` | the memory that a snapshot may take, and how writes slow down beyond it |
+//! | `copy_on_write` | the memory that a snapshot may take, and how writes slow down beyond it |
 //! | `headroom` | how buffers follow the memory that the limit leaves free |
-//! | `ceiling` | how far each kind of write may take the data set beyond its limit |
+//! | `hard_limit` | how far each kind of write may take the data set beyond its limit |
 //! | [`eviction`], [`key_usage`] | which keys are evicted; how much each is used |
 //! | `reuse` | how the LFU policies learn to rank keys |
 //! | `read_reports` | how a follower tells the leader which keys were read |
 //! | `settings` | the limit and the policy of the cluster |
 
-pub(super) mod allowance;
 pub(super) mod backlog;
-pub(super) mod ceiling;
+pub(super) mod copy_on_write;
 pub mod eviction;
+pub(super) mod hard_limit;
 pub(crate) mod headroom;
 pub mod key_usage;
 mod read_reports;

@@ -1,9 +1,9 @@
 //! The state of the capacity, and what it says about the data set.
 
-use super::allowance::Allowance;
 use super::backlog::Backlog;
-use super::ceiling::Ceiling;
+use super::copy_on_write::CopyOnWriteBudget;
 use super::eviction::Evictions;
+use super::hard_limit::HardLimit;
 use crate::fsm::Fsm;
 use crate::raft::{EntryId, Index};
 use crate::replica::group::config::Config;
@@ -17,8 +17,8 @@ pub struct Capacity {
     /// The default limit, as long as `limit` may still grow beyond it with the data.
     pub default_limit_bytes: Option<u64>,
     pub backlog: Backlog,
-    pub ceiling: Ceiling,
-    pub allowance: Allowance,
+    pub hard_limit: HardLimit,
+    pub copy_on_write: CopyOnWriteBudget,
     pub evictions: Evictions,
     /// The size of the largest write that waits for a grant of disk space, or 0.
     pub awaited_grant_bytes: u64,
@@ -32,8 +32,8 @@ impl Capacity {
             limit: config.memory,
             default_limit_bytes: config.default_memory_bytes,
             backlog: Backlog::new(config),
-            ceiling: Ceiling::new(config.memory_reserve_bytes),
-            allowance: Allowance::new(config.snapshot_allowance_bytes),
+            hard_limit: HardLimit::new(config.memory_reserve_bytes),
+            copy_on_write: CopyOnWriteBudget::new(config.copy_on_write_bytes),
             evictions: Evictions::new(config.memory.eviction, seed),
             awaited_grant_bytes: 0,
             reachable_grant_bytes: u64::MAX,
@@ -64,7 +64,7 @@ impl Capacity {
         }
 
         self.backlog.release(applied);
-        self.ceiling.follow(self.limit.bytes, used_bytes, fsm.sessions_bytes());
+        self.hard_limit.follow(self.limit.bytes, used_bytes, fsm.sessions_bytes());
         if used_bytes <= self.limit.bytes && self.backlog.wanted_bytes.is_none() {
             self.evictions.forget_spared();
         }

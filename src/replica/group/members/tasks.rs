@@ -99,7 +99,7 @@ impl Tasks {
     pub fn start(&mut self, core: &Core, now: Time, pending: PendingRequest) {
         // An administrator's request needs a permission, whereas a node that asks for itself is
         // exempt.
-        let is_invited = pending.claim.calls != Calls::Exempt;
+        let is_invited = pending.auth.calls != Calls::Exempt;
         let member = |name, address, replaces| {
             let removal = Removal::default();
             let joining = Joining { name, address, replaces, is_invited, removal };

@@ -191,7 +191,7 @@ pub fn upgrade(
     if let Some(step) = await_members(core) {
         return step;
     }
-    if core.proposals.is_log_held() {
+    if core.proposals.is_write_locked() {
         return TaskStep::Wait;
     }
     match core.raft.propose_format(to) {

@@ -75,7 +75,7 @@ impl Applier {
         while work_bytes < max_bytes && core.raft.has_committed() && !core.fsm.awaits_job() {
             // A follower pauses while its own snapshot keeps too much memory.
             if core.holds_entries() {
-                core.capacity.allowance.paced_until = core.raft.commit();
+                core.capacity.copy_on_write.paced_until = core.raft.commit();
                 break;
             }
             if prefetched == 0 {
@@ -175,9 +175,9 @@ impl Applier {
 
         match &proposal.action {
             Action::Run { batch, .. } | Action::Scripted { batch, .. } => {
-                if let Some(claim) = reader {
+                if let Some(auth) = reader {
                     let lookups = core.fsm.lookups().end();
-                    core.count_lookups(now.time, &lookups, batch, &claim);
+                    core.count_lookups(now.time, &lookups, batch, &auth);
                 }
                 if matches!(reply, None | Some(Reply::Answers(_))) {
                     note_use(core, now.time, &batch.commands, finished_before);

@@ -116,7 +116,7 @@ impl Cutoff {
     pub fn refusal_at_start(&self, pending: &PendingRequest, has_leader: bool) -> Option<Reply> {
         // After READONLY, a read may be served even without a leader.
         let needs_leader =
-            linearizable_reads_of(&pending.request).is_some() && !pending.claim.follows_readonly;
+            linearizable_reads_of(&pending.request).is_some() && !pending.auth.follows_readonly;
         if !needs_leader || self.is_redirection() {
             return self.refusal_of(pending);
         }
@@ -140,7 +140,7 @@ impl Cutoff {
 
         // A blocking command may begin with empty reads, which wait for the earlier requests.
         let blocks =
-            matches!(pending.claim.calls, Calls::One(command) if command.is_in(Category::Blocking));
+            matches!(pending.auth.calls, Calls::One(command) if command.is_in(Category::Blocking));
         // A write without a key, such as PUBLISH, may announce the writes before it.
         (batch.is_write() || blocks).then(|| first.reply())
     }
@@ -148,13 +148,13 @@ impl Cutoff {
     /// Whether a failure for lack of time concerns a request. A blocking command survives every
     /// failed attempt.
     fn fails(&self, pending: &PendingRequest) -> bool {
-        self.applies_to(pending) && pending.claim.blocking_call(&pending.request).is_none()
+        self.applies_to(pending) && pending.auth.blocking_call(&pending.request).is_none()
     }
 
-    fn applies_to(&self, PendingRequest { ticket, request, claim, .. }: &PendingRequest) -> bool {
+    fn applies_to(&self, PendingRequest { ticket, request, auth, .. }: &PendingRequest) -> bool {
         self.covers(ticket.number)
             // The requests that a node makes itself share a connection, but not a purpose.
-            && claim.calls != Calls::Exempt
+            && auth.calls != Calls::Exempt
             // UNSUBSCRIBE never fails, and subscribers stay with their node.
             && changes_of(request).is_none()
     }

@@ -1,6 +1,6 @@
 //! Counts the keys that clients read: as hits and misses for INFO, and as uses for eviction.
 //!
-//! The row of each command says what counts, and the state machine [records](crate::fsm::data::lookups)
+//! The spec of each command says what counts, and the state machine [records](crate::fsm::data::lookups)
 //! what was found. An entry doesn't name the rows: EXISTS and TOUCH are the same command there. So only
 //! the node that executes a request counts its reads.
 //!
@@ -39,12 +39,12 @@ impl Core {
         &mut self,
         now: Time,
         batch: &Batch,
-        claim: &AuthContext,
+        auth: &AuthContext,
         reply: Option<&Reply>,
     ) {
         let [command @ Command::Get(key)] = &batch.commands[..] else {
             let lookups = self.fsm.lookups().end();
-            self.count_lookups(now, &lookups, batch, claim);
+            self.count_lookups(now, &lookups, batch, auth);
             return self.fsm.lookups().reuse(lookups);
         };
         let is_found = match reply {
@@ -52,15 +52,15 @@ impl Core {
             Some(_) => return,
             None => true,
         };
-        let called = match &claim.calls {
+        let called = match &auth.calls {
             Calls::One(called) => Some(*called),
             Calls::Exempt => return,
             calls => calls.of_each_command().next().flatten(),
         };
 
-        let row = self.row_of(command, called);
-        self.count_hit(row, is_found);
-        if is_found && row.reads_are_uses(claim.no_touch) {
+        let facts = self.facts_of(command, called);
+        self.count_hit(facts, is_found);
+        if is_found && facts.reads_are_uses(auth.no_touch) {
             self.note_use(now, key);
         }
     }
@@ -71,26 +71,27 @@ impl Core {
         now: Time,
         lookups: &[Lookup],
         batch: &Batch,
-        claim: &AuthContext,
+        auth: &AuthContext,
     ) {
-        if matches!(claim.calls, Calls::Exempt) {
+        if matches!(auth.calls, Calls::Exempt) {
             return;
         }
 
-        let mut calls = claim.calls.of_each_command();
+        let mut calls = auth.calls.of_each_command();
         let mut next_position = 0;
         for of_command in lookups.chunk_by(|first, second| first.position == second.position) {
             let position = of_command[0].position;
             let Some(command) = batch.commands.get(position) else { break };
             let called = calls.nth(position - next_position).flatten();
-            let row = self.row_of(command, called);
+            let facts = self.facts_of(command, called);
             next_position = position + 1;
 
             // All named keys of a write count as used anyway, and must not count twice.
             let changes_keys = command.changes_keys();
             for Lookup { key, is_found, is_named, .. } in of_command {
-                self.count_hit(row, *is_found);
-                if *is_found && row.reads_are_uses(claim.no_touch) && !(changes_keys && *is_named) {
+                self.count_hit(facts, *is_found);
+                if *is_found && facts.reads_are_uses(auth.no_touch) && !(changes_keys && *is_named)
+                {
                     self.note_use(now, key);
                 }
             }
@@ -105,18 +106,18 @@ impl Core {
     }
 
     /// Notes the uses of the reads in a batch that the leader will execute.
-    pub fn note_forwarded_reads(&mut self, now: Time, batch: &Batch, claim: &AuthContext) {
+    pub fn note_forwarded_reads(&mut self, now: Time, batch: &Batch, auth: &AuthContext) {
         let has_reads = || !batch.commands.iter().all(Command::changes_keys);
         if !self.capacity.evictions.notes_use()
             || !has_reads()
-            || claim.check_batch(self.users(), batch).is_err()
+            || auth.check_batch(self.users(), batch).is_err()
         {
             return;
         }
 
-        for (command, called) in batch.commands.iter().zip(claim.calls.of_each_command()) {
+        for (command, called) in batch.commands.iter().zip(auth.calls.of_each_command()) {
             if !command.changes_keys()
-                && self.row_of(command, called).reads_are_uses(claim.no_touch)
+                && self.facts_of(command, called).reads_are_uses(auth.no_touch)
             {
                 command.each_read_key(&mut |key| {
                     self.capacity.evictions.note_use_of(key, &mut self.fsm, now)
@@ -126,8 +127,8 @@ impl Core {
     }
 
     #[inline]
-    fn count_hit(&mut self, row: &CommandFacts, is_found: bool) {
-        if !row.has(Flags::NO_HITS) {
+    fn count_hit(&mut self, facts: &CommandFacts, is_found: bool) {
+        if !facts.has(Flags::NO_HITS) {
             self.counts.count_lookup(is_found);
         }
     }
@@ -161,9 +162,9 @@ impl Core {
         }
     }
 
-    /// The row by which a command counts, given the command of Redis that its client has called.
+    /// The spec by which a command counts, given the command of Redis that its client has called.
     #[inline]
-    fn row_of(
+    fn facts_of(
         &mut self,
         command: &Command,
         called: Option<&'static Declaration>,
@@ -171,19 +172,19 @@ impl Core {
         if let Command::Call(call) = command {
             return &call.definition().facts;
         }
-        if let (Some(called), Some(row)) = (called, self.last_row)
-            && std::ptr::eq(called, &row.declaration)
+        if let (Some(called), Some(facts)) = (called, self.last_facts)
+            && std::ptr::eq(called, &facts.declaration)
         {
-            return row;
+            return facts;
         }
 
         // The commands of a known script count like those of the other protocols.
         let called = called.filter(|called| !called.is_in(Category::Scripting));
         let declaration = called.unwrap_or_else(|| command_like(command));
-        let last = self.last_row.filter(|row| row.declaration == *declaration);
-        let row =
+        let last = self.last_facts.filter(|facts| facts.declaration == *declaration);
+        let facts =
             last.or_else(|| facts_of(declaration)).expect("the table has all commands on keys");
-        self.last_row = Some(row);
-        row
+        self.last_facts = Some(facts);
+        facts
     }
 }

@@ -54,7 +54,7 @@ impl Group {
         view: LeaseView,
         connection: u64,
         batch: &Batch,
-        claim: &AuthContext,
+        auth: &AuthContext,
     ) -> Option<Reply> {
         let LeaseView { now, at_ms, is_due } = view;
         let is_next = self.queues.is_idle(connection, self.core.applied);
@@ -62,7 +62,7 @@ impl Group {
         let waits = !is_next || (is_due && self.core.fsm.has_deadline_by(batch, at_ms));
         let is_valid = self.core.fsm.check(batch).is_ok()
             && batch.format() <= self.core.fsm.format()
-            && claim.check_batch(self.core.users(), batch).is_ok();
+            && auth.check_batch(self.core.users(), batch).is_ok();
         let rows = self.core.config.short_rows();
         if waits || !is_valid || self.queues.long_calls.is_turn_full(rows) {
             return None;
@@ -74,7 +74,7 @@ impl Group {
             self.core.fsm.lookups().end();
             return None;
         };
-        self.core.count_query(now.time, batch, claim, Some(&reply));
+        self.core.count_query(now.time, batch, auth, Some(&reply));
         Some(reply)
     }
 }

@@ -39,12 +39,12 @@ impl<'a> BetweenEntries<'a> {
 
     /// Executes a read as of the entry. Returns `None` if the read has to take the usual way,
     /// because it is long or would be refused.
-    pub fn read(&mut self, batch: &Batch, claim: &AuthContext) -> Option<Reply> {
+    pub fn read(&mut self, batch: &Batch, auth: &AuthContext) -> Option<Reply> {
         let core = self.core;
         if core.fault.is_some() || core.raft.is_loading() {
             return None;
         }
-        claim.check_batch(core.users(), batch).ok()?;
+        auth.check_batch(core.users(), batch).ok()?;
         let rows = core.config.short_rows();
         if self.long_calls.is_turn_full(rows) {
             return None;

@@ -62,7 +62,7 @@ pub struct PendingRequest {
     /// The request itself.
     pub request: Request,
     /// The client and its commands.
-    pub claim: AuthContext,
+    pub auth: AuthContext,
     /// When the client is told that the request had no effect.
     pub deadline: Time,
     /// The earliest time to dispatch the request. It is in the future if the leader has just
@@ -74,7 +74,7 @@ pub struct PendingRequest {
     /// The cost for which the leader last made this write wait, if it has.
     pub(crate) cost: Option<Box<Cost>>,
     /// Present while this write may be answered without an entry.
-    pub(crate) shortcut: Option<Box<Shortcut>>,
+    pub(crate) fast_path: Option<Box<FastPath>>,
     /// Whether this write was appended or forwarded before, and was returned to its queue because
     /// it had no effect.
     pub(crate) has_come_back: bool,
@@ -97,16 +97,16 @@ pub(crate) enum Reservation {
 
 impl PendingRequest {
     /// A request that can be dispatched at once.
-    pub fn new(ticket: Ticket, request: Request, claim: AuthContext, deadline: Time) -> Self {
+    pub fn new(ticket: Ticket, request: Request, auth: AuthContext, deadline: Time) -> Self {
         Self {
             ticket,
             request,
-            claim,
+            auth,
             deadline,
             not_before: Time::ZERO,
             arrived_at: deadline,
             cost: None,
-            shortcut: None,
+            fast_path: None,
             has_come_back: false,
             awaits_removals: false,
             reservation: Reservation::NotNeeded,
@@ -117,11 +117,11 @@ impl PendingRequest {
     pub fn arriving(
         ticket: Ticket,
         request: Request,
-        claim: AuthContext,
+        auth: AuthContext,
         now: Time,
         timeout: Duration,
     ) -> Self {
-        Self { arrived_at: now, ..Self::new(ticket, request, claim, now + timeout) }
+        Self { arrived_at: now, ..Self::new(ticket, request, auth, now + timeout) }
     }
 
     /// Lets the timeout begin at a later time. This never shortens it.
@@ -135,17 +135,14 @@ impl PendingRequest {
     /// Moves the request out. What stays behind has only the ticket and the times.
     pub fn take(&mut self) -> Self {
         let request = std::mem::replace(&mut self.request, Request::Ping);
-        let claim = std::mem::take(&mut self.claim);
-        Self {
-            arrived_at: self.arrived_at,
-            ..Self::new(self.ticket, request, claim, self.deadline)
-        }
+        let auth = std::mem::take(&mut self.auth);
+        Self { arrived_at: self.arrived_at, ..Self::new(self.ticket, request, auth, self.deadline) }
     }
 }
 
 /// The state of a write that may still be answered without an entry.
 #[derive(Debug, Clone)]
-pub(crate) struct Shortcut {
+pub(crate) struct FastPath {
     /// The id of the reads that have arrived with it.
     pub read_id: ReadId,
     /// The last write that this node had appended when it arrived.

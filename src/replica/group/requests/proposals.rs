@@ -16,7 +16,7 @@ pub struct Proposals {
     pub writes: Writes,
     /// The request whose scripts or dry run hold back other writes. No other command may be proposed
     /// meanwhile.
-    pub log_holder: Option<Ticket>,
+    pub write_lock_holder: Option<Ticket>,
     pub draft: Draft,
     /// The last entry with which this node has sealed deduplication tables as the leader.
     pub last_seal: EntryId,
@@ -28,8 +28,8 @@ pub struct Proposals {
 
 impl Proposals {
     #[inline]
-    pub fn is_log_held(&self) -> bool {
-        self.log_holder.is_some()
+    pub fn is_write_locked(&self) -> bool {
+        self.write_lock_holder.is_some()
     }
 
     /// Returns the command of an entry. A large write's command is in the draft already.

@@ -87,7 +87,7 @@ impl ConnectionQueues {
         core: &mut Core,
         ticket: Ticket,
         batch: Batch,
-        claim: AuthContext,
+        auth: AuthContext,
         level: Consistency,
         deadline: Time,
     ) {
@@ -102,16 +102,7 @@ impl ConnectionQueues {
 
         let after = self.last_write_of(ticket.connection);
         let bytes = batch.size_bytes();
-        self.reads.push(Read {
-            ticket,
-            batch,
-            claim,
-            read_id,
-            after,
-            stamp_ms: 0,
-            deadline,
-            bytes,
-        });
+        self.reads.push(Read { ticket, batch, auth, read_id, after, stamp_ms: 0, deadline, bytes });
     }
 
     /// Serves the reads that a connection sent before one of its writes, just before that write is
@@ -139,9 +130,9 @@ impl ConnectionQueues {
         stamp_ms: u64,
         Reclaimed { write, reads }: Reclaimed,
     ) {
-        for PendingRequest { ticket, request, claim, deadline, .. } in reads {
+        for PendingRequest { ticket, request, auth, deadline, .. } in reads {
             let batch = reads_of(&request).expect("the router passes only reads");
-            self.query(core, now, (ticket, deadline), batch, &claim, stamp_ms);
+            self.query(core, now, (ticket, deadline), batch, &auth, stamp_ms);
         }
 
         let PendingRequest { ticket, deadline, .. } = write;
@@ -211,7 +202,7 @@ impl ConnectionQueues {
     }
 
     fn execute_read(&mut self, core: &mut Core, now: Now, read: &Read, at_ms: u64) {
-        self.query(core, now, (read.ticket, read.deadline), &read.batch, &read.claim, at_ms);
+        self.query(core, now, (read.ticket, read.deadline), &read.batch, &read.auth, at_ms);
     }
 
     /// Executes a read as of a log time, if its client has the permissions. A long read also takes
@@ -222,16 +213,16 @@ impl ConnectionQueues {
         now: Now,
         (ticket, deadline): (Ticket, Time),
         batch: &Batch,
-        claim: &AuthContext,
+        auth: &AuthContext,
         at_ms: u64,
     ) {
-        if let Err(denial) = claim.check_batch(core.users(), batch) {
+        if let Err(denial) = auth.check_batch(core.users(), batch) {
             return core.reply(ticket, denial.into());
         }
 
         core.begin_query(batch);
         let result = self.long_calls.query(&core.fsm, batch, at_ms, core.config.short_rows());
-        core.count_query(now.time, batch, claim, result.as_ref().ok());
+        core.count_query(now.time, batch, auth, result.as_ref().ok());
 
         self.long_calls.note_reply(result.as_ref().map_or(0, Reply::size_bytes));
         match result {

@@ -40,7 +40,7 @@ pub struct Read {
     /// The commands, none of which writes.
     pub batch: Batch,
     /// The client and its commands.
-    pub claim: AuthContext,
+    pub auth: AuthContext,
     /// The id under which Raft confirms the read index; `None` if the read may be stale.
     pub read_id: Option<ReadId>,
     /// The last write of the read's connection. This entry, or a later one, has to be applied
@@ -60,14 +60,14 @@ impl Read {
     pub fn into_request(self) -> PendingRequest {
         let consistency = self.read_id.map_or(Consistency::Stale, |_| Consistency::Linearizable);
         let request = Request::Run { batch: self.batch, consistency, session: None };
-        PendingRequest::new(self.ticket, request, self.claim, self.deadline)
+        PendingRequest::new(self.ticket, request, self.auth, self.deadline)
     }
 
     /// The request that lets the leader serve this read.
     pub fn into_forward(self) -> PendingRequest {
         let consistency = Consistency::Linearizable;
         let request = Request::Run { batch: self.batch, consistency, session: None };
-        PendingRequest::new(self.ticket, request, self.claim, self.deadline)
+        PendingRequest::new(self.ticket, request, self.auth, self.deadline)
     }
 }
 

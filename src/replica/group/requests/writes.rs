@@ -25,7 +25,7 @@ pub struct PendingWrite {
     pub entry_bytes: usize,
     /// The request, in case its entry is replaced. It is absent if another node would repeat it.
     pub original: Option<(Original, AuthContext)>,
-    /// The claim of its client, if its entry reads keys and this node has to count that.
+    /// The auth context of its client, if its entry reads keys and this node has to count that.
     pub reader: Option<Box<AuthContext>>,
     /// The reply of its scripts, if its entry has an empty one in its place.
     pub omitted_reply: Option<Box<Reply>>,
@@ -43,7 +43,7 @@ pub enum Original {
 impl PendingWrite {
     /// Returns the request as it had arrived, if it is the batch of a client of this node.
     pub fn into_request(self) -> Option<PendingRequest> {
-        let (original, claim) = self.original?;
+        let (original, auth) = self.original?;
         let request = match original {
             Original::Scripts(request) => *request,
             Original::Entry(command) => {
@@ -53,7 +53,7 @@ impl PendingWrite {
                 Request::Run { batch, consistency: Consistency::Linearizable, session }
             }
         };
-        Some(PendingRequest::new(self.ticket, request, claim, self.deadline))
+        Some(PendingRequest::new(self.ticket, request, auth, self.deadline))
     }
 }
 

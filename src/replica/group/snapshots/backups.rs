@@ -159,12 +159,12 @@ impl Backups {
         for backup in self.0.values_mut() {
             if let BackupStage::CatchingUp(read) = backup.stage
                 && Some(read) <= confirmed
-                && let Some(PendingRequest { ticket, request, claim, .. }) =
+                && let Some(PendingRequest { ticket, request, auth, .. }) =
                     backup.pending.pop_front()
             {
                 // Like a read, a backup is checked against the permissions in the state that it
                 // copies.
-                match claim.check(core.users(), &request) {
+                match auth.check(core.users(), &request) {
                     Ok(()) => {
                         backup.stage = BackupStage::Preparing(core.applied.index);
                         core.reply(ticket, Reply::Done);

@@ -6,14 +6,15 @@
 //! that exceeds the grant waits. What Raft has accepted is written, whatever a later measurement says.
 //! Otherwise a node could apply an entry that it can't store, and its snapshot would wait for its log.
 //!
-//! A node is *short* if its grant is below a segment, or below a command that waits. It then takes the
-//! first [`FreeingStep`] that applies, and measures again. The history is no step: it counts as free, because
-//! it makes room by itself.
+//! A node is *low on space* if its grant is below a segment, or below a command that waits. It then
+//! takes the first [`FreeingStep`] that applies, and measures again. The history is no step: it
+//! counts as free, because it makes room by itself.
 //!
-//! A short node without a step is *full*, until it isn't short any more. Ordinary grants leave two
-//! segments free, which a full node grants too. As long as its keys don't grow, it also grants what the
-//! journal has allocated already, and what no snapshot can use. So deletes and expiry go on beside a
-//! foreign file, and on a volume that an earlier version has filled.
+//! A node that is low on space without a step is *full*, until it isn't low on space any more.
+//! Ordinary grants leave two segments free, which a full node grants too. As long as its keys don't
+//! grow, it also grants what the journal has allocated already, and what no snapshot can use. So
+//! deletes and expiry go on beside a foreign file, and on a volume that an earlier version has
+//! filled.
 
 use std::time::Duration;
 
@@ -29,8 +30,9 @@ const RESERVED_SEGMENTS: u64 = 2;
 /// share a volume get the same entries at the same time, and see each other's only in the next measurement.
 const PARTS_OF_GRANT: u64 = 4;
 
-/// A node is full only after it has been short without a step for this long. The space of a file that it
-/// has closed shows only in a later measurement, and another node on its volume may be about to free some.
+/// A node is full only after it has been low on space without a step for this long. The space of a
+/// file that it has closed shows only in a later measurement, and another node on its volume may be
+/// about to free some.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
 
 /// The time between two measurements that a node asks for, and the time while it is full.
@@ -58,7 +60,7 @@ pub struct Situation {
     /// The size of the command that this follower has dropped, or 0.
     pub dropped_bytes: u64,
     /// Whether a script or a dry run holds back other writes. Its entry may need the whole grant.
-    pub is_log_held: bool,
+    pub is_write_locked: bool,
     /// Whether the unapplied entries are going to be applied without further ones.
     pub is_applying: bool,
     /// Whether the node can trust its state, and so can take a snapshot.
@@ -78,15 +80,15 @@ pub struct Transfers {
     pub holds_older_file: bool,
 }
 
-/// What a short node does to free itself, in the order in which it tries them.
+/// What a node that is low on space does to free itself, in the order in which it tries them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FreeingStep {
     /// It gives up the log that it keeps for its peers.
     Unpin,
     /// It verifies the file of the newest snapshot, and passes the result to [`DiskBudget::on_verified`].
     Verify(EntryId),
-    /// It gives up the *fallback*: the older snapshot, and the log before this one.
-    GiveUpFallback(EntryId),
+    /// It gives up the previous snapshot, and the log before this one.
+    GiveUpPreviousSnapshot(EntryId),
     /// It takes a snapshot, even if the bound doesn't fit, because the data may compress.
     Snapshot,
     /// It ends the transfers and backups of deleted snapshots, which aren't free while they are open.
@@ -131,9 +133,9 @@ pub struct DiskBudget {
     needed_bytes: u64,
     /// This is negative if even the needed bytes aren't free.
     spare_bytes: i64,
-    is_short: bool,
+    is_low_on_space: bool,
     step: Option<FreeingStep>,
-    /// The last time at which the node wasn't short, or a step was running.
+    /// The last time at which the node wasn't low on space, or a step was running.
     coped_at: Option<Time>,
     /// The last time at which a step has ended the transfers of older snapshots.
     closed_files_at: Option<Time>,
@@ -142,7 +144,7 @@ pub struct DiskBudget {
     /// The bytes that a full node lacks; `None` if it isn't full.
     missing_bytes: Option<u64>,
     /// The size that keys and unapplied entries may reach in the space that is allocated already.
-    ceiling_bytes: u64,
+    max_key_bytes: u64,
     /// The least that the journal has occupied since the node became full.
     least_journal_bytes: u64,
     spares_disk: bool,
@@ -177,13 +179,13 @@ impl DiskBudget {
         self.usage.free_bytes
     }
 
-    /// The free bytes below which the node is short.
+    /// The free bytes below which the node is low on space.
     pub fn least_free_bytes(&self) -> u64 {
         self.needed_bytes + self.prepared_bytes() + self.spare_for(self.usage.segment_bytes)
     }
 
-    pub fn is_short(&self) -> bool {
-        self.is_short
+    pub fn is_low_on_space(&self) -> bool {
+        self.is_low_on_space
     }
 
     /// The bytes that the operator has to free, if the node is full.
@@ -209,7 +211,11 @@ impl DiskBudget {
     pub fn is_freeing(&self) -> bool {
         matches!(
             self.step,
-            Some(FreeingStep::Unpin | FreeingStep::Verify(_) | FreeingStep::GiveUpFallback(_))
+            Some(
+                FreeingStep::Unpin
+                    | FreeingStep::Verify(_)
+                    | FreeingStep::GiveUpPreviousSnapshot(_)
+            )
         )
     }
 
@@ -231,14 +237,16 @@ impl DiskBudget {
     /// Whether a snapshot is due, because the log has taken half of what two snapshots leave of the
     /// space. The other half is for the writes that arrive while it is written.
     pub fn is_log_large(&self, sizes: &DiskSizes, percent_early: u64) -> bool {
-        let DiskUsage { journal_bytes, fallback_bytes, unused_bytes, segment_bytes, .. } =
-            self.usage;
+        let DiskUsage {
+            journal_bytes, previous_snapshot_bytes, unused_bytes, segment_bytes, ..
+        } = self.usage;
         let usable_bytes = self.available_bytes().saturating_add(journal_bytes);
         let half_bytes = usable_bytes.saturating_sub(2 * sizes.bound_bytes()) / 2;
         let limit_bytes = half_bytes - half_bytes / 100 * percent_early;
 
         // The files also have the ends of segments that no batch has fitted into.
-        let other_bytes = fallback_bytes + unused_bytes + sizes.file_bytes + sizes.unapplied_bytes;
+        let other_bytes =
+            previous_snapshot_bytes + unused_bytes + sizes.file_bytes + sizes.unapplied_bytes;
         let log_bytes = journal_bytes.saturating_sub(other_bytes);
         log_bytes > limit_bytes && sizes.applied_log_bytes > sizes.worthwhile_bytes(segment_bytes)
     }
@@ -248,16 +256,17 @@ impl DiskBudget {
         self.is_measured = true;
 
         // Another segment may have become deletable, so the same step begins again.
-        if matches!(self.step, Some(FreeingStep::GiveUpFallback(_))) {
+        if matches!(self.step, Some(FreeingStep::GiveUpPreviousSnapshot(_))) {
             self.step = None;
         }
     }
 
-    /// Notes the result of a [`FreeingStep::Verify`]. Returns whether the fallback will be given up.
+    /// Notes the result of a [`FreeingStep::Verify`]. Returns whether the previous snapshot will be
+    /// given up.
     pub fn on_verified(&mut self, now: Time, last: EntryId, verdict: FileIntegrity) -> bool {
         self.verification = match verdict {
-            FileIntegrity::Intact if self.is_short => Verification::Intact(last),
-            // The file may be damaged by the time that the node is short again.
+            FileIntegrity::Intact if self.is_low_on_space => Verification::Intact(last),
+            // The file may be damaged by the time that the node is low on space again.
             FileIntegrity::Intact => Verification::None,
             FileIntegrity::Damaged => Verification::Damaged(last),
             FileIntegrity::Unknown => Verification::Postponed(last, now + VERIFY_AGAIN),
@@ -282,7 +291,7 @@ impl DiskBudget {
     pub fn take_measure_request(&mut self, now: Time) -> bool {
         let written_bytes = self.usage.written_bytes + self.usage.unlisted_bytes;
         let new_bytes = written_bytes.abs_diff(self.asked_at_bytes);
-        let is_near_limit = self.is_short || signed(new_bytes) > self.spare_bytes / 4;
+        let is_near_limit = self.is_low_on_space || signed(new_bytes) > self.spare_bytes / 4;
         let interval = if self.is_full() { MEASURE_INTERVAL_IF_FULL } else { MEASURE_INTERVAL };
         if !is_near_limit || now.since(self.asked_at) < interval {
             return false;
@@ -305,7 +314,8 @@ impl DiskBudget {
         self.needed_bytes = self.needed_with_download(situation);
         self.spare_bytes = self.room_bytes(situation) - signed(self.needed_bytes);
         let least_bytes = self.usage.segment_bytes.max(situation.dropped_bytes);
-        self.is_short = !self.can_spare(self.spare_for(least_bytes.max(situation.waiting_bytes)));
+        self.is_low_on_space =
+            !self.can_spare(self.spare_for(least_bytes.max(situation.waiting_bytes)));
 
         let new_step = self.choose_step(situation);
         self.decide_whether_full(situation, least_bytes);
@@ -327,7 +337,7 @@ impl DiskBudget {
 /// The sizes.
 impl DiskBudget {
     /// The free bytes, with those of the history and of unfinished snapshots. A node that doesn't know
-    /// them is never short.
+    /// them is never low on space.
     fn available_bytes(&self) -> u64 {
         let DiskUsage { free_bytes, history_bytes, unlisted_bytes, .. } = self.usage;
         free_bytes.unwrap_or(u64::MAX).saturating_add(history_bytes + unlisted_bytes)
@@ -408,20 +418,20 @@ impl DiskBudget {
             if self.is_freeing() && !is_writing { self.deletable_bytes(situation) } else { 0 };
         let whole_bytes = self.grant_with(freed_bytes).min(unsigned(self.room_bytes(situation)));
         let awaited_bytes = situation.waiting_bytes.max(situation.dropped_bytes);
-        let parts = if situation.is_log_held { 1 } else { PARTS_OF_GRANT };
+        let parts = if situation.is_write_locked { 1 } else { PARTS_OF_GRANT };
         let bytes = whole_bytes.min(whole_bytes / parts + awaited_bytes);
 
         let growth_bytes = self.usage.segment_bytes / 4;
         let key_bytes = key_bytes(&situation.sizes);
         if !self.is_full() || self.can_spare(growth_bytes) {
-            self.ceiling_bytes = key_bytes + growth_bytes;
+            self.max_key_bytes = key_bytes + growth_bytes;
         }
         if !self.is_full() {
             return bytes;
         }
 
-        let below_ceiling_bytes = self.ceiling_bytes.saturating_sub(key_bytes);
-        bytes.max(self.harmless_bytes(situation).min(below_ceiling_bytes))
+        let growable_bytes = self.max_key_bytes.saturating_sub(key_bytes);
+        bytes.max(self.harmless_bytes(situation).min(growable_bytes))
     }
 
     /// The log that takes no space of the next snapshot, as long as it doesn't enlarge that.
@@ -455,11 +465,15 @@ impl DiskBudget {
         self.grant_with(freed_bytes).max(least_bytes).max(after_applying_bytes)
     }
 
-    /// The bytes that the node can delete without a snapshot. The fallback includes the pinned log.
+    /// The bytes that the node can delete without a snapshot. The log of the previous snapshot includes
+    /// the pinned log.
     fn deletable_bytes(&self, situation: &Situation) -> u64 {
-        let fallback_bytes =
-            if self.needs_fallback(situation) { 0 } else { self.usage.fallback_bytes };
-        fallback_bytes.max(self.usage.pinned_bytes)
+        let previous_snapshot_bytes = if self.needs_previous_snapshot(situation) {
+            0
+        } else {
+            self.usage.previous_snapshot_bytes
+        };
+        previous_snapshot_bytes.max(self.usage.pinned_bytes)
     }
 }
 
@@ -468,7 +482,7 @@ impl DiskBudget {
     /// Sets the step. Returns it if it has to begin now.
     fn choose_step(&mut self, situation: &Situation) -> Option<FreeingStep> {
         let before = self.step.take();
-        if !self.is_short {
+        if !self.is_low_on_space {
             self.failure.take_if(|failure| situation.now >= failure.retry_at);
             return None;
         }
@@ -476,7 +490,7 @@ impl DiskBudget {
         self.step = self.next_step(situation);
         let closes_files = matches!(
             self.step,
-            Some(FreeingStep::GiveUpFallback(_) | FreeingStep::CloseOlderFiles)
+            Some(FreeingStep::GiveUpPreviousSnapshot(_) | FreeingStep::CloseOlderFiles)
         );
         if closes_files && situation.transfers.holds_older_file {
             self.closed_files_at = Some(situation.now);
@@ -491,17 +505,17 @@ impl DiskBudget {
 
     fn next_step(&self, situation: &Situation) -> Option<FreeingStep> {
         let Situation { sizes, transfers, .. } = situation;
-        // A short node pins nothing, so the journal is about to delete these bytes.
+        // A node that is low on space pins nothing, so the journal is about to delete these bytes.
         if self.usage.pinned_bytes > 0 {
             return Some(FreeingStep::Unpin);
         }
-        if let Some(step) = self.step_for_fallback(situation) {
+        if let Some(step) = self.step_for_previous_snapshot(situation) {
             return Some(step);
         }
 
         let is_writing = sizes.running.is_some() || transfers.is_receiving;
         let can_begin = self.is_snapshot_useful(situation) && self.may_succeed(sizes);
-        let can_close = transfers.holds_older_file && self.usage.fallback_bytes == 0;
+        let can_close = transfers.holds_older_file && self.usage.previous_snapshot_bytes == 0;
         // No write waits for a whole snapshot so that a backup can go on.
         let can_put_off_closing = (is_writing || can_begin) && self.grant_with(0) > 0;
         if can_close && !can_put_off_closing {
@@ -523,25 +537,25 @@ impl DiskBudget {
         (situation.is_applying && will_be_useful).then_some(FreeingStep::Wait)
     }
 
-    fn step_for_fallback(&self, situation: &Situation) -> Option<FreeingStep> {
+    fn step_for_previous_snapshot(&self, situation: &Situation) -> Option<FreeingStep> {
         if let Verification::Running(last) = self.verification {
             return Some(FreeingStep::Verify(last));
         }
-        if self.usage.fallback_bytes == 0 || self.needs_fallback(situation) {
+        if self.usage.previous_snapshot_bytes == 0 || self.needs_previous_snapshot(situation) {
             return None;
         }
 
         let newest = situation.newest?;
         let is_intact = self.verification == Verification::Intact(newest);
         Some(if is_intact {
-            FreeingStep::GiveUpFallback(newest)
+            FreeingStep::GiveUpPreviousSnapshot(newest)
         } else {
             FreeingStep::Verify(newest)
         })
     }
 
     /// Whether the newest snapshot has failed its verification.
-    fn needs_fallback(&self, situation: &Situation) -> bool {
+    fn needs_previous_snapshot(&self, situation: &Situation) -> bool {
         match self.verification {
             Verification::Damaged(last) => Some(last) == situation.newest,
             Verification::Postponed(last, until) => {
@@ -591,7 +605,7 @@ impl DiskBudget {
 
     /// A command that waits at the leader makes no node full, because it can be refused alone.
     fn decide_whether_full(&mut self, situation: &Situation, least_bytes: u64) {
-        if !self.is_short || self.has_promising_step(&situation.sizes) {
+        if !self.is_low_on_space || self.has_promising_step(&situation.sizes) {
             self.coped_at = Some(situation.now);
         }
         let has_settled = self.coped_at.is_none_or(|at| situation.now >= at + SETTLING_TIME);
@@ -607,7 +621,7 @@ impl DiskBudget {
             return;
         }
         if !self.is_full() {
-            self.ceiling_bytes = key_bytes(&situation.sizes) + self.usage.segment_bytes / 4;
+            self.max_key_bytes = key_bytes(&situation.sizes) + self.usage.segment_bytes / 4;
             self.least_journal_bytes = u64::MAX;
         }
         self.least_journal_bytes = self.least_journal_bytes.min(self.usage.journal_bytes);

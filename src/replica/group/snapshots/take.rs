@@ -1,15 +1,16 @@
 //! Taking snapshots of this node's own state.
 //!
 //! A snapshot is due when the journal has grown enough, when its entries have taken long enough, or
-//! when the disk is [short](super::disk_budget). The state machine then starts to hand out its keys in
-//! pieces, some per turn, while the node keeps applying entries. Only a few pieces wait for the disk at
-//! a time, so a slow disk delays the snapshot and nothing else. The file gets its final name once the
-//! journal is durable up to the snapshot's last entry.
+//! when the disk is [low on space](super::disk_budget). The state machine then starts to hand out its
+//! keys in pieces, some per turn, while the node keeps applying entries. Only a few pieces wait for
+//! the disk at a time, so a slow disk delays the snapshot and nothing else. The file gets its final
+//! name once the journal is durable up to the snapshot's last entry.
 //!
-//! A snapshot that exceeds its [allowance](crate::replica::group::capacity::allowance) slows writes down. It is
-//! abandoned if it stops them for half of the request timeout, or if its disk takes nothing for a
-//! minute. The next one begins after 5 seconds, once the disk works. From the third on, each may stop
-//! writes for twice as long. So on a disk that is only slow, one of them finishes.
+//! A snapshot that exceeds its [copy-on-write budget](crate::replica::group::capacity::copy_on_write)
+//! slows writes down. It is abandoned if it stops them for half of the request timeout, or if its
+//! disk takes nothing for a minute. The next one begins after 5 seconds, once the disk works. From
+//! the third on, each may stop writes for twice as long. So on a disk that is only slow, one of them
+//! finishes.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use super::log_growth::LogGrowth;
 use super::replay::loading_time;
 use crate::fsm::{Fsm, SnapshotProgress};
 use crate::raft::{EntryId, Index, SnapshotMeta, Time};
-use crate::replica::group::capacity::allowance::BudgetUsage;
+use crate::replica::group::capacity::copy_on_write::BudgetUsage;
 use crate::replica::group::core::Core;
 use crate::replica::group::effects::DiskUsage;
 use crate::request::ErrorKind;
@@ -201,7 +202,7 @@ impl OwnSnapshots {
         self.disk.fits_download(size_bytes, &self.sizes(core))
     }
 
-    /// Gives Raft its grant. Returns the step with which a short node has to begin.
+    /// Gives Raft its grant. Returns the step with which a node that is low on space has to begin.
     pub fn grant_disk_space(
         &mut self,
         core: &mut Core,
@@ -223,7 +224,7 @@ impl OwnSnapshots {
             written_bytes: self.accepted_bytes(core),
             waiting_bytes: if core.leads { core.capacity.awaited_grant_bytes } else { 0 },
             dropped_bytes,
-            is_log_held: core.proposals.is_log_held(),
+            is_write_locked: core.proposals.is_write_locked(),
             is_applying: is_trusted && core.applied < raft.last() && !is_stuck,
             is_trusted,
             journal_has_room: raft.journal_has_room(),
@@ -249,10 +250,11 @@ impl OwnSnapshots {
         decision.new_step
     }
 
-    /// Notes whether the newest snapshot is intact, so that a short node can give up the older one.
+    /// Notes whether the newest snapshot is intact, so that a node that is low on space can give up
+    /// the older one.
     pub fn on_verified(&mut self, core: &Core, now: Time, last: EntryId, verdict: FileIntegrity) {
-        let gives_up_fallback = self.disk.on_verified(now, last, verdict);
-        if gives_up_fallback {
+        let gives_up_previous_snapshot = self.disk.on_verified(now, last, verdict);
+        if gives_up_previous_snapshot {
             let name = &core.config.name;
             log::info!("{name} is short of disk space, so it keeps only the snapshot at {last}");
         }
@@ -283,7 +285,7 @@ impl OwnSnapshots {
 
     /// Whether this node wants a snapshot for its own sake.
     fn is_due(&self, core: &Core, is_receiving: bool) -> bool {
-        if self.disk.is_short() {
+        if self.disk.is_low_on_space() {
             return self.disk.step() == Some(FreeingStep::Snapshot);
         }
         if is_receiving && !self.disk.can_spare(self.sizes(core).bound_bytes()) {
@@ -295,8 +297,8 @@ impl OwnSnapshots {
     /// Whether the last snapshot has failed too recently. After a lack of space, a node that needs the
     /// next one to free its disk only makes a short pause.
     fn is_resting(&self, core: &Core, now: Time) -> bool {
-        let is_urgent =
-            self.disk.is_short() || self.disk.is_log_large(&self.sizes(core), self.percent_early);
+        let is_urgent = self.disk.is_low_on_space()
+            || self.disk.is_log_large(&self.sizes(core), self.percent_early);
         let lacked_space = now < self.lacks_space_until && !is_urgent;
         now < self.rest_until || lacked_space || self.disk.is_pausing(now)
     }
@@ -361,7 +363,7 @@ impl OwnSnapshots {
             self.disk_worked_at = now;
         }
 
-        let usage_before = core.capacity.allowance.usage(&core.fsm);
+        let usage_before = core.capacity.copy_on_write.usage(&core.fsm);
         let mut max_in_flight = core.config.snapshot_pieces_under_way;
         if is_sending {
             max_in_flight = max_in_flight.min(PIECES_BESIDE_TRANSFER);
@@ -380,7 +382,7 @@ impl OwnSnapshots {
         }
 
         // Writes may wait for the memory that was just freed.
-        has_more || core.capacity.allowance.usage(&core.fsm) < usage_before
+        has_more || core.capacity.copy_on_write.usage(&core.fsm) < usage_before
     }
 
     /// Hands out the next pieces, or finishes the file. Returns whether there is more for the next turn.
@@ -422,7 +424,7 @@ impl OwnSnapshots {
     /// Whether the snapshot has stopped all writes for too long, or can't keep its memory in bounds.
     fn is_too_costly(&mut self, core: &Core, now: Time) -> bool {
         let Some(own) = &mut self.current else { return false };
-        let usage = core.capacity.allowance.usage(&core.fsm);
+        let usage = core.capacity.copy_on_write.usage(&core.fsm);
         if usage < BudgetUsage::QuarterBeyond && !core.holds_entries() {
             own.stops_writes_since = None;
             return false;

@@ -135,9 +135,9 @@ impl Snapshots {
     }
 
     /// The journal has to keep the entries after this index, for followers that get a snapshot or
-    /// have dropped entries. A node that is short of disk space keeps none for them.
+    /// have dropped entries. A node that is low on disk space keeps none for them.
     pub fn pinned(&self, core: &Core, now: Time) -> Option<Index> {
-        if self.own.disk.is_short() {
+        if self.own.disk.is_low_on_space() {
             return None;
         }
         let after_snapshots = self.sending.values().map(|sending| sending.snapshot.last.index);

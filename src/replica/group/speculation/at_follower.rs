@@ -41,7 +41,7 @@ impl Speculation {
         call.definition().has(Flags::READ_ONLY)
             && batch.guards.is_empty()
             && !core.leads
-            && !core.proposals.is_log_held()
+            && !core.proposals.is_write_locked()
             && now >= self.attempts.paused_until
     }
 
@@ -100,8 +100,8 @@ impl Speculation {
         // A script whose result is of no use still runs to its end, which keeps the Lua state.
         let mut needs_leader = false;
         loop {
-            let (commands, claim) = match stack.resume(input) {
-                Need::Reply(commands, claim) if !stack.slice.is_over() => (commands, claim),
+            let (commands, auth) = match stack.resume(input) {
+                Need::Reply(commands, auth) if !stack.slice.is_over() => (commands, auth),
                 // The script has used up its time, and can't continue in a later turn.
                 Need::Reply(..) | Need::Turn => break,
                 // The stack asks for the next batch when this one has finished.
@@ -130,7 +130,7 @@ impl Speculation {
             self.seed_counter += 1;
             core.begin_query(&commands);
             let reply = core.fsm.try_query(&commands, at_ms, self.seed_counter, &mut rows).ok();
-            core.count_query(now.time, &commands, &claim, reply.as_ref());
+            core.count_query(now.time, &commands, &auth, reply.as_ref());
             let Some(reply) = reply else { break };
             input = Resume::With(Ok(reply));
         }

@@ -47,7 +47,7 @@ pub fn check_sizes(core: &Core, batch: &Batch) -> Result<(), Stop> {
 /// because the speculative state itself takes that memory on the leader.
 pub fn is_too_large(core: &Core, speculative: &SpeculativeState) -> bool {
     let used_bytes = core.capacity.held_bytes(&core.fsm);
-    speculative.changes.peak_bytes > core.capacity.ceiling.room_for_speculation(used_bytes)
+    speculative.changes.peak_bytes > core.capacity.hard_limit.room_for_speculation(used_bytes)
 }
 
 /// Checks everything that the running batch has changed so far.

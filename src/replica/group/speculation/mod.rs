@@ -1,8 +1,9 @@
 //! Runs a batch before it is in the log: its scripts, or a dry run.
 //!
 //! The batch runs at one stamp on the [speculative state](crate::fsm::speculative), which has the
-//! keys as they will be once the whole log is applied. Meanwhile its request is the *log holder*: no
-//! other command is proposed, so its entry is applied to exactly the state that the batch saw.
+//! keys as they will be once the whole log is applied. Meanwhile its request is the holder of the
+//! *write lock*: no other command is proposed, so its entry is applied to exactly the state that the
+//! batch saw.
 //!
 //! While a batch takes several turns, its request and all other writes wait in the router's queue. If
 //! the request leaves the queue in another way, as at its deadline, the batch ends without effect.

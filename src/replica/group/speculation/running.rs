@@ -22,7 +22,7 @@ use crate::request::warnings::Warning;
 /// Scripts get this many nanoseconds of a turn for each byte that it may apply: 4 ms by default.
 const NANOS_PER_BYTE: u64 = 8;
 
-/// The batch of the log holder.
+/// The batch of the holder of the write lock.
 pub(super) enum Running {
     Script(ScriptState),
     DryRun(DryRunState),
@@ -73,7 +73,7 @@ impl Stopwatch {
 /// What has happened in the present turn.
 #[derive(Default)]
 pub(super) struct TurnUse {
-    /// The work of dry runs, and whether they have used up their allowance.
+    /// The work of dry runs, and whether they have used up their budget.
     pub tried_bytes: usize,
     pub has_tried_enough: bool,
     /// Whether the running batch was continued.
@@ -173,12 +173,13 @@ impl Speculation {
         gives_way
     }
 
-    /// Makes a request the log holder, and brings the speculative state up to the last entry.
+    /// Makes a request the holder of the write lock, and brings the speculative state up to the last
+    /// entry.
     pub(super) fn begin(&mut self, core: &mut Core, ticket: Ticket, running: Running) {
         self.is_in_use = true;
         self.running = Some(running);
         self.stopwatch = Stopwatch::default();
-        core.proposals.log_holder = Some(ticket);
+        core.proposals.write_lock_holder = Some(ticket);
 
         self.speculative.release(&core.fsm);
         let mut budget_bytes = core.config.applied_bytes_per_turn;
@@ -208,7 +209,7 @@ impl Speculation {
 
         self.speculative.end(entry.map(|entry| entry.index.0), is_certain);
         self.job = None;
-        core.proposals.log_holder = None;
+        core.proposals.write_lock_holder = None;
     }
 
     /// Ends the running batch, if there is one, and discards its changes.

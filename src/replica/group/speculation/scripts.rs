@@ -219,10 +219,10 @@ impl Speculation {
                     Resume::With(Err(Stop(text)))
                 }
                 Some(Need::Turn) => Resume::With(Ok(Reply::Done)),
-                Some(Need::Reply(commands, claim)) => {
+                Some(Need::Reply(commands, auth)) => {
                     check_commands(core, commands, running.place).map_err(refuse)?;
                     check_sizes(core, commands).map_err(&mut refuse_at_limit)?;
-                    match run_and_count(core, speculative, now.time, commands, claim) {
+                    match run_and_count(core, speculative, now.time, commands, auth) {
                         Ok(reply) => {
                             check_changes(core, speculative).map_err(&mut refuse_at_limit)?;
                             Resume::With(Ok(reply))
@@ -269,13 +269,13 @@ fn run_and_count(
     speculative: &mut SpeculativeState,
     now: Time,
     commands: &Batch,
-    claim: &AuthContext,
+    auth: &AuthContext,
 ) -> Result<Reply, Delay> {
     let changed_bytes_before = speculative.changes.bytes;
     speculative.lookups().begin();
     let result = speculative.run(&core.fsm, commands, core.config.applied_bytes_per_turn);
     let lookups = speculative.lookups().end();
-    core.count_lookups(now, &lookups, commands, claim);
+    core.count_lookups(now, &lookups, commands, auth);
 
     // A write with an effect counts as a use when the script's entry is applied.
     if result.is_ok() && speculative.changes.bytes == changed_bytes_before {
@@ -298,7 +298,7 @@ fn write_id_of(core: &Core, request: &Request) -> StageResult<Option<SessionStam
 fn check_batch(pending: &PendingRequest, batch: &Batch) -> StageResult {
     let invalid = |reason| Err(NotTaken::error(ErrorKind::Invalid, reason));
     // The speculative state doesn't have the versions that the other commands would test and return.
-    if batch.commands.len() > 1 && pending.claim.calls == Calls::Implied {
+    if batch.commands.len() > 1 && pending.auth.calls == Calls::Implied {
         return invalid("a script has to be alone in its batch");
     }
     if batch.work() > MAX_PARTS {
@@ -322,7 +322,7 @@ pub(super) fn setting_of(
     Setting {
         users: core.users().clone(),
         disabled_commands: core.config.disabled_commands.clone(),
-        claim: pending.claim.clone(),
+        auth: pending.auth.clone(),
         unix_ms: to_wall_ms(stamp_ms, core.fsm.wall_offset_ms()),
         clock: Rc::clone(clock),
         run: (core.raft.id().0, core.config.run.0),

@@ -192,7 +192,7 @@ fn propose_ticks(core: &mut Core, now: Now, count: usize) -> Option<Index> {
 }
 
 fn can_tick(core: &Core) -> bool {
-    core.leads && !core.proposals.is_log_held() && !core.raft.awaits_grant()
+    core.leads && !core.proposals.is_write_locked() && !core.raft.awaits_grant()
 }
 
 /// The shortest time between the last tick and the next round.

@@ -97,7 +97,7 @@ impl Lifecycle {
         if holdings != Holdings::UnusedCluster {
             return Err(IN_USE);
         }
-        let was_started_to_join = !self.beginning.course.is_alone();
+        let was_started_to_join = !self.beginning.discovery.is_alone();
         if was_started_to_join {
             return Err(HAS_FLAGS);
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{LeftOut, Lifecycle, Phase};
 use crate::raft::{ClusterId, Membership, NodeId, Time};
-use crate::replica::lifecycle::calls::{CallKind, Contact};
+use crate::replica::lifecycle::calls::{CallKind, PeerCall};
 use crate::replica::lifecycle::decision::{
     Answer, Decision, Holdings, agrees, decide, first_present,
 };
@@ -60,7 +60,7 @@ impl Lifecycle {
     }
 
     /// Notes a connection from a node that names a cluster.
-    pub fn on_call(&mut self, facts: LifecycleFacts, call: Contact) {
+    pub fn on_call(&mut self, facts: LifecycleFacts, call: PeerCall) {
         self.calls.note(self.origin, facts.now, call);
     }
 

@@ -5,7 +5,7 @@ mod interleavings;
 use std::time::Duration;
 
 use crate::raft::{ClusterId, Member, Membership, NodeId, Time};
-use crate::replica::lifecycle::calls::{CallKind, Contact, LISTEN_FOR};
+use crate::replica::lifecycle::calls::{CallKind, LISTEN_FOR, PeerCall};
 use crate::replica::lifecycle::decision::*;
 use crate::replica::lifecycle::facts::LifecycleFacts;
 use crate::replica::lifecycle::join_list::JoinList;
@@ -259,10 +259,10 @@ fn a_list_that_can_bootstrap_has_to_name_most_voters() {
 fn after_survey(node: u128, facts: LifecycleFacts) -> (Lifecycle, LifecycleAction) {
     let flags =
         StartFlags { join: vec![address(0), address(1)], bootstrap: true, ..Default::default() };
-    let Plan { way, course, .. } = plan_start(&flags, &Directory::default());
+    let Plan { way, discovery, .. } = plan_start(&flags, &Directory::default());
     let beginning = Beginning {
         flags,
-        course,
+        discovery,
         way: way.unwrap(),
         node: NodeId(node),
         cluster: None,
@@ -275,8 +275,8 @@ fn after_survey(node: u128, facts: LifecycleFacts) -> (Lifecycle, LifecycleActio
     (machine, action)
 }
 
-fn foreign_call() -> Contact {
-    Contact {
+fn foreign_call() -> PeerCall {
+    PeerCall {
         kind: CallKind::Expecting,
         cluster: ClusterId(7),
         name: "c".into(),

@@ -109,7 +109,7 @@ impl WaiterOrder {
         pending: &PendingRequest,
         node: impl FnOnce() -> Option<u128>,
     ) -> bool {
-        let Some((call, timeout)) = pending.claim.blocking_call(&pending.request) else {
+        let Some((call, timeout)) = pending.auth.blocking_call(&pending.request) else {
             return false;
         };
         if !call.is_write() {

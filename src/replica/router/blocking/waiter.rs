@@ -50,7 +50,7 @@ pub struct Waiter {
     pub place: QueuePosition,
     pub call: Call,
     pub consistency: Consistency,
-    pub claim: AuthContext,
+    pub auth: AuthContext,
     pub phase: Phase,
     /// The end of its timeout. Unblocking moves it to the beginning of time.
     pub deadline: Time,

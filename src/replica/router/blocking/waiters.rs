@@ -149,10 +149,10 @@ impl Waiters {
         &mut self,
         ticket: Ticket,
         request: &Request,
-        claim: &AuthContext,
+        auth: &AuthContext,
         is_behind: impl FnOnce() -> bool,
     ) -> Option<Request> {
-        let (call, timeout) = claim.blocking_call(request)?;
+        let (call, timeout) = auth.blocking_call(request)?;
         let &Request::Run { consistency, .. } = request else { return None };
         let is_delayed = call.is_write() && (self.queues.has_any_of(call) || is_behind());
 
@@ -162,7 +162,7 @@ impl Waiters {
             place: QueuePosition { arrival: self.arrivals, connection: ticket.connection },
             call: call.clone(),
             consistency,
-            claim: claim.clone(),
+            auth: auth.clone(),
             phase: if is_delayed { Phase::BeforeFirstRead } else { Phase::BeforeFirstAttempt },
             deadline: self.now + timeout,
             timer: None,
@@ -185,7 +185,7 @@ impl Waiters {
     pub fn requests(&self) -> impl Iterator<Item = PendingRequest> {
         self.by_connection.values().map(|waiter| {
             let request = Request::run(Command::Call(waiter.call.clone()));
-            PendingRequest::new(waiter.ticket, request, waiter.claim.clone(), waiter.deadline)
+            PendingRequest::new(waiter.ticket, request, waiter.auth.clone(), waiter.deadline)
         })
     }
 
@@ -339,7 +339,7 @@ impl Waiters {
                 }
 
                 let batch = Batch::of(Command::Call(waiter.call.clone()));
-                if let Some(reply @ Reply::Answers(_)) = state.read(&batch, &waiter.claim)
+                if let Some(reply @ Reply::Answers(_)) = state.read(&batch, &waiter.auth)
                     && !is_nil(&reply)
                 {
                     replies.push((waiter.ticket, reply));
@@ -422,7 +422,7 @@ impl Waiters {
                 self.remove(connection, EntryId::ZERO);
             } else {
                 waiter.set_timer(&mut self.timers, None);
-                attempts.push((waiter.ticket, waiter.attempt(), waiter.claim.clone()));
+                attempts.push((waiter.ticket, waiter.attempt(), waiter.auth.clone()));
             }
         }
         attempts
@@ -494,9 +494,9 @@ mod tests {
     fn wait(waiters: &mut Waiters, connection: u64, group: u64) {
         let line = format!("XREADGROUP GROUP {group} me BLOCK 0 STREAMS events >");
         let call = Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap();
-        let claim = AuthContext { calls: Calls::One(call.declaration()), ..AuthContext::default() };
+        let auth = AuthContext { calls: Calls::One(call.declaration()), ..AuthContext::default() };
         let ticket = Ticket { connection, number: 1 };
-        waiters.add(ticket, &Request::run(Command::Call(call)), &claim, || false).unwrap();
+        waiters.add(ticket, &Request::run(Command::Call(call)), &auth, || false).unwrap();
 
         // The entries differ, so that no two checks are merged.
         assert!(waiters.on_nil(connection, EntryId::new(1, connection)).is_none());

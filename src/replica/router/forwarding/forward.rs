@@ -48,9 +48,9 @@ use crate::replica::group::{
 };
 use crate::replica::router::requests::connection::Forwarded;
 use crate::replica::router::requests::connections::Connections;
+use crate::replica::router::requests::indeterminate::Whereabouts;
 use crate::replica::router::requests::replies::Clients;
 use crate::replica::router::requests::timeouts::TimeoutStart;
-use crate::replica::router::requests::unsettled::Whereabouts;
 use crate::replica::router::tracking::delayed_replies::DelayedReplies;
 use crate::request::bytes::LIST_LIMIT;
 use crate::request::released::Reason;
@@ -111,17 +111,16 @@ impl Forwarding {
         pending: PendingRequest,
     ) {
         let request = pending.request.clone();
-        let connection = clients.unsettled.connection_for(pending.ticket);
+        let connection = clients.indeterminate.connection_for(pending.ticket);
         let timeout = pending.deadline.since(now);
         let bytes = request.size_bytes();
         let id = self.sent.next_id();
 
         let first_waiting = self.sent.iter().next().map_or(id, |sent| sent.id);
         let has_author = group.fsm().format().has(Feature::ForwardedLogins);
-        let no_touch =
-            pending.claim.no_touch && group.fsm().format().has(Feature::ForwardedNoTouch);
+        let no_touch = pending.auth.no_touch && group.fsm().format().has(Feature::ForwardedNoTouch);
         let author = has_author.then(|| Author {
-            claim: AuthContext { no_touch, ..pending.claim.clone() },
+            auth: AuthContext { no_touch, ..pending.auth.clone() },
             run: group.config().run,
             // The leader may drop its records up to this id, and must execute none of those
             // requests.
@@ -244,7 +243,7 @@ impl Forwarding {
         if matches!(reply, Reply::Error(ErrorKind::Unknown, _)) {
             note_unknown(clients, &sent);
         } else if applied > group.applied() && is_logged_write(&sent.pending.request) {
-            clients.unsettled.note_answered(id, applied);
+            clients.indeterminate.note_answered(id, applied);
         }
 
         let Some(forwarded) = note_ended(&mut clients.connections, &sent) else { return };
@@ -423,7 +422,7 @@ fn note_unknown(clients: &mut Clients, sent: &SentForward) {
         && !batch.only_reads()
     {
         let whereabouts = Whereabouts::Forwarded { id: sent.id, term: sent.path.term };
-        clients.unsettled.note_unknown(sent.pending.ticket, batch, whereabouts);
+        clients.indeterminate.note_unknown(sent.pending.ticket, batch, whereabouts);
     }
 }
 

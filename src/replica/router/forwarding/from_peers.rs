@@ -167,7 +167,7 @@ impl Router {
         }
 
         let Forward { id, timeout, connection, request, author, .. } = forward;
-        let (claim, run) = author.map(|author| (author.claim, author.run)).unzip();
+        let (auth, run) = author.map(|author| (author.auth, author.run)).unzip();
         let ticket = remote.received.insert(Sender { node: from, run, id, relay }, connection);
         if !leads {
             return self.clients.reply(&self.group, ticket, no_leader());
@@ -180,8 +180,8 @@ impl Router {
 
         // The sender says how long it still waits.
         let timeout = timeout.min(self.group.config().request_timeout);
-        let claim = claim.unwrap_or_default();
-        let pending = PendingRequest::arriving(ticket, request, claim, now.time, timeout);
+        let auth = auth.unwrap_or_default();
+        let pending = PendingRequest::arriving(ticket, request, auth, now.time, timeout);
         self.accept(now, pending);
     }
 }

@@ -193,7 +193,7 @@ mod tests {
     const NODE: NodeId = NodeId(1);
 
     fn admit(stored_replies: &mut StoredReplies, run: u64, id: u64, ended_id: u64) -> bool {
-        let author = Some(Author { claim: Default::default(), run: Run(run), ended_id });
+        let author = Some(Author { auth: Default::default(), run: Run(run), ended_id });
         let forward = Forward {
             id,
             term: Term(1),

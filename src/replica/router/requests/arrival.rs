@@ -22,16 +22,16 @@ impl Router {
         now: Now,
         ticket: Ticket,
         request: Request,
-        claim: AuthContext,
+        auth: AuthContext,
     ) {
         let Clients { waiters, connections, .. } = &mut self.clients;
         // A blocking command becomes a waiter, and only its attempts proceed as requests.
         let is_behind = || connections.is_busy(ticket.connection);
-        let attempt = waiters.add(ticket, &request, &claim, is_behind);
+        let attempt = waiters.add(ticket, &request, &auth, is_behind);
         let request = attempt.unwrap_or(request);
 
         let timeout = self.group.config().request_timeout;
-        let mut pending = PendingRequest::arriving(ticket, request, claim, now.time, timeout);
+        let mut pending = PendingRequest::arriving(ticket, request, auth, now.time, timeout);
         if connections.admit(&mut self.group, &mut pending) {
             self.begin(now, pending);
         } else {
@@ -111,7 +111,7 @@ impl Router {
     /// Handles a request that has room in its window.
     #[inline]
     fn begin(&mut self, now: Now, pending: PendingRequest) {
-        let PendingRequest { ticket, ref request, ref claim, .. } = pending;
+        let PendingRequest { ticket, ref request, ref auth, .. } = pending;
         // An element that is popped for a client that has hung up would be lost.
         if self.clients.waiters.is_abandoned(ticket) {
             return self.clients.reply(&self.group, ticket, no_leader());
@@ -131,7 +131,7 @@ impl Router {
 
         // This records the keys of a WATCH. It fails an EXEC unless each watched key that was absent
         // is known to have stayed absent, which the versions in its guards can't show.
-        if !self.clients.watches.admit(ticket, request, claim) {
+        if !self.clients.watches.admit(ticket, request, auth) {
             return self.clients.reply(&self.group, ticket, Reply::GuardFailed);
         }
 

@@ -121,11 +121,11 @@ fn share_of_requests(group: &Group) -> usize {
 #[inline]
 fn count_requests(group: &Group, pending: &PendingRequest) -> usize {
     // Thousands of idle workers must not narrow the other windows.
-    if pending.claim.blocking_call(&pending.request).is_some() {
+    if pending.auth.blocking_call(&pending.request).is_some() {
         return 0;
     }
     // Such a bundle is likely to be split, and its writes must not exceed the leader's limit then.
-    if pending.claim.calls.is_bundle() && !group.may_forward_bundle(pending.ticket) {
+    if pending.auth.calls.is_bundle() && !group.may_forward_bundle(pending.ticket) {
         return batch_of(&pending.request).map_or(1, |batch| batch.commands.len());
     }
     1
@@ -340,7 +340,7 @@ impl Window {
         &mut self,
         totals: &mut Totals,
         group: &mut Group,
-        PendingRequest { ticket, request, claim, .. }: &PendingRequest,
+        PendingRequest { ticket, request, auth, .. }: &PendingRequest,
         spare_bytes: usize,
     ) -> usize {
         let is_first = self.charges.is_empty();
@@ -359,7 +359,7 @@ impl Window {
         let mut rows_left = granted_rows;
         let context = ForecastContext {
             own_writes: &mut self.own_writes,
-            is_bundle: claim.calls.is_bundle(),
+            is_bundle: auth.calls.is_bundle(),
             rows: tries_reads.then_some(&mut rows_left),
             spare_bytes,
         };
@@ -367,7 +367,7 @@ impl Window {
         totals.tried_rows += granted_rows - rows_left;
 
         // Nothing follows a blocking command, and it would narrow the other windows while it waits.
-        if bytes > 0 && claim.blocking_call(request).is_some() {
+        if bytes > 0 && auth.blocking_call(request).is_some() {
             return 0;
         }
         bytes.min(MAX_ESTIMATE_BYTES)

@@ -68,7 +68,7 @@ impl Bundles {
         rest: &mut Drain<Input>,
     ) {
         let count = count_sharing(group, clients, first, rest.as_slice());
-        let Input::Request { ticket, request: Request::Run { batch, .. }, claim } = first else {
+        let Input::Request { ticket, request: Request::Run { batch, .. }, auth } = first else {
             return;
         };
         if count < 2 {
@@ -76,18 +76,18 @@ impl Bundles {
         }
 
         let mut called = Vec::new();
-        note_call(&mut called, claim);
+        note_call(&mut called, auth);
         batch.commands.reserve_exact(count - 1);
         for input in rest.take(count - 1) {
-            if let Input::Request { request: Request::Run { batch: mut next, .. }, claim, .. } =
+            if let Input::Request { request: Request::Run { batch: mut next, .. }, auth, .. } =
                 input
             {
                 batch.commands.append(&mut next.commands);
-                note_call(&mut called, &claim);
+                note_call(&mut called, &auth);
             }
         }
         // By this list, the leader tells two DELs from one DEL of two keys.
-        claim.calls = Calls::Many(called.into());
+        auth.calls = Calls::Many(called.into());
 
         let mut slots = Vec::new();
         if clients.cluster_clients.has(ticket.connection) {
@@ -99,7 +99,7 @@ impl Bundles {
     /// Whether a request is one of these bundles.
     #[inline]
     pub fn has(&self, pending: &PendingRequest) -> bool {
-        matches!(pending.claim.calls, Calls::Many(_)) && self.0.contains_key(&pending.ticket)
+        matches!(pending.auth.calls, Calls::Many(_)) && self.0.contains_key(&pending.ticket)
     }
 
     /// Turns a bundle that has had no effect into the writes of which it was made.
@@ -111,16 +111,15 @@ impl Bundles {
 
         let mut writes = Vec::with_capacity(batch.commands.len());
         let mut ticket = bundle.ticket;
-        for (command, called) in
-            batch.commands.into_iter().zip(bundle.claim.calls.of_each_command())
+        for (command, called) in batch.commands.into_iter().zip(bundle.auth.calls.of_each_command())
         {
             let calls = Calls::One(called.expect("a bundle lists all its commands"));
             writes.push(PendingRequest {
                 ticket,
                 request: Request::Run { batch: Batch::of(command), consistency, session: None },
-                claim: AuthContext { calls, ..bundle.claim },
+                auth: AuthContext { calls, ..bundle.auth },
                 cost: None,
-                shortcut: None,
+                fast_path: None,
                 ..bundle
             });
             ticket.number += 1;
@@ -172,8 +171,8 @@ fn slot_of_write(command: &Command) -> usize {
 }
 
 /// Adds a command of Redis to those of a bundle, each of which has its number of repetitions.
-fn note_call(called: &mut Vec<(&'static Declaration, u32)>, claim: &AuthContext) {
-    let Calls::One(command) = claim.calls else { unreachable!("a bundle has only such commands") };
+fn note_call(called: &mut Vec<(&'static Declaration, u32)>, auth: &AuthContext) {
+    let Calls::One(command) = auth.calls else { unreachable!("a bundle has only such commands") };
     match called.last_mut() {
         Some((last, count)) if *last == command => *count += 1,
         _ => called.push((command, 1)),
@@ -182,7 +181,7 @@ fn note_call(called: &mut Vec<(&'static Declaration, u32)>, claim: &AuthContext)
 
 /// The number of inputs that can share an entry, from `first` on.
 fn count_sharing(group: &Group, clients: &Clients, first: &Input, rest: &[Input]) -> usize {
-    let Input::Request { ticket: first_ticket, request, claim: first_claim } = first else {
+    let Input::Request { ticket: first_ticket, request, auth: first_auth } = first else {
         return 0;
     };
     // Among reads, this saves the look at the limits.
@@ -197,13 +196,13 @@ fn count_sharing(group: &Group, clients: &Clients, first: &Input, rest: &[Input]
     let mut count = 0;
     let mut bytes = 0;
     for input in std::iter::once(first).chain(rest).take(limit) {
-        let Input::Request { ticket, request, claim } = input else { break };
+        let Input::Request { ticket, request, auth } = input else { break };
         let next_ticket = Ticket { number: first_ticket.number + count as u64, ..*first_ticket };
-        if *ticket != next_ticket || claim.login != first_claim.login {
+        if *ticket != next_ticket || auth.login != first_auth.login {
             break;
         }
 
-        let Some(command) = small_write_in(group, request, claim) else { break };
+        let Some(command) = small_write_in(group, request, auth) else { break };
         bytes += command.size_bytes();
         if bytes > MAX_BUNDLE_BYTES || !streams.admit(command) {
             break;
@@ -236,10 +235,10 @@ fn max_commands(group: &Group, clients: &Clients, first: Ticket) -> usize {
 fn small_write_in<'a>(
     group: &Group,
     request: &'a Request,
-    claim: &AuthContext,
+    auth: &AuthContext,
 ) -> Option<&'a Command> {
     let Request::Run { batch, session: None, .. } = request else { return None };
-    let ([command], Calls::One(_)) = (&batch.commands[..], &claim.calls) else { return None };
+    let ([command], Calls::One(_)) = (&batch.commands[..], &auth.calls) else { return None };
 
     let is_small = batch.guards.is_empty()
         && is_quick_write(command)
@@ -248,12 +247,12 @@ fn small_write_in<'a>(
     let is_valid = is_small
         && command.format() <= group.fsm().format()
         && group.fsm().check(batch).is_ok()
-        && is_allowed(group, claim, batch);
+        && is_allowed(group, auth, batch);
     is_valid.then_some(command)
 }
 
-fn is_allowed(group: &Group, claim: &AuthContext, batch: &Batch) -> bool {
-    claim.check_batch(group.users(), batch).is_ok()
+fn is_allowed(group: &Group, auth: &AuthContext, batch: &Batch) -> bool {
+    auth.check_batch(group.users(), batch).is_ok()
 }
 
 /// Whether the work and the reply of a write are small, whatever its keys hold. The commands of an

@@ -88,7 +88,7 @@ pub fn address_of(group: &Group, node: NodeId) -> Option<String> {
 
 /// The slot that a MOVED names for a request; `None` if any node serves the request.
 pub fn slot_to_redirect(pending: &PendingRequest) -> Option<usize> {
-    let PendingRequest { request, claim, .. } = pending;
+    let PendingRequest { request, auth, .. } = pending;
     let Request::Run { batch, .. } = request else { return None };
 
     // This node has served the WATCH. A client that repeated only the transaction at another node
@@ -99,9 +99,9 @@ pub fn slot_to_redirect(pending: &PendingRequest) -> Option<usize> {
 
     // rueidis fills its cache with transactions that only read, and doesn't follow a MOVED in reply
     // to EXEC.
-    let serves_reads = claim.follows_readonly || matches!(claim.calls, Calls::Many(_));
+    let serves_reads = auth.follows_readonly || matches!(auth.calls, Calls::Many(_));
     // A read of very many keys counts as a write, because it goes through the log.
-    if serves_reads && (is_declared_read(&claim.calls) || batch.only_reads()) {
+    if serves_reads && (is_declared_read(&auth.calls) || batch.only_reads()) {
         return None;
     }
     first_slot(batch)

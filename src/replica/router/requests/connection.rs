@@ -176,9 +176,9 @@ impl RouterConnection {
         self.queue.get(self.mark.checked_sub(1)?).map(|queued| &queued.pending)
     }
 
-    /// The older writes of the keys of the first request, if that has a shortcut.
+    /// The older writes of the keys of the first request, if that has a fast path.
     pub fn older_than_first(&self, loads: &Loads) -> Older {
-        let first = self.queue.front().filter(|queued| queued.pending.shortcut.is_some());
+        let first = self.queue.front().filter(|queued| queued.pending.fast_path.is_some());
         first.map_or(Older::None, |queued| loads.writes.before(&queued.record))
     }
 

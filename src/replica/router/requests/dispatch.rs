@@ -30,10 +30,10 @@ impl Router {
         now: Now,
         ticket: Ticket,
         request: Request,
-        claim: AuthContext,
+        auth: AuthContext,
     ) {
         let timeout = self.group.config().request_timeout;
-        self.accept(now, PendingRequest::arriving(ticket, request, claim, now.time, timeout));
+        self.accept(now, PendingRequest::arriving(ticket, request, auth, now.time, timeout));
     }
 
     /// Checks a request. Then dispatches it, or queues it behind earlier ones of its connection.
@@ -60,7 +60,7 @@ impl Router {
         }
 
         let count = waiting.count + forwarding.sent.len();
-        let bytes = waiting.small_bytes() + forwarding.sent.bytes() + clients.unsettled.bytes();
+        let bytes = waiting.small_bytes() + forwarding.sent.bytes() + clients.indeterminate.bytes();
         // An empty write frees memory, so the limits don't hold it up.
         let load = if ticket.source() == RequestSource::Settling { (0, 0) } else { (count, bytes) };
         if let Err((kind, reason)) = group.admit(&pending.request, load) {
@@ -72,13 +72,13 @@ impl Router {
             pending.reservation = Reservation::NotNeeded;
         }
 
-        // The shortcut notes which writes were ahead of the request, so it is made on arrival.
+        // The fast path notes which writes were ahead of the request, so it is made on arrival.
         if ticket.source() != RequestSource::Peer && !clients.waiters.has(ticket) {
-            pending.shortcut = group.shortcut_for(now.time, &pending, forwarding.sent.last_id());
+            pending.fast_path = group.fast_path_for(now.time, &pending, forwarding.sent.last_id());
         }
 
         if clients.connections.has_waiting(ticket.connection) {
-            self.give_up_useless_shortcut(&pending);
+            self.give_up_useless_fast_path(&pending);
             return self.clients.connections.queue(pending, None);
         }
         self.dispatch_new(now, pending);
@@ -87,12 +87,13 @@ impl Router {
     /// Lets the first waiting write of a connection take an entry, if the request that joins its
     /// queue needs one. They then share a commit. Otherwise that commit would begin only when the
     /// first write has its read index.
-    fn give_up_useless_shortcut(&mut self, next: &PendingRequest) {
+    fn give_up_useless_fast_path(&mut self, next: &PendingRequest) {
         let Some(connection) = self.clients.connections.get_mut(next.ticket.connection) else {
             return;
         };
-        let has_shortcut = connection.first().is_some_and(|first| first.shortcut.is_some());
-        if !has_shortcut || !matches!(connection.waits_for, Wait::ReadIndex | Wait::EarlierWrites) {
+        let has_fast_path = connection.first().is_some_and(|first| first.fast_path.is_some());
+        if !has_fast_path || !matches!(connection.waits_for, Wait::ReadIndex | Wait::EarlierWrites)
+        {
             return;
         }
 
@@ -101,7 +102,7 @@ impl Router {
         if self.group.will_need_entry(next, follows_read)
             && let Some(first) = connection.waiting_mut().next()
         {
-            first.shortcut = None;
+            first.fast_path = None;
         }
     }
 
@@ -120,7 +121,7 @@ impl Router {
 
         let deadline = pending.deadline;
         let (group, connections, view) = self.split_for(pending.ticket.connection, path);
-        let older = match pending.shortcut {
+        let older = match pending.fast_path {
             Some(_) => connections.loads.writes.before_new(&pending.request),
             None => Older::None,
         };
@@ -326,7 +327,7 @@ impl Router {
         let Some(connection) = connections.get_mut(id) else { return };
         let mut has_write = false;
         for pending in connection.waiting_mut() {
-            pending.shortcut = None;
+            pending.fast_path = None;
             // The attempt of a waiter could pop an element for a client that has hung up.
             has_write |= is_logged_write(&pending.request) && !waiters.has(pending.ticket);
         }
@@ -343,7 +344,7 @@ impl Router {
     pub(in crate::replica::router) fn send_empty_writes(&mut self, now: Now) -> bool {
         let Some(Path { term, .. }) = self.path() else { return false };
         let writes =
-            self.clients.unsettled.take_empty_writes(now.time, term, self.group.fsm().format());
+            self.clients.indeterminate.take_empty_writes(now.time, term, self.group.fsm().format());
         let has_writes = !writes.is_empty();
         for (ticket, request) in writes {
             self.accept_new(now, ticket, request, AuthContext::OF_NODE);

@@ -13,7 +13,7 @@
 //! | `backpressure` | limits how much a connection has in flight |
 //! | `bursts` | lets the large requests of all connections wait for memory |
 //! | `timeouts` | ends the requests that have waited too long |
-//! | `unsettled` | the answered writes whose effect this node hasn't seen, such as those that ended UNKNOWN |
+//! | `indeterminate` | the answered writes whose effect this node hasn't seen, such as those that ended UNKNOWN |
 //! | `hold` | holds back all requests while the node may have lost its disk |
 //! | `replies` | turns outcomes into replies, for a client or for the node that has forwarded the request |
 
@@ -26,9 +26,9 @@ pub(super) mod connection;
 pub(super) mod connections;
 pub(super) mod dispatch;
 pub(super) mod hold;
+pub(super) mod indeterminate;
 pub(super) mod prefetch;
 mod queued_writes;
 pub(super) mod replies;
 mod stages;
 pub(super) mod timeouts;
-pub(super) mod unsettled;

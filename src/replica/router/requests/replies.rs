@@ -3,7 +3,7 @@
 
 use super::cluster_port::ClusterClients;
 use super::connections::Connections;
-use super::unsettled::{Unsettled, Whereabouts};
+use super::indeterminate::{Indeterminate, Whereabouts};
 use crate::raft::EntryId;
 use crate::replica::group::requests::cutoff::Cutoff;
 use crate::replica::group::requests::pending::{
@@ -31,7 +31,7 @@ pub struct Clients {
     pub waiter_order: WaiterOrder,
     pub trackers: Trackers,
     pub watches: Watches,
-    pub unsettled: Unsettled,
+    pub indeterminate: Indeterminate,
     pub remote: Remote,
     pub outbox: Outbox,
 }
@@ -67,7 +67,7 @@ impl Clients {
                 }
                 GroupOutput::Returned(pending) => self.requeue(group, *pending),
                 GroupOutput::Abandoned(ticket, batch, entry) => {
-                    self.unsettled.note_unknown(ticket, &batch, Whereabouts::Appended(entry));
+                    self.indeterminate.note_unknown(ticket, &batch, Whereabouts::Appended(entry));
                 }
                 GroupOutput::SteppedDown => {
                     self.remote.stored_replies = StoredReplies::default();
@@ -102,7 +102,7 @@ impl Clients {
 
         if is_logged_write(&pending.request) {
             pending.has_come_back = true;
-            self.unsettled.note_resend(self.connections.now);
+            self.indeterminate.note_resend(self.connections.now);
         }
         self.connections.queue(pending, Some(Wait::NoLeader));
     }
@@ -140,7 +140,7 @@ impl Clients {
         match ticket.source() {
             RequestSource::Peer => self.deliver_to_peer(ticket, reply, applied),
             RequestSource::Settling => {
-                self.unsettled.on_reply(self.connections.now, ticket.number, &reply, applied);
+                self.indeterminate.on_reply(self.connections.now, ticket.number, &reply, applied);
             }
             _ if self.waiters.has(ticket) => {
                 if let Some(reply) = self.waiters.on_reply(ticket.connection, reply, applied) {

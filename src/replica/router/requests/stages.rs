@@ -5,8 +5,8 @@ use super::bundles::Bundles;
 use super::cluster_port::{self, ClusterClients};
 use super::connection::Forwarded;
 use super::connections::Connections;
+use super::indeterminate::Indeterminate;
 use super::timeouts;
-use super::unsettled::Unsettled;
 use crate::raft::Time;
 use crate::replica::group::admission::offer::RouterQueries;
 use crate::replica::group::admission::route::{Older, Position};
@@ -48,7 +48,7 @@ pub fn try_request(
 
     // A client that reads a key after UNKNOWN has to learn whether its write has taken effect.
     let source = pending.ticket.source();
-    if source.is_own_client() && view.unsettled.holds_back(&pending.request) {
+    if source.is_own_client() && view.indeterminate.holds_back(&pending.request) {
         return Err(Wait::UnknownWrite.into());
     }
     // A forwarded read may go on waiting in the group. Its deadline is made earlier, so that a BUSY
@@ -114,7 +114,7 @@ fn redirect(
         return Err(Wait::OwnWrite.into());
     }
     // The leader doesn't know that a write of this key may still be on its way.
-    if view.unsettled.holds_back(&pending.request) {
+    if view.indeterminate.holds_back(&pending.request) {
         return Err(Wait::UnknownWrite.into());
     }
 
@@ -132,7 +132,7 @@ fn fall_back_to_stale(group: &Group, now: Time, pending: &mut PendingRequest, vi
     }
 
     // A read replica is often cut off while the cluster continues. Errors make its clients move.
-    let accepts_stale = pending.claim.follows_readonly
+    let accepts_stale = pending.auth.follows_readonly
         && view.path.is_none()
         && view.monitor.has_given_up(now)
         && !group.raft().membership().is_read_replica(group.raft().id());
@@ -150,7 +150,7 @@ pub struct RouterView<'a> {
     forwarding: &'a Forwarding,
     received: &'a ReceivedForwards,
     waiter_order: &'a mut WaiterOrder,
-    unsettled: &'a mut Unsettled,
+    indeterminate: &'a mut Indeterminate,
     cluster_clients: &'a mut ClusterClients,
     waiters: &'a Waiters,
     monitor: &'a Monitor,
@@ -181,7 +181,7 @@ impl RouterQueries for RouterView<'_> {
     }
 
     fn awaits_forward(&mut self, now: Now, id: u64) -> bool {
-        self.unsettled.has_forward_through(now.time, id)
+        self.indeterminate.has_forward_through(now.time, id)
             || self.forwarding.sent.has_write_through(id)
     }
 
@@ -207,7 +207,7 @@ impl Router {
             forwarding: &self.forwarding,
             received: &clients.remote.received,
             waiter_order: &mut clients.waiter_order,
-            unsettled: &mut clients.unsettled,
+            indeterminate: &mut clients.indeterminate,
             cluster_clients: &mut clients.cluster_clients,
             waiters: &clients.waiters,
             monitor: &self.monitor,

@@ -57,7 +57,7 @@ impl TimeoutStart {
 
         // The requests that a node makes itself share a connection, but not a purpose. And a follower
         // of an older version wouldn't wait as long as its leader.
-        let has_fixed_deadline = pending.claim.calls == Calls::Exempt
+        let has_fixed_deadline = pending.auth.calls == Calls::Exempt
             || (is_of_peer && !group.fsm().format().has(Feature::PipelineTimeouts));
         if has_fixed_deadline {
             return Self::Fixed;
@@ -132,8 +132,8 @@ impl Timeouts {
         let serves_since = self.serves_since(group, now);
         let waiting = connections.waiting().iter().filter_map(|&id| connections.get(id));
         let times = waiting.flat_map(|connection| {
-            let retry_at = connection.first().map(|first| match &first.shortcut {
-                Some(shortcut) => shortcut.until.max(first.not_before),
+            let retry_at = connection.first().map(|first| match &first.fast_path {
+                Some(fast_path) => fast_path.until.max(first.not_before),
                 None => first.not_before,
             });
             [end_of_first(group, connection, serves_since), retry_at.filter(|&at| at > now)]
@@ -183,6 +183,6 @@ fn outcome_of_late(group: &Group, now: Time, reason: Wait) -> RequestOutcome {
 fn is_repeated_by_sender(group: &Group, pending: &PendingRequest) -> bool {
     pending.ticket.source() == RequestSource::Peer
         && group.fsm().format().has(Feature::BlockedCallsRepeated)
-        && pending.claim.blocking_call(&pending.request).is_some()
+        && pending.auth.blocking_call(&pending.request).is_some()
         && !group.is_running(pending.ticket)
 }

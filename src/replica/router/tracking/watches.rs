@@ -68,18 +68,18 @@ impl Watches {
 
     /// Whether a request has to pass [`Self::admit`], even if it could be served at once.
     #[inline]
-    pub fn concern(claim: &AuthContext, batch: &Batch) -> bool {
-        claim.calls.is_watch() || is_watched_exec(claim, batch)
+    pub fn concern(auth: &AuthContext, batch: &Batch) -> bool {
+        auth.calls.is_watch() || is_watched_exec(auth, batch)
     }
 
     /// Takes a request of a client before it begins. Returns false for an EXEC that has to fail.
     #[inline]
-    pub fn admit(&mut self, ticket: Ticket, request: &Request, claim: &AuthContext) -> bool {
+    pub fn admit(&mut self, ticket: Ticket, request: &Request, auth: &AuthContext) -> bool {
         let Request::Run { batch, .. } = request else { return true };
-        if is_watched_exec(claim, batch) {
+        if is_watched_exec(auth, batch) {
             return self.end(ticket.connection, batch);
         }
-        if claim.calls.is_watch() {
+        if auth.calls.is_watch() {
             self.begin(ticket, batch);
         }
         true
@@ -186,8 +186,8 @@ impl Watches {
 
 /// Whether a batch is an EXEC after WATCH. The guards of other protocols only compare versions.
 #[inline]
-fn is_watched_exec(claim: &AuthContext, batch: &Batch) -> bool {
-    !batch.guards.is_empty() && matches!(claim.calls, Calls::Many(_))
+fn is_watched_exec(auth: &AuthContext, batch: &Batch) -> bool {
+    !batch.guards.is_empty() && matches!(auth.calls, Calls::Many(_))
 }
 
 /// Whether an answer to WATCH says that the key doesn't exist. From format 4 on, it is nested.

@@ -21,7 +21,7 @@ impl Block {
     /// Returns the command with the rest of its timeout, if some of that has passed here. Only its
     /// shard can end it, because nil is true only after an attempt that has found nothing.
     pub fn with_time_left(&self, pending: &PendingRequest, now: Time) -> Option<Request> {
-        let (call, timeout) = pending.claim.blocking_call(&pending.request)?;
+        let (call, timeout) = pending.auth.blocking_call(&pending.request)?;
         if now + timeout <= self.ends_at {
             return None;
         }

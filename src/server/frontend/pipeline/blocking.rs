@@ -25,10 +25,10 @@ impl Pipeline {
         &mut self,
         ticket: Ticket,
         request: Request,
-        claim: AuthContext,
+        auth: AuthContext,
         cx: &mut ConnectionContext,
     ) {
-        if claim.blocking_call(&request).is_some() {
+        if auth.blocking_call(&request).is_some() {
             self.blocking = Some(ticket.number);
             cx.shared.note_need_for_order();
             cx.client().blocked_at = cx.now;
@@ -44,7 +44,7 @@ impl Pipeline {
         if let Some(held) = self.failure.input_before(ticket) {
             cx.common.inputs.push(held);
         }
-        cx.common.inputs.push(Input::Request { ticket, request, claim });
+        cx.common.inputs.push(Input::Request { ticket, request, auth });
     }
 
     /// Ends the wait of a client that may be gone, or whose connection has to end.

@@ -39,11 +39,11 @@ impl Pipeline {
         let ticket = Ticket { connection: cx.id, number: self.replies.last_number() };
         match self.delayed.take()? {
             Delayed::Verdict => {}
-            Delayed::Request(request, claim) => {
+            Delayed::Request(request, auth) => {
                 if !matches!(request, Request::AwaitDurable { .. }) {
                     cx.common.blocked.remove(&cx.id);
                 }
-                self.pass_on(ticket, request, claim, cx);
+                self.pass_on(ticket, request, auth, cx);
                 self.failure.end_request();
             }
             Delayed::Reply(bytes, _) => {

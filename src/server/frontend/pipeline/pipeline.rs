@@ -289,19 +289,19 @@ impl Pipeline {
         }
 
         let client = cx.client();
-        let claim = match &self.codec {
-            Some((_, codec)) => codec.claim(client.gate.login),
+        let auth = match &self.codec {
+            Some((_, codec)) => codec.auth_context(client.gate.login),
             None => AuthContext::new(client.gate.login, Calls::Implied),
         };
-        if claim.calls.is_watch() {
+        if auth.calls.is_watch() {
             // EXEC has to catch up with the writes after this WATCH, even if they arrived together.
             client.gate.is_caught_up = None;
         }
         let last_active_at = client.last_active_at;
-        read_only_scripts::mark_as_reads(&mut request, &claim, cx);
+        read_only_scripts::mark_as_reads(&mut request, &auth, cx);
 
         let is_paused = cx.common.pause.holds_until(&request, cx.now).is_some();
-        let is_blocked = is_paused || is_long_wait(&request, &claim.calls);
+        let is_blocked = is_paused || is_long_wait(&request, &auth.calls);
         if is_blocked {
             cx.common.blocked.insert(cx.id);
         } else {
@@ -314,13 +314,13 @@ impl Pipeline {
         let unforeseen = Unforeseen::of(&request, || cx.host.has_shards());
         let number = self.replies.add_slot(unforeseen, label, requested_at);
         if is_paused {
-            self.delayed = Some(Delayed::Request(request, claim));
+            self.delayed = Some(Delayed::Request(request, auth));
             return;
         }
 
         // A read may skip the turn only if no earlier request of the connection is unanswered.
         let follows_read = matches!(permit, ReadPermit::Granted(_));
-        if may_skip_turn && let Some(reply) = cx.host.read(permit, cx.id, &request, &claim) {
+        if may_skip_turn && let Some(reply) = cx.host.read(permit, cx.id, &request, &auth) {
             self.was_passed_on = false;
             cx.common.count_reply(&reply);
             self.replies.set(number, SlotReply::Reply(reply));
@@ -342,7 +342,7 @@ impl Pipeline {
         self.passed_on_bytes += self.failure.taken_bytes();
 
         let ticket = Ticket { connection: cx.id, number };
-        self.pass_on(ticket, request, claim, cx);
+        self.pass_on(ticket, request, auth, cx);
     }
 
     /// Stores the reply to a request, without encoding it yet.

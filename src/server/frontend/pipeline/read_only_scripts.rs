@@ -17,21 +17,21 @@ use crate::util::format::{Feature, Format};
 /// Turns the scripts of a request into read-only ones, if they count as reads and nothing else in it
 /// writes.
 #[inline]
-pub(super) fn mark_as_reads(request: &mut Request, claim: &AuthContext, cx: &ConnectionContext) {
+pub(super) fn mark_as_reads(request: &mut Request, auth: &AuthContext, cx: &ConnectionContext) {
     let Request::Run { batch, consistency, session: None } = request else { return };
     if !batch.has_script() || batch.only_reads() {
         return;
     }
 
-    let is_wanted = claim.follows_readonly
+    let is_wanted = auth.follows_readonly
         || *consistency == Consistency::Stale
         || cx.common.pause.holds_only_writes(cx.now);
-    if is_wanted && let Some(reads) = as_reads(batch, claim, cx) {
+    if is_wanted && let Some(reads) = as_reads(batch, auth, cx) {
         *batch = reads;
     }
 }
 
-fn as_reads(batch: &Batch, claim: &AuthContext, cx: &ConnectionContext) -> Option<Batch> {
+fn as_reads(batch: &Batch, auth: &AuthContext, cx: &ConnectionContext) -> Option<Batch> {
     let sources = cx.host.script_sources();
     let mut reads = batch.clone();
     for command in &mut reads.commands {
@@ -45,15 +45,15 @@ fn as_reads(batch: &Batch, claim: &AuthContext, cx: &ConnectionContext) -> Optio
     // The client must neither gain a permission by the change, nor lose one.
     let users = cx.users();
     let is_read = reads.only_reads()
-        && claim.check_batch(&users, batch).is_ok()
-        && is_allowed_at_leader(&reads, claim, &users, cx.format());
+        && auth.check_batch(&users, batch).is_ok()
+        && is_allowed_at_leader(&reads, auth, &users, cx.format());
     is_read.then_some(reads)
 }
 
-fn is_allowed_at_leader(reads: &Batch, claim: &AuthContext, users: &Users, format: Format) -> bool {
+fn is_allowed_at_leader(reads: &Batch, auth: &AuthContext, users: &Users, format: Format) -> bool {
     if format.has(Feature::ScriptsAsReads) {
-        return claim.check_batch(users, reads).is_ok();
+        return auth.check_batch(users, reads).is_ok();
     }
     // A leader of version 0.5 asks for the permission to run the read-only commands themselves.
-    AuthContext::new(claim.login, Calls::Implied).check_batch(users, reads).is_ok()
+    AuthContext::new(auth.login, Calls::Implied).check_batch(users, reads).is_ok()
 }

@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Makes the calls for as long as the process runs. A silent address delays no other call, not even
 /// the next one to itself.
 pub(super) async fn run(lifecycle: Rc<Handle>, peers: Rc<Peers>) {
-    let caller = Rc::new(Prober { peers, in_handshake: RefCell::default() });
+    let caller = Rc::new(CallMaker { peers, in_handshake: RefCell::default() });
     loop {
         lifecycle.machine().set_connected(caller.peers.connected());
         let due = lifecycle.machine().due_calls(lifecycle.facts());
@@ -44,14 +44,14 @@ pub(super) async fn run(lifecycle: Rc<Handle>, peers: Rc<Peers>) {
     }
 }
 
-struct Prober {
+struct CallMaker {
     peers: Rc<Peers>,
     /// The nodes with which a handshake is in flight. Further ones would pile up on a busy machine,
     /// and delay those of the links.
     in_handshake: RefCell<BTreeSet<SocketAddr>>,
 }
 
-impl Prober {
+impl CallMaker {
     async fn call_address(self: Rc<Self>, address: String, hello: Hello) {
         let sockets = names::resolve(&address).await.unwrap_or_default();
         for socket in BTreeSet::from_iter(sockets).into_iter().take(Membership::LIMIT) {

@@ -143,7 +143,7 @@ fn outcome(dir: &Path, flags: &str) -> String {
             let node = if old_node == Some(started.own.node) { "same" } else { "new" };
             let cluster = if started.own.cluster.is_some() { "with" } else { "without" };
             steps.push(format!("{node} node {cluster} a cluster"));
-            let list = &started.beginning.course.list;
+            let list = &started.beginning.discovery.list;
             steps.extend(list.iter().map(|address| format!("lists {address}")));
             let traits = [
                 (started.own.rebuild, "rebuilding"),

@@ -19,7 +19,7 @@ use crate::replica::peer::{
 pub use crate::request::released::{NO_COMMON_KEY, NOT_A_MEMBER};
 use crate::request::{Reply, Request};
 use crate::server::peers::Peers;
-use crate::server::peers::hooks::ProvedPeer;
+use crate::server::peers::hooks::ProvedCaller;
 use crate::tls;
 use crate::util::address;
 use crate::util::format::Feature;
@@ -198,7 +198,7 @@ pub async fn check(
         }
         Intent::Deliver => take_ring(talk, hello, is_trusted, peers).await.map(|()| None),
         Intent::Ask | Intent::Found | Intent::Invite | Intent::Rebuild => {
-            let caller = ProvedPeer { hello, source, intent, is_proved };
+            let caller = ProvedCaller { hello, source, intent, is_proved };
             peers.lifecycle.answer(talk, caller, peers).await.map(|()| None)
         }
         // A tunnel has its own admission, and never gets here.

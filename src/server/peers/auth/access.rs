@@ -277,7 +277,7 @@ mod tests {
 
         let beginning = Beginning {
             flags: Default::default(),
-            course: Default::default(),
+            discovery: Default::default(),
             way: Way::Resume,
             node: NodeId(1),
             cluster: Some(ClusterId(9)),

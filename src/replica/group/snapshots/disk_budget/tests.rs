@@ -18,7 +18,7 @@ fn with_large_write(now: Time, holds_older_file: bool) -> Situation {
         written_bytes: 0,
         waiting_bytes: 20 * MIB,
         dropped_bytes: 0,
-        is_log_held: false,
+        is_write_locked: false,
         is_applying: false,
         is_trusted: true,
         journal_has_room: true,

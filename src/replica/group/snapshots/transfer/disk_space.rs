@@ -15,8 +15,8 @@ impl Snapshots {
         self.budget_disk(core, now);
     }
 
-    /// Gives Raft its grant, and begins the next step of a short node. Returns whether there is more for
-    /// the next turn: a command that has waited, or a snapshot.
+    /// Gives Raft its grant, and begins the next step of a node that is low on space. Returns whether
+    /// there is more for the next turn: a command that has waited, or a snapshot.
     pub fn budget_disk(&mut self, core: &mut Core, now: Time) -> bool {
         self.waiting_offer.take_if(|(_, offered_at)| now.since(*offered_at) >= TRANSFER_TIMEOUT);
         let awaited_bytes = core.capacity.awaited_grant_bytes.max(core.raft.dropped_bytes()).max(1);
@@ -27,10 +27,10 @@ impl Snapshots {
             Some(FreeingStep::Verify(last)) => {
                 core.outputs.effects.snapshots.push(SnapshotJob::Verify(last))
             }
-            Some(FreeingStep::GiveUpFallback(last)) => {
+            Some(FreeingStep::GiveUpPreviousSnapshot(last)) => {
                 // A follower couldn't continue from an older snapshot without the log after it.
                 self.offer_newest_instead(core, now);
-                core.outputs.effects.gives_up_fallback = Some(last);
+                core.outputs.effects.gives_up_previous_snapshot = Some(last);
             }
             Some(FreeingStep::CloseOlderFiles) => {
                 log::warn!(
@@ -62,7 +62,7 @@ impl Snapshots {
     }
 
     /// Lets an offer that doesn't fit wait until the leader repeats it. The first one makes this node
-    /// short. If no step is left at a later one, offers are refused.
+    /// low on space. If no step is left at a later one, offers are refused.
     pub(super) fn await_disk_space(&mut self, core: &Core, now: Time, offered: SnapshotInfo) {
         let has_waited = self.waiting_offer.replace((offered, now)).is_some();
         if has_waited && self.own.disk.step().is_none() {

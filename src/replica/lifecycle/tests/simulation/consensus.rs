@@ -221,7 +221,7 @@ impl World {
         let Some((member, cluster)) = self.find_leader(host, named) else { return };
         let process = self.process(host);
         let node = process.node;
-        let is_read_replica = process.machine.beginning.course.joins_as_read_replica;
+        let is_read_replica = process.machine.beginning.discovery.joins_as_read_replica;
         if process.cluster.is_some_and(|own| own != cluster) {
             return;
         }

@@ -8,12 +8,12 @@ use super::consensus::Log;
 use super::world::{Crashed, HOSTS, World, address, host_at};
 use crate::raft::{ClusterId, NodeId, Time};
 use crate::replica::group::Run;
-use crate::replica::lifecycle::calls::{CALL_INTERVAL, CallKind, Contact, LISTEN_FOR};
+use crate::replica::lifecycle::calls::{CALL_INTERVAL, CallKind, LISTEN_FOR, PeerCall};
 use crate::replica::lifecycle::decision::{Answer, Holdings};
 use crate::replica::lifecycle::facts::LifecycleFacts;
 use crate::replica::lifecycle::machine::{Beginning, Event, Lifecycle, Restart};
 use crate::replica::lifecycle::plan::{
-    Cleanup, Contents, Course, Defect, Plan, StartRefusal, Way, plan_rebuild, plan_start,
+    Cleanup, Contents, Defect, DiscoverySettings, Plan, StartRefusal, Way, plan_rebuild, plan_start,
 };
 use crate::request::RebuildReason;
 use crate::util::format::Format;
@@ -75,7 +75,7 @@ impl World {
         let flags = self.hosts[host].flags.clone();
         let disk = &mut self.hosts[host].disk;
         disk.dir.has_seed = disk.seed.is_some();
-        let Plan { cleanups, way, course } = plan_start(&flags, &disk.dir);
+        let Plan { cleanups, way, discovery } = plan_start(&flags, &disk.dir);
         for cleanup in cleanups {
             self.clean_up(host, cleanup)?;
             self.may_crash()?;
@@ -84,14 +84,14 @@ impl World {
         self.note(host, format!("starts: {way:?}"));
         let defect = match way {
             Ok(Way::Resume) if self.hosts[host].disk.is_damaged => Defect::Damage,
-            Ok(way) => return self.open(host, way, course),
+            Ok(way) => return self.open(host, way, discovery),
             Err(StartRefusal::OtherName(_)) => Defect::Other,
             Err(_) => return Ok(()),
         };
-        let Some(reason) = plan_rebuild(&flags, &course, defect) else { return Ok(()) };
+        let Some(reason) = plan_rebuild(&flags, &discovery, defect) else { return Ok(()) };
 
         self.hosts[host].starts_at = Some(self.within_ms(1000));
-        if self.ask_for_rebuild(host, &course.list, reason) {
+        if self.ask_for_rebuild(host, &discovery.list, reason) {
             // Only a repair writes its marker first.
             self.hosts[host].disk.dir.is_rebuilt |= reason == RebuildReason::Damaged;
             self.may_crash()?;
@@ -116,7 +116,7 @@ impl World {
         Ok(())
     }
 
-    fn open(&mut self, host: usize, way: Way, course: Course) -> Result<(), Crashed> {
+    fn open(&mut self, host: usize, way: Way, discovery: DiscoverySettings) -> Result<(), Crashed> {
         let new_node = NodeId(self.rng.random());
         let mut identity = self.identity(host, new_node);
         match way {
@@ -132,20 +132,20 @@ impl World {
         }
         let Identity { node, cluster, .. } = identity;
         if let Some(cluster) = cluster.filter(|_| identity.founder && !identity.has_journal) {
-            assert!(course.list.is_empty(), "h{host} creates a cluster without its list");
+            assert!(discovery.list.is_empty(), "h{host} creates a cluster without its list");
             self.write_first_entries(host, node, Log::first(cluster, [(node, host)]))?;
         }
         self.may_crash()?;
 
         let disk = &mut self.hosts[host].disk;
-        if course.is_rebuilding && disk.key.is_none() {
+        if discovery.is_rebuilding && disk.key.is_none() {
             (disk.key, disk.remembered) = disk.old_key.clone();
         }
-        disk.dir.is_rebuilt |= course.wants_rebuild && cluster.is_none();
+        disk.dir.is_rebuilt |= discovery.wants_rebuild && cluster.is_none();
 
         let remembers_members = way != Way::Restore && !disk.remembered.is_empty();
         let flags = self.hosts[host].flags.clone();
-        let beginning = Beginning { flags, course, way, node, cluster, remembers_members };
+        let beginning = Beginning { flags, discovery, way, node, cluster, remembers_members };
         self.hosts[host].process = Some(Process {
             machine: Lifecycle::new(beginning, self.now, LISTEN_FOR),
             node,
@@ -184,11 +184,16 @@ impl World {
         self.process(host).machine.set_connected(connected);
     }
 
-    pub fn call_from(&self, host: usize, kind: CallKind, cluster: ClusterId) -> Contact {
-        Contact { kind, cluster, name: self.hosts[host].flags.name.clone(), address: address(host) }
+    pub fn call_from(&self, host: usize, kind: CallKind, cluster: ClusterId) -> PeerCall {
+        PeerCall {
+            kind,
+            cluster,
+            name: self.hosts[host].flags.name.clone(),
+            address: address(host),
+        }
     }
 
-    pub fn receive_call(&mut self, host: usize, call: Contact) {
+    pub fn receive_call(&mut self, host: usize, call: PeerCall) {
         if self.hosts[host].process.is_some() {
             self.tell(host, |machine, facts| machine.on_call(facts, call));
         }
@@ -214,7 +219,7 @@ impl World {
         self.link_to_members(host);
 
         let beginning = self.process(host).machine.beginning.clone();
-        let list = &beginning.course.list;
+        let list = &beginning.discovery.list;
         if beginning.asks_for_rebuild() {
             if self.ask_for_rebuild(host, list, RebuildReason::Unwanted(beginning.node.0)) {
                 self.process(host).permission = Permission::Approval;

@@ -11,7 +11,7 @@ use rand::{RngExt, SeedableRng};
 use super::consensus::Log;
 use super::process::Process;
 use crate::raft::{ClusterId, Time};
-use crate::replica::lifecycle::calls::Contact;
+use crate::replica::lifecycle::calls::PeerCall;
 use crate::replica::lifecycle::decision::Restored;
 use crate::replica::lifecycle::plan::{Directory, StartFlags};
 
@@ -62,7 +62,7 @@ pub struct World {
     /// The latest log of each cluster, by its id.
     pub clusters: BTreeMap<u128, Log>,
     /// The calls in flight, each with the time of its arrival and its host.
-    pub calls: Vec<(Time, usize, Contact)>,
+    pub calls: Vec<(Time, usize, PeerCall)>,
     pub network_changed_at: Time,
     /// Processes crash until this time.
     pub faults_until: Time,

@@ -15,7 +15,7 @@ use crate::request::Batch;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub struct Unsettled {
+pub struct Indeterminate {
     /// The tables of the writes, until they are sealed.
     tables: BTreeSet<u64>,
     /// Their keys. Beyond [`MAX_KEYS`], all keys of the shard count.
@@ -24,7 +24,7 @@ pub struct Unsettled {
     needs_seal: bool,
 }
 
-impl Unsettled {
+impl Indeterminate {
     pub fn tables(&self) -> impl Iterator<Item = u64> {
         self.tables.iter().copied()
     }
@@ -79,18 +79,18 @@ mod tests {
 
     #[test]
     fn only_the_noted_keys_wait_until_there_are_too_many_to_note() {
-        let mut unsettled = Unsettled::default();
-        unsettled.add_table(7);
-        unsettled.add_keys(&get(1));
-        assert!(!unsettled.holds_back(&get(1)), "the receiving node holds it back");
-        unsettled.on_tunnel_closed();
-        assert!(unsettled.holds_back(&get(1)) && !unsettled.holds_back(&get(0)));
+        let mut indeterminate = Indeterminate::default();
+        indeterminate.add_table(7);
+        indeterminate.add_keys(&get(1));
+        assert!(!indeterminate.holds_back(&get(1)), "the receiving node holds it back");
+        indeterminate.on_tunnel_closed();
+        assert!(indeterminate.holds_back(&get(1)) && !indeterminate.holds_back(&get(0)));
 
         for number in 1..3 * MAX_KEYS {
-            unsettled.add_keys(&get(number));
+            indeterminate.add_keys(&get(number));
         }
-        assert!(unsettled.keys.len() <= MAX_KEYS && unsettled.holds_back(&get(0)));
-        unsettled.on_sealed(&[7]);
-        assert!(unsettled.keys.is_empty() && !unsettled.holds_back(&get(1)));
+        assert!(indeterminate.keys.len() <= MAX_KEYS && indeterminate.holds_back(&get(0)));
+        indeterminate.on_sealed(&[7]);
+        assert!(indeterminate.keys.is_empty() && !indeterminate.holds_back(&get(1)));
     }
 }

@@ -28,13 +28,13 @@ const TIME_PER_ENTRY: Duration = Duration::from_micros(25);
 
 /// What the disk thread expects, based on the last syncs.
 #[derive(Debug, Default)]
-pub struct Gathering {
+pub struct GroupCommitDelay {
     expected_entries: usize,
     longest_wait: Duration,
     last_sync: Duration,
 }
 
-impl Gathering {
+impl GroupCommitDelay {
     /// Notes a sync: how long it took, how many entries it made durable, and how many arrived
     /// meanwhile. The clients that wrote either group of entries are expected in the next sync.
     /// Otherwise the two groups would take turns for ever.
@@ -63,26 +63,30 @@ impl Gathering {
 mod tests {
     use super::*;
 
-    fn after_sync(took_us: u64, synced_entries: usize, queued_entries: usize) -> Gathering {
+    fn after_sync(took_us: u64, synced_entries: usize, queued_entries: usize) -> GroupCommitDelay {
         let took = Duration::from_micros(took_us);
-        let mut gathering = Gathering { last_sync: took, ..Gathering::default() };
-        gathering.note_sync(took, synced_entries, queued_entries);
-        gathering
+        let mut group_commit = GroupCommitDelay { last_sync: took, ..GroupCommitDelay::default() };
+        group_commit.note_sync(took, synced_entries, queued_entries);
+        group_commit
     }
 
-    fn wait_us(gathering: &Gathering, queued_entries: usize, waited_us: u64) -> Option<u128> {
+    fn wait_us(
+        group_commit: &GroupCommitDelay,
+        queued_entries: usize,
+        waited_us: u64,
+    ) -> Option<u128> {
         let waited = Duration::from_micros(waited_us);
-        gathering.remaining_wait(queued_entries, waited).map(|wait| wait.as_micros())
+        group_commit.remaining_wait(queued_entries, waited).map(|wait| wait.as_micros())
     }
 
     #[test]
     fn the_wait_ends_when_all_recent_writers_have_come_or_the_time_is_up() {
-        let gathering = after_sync(2000, 5, 3);
-        assert_eq!(wait_us(&gathering, 3, 0), Some(500));
-        assert_eq!(wait_us(&gathering, 7, 400), Some(100));
-        assert_eq!(wait_us(&gathering, 8, 0), None);
-        assert_eq!(wait_us(&gathering, 7, 500), None);
-        assert_eq!(wait_us(&gathering, 7, 900), None);
+        let group_commit = after_sync(2000, 5, 3);
+        assert_eq!(wait_us(&group_commit, 3, 0), Some(500));
+        assert_eq!(wait_us(&group_commit, 7, 400), Some(100));
+        assert_eq!(wait_us(&group_commit, 8, 0), None);
+        assert_eq!(wait_us(&group_commit, 7, 500), None);
+        assert_eq!(wait_us(&group_commit, 7, 900), None);
     }
 
     #[test]
@@ -90,22 +94,22 @@ mod tests {
         assert_eq!(wait_us(&after_sync(4000, 1, 1), 1, 0), None);
         assert_eq!(wait_us(&after_sync(4000, 8, 0), 0, 0), None);
         assert_eq!(wait_us(&after_sync(300, 8, 0), 1, 0), None);
-        assert_eq!(wait_us(&Gathering::default(), 1, 0), None);
+        assert_eq!(wait_us(&GroupCommitDelay::default(), 1, 0), None);
     }
 
     #[test]
     fn many_clients_are_waited_for_only_on_a_very_slow_disk() {
-        let gathering = after_sync(2000, 45, 5);
-        assert_eq!(wait_us(&gathering, 19, 0), Some(500));
-        assert_eq!(wait_us(&gathering, 20, 0), None);
+        let group_commit = after_sync(2000, 45, 5);
+        assert_eq!(wait_us(&group_commit, 19, 0), Some(500));
+        assert_eq!(wait_us(&group_commit, 20, 0), None);
         assert_eq!(wait_us(&after_sync(8000, 45, 5), 49, 0), Some(2000));
     }
 
     #[test]
     fn one_slow_sync_of_a_fast_disk_causes_no_wait() {
-        let mut gathering = after_sync(300, 8, 0);
-        gathering.note_sync(Duration::from_millis(8), 8, 0);
-        assert_eq!(wait_us(&gathering, 1, 0), None);
+        let mut group_commit = after_sync(300, 8, 0);
+        group_commit.note_sync(Duration::from_millis(8), 8, 0);
+        assert_eq!(wait_us(&group_commit, 1, 0), None);
     }
 
     #[test]

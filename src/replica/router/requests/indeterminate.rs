@@ -29,7 +29,7 @@ use crate::util::format::{Feature, Format};
 /// The pause after an empty write has failed.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// A write that was returned to its queue unexecuted counts as unsettled for this long after it was
+/// A write that was returned to its queue unexecuted counts as indeterminate for this long after it was
 /// sent again. It gets a new id then, which no waiting write knows. The span is twice the longest
 /// wait of a write that changes nothing.
 const RESEND_SPAN: Duration = Duration::from_millis(200);
@@ -75,7 +75,7 @@ struct Answered {
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub struct Unsettled {
+pub struct Indeterminate {
     answered: VecDeque<Answered>,
     /// The unknown writes, by their connections.
     unknown: BTreeMap<u64, Unknown>,
@@ -92,7 +92,7 @@ pub struct Unsettled {
     resends_until: Time,
 }
 
-impl Unsettled {
+impl Indeterminate {
     /// The memory that the unknown writes take. It counts towards the limit on pending requests.
     #[inline]
     pub fn bytes(&self) -> usize {

@@ -1,5 +1,5 @@
-//! The small duties: maintaining a deduplication table, emptying the outbox, and naming the cluster
-//! port.
+//! The small background tasks: maintaining a deduplication table, emptying the outbox, and naming the
+//! cluster port.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::util::encoding::{Wire, digest};
 /// The maximum number of messages in one entry.
 const RELAYED_AT_ONCE: usize = 1000;
 
-/// The pause after a duty has failed.
+/// The pause after a task has failed.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Keeps a deduplication table open in another shard, and seals the tables of lost writes.

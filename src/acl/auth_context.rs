@@ -72,10 +72,10 @@ impl Calls {
 }
 
 impl AuthContext {
-    /// The claim of a request that a node makes itself.
+    /// The auth context of a request that a node makes itself.
     pub const OF_NODE: Self = Self::new(Login::ANONYMOUS, Calls::Exempt);
 
-    /// The claim of a sender that has called these commands.
+    /// The auth context of a sender that has called these commands.
     pub const fn new(login: Login, calls: Calls) -> Self {
         Self { login, calls, follows_readonly: false, no_touch: false, dedup_table: None }
     }

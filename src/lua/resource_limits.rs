@@ -68,26 +68,26 @@ pub struct ResourceLimits {
     inner_argument: *mut c_void,
 }
 
-/// A Lua state with its guard.
-pub struct Guarded {
+/// A Lua state with its resource limits.
+pub struct LimitedState {
     pub lua: Lua,
-    pub guard: Rc<ResourceLimits>,
+    pub resources: Rc<ResourceLimits>,
 }
 
-impl Guarded {
-    /// Puts the guard's allocator in front of that of `mlua`.
+impl LimitedState {
+    /// Puts the limiting allocator in front of that of `mlua`.
     pub fn new(lua: Lua) -> Result<Self> {
         // This limit is never reached. But only with a limit does `mlua` expect that an allocation
-        // can fail, as it does when the guard refuses one.
+        // can fail, as it does when the memory limit refuses one.
         lua.set_memory_limit(usize::MAX)?;
 
         let mut main = null_mut();
         let mut inner_argument = null_mut();
-        // SAFETY: `drop` restores the allocator before the guard is freed.
+        // SAFETY: `drop` restores the allocator before the resource limits are freed.
         unsafe {
             lua.exec_raw::<()>((), |state| main = state)?;
             let inner_allocate = ffi::lua_getallocf(main, &mut inner_argument);
-            let guard = Rc::new(ResourceLimits {
+            let resources = Rc::new(ResourceLimits {
                 host: None.into(),
                 stop: OnceCell::new(),
                 mode: Mode { resp3: false, may_write: false, oom: Oom::Refuse }.into(),
@@ -105,20 +105,20 @@ impl Guarded {
                 inner_allocate,
                 inner_argument,
             });
-            ffi::lua_setallocf(main, allocate, Rc::as_ptr(&guard).cast_mut().cast());
-            Ok(Self { lua, guard })
+            ffi::lua_setallocf(main, allocate, Rc::as_ptr(&resources).cast_mut().cast());
+            Ok(Self { lua, resources })
         }
     }
 
     /// Prepares for the next call.
     pub fn begin(&self, host: &Rc<dyn Host>) {
-        self.guard.host.replace(Some(host.clone()));
-        self.guard.logged_lines.set(0);
-        self.guard.ticks_for_memory.set(host.ticks_for_memory());
-        self.guard.limit_bytes.set(host.memory_limit_bytes());
-        self.guard.collect_at_bytes.set(LEAST_MEMORY_BYTES / 2);
+        self.resources.host.replace(Some(host.clone()));
+        self.resources.logged_lines.set(0);
+        self.resources.ticks_for_memory.set(host.ticks_for_memory());
+        self.resources.limit_bytes.set(host.memory_limit_bytes());
+        self.resources.collect_at_bytes.set(LEAST_MEMORY_BYTES / 2);
         // SAFETY: The state is alive.
-        unsafe { set_interval(self.guard.main, self.guard.interval()) }
+        unsafe { set_interval(self.resources.main, self.resources.interval()) }
     }
 
     /// Returns the function for a script source, or the message of the compiler.
@@ -139,35 +139,38 @@ impl Guarded {
     }
 }
 
-impl Drop for Guarded {
+impl Drop for LimitedState {
     fn drop(&mut self) {
         // Freeing a million tables takes long, so it is done while the allocator still ticks.
         // Also, Lua must not be closed in the middle of a collection (CVE-2024-46981).
         self.lua.expire_registry_values();
         let _ = self.lua.gc_collect();
 
-        let guard = &self.guard;
+        let resources = &self.resources;
         // SAFETY: All blocks have come from this allocator.
-        unsafe { ffi::lua_setallocf(guard.main, guard.inner_allocate, guard.inner_argument) }
+        unsafe {
+            ffi::lua_setallocf(resources.main, resources.inner_allocate, resources.inner_argument)
+        }
     }
 }
 
 impl ResourceLimits {
     /// # Safety
-    /// The state is a thread of a [`Guarded`], which outlives the result.
+    /// The state is a thread of a [`LimitedState`], which outlives the result.
     pub unsafe fn of<'a>(state: *mut lua_State) -> &'a Self {
-        let mut guard = null_mut();
-        // SAFETY: The argument of a guarded state's allocator is its guard.
+        let mut resources = null_mut();
+        // SAFETY: The argument of a limited state's allocator is its resource limits.
         unsafe {
-            ffi::lua_getallocf(state, &mut guard);
-            &*guard.cast()
+            ffi::lua_getallocf(state, &mut resources);
+            &*resources.cast()
         }
     }
 
     /// Stops the script. The first reason counts.
     pub fn halt(&self, reason: &str) -> Error {
         self.stop.get_or_init(|| Stop(reason.to_owned()));
-        // SAFETY: A guard is used only while its state is alive. A hook may be set at any time.
+        // SAFETY: Resource limits are used only while their state is alive. A hook may be set at any
+        // time.
         unsafe { set_interval(self.main, 1) };
         Error::runtime(reason)
     }
@@ -219,7 +222,7 @@ impl ResourceLimits {
 
 /// Sets the number of instructions between two hooks. A new coroutine inherits it.
 pub unsafe fn set_interval(state: *mut lua_State, instructions: c_int) {
-    // SAFETY: The caller passes a thread of a guarded state, which is what the hook needs.
+    // SAFETY: The caller passes a thread of a limited state, which is what the hook needs.
     unsafe { ffi::lua_sethook(state, Some(hook), ffi::LUA_MASKCOUNT, instructions) };
 }
 
@@ -233,17 +236,17 @@ pub unsafe fn unwind(state: *mut lua_State) -> ! {
 }
 
 unsafe extern "C-unwind" fn hook(state: *mut lua_State, _: *mut ffi::lua_Debug) {
-    // SAFETY: Only guarded states get this hook, and it owns no value with a destructor.
+    // SAFETY: Only limited states get this hook, and it owns no value with a destructor.
     unsafe {
-        let guard = ResourceLimits::of(state);
-        if !guard.tick() {
+        let resources = ResourceLimits::of(state);
+        if !resources.tick() {
             unwind(state);
         }
 
-        if guard.used_bytes.get() > guard.collect_at_bytes.get() {
+        if resources.used_bytes.get() > resources.collect_at_bytes.get() {
             ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0);
-            let used = guard.used_bytes.get();
-            guard.collect_at_bytes.set(guard.next_collection_at(used));
+            let used = resources.used_bytes.get();
+            resources.collect_at_bytes.set(resources.next_collection_at(used));
         }
     }
 }
@@ -252,49 +255,49 @@ unsafe extern "C-unwind" fn hook(state: *mut lua_State, _: *mut ffi::lua_Debug) 
 /// is 0 to free one. It stops a script that exceeds a limit on memory. It can also tick, which lets
 /// the node take a turn in the middle of a Lua instruction.
 unsafe extern "C" fn allocate(
-    guard: *mut c_void,
+    resources: *mut c_void,
     block: *mut c_void,
     old: usize,
     new: usize,
 ) -> *mut c_void {
-    // SAFETY: `Guarded::new` has set the guard as the argument, and `drop` removes the allocator
-    // first.
-    let guard: &ResourceLimits = unsafe { &*guard.cast() };
-    if guard.ticks_for_memory.get() {
-        guard.step();
+    // SAFETY: `LimitedState::new` has set the resource limits as the argument, and `drop` removes the
+    // allocator first.
+    let resources: &ResourceLimits = unsafe { &*resources.cast() };
+    if resources.ticks_for_memory.get() {
+        resources.step();
     }
 
-    let used = (guard.used_bytes.get() - old).saturating_add(new);
-    if new > old && used > guard.limit_bytes.get() {
-        guard.halt_at_limit();
+    let used = (resources.used_bytes.get() - old).saturating_add(new);
+    if new > old && used > resources.limit_bytes.get() {
+        resources.halt_at_limit();
         // A small block is still granted, because `mlua` allocates some without protection.
         if new > SMALL_BYTES {
             return null_mut();
         }
     } else if old == 0 && new > MAX_BLOCK_BYTES {
-        guard.halt(TOO_LARGE);
+        resources.halt(TOO_LARGE);
         return null_mut();
     }
-    guard.used_bytes.set(used);
+    resources.used_bytes.set(used);
 
     // SAFETY: A hook may be set at any time. The inner allocator gets its own argument, and the
     // block and the sizes from Lua.
     unsafe {
         if old.max(new) >= LARGE_BYTES {
             let large = |bytes| if bytes >= LARGE_BYTES { bytes } else { 0 };
-            guard.large_bytes.update(|bytes| bytes + large(new) - large(old));
+            resources.large_bytes.update(|bytes| bytes + large(new) - large(old));
             // This is an upper bound: no block is larger than all large blocks together.
-            guard.largest_bytes.update(|bytes| bytes.max(new).min(guard.large_bytes.get()));
+            resources.largest_bytes.update(|bytes| bytes.max(new).min(resources.large_bytes.get()));
 
             // Instructions can be slow on a large block, so the hook has to run more often.
-            if guard.interval() < ffi::lua_gethookcount(guard.main) {
-                set_interval(guard.main, guard.interval());
+            if resources.interval() < ffi::lua_gethookcount(resources.main) {
+                set_interval(resources.main, resources.interval());
             }
-            if guard.ticks_for_memory.get() {
-                guard.tick();
+            if resources.ticks_for_memory.get() {
+                resources.tick();
             }
         }
-        (guard.inner_allocate)(guard.inner_argument, block, old, new)
+        (resources.inner_allocate)(resources.inner_argument, block, old, new)
     }
 }
 

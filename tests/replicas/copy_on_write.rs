@@ -28,7 +28,7 @@ fn write(cluster: &mut Cluster, number: u64) -> Reply {
 fn filled(change: impl FnOnce(&mut Cluster)) -> (Cluster, [NodeId; 3]) {
     let mut cluster = Cluster::with(3, |cluster| {
         cluster.format = Format::NEWEST;
-        cluster.snapshot_allowance_bytes = ALLOWANCE_BYTES;
+        cluster.copy_on_write_bytes = ALLOWANCE_BYTES;
         change(cluster);
     });
     for number in 0..KEYS {

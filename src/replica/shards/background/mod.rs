@@ -30,7 +30,7 @@ use reports::Reports;
 
 /// The purpose of a task. Each has at most one task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Duty {
+enum Purpose {
     Coordinate,
     Watch(ShardId),
     Probe(ShardId),
@@ -44,10 +44,10 @@ enum Duty {
 
 /// The tasks of this node.
 #[derive(Default)]
-pub struct Duties {
-    /// The tasks by their connection ids, and the connection id of each duty.
-    tasks: BTreeMap<u64, (Duty, Task<()>)>,
-    connection_ids: BTreeMap<Duty, u64>,
+pub struct BackgroundTasks {
+    /// The tasks by their connection ids, and the connection id of each purpose.
+    tasks: BTreeMap<u64, (Purpose, Task<()>)>,
+    connection_ids: BTreeMap<Purpose, u64>,
     reports: Reports,
     /// The state of this shard, with its map, for which the probes were last assigned.
     probes_assigned_for: Option<Arc<ShardState>>,
@@ -55,7 +55,7 @@ pub struct Duties {
     has_named_port: bool,
 }
 
-impl Duties {
+impl BackgroundTasks {
     /// Whether there is a task, or one will have to start.
     pub fn are_any(&self) -> bool {
         !self.tasks.is_empty() || !self.has_named_port
@@ -63,21 +63,21 @@ impl Duties {
 
     /// Resumes the task with this connection id.
     pub fn wake(&mut self, net: &Rc<RefCell<Net>>, connection_id: u64) {
-        let Some((duty, task)) = self.tasks.get_mut(&connection_id) else { return };
-        let duty = *duty;
+        let Some((purpose, task)) = self.tasks.get_mut(&connection_id) else { return };
+        let purpose = *purpose;
         if poll(task).is_ready() {
-            self.end(net, duty);
+            self.end(net, purpose);
         }
     }
 
-    /// Starts a task, unless its duty has one.
+    /// Starts a task, unless its purpose has one.
     fn start(
         &mut self,
         net: &Rc<RefCell<Net>>,
-        duty: Duty,
+        purpose: Purpose,
         work: impl AsyncFnOnce(&TaskContext) + 'static,
     ) {
-        if self.connection_ids.contains_key(&duty) {
+        if self.connection_ids.contains_key(&purpose) {
             return;
         }
 
@@ -86,32 +86,32 @@ impl Duties {
             shared: Rc::clone(net),
             connection_id,
             principal: Principal::Node,
-            claim: AuthContext::OF_NODE,
+            auth: AuthContext::OF_NODE,
             deadline: None,
         };
-        self.tasks.insert(connection_id, (duty, Box::pin(async move { work(&cx).await })));
-        self.connection_ids.insert(duty, connection_id);
+        self.tasks.insert(connection_id, (purpose, Box::pin(async move { work(&cx).await })));
+        self.connection_ids.insert(purpose, connection_id);
         net.borrow_mut().woken.insert(connection_id);
     }
 
-    fn end(&mut self, net: &Rc<RefCell<Net>>, duty: Duty) {
-        if let Some(connection_id) = self.connection_ids.remove(&duty) {
+    fn end(&mut self, net: &Rc<RefCell<Net>>, purpose: Purpose) {
+        if let Some(connection_id) = self.connection_ids.remove(&purpose) {
             self.tasks.remove(&connection_id);
             net.borrow_mut().end(connection_id);
         }
     }
 
-    /// Ends the tasks of the duties that `is_over` accepts.
-    fn end_all(&mut self, net: &Rc<RefCell<Net>>, is_over: impl Fn(Duty) -> bool) {
-        let over = self.connection_ids.keys().copied().filter(|&duty| is_over(duty));
-        for duty in Vec::from_iter(over) {
-            self.end(net, duty);
+    /// Ends the tasks of the purposes that `is_over` accepts.
+    fn end_all(&mut self, net: &Rc<RefCell<Net>>, is_over: impl Fn(Purpose) -> bool) {
+        let over = self.connection_ids.keys().copied().filter(|&purpose| is_over(purpose));
+        for purpose in Vec::from_iter(over) {
+            self.end(net, purpose);
         }
     }
 
     /// Starts to execute an order that isn't a change.
     pub fn execute(&mut self, net: &Rc<RefCell<Net>>, ticket: Ticket, order: Order) {
-        self.start(net, Duty::Execute(ticket), async move |cx| {
+        self.start(net, Purpose::Execute(ticket), async move |cx| {
             let (Ok(reply) | Err(reply)) = orders::execute(cx, order).await;
             cx.net().traffic.replies.push((ticket, reply));
         });
@@ -135,7 +135,7 @@ impl Duties {
         let leads_shard = leads && group.is_current() && group.serves() && net.borrow().is_listed();
         self.assign_coordinator(net, group, leads_shard);
         if leads_shard && !net.borrow().shard_state().is_first() && facts::has_messages(group) {
-            self.start(net, Duty::Relay, upkeep::relay);
+            self.start(net, Purpose::Relay, upkeep::relay);
         }
     }
 
@@ -144,7 +144,7 @@ impl Duties {
         let port = group.config().cluster_port;
         self.has_named_port = group.fsm().cluster_port(node) == u32::from(port);
         if !self.has_named_port && group.fsm().format().has(Feature::Shards) {
-            self.start(net, Duty::NamePort, async move |cx| {
+            self.start(net, Purpose::NamePort, async move |cx| {
                 upkeep::name_port(cx, node, port).await
             });
         }
@@ -167,8 +167,8 @@ impl Duties {
             may_probe
                 && shard_state.map.get(shard).is_some_and(|listed| listed.stage != Stage::Gone)
         };
-        self.end_all(net, |duty| match duty {
-            Duty::Probe(shard) | Duty::KeepDedupTables(shard) => !is_probed(shard),
+        self.end_all(net, |purpose| match purpose {
+            Purpose::Probe(shard) | Purpose::KeepDedupTables(shard) => !is_probed(shard),
             _ => false,
         });
         net.borrow_mut().probes.retain(|&shard, _| is_probed(shard));
@@ -177,11 +177,11 @@ impl Duties {
         let seed = group.raft().seed() ^ group.config().run.0;
         let shards = shard_state.map.shards.iter().map(|listed| listed.id);
         for shard in shards.filter(|&shard| is_probed(shard)) {
-            self.start(net, Duty::Probe(shard), async move |cx| probes::probe(cx, shard).await);
+            self.start(net, Purpose::Probe(shard), async move |cx| probes::probe(cx, shard).await);
             if shard != shard_state.id {
                 let keep =
                     async move |cx: &TaskContext| upkeep::keep_dedup_tables(cx, shard, seed).await;
-                self.start(net, Duty::KeepDedupTables(shard), keep);
+                self.start(net, Purpose::KeepDedupTables(shard), keep);
             }
         }
     }
@@ -193,7 +193,7 @@ impl Duties {
             // anything about that original.
             if net.borrow().is_listed() && probes::is_proof(group, &view) {
                 let examine = async |cx: &TaskContext| probes::examine(cx, view).await;
-                self.start(net, Duty::Examine(other_shard), examine);
+                self.start(net, Purpose::Examine(other_shard), examine);
             }
         }
     }
@@ -202,7 +202,7 @@ impl Duties {
         let shards = std::mem::take(&mut net.borrow_mut().client_lists.offered_by);
         for shard in shards {
             let fetch = async move |cx: &TaskContext| probes::fetch_client_lists(cx, shard).await;
-            self.start(net, Duty::FetchClients(shard), fetch);
+            self.start(net, Purpose::FetchClients(shard), fetch);
         }
     }
 
@@ -213,8 +213,10 @@ impl Duties {
             leads_shard && own.is_first() && own.map.revision > 0 && own.marks.doubt.is_none()
         });
         let Some(own) = own else {
-            if self.connection_ids.contains_key(&Duty::Coordinate) {
-                self.end_all(net, |duty| matches!(duty, Duty::Coordinate | Duty::Watch(_)));
+            if self.connection_ids.contains_key(&Purpose::Coordinate) {
+                self.end_all(net, |purpose| {
+                    matches!(purpose, Purpose::Coordinate | Purpose::Watch(_))
+                });
                 self.reports.clear();
             }
             return;
@@ -222,12 +224,12 @@ impl Duties {
 
         let reports = self.reports.clone();
         let slots_per_move = group.config().slots_per_move;
-        self.start(net, Duty::Coordinate, async move |cx| {
+        self.start(net, Purpose::Coordinate, async move |cx| {
             coordinator::coordinate(cx, &reports, slots_per_move).await;
         });
         for shard in own.map.shards.iter().map(|listed| listed.id) {
             let reports = self.reports.clone();
-            self.start(net, Duty::Watch(shard), async move |cx| reports.watch(cx, shard).await);
+            self.start(net, Purpose::Watch(shard), async move |cx| reports.watch(cx, shard).await);
         }
     }
 }

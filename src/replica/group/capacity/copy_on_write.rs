@@ -1,12 +1,13 @@
-//! The *allowance*: the memory for the old items that a snapshot keeps until they are on the disk.
+//! The *copy-on-write budget*: the memory for the old items that a snapshot keeps until they are on
+//! the disk.
 //!
 //! It is half of the free memory, and at least 256 MiB or a share of the [headroom](super::headroom).
-//! Each piece that is written frees some of it. So a node that stays at its allowance changes items as
-//! fast as its disk takes them.
+//! Each piece that is written frees some of it. So a node that stays at its copy-on-write budget
+//! changes items as fast as its disk takes them.
 //!
 //! | the snapshot has | a leader | any other member |
 //! |---|---|---|
-//! | more than the allowance | admits a few writes at a time | applies nothing |
+//! | more than the copy-on-write budget | admits a few writes at a time | applies nothing |
 //! | a quarter more | admits no write | |
 //! | twice as much | abandons the snapshot, if it has more to apply | |
 //!
@@ -17,11 +18,11 @@
 use crate::fsm::Fsm;
 use crate::raft::Index;
 
-/// Beyond its allowance, a leader has at most this many writes that aren't applied. Only applying
-/// shows how much they change.
+/// Beyond its copy-on-write budget, a leader has at most this many writes that aren't applied. Only
+/// applying shows how much they change.
 const FEW_WRITES: usize = 32;
 
-/// How much of its allowance a snapshot uses.
+/// How much of its copy-on-write budget a snapshot uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BudgetUsage {
     Within,
@@ -32,14 +33,14 @@ pub enum BudgetUsage {
 
 /// See the [module](self).
 #[derive(Debug)]
-pub struct Allowance {
+pub struct CopyOnWriteBudget {
     least_bytes: u64,
     bytes: u64,
     /// The commit index when this node last left entries unapplied because of a snapshot.
     pub paced_until: Index,
 }
 
-impl Allowance {
+impl CopyOnWriteBudget {
     pub fn new(least_bytes: u64) -> Self {
         Self { least_bytes, bytes: least_bytes, paced_until: Index(0) }
     }

@@ -1,4 +1,4 @@
-//! The ceiling: the size beyond which no write takes the data set.
+//! The hard limit: the size beyond which no write takes the data set.
 //!
 //! It is the memory limit plus a *reserve*, which is an eighth of the limit, or more for a small
 //! limit. Only writes that help to empty a full cache may use all of it. If other writes could,
@@ -15,14 +15,14 @@ const RESERVE_DIVISOR: u64 = 8;
 
 /// See the [module](self).
 #[derive(Debug)]
-pub struct Ceiling {
+pub struct HardLimit {
     /// The memory limit, or the size of the data set while that comes down to it.
     base_bytes: u64,
     /// The reserve of a small limit.
     least_reserve_bytes: u64,
 }
 
-impl Ceiling {
+impl HardLimit {
     pub fn new(least_reserve_bytes: u64) -> Self {
         Self { base_bytes: 0, least_reserve_bytes }
     }
@@ -32,7 +32,7 @@ impl Ceiling {
     }
 
     /// Follows the limit and the size of the data set. The replies that sessions keep have limits
-    /// of their own and can pass the ceiling, so they never raise the base.
+    /// of their own and can pass the hard limit, so they never raise the base.
     pub fn follow(&mut self, limit_bytes: u64, used_bytes: u64, sessions_bytes: u64) {
         self.base_bytes = self.base_bytes.min(used_bytes).max(limit_bytes);
         let is_above = used_bytes.saturating_sub(sessions_bytes) > self.whole_bytes();
@@ -45,7 +45,7 @@ impl Ceiling {
         self.base_bytes.saturating_add(self.reserve_bytes(self.base_bytes))
     }
 
-    /// The size that the data set may reach by a write with this claim on the reserve. While keys
+    /// The size that the data set may reach by a write that may use this part of the reserve. While keys
     /// can be evicted, all writes count from the base, so that they continue below a lowered limit.
     pub fn bytes_for(&self, limit_bytes: u64, reserve: Reserve, can_evict: bool) -> u64 {
         if reserve == Reserve::Whole {

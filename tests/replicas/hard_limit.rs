@@ -1,4 +1,4 @@
-//! No write takes the data set beyond its ceiling, and a full cache can still be used and emptied.
+//! No write takes the data set beyond its hard limit, and a full cache can still be used and emptied.
 
 use raftcache::replica::group::Input;
 use raftcache::request::{
@@ -105,7 +105,7 @@ fn lower_limit(cluster: &mut Cluster, bytes: u64) {
 /// restart.
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
-fn no_pipeline_of_short_commands_passes_the_ceiling() {
+fn no_pipeline_of_short_commands_passes_the_hard_limit() {
     let long = "x".repeat(40_000);
     let window = |n| format!("redis.call('LPOP', 'none') redis.call('ZADD', {n}, 1, '{long}')");
     let renew = |n| format!("redis.call('DEL', 'none') redis.call('SUNIONSTORE', {n}, 'members')");
