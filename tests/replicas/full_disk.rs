@@ -457,32 +457,108 @@ fn a_disk_that_is_too_small_for_a_snapshot_refuses_it_for_longer_each_time() {
     assert_eq!(crate::warnings(&mut cluster, small), "");
 }
 
+/// A cluster with 30 large values, its leader, and a follower that is about to need their snapshot.
+fn with_large_values() -> (Cluster, NodeId, NodeId) {
+    let mut cluster = crate::with_journals_of(3, 50_000);
+    let [leader, late, _] = cluster.roles();
+    let journal = cluster.kill(late);
+    for n in 0..30 {
+        cluster.call(leader, 1, set(&format!("k{n}"), &"x".repeat(10_000)));
+    }
+    cluster.start(late.0, journal);
+    (cluster, leader, late)
+}
+
+fn delete_most_values(cluster: &mut Cluster, leader: NodeId) {
+    for n in 0..25 {
+        cluster.call(leader, 1, delete(&format!("k{n}")));
+    }
+}
+
+fn newest_snapshot(cluster: &Cluster, node: NodeId) -> EntryId {
+    cluster.nodes[&node].journal.snapshot.as_ref().unwrap().last
+}
+
+/// Lets a follower refuse a snapshot so often that it ignores further offers for 32 seconds.
+fn refuse_snapshots(cluster: &mut Cluster, small: NodeId) {
+    cluster.nodes.get_mut(&small).unwrap().files.is_too_small = true;
+    for attempt in 1..=5 {
+        cluster.run_until("an attempt", |cluster| cluster.nodes[&small].files.begun == attempt);
+    }
+    cluster.run_ms(500);
+    assert!(crate::warnings(cluster, small).contains("32 s"));
+    cluster.nodes.get_mut(&small).unwrap().files.is_too_small = false;
+}
+
 /// Deletes make little log, so the leader's next snapshot might never be due.
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_disk_that_is_too_small_gets_a_smaller_snapshot_soon_after_the_data_has_shrunk() {
-    let mut cluster = crate::with_journals_of(3, 50_000);
-    let [leader, small, _] = cluster.roles();
-    let journal = cluster.kill(small);
-    for n in 0..30 {
-        cluster.call(leader, 1, set(&format!("k{n}"), &"x".repeat(10_000)));
-    }
-    cluster.start(small.0, journal);
-    cluster.nodes.get_mut(&small).unwrap().files.is_too_small = true;
-    for attempt in 1..=4 {
-        cluster.run_until("an attempt", |cluster| cluster.nodes[&small].files.begun == attempt);
-    }
-    cluster.run_ms(500);
-    assert!(crate::warnings(&mut cluster, small).contains("16 s"));
+    let (mut cluster, leader, small) = with_large_values();
+    refuse_snapshots(&mut cluster, small);
 
-    cluster.nodes.get_mut(&small).unwrap().files.is_too_small = false;
-    let keys = (0..25).map(|n| Command::Delete(Key::new(format!("k{n}"))));
-    for command in keys {
-        cluster.call(leader, 1, Request::run(command));
-    }
-    cluster.run_ms(3000);
+    delete_most_values(&mut cluster, leader);
+    cluster.run_ms(15_000);
     assert_eq!(cluster.nodes[&small].files.received, 1);
     crate::all_agree(&mut cluster);
+}
+
+/// Each attempt may fill the follower's disk for a moment.
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_snapshot_that_is_hardly_smaller_does_not_end_a_refusal() {
+    let (mut cluster, leader, small) = with_large_values();
+    let overwrite_until_snapshot = |cluster: &mut Cluster, bytes| {
+        let before = newest_snapshot(cluster, leader);
+        while newest_snapshot(cluster, leader) == before {
+            cluster.call(leader, 1, set("k0", &"x".repeat(bytes)));
+        }
+    };
+    let journal = cluster.kill(small);
+    overwrite_until_snapshot(&mut cluster, 10_000);
+    cluster.run_ms(11_000);
+    cluster.start(small.0, journal);
+    refuse_snapshots(&mut cluster, small);
+
+    overwrite_until_snapshot(&mut cluster, 9000);
+    cluster.run_ms(15_000);
+    assert_eq!(cluster.nodes[&small].files.begun, 5);
+}
+
+/// Otherwise the leader would fill its own disk again and again.
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_leader_that_is_low_on_space_takes_no_smaller_snapshot_for_a_follower() {
+    let (mut cluster, leader, small) = with_large_values();
+    refuse_snapshots(&mut cluster, small);
+    let refused = newest_snapshot(&cluster, leader);
+    delete_most_values(&mut cluster, leader);
+
+    // A follower with more room would become the leader.
+    for node in [followers(&cluster), vec![leader]].concat() {
+        let mut usage = usage_with_previous_snapshot(&cluster, node, 1 << 20);
+        usage.previous_snapshot_bytes = 0;
+        usage.written_bytes = cluster.nodes[&node].written_bytes;
+        cluster.input(node, Input::DiskUsage(Box::new(usage)));
+    }
+    cluster.run_ms(15_000);
+    assert_eq!(cluster.leader(), Some(leader));
+    assert_eq!(newest_snapshot(&cluster, leader), refused);
+}
+
+/// A follower is silent for seconds while it verifies a large file.
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_download_that_pauses_is_not_replaced_by_a_smaller_snapshot() {
+    let (mut cluster, leader, late) = with_large_values();
+    cluster.run_until("a transfer", |cluster| !cluster.nodes[&leader].files.sending.is_empty());
+    cluster.loses_snapshot_messages = true;
+    let sent = newest_snapshot(&cluster, leader);
+
+    delete_most_values(&mut cluster, leader);
+    cluster.run_ms(5000);
+    assert_eq!(newest_snapshot(&cluster, leader), sent);
+    assert_eq!(cluster.nodes[&leader].files.sending.get(&late), Some(&sent));
 }
 
 /// The node that has stored the entry can't commit it, and each of its terms would last twice as long.
@@ -589,7 +665,7 @@ fn usage_with_previous_snapshot(cluster: &Cluster, node: NodeId, free_bytes: u64
 }
 
 #[test]
-fn a_short_leader_gives_up_the_log_for_its_peers_before_its_older_snapshot() {
+fn a_leader_low_on_space_gives_up_the_log_for_its_peers_before_its_older_snapshot() {
     let (mut cluster, leader, _) = with_a_late_follower();
     cluster.loses_snapshot_messages = true;
     cluster.run_until("a pin", |cluster| cluster.nodes[&leader].pinned.is_some());
@@ -612,7 +688,7 @@ fn a_short_leader_gives_up_the_log_for_its_peers_before_its_older_snapshot() {
 }
 
 /// Makes a leader low on space while it sends its older snapshot, and returns its files afterwards.
-fn become_short_during_a_transfer(is_newest_damaged: bool) -> Files {
+fn run_low_on_space_during_a_transfer(is_newest_damaged: bool) -> Files {
     let (mut cluster, leader, late) = with_a_late_follower();
     cluster.run_until("a transfer", |cluster| !cluster.nodes[&leader].files.sending.is_empty());
     cluster.loses_snapshot_messages = true;
@@ -634,8 +710,8 @@ fn become_short_during_a_transfer(is_newest_damaged: bool) -> Files {
 
 /// The space of a deleted file isn't free while it is open.
 #[test]
-fn a_short_leader_closes_its_older_snapshot_when_that_is_deleted() {
-    let files = become_short_during_a_transfer(false);
+fn a_leader_low_on_space_closes_its_older_snapshot_when_that_is_deleted() {
+    let files = run_low_on_space_during_a_transfer(false);
     assert_eq!((files.verified, files.sending.len()), (1, 0));
 }
 
@@ -763,8 +839,8 @@ fn an_offer_that_does_not_fit_waits_until_the_follower_has_room() {
 }
 
 #[test]
-fn a_short_leader_keeps_sending_its_older_snapshot_if_the_newest_is_damaged() {
-    let files = become_short_during_a_transfer(true);
+fn a_leader_low_on_space_keeps_sending_its_older_snapshot_if_the_newest_is_damaged() {
+    let files = run_low_on_space_during_a_transfer(true);
     assert_eq!(files.verified, 1);
     assert_eq!(files.sending.len(), 1);
 }

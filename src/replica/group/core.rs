@@ -46,8 +46,8 @@ pub struct Core {
     pub outputs: Outputs,
     pub replay_time: ReplayTime,
     pub early_users: Option<EarlyUsers>,
-    /// The row by which the last read has counted. Most often the next is the same, which saves
-    /// a search.
+    /// The command spec under which the last read was counted. Most often the next read has the same,
+    /// which saves a search.
     pub last_facts: Option<&'static CommandFacts>,
     /// The versions that nodes have announced on their present connections to this one.
     pub programs: BTreeMap<NodeId, Program>,

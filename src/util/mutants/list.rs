@@ -510,6 +510,12 @@ mutants_of_replication_and! {
     ShrunkDataNotOffered,
     /// A full follower that drops an entry gets no snapshot, although the data has shrunk.
     DroppingFollowerForgotten,
+    /// A leader replaces the snapshot of a follower that is silent in the middle of its download.
+    SilentDownloadReplaced,
+    /// A follower tries a snapshot again at once although it is only a little smaller.
+    HardlySmallerEndsRefusal,
+    /// A leader that is low on space takes a smaller snapshot for a follower.
+    SmallerSnapshotIgnoresDisk,
     /// A full node that has deleted its oversized entry still lets other voters campaign first.
     FullVoterGoesLast,
     /// A start doesn't know the memberships in the part of the log that it leaves on the disk.

@@ -102,9 +102,10 @@ pub struct OwnSnapshots {
     /// Whether the journal has yet to list the last own snapshot, and to delete what that replaces.
     /// Until then, the disk may have no room for another one.
     awaits_compaction: bool,
-    /// A follower with a wrong state, a long backlog or a small disk needs a snapshot that is not older
-    /// than this.
+    /// A follower with a wrong state or a long backlog needs a snapshot that is not older than this.
     pub needed_since: Index,
+    /// Whether a follower waits for a snapshot of the shrunk data.
+    pub is_smaller_wanted: bool,
     /// A backup needs a snapshot that is not older than this.
     pub backup_since: Index,
     /// Why the last snapshot has failed, until the backups have seen it.
@@ -283,7 +284,7 @@ impl OwnSnapshots {
         replay_time >= limit
     }
 
-    /// Whether this node wants a snapshot for its own sake.
+    /// Whether this node wants a snapshot, as far as its disk allows one.
     fn is_due(&self, core: &Core, is_receiving: bool) -> bool {
         if self.disk.is_low_on_space() {
             return self.disk.step() == Some(FreeingStep::Snapshot);
@@ -291,7 +292,7 @@ impl OwnSnapshots {
         if is_receiving && !self.disk.can_spare(self.sizes(core).bound_bytes()) {
             return false;
         }
-        self.is_journal_large(core) || self.is_replay_long(core)
+        self.is_smaller_wanted || self.is_journal_large(core) || self.is_replay_long(core)
     }
 
     /// Whether the last snapshot has failed too recently. After a lack of space, a node that needs the

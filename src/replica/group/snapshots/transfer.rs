@@ -23,7 +23,7 @@ mod disk_space;
 mod loading;
 mod shrunk_data;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -60,6 +60,8 @@ struct Sending {
     snapshot: SnapshotInfo,
     /// How far the file was sent. The first chunk doesn't count, unless it is the whole file.
     sent_bytes: u64,
+    /// Whether the follower has requested any chunk of it.
+    was_requested: bool,
     /// Whether the follower has the snapshot. Then the journal still keeps the entries after it,
     /// until the follower has caught up with the entries in memory.
     has_arrived: bool,
@@ -76,6 +78,7 @@ impl Sending {
         Self {
             snapshot,
             sent_bytes: 0,
+            was_requested: false,
             has_arrived: false,
             is_repair,
             last_contact_at: now,
@@ -111,8 +114,8 @@ pub struct Snapshots {
     pub backups: Backups,
     pub(in crate::replica::group) outgrown: Outgrown,
     sending: BTreeMap<NodeId, Sending>,
-    /// The full followers for which this leader is taking a smaller snapshot.
-    awaiting_smaller: BTreeSet<NodeId>,
+    /// The last entry of the snapshot that was too large for a stuck follower, until there is a newer one.
+    too_large: Option<Index>,
     receiving: Option<Receiving>,
     /// The last offer that had to wait for disk space, and its time.
     waiting_offer: Option<(SnapshotInfo, Time)>,
@@ -322,9 +325,8 @@ impl Snapshots {
                 // The state is to be replaced by one that has at least this index.
                 let since = core.wanted_snapshot.since(core.applied.index);
                 let is_needed = needs_offered(core, now.time, from, last, since);
-                let is_smaller =
-                    self.refusal.is_some_and(|refusal| size_bytes < refusal.snapshot.size_bytes);
-                if is_needed && (is_smaller || !self.refuses_offers(now.time)) {
+                let may_fit = !self.refuses_offers(now.time) || self.is_much_smaller(size_bytes);
+                if is_needed && may_fit {
                     self.receive(core, now.time, from, SnapshotInfo { last, size_bytes });
                 }
             }
@@ -388,6 +390,7 @@ impl Snapshots {
 
         // While the follower asks for chunks, the offer needn't be repeated.
         sending.offered_at = now;
+        sending.was_requested = true;
         core.outputs.effects.snapshots.push(SnapshotJob::Read { to: from, last, offset });
     }
 

@@ -21,20 +21,25 @@ impl Snapshots {
         let Some(newest) = self.own.newest else { return };
         let is_offer_ignored = self.replace_ignored_offers(core, now, newest);
 
-        let since = self.own.needed_since;
-        if newest.last.index >= since {
-            while let Some(node) = self.awaiting_smaller.pop_first() {
-                self.send_repair(core, now, node, since);
+        if self.too_large.take_if(|index| *index < newest.last.index).is_some() {
+            for node in core.raft.stuck_followers(now, STUCK_AFTER) {
+                self.send_repair(core, now, node, newest.last.index);
             }
         }
 
-        if self.own.has_data_shrunk(core) {
-            let stuck = core.raft.stuck_followers(now, STUCK_AFTER);
-            if is_offer_ignored || !stuck.is_empty() {
-                self.own.needed_since = since.max(newest.last.index.next());
-            }
-            self.awaiting_smaller.extend(stuck);
+        let has_shrunk = self.own.has_data_shrunk(core);
+        let is_entry_dropped =
+            has_shrunk && !core.raft.stuck_followers(now, STUCK_AFTER).is_empty();
+        if is_entry_dropped {
+            self.too_large = Some(newest.last.index);
         }
+        self.own.is_smaller_wanted = has_shrunk && (is_offer_ignored || is_entry_dropped);
+    }
+
+    /// Whether an offer is worth another attempt, although this follower has refused the last one. The
+    /// sizes of snapshots vary a little, and each attempt may fill the disk for a moment.
+    pub(super) fn is_much_smaller(&self, size_bytes: u64) -> bool {
+        self.refusal.is_some_and(|refusal| size_bytes < refusal.snapshot.size_bytes / 16 * 15)
     }
 
     /// Offers the newest snapshot to each follower that ignores the offer of a larger one. Returns whether
@@ -42,7 +47,9 @@ impl Snapshots {
     fn replace_ignored_offers(&mut self, core: &mut Core, now: Time, newest: SnapshotInfo) -> bool {
         let mut is_any_ignored = false;
         for (&node, sending) in &mut self.sending {
-            let is_ignored = !sending.has_arrived
+            // A follower is also silent while it verifies or loads a large file.
+            let is_ignored = !sending.was_requested
+                && !sending.has_arrived
                 && now.since(sending.last_contact_at) >= STUCK_AFTER
                 && core.raft.heard_lately(node, now);
             is_any_ignored |= is_ignored;
