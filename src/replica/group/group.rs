@@ -121,14 +121,14 @@ impl Group {
             GroupInput::ConnectionClosed { connection } => {
                 self.queues.close(connection);
                 self.tasks.drop_waits(connection);
-                self.snapshots.backups.end(core, connection);
+                self.snapshots.backups.end(&mut core.outputs, connection);
             }
             GroupInput::PeerConnected(node, program) => {
                 // The node may have restarted with another certificate, or without its key.
                 core.keys.visits.remove(&node);
                 // Version 0.1 reports no acknowledged indexes, so there is nothing to wait for.
                 if !program.reads.has(Feature::RollbackCheck) {
-                    self.rollback_check.add_witness(core, node);
+                    self.rollback_check.add_witness(&core.raft, node);
                 }
                 upgrade::note_program(core, node, Some(program));
             }
@@ -161,12 +161,12 @@ impl Group {
             }
             GroupInput::Durable { seq, journal_bytes, written_bytes, room_bytes } => {
                 core.raft.durable(seq);
-                self.snapshots.own.on_batch(core, written_bytes);
+                self.snapshots.own.on_batch(&core.raft, written_bytes);
                 self.update_journal(now.time, journal_bytes, room_bytes);
             }
             GroupInput::VoteDurable(seq) => core.raft.vote_durable(seq),
             GroupInput::JournalChanged { journal_bytes, written_bytes, room_bytes } => {
-                self.snapshots.own.on_journal_changed(core, written_bytes);
+                self.snapshots.own.on_journal_changed(&core.raft, written_bytes);
                 self.update_journal(now.time, journal_bytes, room_bytes);
             }
             GroupInput::DiskUsage(usage) => self.snapshots.on_disk_usage(core, now.time, *usage),
@@ -222,7 +222,7 @@ impl Group {
     /// Handles a message from another node.
     pub(crate) fn on_message(&mut self, now: Now, from: NodeId, message: GroupMessage) {
         let core = &mut self.core;
-        self.lag.on_message(core, now.time, from, &message);
+        self.lag.on_message(&core.raft, now.time, from, &message);
 
         match message {
             GroupMessage::Raft { envelope, .. } if envelope.from != from => {
@@ -256,7 +256,7 @@ impl Group {
                 self.passwords.on_tag(now.time, from, tag);
             }
             GroupMessage::WallClock(reading) => {
-                self.wall_clocks.on_reading(core, now.time, from, reading)
+                self.wall_clocks.on_reading(&core.raft, now.time, from, reading)
             }
             GroupMessage::Memory(report) if core.leads => {
                 self.memory.on_report(&core.raft, from, report)
@@ -299,7 +299,7 @@ impl Group {
             core.capacity.backlog = Backlog::new(&core.config);
         }
         if leads && !core.leads {
-            ticks::start_leading(core, now);
+            ticks::start_leading(&mut core.clock, now);
         }
 
         if !leads && core.leads {
@@ -336,7 +336,7 @@ impl Group {
             stopping.hand_over_leadership(core, now.time);
         }
 
-        self.instances.close_unresponsive(core, now.time);
+        self.instances.close_unresponsive(&mut core.outputs, now.time);
         self.rollback_check.restrain_raft(core, &self.instances, now.time);
 
         key_rotation::begin_turn(core);
@@ -432,7 +432,7 @@ impl Group {
     fn continue_snapshots(&mut self, now: Now, turn: &mut Turn) {
         let Self { core, queues, snapshots, lag, .. } = self;
         snapshots.backups.prepare_copies(core, &mut snapshots.own, queues.confirmed);
-        snapshots.send_snapshots(core, now.time, &turn.ready.snapshot_to);
+        snapshots.send_snapshots(&mut core.raft, now.time, &turn.ready.snapshot_to);
         snapshots.skip_backlog(core, now.time, lag);
         turn.has_more_work |= snapshots.take_and_transfer(core, now);
     }
@@ -505,7 +505,7 @@ impl Group {
             fetch: ready.fetch,
             removed: core.raft.is_removed(),
             fault: core.fault.clone(),
-            pinned: self.snapshots.pinned(core, now.time),
+            pinned: self.snapshots.pinned(&core.raft, now.time),
             wake_at: if has_more_work { Some(now.time) } else { self.wake_at(now) },
             can_wait: self.can_wait(),
             drained: has_stopped && self.pending_requests() == 0,

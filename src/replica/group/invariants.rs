@@ -3,12 +3,14 @@
 //! Only tests check them, through the router's [`Invariants`](crate::replica::router::Invariants). Raft has
 //! [its own](crate::raft::invariants).
 
+use super::capacity::state::Capacity;
 use super::core::Core;
 use super::effects::Effects;
 use super::group::Group;
 use super::requests::reads::Reads;
 use super::requests::ticket::Ticket;
 use crate::fsm::Growth;
+use crate::raft::EntryId;
 
 /// Checks the invariants that take constant time.
 pub fn check_turn(group: &Group, effects: &Effects) {
@@ -32,7 +34,7 @@ pub fn check_turn(group: &Group, effects: &Effects) {
 /// Checks the invariants that look at every request.
 pub fn scan(group: &Group) {
     check_writes(&group.core);
-    check_backlog(&group.core);
+    check_backlog(group.core.applied, &group.core.capacity);
     check_reads(&group.queues.reads);
 }
 
@@ -80,13 +82,13 @@ fn check_writes(core: &Core) {
     }
 }
 
-fn check_backlog(core: &Core) {
-    let backlog = &core.capacity.backlog;
+fn check_backlog(applied: EntryId, capacity: &Capacity) {
+    let backlog = &capacity.backlog;
     let mut growth = Growth::default();
     let mut work_bytes = 0;
     for (index, cost) in backlog.costs() {
         // The data set already has the growth of an applied entry, so it would count twice.
-        assert!(index > core.applied.index, "the backlog has the applied entry {index:?}");
+        assert!(index > applied.index, "the backlog has the applied entry {index:?}");
         growth += cost.growth;
         work_bytes += cost.work_bytes;
     }

@@ -418,8 +418,8 @@ impl Group {
         let format = self.core.latest_format();
         warnings.extend(members.filter_map(|(node, _)| version_warning(&self.core, node, format)));
         warnings.extend(self.rollback_check.warnings(&self.core, now.time));
-        warnings.extend(self.instances.warnings(&self.core));
-        warnings.extend(self.replacements.warnings(&self.core));
+        warnings.extend(self.instances.warnings(&self.core.raft));
+        warnings.extend(self.replacements.warnings(&self.core.raft));
         warnings.extend(self.memory.warnings(&self.core.raft, &self.core.fsm, &self.core.capacity));
         warnings.extend(self.passwords.warnings(&self.core, now.time));
         warnings.extend(key_rotation::warning(&self.core));

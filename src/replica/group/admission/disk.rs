@@ -8,7 +8,7 @@
 //! sessions. So clients can delete what has outgrown the disks.
 
 use crate::fsm::costs::forecast::{Basis, Cost};
-use crate::raft::ProposeError;
+use crate::raft::{ProposeError, Raft};
 use crate::replica::group::core::Core;
 use crate::replica::group::requests::pending::{
     NO_LEADER, NotTaken, PendingRequest, StageResult, Wait,
@@ -51,8 +51,8 @@ pub fn check_disks(core: &Core, now: Now, adds_data: bool) -> Result<(), WriteRe
 
 /// Whether only the bound of a write exceeds the grant, so that a dry run may show that it fits.
 #[inline]
-pub fn needs_dry_run(core: &Core, Cost { growth, basis, .. }: Cost) -> bool {
-    let grant_bytes = core.raft.grant_bytes();
+pub fn needs_dry_run(raft: &Raft, Cost { growth, basis, .. }: Cost) -> bool {
+    let grant_bytes = raft.grant_bytes();
     let may_fit = growth.likely_bytes <= grant_bytes && grant_bytes > 0;
     growth.max_bytes > grant_bytes && may_fit && basis != Basis::Final
 }

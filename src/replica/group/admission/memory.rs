@@ -17,7 +17,9 @@ use super::disk::{MAX_ENTRY_BYTES, needs_dry_run};
 use crate::fsm::Growth;
 use crate::fsm::costs::forecast::{Basis, Cost, Reserve};
 use crate::replica::group::capacity::state::has_expired_data;
+use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
+use crate::replica::group::requests::proposals::Proposals;
 use crate::replica::group::time::log_clock::Now;
 
 /// The reason for refusing a write for which there is no memory.
@@ -43,7 +45,7 @@ pub enum MemoryDecision {
 pub fn check_write(core: &Core, now: Now, cost: Cost) -> MemoryDecision {
     let is_busy = cost.work_bytes > 0
         && (core.capacity.backlog.is_full_for(cost.work_bytes)
-            || is_log_full_for(core, cost)
+            || is_log_full_for(&core.config, &core.proposals, cost)
             || core.capacity.copy_on_write.holds_write(&core.fsm, core.proposals.writes.len())
             || core.capacity.backlog.is_overdue(&core.config, core.raft.commit(), now.time));
     if is_busy {
@@ -51,7 +53,7 @@ pub fn check_write(core: &Core, now: Now, cost: Cost) -> MemoryDecision {
     }
 
     match check_memory(core, cost) {
-        MemoryDecision::Admit if cost.may_exceed_limit || needs_dry_run(core, cost) => {
+        MemoryDecision::Admit if cost.may_exceed_limit || needs_dry_run(&core.raft, cost) => {
             MemoryDecision::Try
         }
         verdict => verdict,
@@ -59,12 +61,12 @@ pub fn check_write(core: &Core, now: Now, cost: Cost) -> MemoryDecision {
 }
 
 /// Whether the entries that aren't applied leave too little memory for the entry of a write.
-fn is_log_full_for(core: &Core, cost: Cost) -> bool {
+fn is_log_full_for(config: &Config, proposals: &Proposals, cost: Cost) -> bool {
     // A write takes about as many bytes in the log as it adds to the data set, but no more than a
     // batch may have.
     let entry_bytes = cost.growth.likely_bytes.min(MAX_ENTRY_BYTES) as usize;
-    let writes = &core.proposals.writes;
-    !writes.is_empty() && writes.entry_bytes() + entry_bytes > core.config.max_pending_bytes
+    let writes = &proposals.writes;
+    !writes.is_empty() && writes.entry_bytes() + entry_bytes > config.max_pending_bytes
 }
 
 /// Checks whether there is enough memory for the next write.

@@ -5,9 +5,11 @@ use super::estimate::{cost_before_scripts, estimate};
 use super::memory::{MemoryDecision, OUT_OF_MEMORY, check_memory, check_write};
 use super::route::Position;
 use super::{bundles, transactions};
+use crate::fsm::Fsm;
 use crate::fsm::costs::forecast::{Basis, Cost, Measuring};
 use crate::fsm::costs::growth::argument_bytes;
 use crate::fsm::entries::import_step::{READ_ONLY, is_kept_out, is_read_only_step};
+use crate::replica::group::capacity::state::Capacity;
 use crate::replica::group::core::Core;
 use crate::replica::group::group::Group;
 use crate::replica::group::members::upgrade::explain_format;
@@ -175,7 +177,7 @@ impl Group {
         match tried {
             Tried::Measured { cost, reply, stamp_ms } => {
                 if transactions::is_transaction(batch, &pending.auth.calls) {
-                    transactions::check_reply(core, &pending.auth.calls, &reply)?;
+                    transactions::check_reply(&core.fsm, &pending.auth.calls, &reply)?;
                 }
                 enforce(core, now, pending, check_memory(core, cost), cost)?;
                 Ok(Admission::Tried { cost, stamp_ms })
@@ -205,7 +207,7 @@ impl Group {
         let mut reply = self.speculation.continue_scripts(&mut self.core, now, pending, batch)?;
         // A script stops at a limit by itself, but the other commands of its transaction don't.
         if batch.commands.len() > 1 {
-            transactions::check_reply(&self.core, &pending.auth.calls, &reply)?;
+            transactions::check_reply(&self.core.fsm, &pending.auth.calls, &reply)?;
         }
         if self.speculation.needs_no_entry(batch) {
             reply = self.try_fast_path_after_scripts(now, pending, reply)?;
@@ -214,7 +216,8 @@ impl Group {
         let core = &mut self.core;
         let entry = self.speculation.entry(core, now, pending, batch_in(pending), reply)?;
         let cost = entry.cost;
-        let verdict = match self.speculation.gives_way(core, pending, cost) {
+        let verdict = match self.speculation.gives_way(&core.capacity, &core.config, pending, cost)
+        {
             true => MemoryDecision::WaitForWork,
             false => check_after_scripts(core, cost),
         };
@@ -247,12 +250,12 @@ fn check_seal(core: &Core, pending: &PendingRequest) -> StageResult {
 
 /// Refuses a write during an import that keeps out the writes of clients.
 fn check_import(core: &Core, pending: &PendingRequest) -> StageResult {
-    let Some(reason) = refusal_for_import(core, &pending.request) else { return Ok(()) };
+    let Some(reason) = refusal_for_import(&core.fsm, &pending.request) else { return Ok(()) };
     pending.auth.check(core.users(), &pending.request).map_err(Reply::from)?;
     Err(NotTaken::error(ErrorKind::Refused, reason))
 }
 
-fn refusal_for_import(core: &Core, request: &Request) -> Option<String> {
+fn refusal_for_import(fsm: &Fsm, request: &Request) -> Option<String> {
     let Request::Run { batch, session, .. } = request else { return None };
     // The empty write that settles an unknown outcome has to pass at any time.
     if batch.many().is_some_and(|many| many.count() == 0) {
@@ -260,14 +263,14 @@ fn refusal_for_import(core: &Core, request: &Request) -> Option<String> {
     }
 
     // A leader of an older version wouldn't keep them out.
-    if !core.fsm.format().has(Feature::ImportGuard) {
+    if !fsm.format().has(Feature::ImportGuard) {
         return is_read_only_step(batch)
-            .then(|| explain_format(core, Feature::ImportGuard.first_format()));
+            .then(|| explain_format(fsm, Feature::ImportGuard.first_format()));
     }
 
     // A retry only gets the reply to a write that has had its effect.
-    let is_retry = || session.is_some_and(|stamp| core.fsm.is_retry(stamp));
-    (is_kept_out(core.fsm.import_mode(), batch) && !is_retry()).then(|| READ_ONLY.to_owned())
+    let is_retry = || session.is_some_and(|stamp| fsm.is_retry(stamp));
+    (is_kept_out(fsm.import_mode(), batch) && !is_retry()).then(|| READ_ONLY.to_owned())
 }
 
 /// Lets a write wait on if its last cost still doesn't fit. That spares a new estimate or dry run in
@@ -280,7 +283,7 @@ fn check_last_cost(
 ) -> StageResult {
     let Some(&cost) = pending.cost.as_deref() else { return Ok(()) };
     let verdict = verdict_or_split(core, now, cost, position)?;
-    match reason_to_wait(core, verdict, cost) {
+    match reason_to_wait(&mut core.capacity, verdict, cost) {
         Some(reason) => Err(reason.into()),
         None if cost.basis == Basis::Final => {
             check_grant(core, now, pending, cost, || pending.request.size_bytes())
@@ -334,7 +337,7 @@ fn enforce(
     verdict: MemoryDecision,
     cost: Cost,
 ) -> StageResult {
-    if let Some(reason) = reason_to_wait(core, verdict, cost) {
+    if let Some(reason) = reason_to_wait(&mut core.capacity, verdict, cost) {
         pending.cost = Some(Box::new(cost));
         return Err(reason.into());
     }
@@ -350,8 +353,8 @@ fn enforce(
 }
 
 /// The reason for which a verdict makes its write wait, if it does.
-fn reason_to_wait(core: &mut Core, verdict: MemoryDecision, cost: Cost) -> Option<Wait> {
-    let backlog = &mut core.capacity.backlog;
+fn reason_to_wait(capacity: &mut Capacity, verdict: MemoryDecision, cost: Cost) -> Option<Wait> {
+    let backlog = &mut capacity.backlog;
     match verdict {
         MemoryDecision::WaitForWork => {
             backlog.is_long_write_waiting |= backlog.is_long(cost.work_bytes);

@@ -71,7 +71,7 @@ impl Group {
                 let is_certain = matches!(&pending.request, Request::Run { batch, session: None, .. }
                     if dry_run::runs_as_tried(&self.core.fsm, batch));
                 let entry = self.start(now, pending, origin, cost, Some(stamp_ms));
-                self.speculation.finish(&mut self.core, entry, is_certain);
+                self.speculation.finish(&mut self.core.proposals, entry, is_certain);
             }
             Admission::Scripted(entry) => self.propose_scripted(now, pending, origin, *entry),
         }
@@ -120,7 +120,7 @@ impl Group {
         match pending.request {
             Request::Run { batch, consistency, .. } if is_read => {
                 self.queues.start_read(
-                    &mut self.core,
+                    &mut self.core.raft,
                     ticket,
                     batch,
                     pending.auth,
@@ -182,7 +182,7 @@ impl Group {
                 Order::Change(change) => return Some(Action::Shard(Box::new(change))),
                 _ => self.core.refuse(ticket, ErrorKind::Invalid, "every node answers that itself"),
             },
-            _ => self.tasks.start(&self.core, now.time, pending),
+            _ => self.tasks.start(&self.core.raft, now.time, pending),
         }
         None
     }
@@ -211,7 +211,7 @@ impl Group {
                 None
             }
         };
-        self.speculation.finish(&mut self.core, entry, is_certain);
+        self.speculation.finish(&mut self.core.proposals, entry, is_certain);
     }
 
     /// Appends a write to the log. The client gets its reply when the entry is applied, or now if

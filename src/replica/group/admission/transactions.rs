@@ -12,6 +12,7 @@
 
 use crate::acl::Calls;
 use crate::commands::answer_limits;
+use crate::fsm::Fsm;
 use crate::fsm::costs::forecast::Cost;
 use crate::fsm::entries::import_step::step_of;
 use crate::replica::group::core::Core;
@@ -45,13 +46,13 @@ pub fn is_transaction(batch: &Batch, calls: &Calls) -> bool {
 
 /// The size of the largest reply that the sender of a write can get. Only RESP takes more than the
 /// limit of format 1.
-pub fn reply_limit_bytes(core: &Core, calls: &Calls) -> usize {
-    max_answer_bytes(if *calls == Calls::Implied { Format::V1 } else { core.fsm.format() })
+pub fn reply_limit_bytes(fsm: &Fsm, calls: &Calls) -> usize {
+    max_answer_bytes(if *calls == Calls::Implied { Format::V1 } else { fsm.format() })
 }
 
 /// Estimates the cost of a transaction, and whether it may exceed a limit.
 pub fn estimate(core: &mut Core, batch: &Batch, calls: &Calls) -> Cost {
-    let limit_bytes = reply_limit_bytes(core, calls);
+    let limit_bytes = reply_limit_bytes(&core.fsm, calls);
     let backlog = &mut core.capacity.backlog;
     let measuring = backlog.measuring(&core.config);
     let mut cost = backlog.forecast.cost_with_limits(&core.fsm, batch, measuring, limit_bytes);
@@ -63,8 +64,8 @@ pub fn estimate(core: &mut Core, batch: &Batch, calls: &Calls) -> Cost {
 
 /// Checks the reply that a transaction has received on the speculative state. Returns its refusal
 /// if it has exceeded a limit.
-pub fn check_reply(core: &Core, calls: &Calls, reply: &Reply) -> Result<(), Reply> {
-    let limit_bytes = reply_limit_bytes(core, calls);
+pub fn check_reply(fsm: &Fsm, calls: &Calls, reply: &Reply) -> Result<(), Reply> {
+    let limit_bytes = reply_limit_bytes(fsm, calls);
     // Without guards, a batch fails as a whole only because of the size of its answers.
     let answers = match reply {
         Reply::Answers(answers) if reply.size_bytes() <= limit_bytes => answers,

@@ -8,7 +8,9 @@ use super::early_users::EarlyUsers;
 use super::key_file_update::{KeyFileUpdate, RebuildRecord, RingChange};
 use super::key_holders::{KeyReport, Recipient};
 use super::key_ring::{KeyChange, KeyRing, Stamp};
-use crate::raft::{NodeId, Time};
+use crate::fsm::Fsm;
+use crate::raft::{NodeId, Raft, Time};
+use crate::replica::group::auth::key_holders::KeyHolders;
 use crate::replica::group::core::Core;
 use crate::replica::group::requests::pending::{NotTaken, StageResult, TaskStep, Wait, refused};
 use crate::request::ErrorKind;
@@ -99,8 +101,8 @@ fn rebuild_record(core: &Core) -> Option<RebuildRecord> {
     })
 }
 
-fn others(core: &Core) -> impl Iterator<Item = NodeId> {
-    core.raft.membership().iter().map(|(node, _)| node).filter(|&node| node != core.raft.id())
+fn others(raft: &Raft) -> impl Iterator<Item = NodeId> {
+    raft.membership().iter().map(|(node, _)| node).filter(|&node| node != raft.id())
 }
 
 /// The ring, if this node is in charge of handing it out.
@@ -110,16 +112,16 @@ fn leaders_ring(core: &Core) -> Option<&KeyRing> {
 }
 
 fn next_change(core: &Core, ring: &KeyRing) -> Option<KeyChange> {
-    let stamps: Vec<_> = others(core).map(|node| core.keys.stamp_of(node)).collect();
+    let stamps: Vec<_> = others(&core.raft).map(|node| core.keys.stamp_of(node)).collect();
     let change = ring.next_change(core.raft.term().0, core.fsm.users().key_epoch, &stamps);
     // A member whose removal isn't committed may come back, and have only the old key.
-    let may_retire = || !core.raft.is_changing() && is_known_to_shards(core, ring);
+    let may_retire = || !core.raft.is_changing() && is_known_to_shards(&core.fsm, ring);
     change.filter(|&change| change != KeyChange::Retire || may_retire())
 }
 
 /// Whether all other shards accept the newest key.
-fn is_known_to_shards(core: &Core, ring: &KeyRing) -> bool {
-    let linked = core.fsm.shard_state().filter(|own| own.is_listed() && own.map.revision > 0);
+fn is_known_to_shards(fsm: &Fsm, ring: &KeyRing) -> bool {
+    let linked = fsm.shard_state().filter(|own| own.is_listed() && own.map.revision > 0);
     let Some(shard) = linked.and_then(|own| own.map.get(ring.cluster)) else { return true };
     shard.keys_are_spread && shard.keys.last() == ring.public_keys().last()
 }
@@ -173,19 +175,21 @@ pub fn await_members(core: &mut Core) -> Option<TaskStep> {
     core.keys.is_upgrading = true;
 
     let missing = match settled_stamp(core) {
-        Some(stamp) => list(core, |node| core.keys.stamp_of(node) != Some(stamp))?,
+        Some(stamp) => {
+            list(&core.keys, &core.raft, |node| core.keys.stamp_of(node) != Some(stamp))?
+        }
         None => core.config.name.clone(),
     };
     Some(TaskStep::Blocked(format!("retry when these members can store the node key: {missing}")))
 }
 
 /// Names some of the other members, each with the failure of its last visit.
-fn list(core: &Core, is_listed: impl Fn(NodeId) -> bool) -> Option<String> {
-    let describe = |node| match core.keys.failure_of(node) {
-        Some(failure) => format!("{} ({failure})", core.raft.name_of(node)),
-        None => core.raft.name_of(node),
+fn list(keys: &KeyHolders, raft: &Raft, is_listed: impl Fn(NodeId) -> bool) -> Option<String> {
+    let describe = |node| match keys.failure_of(node) {
+        Some(failure) => format!("{} ({failure})", raft.name_of(node)),
+        None => raft.name_of(node),
     };
-    joined(others(core).filter(|&node| is_listed(node)).map(describe).collect())
+    joined(others(raft).filter(|&node| is_listed(node)).map(describe).collect())
 }
 
 fn joined(mut names: Vec<String>) -> Option<String> {
@@ -197,8 +201,8 @@ fn joined(mut names: Vec<String>) -> Option<String> {
 pub fn warning(core: &Core) -> Option<Warning> {
     let ring = leaders_ring(core)?;
     let needs_new_key = !ring.is_changing() && ring.epoch != core.fsm.users().key_epoch;
-    let lagging = list(core, |node| needs_new_key || core.keys.lags(node, ring));
-    if lagging.is_none() && ring.is_changing() && !is_known_to_shards(core, ring) {
+    let lagging = list(&core.keys, &core.raft, |node| needs_new_key || core.keys.lags(node, ring));
+    if lagging.is_none() && ring.is_changing() && !is_known_to_shards(&core.fsm, ring) {
         let condition = "all shards have the new one: see `cachecli shards`";
         return Some(warnings::old_node_key_valid(condition));
     }
@@ -223,7 +227,7 @@ pub fn check_certificates(core: &Core) -> StageResult {
     if !core.config.has_certificate {
         problems.push(format!("{} (it was started without --tls-ca)", core.config.name));
     }
-    for node in others(core) {
+    for node in others(&core.raft) {
         let Some((_, visit)) = core.keys.visits.get(&node) else {
             return Err(Wait::Certificates.into());
         };

@@ -17,8 +17,9 @@ use std::time::Duration;
 
 use super::own_password::{OwnPassword, is_only_member};
 use crate::acl::requirepass::{PasswordRelation, SeenPasswords};
-use crate::fsm::{Action, Proposal};
+use crate::fsm::{Action, Fsm, Proposal};
 use crate::raft::{Entry, NodeId, Payload, Time};
+use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::replica::group::time::log_clock::Now;
@@ -99,7 +100,7 @@ impl Passwords {
             core.outputs.send(node, PeerMessage::PasswordTag(tag));
         }
 
-        let decides = core.leads && decides_users(core);
+        let decides = core.leads && decides_users(&core.fsm);
         if !decides || !self.members_without(core, now.time, tag).is_empty() {
             return;
         }
@@ -188,7 +189,7 @@ impl Passwords {
     /// Says that the cluster lacks or doesn't require this node's password, if so.
     fn about_own_password(&self, core: &Core, now: Time) -> Option<Warning> {
         let (name, password) = core.config.credentials.as_ref()?;
-        let place = place_of_passwd(core);
+        let place = place_of_passwd(&core.config, &core.fsm);
 
         match self.own.verdict() {
             Some(PasswordRelation::Unrequired) => {
@@ -251,7 +252,7 @@ fn about_several_passwords(core: &Core) -> Vec<Warning> {
         let is_watched = user.name == DEFAULT_USER || Some(&user.name) == own_name;
         if is_watched && user.passwords.len() > 1 {
             let name = format!("{:?}", user.name);
-            let place = place_of_passwd(core);
+            let place = place_of_passwd(&core.config, &core.fsm);
             warnings.push(warnings::old_password_valid(name, user.passwords.len(), place));
         }
     }
@@ -259,13 +260,13 @@ fn about_several_passwords(core: &Core) -> Vec<Warning> {
 }
 
 /// The words that say where an operator has to run `cachecli passwd`. They are empty without shards.
-fn place_of_passwd(core: &Core) -> &'static str {
-    let Some(own) = core.fsm.shard_state() else {
-        return if core.config.shard.is_some() { " at this shard" } else { "" };
+fn place_of_passwd(config: &Config, fsm: &Fsm) -> &'static str {
+    let Some(own) = fsm.shard_state() else {
+        return if config.shard.is_some() { " at this shard" } else { "" };
     };
 
     // A shard that isn't added yet, was removed, or was restored gets no users from the first one.
-    let is_restored = core.config.cluster.is_some_and(|cluster| cluster.0 != own.id);
+    let is_restored = config.cluster.is_some_and(|cluster| cluster.0 != own.id);
     if is_restored || own.is_free() || !own.is_listed() {
         return " at this shard";
     }
@@ -292,8 +293,8 @@ fn log_login_mode(name: &str, mode: LoginMode) {
 }
 
 /// Whether this cluster may change its users. The first shard decides those of all.
-fn decides_users(core: &Core) -> bool {
-    core.fsm.shard_state().is_none_or(|own| own.is_first())
+fn decides_users(fsm: &Fsm) -> bool {
+    fsm.shard_state().is_none_or(|own| own.is_first())
 }
 
 /// Whether the cluster could take its first password.

@@ -23,10 +23,11 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
 use super::acknowledged::{Report, Run};
-use crate::raft::{NodeId, Term, Time};
+use crate::raft::{NodeId, Raft, Term, Time};
 use crate::replica::group::core::Core;
 use crate::replica::group::effects::RunEvent;
 use crate::replica::group::messages::PeerMessage;
+use crate::replica::group::outputs::Outputs;
 use crate::request::warnings::{self, Warning};
 use crate::util::format::Feature;
 
@@ -121,9 +122,9 @@ impl ProcessInstances {
     }
 
     /// The process instance that this node's leader has reported for a node.
-    fn named_by_leader(&self, core: &Core, node: NodeId) -> Option<Run> {
+    fn named_by_leader(&self, raft: &Raft, node: NodeId) -> Option<Run> {
         let (term, runs) = &self.named;
-        let follows = *term == core.raft.term() && core.raft.leader().is_some();
+        let follows = *term == raft.term() && raft.leader().is_some();
         if !follows {
             return None;
         }
@@ -134,7 +135,7 @@ impl ProcessInstances {
     fn admitted(&self, core: &Core, node: NodeId) -> Option<Admitted> {
         // A probe can find a clone of this node itself.
         let own = (node == core.raft.id()).then_some(core.config.run);
-        let run = own.or(self.named_by_leader(core, node)).or(self.of(node))?;
+        let run = own.or(self.named_by_leader(&core.raft, node)).or(self.of(node))?;
         let is_checked = core.latest_format().has(Feature::CloneCheck) && run != Run::default();
 
         let has_answered = self.questions.get(&node).is_some_and(|question| question.is_answered);
@@ -170,14 +171,14 @@ impl ProcessInstances {
             RunEvent::Refuses => {
                 let is_new = self.refused_by.insert(node, now + REFUSAL_LIFETIME).is_none();
                 if is_new {
-                    log::error!("{}: {}", core.config.name, explain_refusal(core, node));
+                    log::error!("{}: {}", core.config.name, explain_refusal(&core.raft, node));
                 }
             }
         }
     }
 
     fn ask_earlier_instance(&mut self, core: &mut Core, now: Time, node: NodeId, newcomer: Run) {
-        let decides = self.named_by_leader(core, node).is_none();
+        let decides = self.named_by_leader(&core.raft, node).is_none();
         if !decides || self.verdict(core, node, newcomer) != RunVerdict::Pending {
             return;
         }
@@ -217,13 +218,13 @@ impl ProcessInstances {
         for &(node, run) in &report.runs {
             self.questions.remove(&node);
             if self.of(node).is_some_and(|connected| connected != run) {
-                self.close(core, node);
+                self.close(&mut core.outputs, node);
             }
         }
     }
 
     /// Closes the connections of process instances that haven't answered in time.
-    pub fn close_unresponsive(&mut self, core: &mut Core, now: Time) {
+    pub fn close_unresponsive(&mut self, outputs: &mut Outputs, now: Time) {
         if self.questions.is_empty() && self.refused_by.is_empty() && self.doubled.is_empty() {
             return;
         }
@@ -232,7 +233,7 @@ impl ProcessInstances {
             self.questions.extract_if(.., |_, question| now >= question.deadline).collect();
         for (node, question) in expired {
             if !question.is_answered {
-                self.close(core, node);
+                self.close(outputs, node);
             }
         }
 
@@ -240,9 +241,9 @@ impl ProcessInstances {
         self.doubled.retain(|_, until| now < *until);
     }
 
-    fn close(&mut self, core: &mut Core, node: NodeId) {
+    fn close(&mut self, outputs: &mut Outputs, node: NodeId) {
         if let Some(run) = self.of(node) {
-            core.outputs.effects.closed_runs.push((node, run));
+            outputs.effects.closed_runs.push((node, run));
         }
         self.forget(node);
     }
@@ -258,15 +259,15 @@ impl ProcessInstances {
         deadlines.chain(self.refused_by.values().copied()).min()
     }
 
-    pub fn warnings(&self, core: &Core) -> impl Iterator<Item = Warning> {
+    pub fn warnings(&self, raft: &Raft) -> impl Iterator<Item = Warning> {
         let doubled = self.doubled.keys().map(|&node| {
-            let name = core.raft.name_of(node);
+            let name = raft.name_of(node);
             warnings::member_cloned(name)
         });
-        doubled.chain(self.refused_by.keys().next().map(|&node| explain_refusal(core, node)))
+        doubled.chain(self.refused_by.keys().next().map(|&node| explain_refusal(raft, node)))
     }
 }
 
-fn explain_refusal(core: &Core, node: NodeId) -> Warning {
-    warnings::refused_as_clone(core.raft.name_of(node))
+fn explain_refusal(raft: &Raft, node: NodeId) -> Warning {
+    warnings::refused_as_clone(raft.name_of(node))
 }

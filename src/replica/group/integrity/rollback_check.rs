@@ -31,9 +31,11 @@ use std::time::Duration;
 
 use super::acknowledged::{Acknowledged, AcknowledgedIndexes, Report, Run};
 use super::clone_check::ProcessInstances;
+use crate::fsm::Fsm;
 use crate::raft::message::AppendResponse;
 use crate::raft::quorum::reached_by_majority;
-use crate::raft::{EntryId, Envelope, Fault, Index, Message, NodeId, Role, Term, Time};
+use crate::raft::{EntryId, Envelope, Fault, Index, Message, NodeId, Raft, Role, Term, Time};
+use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::request::warnings::{self, Warning};
@@ -109,8 +111,8 @@ impl RollbackCheck {
 
         // The journal may have been rolled back, but not the file with the acknowledged indexes.
         let own = check.indexes.acknowledged.get(&core.raft.id());
-        check.indexes.is_lost |= own.is_some_and(|own| check.proves_loss(core, own));
-        check.add_witness(core, core.raft.id());
+        check.indexes.is_lost |= own.is_some_and(|own| check.proves_loss(&core.config, own));
+        check.add_witness(&core.raft, core.raft.id());
         check
     }
 
@@ -125,15 +127,15 @@ impl RollbackCheck {
         !self.indexes.is_lost && self.witnesses.as_ref().is_none_or(|nodes| nodes.contains(&node))
     }
 
-    fn proves_loss(&self, core: &Core, own: &Acknowledged) -> bool {
+    fn proves_loss(&self, config: &Config, own: &Acknowledged) -> bool {
         let (term, last) = self.at_start;
-        own.run != core.config.run && own.is_missing_from(term, last)
+        own.run != config.run && own.is_missing_from(term, last)
     }
 
     /// Counts a node as a witness without a report: this one, or one that keeps no acknowledged
     /// indexes.
-    pub fn add_witness(&mut self, core: &Core, node: NodeId) {
-        self.add_witnesses(&[node], &core.raft.membership().voters().collect::<Vec<_>>());
+    pub fn add_witness(&mut self, raft: &Raft, node: NodeId) {
+        self.add_witnesses(&[node], &raft.membership().voters().collect::<Vec<_>>());
     }
 
     fn add_witnesses(&mut self, nodes: &[NodeId], voters: &[NodeId]) {
@@ -186,7 +188,7 @@ impl RollbackCheck {
         from: NodeId,
         report: Report,
     ) {
-        self.merge_acknowledged(core, &report.evidence);
+        self.merge_acknowledged(&core.config, &core.raft, &report.evidence);
 
         let members = core.raft.membership();
         // A node reports that its log has diverged by naming itself as silent; see `send_report`.
@@ -206,9 +208,9 @@ impl RollbackCheck {
                 self.add_witnesses(&[&report.witnesses[..], &[from]].concat(), &voters);
             }
         } else if members.contains(from) {
-            self.note_stale_member(core, from);
+            self.note_stale_member(&core.fsm, &mut core.raft, from);
         }
-        self.log_lost_majority(core);
+        self.log_lost_majority(&core.config, &core.raft);
 
         // A node that still waits for reports replies without being asked, because the leader may
         // not be in its configuration.
@@ -219,11 +221,11 @@ impl RollbackCheck {
     }
 
     /// Merges the acknowledged indexes that another node knows, and checks this disk against them.
-    fn merge_acknowledged(&mut self, core: &Core, reported: &AcknowledgedIndexes) {
-        let id = core.raft.id();
-        let members = core.raft.membership();
+    fn merge_acknowledged(&mut self, config: &Config, raft: &Raft, reported: &AcknowledgedIndexes) {
+        let id = raft.id();
+        let members = raft.membership();
         for (&node, acknowledged) in &reported.acknowledged {
-            if node == id && !self.indexes.is_lost && self.proves_loss(core, acknowledged) {
+            if node == id && !self.indexes.is_lost && self.proves_loss(config, acknowledged) {
                 self.indexes.is_lost = true;
                 // The other members are told at once.
                 self.reported_at = None;
@@ -233,14 +235,14 @@ impl RollbackCheck {
     }
 
     /// Stops counting a member that has reported its own disk as stale.
-    fn note_stale_member(&mut self, core: &mut Core, member: NodeId) {
-        self.stale.retain(|&node, _| core.raft.membership().contains(node));
+    fn note_stale_member(&mut self, fsm: &Fsm, raft: &mut Raft, member: NodeId) {
+        self.stale.retain(|&node, _| raft.membership().contains(node));
         let is_new = self.stale.insert(member, true).is_none();
         if is_new {
-            let can_rebuild = self.explain_no_majority(core).is_none();
-            log::error!("{}", explain_loss(core, member, can_rebuild));
+            let can_rebuild = self.explain_no_majority(raft).is_none();
+            log::error!("{}", explain_loss(fsm, raft, member, can_rebuild));
         }
-        core.raft.set_rolled_back(member, true);
+        raft.set_rolled_back(member, true);
     }
 
     /// Notes that a node has reconnected, perhaps as another process instance with an intact disk.
@@ -254,12 +256,12 @@ impl RollbackCheck {
         }
     }
 
-    fn log_lost_majority(&mut self, core: &Core) {
-        let advice = self.explain_no_majority(core);
+    fn log_lost_majority(&mut self, config: &Config, raft: &Raft) {
+        let advice = self.explain_no_majority(raft);
         if let Some(new) = &advice
             && advice != self.logged_advice
         {
-            log::error!("{}: {new}", core.config.name);
+            log::error!("{}: {new}", config.name);
         }
         self.logged_advice = advice;
     }
@@ -311,7 +313,7 @@ impl RollbackCheck {
         let first_at = self.reported_at.map_or(now, |(first, _)| first);
         self.reported_at = Some((first_at, now));
         self.reported = report;
-        self.log_lost_majority(core);
+        self.log_lost_majority(&core.config, &core.raft);
         for node in core.other_members() {
             send_report(core, now, node, self.reported.clone());
         }
@@ -369,14 +371,14 @@ impl RollbackCheck {
         Some(self.reported_at.map_or(Time::ZERO, |(_, last)| last + interval))
     }
 
-    fn is_stale(&self, core: &Core, node: NodeId) -> bool {
-        let is_own = node == core.raft.id() && self.indexes.is_lost;
-        is_own || self.stale.get(&node) == Some(&true) || core.raft.has_rolled_back(node)
+    fn is_stale(&self, raft: &Raft, node: NodeId) -> bool {
+        let is_own = node == raft.id() && self.indexes.is_lost;
+        is_own || self.stale.get(&node) == Some(&true) || raft.has_rolled_back(node)
     }
 
-    fn log_of(&self, core: &Core, node: NodeId) -> MemberLog {
-        if node == core.raft.id() {
-            return MemberLog { last: core.raft.last(), has_diverged: has_diverged(core) };
+    fn log_of(&self, raft: &Raft, node: NodeId) -> MemberLog {
+        if node == raft.id() {
+            return MemberLog { last: raft.last(), has_diverged: has_diverged(raft) };
         }
 
         let acknowledged =
@@ -384,7 +386,7 @@ impl RollbackCheck {
         let Some(&reported) = self.logs.get(&node) else {
             return MemberLog { last: acknowledged, has_diverged: false };
         };
-        if self.is_stale(core, node) {
+        if self.is_stale(raft, node) {
             return reported;
         }
 
@@ -393,26 +395,26 @@ impl RollbackCheck {
     }
 
     /// Tells the operator what to do if too many voters have left consensus, for whatever reasons.
-    fn explain_no_majority(&self, core: &Core) -> Option<Warning> {
-        let voters = || core.raft.membership().voters();
+    fn explain_no_majority(&self, raft: &Raft) -> Option<Warning> {
+        let voters = || raft.membership().voters();
         let is_usable =
-            |voter| !self.is_stale(core, voter) && !self.log_of(core, voter).has_diverged;
+            |voter| !self.is_stale(raft, voter) && !self.log_of(raft, voter).has_diverged;
         if reached_by_majority(voters().map(is_usable))? {
             return None;
         }
 
         // The newest log is the best one to recover from. Among equals, an intact disk is preferred.
-        let rank = |&voter: &NodeId| (self.log_of(core, voter).last, !self.is_stale(core, voter));
+        let rank = |&voter: &NodeId| (self.log_of(raft, voter).last, !self.is_stale(raft, voter));
         let best = voters().max_by_key(rank)?;
-        let option = if self.is_stale(core, best) { " with --force" } else { "" };
-        Some(warnings::majority_disks_stale(option, core.raft.name_of(best)))
+        let option = if self.is_stale(raft, best) { " with --force" } else { "" };
+        Some(warnings::majority_disks_stale(option, raft.name_of(best)))
     }
 
     pub fn warnings(&self, core: &Core, now: Time) -> Vec<Warning> {
-        let no_majority = self.explain_no_majority(core);
+        let no_majority = self.explain_no_majority(&core.raft);
         let mut warnings = Vec::new();
         for (node, member) in core.raft.membership().iter() {
-            if self.log_of(core, node).has_diverged {
+            if self.log_of(&core.raft, node).has_diverged {
                 let advice = match no_majority {
                     Some(_) => {
                         "recover it to keep these writes instead of the other nodes' later ones"
@@ -420,8 +422,8 @@ impl RollbackCheck {
                     None => "save a copy of its data directory before you rebuild it",
                 };
                 warnings.push(warnings::member_diverged(&member.name, advice));
-            } else if node != core.raft.id() && self.is_stale(core, node) {
-                warnings.push(explain_loss(core, node, no_majority.is_none()));
+            } else if node != core.raft.id() && self.is_stale(&core.raft, node) {
+                warnings.push(explain_loss(&core.fsm, &core.raft, node, no_majority.is_none()));
             }
         }
 
@@ -438,25 +440,25 @@ impl RollbackCheck {
 /// Adds the silent members only here, because a change among them is no reason for a report.
 fn send_report(core: &mut Core, now: Time, to: NodeId, report: Report) {
     let mut report = Report { silent: core.silent_members(now), ..report };
-    if has_diverged(core) && core.latest_format().has(Feature::DivergenceReports) {
+    if has_diverged(&core.raft) && core.latest_format().has(Feature::DivergenceReports) {
         report.silent.push(core.raft.id());
     }
     core.outputs.send(to, PeerMessage::Report(Box::new(report)));
 }
 
-fn has_diverged(core: &Core) -> bool {
-    matches!(core.raft.fault(), Some(Fault::Diverged { .. }))
+fn has_diverged(raft: &Raft) -> bool {
+    matches!(raft.fault(), Some(Fault::Diverged { .. }))
 }
 
-fn explain_loss(core: &Core, node: NodeId, can_rebuild: bool) -> Warning {
+fn explain_loss(fsm: &Fsm, raft: &Raft, node: NodeId, can_rebuild: bool) -> Warning {
     let advice = match can_rebuild {
         // In format 1 the node doesn't know, and would vote until a leader has agreed to the rebuild.
-        true if !core.fsm.format().has(Feature::RollbackCheck) => {
+        true if !fsm.format().has(Feature::RollbackCheck) => {
             ": restart it with an empty data directory, --rebuild and --join"
         }
         true => ": restart it with --rebuild and --join",
         false => "",
     };
-    let name = core.raft.name_of(node);
+    let name = raft.name_of(node);
     warnings::member_disk_stale(name, advice)
 }

@@ -22,8 +22,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::hash_majority::{Comparison, compare_hashes};
+use crate::fsm::Fsm;
 use crate::fsm::data::hash;
-use crate::raft::{Index, Membership, NodeId, Time};
+use crate::raft::{EntryId, Index, Membership, NodeId, Raft, Time};
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::{PeerMessage, StateMessage};
 use crate::replica::group::snapshots::wanted::Wish;
@@ -96,16 +97,15 @@ impl StateCheck {
     /// says that the check has lasted for [`ANSWER_TIMEOUT`].
     fn conclude(
         &mut self,
-        core: &Core,
+        raft: &Raft,
         now: Time,
         majority: Option<u64>,
         recipients: &[NodeId],
         is_late: bool,
     ) {
-        let raft = &core.raft;
         // A read replica that is down or doesn't serve must not delay the next check of the voters.
         let is_awaited =
-            |&node: &NodeId| !raft.membership().is_read_replica(node) || is_up(core, now, node);
+            |&node: &NodeId| !raft.membership().is_read_replica(node) || is_up(raft, now, node);
         let awaited = Vec::from_iter(recipients.iter().copied().filter(is_awaited));
 
         let has_majority = majority.is_some();
@@ -137,8 +137,8 @@ impl StateCheck {
 }
 
 /// Whether a member responds to this leader, and serves clients.
-fn is_up(core: &Core, now: Time, node: NodeId) -> bool {
-    core.raft.heard_lately(node, now) && core.raft.is_serving(node)
+fn is_up(raft: &Raft, now: Time, node: NodeId) -> bool {
+    raft.heard_lately(node, now) && raft.is_serving(node)
 }
 
 /// Why this node doesn't trust its state.
@@ -197,8 +197,8 @@ impl StateChecks {
         self.check.as_ref().map(StateCheck::wake_at)
     }
 
-    fn state_hash(&self, core: &Core) -> u64 {
-        core.fsm.state_hash(self.membership_hash)
+    fn state_hash(&self, fsm: &Fsm) -> u64 {
+        fsm.state_hash(self.membership_hash)
     }
 
     /// After an entry is applied, keeps the hash of the state if the index is a multiple of
@@ -209,7 +209,7 @@ impl StateChecks {
             return;
         }
 
-        self.note_sample(index, self.state_hash(core));
+        self.note_sample(index, self.state_hash(&core.fsm));
         if is_due && let Some((to, asked)) = self.deferred_answer.take() {
             self.answer_state_check(core, to, asked);
         }
@@ -245,24 +245,25 @@ impl StateChecks {
             }
             StateMessage::Verdict { index, hash } => {
                 if core.raft.leader() == Some(from) {
-                    self.on_verdict(core, index, self.hash_at(core, index), hash);
+                    self.on_verdict(
+                        core,
+                        index,
+                        self.hash_at(core.applied, &core.fsm, index),
+                        hash,
+                    );
                 }
             }
         }
     }
 
     /// The hash of the state at an index, if it is still known.
-    fn hash_at(&self, core: &Core, index: Index) -> Option<u64> {
-        if index == core.applied.index {
-            Some(self.state_hash(core))
-        } else {
-            self.sample_at(index)
-        }
+    fn hash_at(&self, applied: EntryId, fsm: &Fsm, index: Index) -> Option<u64> {
+        if index == applied.index { Some(self.state_hash(fsm)) } else { self.sample_at(index) }
     }
 
     fn answer_state_check(&mut self, core: &mut Core, to: NodeId, index: Index) {
         // A state that is known to be wrong must not count.
-        let hash = self.hash_at(core, index).filter(|_| !self.is_wrong());
+        let hash = self.hash_at(core.applied, &core.fsm, index).filter(|_| !self.is_wrong());
         if let Some(hash) = hash {
             // The verdict may arrive after more entries are applied.
             self.note_sample(index, hash);
@@ -317,7 +318,8 @@ impl StateChecks {
         sample: Option<(Index, u64)>,
         open_since: Time,
     ) {
-        let (index, own) = sample.unwrap_or_else(|| (core.applied.index, self.state_hash(core)));
+        let (index, own) =
+            sample.unwrap_or_else(|| (core.applied.index, self.state_hash(&core.fsm)));
         self.note_sample(index, own);
         let new =
             StateCheck { index, own, open_since, begun: now, sent: now, ..StateCheck::default() };
@@ -356,7 +358,7 @@ impl StateChecks {
             }
             let can_answer = |&voter: &NodeId| {
                 hash_of(voter).is_none()
-                    && is_up(core, now, voter)
+                    && is_up(&core.raft, now, voter)
                     && !core.raft.needs_snapshot(voter)
             };
             let awaited: Vec<NodeId> = core.raft.membership().voters().filter(can_answer).collect();
@@ -391,7 +393,7 @@ impl StateChecks {
         }
 
         if let Some(check) = &mut self.check {
-            check.conclude(core, now, verdict, &recipients, is_late);
+            check.conclude(&core.raft, now, verdict, &recipients, is_late);
         }
         for node in recipients {
             if node == id {

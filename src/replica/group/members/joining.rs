@@ -11,7 +11,8 @@
 use super::lookup::{find_member, is_called, member_called};
 use super::places::check_room;
 use super::removal::{Removal, propose_change, tell_if_removed};
-use crate::raft::{Change, Member, Membership, NodeId, Replacement, Time};
+use crate::fsm::Fsm;
+use crate::raft::{Change, Member, Membership, NodeId, Raft, Replacement, Time};
 use crate::replica::group::auth::key_holders::Recipient;
 use crate::replica::group::auth::key_rotation::await_newcomer;
 use crate::replica::group::capacity::settings::check_newcomer;
@@ -57,7 +58,7 @@ impl Joining {
         }
         // The role of a member is in the membership, whatever its flag says by now.
         if !membership.contains(peer.node)
-            && let Some(reason) = self.check_role(core, peer, old)
+            && let Some(reason) = self.check_role(&core.fsm, &core.raft, peer, old)
         {
             return refused(reason);
         }
@@ -72,11 +73,11 @@ impl Joining {
             return self.replace(core, now, peer, member, old);
         }
         if membership.contains(peer.node) {
-            return update_addresses(core, now, peer.node, member);
+            return update_addresses(&mut core.raft, now, peer.node, member);
         }
 
         if peer.read_replica
-            && let Some(step) = check_room(core, now)
+            && let Some(step) = check_room(&core.raft, now)
         {
             return step;
         }
@@ -84,18 +85,18 @@ impl Joining {
             return step;
         }
         let add = if peer.read_replica { Change::AddReadReplica } else { Change::AddLearner };
-        propose_change(core, now, &add(peer.node, member))
+        propose_change(&mut core.raft, now, &add(peer.node, member))
     }
 
     /// Whether the node was found at the peer address of this member.
-    fn has_address_of(&self, core: &Core, node: NodeId) -> bool {
-        core.raft.membership().get(node).is_some_and(|member| member.peer_address == self.address)
+    fn has_address_of(&self, raft: &Raft, node: NodeId) -> bool {
+        raft.membership().get(node).is_some_and(|member| member.peer_address == self.address)
     }
 
     /// Whether the node may take the place of a member even if that has just responded.
-    fn may_displace(&self, core: &Core, peer: &Peer, old: NodeId) -> bool {
+    fn may_displace(&self, raft: &Raft, peer: &Peer, old: NodeId) -> bool {
         // `--rebuild` alone isn't enough, because the node's `--id` may be copied from a healthy one.
-        self.replaces.is_some() || (peer.rebuild && self.has_address_of(core, old))
+        self.replaces.is_some() || (peer.rebuild && self.has_address_of(raft, old))
     }
 
     /// Whether a new node asks for itself, and has no `--id`. It then leaves its name out.
@@ -177,13 +178,19 @@ impl Joining {
 
     /// Says why a node that isn't a member can't get the role that it asks for. `predecessor` is
     /// the member whose place it is to take.
-    fn check_role(&self, core: &Core, peer: &Peer, predecessor: Option<NodeId>) -> Option<String> {
+    fn check_role(
+        &self,
+        fsm: &Fsm,
+        raft: &Raft,
+        peer: &Peer,
+        predecessor: Option<NodeId>,
+    ) -> Option<String> {
         let Some(old) = predecessor else {
             // The entry of the format must be committed. Otherwise an older version could still lead.
-            let is_too_early = peer.read_replica && !core.fsm.format().has(Feature::ReadReplicas);
+            let is_too_early = peer.read_replica && !fsm.format().has(Feature::ReadReplicas);
             return is_too_early.then(explain_read_replica_format);
         };
-        let was_read_replica = core.raft.membership().is_read_replica(old);
+        let was_read_replica = raft.membership().is_read_replica(old);
         if peer.rebuild || peer.read_replica == was_read_replica {
             return None;
         }
@@ -192,9 +199,9 @@ impl Joining {
             true => ("a read replica", "with"),
             false => ("not a read replica", "without"),
         };
-        let name = core.raft.name_of(old);
+        let name = raft.name_of(old);
         // If the two share only the name, that is likely the default one, or a copied one.
-        if self.replaces.is_none() && !self.has_address_of(core, old) {
+        if self.replaces.is_none() && !self.has_address_of(raft, old) {
             return Some(format!(
                 "this node has the name of the member \"{name}\", which is {role}: give it an empty \
                  data directory and a name of its own with --id; a replacement of that member needs \
@@ -218,9 +225,10 @@ impl Joining {
     ) -> TaskStep {
         let node = peer.node;
         let membership = core.raft.membership();
-        let replacement = Replacement { old, is_requested: self.may_displace(core, peer, old) };
+        let replacement =
+            Replacement { old, is_requested: self.may_displace(&core.raft, peer, old) };
         if membership.replacements().get(&node) == Some(&replacement) {
-            return finish_when_committed(core);
+            return finish_when_committed(&core.raft);
         }
 
         // An earlier replacement may have lost its disk, too. It has to go first.
@@ -230,7 +238,7 @@ impl Joining {
             earlier = Some(old);
         }
         for displaced in [old].into_iter().chain(earlier) {
-            if !self.may_displace(core, peer, displaced)
+            if !self.may_displace(&core.raft, peer, displaced)
                 && let Some(step) = await_silence(core, now, displaced, peer, &self.address)
             {
                 return step;
@@ -247,7 +255,9 @@ impl Joining {
             None if !core.latest_format().has(Feature::Replacement) => {
                 self.removal.try_remove(core, now, old)
             }
-            None => propose_change(core, now, &Change::Replace(node, member, replacement)),
+            None => {
+                propose_change(&mut core.raft, now, &Change::Replace(node, member, replacement))
+            }
         }
     }
 
@@ -306,22 +316,22 @@ fn await_silence(
     None
 }
 
-fn update_addresses(core: &mut Core, now: Time, node: NodeId, found: Member) -> TaskStep {
-    let membership = core.raft.membership();
+fn update_addresses(raft: &mut Raft, now: Time, node: NodeId, found: Member) -> TaskStep {
+    let membership = raft.membership();
     let known = membership.get(node).expect("the caller has found the member");
     let Member { peer_address, client_address, .. } = found;
     let is_unchanged = known.peer_address == peer_address && known.client_address == client_address;
     // This node has found itself at a loopback address, which other machines can't use. So the
     // known address stays.
-    let is_own_loopback = node == core.raft.id()
+    let is_own_loopback = node == raft.id()
         && membership.iter().count() > 1
         && is_loopback(&peer_address)
         && !is_loopback(&known.peer_address);
 
     if is_unchanged || is_own_loopback {
-        return finish_when_committed(core);
+        return finish_when_committed(raft);
     }
-    propose_change(core, now, &Change::UpdateAddresses { node, peer_address, client_address })
+    propose_change(raft, now, &Change::UpdateAddresses { node, peer_address, client_address })
 }
 
 fn is_loopback(address: &str) -> bool {
@@ -334,6 +344,6 @@ pub fn no_member(name: &str) -> TaskStep {
 }
 
 /// Finishes a request whose goal is reached, once the last change is committed.
-pub fn finish_when_committed(core: &Core) -> TaskStep {
-    if core.raft.is_changing() { TaskStep::Wait } else { TaskStep::Finished(Reply::Done) }
+pub fn finish_when_committed(raft: &Raft) -> TaskStep {
+    if raft.is_changing() { TaskStep::Wait } else { TaskStep::Finished(Reply::Done) }
 }

@@ -24,7 +24,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::raft::{Index, NodeId, Time};
+use crate::fsm::Fsm;
+use crate::raft::{Index, NodeId, Raft, Time};
+use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::{GroupMessage, PeerMessage, StateMessage};
 use crate::replica::group::snapshots::jobs::SnapshotMessage;
@@ -131,19 +133,19 @@ impl Lag {
     /// Notes what a message tells about the progress of its sender.
     pub(crate) fn on_message(
         &mut self,
-        core: &Core,
+        raft: &Raft,
         now: Time,
         from: NodeId,
         message: &GroupMessage,
     ) {
         match message {
             GroupMessage::Applied(index) | GroupMessage::State(StateMessage::Ask { index }) => {
-                self.note_applied(core, from, *index)
+                self.note_applied(raft, from, *index)
             }
             GroupMessage::Snapshot(SnapshotMessage::Offer { last, .. }) => {
-                self.note_applied(core, from, last.index);
+                self.note_applied(raft, from, last.index);
             }
-            GroupMessage::Problems(problems) if core.raft.membership().contains(from) => {
+            GroupMessage::Problems(problems) if raft.membership().contains(from) => {
                 let is_own = |problem: &Problem| {
                     problem.node == from.0
                         && problem.peer == from.0
@@ -163,13 +165,13 @@ impl Lag {
             && let Some(leader) = core.raft.leader()
             && !core.leads
         {
-            self.note_applied(core, leader, applied);
+            self.note_applied(&core.raft, leader, applied);
         }
     }
 
     /// Notes that another member has applied the log at least up to an index.
-    fn note_applied(&mut self, core: &Core, node: NodeId, index: Index) {
-        if core.raft.membership().contains(node) {
+    fn note_applied(&mut self, raft: &Raft, node: NodeId, index: Index) {
+        if raft.membership().contains(node) {
             let other = self.others.entry(node).or_default();
             other.applied = other.applied.max(index);
         }
@@ -203,7 +205,7 @@ impl Lag {
             if core.raft.is_loading() || core.is_paced() { applied } else { core.raft.commit() };
         self.of_commit.record_progress(now, applied, pursued(commit));
 
-        self.is_behind_leader = self.is_too_far_behind_leader(core, now);
+        self.is_behind_leader = self.is_too_far_behind_leader(&core.config, &core.raft, now);
         core.raft.set_lagging(core.raft.id(), self.lets_others_campaign(core, now));
         if core.leads && !core.is_paced() {
             self.choose_successor(core, now);
@@ -229,11 +231,11 @@ impl Lag {
 
     /// A read that times out here spans at most two goals, so one of them takes half of its timeout.
     /// The way back has a lower limit, so that load balancers don't see the node come and go.
-    fn is_too_far_behind_leader(&self, core: &Core, now: Time) -> bool {
+    fn is_too_far_behind_leader(&self, config: &Config, raft: &Raft, now: Time) -> bool {
         // A node with a full disk forwards its reads.
-        let leader = core.raft.leader().filter(|_| core.raft.has_room());
+        let leader = raft.leader().filter(|_| raft.has_room());
         let Some(leader) = leader.and_then(|leader| self.others.get(&leader)) else { return false };
-        let limit = (core.config.request_timeout / 2).max(YIELD_AFTER);
+        let limit = (config.request_timeout / 2).max(YIELD_AFTER);
         let limit = if self.is_behind_leader { limit / 2 } else { limit };
         leader.pursuit.lag(now) >= limit
     }
@@ -309,13 +311,13 @@ impl Lag {
 
     /// A committed index that this node hasn't applied, and for how long it has waited for that.
     /// From format 4 on, it knows how much of that time its leader has needed too, and leaves it out.
-    pub fn overdue(&self, core: &Core, now: Time) -> Option<(Index, Duration)> {
+    pub fn overdue(&self, fsm: &Fsm, raft: &Raft, now: Time) -> Option<(Index, Duration)> {
         let goal = self.of_commit.goal?;
         let waited = now.since(goal.set_at);
-        if !core.fsm.format().has(Feature::AppliedReports) {
+        if !fsm.format().has(Feature::AppliedReports) {
             return Some((goal.index, waited));
         }
-        let leader = self.others.get(&core.raft.leader()?)?;
+        let leader = self.others.get(&raft.leader()?)?;
         Some((goal.index, waited.min(leader.pursuit.lag(now))))
     }
 

@@ -21,7 +21,7 @@ use super::disk_probe::DiskProbe;
 use super::joining::{finish_when_committed, no_member};
 use super::lookup::member_called;
 use super::removal::propose_change;
-use crate::raft::{Change, NodeId, Time};
+use crate::raft::{Change, NodeId, Raft, Time};
 use crate::replica::group::capacity::settings::Memory;
 use crate::replica::group::core::Core;
 use crate::replica::group::requests::pending::{TaskStep, refused};
@@ -42,7 +42,7 @@ pub fn promote(
         Err(reason) => return refused(reason),
     };
     if membership.is_voter(node) {
-        return finish_when_committed(core);
+        return finish_when_committed(&core.raft);
     }
     if !membership.is_read_replica(node) {
         return refused(format!("{name} is not a read replica: it votes once it has caught up"));
@@ -52,7 +52,7 @@ pub fn promote(
     if !core.raft.is_settled(now) {
         return TaskStep::Wait;
     }
-    if let Some(reason) = explain_unfit(core, now, node) {
+    if let Some(reason) = explain_unfit(&core.raft, now, node) {
         return refused(reason);
     }
     if !core.raft.is_ready_to_vote(node, now) {
@@ -70,12 +70,11 @@ pub fn promote(
     if let Some(step) = disks.await_stored(core, now, &voters, voters.len() / 2 + 1) {
         return step;
     }
-    propose_change(core, now, &Change::Promote(node))
+    propose_change(&mut core.raft, now, &Change::Promote(node))
 }
 
 /// Says why a read replica would be of no use as a voter at the moment.
-fn explain_unfit(core: &Core, now: Time, node: NodeId) -> Option<String> {
-    let raft = &core.raft;
+fn explain_unfit(raft: &Raft, now: Time, node: NodeId) -> Option<String> {
     let name = raft.name_of(node);
     if !raft.heard_lately(node, now) {
         return Some(format!("{name} doesn't respond: start it, and check the network"));

@@ -7,7 +7,7 @@
 use super::joining::{finish_when_committed, no_member};
 use super::places::{FULL_FOR_READ_REPLICAS, refuse_as_full};
 use super::removal::Removal;
-use crate::raft::{NodeId, Time};
+use crate::raft::{NodeId, Raft, Time};
 use crate::replica::group::core::Core;
 use crate::replica::group::requests::pending::{TaskStep, refused};
 use crate::request::{RebuildReason, Reply};
@@ -26,8 +26,8 @@ impl Rebuild {
     }
 
     /// Holds back a node that would not be admitted after it has set its data aside.
-    fn check_way_back(&self, core: &Core, now: Time) -> Option<TaskStep> {
-        let membership = core.raft.membership();
+    fn check_way_back(&self, raft: &Raft, now: Time) -> Option<TaskStep> {
+        let membership = raft.membership();
         if let RebuildReason::Unwanted(node) = self.reason
             && membership.contains(NodeId(node))
         {
@@ -40,13 +40,13 @@ impl Rebuild {
                 "the cluster has {members} members, and above {FULL_FOR_READ_REPLICAS}, a read \
                  replica is rebuilt only from an empty data directory"
             );
-            return Some(refuse_as_full(core, now, &reason));
+            return Some(refuse_as_full(raft, now, &reason));
         }
 
         // The node doesn't take part, so a member that responds is another node. Its name or its
         // files may have been copied.
         let (named, member) = membership.by_name(&self.name)?;
-        if !core.raft.heard_lately(named, now) {
+        if !raft.heard_lately(named, now) {
             return None;
         }
         Some(TaskStep::Blocked(format!(
@@ -61,7 +61,7 @@ impl Rebuild {
         if core.raft.is_changing() || !core.raft.is_settled(now) {
             return TaskStep::Wait;
         }
-        if let Some(step) = self.check_way_back(core, now) {
+        if let Some(step) = self.check_way_back(&core.raft, now) {
             return step;
         }
 
@@ -76,7 +76,7 @@ impl Rebuild {
             (RebuildReason::Unwanted(node), _) if membership.contains(NodeId(node)) => {
                 Some(NodeId(node))
             }
-            (RebuildReason::Unwanted(_), _) => return finish_when_committed(core),
+            (RebuildReason::Unwanted(_), _) => return finish_when_committed(&core.raft),
             (RebuildReason::Unusable, _) => named,
             // A removed node must not come back by itself.
             (RebuildReason::Damaged, None) => return no_member(&self.name),

@@ -6,7 +6,7 @@
 
 use super::disk_probe::DiskProbe;
 use super::places::refuse_as_full;
-use crate::raft::{Change, ChangeError, InvalidChange, NodeId, Time};
+use crate::raft::{Change, ChangeError, InvalidChange, NodeId, Raft, Time};
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::replica::group::requests::pending::{TaskStep, refused};
@@ -55,17 +55,17 @@ impl Removal {
         }
         let is_recorded = core.latest_format().has(Feature::RecordedRemovals);
         let change = if is_recorded { Change::RemoveAndRecord(node) } else { Change::Remove(node) };
-        propose_change(core, now, &change)
+        propose_change(&mut core.raft, now, &change)
     }
 }
 
 /// Proposes a change of the members.
-pub fn propose_change(core: &mut Core, now: Time, change: &Change) -> TaskStep {
+pub fn propose_change(raft: &mut Raft, now: Time, change: &Change) -> TaskStep {
     let force = false;
-    match core.raft.change_membership(now, change, force) {
+    match raft.change_membership(now, change, force) {
         Ok(_) => TaskStep::Proposed,
         Err(ChangeError::Invalid(reason @ InvalidChange::Full)) => {
-            refuse_as_full(core, now, &reason.to_string())
+            refuse_as_full(raft, now, &reason.to_string())
         }
         Err(ChangeError::Invalid(reason)) => refused(reason.to_string()),
         Err(error @ ChangeError::NoLiveQuorum) => TaskStep::Blocked(error.to_string()),

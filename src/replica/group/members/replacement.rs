@@ -19,7 +19,7 @@
 use std::collections::BTreeMap;
 
 use super::removal::{Removal, propose_change};
-use crate::raft::{Change, NodeId, Replacement, Time};
+use crate::raft::{Change, NodeId, Raft, Replacement, Time};
 use crate::replica::group::core::Core;
 use crate::replica::group::requests::pending::TaskStep;
 use crate::request::warnings::{self, Warning};
@@ -57,10 +57,10 @@ impl Replacements {
     }
 
     /// Says what each replacement waits for.
-    pub fn warnings(&self, core: &Core) -> impl Iterator<Item = Warning> {
-        let membership = core.raft.membership();
+    pub fn warnings(&self, raft: &Raft) -> impl Iterator<Item = Warning> {
+        let membership = raft.membership();
         self.0.iter().filter_map(|(new, progress)| {
-            let old = core.raft.name_of(membership.replacements().get(new)?.old);
+            let old = raft.name_of(membership.replacements().get(new)?.old);
             let address = membership.get(*new)?.peer_address.escape_debug();
             Some(match &progress.obstacle {
                 Some(why) => warnings::replacement_blocked(address, old, why),
@@ -99,7 +99,7 @@ fn take_step(
     // acknowledged nothing in this term, or if its disk is stale.
     let lives = responds && core.raft.durable_at(old).is_some();
     if is_learner && lives && !core.raft.membership().is_read_replica(new) {
-        propose_change(core, now, &Change::Promote(new))
+        propose_change(&mut core.raft, now, &Change::Promote(new))
     } else {
         removal.try_remove(core, now, old)
     }

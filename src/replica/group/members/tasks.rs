@@ -17,7 +17,7 @@ use super::rebuild::Rebuild;
 use super::removal::{NO_SUCCESSOR, Removal};
 use super::upgrade::{UpgradeProgress, upgrade};
 use crate::acl::Calls;
-use crate::raft::{NodeId, Time};
+use crate::raft::{NodeId, Raft, Time};
 use crate::replica::group::capacity::settings::Memory;
 use crate::replica::group::core::Core;
 use crate::replica::group::effects::GroupOutput;
@@ -96,7 +96,7 @@ impl Tasks {
     }
 
     /// Starts to work on a request, on the leader.
-    pub fn start(&mut self, core: &Core, now: Time, pending: PendingRequest) {
+    pub fn start(&mut self, raft: &Raft, now: Time, pending: PendingRequest) {
         // An administrator's request needs a permission, whereas a node that asks for itself is
         // exempt.
         let is_invited = pending.auth.calls != Calls::Exempt;
@@ -124,7 +124,7 @@ impl Tasks {
             // for the reply to get there.
             Request::AwaitDurable { others, own, within } => {
                 let until = now + within.min(pending.deadline.since(now) / 2);
-                Goal::Durable(Wait { others, own, upto: core.raft.last().index, until })
+                Goal::Durable(Wait { others, own, upto: raft.last().index, until })
             }
             _ => unreachable!("all other requests are reads or writes"),
         };
@@ -254,7 +254,7 @@ fn take_step(
         Goal::Durable(wait) => wait.check(&core.raft, now, stops),
         Goal::Absent { name, nodes, removal } => remove_members(core, now, name, nodes, removal),
         Goal::Transferred { to, has_started } => {
-            transfer_leadership(core, now, to.as_deref(), has_started)
+            transfer_leadership(&mut core.raft, now, to.as_deref(), has_started)
         }
     }
 }
@@ -285,31 +285,31 @@ fn remove_members(
 
     match nodes.iter().rfind(|&&node| membership.contains(node)) {
         Some(&node) => removal.try_remove(core, now, node),
-        None => finish_when_committed(core),
+        None => finish_when_committed(&core.raft),
     }
 }
 
 fn transfer_leadership(
-    core: &mut Core,
+    raft: &mut Raft,
     now: Time,
     to: Option<&str>,
     has_started: &mut bool,
 ) -> TaskStep {
     if *has_started {
-        return if core.raft.is_transferring() { TaskStep::Wait } else { refused(GIVEN_UP) };
+        return if raft.is_transferring() { TaskStep::Wait } else { refused(GIVEN_UP) };
     }
 
     let successor = match to {
-        None => core.raft.successor(now),
-        Some(name) => match core.raft.membership().by_name(name) {
-            Some((node, _)) if node == core.raft.id() => return TaskStep::Finished(Reply::Done),
+        None => raft.successor(now),
+        Some(name) => match raft.membership().by_name(name) {
+            Some((node, _)) if node == raft.id() => return TaskStep::Finished(Reply::Done),
             Some((node, _)) => Some(node),
             None => return no_member(name),
         },
     };
     let Some(node) = successor else { return refused(NO_SUCCESSOR) };
 
-    *has_started = core.raft.transfer_leadership(now, node);
+    *has_started = raft.transfer_leadership(now, node);
     if *has_started { TaskStep::Wait } else { refused(CANNOT_LEAD) }
 }
 

@@ -17,6 +17,7 @@
 
 use std::time::Duration;
 
+use crate::fsm::Fsm;
 use crate::raft::{Index, Message, NodeId, Time};
 use crate::replica::group::auth::key_rotation::await_members;
 use crate::replica::group::core::Core;
@@ -109,7 +110,9 @@ pub fn check_format(core: &Core, request: &Request) -> StageResult {
     match request {
         Request::Configure(change) if configures_own_node(core, request) => {
             match change.election_timeout {
-                Some(_) => refuse(explain_format(core, Feature::ClusterSettings.first_format())),
+                Some(_) => {
+                    refuse(explain_format(&core.fsm, Feature::ClusterSettings.first_format()))
+                }
                 None => Ok(()),
             }
         }
@@ -120,7 +123,7 @@ pub fn check_format(core: &Core, request: &Request) -> StageResult {
             if needed <= core.latest_format() || !core.is_current() {
                 return Err(Wait::Format.into());
             }
-            refuse(explain_format(core, needed))
+            refuse(explain_format(&core.fsm, needed))
         }
         // Version 0.1 would close the connection on which this request is forwarded.
         Request::Upgrade { .. } => {
@@ -136,11 +139,11 @@ pub fn check_format(core: &Core, request: &Request) -> StageResult {
 }
 
 /// Tells a client that its command needs a higher format, and how to get that.
-pub fn explain_format(core: &Core, needed: Format) -> String {
+pub fn explain_format(fsm: &Fsm, needed: Format) -> String {
     format!(
         "this command needs {needed}, and the cluster has {}: run `cachecli upgrade` once all \
          nodes run {}",
-        core.fsm.format(),
+        fsm.format(),
         needed.readers()
     )
 }

@@ -18,10 +18,11 @@ use super::interests::Interests;
 use super::listener::{BetweenEntries, Listener};
 use super::queues::ConnectionQueues;
 use super::ticket::Ticket;
-use crate::fsm::{Action, Origin, Proposal};
-use crate::raft::{Entry, EntryId, Index, Payload, Time};
+use crate::fsm::{Action, Fsm, Origin, Proposal};
+use crate::raft::{Entry, EntryId, Index, Payload, Raft, Time};
 use crate::replica::group::core::Core;
 use crate::replica::group::integrity::state_check::StateChecks;
+use crate::replica::group::requests::proposals::Proposals;
 use crate::replica::group::time::log_clock::Now;
 use crate::request::tracking::Writer;
 use crate::request::{Command, ElectionTimeout, Expected, Reply};
@@ -79,7 +80,7 @@ impl Applier {
                 break;
             }
             if prefetched == 0 {
-                prefetched = prefetch_committed(core);
+                prefetched = prefetch_committed(&core.fsm, &core.raft);
             }
             prefetched -= 1;
 
@@ -113,7 +114,7 @@ impl Applier {
             core.clock.follow(now, core.fsm.log_time_ms());
         }
 
-        core.outputs.effects.slowest_commit = self.take_slowest_commit(core, now.time);
+        core.outputs.effects.slowest_commit = self.take_slowest_commit(core.applied, now.time);
         if let Some(work) = queues.long_calls.next_for_entry(&mut core.fsm) {
             core.outputs.effects.work.push(work);
         }
@@ -231,7 +232,8 @@ impl Applier {
             queues.reclaim(core, now, id, proposal.stamp_ms, reclaimed);
         }
 
-        let writer = if self.interests.writers { writer_of(core, id, own_forward) } else { None };
+        let writer =
+            if self.interests.writers { writer_of(&core.proposals, id, own_forward) } else { None };
         core.fsm.set_writer(writer);
         if self.interests.entries {
             core.fsm.mark_entry(id.index.0, proposal.stamp_ms);
@@ -254,10 +256,10 @@ impl Applier {
 
     /// Returns how long the slowest entry took, of those that were proposed here and have been
     /// applied since the last call.
-    fn take_slowest_commit(&mut self, core: &Core, now: Time) -> Option<Duration> {
+    fn take_slowest_commit(&mut self, applied: EntryId, now: Time) -> Option<Duration> {
         let mut oldest = None;
         while let Some((_, at)) =
-            self.proposal_times.pop_front_if(|&mut (last, _)| last <= core.applied.index)
+            self.proposal_times.pop_front_if(|&mut (last, _)| last <= applied.index)
         {
             oldest.get_or_insert(now.since(at));
         }
@@ -266,11 +268,11 @@ impl Applier {
 }
 
 /// The request that has made an entry, if this node has forwarded or proposed it.
-fn writer_of(core: &Core, id: EntryId, own_forward: Option<Origin>) -> Option<Writer> {
+fn writer_of(proposals: &Proposals, id: EntryId, own_forward: Option<Origin>) -> Option<Writer> {
     if let Some(origin) = own_forward {
         return Some(Writer::Forward(origin.number));
     }
-    let Ticket { connection, number } = core.proposals.writes.get(id)?.ticket;
+    let Ticket { connection, number } = proposals.writes.get(id)?.ticket;
     Some(Writer::Request { connection, number })
 }
 
@@ -346,12 +348,12 @@ fn note_use(core: &mut Core, now: Time, commands: &[Command], (first, mut at): (
 
 /// Looks up the keys of the next entries together, which is faster than one by one. Returns the
 /// number of these entries, at least 1.
-fn prefetch_committed(core: &Core) -> usize {
-    let commands = core.raft.peek_committed().map_while(|entry| match &entry.payload {
+fn prefetch_committed(fsm: &Fsm, raft: &Raft) -> usize {
+    let commands = raft.peek_committed().map_while(|entry| match &entry.payload {
         Payload::Command(command) => Proposal::first_key(command),
         _ => None,
     });
     let expected = Expected::new(commands);
-    core.fsm.prefetch(&expected);
+    fsm.prefetch(&expected);
     expected.count().max(1)
 }

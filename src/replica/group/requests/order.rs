@@ -82,7 +82,7 @@ impl Group {
         let batch = Batch::default();
         let level = Consistency::Linearizable;
         self.queues.start_read(
-            &mut self.core,
+            &mut self.core.raft,
             ticket,
             batch,
             AuthContext::OF_NODE,

@@ -17,7 +17,7 @@ use super::ticket::{RequestSource, Ticket};
 use super::writes::PendingWrite;
 use crate::acl::AuthContext;
 use crate::fsm::costs::replies::LargeWrites;
-use crate::raft::{EntryId, ReadId, Time};
+use crate::raft::{EntryId, Raft, ReadId, Time};
 use crate::replica::group::core::Core;
 use crate::replica::group::effects::{GroupOutput, RequestOutcome};
 use crate::replica::group::time::log_clock::Now;
@@ -84,7 +84,7 @@ impl ConnectionQueues {
     /// linearizable, until its read index is applied.
     pub fn start_read(
         &mut self,
-        core: &mut Core,
+        raft: &mut Raft,
         ticket: Ticket,
         batch: Batch,
         auth: AuthContext,
@@ -98,7 +98,7 @@ impl ConnectionQueues {
             last.is_some_and(|read| read.read_id.is_some())
         };
         let uses_read_index = level == Consistency::Linearizable || follows_linearizable();
-        let read_id = if uses_read_index { Some(core.raft.read()) } else { None };
+        let read_id = if uses_read_index { Some(raft.read()) } else { None };
 
         let after = self.last_write_of(ticket.connection);
         let bytes = batch.size_bytes();
@@ -246,7 +246,7 @@ impl ConnectionQueues {
         }
         if let Some(ticket) = settled.done {
             core.reply(ticket, reply);
-            self.forget_if_applied(core, ticket);
+            self.forget_if_applied(core.applied, ticket);
         }
     }
 
@@ -273,7 +273,7 @@ impl ConnectionQueues {
             // served before a retry of it.
             None => core.end_request(ticket, RequestOutcome::Overtaken),
         }
-        self.forget_if_applied(core, ticket);
+        self.forget_if_applied(core.applied, ticket);
     }
 
     /// Ends the writes whose entries a snapshot has replaced, and the reads sent before them.
@@ -343,14 +343,14 @@ impl ConnectionQueues {
             if self.last_write_of(ticket.connection) == entry {
                 self.active.remove(&ticket.connection);
             }
-            self.forget_if_applied(core, ticket);
+            self.forget_if_applied(core.applied, ticket);
         }
     }
 
     /// Forgets the queue of a request that has ended, if its last write is applied.
     #[inline]
-    fn forget_if_applied(&mut self, core: &Core, ticket: Ticket) {
-        if self.last_write_of(ticket.connection) <= core.applied {
+    fn forget_if_applied(&mut self, applied: EntryId, ticket: Ticket) {
+        if self.last_write_of(ticket.connection) <= applied {
             self.active.remove(&ticket.connection);
         }
     }

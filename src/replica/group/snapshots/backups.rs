@@ -15,6 +15,7 @@ use super::take::OwnSnapshots;
 use super::window::TransferWindow;
 use crate::raft::{Index, ReadId, Time};
 use crate::replica::group::core::Core;
+use crate::replica::group::outputs::Outputs;
 use crate::replica::group::requests::pending::{NO_LEADER, PendingRequest};
 use crate::replica::group::time::log_clock::Now;
 use crate::request::{BackupChunk, BackupStep, ErrorKind, Reply, Request};
@@ -115,7 +116,7 @@ impl Backups {
                     core.counts.last_backup_ms = now.wall_ms;
                 }
                 core.reply(ticket, Reply::Done);
-                self.end(core, connection);
+                self.end(&mut core.outputs, connection);
             }
             _ => core.refuse(ticket, ErrorKind::Refused, "the backup hasn't been read yet"),
         }
@@ -123,7 +124,7 @@ impl Backups {
 
     fn begin(&mut self, core: &mut Core, now: Time, pending: PendingRequest) {
         let ticket = pending.ticket;
-        self.end(core, ticket.connection);
+        self.end(&mut core.outputs, ticket.connection);
         if self.0.len() >= MAX_BACKUPS {
             let reason = format!("this node serves {MAX_BACKUPS} backups already: retry later");
             return core.refuse(ticket, ErrorKind::Busy, &reason);
@@ -138,9 +139,9 @@ impl Backups {
     }
 
     /// Ends the backup of a connection, if it has one.
-    pub fn end(&mut self, core: &mut Core, connection: u64) {
+    pub fn end(&mut self, outputs: &mut Outputs, connection: u64) {
         if self.0.remove(&connection).is_some() {
-            core.outputs.effects.snapshots.push(SnapshotJob::CloseBackup(connection));
+            outputs.effects.snapshots.push(SnapshotJob::CloseBackup(connection));
         }
     }
 
@@ -269,7 +270,7 @@ impl Backups {
         }
 
         for connection in ended {
-            self.end(core, connection);
+            self.end(&mut core.outputs, connection);
         }
     }
 }

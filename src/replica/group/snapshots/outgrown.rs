@@ -10,8 +10,9 @@
 //! would keep the leader writing snapshots.
 
 use super::wanted::Wish;
-use crate::raft::Index;
+use crate::raft::{Index, Raft};
 use crate::replica::group::capacity::settings::with_tolerance;
+use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
 
 /// What a node remembers about states that didn't fit.
@@ -25,7 +26,7 @@ pub(in crate::replica::group) struct Outgrown {
 impl Outgrown {
     /// Checks the size of the applied state, and asks for a later state if one was too large.
     pub fn stop_replica_if_too_small(&mut self, core: &mut Core) {
-        if let Some(machine_bytes) = replica_machine_bytes(core)
+        if let Some(machine_bytes) = replica_machine_bytes(&core.config, &core.raft)
             && let Some(settings) = core.fsm.memory_settings()
             && core.fault.is_none()
             && settings.is_too_small(machine_bytes, core.capacity.held_bytes(&core.fsm))
@@ -63,16 +64,19 @@ impl Outgrown {
 }
 
 /// The largest data set that this node holds, if it is a read replica.
-pub(in crate::replica::group) fn replica_machine_bytes(core: &Core) -> Option<u64> {
-    let own = core.raft.id();
-    let membership = core.raft.membership();
+pub(in crate::replica::group) fn replica_machine_bytes(
+    config: &Config,
+    raft: &Raft,
+) -> Option<u64> {
+    let own = raft.id();
+    let membership = raft.membership();
     // A new node gets the entry that adds it only after all earlier ones.
     let is_read_replica = if membership.contains(own) {
         membership.is_read_replica(own)
     } else {
-        core.config.joins_as_read_replica
+        config.joins_as_read_replica
     };
-    is_read_replica.then(|| with_tolerance(core.config.machine_limit_bytes))
+    is_read_replica.then(|| with_tolerance(config.machine_limit_bytes))
 }
 
 fn stop_serving(core: &mut Core, held_bytes: u64) {

@@ -24,8 +24,9 @@ use super::jobs::{FileIntegrity, SnapshotInfo, SnapshotJob};
 use super::log_growth::LogGrowth;
 use super::replay::loading_time;
 use crate::fsm::{Fsm, SnapshotProgress};
-use crate::raft::{EntryId, Index, SnapshotMeta, Time};
+use crate::raft::{EntryId, Index, Raft, SnapshotMeta, Time};
 use crate::replica::group::capacity::copy_on_write::BudgetUsage;
+use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
 use crate::replica::group::effects::DiskUsage;
 use crate::request::ErrorKind;
@@ -134,32 +135,32 @@ impl OwnSnapshots {
     }
 
     /// Notes that a batch has become durable, with which the journal has written so many bytes.
-    pub fn on_batch(&mut self, core: &Core, written_bytes: u64) {
-        self.log.on_written(core.raft.durable_index(), written_bytes);
+    pub fn on_batch(&mut self, raft: &Raft, written_bytes: u64) {
+        self.log.on_written(raft.durable_index(), written_bytes);
     }
 
     /// Notes that the journal was opened or compacted, or that its free space has changed.
-    pub fn on_journal_changed(&mut self, core: &Core, written_bytes: u64) {
+    pub fn on_journal_changed(&mut self, raft: &Raft, written_bytes: u64) {
         self.awaits_compaction = false;
-        self.note_log_at_start(core, written_bytes);
+        self.note_log_at_start(raft, written_bytes);
     }
 
     /// Notes a measurement of the disk.
-    pub fn on_disk_usage(&mut self, core: &Core, usage: DiskUsage) {
-        self.note_log_at_start(core, usage.written_bytes);
+    pub fn on_disk_usage(&mut self, raft: &Raft, usage: DiskUsage) {
+        self.note_log_at_start(raft, usage.written_bytes);
         self.disk.on_usage(usage);
     }
 
-    fn note_log_at_start(&mut self, core: &Core, written_bytes: u64) {
+    fn note_log_at_start(&mut self, raft: &Raft, written_bytes: u64) {
         if self.log.written_bytes() > 0 {
             return;
         }
 
         // The uncommitted entries at a start must not keep the rest of the log from counting. On a
         // full disk, they may never be applied.
-        let commit = core.raft.commit();
-        let durable = core.raft.durable_index();
-        let stored = core.raft.entries_after(commit).take_while(|entry| entry.id.index <= durable);
+        let commit = raft.commit();
+        let durable = raft.durable_index();
+        let stored = raft.entries_after(commit).take_while(|entry| entry.id.index <= durable);
         let uncommitted_bytes: u64 = stored.map(|entry| entry.size() as u64).sum();
         self.log.on_written(commit, written_bytes.saturating_sub(uncommitted_bytes));
         if durable > commit {
@@ -168,8 +169,8 @@ impl OwnSnapshots {
     }
 
     /// The journal's written bytes, once it has stored all entries that Raft has accepted.
-    fn accepted_bytes(&self, core: &Core) -> u64 {
-        let unsynced_bytes = core.raft.unsynced_stored_bytes();
+    fn accepted_bytes(&self, raft: &Raft) -> u64 {
+        let unsynced_bytes = raft.unsynced_stored_bytes();
         self.log.written_bytes() + unsynced_bytes.next_multiple_of(SECTOR_BYTES)
     }
 
@@ -181,7 +182,7 @@ impl OwnSnapshots {
             earlier_data_bytes: self.newest_data_bytes,
             file_bytes: self.newest.map_or(0, |newest| newest.size_bytes),
             applied_log_bytes: if is_covered { 0 } else { self.log.uncovered_bytes() },
-            unapplied_bytes: self.accepted_bytes(core) - self.log.applied_bytes(),
+            unapplied_bytes: self.accepted_bytes(&core.raft) - self.log.applied_bytes(),
             running: self.current.map(|own| own.sizes),
         };
 
@@ -194,8 +195,8 @@ impl OwnSnapshots {
     }
 
     /// Whether the data has shrunk by an eighth since the newest snapshot.
-    pub fn has_data_shrunk(&self, core: &Core) -> bool {
-        core.fsm.uncompressed_bytes() < self.newest_data_bytes / 8 * 7
+    pub fn has_data_shrunk(&self, fsm: &Fsm) -> bool {
+        fsm.uncompressed_bytes() < self.newest_data_bytes / 8 * 7
     }
 
     /// Whether the leader's snapshot fits on the disk now.
@@ -222,7 +223,7 @@ impl OwnSnapshots {
             now,
             sizes: self.sizes(core),
             newest: self.newest.map(|newest| newest.last),
-            written_bytes: self.accepted_bytes(core),
+            written_bytes: self.accepted_bytes(&core.raft),
             waiting_bytes: if core.leads { core.capacity.awaited_grant_bytes } else { 0 },
             dropped_bytes,
             is_write_locked: core.proposals.is_write_locked(),
@@ -253,10 +254,16 @@ impl OwnSnapshots {
 
     /// Notes whether the newest snapshot is intact, so that a node that is low on space can give up
     /// the older one.
-    pub fn on_verified(&mut self, core: &Core, now: Time, last: EntryId, verdict: FileIntegrity) {
+    pub fn on_verified(
+        &mut self,
+        config: &Config,
+        now: Time,
+        last: EntryId,
+        verdict: FileIntegrity,
+    ) {
         let gives_up_previous_snapshot = self.disk.on_verified(now, last, verdict);
         if gives_up_previous_snapshot {
-            let name = &core.config.name;
+            let name = &config.name;
             log::info!("{name} is short of disk space, so it keeps only the snapshot at {last}");
         }
     }
@@ -487,9 +494,9 @@ impl OwnSnapshots {
         }
     }
 
-    pub fn on_not_written(&mut self, core: &mut Core, now: Time, written_bytes: u64) {
-        core.fsm.abandon_snapshot();
-        let mut rng = Xoshiro256PlusPlus::seed_from_u64(core.raft.seed() ^ now.micros());
+    pub fn on_not_written(&mut self, fsm: &mut Fsm, raft: &Raft, now: Time, written_bytes: u64) {
+        fsm.abandon_snapshot();
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(raft.seed() ^ now.micros());
         let retry_at = now + rng.random_range(URGENT_RETRY_DELAYS);
         if let Some(own) = self.current.take() {
             self.disk.on_not_written(written_bytes, own.data_bytes, retry_at);

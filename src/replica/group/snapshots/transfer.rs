@@ -35,11 +35,13 @@ use super::outgrown::{Outgrown, replica_machine_bytes};
 use super::skip;
 use super::take::OwnSnapshots;
 use crate::fsm::{Fsm, Restore};
-use crate::raft::{EntryId, Index, NodeId, SnapshotMeta, Term, Time};
+use crate::raft::{EntryId, Index, NodeId, Raft, SnapshotMeta, Term, Time};
+use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
 use crate::replica::group::integrity::state_check::StateChecks;
 use crate::replica::group::members::lag::Lag;
 use crate::replica::group::messages::PeerMessage;
+use crate::replica::group::outputs::Outputs;
 use crate::replica::group::time::log_clock::Now;
 use crate::request::warnings::{self, Warning};
 
@@ -139,12 +141,12 @@ impl Snapshots {
 
     /// The journal has to keep the entries after this index, for followers that get a snapshot or
     /// have dropped entries. A node that is low on disk space keeps none for them.
-    pub fn pinned(&self, core: &Core, now: Time) -> Option<Index> {
+    pub fn pinned(&self, raft: &Raft, now: Time) -> Option<Index> {
         if self.own.disk.is_low_on_space() {
             return None;
         }
         let after_snapshots = self.sending.values().map(|sending| sending.snapshot.last.index);
-        after_snapshots.chain(core.raft.pinned(now)).min()
+        after_snapshots.chain(raft.pinned(now)).min()
     }
 
     /// Says that this node needs a snapshot which doesn't fit on its disk, if so.
@@ -165,7 +167,7 @@ impl Snapshots {
         let has_more = self.own.continue_or_abandon(core, now.time, is_sending);
 
         self.offer_smaller_snapshot(core, now.time);
-        self.repeat_offers_or_end_transfers(core, now.time);
+        self.repeat_offers_or_end_transfers(&mut core.outputs, &mut core.raft, now.time);
         self.request_snapshot_and_chunks(core, now.time);
         has_more
     }
@@ -185,21 +187,21 @@ impl Snapshots {
 
     /// Starts to send the newest snapshot to followers that need entries which the journal no
     /// longer has.
-    pub fn send_snapshots(&mut self, core: &mut Core, now: Time, nodes: &[NodeId]) {
+    pub fn send_snapshots(&mut self, raft: &mut Raft, now: Time, nodes: &[NodeId]) {
         for &node in nodes {
             match self.own.newest {
                 Some(snapshot) => {
                     let is_repair = false;
                     self.sending.insert(node, Sending::new(snapshot, is_repair, now));
                 }
-                None => core.raft.snapshot_ended(node),
+                None => raft.snapshot_ended(node),
             }
         }
     }
 
     /// Sends a snapshot to a follower that has requested one. If the newest one is too old, a new one
     /// is taken first.
-    fn send_repair(&mut self, core: &mut Core, now: Time, from: NodeId, since: Index) {
+    fn send_repair(&mut self, core: &Core, now: Time, from: NodeId, since: Index) {
         if !core.leads || core.fault.is_some() || !core.raft.membership().contains(from) {
             return;
         }
@@ -222,62 +224,66 @@ impl Snapshots {
 
     /// Repeats the offers that followers haven't acted on, and ends the transfers that are finished
     /// or have timed out.
-    fn repeat_offers_or_end_transfers(&mut self, core: &mut Core, now: Time) {
+    fn repeat_offers_or_end_transfers(
+        &mut self,
+        outputs: &mut Outputs,
+        raft: &mut Raft,
+        now: Time,
+    ) {
         let mut ended = Vec::new();
         for (&node, sending) in &mut self.sending {
-            let has_snapshot = !sending.is_repair && !core.raft.needs_snapshot(node);
+            let has_snapshot = !sending.is_repair && !raft.needs_snapshot(node);
             if has_snapshot {
                 // No offer is sent. This only keeps `wake_at` from returning a time in the past.
                 sending.offered_at = now;
                 if !sending.has_arrived {
                     sending.has_arrived = true;
-                    core.outputs.effects.snapshots.push(SnapshotJob::Close(node));
+                    outputs.effects.snapshots.push(SnapshotJob::Close(node));
                 }
-                if core.raft.heard_lately(node, now) {
+                if raft.heard_lately(node, now) {
                     sending.last_contact_at = now;
                 }
             }
 
             // The journal keeps the entries behind the snapshot until the follower needs none of
             // them. It falls behind while it loads the keys.
-            let is_done =
-                has_snapshot && !core.raft.needs_journal(node) && core.raft.is_serving(node);
+            let is_done = has_snapshot && !raft.needs_journal(node) && raft.is_serving(node);
             if is_done || now.since(sending.last_contact_at) >= TRANSFER_TIMEOUT {
                 ended.push(node);
             } else if !has_snapshot && now.since(sending.offered_at) >= RESEND_DELAY {
                 sending.offered_at = now;
                 let SnapshotInfo { last, size_bytes } = sending.snapshot;
                 let offer = SnapshotMessage::Offer { last, size_bytes };
-                core.outputs.send(node, PeerMessage::Snapshot(offer));
+                outputs.send(node, PeerMessage::Snapshot(offer));
             }
         }
 
         for node in ended {
-            self.end_sending(core, node);
+            self.end_sending(outputs, raft, node);
         }
     }
 
-    fn end_sending(&mut self, core: &mut Core, node: NodeId) {
+    fn end_sending(&mut self, outputs: &mut Outputs, raft: &mut Raft, node: NodeId) {
         self.sending.remove(&node);
-        core.outputs.effects.snapshots.push(SnapshotJob::Close(node));
-        core.raft.snapshot_ended(node);
+        outputs.effects.snapshots.push(SnapshotJob::Close(node));
+        raft.snapshot_ended(node);
     }
 
     /// Ends all transfers. It keeps receiving a snapshot that has to replace its state.
     pub fn give_up_transfers(&mut self, core: &mut Core) {
         let nodes: Vec<NodeId> = self.sending.keys().copied().collect();
         for node in nodes {
-            self.end_sending(core, node);
+            self.end_sending(&mut core.outputs, &mut core.raft, node);
         }
         if !core.wanted_snapshot.replaces_state() {
-            self.give_up_download(core);
+            self.give_up_download(&mut core.outputs);
         }
     }
 
     /// Ends the download, and deletes its file. The worker does that itself for each end that it reports.
-    fn give_up_download(&mut self, core: &mut Core) {
+    fn give_up_download(&mut self, outputs: &mut Outputs) {
         if self.receiving.take().is_some() {
-            core.outputs.effects.snapshots.push(SnapshotJob::AbandonReceived);
+            outputs.effects.snapshots.push(SnapshotJob::AbandonReceived);
         }
     }
 
@@ -295,7 +301,7 @@ impl Snapshots {
         let Some(receiving) = &mut self.receiving else { return };
         if now.since(receiving.last_contact_at) >= TRANSFER_TIMEOUT {
             let sender = receiving.from;
-            self.give_up_download(core);
+            self.give_up_download(&mut core.outputs);
             log::warn!(
                 "{} gives up receiving a snapshot, because {} sent nothing for {} s: it waits for \
                  another offer",
@@ -324,7 +330,7 @@ impl Snapshots {
             SnapshotMessage::Offer { last, size_bytes } => {
                 // The state is to be replaced by one that has at least this index.
                 let since = core.wanted_snapshot.since(core.applied.index);
-                let is_needed = needs_offered(core, now.time, from, last, since);
+                let is_needed = needs_offered(&mut core.raft, now.time, from, last, since);
                 let may_fit = !self.refuses_offers(now.time) || self.is_much_smaller(size_bytes);
                 if is_needed && may_fit {
                     self.receive(core, now.time, from, SnapshotInfo { last, size_bytes });
@@ -334,7 +340,7 @@ impl Snapshots {
                 self.send_repair(core, now.time, from, since)
             }
             SnapshotMessage::RequestChunk { last, offset } => {
-                self.on_chunk_requested(core, now.time, from, last, offset)
+                self.on_chunk_requested(&mut core.outputs, now.time, from, last, offset)
             }
             SnapshotMessage::Chunk { last, offset, bytes } => {
                 if let Some(receiving) = &mut self.receiving
@@ -358,7 +364,7 @@ impl Snapshots {
     /// the follower should get another snapshot, that one is offered in this turn instead.
     fn on_chunk_requested(
         &mut self,
-        core: &mut Core,
+        outputs: &mut Outputs,
         now: Time,
         from: NodeId,
         last: EntryId,
@@ -384,14 +390,14 @@ impl Snapshots {
             && newest != sending.snapshot
         {
             *sending = Sending::new(newest, sending.is_repair, now);
-            core.outputs.effects.snapshots.push(SnapshotJob::Close(from));
+            outputs.effects.snapshots.push(SnapshotJob::Close(from));
             return;
         }
 
         // While the follower asks for chunks, the offer needn't be repeated.
         sending.offered_at = now;
         sending.was_requested = true;
-        core.outputs.effects.snapshots.push(SnapshotJob::Read { to: from, last, offset });
+        outputs.effects.snapshots.push(SnapshotJob::Read { to: from, last, offset });
     }
 
     /// Starts or continues to receive an offered snapshot.
@@ -409,15 +415,15 @@ impl Snapshots {
 
         // The file of an earlier download counts as free, because this one replaces it.
         if !self.own.fits_download(core, size_bytes) {
-            self.give_up_download(core);
-            return self.await_disk_space(core, now, offered);
+            self.give_up_download(&mut core.outputs);
+            return self.await_disk_space(&core.config, now, offered);
         }
 
         self.waiting_offer = None;
         let download = Download::new(size_bytes, now);
         self.receiving =
             Some(Receiving { from, term, last, size_bytes, download, last_contact_at: now });
-        let machine_bytes = replica_machine_bytes(core);
+        let machine_bytes = replica_machine_bytes(&core.config, &core.raft);
         core.outputs.effects.snapshots.push(SnapshotJob::Receive {
             last,
             size_bytes,
@@ -442,13 +448,13 @@ impl Snapshots {
                 self.own.on_written(core, now.time, last, size_bytes);
             }
             SnapshotReport::NotWritten { written_bytes } => {
-                self.own.on_not_written(core, now.time, written_bytes);
+                self.own.on_not_written(&mut core.fsm, &core.raft, now.time, written_bytes);
             }
             SnapshotReport::Verifying(last) => {
                 core.outputs.effects.snapshots.push(SnapshotJob::Verify(last))
             }
             SnapshotReport::Verified { last, verdict } => {
-                self.own.on_verified(core, now.time, last, verdict);
+                self.own.on_verified(&core.config, now.time, last, verdict);
             }
             // If the snapshot was given up, its state may have been replaced already.
             SnapshotReport::Damaged(last) if self.own.is_taking(last) => {
@@ -456,7 +462,7 @@ impl Snapshots {
             }
             SnapshotReport::Damaged(_) => {}
             SnapshotReport::Read { to, last, offset, bytes: Some(bytes) } => {
-                self.send_chunk(core, to, last, offset, bytes);
+                self.send_chunk(&mut core.outputs, to, last, offset, bytes);
             }
             SnapshotReport::Read { to, last, bytes: None, .. } => {
                 // The file was replaced by a newer snapshot, which is offered in this turn.
@@ -490,7 +496,7 @@ impl Snapshots {
             SnapshotReport::NoSpace(snapshot) => {
                 let ended = self.receiving.take_if(|receiving| receiving.last == snapshot.last);
                 if ended.is_some() {
-                    self.refuse_offers(core, now.time, snapshot);
+                    self.refuse_offers(&core.config, now.time, snapshot);
                 }
             }
             SnapshotReport::NoMemory { last, memory_bytes } => {
@@ -502,7 +508,7 @@ impl Snapshots {
 
     fn send_chunk(
         &mut self,
-        core: &mut Core,
+        outputs: &mut Outputs,
         to: NodeId,
         last: EntryId,
         offset: u64,
@@ -518,7 +524,7 @@ impl Snapshots {
         }
 
         let chunk = SnapshotMessage::Chunk { last, offset, bytes };
-        core.outputs.send(to, PeerMessage::Snapshot(chunk));
+        outputs.send(to, PeerMessage::Snapshot(chunk));
     }
 
     /// Hands a received snapshot to Raft, and prepares to load it if Raft takes it over.
@@ -543,7 +549,7 @@ impl Snapshots {
         let is_taken_over =
             receiving.is_some_and(|receiving| take_over(core, now, receiving.term, meta));
         if !is_taken_over {
-            return self.remove_unused(core, last);
+            return self.remove_unused(&mut core.outputs, last);
         }
 
         if core.wanted_snapshot.skips_backlog() {
@@ -556,19 +562,19 @@ impl Snapshots {
 
     /// Deletes a received file, unless one of this node's own snapshots may have its name. It would
     /// otherwise take the space of the next snapshot, and only that would let the journal delete it.
-    fn remove_unused(&self, core: &mut Core, last: EntryId) {
+    fn remove_unused(&self, outputs: &mut Outputs, last: EntryId) {
         let is_newer = self.own.newest.is_none_or(|newest| newest.last.index < last.index);
         if is_newer && !self.own.is_taking(last) {
-            core.outputs.effects.snapshots.push(SnapshotJob::Remove(last));
+            outputs.effects.snapshots.push(SnapshotJob::Remove(last));
         }
     }
 
-    fn refuse_offers(&mut self, core: &Core, now: Time, snapshot: SnapshotInfo) {
+    fn refuse_offers(&mut self, config: &Config, now: Time, snapshot: SnapshotInfo) {
         let length = self.refusal.map_or(FIRST_REFUSAL, |last| 2 * last.length);
-        let length = length.min(core.config.longest_snapshot_refusal);
+        let length = length.min(config.longest_snapshot_refusal);
         self.refusal = Some(OfferRefusal { snapshot, since: now, length });
         if let Some(warning) = self.warning() {
-            log::error!("{}: {warning}", core.config.name);
+            log::error!("{}: {warning}", config.name);
         }
     }
 }
@@ -589,15 +595,15 @@ fn take_over(core: &mut Core, now: Time, term: Term, meta: SnapshotMeta) -> bool
 /// Tells Raft about an offered snapshot. Returns whether this node needs it. A node that has requested
 /// one that is not older than `since` takes no other. Otherwise it takes one that its log needs.
 fn needs_offered(
-    core: &mut Core,
+    raft: &mut Raft,
     now: Time,
     from: NodeId,
     last: EntryId,
     since: Option<Index>,
 ) -> bool {
-    if core.raft.leader() != Some(from) || !last.index.is_sane() {
+    if raft.leader() != Some(from) || !last.index.is_sane() {
         return false;
     }
-    let is_later = core.raft.snapshot_offered(now, last);
+    let is_later = raft.snapshot_offered(now, last);
     since.map_or(is_later, |since| last.index >= since)
 }

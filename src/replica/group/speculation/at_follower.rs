@@ -57,13 +57,13 @@ impl Speculation {
         if core.fsm.is_applying() || core.fsm.refuses(batch) || core.fsm.import_mode().is_some() {
             return None;
         }
-        self.open_stack(core, batch).ok()?;
+        self.open_stack(&core.config, batch).ok()?;
         self.is_in_use = true;
 
         // A slice is the time that all scripts of a turn share. This script gets a whole one, so
         // that it isn't stopped for the time of earlier ones. What it uses is deducted afterwards.
         let slice = Rc::clone(&self.stack.as_ref()?.slice);
-        let granted = slice_of(core) * if self.attempts.is_warm { 1 } else { COLD_FACTOR };
+        let granted = slice_of(&core.config) * if self.attempts.is_warm { 1 } else { COLD_FACTOR };
         let left_in_turn = slice.left.replace(granted);
         // This reading is dropped, so that the script isn't charged for the time before it.
         slice.read();
@@ -92,7 +92,7 @@ impl Speculation {
         at_ms: u64,
     ) -> Ending {
         let stack = self.stack.as_mut().expect("the caller has opened the stack");
-        let place = place_of(core, batch);
+        let place = place_of(&core.fsm, batch);
         let clock = Rc::<ScriptClock>::default();
         let setting = setting_of(core, pending, at_ms, &clock);
         let mut input = Resume::Begin(batch.commands.clone(), setting);
@@ -111,8 +111,8 @@ impl Speculation {
                 }
                 Need::Batch(Ok(answers)) => return Ending::Answered(answers),
             };
-            if check_commands(core, &commands, place).is_err()
-                || check_sizes(core, &commands).is_err()
+            if check_commands(&core.fsm, &commands, place).is_err()
+                || check_sizes(&core.fsm, &commands).is_err()
             {
                 break;
             }

@@ -77,7 +77,7 @@ impl Speculation {
         if is_retry || dry_run::is_skipped(&core.fsm, batch) {
             return Some(Tried::Skipped);
         }
-        if stopwatch.spent >= time_limit(core) || !DryRun::is_possible(batch) {
+        if stopwatch.spent >= time_limit(&core.config) || !DryRun::is_possible(batch) {
             return Some(Tried::GivenUp(dry_run.estimate));
         }
 
@@ -99,7 +99,7 @@ impl Speculation {
                 Ok(reply) => break reply,
                 // Only an unfinished batch is stopped for its size. The caller checks the measured
                 // cost of a finished one.
-                Err(_) if super::limits::is_too_large(core, speculative) => {
+                Err(_) if super::limits::is_too_large(&core.capacity, &core.fsm, speculative) => {
                     return Some(Tried::TooLarge);
                 }
                 Err(Delay::Pause) => {}

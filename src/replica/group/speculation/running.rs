@@ -11,9 +11,12 @@ use crate::fsm::speculative::preview::dry_run::DryRun;
 use crate::lua::clock::ScriptClock;
 use crate::lua::stack::{Need, Stack};
 use crate::raft::{EntryId, Index, Payload, Term, Time};
+use crate::replica::group::capacity::state::Capacity;
+use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
 use crate::replica::group::requests::long_calls::Work;
 use crate::replica::group::requests::pending::{PendingRequest, StageResult, Wait};
+use crate::replica::group::requests::proposals::Proposals;
 use crate::replica::group::requests::ticket::Ticket;
 use crate::request::SessionStamp;
 use crate::request::shards::Place;
@@ -161,11 +164,17 @@ impl Speculation {
 
     /// Decides whether finished scripts with this cost have to run again, after a long write that
     /// waits. That happens once, and only if their request has the time for it.
-    pub fn gives_way(&mut self, core: &Core, pending: &PendingRequest, cost: Cost) -> bool {
-        let backlog = &core.capacity.backlog;
+    pub fn gives_way(
+        &mut self,
+        capacity: &Capacity,
+        config: &Config,
+        pending: &PendingRequest,
+        cost: Cost,
+    ) -> bool {
+        let backlog = &capacity.backlog;
         let is_long = |cost: &Cost| backlog.is_long(cost.work_bytes);
         let has_waited = pending.cost.as_deref().is_some_and(is_long);
-        let has_time = self.stopwatch.spent < time_limit(core) / 2;
+        let has_time = self.stopwatch.spent < time_limit(config) / 2;
         let gives_way = backlog.is_long_write_waiting && is_long(&cost) && !has_waited && has_time;
 
         // The other write may have been tried already in this turn.
@@ -198,7 +207,7 @@ impl Speculation {
     /// Ends the running batch, and lets other writes proceed. `entry` is absent if the batch wasn't
     /// appended. `is_certain` says that the entry will have the effect that the batch had on the
     /// speculative state.
-    pub fn finish(&mut self, core: &mut Core, entry: Option<EntryId>, is_certain: bool) {
+    pub fn finish(&mut self, proposals: &mut Proposals, entry: Option<EntryId>, is_certain: bool) {
         let Some(running) = self.running.take() else { return };
         if let Running::Script(script) = &running
             && matches!(script.need, Some(Need::Turn | Need::Reply(..)))
@@ -209,13 +218,13 @@ impl Speculation {
 
         self.speculative.end(entry.map(|entry| entry.index.0), is_certain);
         self.job = None;
-        core.proposals.write_lock_holder = None;
+        proposals.write_lock_holder = None;
     }
 
     /// Ends the running batch, if there is one, and discards its changes.
     pub fn abandon(&mut self, core: &mut Core) {
         let is_certain = false;
-        self.finish(core, None, is_certain);
+        self.finish(&mut core.proposals, None, is_certain);
     }
 
     /// Ends a batch that [needs no entry](Self::needs_no_entry).
@@ -251,7 +260,7 @@ impl Speculation {
         let mut wants_next = self.turn.wants_next || self.is_turn_full();
         let turn = std::mem::take(&mut self.turn);
         if let Some(stack) = &self.stack {
-            stack.slice.left.set(slice_of(core));
+            stack.slice.left.set(slice_of(&core.config));
         }
 
         // A request that wasn't offered in this turn has left its queue, or waits for another reason.
@@ -275,12 +284,12 @@ impl Speculation {
 }
 
 /// The longest time for which a batch may keep the other writes from the log.
-pub(super) fn time_limit(core: &Core) -> Duration {
-    core.config.request_timeout / 2
+pub(super) fn time_limit(config: &Config) -> Duration {
+    config.request_timeout / 2
 }
 
 /// The time that scripts get in one turn.
-pub(super) fn slice_of(core: &Core) -> Duration {
-    let nanos = (core.config.applied_bytes_per_turn as u64).saturating_mul(NANOS_PER_BYTE);
+pub(super) fn slice_of(config: &Config) -> Duration {
+    let nanos = (config.applied_bytes_per_turn as u64).saturating_mul(NANOS_PER_BYTE);
     Duration::from_nanos(nanos).max(Duration::from_micros(5))
 }

@@ -24,12 +24,13 @@ use super::running::{Running, ScriptState, Speculation, slice_of, time_limit};
 use crate::acl::{AuthContext, Calls};
 use crate::fsm::costs::forecast::{Cost, Measuring, Reserve};
 use crate::fsm::speculative::preview::{Delay, SpeculativeState};
-use crate::fsm::{Action, Proposal, to_wall_ms};
+use crate::fsm::{Action, Fsm, Proposal, to_wall_ms};
 use crate::lua::Stop;
 use crate::lua::clock::ScriptClock;
 use crate::lua::stack::{Need, Resume, Setting, Stack};
 use crate::raft::Time;
 use crate::replica::group::admission::disk::check_disks;
+use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
 use crate::replica::group::requests::pending::{NotTaken, PendingRequest, StageResult, Wait};
 use crate::replica::group::time::log_clock::Now;
@@ -64,12 +65,12 @@ impl Speculation {
         is_full: bool,
     ) -> StageResult {
         self.check_turn()?;
-        let write_id = write_id_of(core, &pending.request)?;
+        let write_id = write_id_of(&core.fsm, &pending.request)?;
         check_batch(pending, batch)?;
         let adds_data = true;
         check_disks(core, now, adds_data)
             .map_err(|(kind, reason)| NotTaken::error(kind, reason))?;
-        self.open_stack(core, batch)?;
+        self.open_stack(&core.config, batch)?;
 
         self.seed_counter += 1;
         let random = FixedState::with_seed(core.raft.seed()).hash_one(self.seed_counter);
@@ -80,16 +81,16 @@ impl Speculation {
     }
 
     /// Creates the stack at its first use. The error is the reply to the batch that needs it.
-    pub(super) fn open_stack(&mut self, core: &Core, batch: &Batch) -> Result<(), Reply> {
+    pub(super) fn open_stack(&mut self, config: &Config, batch: &Batch) -> Result<(), Reply> {
         if self.stack.is_some() {
             return Ok(());
         }
-        let Some(interpreter) = core.config.interpreter else {
+        let Some(interpreter) = config.interpreter else {
             return Err(Reply::Error(ErrorKind::Invalid, "this node runs no scripts".to_owned()));
         };
 
         let stack = Stack::new(interpreter).map_err(|stop| refusal(batch, stop))?;
-        stack.slice.left.set(slice_of(core));
+        stack.slice.left.set(slice_of(config));
         self.stack = Some(stack);
         Ok(())
     }
@@ -174,7 +175,7 @@ impl Speculation {
             refusals.note(now.time, batch, &stop);
             refusal(batch, stop)
         };
-        let limit = time_limit(core);
+        let limit = time_limit(&core.config);
         stopwatch.resume(now.time);
         // This reading is dropped, so that the script isn't charged for the time before it.
         stack.slice.read();
@@ -183,8 +184,8 @@ impl Speculation {
             // The stack asks for the next batch when this one has finished.
             let is_done = matches!(running.need, Some(Need::Batch(_)));
             if !is_done && stack.slice.is_over() {
-                stopwatch.spent += slice_of(core);
-                stopwatch.ran_at = Some(now.time + slice_of(core));
+                stopwatch.spent += slice_of(&core.config);
+                stopwatch.ran_at = Some(now.time + slice_of(&core.config));
                 self.turn.wants_next = true;
                 return Ok(None);
             }
@@ -195,9 +196,9 @@ impl Speculation {
                     let Some(stamp_ms) = speculative.begin(&core.fsm, core.log_time_ms(now)) else {
                         return Ok(None);
                     };
-                    check_at_start(core, batch, running.write_id)?;
+                    check_at_start(&core.fsm, batch, running.write_id)?;
 
-                    running.place = place_of(core, batch);
+                    running.place = place_of(&core.fsm, batch);
                     running.stamp_ms = stamp_ms;
                     speculative.seed = running.seed;
                     clock.was_read.set(false);
@@ -220,11 +221,12 @@ impl Speculation {
                 }
                 Some(Need::Turn) => Resume::With(Ok(Reply::Done)),
                 Some(Need::Reply(commands, auth)) => {
-                    check_commands(core, commands, running.place).map_err(refuse)?;
-                    check_sizes(core, commands).map_err(&mut refuse_at_limit)?;
+                    check_commands(&core.fsm, commands, running.place).map_err(refuse)?;
+                    check_sizes(&core.fsm, commands).map_err(&mut refuse_at_limit)?;
                     match run_and_count(core, speculative, now.time, commands, auth) {
                         Ok(reply) => {
-                            check_changes(core, speculative).map_err(&mut refuse_at_limit)?;
+                            check_changes(&core.capacity, &core.fsm, speculative)
+                                .map_err(&mut refuse_at_limit)?;
                             Resume::With(Ok(reply))
                         }
                         Err(Delay::Pause) => continue,
@@ -252,12 +254,12 @@ impl Speculation {
 }
 
 /// Checks that this shard serves a batch whose scripts are about to run, and accepts its write id.
-fn check_at_start(core: &Core, batch: &Batch, write_id: Option<SessionStamp>) -> Result<(), Reply> {
-    if core.fsm.refuses(batch) {
+fn check_at_start(fsm: &Fsm, batch: &Batch, write_id: Option<SessionStamp>) -> Result<(), Reply> {
+    if fsm.refuses(batch) {
         return Err(elsewhere());
     }
     // Every entry that seals a table is applied by now, and none can come before that of this batch.
-    if write_id.is_some_and(|stamp| !core.fsm.accepts_write_id(stamp)) {
+    if write_id.is_some_and(|stamp| !fsm.accepts_write_id(stamp)) {
         return Err(Reply::Error(ErrorKind::SessionExpired, TABLE_ENDED.to_owned()));
     }
     Ok(())
@@ -286,9 +288,9 @@ fn run_and_count(
 
 /// The stamp of a batch with scripts. Only that of a deduplication table is allowed, because no write
 /// is sent twice with it. A retry in a session would run on its own effects.
-fn write_id_of(core: &Core, request: &Request) -> StageResult<Option<SessionStamp>> {
+fn write_id_of(fsm: &Fsm, request: &Request) -> StageResult<Option<SessionStamp>> {
     let Request::Run { session: Some(stamp), .. } = *request else { return Ok(None) };
-    if WriteId::of(stamp).is_none() || !core.fsm.format().has(Feature::ScriptWriteIds) {
+    if WriteId::of(stamp).is_none() || !fsm.format().has(Feature::ScriptWriteIds) {
         return Err(NotTaken::error(ErrorKind::Invalid, "a script can't be a write of a session"));
     }
     Ok(Some(stamp))
@@ -308,8 +310,8 @@ fn check_batch(pending: &PendingRequest, batch: &Batch) -> StageResult {
 }
 
 /// The only data that the scripts of a batch may use, if there are shards.
-pub(super) fn place_of(core: &Core, batch: &Batch) -> Option<Place> {
-    core.fsm.is_sharded().then(|| Place::of(batch).max(Place::First))
+pub(super) fn place_of(fsm: &Fsm, batch: &Batch) -> Option<Place> {
+    fsm.is_sharded().then(|| Place::of(batch).max(Place::First))
 }
 
 /// The setting of a request's scripts, if they run at this log time and memory isn't full.

@@ -24,8 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::log_clock::{AGREEMENT_MS, Now, WallReading};
-use crate::fsm::Action;
-use crate::raft::{EntryId, NodeId, Role, Time};
+use crate::fsm::{Action, Fsm};
+use crate::raft::{EntryId, NodeId, Raft, Role, Time};
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::request::{Batch, Command, SessionStamp};
@@ -74,15 +74,15 @@ pub struct WallClocks {
 
 impl WallClocks {
     /// Notes the reading of a member.
-    pub fn on_reading(&mut self, core: &Core, now: Time, from: NodeId, reading: WallReading) {
-        if core.raft.membership().is_voter(from) {
+    pub fn on_reading(&mut self, raft: &Raft, now: Time, from: NodeId, reading: WallReading) {
+        if raft.membership().is_voter(from) {
             let earlier = self.readings.insert(from, (now, reading));
             let was_set = earlier.is_some_and(|(_, earlier)| {
                 earlier.offset_ms.abs_diff(reading.offset_ms) > STEP_MS
             });
 
-            let is_own = from == core.raft.id();
-            let is_precise = is_own || has_recent_heartbeat(core, now, from);
+            let is_own = from == raft.id();
+            let is_precise = is_own || has_recent_heartbeat(raft, now, from);
             let has_become_precise = is_precise && self.precise.insert(from);
             if !is_precise {
                 self.precise.remove(&from);
@@ -116,7 +116,7 @@ impl WallClocks {
         if is_clock_plausible {
             for &node in &voters {
                 if node == core.raft.id() {
-                    self.on_reading(core, now.time, node, own);
+                    self.on_reading(&core.raft, now.time, node, own);
                 } else {
                     core.outputs.send(node, PeerMessage::WallClock(own));
                 }
@@ -125,10 +125,10 @@ impl WallClocks {
         self.readings.retain(|node, (at, _)| voters.contains(node) && now.time < *at + LIFETIME);
         self.precise.retain(|node| self.readings.contains_key(node));
 
-        let trusted = self.trusted_offsets(core, now.time);
-        let precise = self.precise_offsets(core);
-        let nearly_agreed = agreed(core, precise.iter().copied(), 2 * CLOSE_AGREEMENT_MS);
-        let agreed = agreed(core, trusted.iter().copied(), AGREEMENT_MS);
+        let trusted = self.trusted_offsets(&core.raft, now.time);
+        let precise = self.precise_offsets(&core.fsm, &core.raft);
+        let nearly_agreed = agreed(&core.raft, precise.iter().copied(), 2 * CLOSE_AGREEMENT_MS);
+        let agreed = agreed(&core.raft, trusted.iter().copied(), AGREEMENT_MS);
         core.clock.ignores_wall = agreed.is_none() && (own.is_doubted || !is_clock_plausible);
         // A leader whose own clock is off would otherwise pull log time away from the other clocks.
         // It yields well before these would correct the offset, so that no jitter makes them do so.
@@ -136,8 +136,8 @@ impl WallClocks {
             .or_else(|| own_error_ms(own, agreed, AGREEMENT_MS))
             .unwrap_or(0);
 
-        if let Some(offset_ms) = agreed_far_off(core, trusted.into_iter())
-            .or_else(|| agreed_slightly_off(core, precise.into_iter()))
+        if let Some(offset_ms) = agreed_far_off(&core.fsm, &core.raft, trusted.into_iter())
+            .or_else(|| agreed_slightly_off(&core.fsm, &core.raft, precise.into_iter()))
             && self.proposed <= core.applied
             && let Some(entry) = core.propose(now, Action::SetWallOffset(offset_ms))
         {
@@ -166,7 +166,7 @@ impl WallClocks {
         let others = self.readings.iter().filter(|&(&node, _)| node != core.raft.id());
         let readings = others.map(|(_, &(_, reading))| reading).chain(own);
         let offsets = readings.map(|reading| reading.offset_ms);
-        let Some(offset_ms) = agreed_far_off(core, offsets) else { return Ok(()) };
+        let Some(offset_ms) = agreed_far_off(&core.fsm, &core.raft, offsets) else { return Ok(()) };
         Err(format!(
             "the cluster's time is {} s off its nodes' clocks, not applied: use a TTL instead of \
              an absolute expiry time, or retry when the cluster's time is corrected, within ten \
@@ -184,9 +184,9 @@ impl WallClocks {
     }
 
     /// The offsets by those clocks that may change the cluster's time.
-    fn trusted_offsets(&mut self, core: &Core, now: Time) -> Vec<i64> {
+    fn trusted_offsets(&mut self, raft: &Raft, now: Time) -> Vec<i64> {
         let readings = || self.readings.values().map(|(_, reading)| reading);
-        let of_all = agreed(core, readings().map(|reading| reading.offset_ms), AGREEMENT_MS);
+        let of_all = agreed(raft, readings().map(|reading| reading.offset_ms), AGREEMENT_MS);
         let since = |offset_ms: i64| match self.agreement {
             Some((before_ms, since)) if before_ms.abs_diff(offset_ms) <= AGREEMENT_MS => since,
             _ => now,
@@ -200,14 +200,14 @@ impl WallClocks {
 
     /// The offsets that may correct a small error. There are none while a majority finds the offset
     /// far off, because untrusted clocks must then pass their probation.
-    fn precise_offsets(&self, core: &Core) -> Vec<i64> {
+    fn precise_offsets(&self, fsm: &Fsm, raft: &Raft) -> Vec<i64> {
         let all = self.readings.values().map(|(_, reading)| reading.offset_ms);
-        if agreed_far_off(core, all).is_some() {
+        if agreed_far_off(fsm, raft, all).is_some() {
             return Vec::new();
         }
 
         // A higher offset ends locks early, so it takes trusted clocks to overrule a trusted one.
-        let highest_tolerated_ms = core.fsm.wall_offset_ms().saturating_add_unsigned(TOLERATED_MS);
+        let highest_tolerated_ms = fsm.wall_offset_ms().saturating_add_unsigned(TOLERATED_MS);
         let is_higher = |reading: &WallReading| reading.offset_ms > highest_tolerated_ms;
         let has_objection =
             self.readings.values().any(|(_, reading)| !reading.is_doubted && !is_higher(reading));
@@ -224,23 +224,23 @@ impl WallClocks {
 }
 
 /// Whether this node leads, and a follower has responded to one of its recent heartbeats.
-fn has_recent_heartbeat(core: &Core, now: Time, follower: NodeId) -> bool {
-    let Role::Leader(leader) = core.raft.role() else { return false };
+fn has_recent_heartbeat(raft: &Raft, now: Time, follower: NodeId) -> bool {
+    let Role::Leader(leader) = raft.role() else { return false };
     let progress = leader.progress().find(|&(node, _)| node == follower);
     let sent_at = progress.and_then(|(_, progress)| progress.promised_at);
     sent_at.is_some_and(|at| now.since(at) <= MAX_HEARTBEAT_AGE)
 }
 
 /// The offset that a majority agrees on, if each of its clocks finds the cluster's too far off.
-fn agreed_far_off(core: &Core, offsets: impl Iterator<Item = i64>) -> Option<i64> {
-    let far_off = offsets.filter(|offset| offset.abs_diff(core.fsm.wall_offset_ms()) > FAR_OFF_MS);
-    agreed(core, far_off, AGREEMENT_MS)
+fn agreed_far_off(fsm: &Fsm, raft: &Raft, offsets: impl Iterator<Item = i64>) -> Option<i64> {
+    let far_off = offsets.filter(|offset| offset.abs_diff(fsm.wall_offset_ms()) > FAR_OFF_MS);
+    agreed(raft, far_off, AGREEMENT_MS)
 }
 
 /// The offset that a majority agrees on closely, if none of its clocks tolerates the cluster's.
-fn agreed_slightly_off(core: &Core, offsets: impl Iterator<Item = i64>) -> Option<i64> {
-    let off = offsets.filter(|offset| offset.abs_diff(core.fsm.wall_offset_ms()) > TOLERATED_MS);
-    agreed(core, off, CLOSE_AGREEMENT_MS)
+fn agreed_slightly_off(fsm: &Fsm, raft: &Raft, offsets: impl Iterator<Item = i64>) -> Option<i64> {
+    let off = offsets.filter(|offset| offset.abs_diff(fsm.wall_offset_ms()) > TOLERATED_MS);
+    agreed(raft, off, CLOSE_AGREEMENT_MS)
 }
 
 /// How far this node's clock is ahead of a majority's, if it differs by more than `tolerated_ms`.
@@ -250,8 +250,8 @@ fn own_error_ms(own: WallReading, agreed_ms: Option<i64>, tolerated_ms: u64) -> 
 }
 
 /// The median of a majority of the voters' offsets that lie within `spread_ms`, if there is one.
-fn agreed(core: &Core, offsets: impl Iterator<Item = i64>, spread_ms: u64) -> Option<i64> {
-    let majority = core.raft.membership().voters().count() / 2 + 1;
+fn agreed(raft: &Raft, offsets: impl Iterator<Item = i64>, spread_ms: u64) -> Option<i64> {
+    let majority = raft.membership().voters().count() / 2 + 1;
     let mut offsets: Vec<i64> = offsets.collect();
     offsets.sort_unstable();
     let is_close = |window: &&[i64]| window[0].abs_diff(window[majority - 1]) <= spread_ms;

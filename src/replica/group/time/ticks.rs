@@ -17,11 +17,12 @@ use crate::fsm::data::item::{DEADLINE_BYTES, OVERHEAD_BYTES};
 use crate::fsm::execution::call::ROW_COST_BYTES;
 use crate::fsm::{Action, MAX_EXPIRED_PER_ENTRY};
 use crate::raft::message::VoteResponse;
-use crate::raft::{Envelope, Index, Message, NodeId, Time};
+use crate::raft::{Envelope, Index, Message, NodeId, Raft, Time};
 use crate::replica::group::capacity::state::has_expired_data;
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::replica::group::requests::reads::Reads;
+use crate::replica::group::time::log_clock::LogClock;
 use crate::util::format::Feature;
 
 /// The shortest time between two rounds of ticks, if the first one has removed all expired keys.
@@ -50,10 +51,10 @@ const MEMORY_PER_TICK_BYTES: u64 = MAX_EXPIRED_PER_ENTRY as u64 * (OVERHEAD_BYTE
 const THIRD_GUESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Begins to continue log time as a new leader.
-pub fn start_leading(core: &mut Core, now: Now) {
-    core.clock.undecided_until = Some(now.time + THIRD_GUESS_TIMEOUT);
-    core.clock.last_stamp_ms = 0;
-    core.clock.end_of_round = None;
+pub fn start_leading(clock: &mut LogClock, now: Now) {
+    clock.undecided_until = Some(now.time + THIRD_GUESS_TIMEOUT);
+    clock.last_stamp_ms = 0;
+    clock.end_of_round = None;
 }
 
 /// Continues or corrects log time. The leader calls this in every turn.
@@ -135,7 +136,7 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
     }
 
     let log_time = core.log_time_ms(now);
-    let newest_stamp = unapplied_stamp_ms(core);
+    let newest_stamp = unapplied_stamp_ms(&core.clock, &core.raft);
     let is_read_waiting = reads.earliest_stamp_ms().is_some_and(|stamp| stamp > newest_stamp);
     let is_key_due = next_tick_ms(core).is_some_and(|due| due <= log_time);
     if !is_read_waiting && !is_key_due {
@@ -206,9 +207,9 @@ fn tick_interval(core: &Core, now: Now) -> Duration {
 }
 
 /// The latest stamp in the log that is not applied yet; 0 if there is none.
-fn unapplied_stamp_ms(core: &Core) -> u64 {
-    let has_unapplied = core.raft.last().index > core.raft.applied().index;
-    if has_unapplied { core.clock.last_stamp_ms } else { 0 }
+fn unapplied_stamp_ms(clock: &LogClock, raft: &Raft) -> u64 {
+    let has_unapplied = raft.last().index > raft.applied().index;
+    if has_unapplied { clock.last_stamp_ms } else { 0 }
 }
 
 /// The log time at which the next key expires; `None` if the entries in the log will remove it, or
@@ -217,7 +218,7 @@ fn next_tick_ms(core: &Core) -> Option<u64> {
     let due_ms = core.fsm.next_deadline_ms()?;
     let is_round_applied = core.clock.end_of_round.is_none_or(|end| end <= core.applied.index);
     let needs_round = has_expired_data(&core.fsm) && is_round_applied;
-    (needs_round || due_ms > unapplied_stamp_ms(core)).then_some(due_ms)
+    (needs_round || due_ms > unapplied_stamp_ms(&core.clock, &core.raft)).then_some(due_ms)
 }
 
 /// The time at which this leader has to propose the next tick.

@@ -3,15 +3,17 @@
 
 use super::{Sending, Snapshots, TRANSFER_TIMEOUT};
 use crate::raft::Time;
+use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
 use crate::replica::group::effects::DiskUsage;
+use crate::replica::group::outputs::Outputs;
 use crate::replica::group::snapshots::disk_budget::{FreeingStep, Transfers};
 use crate::replica::group::snapshots::jobs::{SnapshotInfo, SnapshotJob};
 
 impl Snapshots {
     /// Notes a measurement of the disk. It counts for the inputs that follow it in this turn.
     pub fn on_disk_usage(&mut self, core: &mut Core, now: Time, usage: DiskUsage) {
-        self.own.on_disk_usage(core, usage);
+        self.own.on_disk_usage(&core.raft, usage);
         self.budget_disk(core, now);
     }
 
@@ -29,7 +31,7 @@ impl Snapshots {
             }
             Some(FreeingStep::GiveUpPreviousSnapshot(last)) => {
                 // A follower couldn't continue from an older snapshot without the log after it.
-                self.offer_newest_instead(core, now);
+                self.offer_newest_instead(&mut core.outputs, now);
                 core.outputs.effects.gives_up_previous_snapshot = Some(last);
             }
             Some(FreeingStep::CloseOlderFiles) => {
@@ -38,7 +40,7 @@ impl Snapshots {
                      disk space: enlarge the volume, or make them faster",
                     core.config.name
                 );
-                self.offer_newest_instead(core, now);
+                self.offer_newest_instead(&mut core.outputs, now);
                 self.backups.fail_copies_of_older_files(core, self.own.newest);
             }
             Some(FreeingStep::Unpin | FreeingStep::Snapshot | FreeingStep::Wait) | None => {}
@@ -63,20 +65,20 @@ impl Snapshots {
 
     /// Lets an offer that doesn't fit wait until the leader repeats it. The first one makes this node
     /// low on space. If no step is left at a later one, offers are refused.
-    pub(super) fn await_disk_space(&mut self, core: &Core, now: Time, offered: SnapshotInfo) {
+    pub(super) fn await_disk_space(&mut self, config: &Config, now: Time, offered: SnapshotInfo) {
         let has_waited = self.waiting_offer.replace((offered, now)).is_some();
         if has_waited && self.own.disk.step().is_none() {
-            self.refuse_offers(core, now, offered);
+            self.refuse_offers(config, now, offered);
         }
     }
 
     /// Ends the transfers of older snapshots.
-    fn offer_newest_instead(&mut self, core: &mut Core, now: Time) {
+    fn offer_newest_instead(&mut self, outputs: &mut Outputs, now: Time) {
         let Some(newest) = self.own.newest else { return };
         for (&node, sending) in &mut self.sending {
             if sending.snapshot != newest && !sending.has_arrived {
                 *sending = Sending::new(newest, sending.is_repair, now);
-                core.outputs.effects.snapshots.push(SnapshotJob::Close(node));
+                outputs.effects.snapshots.push(SnapshotJob::Close(node));
             }
         }
     }

@@ -8,8 +8,9 @@
 use std::time::Duration;
 
 use super::{Sending, Snapshots};
-use crate::raft::Time;
+use crate::raft::{Raft, Time};
 use crate::replica::group::core::Core;
+use crate::replica::group::outputs::Outputs;
 use crate::replica::group::snapshots::jobs::{SnapshotInfo, SnapshotJob};
 
 /// A follower is stuck once it has ignored an offer, or has dropped the same entry, for this long.
@@ -19,7 +20,8 @@ impl Snapshots {
     /// Takes a snapshot for the stuck followers if the data has shrunk, and offers it to them.
     pub(super) fn offer_smaller_snapshot(&mut self, core: &mut Core, now: Time) {
         let Some(newest) = self.own.newest else { return };
-        let is_offer_ignored = self.replace_ignored_offers(core, now, newest);
+        let is_offer_ignored =
+            self.replace_ignored_offers(&mut core.outputs, &core.raft, now, newest);
 
         if self.too_large.take_if(|index| *index < newest.last.index).is_some() {
             for node in core.raft.stuck_followers(now, STUCK_AFTER) {
@@ -27,7 +29,7 @@ impl Snapshots {
             }
         }
 
-        let has_shrunk = self.own.has_data_shrunk(core);
+        let has_shrunk = self.own.has_data_shrunk(&core.fsm);
         let is_entry_dropped =
             has_shrunk && !core.raft.stuck_followers(now, STUCK_AFTER).is_empty();
         if is_entry_dropped {
@@ -44,19 +46,25 @@ impl Snapshots {
 
     /// Offers the newest snapshot to each follower that ignores the offer of a larger one. Returns whether
     /// any follower ignores its offer.
-    fn replace_ignored_offers(&mut self, core: &mut Core, now: Time, newest: SnapshotInfo) -> bool {
+    fn replace_ignored_offers(
+        &mut self,
+        outputs: &mut Outputs,
+        raft: &Raft,
+        now: Time,
+        newest: SnapshotInfo,
+    ) -> bool {
         let mut is_any_ignored = false;
         for (&node, sending) in &mut self.sending {
             // A follower is also silent while it verifies or loads a large file.
             let is_ignored = !sending.was_requested
                 && !sending.has_arrived
                 && now.since(sending.last_contact_at) >= STUCK_AFTER
-                && core.raft.heard_lately(node, now);
+                && raft.heard_lately(node, now);
             is_any_ignored |= is_ignored;
 
             if is_ignored && newest.size_bytes < sending.snapshot.size_bytes {
                 *sending = Sending::new(newest, sending.is_repair, now);
-                core.outputs.effects.snapshots.push(SnapshotJob::Close(node));
+                outputs.effects.snapshots.push(SnapshotJob::Close(node));
             }
         }
         is_any_ignored
