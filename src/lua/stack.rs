@@ -91,7 +91,7 @@ pub struct Slice {
 
 impl Slice {
     /// Returns the time since the last reading.
-    pub fn read(&self) -> Duration {
+    pub fn take_elapsed(&self) -> Duration {
         let now = self.clock.map_or(self.read_at.get() + Duration::from_micros(1), |read| read());
         let previous = self.read_at.replace(now);
         now.saturating_sub(previous)
@@ -99,7 +99,7 @@ impl Slice {
 
     /// Charges the time since the last reading, and returns whether none is left.
     pub fn is_over(&self) -> bool {
-        self.left.update(|left| left.saturating_sub(self.read()));
+        self.left.update(|left| left.saturating_sub(self.take_elapsed()));
         self.left.get().is_zero()
     }
 }

@@ -126,7 +126,8 @@ impl Group {
             GroupInput::PeerConnected(node, program) => {
                 // The node may have restarted with another certificate, or without its key.
                 core.keys.visits.remove(&node);
-                // Version 0.1 reports no acknowledged indexes, so there is nothing to wait for.
+                // Version 0.1 reports no acknowledged indexes, so the check of this node's disk
+                // counts it as having answered.
                 if !program.reads.has(Feature::RollbackCheck) {
                     self.rollback_check.add_witness(&core.raft, node);
                 }
@@ -197,7 +198,8 @@ impl Group {
                 self.wall_clocks.is_unsynchronised = !is_synchronised
             }
             GroupInput::AwaitLink(awaits_link) => {
-                // `shards relink` takes a cluster without a shard name for the first shard too.
+                // A node with a shard name serves no keys until it is linked. This node had no name,
+                // and `shards relink` would have taken it for the first shard anyway.
                 core.config.shard = awaits_link.then(|| FIRST_NAME.to_owned());
                 self.awaits_link = awaits_link;
             }

@@ -144,6 +144,7 @@ impl Router {
         match input {
             Input::Request { ticket, request, auth } => self.on_arrival(now, ticket, request, auth),
             Input::Resume(ticket) => self.clients.connections.resume(ticket),
+            // This request was received but not yet decoded when an earlier one failed.
             Input::Held { ticket, failed } => self.clients.connections.note_held(ticket, failed),
             Input::HungUp { connection } => self.clients.connections.note_hang_up(connection),
             Input::Buffers(buffers) => self.set_buffers(buffers),
@@ -151,6 +152,7 @@ impl Router {
             Input::ClusterClient(connection) => self.add_cluster_client(connection),
             Input::Failover(master) => self.sentinel.fail_over(&self.group, now.time, master),
             Input::Track(connection, note) => self.clients.trackers.on_note(connection, note),
+            // The connection waits until this node has applied all committed entries.
             Input::CatchUp { connection } => self.catch_up(now, connection),
             Input::Tunnel(..) => self.shards.take(&self.group, input),
             Input::Peer { from, .. } if self.group.ignores(from) => {}

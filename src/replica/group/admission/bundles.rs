@@ -52,7 +52,7 @@ pub(super) fn check_verdict(core: &Core, now: Now, verdict: MemoryDecision) -> S
     match verdict {
         MemoryDecision::Admit | MemoryDecision::WaitForWork => Ok(()),
         MemoryDecision::WaitForMemory if has_memory_for_small_writes(core) => Ok(()),
-        MemoryDecision::WaitForMemory | MemoryDecision::Try | MemoryDecision::Refuse => {
+        MemoryDecision::WaitForMemory | MemoryDecision::DryRun | MemoryDecision::Refuse => {
             Err(NotTaken::Split)
         }
     }

@@ -36,7 +36,7 @@ pub enum MemoryDecision {
     /// It waits until memory is freed, or until the pending writes have shown their true size.
     WaitForMemory,
     /// Its bounds don't fit into memory, the disk or the limits, but it may fit. It needs a dry run first.
-    Try,
+    DryRun,
     /// There is no memory for it.
     Refuse,
 }
@@ -54,7 +54,7 @@ pub fn check_write(core: &Core, now: Now, cost: Cost) -> MemoryDecision {
 
     match check_memory(core, cost) {
         MemoryDecision::Admit if cost.may_exceed_limit || needs_dry_run(&core.raft, cost) => {
-            MemoryDecision::Try
+            MemoryDecision::DryRun
         }
         verdict => verdict,
     }
@@ -72,7 +72,8 @@ fn is_log_full_for(config: &Config, proposals: &Proposals, cost: Cost) -> bool {
 /// Checks whether there is enough memory for the next write.
 ///
 /// `basis` says what the estimate of its growth was derived from, and so whether a dry run
-/// ([`MemoryDecision::Try`]) could improve it. `reserve` says how far above the limit the write may go.
+/// ([`MemoryDecision::DryRun`]) could improve it. `reserve` says how far above the limit the write
+/// may go.
 pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> MemoryDecision {
     let Growth { likely_bytes, max_bytes } = growth;
     if max_bytes == 0 {
@@ -109,7 +110,8 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> M
         }
         let likely_total_bytes = used_bytes + pending.likely_bytes + likely_bytes;
         if !can_evict && likely_total_bytes > limit_bytes {
-            // The pending writes may only overwrite keys, or store some that the policy can evict.
+            // Waiting may help: the pending writes might turn out to overwrite keys, or to store keys
+            // that the policy can evict.
             let may_help = used_bytes + likely_bytes <= limit_bytes
                 || core.capacity.allows_eviction(&core.fsm);
             let awaits_writes = may_help && core.capacity.backlog.adds_data();
@@ -125,7 +127,7 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> M
     // A write that stores a result computed from other keys has only an upper bound, so the checks
     // above say nothing about it.
     if basis == Basis::Sources && worst_total_bytes > soft_limit_bytes {
-        return MemoryDecision::Try;
+        return MemoryDecision::DryRun;
     }
 
     // Then the upper bound has to fit below the hard limit. If it wouldn't even without the pending
@@ -136,7 +138,7 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> M
     }
     let can_improve_estimate = basis != Basis::Final;
     if can_improve_estimate && used_bytes + max_bytes > hard_limit_bytes {
-        return MemoryDecision::Try;
+        return MemoryDecision::DryRun;
     }
 
     // Keys are evicted for the likely growth only, so the rest has to fit above the limit.

@@ -16,7 +16,7 @@ use crate::replica::group::members::upgrade::explain_format;
 use crate::replica::group::requests::pending::{
     NotTaken, PendingRequest, StageResult, Wait, batch_of, is_logged_write,
 };
-use crate::replica::group::speculation::dry_run::Tried;
+use crate::replica::group::speculation::dry_run::DryRunResult;
 use crate::replica::group::speculation::scripts::{ScriptEntry, out_of_memory};
 use crate::replica::group::time::log_clock::Now;
 use crate::request::shards::dedup::TABLE_ENDED;
@@ -32,7 +32,7 @@ pub enum Admission {
     /// Its estimate was enough.
     Estimated(Cost),
     /// It has had a dry run, and still holds back other writes.
-    Tried { cost: Cost, stamp_ms: u64 },
+    Measured { cost: Cost, stamp_ms: u64 },
     /// Its scripts have made this entry. It still holds back other writes.
     Scripted(Box<ScriptEntry>),
 }
@@ -97,7 +97,7 @@ impl Group {
         }
 
         check_before_waiting(core, now, pending, cost)?;
-        if verdict == MemoryDecision::Try {
+        if verdict == MemoryDecision::DryRun {
             if let Some(batch) = batch_of(&pending.request) {
                 self.speculation.begin_dry_run(core, pending.ticket, batch, cost)?;
                 return self.continue_speculation(now, pending);
@@ -148,7 +148,7 @@ impl Group {
         // Any other batch has had no effect, so it can run again after a wait.
         let holds_write_lock = matches!(
             admission,
-            Ok(Admission::Tried { .. } | Admission::Scripted(_))
+            Ok(Admission::Measured { .. } | Admission::Scripted(_))
                 | Err(NotTaken::Wait(Wait::Script))
         );
         if !holds_write_lock {
@@ -175,18 +175,18 @@ impl Group {
         core.capacity.backlog.forecast.cost(&core.fsm, batch, Measuring::NEVER);
 
         match tried {
-            Tried::Measured { cost, reply, stamp_ms } => {
+            DryRunResult::Measured { cost, reply, stamp_ms } => {
                 if transactions::is_transaction(batch, &pending.auth.calls) {
                     transactions::check_reply(&core.fsm, &pending.auth.calls, &reply)?;
                 }
                 enforce(core, now, pending, check_memory(core, cost), cost)?;
-                Ok(Admission::Tried { cost, stamp_ms })
+                Ok(Admission::Measured { cost, stamp_ms })
             }
-            Tried::Skipped => Ok(Admission::Estimated(Cost::NOTHING)),
-            Tried::GivenUp(cost) if cost.may_exceed_limit => {
+            DryRunResult::Skipped => Ok(Admission::Estimated(Cost::NOTHING)),
+            DryRunResult::GivenUp(cost) if cost.may_exceed_limit => {
                 Err(transactions::too_long_to_check().into())
             }
-            Tried::GivenUp(cost) => {
+            DryRunResult::GivenUp(cost) => {
                 let verdict = check_memory(core, cost);
                 if verdict == MemoryDecision::Refuse {
                     return Err(NotTaken::error(ErrorKind::OutOfMemory, TOO_LONG_TO_TRY));
@@ -194,7 +194,7 @@ impl Group {
                 enforce(core, now, pending, verdict, cost)?;
                 Ok(Admission::Estimated(cost))
             }
-            Tried::TooLarge => Err(NotTaken::error(ErrorKind::OutOfMemory, OUT_OF_MEMORY)),
+            DryRunResult::TooLarge => Err(NotTaken::error(ErrorKind::OutOfMemory, OUT_OF_MEMORY)),
         }
     }
 
@@ -365,6 +365,6 @@ fn reason_to_wait(capacity: &mut Capacity, verdict: MemoryDecision, cost: Cost) 
             backlog.wanted_bytes.get_or_insert(cost.growth.likely_bytes);
             Some(Wait::Memory)
         }
-        MemoryDecision::Admit | MemoryDecision::Try | MemoryDecision::Refuse => None,
+        MemoryDecision::Admit | MemoryDecision::DryRun | MemoryDecision::Refuse => None,
     }
 }

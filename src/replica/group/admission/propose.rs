@@ -66,7 +66,7 @@ impl Group {
             Admission::Estimated(cost) => {
                 self.start(now, pending, origin, cost, None);
             }
-            Admission::Tried { cost, stamp_ms } => {
+            Admission::Measured { cost, stamp_ms } => {
                 // The write of a session may be a retry, which has no effect.
                 let is_certain = matches!(&pending.request, Request::Run { batch, session: None, .. }
                     if dry_run::runs_as_tried(&self.core.fsm, batch));
@@ -129,10 +129,10 @@ impl Group {
                 );
             }
             // Once the cluster has users, only the user who has opened a session may write in it.
+            // A stamp with a `WriteId` is exempt: a node has added it on behalf of any of its users,
+            // and no client knows its random id.
             Request::Run { session: Some(stamp), .. }
                 if !self.core.users().is_initial()
-                    // A deduplication table serves all users of a node. No client knows its random
-                    // id.
                     && WriteId::of(stamp).is_none()
                     && self.core.fsm.owner_of_session(stamp.session) != Some(user) =>
             {
@@ -140,9 +140,9 @@ impl Group {
                 self.core.refuse(ticket, ErrorKind::SessionExpired, reason);
             }
             Request::Run { batch, session, .. } => {
-                // For a long list of reads, the state machine checks the size of the reply only
-                // against the limit of RESP. So the limit of the other protocols, whose requests
-                // have `Calls::Implied`, is checked here. A transaction was checked before.
+                // A command on a long list of keys may return their values. The state machine checks
+                // such a reply only against the limit of RESP. The other protocols, whose requests
+                // have `Calls::Implied`, keep the lower limit of format 1, which is checked here.
                 if batch.many().is_some()
                     && pending.auth.calls == Calls::Implied
                     && !session.is_some_and(|stamp| self.core.fsm.is_retry(stamp))

@@ -337,8 +337,11 @@ impl StateChecks {
         }
     }
 
-    /// Compares the answers, and sends the verdict if there is one. If there is no majority yet
-    /// because some voters had forgotten their hashes before they were asked, starts a new check.
+    /// Compares the voters' state hashes, and sends a verdict to the nodes that must act on it. A
+    /// verdict has the majority's hash. A verdict without a hash makes its recipient stop serving.
+    ///
+    /// `is_late` says that the check has timed out. If there is no majority yet because some voters
+    /// had forgotten their hashes before they were asked, this starts a new check.
     fn evaluate_check(&mut self, core: &mut Core, now: Time, is_late: bool) {
         let Some(check) = &self.check else { return };
         let StateCheck { index, own, open_since, .. } = *check;
@@ -350,8 +353,8 @@ impl StateChecks {
         let hashes: Vec<Option<u64>> = core.raft.membership().voters().map(hash_of).collect();
         let finding = check.majority.map_or_else(|| compare_hashes(&hashes), Comparison::Majority);
 
-        // `Pending` means that the outcome depends on the missing hashes. Even after the timeout,
-        // the leader keeps asking the voters that are up, until `IDLE_INTERVAL` has passed.
+        // `Pending` means that hashes differ, and that the missing ones will decide. Even after the
+        // timeout, the leader waits for the voters that are up, until `IDLE_INTERVAL` has passed.
         if finding == Comparison::Pending {
             if !is_late {
                 return;
@@ -377,20 +380,23 @@ impl StateChecks {
 
         let mut recipients = core.other_members();
         recipients.push(id);
-        let mut verdict = None;
-        match finding {
+        let verdict = match finding {
             Comparison::Majority(hash) => {
-                verdict = Some(hash);
                 // Nodes that stopped serving although they are right are told as well.
                 recipients.retain(|&node| {
                     hash_of(node).is_some_and(|theirs| theirs != hash)
                         || !core.raft.is_serving(node)
                 });
+                Some(hash)
             }
-            Comparison::Equal => recipients.clear(),
-            // All nodes have to stop serving.
-            Comparison::NoMajority | Comparison::Pending => {}
-        }
+            // Too few voters have answered for a majority, but none of them differs.
+            Comparison::Equal => {
+                recipients.clear();
+                None
+            }
+            // No state is known to be right, so all nodes have to stop serving.
+            Comparison::NoMajority | Comparison::Pending => None,
+        };
 
         if let Some(check) = &mut self.check {
             check.conclude(&core.raft, now, verdict, &recipients, is_late);

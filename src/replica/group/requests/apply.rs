@@ -125,7 +125,8 @@ impl Applier {
             && !core.holds_entries()
     }
 
-    /// Begins or continues the next committed entry. Returns its reply if it is finished.
+    /// Begins or continues the next committed entry. Returns its reply if it is finished, and `None`
+    /// if there is no such entry, if it can't be decoded, or if it needs another call.
     fn apply_next(
         &mut self,
         core: &mut Core,
@@ -153,8 +154,9 @@ impl Applier {
             None => self.begin(core, queues, now, id, command, listener)?,
         };
         let finished_before = core.fsm.finished_commands().unwrap_or_default();
-        // A long list of keys enlarges the log by itself, which is no reason to catch up. Its keys
-        // are rarely in the CPU's caches, so even the usual limit would make a long turn.
+        // `max_bytes` grows with the unapplied log, so that a node catches up. An entry with a long
+        // list of keys would raise it by its own size. Its keys are rarely in the CPU's caches, so
+        // even the usual limit would make a long turn.
         let max_bytes = match &proposal.action {
             Action::Run { batch, .. } if batch.many().is_some() => {
                 core.config.applied_bytes_per_turn / 4

@@ -66,7 +66,7 @@ impl Speculation {
         let granted = slice_of(&core.config) * if self.attempts.is_warm { 1 } else { COLD_FACTOR };
         let left_in_turn = slice.left.replace(granted);
         // This reading is dropped, so that the script isn't charged for the time before it.
-        slice.read();
+        slice.take_elapsed();
         let ending = self.run_script_commands(core, now, pending, batch, at_ms);
         let used = if slice.is_over() { granted } else { granted - slice.left.get() };
         slice.left.set(left_in_turn.saturating_sub(used));

@@ -22,7 +22,7 @@ use crate::request::{Batch, Reply, SessionStamp};
 const TURNS_OF_WORK: usize = 8;
 
 /// The result of a dry run.
-pub enum Tried {
+pub enum DryRunResult {
     /// The batch has this cost and this reply if its entry gets this stamp.
     Measured { cost: Cost, reply: Reply, stamp_ms: u64 },
     /// The entry won't execute the batch, and will say why.
@@ -56,7 +56,7 @@ impl Speculation {
         now: Now,
         batch: &Batch,
         session: Option<SessionStamp>,
-    ) -> Option<Tried> {
+    ) -> Option<DryRunResult> {
         let Self { running: Some(Running::DryRun(dry_run)), stopwatch, turn, speculative, .. } =
             self
         else {
@@ -69,22 +69,23 @@ impl Speculation {
             speculative.release(&core.fsm);
             dry_run.stamp_ms = speculative.begin(&core.fsm, core.log_time_ms(now));
         }
+        // There is no stamp while earlier entries have to be applied first.
         let stamp_ms = dry_run.stamp_ms?;
 
         // A retry would run on its own effects, and could be refused although it has succeeded. Its
         // first attempt may be pending, but the dry run waits for that because it has the same keys.
         let is_retry = session.is_some_and(|stamp| core.fsm.is_retry(stamp));
         if is_retry || dry_run::is_skipped(&core.fsm, batch) {
-            return Some(Tried::Skipped);
+            return Some(DryRunResult::Skipped);
         }
         if stopwatch.spent >= time_limit(&core.config) || !DryRun::is_possible(batch) {
-            return Some(Tried::GivenUp(dry_run.estimate));
+            return Some(DryRunResult::GivenUp(dry_run.estimate));
         }
 
         let turn_bytes = core.config.applied_bytes_per_turn;
         let reply = loop {
-            if turn.has_tried_enough {
-                stopwatch.ran_at = Some(now.time);
+            if turn.is_dry_run_budget_spent {
+                stopwatch.counted_until = Some(now.time);
                 turn.wants_next = true;
                 return None;
             }
@@ -92,25 +93,26 @@ impl Speculation {
             let work_before = speculative.changes.work_bytes + speculative.changes.opening_bytes;
             let result = speculative.dry_run(&core.fsm, &mut dry_run.run, turn_bytes);
             let work_after = speculative.changes.work_bytes + speculative.changes.opening_bytes;
-            turn.tried_bytes += work_after - work_before;
-            turn.has_tried_enough = turn.tried_bytes >= turn_bytes.saturating_mul(TURNS_OF_WORK);
+            turn.dry_run_bytes += work_after - work_before;
+            turn.is_dry_run_budget_spent =
+                turn.dry_run_bytes >= turn_bytes.saturating_mul(TURNS_OF_WORK);
 
             match result {
                 Ok(reply) => break reply,
                 // Only an unfinished batch is stopped for its size. The caller checks the measured
                 // cost of a finished one.
                 Err(_) if super::limits::is_too_large(&core.capacity, &core.fsm, speculative) => {
-                    return Some(Tried::TooLarge);
+                    return Some(DryRunResult::TooLarge);
                 }
                 Err(Delay::Pause) => {}
                 Err(Delay::Wait) => {
                     // The time limit covers a wait for the worker, but not for an entry.
-                    stopwatch.ran_at = self.is_worker_busy.then_some(now.time);
+                    stopwatch.counted_until = self.is_worker_busy.then_some(now.time);
                     return None;
                 }
                 Err(Delay::Job(job)) => {
                     self.job = Some(job);
-                    stopwatch.ran_at = Some(now.time);
+                    stopwatch.counted_until = Some(now.time);
                     return None;
                 }
             }
@@ -118,9 +120,9 @@ impl Speculation {
 
         let entry_index = core.raft.last().index.0 + 1;
         if !speculative.is_reliable(&core.fsm, &dry_run.run, entry_index) {
-            return Some(Tried::GivenUp(dry_run.estimate));
+            return Some(DryRunResult::GivenUp(dry_run.estimate));
         }
         let cost = speculative.changes.cost(dry_run.estimate.reserve);
-        Some(Tried::Measured { cost, reply, stamp_ms })
+        Some(DryRunResult::Measured { cost, reply, stamp_ms })
     }
 }

@@ -61,13 +61,13 @@ pub(super) struct DryRunState {
 pub(super) struct Stopwatch {
     pub spent: Duration,
     /// The time up to which `spent` counts; `None` while the batch waits for an entry.
-    pub ran_at: Option<Time>,
+    pub counted_until: Option<Time>,
 }
 
 impl Stopwatch {
     /// Counts the time since the batch last ran, unless it has waited for an entry.
     pub fn resume(&mut self, now: Time) {
-        if let Some(at) = self.ran_at.take() {
+        if let Some(at) = self.counted_until.take() {
             self.spent += now.since(at);
         }
     }
@@ -77,8 +77,8 @@ impl Stopwatch {
 #[derive(Default)]
 pub(super) struct TurnUse {
     /// The work of dry runs, and whether they have used up their budget.
-    pub tried_bytes: usize,
-    pub has_tried_enough: bool,
+    pub dry_run_bytes: usize,
+    pub is_dry_run_budget_spent: bool,
     /// Whether the running batch was continued.
     pub was_continued: bool,
     /// Whether a batch could proceed, but has to wait for the next turn.
@@ -141,7 +141,7 @@ impl Speculation {
 
     /// Whether scripts or dry runs have used up their time in this turn.
     pub fn is_turn_full(&self) -> bool {
-        self.turn.has_tried_enough
+        self.turn.is_dry_run_budget_spent
             || self.stack.as_ref().is_some_and(|stack| stack.slice.left.get().is_zero())
     }
 

@@ -178,14 +178,15 @@ impl Speculation {
         let limit = time_limit(&core.config);
         stopwatch.resume(now.time);
         // This reading is dropped, so that the script isn't charged for the time before it.
-        stack.slice.read();
+        stack.slice.take_elapsed();
 
         loop {
             // The stack asks for the next batch when this one has finished.
             let is_done = matches!(running.need, Some(Need::Batch(_)));
             if !is_done && stack.slice.is_over() {
+                // The clock was read when this turn began, so the slice is charged ahead of it.
                 stopwatch.spent += slice_of(&core.config);
-                stopwatch.ran_at = Some(now.time + slice_of(&core.config));
+                stopwatch.counted_until = Some(now.time + slice_of(&core.config));
                 self.turn.wants_next = true;
                 return Ok(None);
             }
@@ -198,13 +199,14 @@ impl Speculation {
                     };
                     check_at_start(&core.fsm, batch, running.write_id)?;
 
+                    // With shards, the scripts may use only the batch's slot, or the first shard.
                     running.place = place_of(&core.fsm, batch);
                     running.stamp_ms = stamp_ms;
                     speculative.seed = running.seed;
                     clock.was_read.set(false);
                     let mut setting = setting_of(core, pending, stamp_ms, clock);
                     setting.is_full = running.is_full;
-                    // In a transaction, an earlier command may flush or evict the sources.
+                    // In a transaction, an earlier command may flush or evict the script sources.
                     if batch.commands.len() == 1 {
                         setting.sources_version = speculative.sources_version(&core.fsm);
                     }
@@ -219,6 +221,7 @@ impl Speculation {
                     );
                     Resume::With(Err(Stop(text)))
                 }
+                // The script has only paused for the end of a slice, and ignores this reply.
                 Some(Need::Turn) => Resume::With(Ok(Reply::Done)),
                 Some(Need::Reply(commands, auth)) => {
                     check_commands(&core.fsm, commands, running.place).map_err(refuse)?;
@@ -229,15 +232,16 @@ impl Speculation {
                                 .map_err(&mut refuse_at_limit)?;
                             Resume::With(Ok(reply))
                         }
+                        // A long command goes on in the next pass, if the slice has time left.
                         Err(Delay::Pause) => continue,
                         Err(Delay::Wait) => {
                             // The time limit covers a wait for the worker, but not for an entry.
-                            stopwatch.ran_at = self.is_worker_busy.then_some(now.time);
+                            stopwatch.counted_until = self.is_worker_busy.then_some(now.time);
                             return Ok(None);
                         }
                         Err(Delay::Job(job)) => {
                             self.job = Some(job);
-                            stopwatch.ran_at = Some(now.time);
+                            stopwatch.counted_until = Some(now.time);
                             return Ok(None);
                         }
                     }

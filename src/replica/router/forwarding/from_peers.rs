@@ -11,6 +11,7 @@ use crate::replica::router::router::Router;
 use crate::request::{ErrorKind, Reply, Request};
 
 impl Router {
+    /// Hands a message of another node to the part of this node that it concerns.
     pub(in crate::replica::router) fn on_peer(
         &mut self,
         now: Now,
@@ -28,6 +29,7 @@ impl Router {
             }
             PeerMessage::Inquiry(inquiry) => self.on_inquiry(now, from, None, &inquiry),
             PeerMessage::Withdrawal { connection } => self.on_withdrawal(from, connection),
+            // `from` has relayed this message for `sender`, which has no link to this node.
             PeerMessage::PassedOn(sender, inner) => self.on_passed_on(now, sender, from, *inner),
             PeerMessage::PassOn(to, inner) => {
                 clients.remote.pass_on(group, from, to, inner, &mut clients.outbox)
