@@ -49,6 +49,7 @@ FINISH_JOB = script("""
 LOOK_UP = script("return {redis.call('HGETALL', KEYS[1]), redis.pcall('TTL', KEYS[1])}")
 
 CACHE = {"GET page:$KEY": 1, "SET page:$KEY $VALUE": 1}
+READ_MOSTLY = {"GET page:$KEY": 9, "SET page:$KEY $VALUE": 1}
 PAGES = {"GET file:$GROUP": 2, "SET file:$GROUP $PAGE": 1}
 FULL_CACHE = {
     "SET page:$KEY:$FIELD $VALUE": 4,

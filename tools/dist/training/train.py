@@ -146,6 +146,12 @@ def train_one_shard(setup: Setup, scale: float) -> None:
     load.run(shard.leader, mix.READS, 160_000, pipeline=24, is_bulk=True)
     load.run(shard.leader, mix.APPLICATION, 30_000, pipeline=8, protocol=Resp3)
 
+    step("mixed pipelines")
+    load.run(shard.leader, mix.READ_MOSTLY, 100_000, pipeline=16)
+    load.run(shard.leader, mix.READ_MOSTLY, 40_000, clients=1, pipeline=200)
+    load.run(shard.leader, mix.READS | mix.SCRIPTED, 20_000, clients=1, pipeline=200)
+    load.run(shard.follower, mix.READ_MOSTLY, 20_000, clients=4, pipeline=200)
+
     step("single commands, scripts and transactions")
     load.run(shard.leader, mix.APPLICATION, 50_000, clients=64)
     load.run(shard.leader, mix.APPLICATION, 1500, clients=1)
@@ -191,6 +197,7 @@ def train_one_shard(setup: Setup, scale: float) -> None:
     for policy in ["allkeys-lfu", "allkeys-lru"]:
         shard.call(f"CONFIG SET maxmemory-policy {policy}")
         load.run(shard.leader, mix.FULL_CACHE, 30_000, pipeline=10, is_bulk=True)
+        load.run(shard.follower, mix.FULL_CACHE, 8000, pipeline=10)
 
 
 def train_tls_and_shards(setup: Setup, scale: float) -> None:
