@@ -1,3 +1,5 @@
+//! Tests of the grants and steps that the budget derives from single measurements.
+
 use super::*;
 
 const MIB: u64 = 1 << 20;
