@@ -503,6 +503,59 @@ fn a_disk_that_is_too_small_gets_a_smaller_snapshot_soon_after_the_data_has_shru
     crate::all_agree(&mut cluster);
 }
 
+/// Reports that a node's disk has this much free space, and nothing to delete.
+fn measure_disk(cluster: &mut Cluster, node: NodeId, free_bytes: u64) {
+    let mut usage = usage_with_previous_snapshot(cluster, node, free_bytes);
+    usage.previous_snapshot_bytes = 0;
+    usage.written_bytes = cluster.nodes[&node].written_bytes;
+    cluster.input(node, Input::DiskUsage(Box::new(usage)));
+}
+
+/// If the other follower is down, all writes wait for this one.
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_refused_snapshot_is_fetched_as_soon_as_space_is_freed() {
+    let (mut cluster, _, small) = with_large_values();
+    refuse_snapshots(&mut cluster, small);
+
+    // Under a quota, the disk seems roomy all along.
+    cluster.run_ms(3000);
+    measure_disk(&mut cluster, small, 1 << 30);
+    cluster.run_ms(3000);
+    assert_eq!(cluster.nodes[&small].files.begun, 5);
+
+    measure_disk(&mut cluster, small, 1000);
+    cluster.run_ms(1000);
+    measure_disk(&mut cluster, small, 1 << 30);
+    cluster.run_ms(3000);
+    assert_eq!(cluster.nodes[&small].files.received, 1);
+    assert_eq!(crate::warnings(&mut cluster, small), "");
+}
+
+#[test]
+fn a_full_leader_says_that_too_many_disks_are_full_only_if_no_successor_can_help() {
+    for (count, full_followers, is_said) in
+        [(1, 0, false), (3, 0, false), (3, 1, true), (3, 2, true)]
+    {
+        let mut cluster = Cluster::upgraded(count);
+        let leader = cluster.leader().unwrap();
+        for follower in followers(&cluster).into_iter().take(full_followers) {
+            fill(&mut cluster, follower.0, 0);
+        }
+        cluster.run_ms(500);
+        fill(&mut cluster, leader.0, 0);
+        cluster.run_ms(1);
+
+        let said = crate::warnings(&mut cluster, leader);
+        assert!(said.contains("the disk is full"), "{said}");
+        assert_eq!(
+            said.contains("too many members"),
+            is_said,
+            "{full_followers} of {count}: {said}"
+        );
+    }
+}
+
 /// Each attempt may fill the follower's disk for a moment.
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
@@ -536,10 +589,7 @@ fn a_leader_that_is_low_on_space_takes_no_smaller_snapshot_for_a_follower() {
 
     // A follower with more room would become the leader.
     for node in [followers(&cluster), vec![leader]].concat() {
-        let mut usage = usage_with_previous_snapshot(&cluster, node, 1 << 20);
-        usage.previous_snapshot_bytes = 0;
-        usage.written_bytes = cluster.nodes[&node].written_bytes;
-        cluster.input(node, Input::DiskUsage(Box::new(usage)));
+        measure_disk(&mut cluster, node, 1 << 20);
     }
     cluster.run_ms(15_000);
     assert_eq!(cluster.leader(), Some(leader));

@@ -408,6 +408,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::ShrunkDataNotOffered, "replicas", "gets_a_smaller_snapshot"),
     (Mutant::DroppingFollowerForgotten, "replicas", "drops_an_entry_gets_a_smaller"),
     (Mutant::SilentDownloadReplaced, "replicas", "is_not_replaced_by_a_smaller"),
+    (Mutant::FreedSpaceEndsNoRefusal, "replicas", "as_soon_as_space_is_freed"),
     (Mutant::HardlySmallerEndsRefusal, "replicas", "hardly_smaller"),
     (Mutant::SmallerSnapshotIgnoresDisk, "replicas", "takes_no_smaller_snapshot"),
     (Mutant::FullVoterGoesLast, "replicas", "deleted_its_oversized_entry"),

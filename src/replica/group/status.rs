@@ -21,6 +21,7 @@ use crate::acl::Users;
 use crate::acl::requirepass::PasswordRelation;
 use crate::fsm::data::store::DefragCursor;
 use crate::fsm::{Fsm, to_wall_ms};
+use crate::raft::quorum::reached_by_majority;
 use crate::raft::{EntryId, NodeId, Raft, Role, Time};
 use crate::request::call::pubsub;
 use crate::request::notification::Classes;
@@ -377,7 +378,8 @@ impl Group {
         }
         if !self.core.raft.has_room() {
             warnings.push(warnings::disk_full());
-        } else if self.core.leads && !self.core.raft.majority_has_room(now.time) {
+        }
+        if self.core.leads && are_too_many_disks_full(&self.core.raft, now.time) {
             warnings.push(warnings::majority_disks_full());
         }
 
@@ -458,4 +460,16 @@ impl Group {
         let usage = self.core.capacity.evictions.usage_of(key, &self.core.fsm, now.time);
         Reply::Answers(usage.map(|number| Answer::Integer(number.into())).into())
     }
+}
+
+/// Whether a leader refuses writes because of the disks of several members.
+fn are_too_many_disks_full(raft: &Raft, now: Time) -> bool {
+    if raft.has_room() {
+        return !raft.majority_has_room(now);
+    }
+
+    // A leader with a full disk hands over if the other voters can commit without it.
+    let voters = || raft.membership().voters();
+    let has_room = |voter| voter != raft.id() && !raft.is_full(voter);
+    voters().count() > 1 && reached_by_majority(voters().map(has_room)) == Some(false)
 }

@@ -57,8 +57,8 @@ catalogue! {
         => "Free space on the file system of the data directory, or enlarge it.";
     DiskTooSmall = disk_too_small(missing_bytes), Warning:
         "the disk is too small"
-        " for the next snapshot, without which the log fills it: free {missing_bytes} bytes, \
-         enlarge the volume, or delete keys"
+        " for the next snapshot, without which the log fills it: free another {missing_bytes} \
+         bytes, enlarge the volume, or delete keys"
         => "Free at least the bytes that are named, or enlarge the volume. Deleting keys helps \
             too. The node has already given up all that it can do without.";
     NotVoting = not_voting(), Critical:
@@ -70,8 +70,9 @@ catalogue! {
         "the leader's snapshot of"
         " {bytes} bytes doesn't fit on the disk, so this node can't catch up: free space; it \
          waits {seconds} s before it tries again"
-        => "Make room for another copy of the data, or delete keys. The node tries again within \
-         5 minutes, or at a restart.";
+        => "Make room for another copy of the data, or delete keys. The node tries again as soon \
+         as its disk shows enough free space. Under a quota, it does so within 5 minutes, or at a \
+         restart.";
     ClockOffset = clock_offset(offset_ms), Warning:
         "this node's wall clock"
         " and the log time, by which keys expire, differ by {offset_ms} ms: check the clocks of \

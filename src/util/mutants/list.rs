@@ -512,6 +512,8 @@ mutants_of_replication_and! {
     DroppingFollowerForgotten,
     /// A leader replaces the snapshot of a follower that is silent in the middle of its download.
     SilentDownloadReplaced,
+    /// A follower goes on refusing a snapshot although space for it was freed.
+    FreedSpaceEndsNoRefusal,
     /// A follower tries a snapshot again at once although it is only a little smaller.
     HardlySmallerEndsRefusal,
     /// A leader that is low on space takes a smaller snapshot for a follower.

@@ -107,6 +107,8 @@ struct OfferRefusal {
     snapshot: SnapshotInfo,
     since: Time,
     length: Duration,
+    /// Whether a measurement has shown the lack of space. A quota, for example, shows in none.
+    is_measured: bool,
 }
 
 /// What a node knows about snapshots, its own and those in transfer.
@@ -496,7 +498,8 @@ impl Snapshots {
             SnapshotReport::NoSpace(snapshot) => {
                 let ended = self.receiving.take_if(|receiving| receiving.last == snapshot.last);
                 if ended.is_some() {
-                    self.refuse_offers(&core.config, now.time, snapshot);
+                    let is_measured = false;
+                    self.refuse_offers(&core.config, now.time, snapshot, is_measured);
                 }
             }
             SnapshotReport::NoMemory { last, memory_bytes } => {
@@ -569,10 +572,16 @@ impl Snapshots {
         }
     }
 
-    fn refuse_offers(&mut self, config: &Config, now: Time, snapshot: SnapshotInfo) {
+    fn refuse_offers(
+        &mut self,
+        config: &Config,
+        now: Time,
+        snapshot: SnapshotInfo,
+        is_measured: bool,
+    ) {
         let length = self.refusal.map_or(FIRST_REFUSAL, |last| 2 * last.length);
         let length = length.min(config.longest_snapshot_refusal);
-        self.refusal = Some(OfferRefusal { snapshot, since: now, length });
+        self.refusal = Some(OfferRefusal { snapshot, since: now, length, is_measured });
         if let Some(warning) = self.warning() {
             log::error!("{}: {warning}", config.name);
         }
