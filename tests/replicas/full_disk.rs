@@ -516,17 +516,18 @@ fn measure_disk(cluster: &mut Cluster, node: NodeId, free_bytes: u64) {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_refused_snapshot_is_fetched_as_soon_as_space_is_freed() {
     let (mut cluster, _, small) = with_large_values();
+    measure_disk(&mut cluster, small, 1 << 30);
     refuse_snapshots(&mut cluster, small);
 
-    // Under a quota, the disk seems roomy all along.
-    cluster.run_ms(3000);
-    measure_disk(&mut cluster, small, 1 << 30);
-    cluster.run_ms(3000);
+    // The downloads have failed with this much space, so its return after a dip is no news.
+    for free_bytes in [1 << 30, 1000, 1 << 30] {
+        measure_disk(&mut cluster, small, free_bytes);
+        cluster.run_ms(3000);
+    }
     assert_eq!(cluster.nodes[&small].files.begun, 5);
+    assert!(crate::warnings(&mut cluster, small).contains("doesn't fit"));
 
-    measure_disk(&mut cluster, small, 1000);
-    cluster.run_ms(1000);
-    measure_disk(&mut cluster, small, 1 << 30);
+    measure_disk(&mut cluster, small, 2 << 30);
     cluster.run_ms(3000);
     assert_eq!(cluster.nodes[&small].files.received, 1);
     assert_eq!(crate::warnings(&mut cluster, small), "");

@@ -338,7 +338,7 @@ impl DiskBudget {
 impl DiskBudget {
     /// The free bytes, with those of the history and of unfinished snapshots. A node that doesn't know
     /// them is never low on space.
-    fn available_bytes(&self) -> u64 {
+    pub fn available_bytes(&self) -> u64 {
         let DiskUsage { free_bytes, history_bytes, unlisted_bytes, .. } = self.usage;
         free_bytes.unwrap_or(u64::MAX).saturating_add(history_bytes + unlisted_bytes)
     }

@@ -97,6 +97,8 @@ struct Receiving {
     term: Term,
     last: EntryId,
     size_bytes: u64,
+    /// The bytes that were available on the disk when the download began.
+    available_bytes: u64,
     download: Download,
     last_contact_at: Time,
 }
@@ -107,8 +109,10 @@ struct OfferRefusal {
     snapshot: SnapshotInfo,
     since: Time,
     length: Duration,
-    /// Whether a measurement has shown the lack of space. A quota, for example, shows in none.
-    is_measured: bool,
+    /// The bytes that had seemed available for the download that has failed, or 0 if none was begun.
+    failed_with_bytes: u64,
+    /// Whether space was freed since, which ends the wait. The next refusal is longer nevertheless.
+    is_lifted: bool,
 }
 
 /// What a node knows about snapshots, its own and those in transfer.
@@ -184,7 +188,8 @@ impl Snapshots {
     }
 
     fn refuses_offers(&self, now: Time) -> bool {
-        self.refusal.is_some_and(|refusal| now < refusal.since + refusal.length)
+        self.refusal
+            .is_some_and(|refusal| !refusal.is_lifted && now < refusal.since + refusal.length)
     }
 
     /// Starts to send the newest snapshot to followers that need entries which the journal no
@@ -423,8 +428,16 @@ impl Snapshots {
 
         self.waiting_offer = None;
         let download = Download::new(size_bytes, now);
-        self.receiving =
-            Some(Receiving { from, term, last, size_bytes, download, last_contact_at: now });
+        let available_bytes = self.own.disk.available_bytes();
+        self.receiving = Some(Receiving {
+            from,
+            term,
+            last,
+            size_bytes,
+            available_bytes,
+            download,
+            last_contact_at: now,
+        });
         let machine_bytes = replica_machine_bytes(&core.config, &core.raft);
         core.outputs.effects.snapshots.push(SnapshotJob::Receive {
             last,
@@ -497,9 +510,8 @@ impl Snapshots {
             }
             SnapshotReport::NoSpace(snapshot) => {
                 let ended = self.receiving.take_if(|receiving| receiving.last == snapshot.last);
-                if ended.is_some() {
-                    let is_measured = false;
-                    self.refuse_offers(&core.config, now.time, snapshot, is_measured);
+                if let Some(ended) = ended {
+                    self.refuse_offers(&core.config, now.time, snapshot, ended.available_bytes);
                 }
             }
             SnapshotReport::NoMemory { last, memory_bytes } => {
@@ -577,11 +589,17 @@ impl Snapshots {
         config: &Config,
         now: Time,
         snapshot: SnapshotInfo,
-        is_measured: bool,
+        failed_with_bytes: u64,
     ) {
         let length = self.refusal.map_or(FIRST_REFUSAL, |last| 2 * last.length);
         let length = length.min(config.longest_snapshot_refusal);
-        self.refusal = Some(OfferRefusal { snapshot, since: now, length, is_measured });
+        self.refusal = Some(OfferRefusal {
+            snapshot,
+            since: now,
+            length,
+            failed_with_bytes,
+            is_lifted: false,
+        });
         if let Some(warning) = self.warning() {
             log::error!("{}: {warning}", config.name);
         }

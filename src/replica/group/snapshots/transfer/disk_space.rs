@@ -1,7 +1,7 @@
 //! Carries out what the [budget](crate::replica::group::snapshots::disk_budget) of the disk decides, and
 //! tells it what transfers and backups need and hold.
 
-use super::{FIRST_REFUSAL, Sending, Snapshots, TRANSFER_TIMEOUT};
+use super::{Sending, Snapshots, TRANSFER_TIMEOUT};
 use crate::raft::Time;
 use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
@@ -15,20 +15,20 @@ impl Snapshots {
     pub fn on_disk_usage(&mut self, core: &mut Core, now: Time, usage: DiskUsage) {
         self.own.on_disk_usage(&core.raft, usage);
         self.budget_disk(core, now);
-        self.end_refusal_if_space_was_freed(core, now);
+        self.end_refusal_if_space_was_freed(core);
     }
 
     /// Accepts offers again once the refused snapshot fits. The majority may depend on this node.
-    fn end_refusal_if_space_was_freed(&mut self, core: &Core, now: Time) {
+    fn end_refusal_if_space_was_freed(&mut self, core: &Core) {
         let Some(refusal) = &mut self.refusal else { return };
-        if !self.own.fits_download(core, refusal.snapshot.size_bytes) {
-            refusal.is_measured = true;
-            return;
-        }
+        let size_bytes = refusal.snapshot.size_bytes;
 
-        // If the snapshot has seemed to fit all along, this measurement says nothing new.
-        if refusal.is_measured && now.since(refusal.since) >= FIRST_REFUSAL {
-            self.refusal = None;
+        // A download can fail although it seems to fit, as under a quota. Only more space than it had
+        // is a reason to fill the disk again.
+        let gained_bytes =
+            self.own.disk.available_bytes().saturating_sub(refusal.failed_with_bytes);
+        if gained_bytes > size_bytes / 16 && self.own.fits_download(core, size_bytes) {
+            refusal.is_lifted = true;
         }
     }
 
@@ -83,8 +83,8 @@ impl Snapshots {
     pub(super) fn await_disk_space(&mut self, config: &Config, now: Time, offered: SnapshotInfo) {
         let has_waited = self.waiting_offer.replace((offered, now)).is_some();
         if has_waited && self.own.disk.step().is_none() {
-            let is_measured = true;
-            self.refuse_offers(config, now, offered, is_measured);
+            let failed_with_bytes = 0;
+            self.refuse_offers(config, now, offered, failed_with_bytes);
         }
     }
 
