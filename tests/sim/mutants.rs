@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use raftcache::util::mutants::{ALL, Mutant, choose};
 use serde_json::Value;
 
-use super::plan::{SHARD_SEEDS, UNLISTED_SEEDS};
+use super::plan::{SHARD_SEEDS, UNLISTED_SEEDS, VOLUME_SEEDS};
 use super::sweep::{on_all_cores, threads};
 use super::{run, setting};
 
@@ -94,6 +94,7 @@ const NOTICED: &[(Mutant, u64, u64)] = &[
     (Mutant::MovedKeysStay, SHARD_SEEDS + UNLISTED_SEEDS + 2, 200),
     (Mutant::VersionsNotRaised, SHARD_SEEDS + UNLISTED_SEEDS + 1, 200),
     (Mutant::SessionsNotMoved, SHARD_SEEDS + 66, 200),
+    (Mutant::DroppedEntrySentAgain, VOLUME_SEEDS + 81_000_364, 1000),
 ];
 
 /// The mutants that the simulator doesn't notice, or not reliably. For each one, other tests must

@@ -510,6 +510,8 @@ mutants_of_replication_and! {
     ShrunkDataNotOffered,
     /// A full follower that drops an entry gets no snapshot, although the data has shrunk.
     DroppingFollowerForgotten,
+    /// A leader that still has a dropped entry goes on sending it, instead of the smaller snapshot.
+    DroppedEntrySentAgain,
     /// A leader replaces the snapshot of a follower that is silent in the middle of its download.
     SilentDownloadReplaced,
     /// A follower goes on refusing a snapshot although space for it was freed.
