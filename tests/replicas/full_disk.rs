@@ -828,7 +828,7 @@ fn a_full_follower_still_gets_entries_while_the_majority_has_room() {
 /// The follower has no room for an entry before the deletes, but it has for the data that they leave.
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
-fn a_full_follower_that_drops_an_entry_gets_a_smaller_snapshot_after_deletes() {
+fn a_follower_without_room_for_a_value_catches_up_once_that_is_deleted() {
     let mut cluster = crate::with_journals_of(3, 1 << 20).upgrade();
     let [leader, full, _] = cluster.roles();
     leave_free(&mut cluster, full, 4 << 20);

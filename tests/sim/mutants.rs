@@ -94,6 +94,7 @@ const NOTICED: &[(Mutant, u64, u64)] = &[
     (Mutant::MovedKeysStay, SHARD_SEEDS + UNLISTED_SEEDS + 2, 200),
     (Mutant::VersionsNotRaised, SHARD_SEEDS + UNLISTED_SEEDS + 1, 200),
     (Mutant::SessionsNotMoved, SHARD_SEEDS + 66, 200),
+    (Mutant::DroppingFollowerForgotten, VOLUME_SEEDS + 81_000_364, 1000),
     (Mutant::DroppedEntrySentAgain, VOLUME_SEEDS + 81_000_364, 1000),
 ];
 
@@ -407,7 +408,6 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::ReserveNotRestored, "wal", "restores_the_room_for_votes"),
     (Mutant::ClosedFileNotAwaited, "lib", "while_a_deleted_snapshot_is_closed"),
     (Mutant::ShrunkDataNotOffered, "replicas", "gets_a_smaller_snapshot"),
-    (Mutant::DroppingFollowerForgotten, "replicas", "drops_an_entry_gets_a_smaller"),
     (Mutant::SilentDownloadReplaced, "replicas", "is_not_replaced_by_a_smaller"),
     (Mutant::FreedSpaceEndsNoRefusal, "replicas", "as_soon_as_space_is_freed"),
     (Mutant::HardlySmallerEndsRefusal, "replicas", "hardly_smaller"),
