@@ -75,7 +75,7 @@ pub struct LimitedState {
 }
 
 impl LimitedState {
-    /// Puts the limiting allocator in front of that of `mlua`.
+    /// Puts the limiting allocator in front of `mlua`'s allocator.
     pub fn new(lua: Lua) -> Result<Self> {
         // This limit is never reached. But only with a limit does `mlua` expect that an allocation
         // can fail, as it does when the memory limit refuses one.

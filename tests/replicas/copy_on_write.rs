@@ -45,6 +45,12 @@ fn begin_snapshots(cluster: &mut Cluster, nodes: &[NodeId], rate: i64) {
     }
 }
 
+#[track_caller]
+fn assert_backup_has_failed(cluster: &mut Cluster, node: NodeId) {
+    let reply = cluster.call(node, BACKUP, Request::Backup(BackupStep::Read(0)));
+    assert_eq!(error(&reply).0, ErrorKind::Busy);
+}
+
 fn growth_bytes(cluster: &Cluster, node: NodeId) -> u64 {
     cluster.nodes[&node].router.group().fsm().snapshot_growth_bytes()
 }
@@ -142,8 +148,7 @@ fn a_snapshot_whose_disk_hangs_is_abandoned_before_a_write_fails() {
     for node in voters {
         assert_eq!(growth_bytes(&cluster, node), 0);
         assert!(cluster.nodes[&node].files.jobs.len() <= 9, "no further snapshot has begun");
-        let reply = cluster.call(node, BACKUP, Request::Backup(BackupStep::Read(0)));
-        assert_eq!(error(&reply).0, ErrorKind::Busy);
+        assert_backup_has_failed(&mut cluster, node);
     }
 }
 
@@ -156,8 +161,7 @@ fn a_backup_fails_if_the_last_sync_of_its_snapshot_hangs() {
 
     cluster.run_ms(61_000);
     assert!(matches!(cluster.nodes[&leader].files.jobs.front(), Some(SnapshotJob::Finish(_))));
-    let reply = cluster.call(leader, BACKUP, Request::Backup(BackupStep::Read(0)));
-    assert_eq!(error(&reply).0, ErrorKind::Busy);
+    assert_backup_has_failed(&mut cluster, leader);
 }
 
 /// A flushed database is freed only when all of it is written.

@@ -470,7 +470,6 @@ fn are_too_many_disks_full(raft: &Raft, now: Time) -> bool {
 
     // A leader with a full disk hands over if the other voters can commit without it.
     let voters = || raft.membership().voters();
-    let has_room =
-        |voter| voter != raft.id() && !raft.is_full(voter) && raft.heard_lately(voter, now);
+    let has_room = |voter| !raft.is_full(voter) && raft.heard_lately(voter, now);
     voters().count() > 1 && reached_by_majority(voters().map(has_room)) == Some(false)
 }
