@@ -429,7 +429,10 @@ pub fn xreadgroup(args: &Args, data: &mut Data) -> Outcome {
         }
     })?;
 
-    for (key, (copy, deliveries)) in deliveries {
+    // The notifications follow the order of the arguments, as in Redis.
+    for key in read.keys.map(|at| &args[at]) {
+        let Some((copy, deliveries)) = deliveries.remove(key) else { continue };
+
         // The copy shares the nodes of its tree with the stream. While it lives, an edit would clone them.
         drop(copy);
         for delivery in &deliveries {

@@ -79,3 +79,18 @@ fn commands_send_the_notifications_of_redis() {
     channels.retain(|channel| channel.contains("keyevent"));
     assert!(channels.len() > 55 || seeds().count() < settings.len(), "{channels:?}");
 }
+
+#[test]
+fn new_consumers_are_announced_in_the_order_of_the_streams_in_the_command() {
+    let cluster = Cluster::one(&[]);
+    let commands = [
+        exact("XGROUP CREATE a group 0 MKSTREAM"),
+        exact("XGROUP CREATE b group 0 MKSTREAM"),
+        exact("XREADGROUP GROUP group ada STREAMS b a b > > >"),
+    ];
+
+    let of_each_command = messages(&cluster.nodes[0].address, "Et", &commands);
+
+    let announced = |key| format!("[$__keyevent@0__:xgroup-createconsumer, ${key}]");
+    assert_eq!(of_each_command[2], ["b", "a"].map(announced));
+}
