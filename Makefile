@@ -45,7 +45,7 @@ SIM       = $(OPTIMIZED) --test sim
 HOOKED    = $(abspath $(TARGET))/mutants
 # Tests use the allocator of the system. In `cached`, mimalloc would hide faults from valgrind.
 VALGRIND  = valgrind --quiet --error-exitcode=1 --exit-on-first-error=yes --leak-check=full \
-            --show-leak-kinds=definite --errors-for-leak-kinds=definite
+            --show-leak-kinds=definite --errors-for-leak-kinds=definite --suppressions=tools/valgrind.supp
 MEMCHECK  = $(OPTIMIZED) --config "target.'cfg(all())'.runner = '$(VALGRIND)'"
 # The release that this version has to run beside, by its version or its commit. The benchmark also
 # takes a commit that is no release.
