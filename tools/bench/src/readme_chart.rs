@@ -2,7 +2,7 @@
 //! server. The servers that wait for a second disk come first, and then the Valkey that doesn't.
 
 use crate::chart::{LINE, TITLE, WIDTH, page, put_bar, put_text};
-use crate::rows::{Cell, Row, median};
+use crate::rows::{Row, median};
 use crate::table::number;
 use crate::throughput::{PREFIX, Who};
 
@@ -10,6 +10,8 @@ const SERVERS: [Who; 4] = [Who::Ours, Who::Etcd, Who::ValkeyWaitAof, Who::Valkey
 
 const LEGEND: &str = "All have three nodes on one machine, and sync every write. \
                       Only those marked with * don't wait for a second disk.";
+
+const READ_MODE: &str = "raftcache has its default read mode, lease.";
 
 const LEFT: usize = 20;
 const P99_LEFT: usize = WIDTH - 90;
@@ -19,7 +21,7 @@ const P99_LEFT: usize = WIDTH - 90;
 pub fn render(rows: &[Row], caption: &str, peers: &[&str]) -> Option<String> {
     let mut body = String::new();
     let mut y = 0;
-    for row in rows.iter().filter(|row| cell_of(row, Who::Etcd).is_some()) {
+    for row in rows.iter().filter(|row| row.cell(Who::Etcd.name()).is_some()) {
         if let Some(load) = row.title.strip_prefix(PREFIX) {
             y = put_row(&mut body, load, row, y + TITLE);
         }
@@ -31,15 +33,11 @@ pub fn render(rows: &[Row], caption: &str, peers: &[&str]) -> Option<String> {
     // Valkey appends details of its build to its version.
     let versions: Vec<_> = peers.iter().filter_map(|line| line.split(" sha=").next()).collect();
     y += LINE;
-    for line in [LEGEND, caption, &versions.join(", ")] {
+    for line in [LEGEND, READ_MODE, caption, &versions.join(", ")] {
         y += LINE;
         put_text(&mut body, LEFT, y, "quiet", line);
     }
     Some(page(WIDTH, y + LINE, &body))
-}
-
-fn cell_of(row: &Row, who: Who) -> Option<&Cell> {
-    row.cells.iter().find(|cell| cell.name == who.name())
 }
 
 /// Appends a group of bars, and returns the position of its last line.
@@ -47,10 +45,10 @@ fn put_row(body: &mut String, load: &str, row: &Row, mut y: usize) -> usize {
     put_text(body, LEFT, y, "title", &format!("{load}: {}", row.unit.name()));
     put_text(body, P99_LEFT, y, "title", "p99");
 
-    let rates = SERVERS.iter().filter_map(|&who| cell_of(row, who)?.median());
+    let rates = SERVERS.iter().filter_map(|&who| row.cell(who.name())?.median());
     let most = rates.fold(f64::MIN_POSITIVE, f64::max);
     for who in SERVERS {
-        let Some(mut cell) = cell_of(row, who).cloned() else { continue };
+        let Some(mut cell) = row.cell(who.name()).cloned() else { continue };
         if who == Who::ValkeyReplicated {
             cell.name += " *";
         }
@@ -67,7 +65,7 @@ fn put_row(body: &mut String, load: &str, row: &Row, mut y: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rows::Unit;
+    use crate::rows::{Cell, Unit};
     use crate::servers::Promise;
 
     fn row(title: &str, servers: &[Who]) -> Row {

@@ -143,6 +143,11 @@ pub struct Row {
 }
 
 impl Row {
+    /// Returns the cell of the server with this name, if the row has one.
+    pub fn cell(&self, name: &str) -> Option<&Cell> {
+        self.cells.iter().find(|cell| cell.name == name)
+    }
+
     /// Returns the figure of the first server divided by that of the second. If their rounds are
     /// paired, it is the median of the rounds' ratios.
     pub fn ratio(&self) -> Option<f64> {

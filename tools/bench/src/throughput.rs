@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::load::Work;
 use crate::rows::{Cell, Floor, Row, Unit};
-use crate::servers::ours::{Cluster, RELEASE_NAME, note_new_leader};
+use crate::servers::ours::{Cluster, READ_INDEX, READ_INDEX_NAME, RELEASE_NAME, note_new_leader};
 use crate::servers::redis::{Links, REDIS, VALKEY};
 use crate::servers::{Promise, Server, etcd, filling, memcached, reading_back, writing};
 use crate::{Outcome, Settings, too_many};
@@ -32,6 +32,7 @@ pub enum Who {
     OurFollower,
     OursInACrowd,
     OursAlone,
+    OursWithReadIndex,
     Released,
     ValkeyReplicated,
     ValkeyWaitAof,
@@ -49,6 +50,7 @@ impl Who {
             Self::OurFollower => "raftcache, a follower",
             Self::OursInACrowd => "raftcache, beside 9,900 idle clients",
             Self::OursAlone => "raftcache, one node",
+            Self::OursWithReadIndex => READ_INDEX_NAME,
             Self::Released => RELEASE_NAME,
             Self::ValkeyReplicated => "valkey with two replicas",
             Self::ValkeyWaitAof => "valkey with WAITAOF",
@@ -68,6 +70,8 @@ impl Who {
             }
             Self::OursAlone => Cluster::start(&settings.binaries, dir, 1, &[])
                 .map(|cluster| Server { promise, ..cluster.server }),
+            Self::OursWithReadIndex => Cluster::start(&settings.binaries, dir, 3, &READ_INDEX)
+                .map(|cluster| cluster.server),
             Self::Released => settings
                 .release()
                 .and_then(|binaries| Ok(Cluster::start(binaries, dir, 3, &[])?.server)),
@@ -93,7 +97,8 @@ struct Spec {
 
 fn specs(settings: &Settings) -> Vec<Spec> {
     use Who::{
-        Etcd, Memcached, OurFollower, OursAlone, OursInACrowd, OursInBinary, Redis, ValkeyWaitAof,
+        Etcd, Memcached, OurFollower, OursAlone, OursInACrowd, OursInBinary, OursWithReadIndex,
+        Redis, ValkeyWaitAof,
     };
     let spec = |verb, (bytes, size), clients, pipeline, goals, further: &[Who]| {
         let keys = settings.keys.min(settings.keys * BYTES_PER_KEY / bytes as u64);
@@ -122,7 +127,14 @@ fn specs(settings: &Settings) -> Vec<Spec> {
             &[Redis, Etcd, ValkeyWaitAof, Memcached, OursAlone, OursInBinary],
         ),
         spec("SET", small, 1, 1, [0.8, 1.5], &[Etcd, ValkeyWaitAof]),
-        spec("GET", small, 50, 1, [1.0, 1.0], &[Redis, Etcd, Memcached, OurFollower, OursInACrowd]),
+        spec(
+            "GET",
+            small,
+            50,
+            1,
+            [1.0, 1.0],
+            &[Redis, Etcd, Memcached, OurFollower, OursInACrowd, OursWithReadIndex],
+        ),
         spec("GET", small, 50, 16, [1.2, 0.8], &[]),
         spec("SET", page, 20, 1, [1.1, 1.2], &[]),
         spec("GET", page, 20, 1, [1.0, 1.0], &[]),
@@ -192,7 +204,7 @@ impl Field {
             [by_all, by_one].map(|it| it.as_secs_f64() * 1e6 / tally.done().max(1) as f64);
         rate.cpu_us.push(by_all);
         time.rounds.push(by_one);
-        if who == Who::Released {
+        if matches!(who, Who::Released | Who::OursWithReadIndex) {
             note_new_leader(server, rate)?;
         }
         // Replicas that catch up, or a snapshot, would slow down the next server.

@@ -22,6 +22,14 @@ pub struct Load {
     pub reads: Option<Reads>,
 }
 
+impl Load {
+    /// Whether the read mode can affect the load. A script that writes nothing counts as a read,
+    /// and BullMQ sends such scripts.
+    pub fn has_reads(&self) -> bool {
+        self.is_read_only || self.reads.is_some() || matches!(self.kind, Kind::Paced | Kind::BullMq)
+    }
+}
+
 /// A read, and how many of them are sent in a row.
 #[derive(Clone, Copy)]
 pub struct Reads {

@@ -1,5 +1,6 @@
 //! Measures the commands that applications send, on three nodes beside a Valkey with two replicas.
-//! The last release is measured too, and on request so are both servers with TLS.
+//! The last release is measured too. So is the read mode `read-index` if a load has reads, and on
+//! request so are both servers with TLS.
 //!
 //! The servers take turns, and each rate is divided by Valkey's of the same round. So a machine
 //! whose speed drifts affects both sides of a ratio alike.
@@ -8,55 +9,22 @@
 //! round has to be longer than that. Otherwise its ratio mostly tells which server compacted.
 
 mod contestant;
+mod field;
 mod loads;
 mod paced;
 mod template;
 
-use std::path::Path;
-use std::time::Duration;
-
-use contestant::{Contestant, Tls};
+pub use field::Hardship;
+use field::{Entrant, Role};
 use hdrhistogram::Histogram;
 use loads::{Kind, LOADS, Load, MIXES};
 
 use crate::load::histogram;
 use crate::rows::{Cell, Floor, Row, Unit};
-use crate::servers::ours::{Binaries, Cluster, RELEASE_NAME, note_new_leader};
-use crate::servers::redis::{Links, VALKEY, tls_address};
-use crate::servers::{Promise, Server};
-use crate::slow_disk::{check_delay, launcher};
+use crate::servers::Promise;
+use crate::servers::ours::note_new_leader;
 use crate::tls::Certificate;
 use crate::{Outcome, Settings};
-
-/// The names of the cells in each row, in the order of their turns. The two servers of each ratio
-/// are neighbours.
-const NAMES: [&str; 5] = [
-    "raftcache",
-    "valkey with two replicas",
-    RELEASE_NAME,
-    "raftcache, TLS",
-    "valkey with two replicas, TLS",
-];
-
-/// The positions of these cells.
-const OURS: usize = 0;
-const PEER: usize = 1;
-const RELEASED: usize = 2;
-const OURS_TLS: usize = 3;
-const PEER_TLS: usize = 4;
-
-/// The servers in the order of [`NAMES`], or the reason why one is missing. Those with TLS are left
-/// out unless they are wanted.
-type Field<'a> = Vec<Outcome<Contestant<'a>>>;
-
-/// The conditions under which a mix is measured besides the usual ones.
-#[derive(Clone, Copy)]
-pub enum Hardship {
-    /// Each sync takes this much longer.
-    SlowDisk(Duration),
-    /// Proxies delay each message between nodes by this time.
-    Zones(Duration),
-}
 
 /// Measures all selected rows.
 pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
@@ -71,7 +39,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
         // Each load gets new servers. Both kinds compact their log when it has grown by the size
         // of the last snapshot, so the data of one load would postpone that work in the next.
         let has_tls = settings.has_tls && !load.has_millions;
-        let field = start(settings, &dir, has_tls.then_some(&certificate))?;
+        let field = field::start(settings, &dir, load, has_tls.then_some(&certificate))?;
         rows.extend(measure_load(settings, &field, load, title(load))?);
         drop(field);
         std::fs::remove_dir_all(&dir)?;
@@ -90,7 +58,7 @@ pub fn measure_mixes(settings: &Settings, table: &str, hardship: Hardship) -> Ou
             continue;
         }
 
-        let field = start_with_hardship(settings, &dir, hardship)?;
+        let field = field::start_with_hardship(settings, &dir, hardship)?;
         let of_load = measure_load(settings, &field, load, title)?;
         // The goals are those for the usual conditions. Valkey doesn't even wait for its replicas.
         rows.extend(of_load.into_iter().map(|row| Row { floor: None, ..row }));
@@ -112,91 +80,21 @@ fn title_in(table: &str, load: &Load) -> String {
     }
 }
 
-fn start_with_hardship(
-    settings: &Settings,
-    dir: &Path,
-    hardship: Hardship,
-) -> Outcome<Field<'static>> {
-    let cluster = |binaries: &Binaries, name: &str| -> Outcome<Server> {
-        let dir = dir.join(name);
-        let cluster = match hardship {
-            Hardship::SlowDisk(delay) => {
-                let binaries = Binaries { launcher: launcher(delay..=delay)?, ..binaries.clone() };
-                Cluster::start(&binaries, &dir, 3, &[])?
-            }
-            Hardship::Zones(delay) => Cluster::start_apart(binaries, &dir, 3, &[], delay)?,
-        };
-        Ok(cluster.server)
-    };
-
-    let ours = cluster(&settings.binaries, "ours")?;
-    let peer_dir = dir.join("valkey");
-    let peer = match hardship {
-        Hardship::SlowDisk(delay) => {
-            VALKEY.launch_replicated(&peer_dir, Links::Plain, &launcher(delay..=delay)?)
-        }
-        Hardship::Zones(delay) => VALKEY.start_replicated(&peer_dir, Links::Delayed(delay)),
-    };
-    let released = settings.release().and_then(|binaries| cluster(binaries, "released"));
-
-    let servers = [Ok(ours), peer, released];
-    if let Hardship::SlowDisk(delay) = hardship {
-        for server in servers.iter().flatten() {
-            check_delay(server, delay)?;
-        }
-    }
-    let plain = |server| Contestant { server, tls: None };
-    Ok(servers.into_iter().map(|server| server.map(plain)).collect())
-}
-
-fn start<'a>(
-    settings: &Settings,
-    dir: &Path,
-    certificate: Option<&'a Certificate>,
-) -> Outcome<Field<'a>> {
-    let plain = |server| Contestant { server, tls: None };
-    let cluster = |binaries: &Binaries, name: &str, flags: &[&str]| -> Outcome<Server> {
-        Ok(Cluster::start(binaries, &dir.join(name), 3, flags)?.server)
-    };
-    let ours = plain(cluster(&settings.binaries, "ours", &[])?);
-    let peer = VALKEY.start_replicated(&dir.join("valkey"), Links::Plain).map(plain);
-    let released = match settings.release() {
-        Ok(binaries) => Ok(plain(cluster(binaries, "released", &[])?)),
-        Err(reason) => Err(reason),
-    };
-    let mut field = vec![Ok(ours), peer, released];
-    let Some(certificate) = certificate else { return Ok(field) };
-
-    let secure = |server, address| Contestant { server, tls: Some(Tls { address, certificate }) };
-    let Certificate { cert, key, ca, .. } = certificate;
-    let flags = ["--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls", "only"];
-    let ours_tls = cluster(&settings.binaries, "ours-tls", &flags)?;
-    let address = ours_tls.addresses[ours_tls.leader];
-    let ours_tls = secure(ours_tls, address);
-    let peer_tls = VALKEY.start_replicated(&dir.join("valkey-tls"), Links::Tls(certificate));
-    let peer_tls = peer_tls.and_then(|server| {
-        let address = tls_address(&server)?;
-        Ok(secure(server, address))
-    });
-    field.extend([Ok(ours_tls), peer_tls]);
-    Ok(field)
-}
-
 /// Returns the row for the rate, and the one for the p99.9 if the load has a goal for it.
 fn measure_load(
     settings: &Settings,
-    field: &Field,
+    field: &[Entrant],
     load: &Load,
     title: String,
 ) -> Outcome<Vec<Row>> {
     eprintln!("{title}");
-    let explain = |turn: usize, error| format!("{title}: {}: {error}", NAMES[turn]);
+    let explain = |role: Role, error| format!("{title}: {}: {error}", role.name());
     let mut cells = Vec::new();
-    for (turn, contestant) in field.iter().enumerate() {
-        let mut cell = Cell::new(NAMES[turn], Promise::NONE);
+    for Entrant { role, contestant } in field {
+        let mut cell = Cell::new(role.name(), Promise::NONE);
         match contestant {
             Ok(contestant) => {
-                contestant.prepare(settings, load).map_err(|error| explain(turn, error))?;
+                contestant.prepare(settings, load).map_err(|error| explain(*role, error))?;
                 cell.promise = contestant.server.promise;
             }
             Err(reason) => cell.note = Some(reason.to_string()),
@@ -207,7 +105,7 @@ fn measure_load(
     let mut turns = Vec::from_iter(0..field.len());
     for round in 1..=settings.command_rounds {
         for &turn in &turns {
-            let Ok(contestant) = &field[turn] else { continue };
+            let Ok(contestant) = &field[turn].contestant else { continue };
             let result = contestant.measure(
                 settings,
                 load,
@@ -215,17 +113,19 @@ fn measure_load(
                 &mut cells[turn],
                 &mut latencies_ns[turn],
             );
-            result.map_err(|error| explain(turn, error))?;
+            result.map_err(|error| explain(field[turn].role, error))?;
             note_new_leader(&contestant.server, &mut cells[turn])?;
         }
         // In a fixed order, a steady drift of the machine would always favour the same server.
         turns.reverse();
     }
-    for (ours, peer) in [(OURS, PEER), (RELEASED, PEER), (OURS_TLS, PEER_TLS)] {
-        if ours < cells.len() {
-            cells[ours].ratios = cells[ours].ratios_to(&cells[peer]);
+
+    for (turn, entrant) in field.iter().enumerate() {
+        if let Some(peer) = field.iter().position(|other| Some(other.role) == entrant.role.peer()) {
+            cells[turn].ratios = cells[turn].ratios_to(&cells[peer]);
         }
     }
+
     if load.kind == Kind::Paced {
         let floor = Some(Floor::Maximum(load.goal));
         return Ok(vec![Row { title, unit: Unit::Milliseconds, floor, cells }]);
@@ -254,8 +154,9 @@ fn tail_row(rate: &Row, latencies_ns: &[Histogram<u64>], goal: f64) -> Row {
 /// Returns a row for the load in which this version does worst beside the last release.
 fn worst_beside_release(rows: &[Row]) -> Option<Row> {
     let beside_release = |row: &Row| {
-        let released = Cell { ratios: Vec::new(), ..row.cells[RELEASED].clone() };
-        let ours = Cell { ratios: row.cells[OURS].ratios_to(&released), ..row.cells[OURS].clone() };
+        let released = Cell { ratios: Vec::new(), ..row.cell(Role::Released.name())?.clone() };
+        let ours = row.cell(Role::Ours.name())?;
+        let ours = Cell { ratios: ours.ratios_to(&released), ..ours.clone() };
         let row = Row {
             title: format!("{}: the worst row beside the last release", row.title),
             unit: row.unit,

@@ -22,6 +22,10 @@ const NAME: &str = "raftcache";
 /// The name of the last release in the table.
 pub const RELEASE_NAME: &str = "raftcache, the last release";
 
+/// The flags for the read mode that relies on no clock, and the name of such nodes in the table.
+pub const READ_INDEX: [&str; 2] = ["--read-mode", "read-index"];
+pub const READ_INDEX_NAME: &str = "raftcache, read-index";
+
 /// The maximum number of nodes.
 const MOST: usize = 8;
 

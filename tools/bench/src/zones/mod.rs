@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::commands::{self, Hardship};
 use crate::load::Work;
 use crate::rows::{Cell, Floor, Row, Unit};
-use crate::servers::ours::{Cluster, note_new_leader};
+use crate::servers::ours::{Cluster, READ_INDEX, READ_INDEX_NAME, note_new_leader};
 use crate::servers::redis::{Links, VALKEY};
 use crate::servers::{Promise, Server, etcd, filling, run, writing};
 use crate::{Outcome, Settings, facts};
@@ -87,14 +87,13 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
 /// Starts raftcache in both read modes and then its peers, and stores the keys in each.
 fn start(settings: &Settings, delay: Duration) -> Outcome<[Contestant; 4]> {
     let dir = settings.dir.join("zones");
-    let ours = |mode: &str| -> Outcome<Server> {
-        let flags = ["--read-mode", mode];
-        Ok(Cluster::start_apart(&settings.binaries, &dir.join(mode), 3, &flags, delay)?.server)
+    let ours = |name: &str, flags: &[&str]| -> Outcome<Server> {
+        Ok(Cluster::start_apart(&settings.binaries, &dir.join(name), 3, flags, delay)?.server)
     };
     let valkey = VALKEY.start_with_wait_aof(&dir.join("valkey"), Links::Delayed(delay));
     let field = [
-        Contestant { name: "raftcache", server: Ok(ours("lease")?) },
-        Contestant { name: "raftcache, read-index", server: Ok(ours("read-index")?) },
+        Contestant { name: "raftcache", server: Ok(ours("lease", &[])?) },
+        Contestant { name: READ_INDEX_NAME, server: Ok(ours("read-index", &READ_INDEX)?) },
         Contestant { name: "etcd", server: etcd::start_apart(&dir.join("etcd"), delay) },
         Contestant { name: VALKEY_NAME, server: valkey },
     ];
