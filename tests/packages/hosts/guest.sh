@@ -7,7 +7,7 @@ trap 'systemctl poweroff --force' EXIT
 
 # shellcheck source=tests/packages/hosts/expect.sh
 source ./expect.sh
-export -f wait_for expect
+export -f wait_for expect is_clean
 while [[ -s checks ]]; do
     name=$(head -n 1 checks)
     echo "==== $name"
