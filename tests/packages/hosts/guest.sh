@@ -5,13 +5,10 @@ set -euo pipefail
 cd /job
 trap 'systemctl poweroff --force' EXIT
 
-# shellcheck source=tests/packages/hosts/expect.sh
-source ./expect.sh
-export -f wait_for expect is_clean
 while [[ -s checks ]]; do
     name=$(head -n 1 checks)
     echo "==== $name"
-    bash -Eeuo pipefail -c "trap 'echo \"$name: this has failed: \$BASH_COMMAND\"' ERR; source ./$name.sh"
+    bash -Eeuo pipefail -c "trap 'echo \"$name: this has failed: \$BASH_COMMAND\"' ERR; source ./expect.sh; source ./$name.sh"
     sed -i 1d checks
 done
 echo 'All checks have passed.'
