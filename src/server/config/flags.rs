@@ -260,10 +260,10 @@ fn size(
     move |text| {
         let bytes = units::bytes(text).map_err(|error| error.to_string())?;
         if bytes < *range.start() {
-            return Err(format!("the minimum is {}", range.start()));
+            return Err(format!("the minimum is {} bytes", range.start()));
         }
         if bytes > *range.end() {
-            return Err(format!("the maximum is {}", range.end()));
+            return Err(format!("the maximum is {} bytes", range.end()));
         }
         Ok(bytes)
     }

@@ -372,7 +372,8 @@ mod tests {
         let defaults = parse(&[]).unwrap();
         assert_eq!((defaults.segment_bytes, defaults.snapshot_log_bytes), (64 << 20, 64 << 20));
 
-        for (wrong, reason) in [("1tb", "like 512mb or 1gb"), ("5", "the minimum is 1048576")] {
+        let cases = [("1tb", "like 512mb or 1gb"), ("5", "the minimum is 1048576 bytes")];
+        for (wrong, reason) in cases {
             let error = parse(&["--max-memory-bytes", wrong]).unwrap_err();
             assert!(error.contains(wrong) && error.contains(reason), "{error}");
         }
