@@ -9,8 +9,7 @@ use super::key_file_update::{KeyFileUpdate, RebuildRecord, RingChange};
 use super::key_holders::{KeyReport, Recipient};
 use super::key_ring::{KeyChange, KeyRing, Stamp};
 use crate::fsm::Fsm;
-use crate::raft::{NodeId, Raft, Time};
-use crate::replica::group::auth::key_holders::KeyHolders;
+use crate::raft::{NodeId, Time};
 use crate::replica::group::core::Core;
 use crate::replica::group::requests::pending::{NotTaken, StageResult, TaskStep, Wait, refused};
 use crate::request::ErrorKind;
@@ -101,10 +100,6 @@ fn rebuild_record(core: &Core) -> Option<RebuildRecord> {
     })
 }
 
-fn others(raft: &Raft) -> impl Iterator<Item = NodeId> {
-    raft.membership().iter().map(|(node, _)| node).filter(|&node| node != raft.id())
-}
-
 /// The ring, if this node is in charge of handing it out.
 fn leaders_ring(core: &Core) -> Option<&KeyRing> {
     let needs_key = core.latest_format().has(Feature::NodeKey) || core.keys.is_upgrading;
@@ -112,7 +107,8 @@ fn leaders_ring(core: &Core) -> Option<&KeyRing> {
 }
 
 fn next_change(core: &Core, ring: &KeyRing) -> Option<KeyChange> {
-    let stamps: Vec<_> = others(&core.raft).map(|node| core.keys.stamp_of(node)).collect();
+    let members = core.other_members();
+    let stamps: Vec<_> = members.into_iter().map(|node| core.keys.stamp_of(node)).collect();
     let change = ring.next_change(core.raft.term().0, core.fsm.users().key_epoch, &stamps);
     // A member whose removal isn't committed may come back, and have only the old key.
     let may_retire = || !core.raft.is_changing() && is_known_to_shards(&core.fsm, ring);
@@ -175,21 +171,20 @@ pub fn await_members(core: &mut Core) -> Option<TaskStep> {
     core.keys.is_upgrading = true;
 
     let missing = match settled_stamp(core) {
-        Some(stamp) => {
-            list(&core.keys, &core.raft, |node| core.keys.stamp_of(node) != Some(stamp))?
-        }
+        Some(stamp) => list(core, |node| core.keys.stamp_of(node) != Some(stamp))?,
         None => core.config.name.clone(),
     };
     Some(TaskStep::Blocked(format!("retry when these members can store the node key: {missing}")))
 }
 
 /// Names some of the other members, each with the failure of its last visit.
-fn list(keys: &KeyHolders, raft: &Raft, is_listed: impl Fn(NodeId) -> bool) -> Option<String> {
-    let describe = |node| match keys.failure_of(node) {
-        Some(failure) => format!("{} ({failure})", raft.name_of(node)),
-        None => raft.name_of(node),
+fn list(core: &Core, is_listed: impl Fn(NodeId) -> bool) -> Option<String> {
+    let describe = |node| match core.keys.failure_of(node) {
+        Some(failure) => format!("{} ({failure})", core.raft.name_of(node)),
+        None => core.raft.name_of(node),
     };
-    joined(others(raft).filter(|&node| is_listed(node)).map(describe).collect())
+    let listed = core.other_members().into_iter().filter(|&node| is_listed(node));
+    joined(listed.map(describe).collect())
 }
 
 fn joined(mut names: Vec<String>) -> Option<String> {
@@ -201,7 +196,7 @@ fn joined(mut names: Vec<String>) -> Option<String> {
 pub fn warning(core: &Core) -> Option<Warning> {
     let ring = leaders_ring(core)?;
     let needs_new_key = !ring.is_changing() && ring.epoch != core.fsm.users().key_epoch;
-    let lagging = list(&core.keys, &core.raft, |node| needs_new_key || core.keys.lags(node, ring));
+    let lagging = list(core, |node| needs_new_key || core.keys.lags(node, ring));
     if lagging.is_none() && ring.is_changing() && !is_known_to_shards(&core.fsm, ring) {
         let condition = "all shards have the new one: see `cachecli shards`";
         return Some(warnings::old_node_key_valid(condition));
@@ -227,7 +222,7 @@ pub fn check_certificates(core: &Core) -> StageResult {
     if !core.config.has_certificate {
         problems.push(format!("{} (it was started without --tls-ca)", core.config.name));
     }
-    for node in others(&core.raft) {
+    for node in core.other_members() {
         let Some((_, visit)) = core.keys.visits.get(&node) else {
             return Err(Wait::Certificates.into());
         };
