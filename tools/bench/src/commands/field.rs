@@ -74,14 +74,15 @@ pub fn start<'a>(
     settings: &Settings,
     dir: &Path,
     load: &Load,
+    hardship: Option<Hardship>,
     certificate: Option<&'a Certificate>,
 ) -> Outcome<Vec<Entrant<'a>>> {
-    let cluster = |binaries: &Binaries, name: &str, flags: &[&str]| -> Outcome<Server> {
-        Ok(Cluster::start(binaries, &dir.join(name), 3, flags)?.server)
+    let cluster = |binaries: &Binaries, name: &str, flags: &[&str]| {
+        start_cluster(binaries, &dir.join(name), flags, hardship)
     };
 
     let ours = cluster(&settings.binaries, "ours", &[])?;
-    let peer = VALKEY.start_replicated(&dir.join("valkey"), Links::Plain);
+    let peer = start_valkey(&dir.join("valkey"), hardship);
     let released = match settings.release() {
         Ok(binaries) => Ok(cluster(binaries, "released", &[])?),
         Err(reason) => Err(reason),
@@ -95,8 +96,14 @@ pub fn start<'a>(
         let with_read_index = cluster(&settings.binaries, "read-index", &READ_INDEX)?;
         field.push(Entrant::without_tls(Role::OursWithReadIndex, Ok(with_read_index)));
     }
-    let Some(certificate) = certificate else { return Ok(field) };
 
+    if let Some(Hardship::SlowDisk(delay)) = hardship {
+        for contestant in field.iter().flat_map(|entrant| &entrant.contestant) {
+            check_delay(&contestant.server, delay)?;
+        }
+    }
+
+    let Some(certificate) = certificate else { return Ok(field) };
     let secure = |server, address| Contestant { server, tls: Some(Tls { address, certificate }) };
     let Certificate { cert, key, ca, .. } = certificate;
     let flags = ["--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls", "only"];
@@ -113,45 +120,29 @@ pub fn start<'a>(
     Ok(field)
 }
 
-/// Starts the servers for a mix of reads and writes under a hardship.
-pub fn start_with_hardship(
-    settings: &Settings,
+fn start_cluster(
+    binaries: &Binaries,
     dir: &Path,
-    hardship: Hardship,
-) -> Outcome<Vec<Entrant<'static>>> {
-    let cluster = |binaries: &Binaries, name: &str, flags: &[&str]| -> Outcome<Server> {
-        let dir = dir.join(name);
-        let cluster = match hardship {
-            Hardship::SlowDisk(delay) => {
-                let binaries = Binaries { launcher: launcher(delay..=delay)?, ..binaries.clone() };
-                Cluster::start(&binaries, &dir, 3, flags)?
-            }
-            Hardship::Zones(delay) => Cluster::start_apart(binaries, &dir, 3, flags, delay)?,
-        };
-        Ok(cluster.server)
-    };
-
-    let ours = cluster(&settings.binaries, "ours", &[])?;
-    let peer_dir = dir.join("valkey");
-    let peer = match hardship {
-        Hardship::SlowDisk(delay) => {
-            VALKEY.launch_replicated(&peer_dir, Links::Plain, &launcher(delay..=delay)?)
+    flags: &[&str],
+    hardship: Option<Hardship>,
+) -> Outcome<Server> {
+    let cluster = match hardship {
+        None => Cluster::start(binaries, dir, 3, flags)?,
+        Some(Hardship::SlowDisk(delay)) => {
+            let binaries = Binaries { launcher: launcher(delay..=delay)?, ..binaries.clone() };
+            Cluster::start(&binaries, dir, 3, flags)?
         }
-        Hardship::Zones(delay) => VALKEY.start_replicated(&peer_dir, Links::Delayed(delay)),
+        Some(Hardship::Zones(delay)) => Cluster::start_apart(binaries, dir, 3, flags, delay)?,
     };
-    let released = settings.release().and_then(|binaries| cluster(binaries, "released", &[]));
-    let with_read_index = cluster(&settings.binaries, "read-index", &READ_INDEX)?;
-    let field = vec![
-        Entrant::without_tls(Role::Ours, Ok(ours)),
-        Entrant::without_tls(Role::Peer, peer),
-        Entrant::without_tls(Role::Released, released),
-        Entrant::without_tls(Role::OursWithReadIndex, Ok(with_read_index)),
-    ];
+    Ok(cluster.server)
+}
 
-    if let Hardship::SlowDisk(delay) = hardship {
-        for contestant in field.iter().flat_map(|entrant| &entrant.contestant) {
-            check_delay(&contestant.server, delay)?;
+fn start_valkey(dir: &Path, hardship: Option<Hardship>) -> Outcome<Server> {
+    match hardship {
+        None => VALKEY.start_replicated(dir, Links::Plain),
+        Some(Hardship::SlowDisk(delay)) => {
+            VALKEY.launch_replicated(dir, Links::Plain, &launcher(delay..=delay)?)
         }
+        Some(Hardship::Zones(delay)) => VALKEY.start_replicated(dir, Links::Delayed(delay)),
     }
-    Ok(field)
 }

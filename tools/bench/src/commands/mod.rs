@@ -39,7 +39,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
         // Each load gets new servers. Both kinds compact their log when it has grown by the size
         // of the last snapshot, so the data of one load would postpone that work in the next.
         let has_tls = settings.has_tls && !load.has_millions;
-        let field = field::start(settings, &dir, load, has_tls.then_some(&certificate))?;
+        let field = field::start(settings, &dir, load, None, has_tls.then_some(&certificate))?;
         rows.extend(measure_load(settings, &field, load, title(load))?);
         drop(field);
         std::fs::remove_dir_all(&dir)?;
@@ -58,7 +58,7 @@ pub fn measure_mixes(settings: &Settings, table: &str, hardship: Hardship) -> Ou
             continue;
         }
 
-        let field = field::start_with_hardship(settings, &dir, hardship)?;
+        let field = field::start(settings, &dir, load, Some(hardship), None)?;
         let of_load = measure_load(settings, &field, load, title)?;
         // The goals are those for the usual conditions. Valkey doesn't even wait for its replicas.
         rows.extend(of_load.into_iter().map(|row| Row { floor: None, ..row }));
