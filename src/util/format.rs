@@ -57,6 +57,8 @@ impl Format {
     pub const V6: Self = Self(6);
     /// The lowest valid format.
     pub const OLDEST: Self = Self::V1;
+    /// The lowest format in which a cluster runs.
+    pub const FLOOR: Self = Self::V6;
     /// The highest format that this version reads. New clusters start with it.
     pub const NEWEST: Self = Self::V6;
 
