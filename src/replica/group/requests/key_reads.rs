@@ -178,7 +178,8 @@ impl Core {
             return facts;
         }
 
-        // The commands of a known script count like those of the other protocols.
+        // A node of version 0.8 may forward plain commands in the place of a script. They count like
+        // those of the other protocols.
         let called = called.filter(|called| !called.is_in(Category::Scripting));
         let declaration = called.unwrap_or_else(|| command_like(command));
         let last = self.last_facts.filter(|facts| facts.declaration == *declaration);
