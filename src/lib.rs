@@ -98,8 +98,6 @@
 //!
 //! Some parts are kept for released versions and their clients. Skip them on a first reading.
 //!
-//! - `commands/known_scripts`: A cluster that is still in format 2 has no Lua, and its locks need the
-//!   known scripts. New clusters use them too, for a digest whose source isn't stored.
 //! - `request/operation.rs`, and its counterpart in `fsm`: INCREX is in old logs and in the Rust API
 //!   in this form. New commands are calls.
 //! - `server/config/extras.rs`: `ServerConfig` can't gain a field, so this carries the later flags

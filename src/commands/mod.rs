@@ -22,7 +22,6 @@
 //! | `unknown`, `syntax` | the error for a command that we lack; the line of syntax in a spec |
 //! | `state`, `plan` | the state of a connection; a spec, one invocation, and its plan |
 //! | `peek` | reading only a part of a value, or its type and length |
-//! | `known_scripts` | the scripts of common libraries, which run without Lua; skip it on a first reading |
 //! | `strings`, `keys`, `transaction` | the commands on strings and on whole keys; `MULTI` |
 //! | `permissions` | the one function that checks a user's permissions for a command |
 //! | `connection`, `node` | the commands about connections, and about the node |
@@ -43,7 +42,6 @@ mod describe;
 pub mod effect;
 mod exec;
 mod keys;
-pub mod known_scripts;
 #[cfg(feature = "server")]
 pub mod native;
 mod node;

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use rand::{SeedableRng, rngs::SmallRng};
 
 use super::context::node_context::{ClientDescription, NodeContext};
-use super::known_scripts::sources::LoadedSources;
 use super::pending_commands::FirstCommands;
 use super::reply::shape::ReplyShape;
 use super::reply::writer::Dialect;
@@ -223,8 +222,6 @@ pub struct ClientState {
     pub subscriptions: BTreeSet<Topic>,
     /// The number of subscriptions of each kind.
     pub subscription_counts: [usize; 3],
-    /// The scripts that the client has loaded, in addition to those that every connection knows.
-    pub scripts: LoadedSources,
     /// Whether the connection closes after the current reply, because of QUIT or CLIENT KILL.
     pub is_closing: bool,
     /// Whether SENTINEL has named a master or a stand-in on this connection.
@@ -250,7 +247,6 @@ impl ClientState {
             tracked_reads: 0,
             subscriptions: BTreeSet::new(),
             subscription_counts: [0; 3],
-            scripts: LoadedSources::default(),
             is_closing: false,
             was_told_master: false,
             library: Default::default(),

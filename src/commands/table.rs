@@ -8,7 +8,6 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use super::connection::{clients, settings, subscriptions, tracking};
-use super::known_scripts::eval;
 use super::node::{acl, cluster, config, info, sentinel, server, slow};
 use super::plan::{Invocation, PlanResult, Spec, execute};
 use super::reply::shape::ReplyShape;
@@ -100,11 +99,7 @@ pub fn each() -> impl Iterator<Item = &'static Spec> {
 }
 
 fn of_call(definition: &'static Definition) -> Spec {
-    let mut spec = Spec { call: Some(definition), ..Spec::new(definition.facts, plan_call) };
-    if definition.is_in(Category::Scripting) {
-        spec.planner = |call| eval::without_lua(call).unwrap_or_else(|| plan_call(call));
-    }
-    spec
+    Spec { call: Some(definition), ..Spec::new(definition.facts, plan_call) }
 }
 
 fn plan_call(call: &mut Invocation<'_>) -> PlanResult {

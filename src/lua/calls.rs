@@ -15,21 +15,21 @@ use crate::acl::{Calls, Denial};
 use crate::commands::context::limits::Limits;
 use crate::commands::context::node_context::{NoNode, NodeContext};
 use crate::commands::context::slow_log::SlowLog;
-use crate::commands::known_scripts::eval::{READ_ONLY, UNKNOWN_COMMAND, known_by_digest};
 use crate::commands::plan::{
-    Continuation, Invocation, Plan, PlanResult, Planner, ShownToScript, Spec, batch_request,
+    Continuation, Invocation, Plan, PlanResult, ShownToScript, Spec, batch_request,
 };
 use crate::commands::reply::shape::write_error;
 use crate::commands::reply::writer::{Dialect, ReplyWriter, value_of};
 use crate::commands::state::ClientState;
 use crate::commands::{permissions, table};
-use crate::request::Declaration;
 use crate::request::syntax::{CommandError, OUT_OF_MEMORY};
 use crate::request::{Answer, Batch, Call, Category, Command, Consistency, Reply, Request, Value};
 use crate::types::base::limit_errors::{self, REPLY_TOO_LARGE};
-use crate::types::hidden::scripts::NO_SCRIPT;
-use crate::types::{Args, Flags, Script};
+use crate::types::{Args, Flags};
 use crate::util::format::Format;
+
+const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
+const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
 
 /// Runs a client's command that needs Lua, such as EVAL, FCALL or SCRIPT LOAD. The commands of the
 /// script run on a virtual connection, which begins in the client's database.
@@ -54,16 +54,7 @@ pub fn run(engine: &mut Engine, call: &Call, run: &Rc<RunningBatch>) -> Result<V
         return caller.call(Args::of([b"keys", &call.args()[1]].into_iter()), mode);
     }
 
-    let value = engine.run(call, &(caller.clone() as Rc<dyn Host>))?;
-    // A *known* script is one that is also implemented in Rust. A client may have received its digest
-    // before the cluster stored script sources, so it runs even though no source is stored.
-    if matches!(&value, Value::Error(text) if text == NO_SCRIPT)
-        && call.definition().script() == Some(Script::EvalSha)
-        && let Ok(spec) = look_up(call.args())
-    {
-        return caller.execute(spec, caller.plan(spec, known_by_digest, call.args()));
-    }
-    Ok(value)
+    engine.run(call, &(caller as Rc<dyn Host>))
 }
 
 /// The virtual connection on which a script runs its commands.
@@ -83,10 +74,6 @@ struct Leader<'a> {
 impl NodeContext for Leader<'_> {
     fn format(&self) -> Format {
         self.setting.format
-    }
-
-    fn is_disabled(&self, command: &Declaration) -> bool {
-        self.setting.disabled_commands.has(command)
     }
 
     fn slow_log(&self) -> MutexGuard<'_, SlowLog> {
@@ -131,11 +118,11 @@ impl ScriptConnection {
         permissions::check(users.user_of(self.run.setting.auth.login)?, spec, args, None)
     }
 
-    fn plan(&self, spec: &'static Spec, planner: Planner, args: &Args) -> PlanResult {
+    fn plan(&self, spec: &'static Spec, args: &Args) -> PlanResult {
         let state = &mut *self.state.borrow_mut();
         let node = &mut Leader { setting: &self.run.setting, rest: NoNode::default() };
         let limits = &Limits::default();
-        planner(&mut Invocation { spec, args, packed: None, state, node, limits })
+        (spec.planner)(&mut Invocation { spec, args, packed: None, state, node, limits })
     }
 
     /// Runs a batch on the speculative state. Its permissions are checked in the same way as the
@@ -246,7 +233,7 @@ impl Host for ScriptConnection {
         // A command with a definition runs in the state machine from its arguments. Any other has a
         // planner, which turns it into batches first.
         let Some(definition) = spec.call else {
-            return self.execute(spec, self.plan(spec, spec.planner, &args));
+            return self.execute(spec, self.plan(spec, &args));
         };
         let db = self.state.borrow().settings.db;
         match Call::of(definition, db, mode.resp3, args) {

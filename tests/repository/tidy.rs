@@ -507,7 +507,7 @@ fn compared_names(code: &str) -> Vec<String> {
 }
 
 /// A list of names far from the rows is forgotten when a command is added. `acl` is exempt, because
-/// it lies below the table and its rules are names. So is the code that only old formats need.
+/// it lies below the table and its rules are names.
 #[test]
 fn only_the_file_of_a_command_compares_its_name() {
     let files = Vec::from_iter(product_code(""));
@@ -515,7 +515,7 @@ fn only_the_file_of_a_command_compares_its_name() {
     assert!(all.len() > 300, "only {} rows were recognised", all.len());
     let mut wrong = Vec::new();
     for (file, code) in &files {
-        if file.starts_with("src/acl/") || file.starts_with("src/commands/known_scripts/") {
+        if file.starts_with("src/acl/") {
             continue;
         }
         // The files in the folder of a type belong to the file with its rows.

@@ -155,7 +155,7 @@ pub fn integer(answer: &Answer) -> i64 {
     }
 }
 
-pub fn write_item(answer: &Answer, out: &mut ReplyWriter<'_>) {
+fn write_item(answer: &Answer, out: &mut ReplyWriter<'_>) {
     match answer {
         Answer::Item(Some(item)) => out.bulk(&item.value),
         Answer::Value(value) => out.value(value),

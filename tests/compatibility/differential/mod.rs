@@ -22,8 +22,6 @@ use std::time::{Duration, Instant};
 
 use stream::Stream;
 
-use raftcache::util::format::Format;
-
 use crate::support::processes::{
     Cluster, cachecli_command, eventually, has_many_loopback_addresses,
 };
@@ -279,12 +277,8 @@ fn random_commands_get_the_replies_of_redis() {
 #[test]
 fn scripts_have_the_same_effect_as_in_redis() {
     let Some(redis) = Redis::start() else { return };
-    for format in [Format::V2, Format::NEWEST] {
-        let cluster = Cluster::in_format(format, 3, &[]);
-        let follower = (cluster.wait_leader() + 1) % 3;
-        RespClient::to(&redis.address).ask(&["FLUSHALL"]);
-        scripts::compare(&cluster.nodes[follower].address, &redis.address);
-    }
+    let (_cluster, ours) = follower();
+    scripts::compare(&ours, &redis.address);
 }
 
 #[test]

@@ -1,15 +1,9 @@
-//! The library scripts that a node recognizes, compared with Redis: the replies and the keys
-//! afterwards are the same for every relevant state of the keys and every kind of argument.
-//!
-//! The node executes a script by the digest of the library's own source. Redis executes Lua with
-//! the same effect, written for this test.
+//! Scripts like those of libraries for locks, caches and rate limits, compared with Redis: the replies
+//! and the keys afterwards are the same for every relevant state of the keys and every kind of argument.
 
 use std::fmt::Write as _;
 
 use crate::support::resp_client::{Reply, RespClient, command};
-
-/// The table of the scripts, in which the digests are.
-const TABLE: &str = include_str!("../../../src/commands/known_scripts/known.rs");
 
 /// Commands that prepare the keys `a` and `b`.
 const STATES: &[&[&str]] = &[
@@ -107,8 +101,6 @@ const SWAP: &[&str] = &[
     "new token EX 1000 more",
 ];
 
-/// Lua with the same effect as the scripts of the libraries. Redis executes it, while the node gets
-/// the digest of a library's own source.
 const RELEASE: &str =
     "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0";
 
@@ -223,42 +215,30 @@ const CONSUME: &str = "
     if redis.call('PTTL', KEYS[1]) < 0 then redis.call('EXPIRE', KEYS[1], ARGV[2]) end
     return {points, redis.call('PTTL', KEYS[1])}";
 
-/// The scripts that a node recognizes: name, keys, arguments, and Lua with the same effect.
-const SCRIPTS: &[(&str, &[&str], &[&str], &str)] = &[
-    ("redis_py_release", ONE, OWNER, RELEASE),
-    ("redlock_py_release", ONE, OWNER, RELEASE),
-    ("pottery_release", ONE, OWNER, RELEASE),
-    ("aiocache_release", ONE, OWNER, RELEASE),
-    ("ioredis_lock_release", ONE, OWNER, RELEASE),
-    ("redis_semaphore_release", ONE, OWNER, RELEASE),
-    ("phpredis_release", ONE, OWNER, RELEASE),
-    ("redsync_release", ONE, OWNER, RELEASE_OR_GONE),
-    ("redis_py_reacquire", ONE, OWNER_AND_TIME, TOUCH),
-    ("pottery_extend", ONE, OWNER_AND_TIME, TOUCH),
-    ("ioredis_lock_extend", ONE, OWNER_AND_TIME, TOUCH),
-    ("redis_semaphore_refresh", ONE, OWNER_AND_TIME, TOUCH),
-    ("redis_py_extend", ONE, EXTEND_ARGUMENTS, EXTEND),
-    ("redsync_touch_or_set", ONE, OWNER_AND_TIME, TOUCH_OR_SET),
-    ("pottery_acquired", ONE, OWNER, TIME_HELD),
-    ("redlock_4_acquire", MANY, OWNER_AND_TIME, ACQUIRE_ALL),
-    ("redlock_5_acquire", MANY, OWNER_AND_TIME, ACQUIRE_ALL),
-    ("redlock_4_extend", MANY, OWNER_AND_TIME, EXTEND_ALL),
-    ("redlock_5_extend", MANY, OWNER_AND_TIME, EXTEND_ALL),
-    ("redlock_4_release", MANY, OWNER, RELEASE_ALL),
-    ("redlock_5_release", MANY, OWNER, RELEASE_ALL),
-    ("aioredlock_set", ONE, OWNER_AND_TIME, SET_OR_ERROR),
-    ("aioredlock_unset", ONE, OWNER, DELETE_OR_ERROR),
-    ("aioredlock_ttl", ONE, OWNER, TTL_OR_ERROR),
-    ("laravel_add", ONE, OWNER_AND_TIME, ADD),
-    ("aiocache_cas", ONE, SWAP, COMPARE_AND_SET),
-    ("django_redis_incr_present", ONE, AMOUNT, INCREMENT_PRESENT),
-    ("django_redis_incr", ONE, AMOUNT, INCREMENT),
-    ("limits_incr_expire", ONE, SECONDS_AND_AMOUNT, INCREMENT_WINDOW),
-    ("rate_limiter_flexible_increment", ONE, POINTS, CONSUME),
-    ("rate_limit_redis_3_increment", ONE, WINDOW, HIT_OR_BEGIN),
-    ("rate_limit_redis_5_increment", ONE, WINDOW, BEGIN_OR_HIT),
-    ("rate_limit_redis_6_increment", ONE, &["100000", "100000 more", "9007199254740991"], HIT),
-    ("rate_limit_redis_get", ONE, &["", "more"], HITS),
+/// The keys, the arguments and the source of each script.
+const SCRIPTS: &[(&[&str], &[&str], &str)] = &[
+    (ONE, OWNER, RELEASE),
+    (ONE, OWNER, RELEASE_OR_GONE),
+    (ONE, OWNER_AND_TIME, TOUCH),
+    (ONE, EXTEND_ARGUMENTS, EXTEND),
+    (ONE, OWNER_AND_TIME, TOUCH_OR_SET),
+    (ONE, OWNER, TIME_HELD),
+    (MANY, OWNER_AND_TIME, ACQUIRE_ALL),
+    (MANY, OWNER_AND_TIME, EXTEND_ALL),
+    (MANY, OWNER, RELEASE_ALL),
+    (ONE, OWNER_AND_TIME, SET_OR_ERROR),
+    (ONE, OWNER, DELETE_OR_ERROR),
+    (ONE, OWNER, TTL_OR_ERROR),
+    (ONE, OWNER_AND_TIME, ADD),
+    (ONE, SWAP, COMPARE_AND_SET),
+    (ONE, AMOUNT, INCREMENT_PRESENT),
+    (ONE, AMOUNT, INCREMENT),
+    (ONE, SECONDS_AND_AMOUNT, INCREMENT_WINDOW),
+    (ONE, POINTS, CONSUME),
+    (ONE, WINDOW, HIT_OR_BEGIN),
+    (ONE, WINDOW, BEGIN_OR_HIT),
+    (ONE, &["100000", "100000 more", "9007199254740991"], HIT),
+    (ONE, &["", "more"], HITS),
 ];
 
 /// Invalid calls, and commands about scripts. A tab separates the words of a script's source.
@@ -289,51 +269,43 @@ const OTHER_COMMANDS: &[&str] = &[
     "COMMAND GETKEYS EVAL x abc a",
     "COMMAND GETKEYS EVAL x 0 a",
     "SCRIPT FLUSH",
+    "SCRIPT EXISTS DIGEST",
+    "EVALSHA DIGEST 1 a token",
 ];
 
-/// Returns the digest of a library's source from the table.
-fn digest_of(name: &str) -> &'static str {
-    let (_, row) = TABLE.split_once(&format!("\"{name}\"")).expect("the table has the script");
-    let is_digest = |word: &&str| word.len() == 40 && word.bytes().all(|b| b.is_ascii_hexdigit());
-    row.split('"').find(is_digest).expect("the row has a digest")
+/// Loads a script into both servers, and returns its digest.
+fn load(source: &str, node: &mut RespClient, redis: &mut RespClient) -> String {
+    let load = ["SCRIPT", "LOAD", source];
+    let loaded = redis.ask(&load).text();
+    assert_eq!(node.ask(&load).text(), loaded);
+    loaded.strip_prefix('$').expect("the script compiles").to_owned()
 }
 
 /// A pipeline of the same commands for the node and for Redis.
 #[derive(Default)]
 struct Pipeline {
-    to_node: Vec<u8>,
-    to_redis: Vec<u8>,
+    commands: Vec<u8>,
     shown: Vec<String>,
-}
-
-/// The digests of a script: of the library's source for the node, of the Lua above for Redis.
-#[derive(Clone, Copy)]
-struct Digests<'a> {
-    node: &'a str,
-    redis: &'a str,
 }
 
 impl Pipeline {
     /// Adds a command. `DIGEST` stands for the script's digest, and the keys `a` and `b` get a
     /// name that no other case has.
-    fn push(&mut self, line: &str, digests: Digests<'_>, case: usize) {
-        let words_with = |digest: &str| -> Vec<Vec<u8>> {
-            let word = |word| match word {
-                "DIGEST" => digest.into(),
-                "a" | "b" => format!("{case}:{word}").into(),
-                word => word.into(),
-            };
-            line.split(' ').map(word).collect()
+    fn push(&mut self, line: &str, digest: &str, case: usize) {
+        let word = |word| match word {
+            "DIGEST" => digest.into(),
+            "a" | "b" => format!("{case}:{word}").into(),
+            word => word.into(),
         };
-        self.to_node.extend(command(&words_with(digests.node)));
-        self.to_redis.extend(command(&words_with(digests.redis)));
+        let words: Vec<Vec<u8>> = line.split(' ').map(word).collect();
+        self.commands.extend(command(&words));
         self.shown.push(format!("{line} (case {case})"));
     }
 
     /// Panics at the first reply that differs.
     fn compare(&self, node: &mut RespClient, redis: &mut RespClient) {
-        node.send(&self.to_node);
-        redis.send(&self.to_redis);
+        node.send(&self.commands);
+        redis.send(&self.commands);
         let mut before = String::new();
         for shown in &self.shown {
             let (ours, theirs) = (node.receive(), redis.receive());
@@ -343,21 +315,13 @@ impl Pipeline {
     }
 }
 
-/// Whether two replies are the same, apart from the time that passed between them, and from the
-/// digest and line that end the error of a script.
+/// Whether two replies are the same, apart from the time that passed between them.
 fn is_same(ours: &Reply, theirs: &Reply) -> bool {
     match (ours, theirs) {
         (Reply::Many(our_kind, ours), Reply::Many(their_kind, theirs)) => {
             our_kind == their_kind
                 && ours.len() == theirs.len()
                 && ours.iter().zip(theirs).all(|(ours, theirs)| is_same(ours, theirs))
-        }
-        (Reply::Line(b'-', _), Reply::Line(b'-', _)) => {
-            let reason = |reply: &Reply| {
-                let text = reply.text();
-                text.split_once(" script: ").map_or(text.clone(), |(reason, _)| reason.to_owned())
-            };
-            reason(ours) == reason(theirs)
         }
         _ => match (ours.integer(), theirs.integer()) {
             (Some(ours), Some(theirs)) if ours > 100 => ours.abs_diff(theirs) <= 60_000,
@@ -370,9 +334,8 @@ fn is_same(ours: &Reply, theirs: &Reply) -> bool {
 pub fn compare(node: &str, redis: &str) {
     let (mut node, mut redis) = (RespClient::to(node), RespClient::to(redis));
     let mut case = 0;
-    for (name, keys, arguments, lua) in SCRIPTS {
-        let loaded = redis.ask(&["SCRIPT", "LOAD", lua]).text();
-        let digests = Digests { node: digest_of(name), redis: &loaded[1..] };
+    for (keys, arguments, source) in SCRIPTS {
+        let digest = load(source, &mut node, &mut redis);
         for state in STATES {
             let mut pipeline = Pipeline::default();
             for (keys, arguments) in keys.iter().flat_map(|k| arguments.iter().map(move |a| (k, a)))
@@ -383,24 +346,15 @@ pub fn compare(node: &str, redis: &str) {
                     case += 1;
                     let after = ["GET a", "PTTL a", "GET b", "PTTL b"];
                     for line in state.iter().chain(commands).chain(&after) {
-                        pipeline.push(line, digests, case);
+                        pipeline.push(line, &digest, case);
                     }
                 }
             }
             pipeline.compare(&mut node, &mut redis);
         }
     }
-    let loaded = redis.ask(&["SCRIPT", "LOAD", RELEASE]).text();
-    let digests = Digests { node: digest_of("redis_py_release"), redis: &loaded[1..] };
+    let digest = load(RELEASE, &mut node, &mut redis);
     let mut pipeline = Pipeline::default();
-    OTHER_COMMANDS.iter().for_each(|line| pipeline.push(line, digests, 0));
+    OTHER_COMMANDS.iter().for_each(|line| pipeline.push(line, &digest, 0));
     pipeline.compare(&mut node, &mut redis);
-}
-
-#[test]
-fn every_recognized_script_is_compared() {
-    let rows = TABLE.lines().filter(|line| line.starts_with("    \""));
-    let names: Vec<_> = rows.filter_map(|row| row.split('"').nth(1)).collect();
-    let compared: Vec<_> = SCRIPTS.iter().map(|(name, ..)| *name).collect();
-    assert_eq!(names, compared);
 }

@@ -10,9 +10,6 @@ use crate::differential::ask;
 use crate::support::processes::{Cluster, cached};
 use crate::support::resp_client::RespClient;
 
-/// The digest of the script with which redis-py releases a lock.
-const RELEASE_OF_REDIS_PY: &str = "c3f8721cbb97f72bc19e972846bd7aaf91901658";
-
 #[test]
 fn a_disabled_command_is_refused_on_every_protocol_and_in_scripts_but_its_entries_are_applied() {
     let mut cluster =
@@ -20,9 +17,7 @@ fn a_disabled_command_is_refused_on_every_protocol_and_in_scripts_but_its_entrie
     cluster.user().set_patiently("key", "value");
 
     let mut client = RespClient::to(&cluster.nodes[0].address);
-    // A node knows this script by its digest, and runs it without Lua.
-    let release = format!("EVALSHA {RELEASE_OF_REDIS_PY} 1 key value");
-    for line in ["DEL key", "CONFIG GET port", "EVAL return(redis.call('del','key')) 0", &release] {
+    for line in ["DEL key", "CONFIG GET port", "EVAL return(redis.call('del','key')) 0"] {
         let reply = ask(&mut client, line).text().to_lowercase();
         assert!(reply.starts_with("-err unknown"), "{line}: {reply}");
     }

@@ -115,6 +115,35 @@ fn full_memory_refuses_a_script_only_if_its_first_write_needs_memory() {
 }
 
 #[test]
+fn the_script_of_a_popular_library_runs_only_while_it_is_stored() {
+    // With this script, redis-py releases a lock.
+    let source = "¶        local token = redis.call('get', KEYS[1])\
+                  ¶        if not token or token ~= ARGV[1] then\
+                  ¶            return 0\
+                  ¶        end\
+                  ¶        redis.call('del', KEYS[1])\
+                  ¶        return 1\
+                  ¶    ";
+    let digest = "c3f8721cbb97f72bc19e972846bd7aaf91901658";
+    let is_absent = format!(
+        "0 SET lock mine => +OK
+         0 SCRIPT EXISTS {digest} => *[:0]
+         0 EVALSHA {digest} 1 lock mine => -NOSCRIPT …
+         0 GET lock => $mine"
+    );
+    let lines = format!(
+        "{is_absent}
+         0 SCRIPT LOAD `{source}` => ${digest}
+         0 SCRIPT EXISTS {digest} => *[:1]
+         0 EVALSHA {digest} 1 lock mine => :1
+         0 EXISTS lock => :0
+         0 SCRIPT FLUSH => +OK
+         {is_absent}"
+    );
+    check(&Cluster::one(&[]), 0, &lines);
+}
+
+#[test]
 fn script_sources_survive_flushall_a_restart_from_a_snapshot_and_a_restore() {
     let mut cluster = Cluster::one(&COMPACTING);
     let [one, two] = ["return 1", "return 2"].map(|text| sha1_smol::Sha1::from(text).digest());

@@ -126,23 +126,6 @@ fn the_refusal_of_a_missing_policy_names_the_nearest_one() {
 }
 
 #[test]
-fn a_known_script_is_refused_if_it_calls_a_disabled_command() {
-    // With this script, redis-py renews a lock by GET and PEXPIRE.
-    let renew = "EVALSHA 1cac51482acf5858da00f6d685d68f886cd6b6b2 1 lock mine 100000";
-    let unknown = "-ERR Unknown Redis command";
-    for (disabled, expected) in [("PEXPIRE", unknown), ("GET", unknown), ("EXPIRE", ":1")] {
-        // The usual wait for a node sends a GET.
-        let mut cluster = Cluster::empty(&["--rename-command", disabled, ""]);
-        cluster.add();
-        cluster.nodes[0].start_afresh();
-        cluster.user().set_patiently("lock", "mine");
-
-        let mut client = RespClient::to(&cluster.nodes[0].address);
-        assert_replies(&mut client, &[(renew, expected)]);
-    }
-}
-
-#[test]
 fn info_counts_denials_until_its_counters_are_reset() {
     let (cluster, mut client) = one_node(&[]);
     ask(&mut client, "ACL SETUSER reader on >secret ~public:* +get +publish");
