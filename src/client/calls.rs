@@ -257,7 +257,7 @@ impl Client {
         expect!(self.call(Request::Members).await?, Reply::Members(members) => members)
     }
 
-    /// Returns the members that are read replicas. Nodes before version 0.5 don't know this request.
+    /// Returns the members that are read replicas.
     pub async fn read_replicas(&mut self) -> Result<Vec<MemberInfo>, Error> {
         expect!(self.call(Request::ReadReplicas).await?, Reply::Members(members) => members)
     }
@@ -267,8 +267,7 @@ impl Client {
         expect!(self.call(Request::Status).await?, Reply::Status(status) => *status)
     }
 
-    /// Returns the version of the node that replies, and the cluster format. A node of version 0.1
-    /// doesn't know this request, and closes the connection.
+    /// Returns the version of the node that replies, and the cluster format.
     pub async fn version(&mut self) -> Result<Version, Error> {
         expect!(self.call(Request::Version).await?, Reply::Version(version) => *version)
     }

@@ -26,14 +26,13 @@ mod session;
 pub(crate) mod sockets;
 mod subscription;
 
-use std::io;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
 pub use calls::SetOutcome;
 use connection::ClientConnection;
-use pending::{Frame, Loss, PendingCall, explain_loss, give_up_before_last_write, indeterminate};
+use pending::{Frame, PendingCall, give_up_before_last_write, indeterminate};
 use session::OpenSession;
 pub use subscription::Subscription;
 
@@ -377,12 +376,12 @@ impl Client {
             }
         }
 
-        let mut failure: Option<Loss> = None;
+        let mut failure: Option<String> = None;
         let mut needs_login = false;
         let mut cannot_serve = false;
         for call in indeterminate(calls) {
-            if let Some(loss) = &failure {
-                call.note_lost(loss);
+            if let Some(reason) = &failure {
+                call.note_lost(reason);
                 continue;
             }
 
@@ -397,9 +396,9 @@ impl Client {
                     );
                     call.note_reply(reply);
                 }
-                Err(loss) => {
-                    call.note_lost(&loss);
-                    failure = Some(loss);
+                Err(reason) => {
+                    call.note_lost(&reason);
+                    failure = Some(reason);
                 }
             }
         }
@@ -419,21 +418,17 @@ impl Client {
         connection: &mut ClientConnection,
         wait: Duration,
         mut extensions: u32,
-    ) -> Result<Reply, Loss> {
+    ) -> Result<Reply, String> {
         let mut limit = self.timeout.saturating_add(wait);
         let mut waited = Duration::ZERO;
         loop {
             if let Ok(result) = timeout(limit, connection.receive(&self.limits)).await {
-                return result.map_err(|error| Loss {
-                    reason: format!("{}: {error}", self.address()),
-                    is_closed: error.kind() == io::ErrorKind::UnexpectedEof,
-                });
+                return result.map_err(|error| format!("{}: {error}", self.address()));
             }
 
             waited = waited.saturating_add(limit);
             if extensions == 0 || timeout(PING_TIMEOUT, self.answers_ping()).await != Ok(true) {
-                let reason = format!("{}: no reply in {} ms", self.address(), waited.as_millis());
-                return Err(Loss { reason, is_closed: false });
+                return Err(format!("{}: no reply in {} ms", self.address(), waited.as_millis()));
             }
             extensions -= 1;
             limit = self.timeout;
@@ -497,7 +492,7 @@ impl Client {
                 Err(Error::Unreachable(format!("{}: {reason}", self.address())))
             }
             Ok(_) => Ok(()),
-            Err(loss) => Err(Error::Unreachable(explain_loss(login, &loss))),
+            Err(reason) => Err(Error::Unreachable(reason)),
         }
     }
 
@@ -564,7 +559,7 @@ impl Client {
 
         self.is_suspect = true;
         let received = self.receive_from(&mut connection, Duration::ZERO, 0).await;
-        let reply = received.map_err(|loss| Error::Unknown(loss.reason))?;
+        let reply = received.map_err(Error::Unknown)?;
         self.is_suspect = false;
         self.connection = Some(connection);
 

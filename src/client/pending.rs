@@ -4,17 +4,8 @@ use std::time::Duration;
 
 use super::Error;
 use crate::protocol::calls::{Effect, Standalone, declaration_of, wait_of};
-use crate::request::released::{self, LACKS_PASSWORDS, Reason};
+use crate::request::released::{self, Reason};
 use crate::request::{Category, Command, DATABASES, ErrorKind, Key, Reply, Request, SessionStamp};
-
-/// Why a connection has given no reply.
-#[derive(Debug)]
-pub(super) struct Loss {
-    /// The sentence for the user, which names the address.
-    pub reason: String,
-    /// Whether the node has closed the connection, as old versions do at an unknown request.
-    pub is_closed: bool,
-}
 
 /// The content of a frame.
 #[derive(Debug)]
@@ -173,20 +164,11 @@ impl PendingCall {
     }
 
     /// Records that the connection was lost after the request was sent.
-    pub fn note_lost(&mut self, loss: &Loss) {
+    pub fn note_lost(&mut self, reason: &str) {
         self.sent_count += 1;
         self.may_have_run |= self.is_write();
         self.is_settled = !self.is_repeatable();
-
-        let reason = &loss.reason;
-        let explained = match &self.frame {
-            Frame::Request(request) => explain_loss(request, loss),
-            Frame::Call(_) if loss.is_closed => {
-                format!("{reason}; if it runs version 0.2 or older, update it for this command")
-            }
-            Frame::Call(_) => reason.clone(),
-        };
-        self.note_error(Error::Unreachable(explained));
+        self.note_error(Error::Unreachable(reason.to_owned()));
     }
 
     /// Records the reply of a node.
@@ -266,17 +248,6 @@ pub(super) fn give_up_before_last_write(calls: &mut [PendingCall]) {
     let Some(last) = last else { return };
     for call in indeterminate(&mut calls[..last]) {
         call.is_settled = true;
-    }
-}
-
-/// Adds the likely cause if a node has closed the connection at a request about security.
-pub(super) fn explain_loss(request: &Request, loss: &Loss) -> String {
-    let reason = &loss.reason;
-    match request {
-        Request::Login { .. } | Request::Security | Request::Secure(_) if loss.is_closed => {
-            format!("{reason}; {LACKS_PASSWORDS}")
-        }
-        _ => reason.clone(),
     }
 }
 

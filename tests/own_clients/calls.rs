@@ -161,7 +161,9 @@ fn a_call_is_sent_again_only_if_it_cannot_take_effect_twice() {
     };
     assert_eq!(lose("sadd s a b", true), Ok(Value::Integer(2)));
     assert_eq!(lose("append k x", true), Ok(Value::Integer(1)));
-    assert!(matches!(lose("append k x", false), Err(Error::Unknown(why)) if why.contains("0.2")));
+    assert!(
+        matches!(lose("append k x", false), Err(Error::Unknown(why)) if why.contains("closed"))
+    );
     assert_eq!(lose("strlen k", false), Ok(Value::Integer(2)));
     assert!(matches!(lose("acl deluser app", true), Err(Error::Unknown(_))));
 

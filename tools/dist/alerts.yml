@@ -25,15 +25,14 @@ groups:
           summary: "A shard of {{ $labels.job }} doesn't serve, so {{ $value }} of 16384 slots are refused."
           description: Run cachecli shards, and start the nodes of that shard or follow its warning.
       - alert: RaftcacheSeveralLeaders
-        # Each shard has a leader. One that waits to be added doesn't count, and version 0.3 doesn't
-        # tell the number of shards. A leader that knows of no other shard has to be the only one,
-        # or its cluster was bootstrapped in the place of a shard.
+        # Each shard has a leader. One that waits to be added doesn't count. A leader that knows of no
+        # other shard has to be the only one, or its cluster was bootstrapped in the place of a shard.
         expr: >-
           count by (job) (raftcache_is_leader == 1 unless on (job, instance) raftcache_shard_unlisted == 1)
           > on (job) (
           group by (job) (raftcache_shards == 1 and on (job, instance) raftcache_is_leader == 1
           unless on (job, instance) raftcache_shard_unlisted == 1)
-          or max by (job) (raftcache_shards) or group by (job) (raftcache_is_leader))
+          or max by (job) (raftcache_shards))
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -54,10 +53,10 @@ groups:
           summary: "{{ $labels.instance }} doesn't trust its data, or is a read replica that is too small."
           description: Follow its warning at /ui.
       - alert: RaftcacheFewerFailuresTolerated
-        # Read replicas add no tolerance. Versions before 0.5 have none, and don't tell their number.
+        # Read replicas add no tolerance.
         expr: >-
           max by (job) (raftcache_tolerated_failures
-          < floor((((raftcache_members - raftcache_read_replicas) or raftcache_members) - 1) / 2))
+          < floor((raftcache_members - raftcache_read_replicas - 1) / 2))
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -104,7 +104,7 @@ func (c *connection) logIn(o Options) error {
 	}
 	login := newAttempt(auth(o.User, o.Password))
 	if err := c.exchange(unsettled([]*attempt{login}), o.Timeout); err != nil {
-		return fmt.Errorf("the login failed: %w (nodes of version 0.1 have no logins)", err)
+		return fmt.Errorf("the login failed: %w", err)
 	}
 	return login.outcome.Err
 }

@@ -25,7 +25,7 @@ func TestARefusedLoginSaysNothingAboutAnEarlierAttempt(t *testing.T) {
 	_, err := New(options, lost.address, denying.address, other.address).Do(set("a", "1"))
 	failsWith(t, err, "outcome unknown")
 	expect(t, "requests to the next node", len(other.seen), 0)
-	failsWith(t, New(options, newFake(t, hangUp).address).Ping(), "version 0.1")
+	failsWith(t, New(options, newFake(t, hangUp).address).Ping(), "the login failed")
 }
 
 func TestASlowResolverAndADeadAddressOnlyDelayAConnection(t *testing.T) {

@@ -753,8 +753,7 @@ class Connection {
   /** Waits for the reply, because requests behind a failed login would run as `default`. */
   async logIn(login) {
     this.send([login]);
-    const error = await this.receive(login)
-      .catch((lost) => new Error(`${lost.message} (nodes of version 0.1 have no logins)`));
+    const error = await this.receive(login).catch((lost) => lost);
     if (error === undefined) return;
     this.close();
     throw error.kind === 'wrong password' ? error : new Error(`the login failed: ${error.message}`);

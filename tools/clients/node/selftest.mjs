@@ -214,7 +214,7 @@ async function failover() {
   const denying = [fake('0100000000', SESSION, null), fake('1203000000776879'), other];
   await assert.rejects(use(denying, { ...session, password: 'pw' }, write), OutcomeUnknown);
   assert.deepEqual(other.seen, []);
-  await assert.rejects(use([fake(null)], { password: 'pw' }, write), /Unreachable.*version 0.1/);
+  await assert.rejects(use([fake(null)], { password: 'pw' }, write), /Unreachable.*the login failed/);
   // With a session it is sent again, with the same numbers.
   const lost = await fake(SESSION, null);
   other = await fake(STORED);

@@ -775,7 +775,7 @@ class _Connection:
         try:
             error = self.receive(login)
         except (OSError, Malformed) as lost:
-            error = f"{lost} (nodes of version 0.1 have no logins)"
+            error = lost
         if error is not None:
             self.close()
             if _is_refused(error, "wrong password"):

@@ -262,7 +262,7 @@ def failover():
     done, wrong, other = "0100000000", "1203000000776879", Fake()
     cache = client(Fake(done, SESSION, None), Fake(wrong), other, session=True, password="pw")
     expect("denied later", (type(error_of(cache.set, "a", "1")), other.seen), (OutcomeUnknown, []))
-    assert "version 0.1" in str(error_of(client(Fake(None), password="pw").ping))
+    assert "the login failed" in str(error_of(client(Fake(None), password="pw").ping))
     # A request that exceeds a limit is refused before it is sent.
     expect("too long", error_of(rc.get, b"k" * 65537).kind, "invalid")
     # A node that doesn't answer.

@@ -25,11 +25,11 @@ tls:
   # that exists, run `cachecli tls require`.
   peers: optional
   # With this Secret, clients need a certificate. Its key ca.crt is their CA, and tls.crt and tls.key
-  # are one such certificate, for cachecli in the pods and jobs. It needs an image of 0.6 or later.
+  # are one such certificate, for cachecli in the pods and jobs.
   clientSecret: ""
 
 # A port at which each pod is only a sentinel, such as 26379. StackExchange.Redis needs it. 0 means
-# none, and any other value needs an image of 0.5 or later.
+# none.
 sentinelPort: 0
 
 # Further variables of cached, such as CACHED_MAX_MEMORY_POLICY: allkeys-lru. Unless it is set here,
@@ -80,8 +80,7 @@ backup:
   place: ""
   rcloneSecret: raftcache-rclone
   keepDays: 14
-  # The number of newest backups that stay at the destination whatever their age. null means 7. Any other
-  # value needs an image of 0.5 or later.
+  # The number of newest backups that stay at the destination whatever their age. null means 7.
   keepAtLeast: null
   # An existing PersistentVolumeClaim, which gets one backup for each day of the week.
   claim: ""

@@ -1,6 +1,6 @@
 {{/*
 `helm upgrade --reuse-values` doesn't add the defaults of a newer chart. So a template must also work
-without any value that version 0.3 lacked.
+without any value that an earlier chart lacked.
 */}}
 
 {{/* The name with which those of all objects begin. */}}

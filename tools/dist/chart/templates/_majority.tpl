@@ -16,7 +16,6 @@ Without a cluster, as in `helm template`, `lookup` finds nothing and every upgra
 {{- /* Maintenance is meant to stop the nodes, and one or two pods can't spare any. */}}
 {{- if not (or $isOverridden .Values.maintenance (lt $replicas 3)) }}
   {{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace $set }}
-  {{- /* The charts before 0.5 stored no hash, so their template counts as a different one. */}}
   {{- $startsUpdate := ne .hash (dig "metadata" "annotations" "raftcache/template-hash" "" $current) }}
   {{- /* An earlier update goes on if the pod for which it waits is removed. */}}
   {{- $isUpdating := ne (dig "status" "currentRevision" "" $current) (dig "status" "updateRevision" "" $current) }}

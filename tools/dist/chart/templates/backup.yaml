@@ -59,7 +59,6 @@ spec:
                 {{- with $backup.place }}
                 - {{ print "--upload=" . | replace "$" "$$" | quote }}
                 - --keep-days={{ $backup.keepDays | default 14 | int }}
-                {{- /* An image of 0.4 doesn't know this flag. */}}
                 {{- with $backup.keepAtLeast }}
                 - --keep-at-least={{ int . }}
                 {{- end }}
