@@ -203,8 +203,8 @@ fn status_is_one_table_over_all_nodes() {
         let expected = format!("n{number} {address} 127.0.0.1:400{number} {rest}");
         assert_eq!(rows[number].join(" "), expected, "{table}");
     };
-    row(1, "leader 3 100 100 3.0 MiB 1 2.0 KiB 0 0.2.7 1");
-    row(2, "follower 3 100 97 3.0 MiB 1 2.0 KiB 3 0.2.7 1");
+    row(1, "leader 3 100 100 3.0 MiB 1 2.0 KiB 0 0.9.7 6");
+    row(2, "follower 3 100 97 3.0 MiB 1 2.0 KiB 3 0.9.7 6");
     row(3, "unreachable - - - - - - - - -");
     assert!(
         table.contains(&format!("warning: n3: unreachable: {}: ", fakes[2].address)),
@@ -213,7 +213,7 @@ fn status_is_one_table_over_all_nodes() {
     let json = prints(&fakes[..1], &[GIVING_UP, "status", "--output", "json"], 0);
     assert!(json.contains("\"lag\":3") && json.contains("\"role\":\"unreachable\""), "{json}");
     let members = prints(&fakes[..1], &[GIVING_UP, "members"], 0);
-    assert!(members.lines().nth(1).unwrap().ends_with("voter  leader  0.2.7    1"), "{members}");
+    assert!(members.lines().nth(1).unwrap().ends_with("voter  leader  0.9.7    6"), "{members}");
     for (command, columns) in [("status", 11), ("members", 5)] {
         let raw = prints(&fakes[..1], &[command, "--output", "raw"], 0);
         assert!(raw.lines().all(|line| line.split('\t').count() == columns), "{raw}");
@@ -221,24 +221,27 @@ fn status_is_one_table_over_all_nodes() {
 }
 
 #[test]
-fn status_warns_once_of_a_cluster_below_format_3() {
-    let fakes = cluster(3);
-    for (format, warnings) in [(Format::V1, 1), (Format::V2, 1), (Format::V3, 0), (Format::V5, 0)] {
-        fakes[0].state.lock().unwrap().format = format;
-        let table = prints(&fakes[..1], &["status"], 0);
-        let warning = format!("warning: the cluster has {format}, which lacks");
-        assert_eq!(table.matches(&warning).count(), warnings, "{table}");
-        assert_eq!(table.matches("`cachecli upgrade`").count(), warnings, "{table}");
-    }
+fn import_is_refused_below_the_floor_unless_the_node_catches_up() {
+    let fakes = cluster(1);
+    let import = ["import", "absent.rdb"];
+    let advice = "has format 5, and this command needs format 6: run `cachecli upgrade`";
+    fakes[0].state.lock().unwrap().format = Format::V5;
+    let ran = run(&fakes, &import);
+    assert!(ran.code == 4 && ran.stderr.contains(advice), "{ran:?}");
+
+    // The node reports its old format once more, as after a start.
+    fakes[0].state.lock().unwrap().next_format = Some(Format::FLOOR);
+    let ran = run(&fakes, &import);
+    assert!(ran.stderr.contains("absent.rdb"), "{ran:?}");
 }
 
 #[test]
 fn upgrade_tells_scripts_whether_it_has_changed_the_format() {
     let fakes = cluster(1);
     let check = prints(&fakes, &["upgrade", "--check", "--output", "json"], 0);
-    assert_eq!(check.trim(), r#"{"changed":false,"from":1,"to":2}"#);
+    assert_eq!(check.trim(), r#"{"changed":false,"from":6,"to":7}"#);
     let done = prints(&fakes, &["upgrade", "--output", "json"], 0);
-    assert_eq!(done.trim(), r#"{"changed":true,"from":1,"to":2}"#);
+    assert_eq!(done.trim(), r#"{"changed":true,"from":6,"to":7}"#);
 }
 
 /// A node that lost its data may have bootstrapped a cluster of its own at its old address.
@@ -246,7 +249,6 @@ fn upgrade_tells_scripts_whether_it_has_changed_the_format() {
 #[test]
 fn a_node_of_another_cluster_gets_a_warning_and_no_lag() {
     let fakes = cluster(3);
-    fakes[0].state.lock().unwrap().format = Format::V3;
     fakes[0].set_cluster(0xabc);
     let table = prints(&fakes[1..2], &["status"], 0);
     let lag =
@@ -300,7 +302,7 @@ fn members_are_added_and_removed() {
 #[test]
 fn an_address_with_a_password_is_sent_to_no_node() {
     let (fakes, url) = (cluster(1), "redis://app:secret@127.0.0.1:1");
-    for line in ["join n9", "replace n1", "leave", "transfer", "found --yes --without"] {
+    for line in ["join n9", "replace n1", "leave", "transfer", "bootstrap --yes --without"] {
         let ran = run(&fakes, &line.split(' ').chain([url]).collect::<Vec<_>>());
         assert!(ran.code == 2 && ran.stderr.contains("an address has no login"), "{ran:?}");
     }
@@ -309,9 +311,9 @@ fn an_address_with_a_password_is_sent_to_no_node() {
 #[test]
 fn a_bootstrap_without_a_node_has_to_be_confirmed() {
     let fakes = cluster(1);
-    let ran = run(&fakes, &["found", "--without", "127.0.0.1:3009"]);
+    let ran = run(&fakes, &["bootstrap", "--without", "127.0.0.1:3009"]);
     assert!(ran.code == 2 && ran.stderr.contains("Only if that node never held data."), "{ran:?}");
-    prints(&fakes, &["found", "--without", "127.0.0.1:3009", "--yes"], 0);
+    prints(&fakes, &["bootstrap", "--without", "127.0.0.1:3009", "--yes"], 0);
 }
 
 fn ten_lines() -> String {
@@ -507,7 +509,7 @@ fn another_server_at_the_address_is_recognised() {
         assert!(ran.code == 3 && ran.stderr.contains(text), "{ran:?}");
     };
     says(&stranger(b"-ERR unknown command\r\n"), "is a Redis server");
-    // A port for nodes closes the connection. In version 0.1, it gives no reason.
+    // A port for nodes closes the connection. The reason may get lost.
     for reply in [raftcache::replica::peer::NOT_FOR_CLIENTS, ""] {
         says(&stranger(reply.as_bytes()), "use the one for clients (--listen)");
     }
@@ -620,21 +622,6 @@ fn the_prompt_goes_on_with_another_member_of_the_same_cluster() {
     stdin.write_all(b"incr a\nquit\n").unwrap();
     assert_eq!(lines.next().unwrap().unwrap(), "2");
     assert_eq!(child.wait().unwrap().code(), Some(3));
-}
-
-#[test]
-fn version_0_1_has_a_status_but_no_logins() {
-    let fakes = cluster(2);
-    fakes[0].set_mode(Mode::FirstVersion);
-    for args in [&["status"][..], &["status", "--user", "app"]] {
-        let table = prints(&fakes[..1], args, 0);
-        assert!(table.contains(" 0.1") && !table.contains("unreachable"), "{table}");
-    }
-    for args in [&["passwd"][..], &["get", "a", "--user", "app"]] {
-        let ran = run(&fakes[..1], args);
-        assert!(ran.code == 3 && ran.stderr.contains("version 0.1"), "{ran:?}");
-    }
-    prints(&fakes, &["set", "a", "1", "--user", "app"], 0);
 }
 
 #[test]
@@ -753,7 +740,7 @@ fn lists_take_commas_and_spaces() {
         assert_eq!(run_with(command(&addresses, &["set", "a", "1"]), b"").code, 0, "{addresses}");
         prints(&fakes, &["get", "a", "--addr", &addresses], 0);
         let without = ["127.0.0.1:1", "127.0.0.1:2"].join(separator);
-        let printed = prints(&fakes, &["found", "--yes", "--without", &without], 0);
+        let printed = prints(&fakes, &["bootstrap", "--yes", "--without", &without], 0);
         assert!(printed.ends_with("without 127.0.0.1:1, 127.0.0.1:2\n"), "{printed}");
         let node = format!("n=a.test{separator}b.test");
         let made = prints(&fakes, &["cert", &node, "--dir", dir.path().to_str().unwrap()], 0);
@@ -761,7 +748,9 @@ fn lists_take_commas_and_spaces() {
     }
     for wrong in [" ", ",", "u:open sesame@127.0.0.1:1", "u:sesame@127.0.0.1:1,redis://127.0.0.1:2"]
     {
-        for args in [&["get", "a", "--addr", wrong][..], &["found", "--yes", "--without", wrong]] {
+        for args in
+            [&["get", "a", "--addr", wrong][..], &["bootstrap", "--yes", "--without", wrong]]
+        {
             let ran = run(&fakes, args);
             assert!(ran.code == 2 && !ran.stderr.contains("sesame"), "{args:?}: {ran:?}");
         }

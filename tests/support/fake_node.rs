@@ -38,8 +38,6 @@ pub enum Mode {
     RefuseLogins,
     /// Serves logins, but loses the replies to batches.
     SwallowBatchReplies,
-    /// Closes the connection at requests that version 0.1 doesn't know.
-    FirstVersion,
 }
 
 /// The state that the fake nodes of one cluster share.
@@ -48,8 +46,10 @@ pub struct State {
     /// The time of the next entry. It stands still unless a test changes it.
     now_ms: u64,
     pub members: Vec<MemberInfo>,
-    /// The cluster format that the nodes report: 1, unless a test changes it.
+    /// The cluster format that the nodes report: the floor, unless a test changes it.
     pub format: Format,
+    /// The format that replaces it once a node has reported it.
+    pub next_format: Option<Format>,
     /// The number of connections that the nodes have accepted.
     pub connections: usize,
 }
@@ -70,7 +70,14 @@ pub struct Fake {
 /// Starts `count` fake nodes that share their state. The first one is the leader.
 pub fn cluster(count: usize) -> Vec<Fake> {
     let data = Fsm::new(fsm::Limits::default());
-    let state = State { data, now_ms: 1, members: Vec::new(), format: Format::V1, connections: 0 };
+    let state = State {
+        data,
+        now_ms: 1,
+        members: Vec::new(),
+        format: Format::FLOOR,
+        next_format: None,
+        connections: 0,
+    };
     let state = Arc::new(Mutex::new(state));
     (1..=count).map(|number| start(&state, number)).collect()
 }
@@ -158,9 +165,6 @@ impl Fake {
                         unreachable!("the binary codec returns no such replies")
                     }
                     Decoded::Request(_) if mode == Mode::Hang => std::future::pending().await,
-                    Decoded::Request(
-                        Request::Login { .. } | Request::Security | Request::Version,
-                    ) if mode == Mode::FirstVersion => return None,
                     Decoded::Request(request) => self.answer(request, mode),
                 };
 
@@ -199,12 +203,14 @@ impl Fake {
             (Request::Run { batch, session, .. }, _) => state.run(batch, session),
             (Request::OpenSession, _) => state.apply(Action::OpenSession(0)),
             (Request::Ping, _) => Reply::Pong,
-            (Request::Version, _) => Reply::Version(Box::new(Version {
-                program: Program { version: "0.2.7".to_owned(), reads: Format::V2 },
-                format: state.format,
-            })),
+            (Request::Version, _) => {
+                let format = state.format;
+                state.format = state.next_format.take().unwrap_or(format);
+                let program = Program { version: "0.9.7".to_owned(), reads: Format(7) };
+                Reply::Version(Box::new(Version { program, format }))
+            }
             (Request::Upgrade { .. }, _) => {
-                Reply::Upgrade(Upgrade { from: Format::V1, to: Format::V2 })
+                Reply::Upgrade(Upgrade { from: state.format, to: Format(7) })
             }
             (Request::Login { .. }, Mode::RefuseLogins) => {
                 Reply::Error(ErrorKind::WrongPassword, "wrong".to_owned())

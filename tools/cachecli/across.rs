@@ -7,7 +7,6 @@ use raftcache::client::{Client, Error};
 use raftcache::request::released::Reason;
 use raftcache::request::shards::{Shard, ShardId, slot_of};
 use raftcache::request::{Answer, Batch, Command, Consistency, MemberInfo, Reply, Request, Value};
-use raftcache::util::format::Feature;
 
 use crate::args::Options;
 use crate::commands::Session;
@@ -18,11 +17,6 @@ use crate::status::PATIENCE;
 /// that cluster isn't a shard of its map, or doesn't show the map to this user.
 pub async fn shards(session: &Session) -> Result<(ShardId, Vec<Shard>), Error> {
     let client = &mut session.options.client(&[session.client.address()]);
-    // Older versions close the connection at a request that they don't know.
-    if !client.version().await.is_ok_and(|version| version.format.has(Feature::Shards)) {
-        return Ok(Default::default());
-    }
-
     match map_at(client).await {
         Ok((own, map)) if map.revision > 0 && map.get(own).is_some() => Ok((own, map.shards)),
         Err(Error::Unreachable(why) | Error::Unknown(why)) => Err(Error::Unreachable(why)),

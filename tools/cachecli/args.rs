@@ -378,7 +378,6 @@ pub enum Command {
     /// Bootstrap a cluster without the nodes that don't answer
     ///
     /// This is for a node that waits for the other nodes of its --join list.
-    #[command(alias = "found")]
     Bootstrap {
         /// Addresses of that list, with commas or spaces. Their nodes must never have held data
         #[arg(long, required = true, value_name = "HOST:PORT")]
@@ -390,7 +389,7 @@ pub enum Command {
     },
     /// Raise the cluster format permanently, once all nodes are new
     ///
-    /// All nodes have to run the new version. This can't be undone.
+    /// The cluster gets the newest format that all members read. This can't be undone.
     Upgrade {
         /// Tell whether the upgrade is possible, and change nothing
         #[arg(long)]
@@ -589,23 +588,6 @@ mod tests {
     fn the_definition_is_consistent() {
         Args::command().debug_assert();
         Line::command().debug_assert();
-    }
-
-    #[test]
-    fn bootstrap_and_its_alias_found_parse_alike() {
-        for name in ["bootstrap", "found"] {
-            let args = ["cachecli", name, "--without", "a:1,b:2", "--yes"];
-            let of_shell = Args::try_parse_from(args).unwrap().command.unwrap();
-            let of_prompt = Line::try_parse_from(&args[1..]).unwrap().command;
-
-            for command in [of_shell, of_prompt] {
-                let Command::Bootstrap { without, yes } = &command else {
-                    panic!("{name} is parsed as {command:?}");
-                };
-                assert_eq!(without.concat(), ["a:1", "b:2"], "{name}");
-                assert!(*yes, "{name}");
-            }
-        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! `can-stop`: whether the cluster would stay available without a node.
 //!
 //! Every member is asked, because a node's knowledge of the others may be a second old. The rule is
-//! that of `tolerated_failures`. Older versions report no problems, so only their status counts.
+//! that of `tolerated_failures`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -11,14 +11,13 @@ use raftcache::request::warnings::{Kind, Level, Warning};
 use raftcache::request::{
     MemberInfo, Problem, Reply, Request, RoleName, Severity, Status, spare_voters,
 };
-use raftcache::util::format::Feature;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::across;
 use crate::args::Options;
 use crate::commands::{Failure, Outcome, Session, done};
-use crate::status::{PATIENCE, ask, ask_members, is_outside, statuses};
+use crate::status::{PATIENCE, ask, is_outside, statuses};
 
 /// The pause between two rounds of questions.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -228,7 +227,7 @@ fn is_called(member: &MemberInfo, name: &str) -> bool {
 
 /// Returns the members of the shard that has this node, or else those of the session's.
 async fn members_around(session: &mut Session, name: &str) -> Result<Vec<MemberInfo>, Failure> {
-    let mut all = vec![ask_members(session).await?];
+    let mut all = vec![session.client.members().await?];
     let (own, shards) = across::shards(session).await?;
     for shard in shards.iter().filter(|shard| shard.id != own) {
         all.push(across::members_of(&session.options, shard).await);
@@ -248,9 +247,7 @@ async fn ask_problems(options: Options, member: MemberInfo) -> Result<Answer, Er
     let mut answer =
         Answer { status: node.status?, problems: Vec::new(), read_replicas: node.read_replicas };
 
-    if node.version.is_none_or(|version| version.program.reads.has(Feature::ProblemReports))
-        && let Reply::Problems(problems) = client.call(Request::Problems).await?
-    {
+    if let Reply::Problems(problems) = client.call(Request::Problems).await? {
         answer.problems = problems;
     }
     Ok(answer)
@@ -276,8 +273,8 @@ fn explain_unfit(
     lags.then(|| "it lacks committed entries".to_owned())
 }
 
-/// Returns the warning of a member that serves no keys because of its `--shard`, in an empty cluster or
-/// with a version that has no critical warning for that.
+/// Returns the warning of a member that serves no keys because of its `--shard`. In an empty cluster,
+/// that warning isn't critical.
 fn explain_unlisted(status: &Status) -> Option<String> {
     let is_unlisted = |text: &&String| Warning::read(text).row().kind == Kind::ShardNotAdded;
     status.warnings.iter().find(is_unlisted).cloned()

@@ -11,7 +11,6 @@ use raftcache::request::security::SecurityChange;
 use raftcache::request::{
     self, Answer, Condition, Consistency, ErrorKind, Expiry, Key, Operation, Ttl,
 };
-use raftcache::util::format::Feature;
 use serde_json::{Value, json};
 
 use crate::args::{Command, Options, Output, TlsPolicy, Words};
@@ -328,15 +327,6 @@ impl Session {
     }
 
     async fn promote(&mut self, name: String) -> Outcome {
-        // An older node would close the connection, which reads like a failure of the network.
-        let version = upgrade::version_at(&mut self.client).await;
-        let needed = Feature::ReadReplicas.first_format();
-        if let Some(version) = version
-            && let Some(reason) = version.program.explain_too_old("the node", needed)
-        {
-            return Err(Failure::Condition(reason));
-        }
-
         self.client.promote(name.clone()).await?;
         Ok(done(&format!("{name} is a voter; if it has --read-replica, remove that flag")))
     }

@@ -13,7 +13,7 @@
 //! | `position`, `step`, `target` | the steps, and their repetition or splitting after a failure |
 //! | `heartbeat` | the steps which show that the tool is alive |
 //! | `writer`, `clock` | the commands for each record, and the counts; the time by which keys expire |
-//! | `stream`, `limits` | the commands of a replication stream; how many may share a step |
+//! | `stream` | the commands of a replication stream |
 //! | `translate`, `field_expiry` | the commands that nodes accept only in another form |
 //! | `observer`, `follow` | the stream at the source's address; the cut-over |
 //! | `verify`, `pages` | comparing instead of writing; reading a large value in parts |
@@ -26,7 +26,6 @@ mod field_expiry;
 mod files;
 mod follow;
 mod heartbeat;
-mod limits;
 mod link;
 mod nodes;
 mod observer;
@@ -49,10 +48,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use raftcache::client::{Client, Error};
+use raftcache::client::Error;
 use raftcache::request::call::ImportMode;
 use raftcache::request::shards::{Map, Shard};
-use raftcache::util::format::Feature;
 use serde_json::json;
 
 use crate::across;
@@ -60,6 +58,7 @@ use crate::args::Options;
 use crate::commands::{Failure, Outcome, Session, done};
 use crate::output::Shown;
 use crate::shards::{are_moves_paused, client_of};
+use crate::upgrade::check_floor;
 use clock::Clock;
 pub use files::is_backup;
 use follow::Follower;
@@ -185,51 +184,23 @@ pub async fn run(session: &mut Session, plan: &Import) -> Outcome {
     let members = session.client.members().await.unwrap_or_default();
     let (_, shards) = across::shards(session).await.unwrap_or_default();
     let is_paused = shards.len() > 1 && are_moves_paused(&mut session.client).await;
-    let has_format_4 = has_format_4(session, plan).await?;
-    let refuses_steps_atomically = plan.follow && has_format_5(session, &shards).await;
+
+    check_floor(&mut session.client).await?;
+    for shard in shards.iter().filter(|shard| !shard.slots.is_empty()) {
+        check_floor(&mut client_of(&session.options, shard)).await?;
+    }
 
     let options = &session.options;
     let addresses =
         options.addr.iter().cloned().chain(members.into_iter().map(|member| member.client_address));
     let style = ProgressStyle::with_template("{spinner} {bytes} {wide_bar} {msg}");
     let progress = ProgressBar::no_length().with_style(style.expect("the template is valid"));
-    let mut writer = Writer::new(Target::new(options, addresses.collect()), progress.clone());
-    writer.has_format_4 = has_format_4;
-    writer.refuses_steps_atomically = refuses_steps_atomically;
+    let writer = Writer::new(Target::new(options, addresses.collect()), progress.clone());
 
     let job = Job { plan, options, shards, is_paused, writer };
     let outcome = crate::backup::on_own_thread(|| job.run());
     progress.finish_and_clear();
     outcome
-}
-
-/// Asks for the cluster's format. Before format 4, it neither keeps out nor counts the writes of other
-/// clients.
-async fn has_format_4(session: &mut Session, plan: &Import) -> Result<bool, Failure> {
-    let advice = "needs format 4: run `cachecli upgrade` once all nodes run 0.4 or later";
-    match session.client.version().await {
-        Ok(version) if version.format.has(Feature::ImportGuard) => Ok(true),
-        Ok(_) if plan.read_only => Err(Failure::Condition(format!("--read-only {advice}"))),
-        Ok(_) if plan.follow => {
-            examine::warn(format!("noticing a client that writes here too early {advice}"));
-            Ok(false)
-        }
-        Err(error) if plan.read_only => Err(error.into()),
-        Ok(_) | Err(_) => Ok(false),
-    }
-}
-
-/// Whether all shards are known to have format 5, so that no node of version 0.4 can lead one.
-async fn has_format_5(session: &mut Session, shards: &[Shard]) -> bool {
-    let has_it = async |client: &mut Client| {
-        client.version().await.is_ok_and(|version| version.format.has(Feature::ReplyLimitAtLeader))
-    };
-    for shard in shards.iter().filter(|shard| !shard.slots.is_empty()) {
-        if !has_it(&mut client_of(&session.options, shard)).await {
-            return false;
-        }
-    }
-    has_it(&mut session.client).await
 }
 
 /// The error for an import with `--follow` that can't continue.

@@ -27,7 +27,6 @@ mod import;
 mod input;
 mod load;
 mod login;
-mod memory;
 mod output;
 mod passwd;
 mod prompt;

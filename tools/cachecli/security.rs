@@ -183,7 +183,7 @@ async fn check_shards(options: &Options, shards: &[Shard]) -> Result<(), Failure
 async fn shard_without_tls(client: &mut Client) -> Result<Option<String>, Error> {
     let start = Instant::now();
     loop {
-        let Some(view) = overview_at(client).await? else { return Ok(None) };
+        let view = overview_at(client).await?;
         let lacks_tls = |shard: &&Shard| {
             let has_tls = view.health_of(shard.id).is_some_and(|health| health.has_tls);
             shard.id != view.own && shard.stage != Stage::Gone && !has_tls

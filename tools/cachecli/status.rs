@@ -12,7 +12,7 @@ mod table;
 
 pub use members::members;
 pub use outside::is_outside;
-use read_replicas::{ask_read_replicas, mark_read_replicas, read_replicas_at};
+use read_replicas::{ask_read_replicas, mark_read_replicas};
 use table::{HEADER, Table};
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,11 +21,9 @@ use std::time::Duration;
 use jiff::Timestamp;
 use raftcache::client::{Client, Error};
 use raftcache::request::guards::Guards;
-use raftcache::request::released::Reason;
 use raftcache::request::shards::Shard;
 use raftcache::request::warnings::{self, Kind, Level, Warning};
-use raftcache::request::{ErrorKind, EvictionPolicy, MemberInfo, Security, Status, Version};
-use raftcache::util::format::{Feature, Program};
+use raftcache::request::{ErrorKind, MemberInfo, Security, Status, Version};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -33,8 +31,7 @@ use crate::args::Options;
 use crate::commands::{Outcome, Session};
 use crate::output::{Shown, raw_rows, size};
 use crate::shards::overview_at;
-use crate::upgrade::version_at;
-use crate::{across, memory, security};
+use crate::{across, security};
 
 /// How long to wait for a node's status. A healthy node answers at once.
 pub const PATIENCE: Duration = Duration::from_secs(1);
@@ -58,10 +55,8 @@ pub struct Node {
     /// The status of another node that has answered at the member's address.
     stranger: Option<Status>,
     pub version: Option<Version>,
-    /// `None` if the node didn't answer, or runs version 0.1.
+    /// `None` if the node didn't answer.
     pub security: Option<Security>,
-    /// The eviction policy, if the node has its own and has told it.
-    pub policy: Option<EvictionPolicy>,
     /// The time since which its history has every state, if it has one and has told it.
     history_since: Option<Timestamp>,
     /// The bytes that it occupies on its disk, and those that are free there, if it has told them.
@@ -69,9 +64,9 @@ pub struct Node {
     disk_free_bytes: Option<u64>,
     /// Whether it has a certificate, and has told that it also serves clients without TLS.
     is_tls_optional: bool,
-    /// Its guards and its disabled commands, if its version tells them.
+    /// Its guards and its disabled commands, if it has told them.
     guards: Option<Guards>,
-    /// Its state in its own directory of members, if its version tells that.
+    /// Its state in its own directory of members, if it has told that.
     state: Option<String>,
     /// Whether it has told that a client has sent SAVE or BGSAVE lately.
     has_ignored_save: bool,
@@ -129,29 +124,13 @@ pub fn home(nodes: &[Node]) -> u128 {
     clusters.into_iter().max_by_key(|&(_, rank)| rank).map_or(0, |(cluster, _)| cluster)
 }
 
-/// Asks a node for the members. Nodes of version 0.1 answer only without a login.
-pub async fn ask_members(session: &mut Session) -> Result<Vec<MemberInfo>, Error> {
-    let Session { client, options, .. } = session;
-    match client.members().await {
-        Err(error @ Error::Unreachable(_)) if options.login.is_some() => {
-            options.anonymous_client(&options.addr).members().await.or(Err(error))
-        }
-        members => members,
-    }
-}
-
-/// Asks one member for its status, and for the further facts that its version can tell. The requests
-/// share one connection, so that the count of clients without a password can leave this tool out.
+/// Asks one member for its status, and for further facts. The requests share one connection, so that
+/// the count of clients without a password can leave this tool out.
 pub async fn ask(options: Options, member: MemberInfo) -> Node {
     let address = [&member.client_address];
     let timeout = options.timeout().min(PATIENCE);
     let mut client = options.client(&address).with_timeout(timeout);
     let mut status = client.status().await;
-    // Version 0.1 has no passwords, and closes the connection at a login.
-    if status.as_ref().is_err_and(|error| error.reason() == Some(Reason::LacksPasswords)) {
-        client = options.anonymous_client(&address).with_timeout(timeout);
-        status = client.status().await;
-    }
 
     let stranger = status.as_ref().ok().filter(|status| status.node != member.node).cloned();
     if let Some(Status { name, node, .. }) = &stranger {
@@ -163,35 +142,23 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         status = Err(Error::Unreachable(format!("{}: {found}", member.client_address)));
     }
 
-    // The version decides which of the further requests the node understands.
     let mut version = None;
     if !matches!(status, Err(Error::Unreachable(_))) {
-        version = version_at(&mut client).await;
+        version = client.version().await.ok();
     }
+
+    // Every user may ask for the version. A node that hasn't told it would only cause more timeouts.
     let mut security = None;
-    if version.as_ref().is_some_and(|version| version.program != Program::first()) {
-        security = security::ask(&mut client).await.ok().map(|report| report.security);
-    }
-
-    // In an old format, each node has its own eviction policy. `ask_policy` opens another connection
-    // for it, and can't use TLS.
-    let mut policy = None;
-    if version.as_ref().is_some_and(|version| memory::are_per_node(version.format))
-        && options.trust.is_none()
-    {
-        let asked = tokio::time::timeout(timeout, memory::ask_policy(&member.client_address));
-        policy = asked.await.ok().flatten();
-    }
-
     let mut read_replicas = BTreeSet::new();
-    if let (Ok(status), Some(version)) = (&status, &version) {
-        read_replicas = ask_read_replicas(&mut client, &status.members, version).await;
-    }
-
     let mut info = String::new();
-    if version.as_ref().is_some_and(|version| version.program.reads.has(Feature::History)) {
+    if version.is_some() {
+        security = security::ask(&mut client).await.ok().map(|report| report.security);
+        if let Ok(status) = &status {
+            read_replicas = ask_read_replicas(&mut client, &status.members).await;
+        }
         info = ask_info(&mut client).await.unwrap_or_default();
     }
+
     let since_s = number_in(&info, "raft_history_since").filter(|&seconds| seconds > 0);
     let history_since = since_s.and_then(|seconds| Timestamp::from_second(seconds).ok());
     let has_certificate = security.is_some_and(|security| security.certificate_days_left.is_some());
@@ -208,7 +175,6 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         stranger,
         version,
         security,
-        policy,
         history_since,
         disk_used_bytes: bytes_in(&info, "raft_disk_used"),
         disk_free_bytes: bytes_in(&info, "raft_disk_free"),
@@ -226,7 +192,7 @@ async fn ask_info(client: &mut Client) -> Option<String> {
     String::from_utf8(info.text()?.to_vec()).ok()
 }
 
-/// The value of a field of INFO, if the node's version has it.
+/// The value of a field of INFO.
 fn field_in<'a>(info: &'a str, field: &str) -> Option<&'a str> {
     info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))
 }
@@ -312,8 +278,8 @@ fn histories(nodes: &[Node]) -> String {
 
 /// Asks a node for the members, and then every member for its status. The result is sorted by name.
 pub async fn ask_all(session: &mut Session) -> Result<Vec<Node>, Error> {
-    let members = ask_members(session).await?;
-    let read_replicas = read_replicas_at(session, &members).await;
+    let members = session.client.members().await?;
+    let read_replicas = ask_read_replicas(&mut session.client, &members).await;
     // Its node would count this connection among the clients without a password.
     session.client.disconnect();
     let mut nodes = ask_each(&session.options, members).await;
@@ -401,8 +367,7 @@ pub async fn show(session: &mut Session) -> Outcome {
 
     let warnings = nodes.iter().flat_map(Node::warnings);
     let kinds: Vec<_> = warnings.map(|warning| warning.row().kind).collect();
-    let has_requirepass =
-        kinds.contains(&Kind::PasswordOnlyHere) || kinds.contains(&Kind::KeysWithheld);
+    let has_requirepass = kinds.contains(&Kind::PasswordOnlyHere);
     let note = security::summary(&table.security, table.latest_security, has_requirepass)
         + &optional_tls(&nodes)
         + &loading(&nodes)
@@ -439,7 +404,7 @@ async fn reach_all_slots(options: &Options, nodes: &[Node]) -> bool {
     let ask = |node: &Node| {
         let client = options.client(&[&node.address]);
         let mut client = client.with_timeout(options.timeout().min(PATIENCE));
-        async move { overview_at(&mut client).await.ok().flatten() }
+        async move { overview_at(&mut client).await.ok() }
     };
     let is_asked = |node: &Node| node.member.leader || node.address != node.member.client_address;
     let leaders = nodes.iter().filter(|node| is_asked(node) && node.status.is_ok());

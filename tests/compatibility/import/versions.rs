@@ -63,7 +63,7 @@ fn payloads_of_redis_8_10_are_scanned_but_restore_still_refuses_them() {
         .ends(4, &[compact, "payload is damaged", "imported 1 keys, 1 libraries", "2 left out"]);
     assert_eq!(ask(&mut ours, "LRANGE list 0 -1").text(), "*[$a]");
 
-    // A node of version 0.4 would refuse this entry, so all nodes have to.
+    // Released versions refuse this entry, so all nodes have to.
     ours.send(&command(&[b"RESTORE".into(), b"k".into(), b"0".into(), payload(LIST, 15)]));
     assert!(ours.receive().text().contains("payload version"));
 }

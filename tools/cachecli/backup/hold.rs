@@ -74,8 +74,8 @@ fn hold_until_ended(client: Client, timeout: Duration, begin: Sender<()>, ended:
             Err(Error::Refused(ErrorKind::Busy, _)) if start.elapsed() < LONGEST_MOVE => {
                 thread::sleep(RENEW_AFTER / 20);
             }
-            // The cluster's format is below 4 and has no holds, or this user may not take one.
-            Err(Error::Refused(ErrorKind::Invalid | ErrorKind::NoPermission, _)) => return,
+            // This user may not take a hold.
+            Err(Error::Refused(ErrorKind::NoPermission, _)) => return,
             // After any other error the backup starts too, and each renewal is a new attempt.
             _ => break,
         }

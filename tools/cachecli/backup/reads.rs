@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use raftcache::client::{Client, Error};
 use raftcache::replica::group::TransferWindow;
-use raftcache::request::{BackupChunk, BackupStep, ErrorKind, Reply, Request};
+use raftcache::request::{BackupChunk, BackupStep, Reply, Request};
 
 /// A read whose reply the caller hasn't taken.
 struct Read {
@@ -25,7 +25,7 @@ struct Layout {
 /// The reads of one backup.
 #[derive(Default)]
 pub struct Reads {
-    /// `None` before the first chunk, and for a node that takes only one read at a time.
+    /// `None` before the first chunk.
     layout: Option<Layout>,
     ahead: VecDeque<Read>,
     /// The replies to the first of these, if they were received for the sake of a later step.
@@ -64,10 +64,6 @@ impl Reads {
             Ok(Reply::Backup(chunk)) if chunk.size_bytes > 0 && read.offset == offset => {
                 self.note_chunk(&read, &chunk);
                 return Ok(Some(*chunk));
-            }
-            // A node of version 0.5 refuses a read while it has another one.
-            Err(Error::Refused(ErrorKind::Invalid, _)) if self.layout.is_some() => {
-                self.layout = None
             }
             Err(error) => return Err(error),
             Ok(_) => {}

@@ -416,8 +416,8 @@ impl<'a, 'b> Follower<'a, 'b> {
         // and the cluster then has the only copy of the data.
         let is_successor = !has_same_id && former_id == place.id && self.server.has_sentinels();
         self.watch.check_failures(self.writer)?;
-        // Starting over would delete the writes of other clients, which are counted from format 4 on.
-        let has_only_copies = self.writer.has_format_4 && self.watch.foreign_writes == 0;
+        // Starting over would delete the writes of other clients.
+        let has_only_copies = self.watch.foreign_writes == 0;
 
         // A failover can lose writes that the cluster has received. Like any replica, it then
         // starts over with a full copy.

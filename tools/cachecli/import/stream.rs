@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use raftcache::request::call::rdb::downgraded;
 
-use super::limits::{STEP_SHARES, shares_of};
 use super::link::{Link, Reply};
 use super::position::{Place, Position, Progress};
 use super::translate::{exact_trim, restorable};
@@ -35,18 +34,15 @@ pub struct Stream {
     /// The offset from which a deletion is checked for being an expiry, which takes a further
     /// command. Without one, each deletion counts as a write.
     pub probes_from: Option<u64>,
-    /// The [shares](super::limits) that the commands of the next step may need.
-    shares: usize,
 }
 
 impl Stream {
     pub fn new(link: Link, place: Place) -> Self {
-        Self { link, place, last_write: None, probes_from: None, shares: 0 }
+        Self { link, place, last_write: None, probes_from: None }
     }
 
     /// Sends the commands that were read, together with the place after them.
     pub fn store(&mut self, writer: &mut Writer) -> Result<(), Failure> {
-        self.shares = 0;
         writer.next.progress = Progress::Following(self.place.clone());
         writer.step()
     }
@@ -95,26 +91,15 @@ impl Stream {
         writer: &mut Writer,
         mut commands: Vec<Reply>,
     ) -> Result<(), Failure> {
-        // Before format 5, a step that exceeds a limit may be stored in part. Shares estimate how
-        // much of those limits the commands can use.
-        let mut shares = 0;
-        let mut needs_earlier_ones = false;
-        for command in &commands {
-            let args = command.strings();
-            if !writer.refuses_steps_atomically {
-                shares += shares_of(&args);
-            }
-            // Functions can't be loaded in a step. And if the translation looks up the expiry
-            // times of fields in the cluster, that has to have the earlier writes.
-            needs_earlier_ones |= is(command, "function") || field_expiry::needs_lookup(&args);
-        }
-
-        let may_exceed_limit = shares > 0 && self.shares > 0 && self.shares + shares > STEP_SHARES;
-        if may_exceed_limit || needs_earlier_ones {
+        // Functions can't be loaded in a step. And if the translation looks up the expiry times of
+        // fields in the cluster, that has to have the earlier writes.
+        let needs_earlier_ones = |command: &Reply| {
+            is(command, "function") || field_expiry::needs_lookup(&command.strings())
+        };
+        if commands.iter().any(needs_earlier_ones) {
             // This sends the step so far, without the new commands.
             self.store(writer)?;
         }
-        self.shares += shares;
 
         let Writer { selection, target, .. } = &mut *writer;
         let ask = &mut |db: u64, args: &[&[u8]]| match selection.selects_db(db) {

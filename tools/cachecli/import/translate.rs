@@ -1,7 +1,7 @@
 //! Rewrites the commands of a replication stream that a node wouldn't accept as they are.
 //!
-//! The results are commands that version 0.4 applies too. Teaching the nodes the source's forms would
-//! let those of a mixed cluster apply the same entry differently.
+//! If a new version accepted the source's forms instead, the nodes of a mixed cluster would apply the
+//! same entry differently.
 
 use std::borrow::Cow;
 

@@ -82,10 +82,6 @@ pub struct Writer<'a> {
     /// The clock by which keys expire. There is none while a source is followed, because only the
     /// source decides that then.
     pub clock: Option<Clock>,
-    /// Whether the cluster is known to have format 4.
-    pub has_format_4: bool,
-    /// Whether the leaders of all shards are known to refuse a step whole if it exceeds a limit.
-    pub refuses_steps_atomically: bool,
     pub counts: Counts,
     /// The database in which the replication stream begins.
     pub stream_db: u64,
@@ -110,8 +106,6 @@ impl<'a> Writer<'a> {
             },
             replaces: false,
             clock: None,
-            has_format_4: false,
-            refuses_steps_atomically: false,
             counts: Counts::default(),
             stream_db: 0,
             progress,
@@ -226,11 +220,6 @@ impl<'a> Writer<'a> {
     /// Adds a command that builds the current key, and sends the step once it is full. A large key is
     /// built under a temporary name, whose TTL each full step renews.
     fn add(&mut self, args: &[&[u8]], memory_bytes: usize) -> Result<(), Failure> {
-        // KEEPREF keeps a pending entry whose message was deleted. Older formats lack the option.
-        let args = match args {
-            [b"XCLAIM", .., b"KEEPREF"] if !self.has_format_4 => &args[..args.len() - 1],
-            _ => args,
-        };
         let has_expired = match args {
             [b"HSETEX", _, b"PXAT", ms, ..] => {
                 self.has_passed(str::from_utf8(ms).ok().and_then(|ms| ms.parse().ok()))

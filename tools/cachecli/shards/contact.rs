@@ -12,10 +12,11 @@ use raftcache::request::shards::{Change, FIRST_NAME, Map, Order, Report, Shard, 
 use raftcache::server::lifecycle::join::speaks_resp;
 use tokio::time::timeout;
 
-use super::orders::{PATIENCE, client_of, details_at, order, order_once, overview_at, repeat};
+use super::orders::{PATIENCE, client_of, order, order_once, overview_at, repeat};
 use super::refused;
 use crate::args::Options;
 use crate::commands::Failure;
+use crate::upgrade::check_floor;
 
 /// Whether an error shows that a cluster is down, or has no leader.
 pub fn is_silence(error: &Error) -> bool {
@@ -62,11 +63,12 @@ impl Contact {
         client.reach().await?;
         let ask = async || order_once(&mut client, &Order::Report).await;
         let report: Report = repeat(patience, ask).await?;
-        let details = details_at(&mut client).await?;
+        check_floor(&mut client).await?;
+        let details = order(&mut client, Order::Details).await?;
 
         let others = report.shard.nodes.iter().map(|node| node.client_address.as_str());
         let client = options.client(&Vec::from_iter([client.address()].into_iter().chain(others)));
-        Ok(Self { client, candidate: Candidate::new(report, details) })
+        Ok(Self { client, candidate: Candidate::new(report, Some(details)) })
     }
 
     /// Asks the node at an address that the operator has typed.
@@ -158,7 +160,7 @@ impl Contact {
     /// Whether its node has found that a shard doesn't answer.
     pub async fn finds_down(&mut self, shard: ShardId) -> bool {
         let overview = overview_at(&mut self.client).await;
-        overview.ok().flatten().is_some_and(|overview| overview.is_down(shard))
+        overview.is_ok_and(|overview| overview.is_down(shard))
     }
 
     /// Whether its map knows it by an earlier id.
@@ -186,7 +188,8 @@ impl Contact {
     /// Asks for a new report and new details.
     pub async fn refresh_all(&mut self) -> Result<(), Error> {
         let report = order(&mut self.client, Order::Report).await?;
-        self.candidate = Candidate::new(report, details_at(&mut self.client).await?);
+        let details = order(&mut self.client, Order::Details).await?;
+        self.candidate = Candidate::new(report, Some(details));
         Ok(())
     }
 

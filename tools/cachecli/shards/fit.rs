@@ -45,12 +45,9 @@ pub fn check(shards: &Touched, map: &Map) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The size of a slot. Version 0.3 doesn't tell it, so there it is the average.
 fn slot_bytes(source: &Candidate, slot: usize) -> u64 {
-    match source.details() {
-        Some(details) => details.sizes.get(slot).map_or(0, |size| size.memory_bytes),
-        None => source.report().memory_bytes.div_ceil(source.received().count().max(1) as u64),
-    }
+    let size = source.details().and_then(|details| details.sizes.get(slot));
+    size.map_or(0, |size| size.memory_bytes)
 }
 
 /// Returns the bytes that each target will get. Like the coordinator, this takes the highest slots of

@@ -10,7 +10,7 @@ use raftcache::request::shards::{Change, Order};
 use raftcache::request::{ElectionTimeout, ErrorKind, SecurityChange, Value};
 
 use super::contact::{Contact, reworded};
-use super::orders::{PATIENCE, order, repeat, unless_too_new};
+use super::orders::{PATIENCE, order, repeat};
 use super::refused;
 use crate::commands::Failure;
 
@@ -122,15 +122,10 @@ impl Heritage {
 
 /// Asks a shard for its users and functions.
 pub async fn common_of(shard: &mut Contact) -> Result<Common, Failure> {
-    let answer = unless_too_new(order::<Change>(&mut shard.client, Order::Common).await);
-    let answer = answer.map_err(|error| of_shard(shard, error))?;
-    answer.and_then(Common::read).ok_or_else(|| {
-        refused(format!(
-            "an empty first shard has to get the users and functions of the other shards, but the \
-             node at {} doesn't show them: name a node that runs version 0.7 or later, or restore the \
-             first shard from its backup",
-            shard.client.address()
-        ))
+    let answer = order::<Change>(&mut shard.client, Order::Common).await;
+    let change = answer.map_err(|error| of_shard(shard, error))?;
+    Common::read(change).ok_or_else(|| {
+        refused(format!("shard {}: its list of users and functions is invalid", shard.name()))
     })
 }
 

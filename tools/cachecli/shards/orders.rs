@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use raftcache::client::{Client, Error};
-use raftcache::request::shards::{Details, Map, Order, Overview, Shard, ShardId};
+use raftcache::request::shards::{Map, Order, Overview, Shard, ShardId};
 use raftcache::request::warnings::{Kind, Warning};
 use raftcache::request::{ErrorKind, Value};
 use raftcache::util::encoding::Wire;
@@ -32,14 +32,6 @@ async fn call<T: Wire>(client: &mut Client, args: &[&[u8]]) -> Result<T, Error> 
     Err(Error::Refused(ErrorKind::Refused, reason))
 }
 
-/// Turns the error with which version 0.3 answers a newer request into `None`.
-pub fn unless_too_new<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
-    match result {
-        Err(Error::Refused(ErrorKind::Invalid, _)) => Ok(None),
-        result => result.map(Some),
-    }
-}
-
 /// Returns the id of a node's cluster, and the map as that node knows it. The revision is 0 if the
 /// cluster never had shards.
 pub async fn map_at(client: &mut Client) -> Result<(ShardId, Map), Error> {
@@ -53,14 +45,9 @@ pub async fn are_moves_paused(client: &mut Client) -> bool {
     map_at(client).await.is_ok_and(|(_, map)| is_paused(&map))
 }
 
-/// Returns what a node knows about the health of the shards, unless it runs version 0.3.
-pub async fn overview_at(client: &mut Client) -> Result<Option<Overview>, Error> {
-    unless_too_new(call(client, &[b"SHARDS", b"OVERVIEW"]).await)
-}
-
-/// Returns the details of a shard, unless its node runs version 0.3.
-pub async fn details_at(client: &mut Client) -> Result<Option<Details>, Error> {
-    unless_too_new(order(client, Order::Details).await)
+/// Returns what a node knows about the health of the shards.
+pub async fn overview_at(client: &mut Client) -> Result<Overview, Error> {
+    call(client, &[b"SHARDS", b"OVERVIEW"]).await
 }
 
 /// Begins or renews the hold with this number, which keeps slots from moving.

@@ -133,7 +133,7 @@ async fn find_gap(
 
 /// Asks a node of the shard `from`. If it doesn't tell, the check is left to the coordinator.
 async fn gap_between(client: &mut Client, from: &Shard, to: &Shard) -> Option<Gap> {
-    let overview = overview_at(client).await.ok()??;
+    let overview = overview_at(client).await.ok()?;
     let reaches = overview.reaches(to.id);
     if reaches == Some(true) {
         return None;

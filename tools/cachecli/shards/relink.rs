@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use self::named::{candidates, place_of_first};
 use super::contact::Contact;
 use super::inherit::{Heritage, Settings, common_of};
-use super::orders::{PATIENCE, PAUSE, order, unless_too_new};
+use super::orders::{PATIENCE, PAUSE, order};
 use super::refused;
 use crate::addresses::{List, address, list};
 use crate::args::Options;
@@ -206,7 +206,7 @@ impl Plan {
             heritage.complete(&mut self.first).await?;
         }
         if self.pauses() {
-            pause(&mut self.first).await?;
+            order::<()>(&mut self.first.client, Order::Change(Change::Pause(true))).await?;
         }
         for contact in &mut self.others {
             link(contact, &first, horizon).await?;
@@ -291,17 +291,6 @@ fn doubt_survivor(others: &[Contact]) -> Option<String> {
 async fn link(contact: &mut Contact, first: &Shard, horizon: u64) -> Result<(), Failure> {
     let is_new = contact.map().revision == 0;
     contact.link(first.clone(), horizon, is_new).await
-}
-
-async fn pause(first: &mut Contact) -> Result<(), Failure> {
-    let result = order::<()>(&mut first.client, Order::Change(Change::Pause(true))).await;
-    if unless_too_new(result)?.is_none() {
-        eprintln!(
-            "cachecli: warning: the moves can't be paused before format 4, so wait until the slots are \
-             balanced, and import the backups without --shard"
-        );
-    }
-    Ok(())
 }
 
 /// Stores the new map of shards that are linked, and waits until all have it.

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::contact::{Contact, is_silence};
 use super::inherit::{Settings, setting};
-use super::orders::{PATIENCE, PAUSE, client_of, order, unless_too_new};
+use super::orders::{PATIENCE, PAUSE, client_of, order};
 use super::reachability::{self, has_no_slots};
 use super::{fit, refused, relink, touched};
 use crate::args::Options;
@@ -315,9 +315,7 @@ async fn set_paused(options: &Options, is_paused: bool) -> Result<Contact, Failu
         return Err(refused("the cluster has no shards"));
     }
 
-    let result = order::<()>(&mut first.client, Order::Change(Change::Pause(is_paused))).await;
-    unless_too_new(result)?
-        .ok_or_else(|| refused("this needs cluster format 4: run `cachecli upgrade`"))?;
+    order::<()>(&mut first.client, Order::Change(Change::Pause(is_paused))).await?;
     Ok(first)
 }
 

@@ -12,6 +12,7 @@ use crate::args::Options;
 use crate::commands::{Outcome, Session};
 use crate::output::{Shown, raw_rows, size};
 use crate::status::PATIENCE;
+use crate::upgrade::check_floor;
 
 const HEADER: [&str; 9] =
     ["name", "state", "slots", "voters", "leader", "keys", "memory", "limit", "largest slot"];
@@ -178,7 +179,8 @@ impl<'a> Row<'a> {
 /// Asks each shard of the map for its row. The first shard's details say whether moves are paused.
 pub async fn run(session: &mut Session) -> Outcome {
     let (own, map) = map_at(&mut session.client).await?;
-    let view = overview_at(&mut session.client).await.ok().flatten().unwrap_or_default();
+    check_floor(&mut session.client).await?;
+    let view = overview_at(&mut session.client).await.unwrap_or_default();
     // The map of a copy has the addresses of the original shards, which may still serve.
     let was_restored = map.revision > 0 && map.get(own).is_none();
     let mut rows = Vec::new();

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use raftcache::request::guards::Guards;
 use serde_json::{Value, json};
 
-/// A member that has answered. One before version 0.7 doesn't tell its guards.
+/// A member that has answered. Its guards are `None` if it hasn't answered INFO.
 pub struct Member<'a> {
     pub name: String,
     pub guards: Option<&'a Guards>,
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn common_settings_are_listed_others_cause_warnings_and_an_old_node_is_unknown() {
+    fn common_settings_are_listed_others_cause_warnings_and_a_node_without_info_is_unknown() {
         let mut weak = Guards::default();
         weak.is_tls_only = true;
         weak.disabled_commands = vec!["keys".to_owned()];

@@ -3,7 +3,7 @@
 use raftcache::request::MemberInfo;
 use serde_json::Value;
 
-use super::{ask_all, ask_members, member_json, read_replicas_at, with_versions};
+use super::{ask_all, ask_read_replicas, member_json, with_versions};
 use crate::args::Output;
 use crate::commands::{Outcome, Session};
 use crate::output::Shown;
@@ -26,8 +26,8 @@ pub async fn members(session: &mut Session) -> Outcome {
 
     // Raw output has no versions, so it need not wait for a member that doesn't answer.
     if session.options.output == Output::Raw {
-        let members = ask_members(session).await?;
-        let replicas = read_replicas_at(session, &members).await;
+        let members = session.client.members().await?;
+        let replicas = ask_read_replicas(&mut session.client, &members).await;
         let rows: Vec<_> =
             members.iter().map(|member| row(member, replicas.contains(&member.node))).collect();
         return Ok(Shown::rows(&HEADER, &rows, Value::Null));

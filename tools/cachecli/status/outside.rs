@@ -52,7 +52,7 @@ pub async fn complete(
     let mut running_shards = Vec::new();
     let overview = overview_at(&mut client).await;
     if !shards.is_empty()
-        && let Ok(Some(overview)) = overview
+        && let Ok(overview) = overview
     {
         let running = overview.health.iter().filter(|health| !health.is_down);
         running_shards.extend(running.map(|health| health.shard));

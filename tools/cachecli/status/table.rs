@@ -3,12 +3,11 @@
 use jiff::Timestamp;
 use raftcache::request::Security;
 use raftcache::request::warnings::Warning;
-use raftcache::util::format::Feature;
 use serde_json::{Value, json};
 
 use super::{Node, guards, member_json};
 use crate::output::size;
-use crate::{memory, security};
+use crate::security;
 
 pub const HEADER: [&str; 11] =
     ["id", "client", "peer", "role", "term", "commit", "applied", "log", "keys", "memory", "lag"];
@@ -37,13 +36,9 @@ impl Table {
             self.json.push(node_json(node, lag));
         }
 
-        if let Some(warning) = old_format_warning(nodes, home) {
-            self.warnings += &warning;
-        }
         for node in nodes {
             self.warnings += &warnings(node, home);
         }
-        self.warnings += &memory_warnings(nodes, home);
 
         let own = nodes.iter().filter(|node| node.of(home).is_some());
         self.security.extend(own.filter_map(|node| Some((node.name(), node.security?))));
@@ -82,38 +77,6 @@ fn warnings(node: &Node, home: u128) -> String {
         }
     }
     texts.iter().map(|text| format!("warning: {}: {text}\n", node.name())).collect()
-}
-
-/// Returns a warning if the format of a cluster is so old that most commands are refused. This is
-/// no warning of the nodes, because their health would then raise alerts during an upgrade.
-fn old_format_warning(nodes: &[Node], home: u128) -> Option<String> {
-    // A node that has applied nothing reports format 1, and one that lags may report an old format.
-    let has_applied = |node: &&Node| node.of(home).is_some_and(|status| status.applied > 0);
-    let versions = nodes.iter().filter(has_applied).filter_map(|node| node.version.as_ref());
-    let format = versions.map(|version| version.format).max()?;
-    if format.has(Feature::ValueTypes) {
-        return None;
-    }
-    Some(format!(
-        "warning: the cluster has {format}, which lacks hashes, lists, Lua and some safeguards: \
-         run `cachecli upgrade` once all nodes run {}\n",
-        Feature::ValueTypes.first_format().readers()
-    ))
-}
-
-/// Returns warnings if nodes have their own memory settings, and these differ.
-fn memory_warnings(nodes: &[Node], home: u128) -> String {
-    let has_own = |node: &&Node| {
-        node.version.as_ref().is_some_and(|version| memory::are_per_node(version.format))
-    };
-    let settings: Vec<_> = nodes
-        .iter()
-        .filter(has_own)
-        .filter_map(|node| {
-            Some((&*node.member.name, node.of(home)?.memory_limit_bytes, node.policy))
-        })
-        .collect();
-    memory::warnings(&settings)
 }
 
 fn row(node: &Node, lag: Option<u64>) -> Vec<String> {

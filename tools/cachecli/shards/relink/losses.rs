@@ -35,13 +35,9 @@ fn of_keys(shard: &Candidate, map: &Map) -> Vec<String> {
     let name = name_in(map, shard);
     let mut losses = Vec::new();
     let surplus = shard.surplus(map);
-    let keys = match shard.details().map(|details| details.size_of(&surplus)) {
-        Some(sum) if sum.keys == 0 => None,
-        Some(sum) => Some(format!("{} keys ({})", sum.keys, size(sum.memory_bytes))),
-        None if surplus.is_empty() || shard.report().keys == 0 => None,
-        None => Some("the keys".to_owned()),
-    };
-    if let Some(keys) = keys {
+    let deleted = shard.details().map(|details| details.size_of(&surplus));
+    if let Some(deleted) = deleted.filter(|deleted| deleted.keys > 0) {
+        let keys = format!("{} keys ({})", deleted.keys, size(deleted.memory_bytes));
         let count = surplus.count();
         losses.push(format!("Shard {name} deletes {keys} of {count} slots that other shards own."));
     }
@@ -88,7 +84,7 @@ pub async fn of_users(
             continue;
         }
 
-        // The operator may lack the permission to see them, and old versions don't show them.
+        // The operator may lack the permission to see them.
         if !is_current(first) && other.report().common_hash != first.report().common_hash {
             losses.push(format!(
                 "Shard {name} loses any changes of users and functions that the first shard lacks."
