@@ -165,7 +165,7 @@ fn write_item(answer: &Answer, out: &mut ReplyWriter<'_>) {
 
 /// Returns a time in units of `unit_ms`, rounded as in Redis: -1 for a key without a TTL, -2 if the
 /// key doesn't exist.
-pub fn time(answer: &Answer, unit_ms: u64) -> i64 {
+fn time(answer: &Answer, unit_ms: u64) -> i64 {
     match answer {
         Answer::Ttl(Ttl::Ms(ms)) => {
             i64::try_from((ms + unit_ms / 2) / unit_ms).expect("expiry times fit into an i64")
