@@ -61,10 +61,15 @@
 //! | [`client`] | talks to a cluster: an async client that finds a node and retries safely |
 //! | [`request`] | the requests that a client can send, and their replies |
 //! | [`protocol::binary`] | encodes and decodes them, for a client of your own |
-//! | [`server::run_with`] | runs a node in your process; the older [`server::run`] takes only a part of the settings |
+//! | [`server::run_with`] | runs a node in your process, with the [`server::Settings`] that [`server::Flags`] give |
 //!
-//! These items, and the types that they name, keep working in later releases; enums may gain
-//! variants. **Everything else is internal.** It is public for our tests, and may change.
+//! The Rust API is what the manual shows of these items, with the types that they name. It keeps
+//! working in later releases, but enums may gain variants, and
+//! `#[non_exhaustive]` structs may gain fields.
+//!
+//! **Everything else is internal,** and may move or change in any release. It is public because
+//! `cachecli` and our tests are other crates. [`raft`], [`wal`], [`fsm`], [`replica`] and the rest of
+//! [`protocol`] are documented here only as a guide for readers.
 //!
 //! A program that only needs the client sets `default-features = false`. That leaves out the feature
 //! `server`: the node, its interpreter for Lua, and both binaries.
@@ -86,23 +91,15 @@
 //! | **[`fsm`]** | the data: applies commands, expires keys, counts memory, and makes snapshots | yes |
 //! | `lua` | the interpreter for scripts, in a sandbox | yes |
 //! | `commands` | the table of Redis' commands, and the session that turns arguments into requests | yes |
-//! | [`acl`] | users and their permissions | yes |
+//! | `acl` | users and their permissions | yes |
 //! | [`request`] | what a client can ask, the replies, and their encoding | yes |
 //! | `types` | keys, their slots, and their values: hashes, lists, sets, streams and the rest | yes |
-//! | [`tls`] | certificates, their checks, and the encryption of a connection | no |
-//! | [`os`] | everything that differs between Linux, macOS and Windows | no |
-//! | [`util`] | helpers that know no request: encodings, formats, units and addresses | mostly |
+//! | `tls` | certificates, their checks, and the encryption of a connection | no |
+//! | `os` | everything that differs between Linux, macOS and Windows | no |
+//! | `util` | helpers that know no request: encodings, formats, units and addresses | mostly |
 //!
 //! `tests/repository/tidy.rs` checks these rules and finer ones, such as that `fsm` doesn't import
 //! `raft`. The folder `docs` has the manual.
-//!
-//! Some parts are kept for released versions and their clients. Skip them on a first reading.
-//!
-//! - `request/operation.rs`, and its counterpart in `fsm`: INCREX is in old logs and in the Rust API
-//!   in this form. New commands are calls.
-//! - `server/config/extras.rs`: `ServerConfig` can't gain a field, so this carries the later flags
-//!   into [`server::run`].
-//! - `old_paths.rs`, and the re-exports of this file: Public items that have moved keep their paths.
 
 #![cfg_attr(not(feature = "server"), expect(dead_code, reason = "the server uses the rest"))]
 
@@ -127,6 +124,7 @@ mod templates;
 #[path = "../tests/support/tiers.rs"]
 mod tiers;
 
+#[doc(hidden)]
 pub mod acl;
 pub mod client;
 mod commands;
@@ -135,8 +133,7 @@ pub mod fsm;
 #[cfg(feature = "server")]
 mod lua;
 #[cfg(feature = "server")]
-mod old_paths;
-#[cfg(feature = "server")]
+#[doc(hidden)]
 pub mod os;
 pub mod protocol;
 #[cfg(feature = "server")]
@@ -146,8 +143,10 @@ pub mod replica;
 pub mod request;
 #[cfg(feature = "server")]
 pub mod server;
+#[doc(hidden)]
 pub mod tls;
 mod types;
+#[doc(hidden)]
 pub mod util;
 #[cfg(feature = "server")]
 pub mod wal;
@@ -155,19 +154,3 @@ pub mod wal;
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub use lua::isolated::isolated_interpreter;
-
-// These are the paths of version 0.7 for modules with types that the promised API names.
-pub use types::collection;
-pub use util::{encoding, format};
-#[cfg(feature = "server")]
-pub use {replica::group, server::frontend};
-
-// These are its paths for internal modules.
-#[doc(hidden)]
-pub use util::{address, mutants, units};
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use {
-    replica::{lifecycle, router, storage},
-    util::command_line,
-};

@@ -1,6 +1,6 @@
 //! `cached`: runs one node of a cluster.
 
-use std::path::absolute;
+use std::path::{Path, absolute};
 use std::process::ExitCode;
 
 use raftcache::os;
@@ -53,12 +53,12 @@ fn main() -> ExitCode {
     os::survive_signals();
     exit_with_stdin();
 
-    let log_file = flags.log_file.clone();
+    let log_file = flags.log_file().map(Path::to_owned);
     if let Err(error) = start_log(&flags) {
         let file = log_file.unwrap_or_default();
         return fail(&format!("cannot write to {} (--log-file): {error}", file.display()));
     }
-    panics::explain_in_log(flags.data_dir.clone());
+    panics::explain_in_log(flags.data_dir().to_owned());
     panics::abort_process();
     log_warnings(&flags);
 
@@ -81,7 +81,7 @@ fn log_warnings(flags: &Flags) {
     for warning in flags.warnings_about_redis() {
         log::warn!("{warning}");
         // An operator who waits for a daemon to detach looks at the terminal.
-        if flags.log_file.is_some() {
+        if flags.log_file().is_some() {
             eprintln!("cached: warning: {warning}");
         }
     }
@@ -96,17 +96,17 @@ fn print_warnings() {
 
 /// Starts the log. Its file may lie in a data directory that doesn't exist yet.
 fn start_log(flags: &Flags) -> std::io::Result<()> {
-    if let Some(file) = &flags.log_file
+    if let Some(file) = flags.log_file()
         && let Some(folder) = absolute(file)?.parent()
-        && folder.starts_with(absolute(&flags.data_dir)?)
+        && folder.starts_with(absolute(flags.data_dir())?)
     {
         os::create_private_dir(folder)?;
     }
 
-    if flags.clients.logs_json() {
+    if flags.logs_json() {
         logging::use_json();
     }
-    logging::start(flags.log_level, flags.log_file.clone())
+    logging::start(flags.log_level(), flags.log_file().map(Path::to_owned))
 }
 
 /// Makes the process exit when its standard input is closed, if `CACHED_EXIT_WITH_STDIN` is set. A

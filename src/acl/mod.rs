@@ -44,7 +44,3 @@ pub use user::{Denial, User};
 #[cfg(feature = "server")]
 pub(crate) use users::LocalPassword;
 pub use users::{Login, Users};
-
-// This is the name in version 0.7. `old_paths` exists only with the feature `server`.
-#[doc(hidden)]
-pub use AuthContext as Claim;

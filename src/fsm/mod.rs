@@ -78,9 +78,6 @@ mod state;
 mod tests;
 pub(crate) mod without_effect;
 
-#[doc(hidden)]
-pub use crate::old_paths::fsm::*;
-
 pub use costs::growth::Growth;
 pub use data::walk::{Piece, SnapshotProgress};
 pub use entries::command::{Action, MAX_TIME_MS, Proposal, to_log_ms, to_wall_ms};

@@ -45,9 +45,6 @@ use crate::commands::SessionAction;
 pub use crate::commands::context::limits::Limits;
 pub use crate::commands::context::protocol::Protocol;
 pub use crate::commands::context::{denial_log, node_context, slow_log};
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use crate::old_paths::protocol::*;
 use crate::request::shards::Slots;
 use crate::request::{Expected, Reply, Request};
 use crate::util::encoding::Malformed;

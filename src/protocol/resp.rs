@@ -18,9 +18,6 @@ use super::{Codec, Decoded, Limits, ProtocolError};
 use crate::acl::{Calls, User};
 use crate::commands::reply::writer::{Dialect, ReplyWriter};
 use crate::commands::{CommandSession, table};
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use crate::old_paths::resp::*;
 use crate::request::shards::Slots;
 use crate::request::{Declaration, Expected, Reply, Request};
 pub use crate::types::hidden::scripts::REDIS_VERSION;

@@ -6,8 +6,6 @@ use std::time::Duration;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-pub use crate::old_paths::raft_core::*;
-
 use super::config::Config;
 use super::configurations::Configurations;
 use super::durability::{DiskWrite, Durability, Recovered};

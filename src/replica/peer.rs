@@ -136,8 +136,6 @@ use crate::raft::Message;
 use crate::replica::group::PeerMessage;
 use crate::util::encoding::Malformed;
 
-pub use crate::old_paths::peer::*;
-
 /// The highest version of the handshake.
 pub const VERSION: u16 = 2;
 

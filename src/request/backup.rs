@@ -7,6 +7,7 @@ use crate::util::encoding::{Malformed, Reader, wire_enum, wire_structs};
 /// A step of a backup. The client waits for each reply before it takes the next step, except that up
 /// to 16 reads may be in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum BackupStep {
     /// Begins a backup with every write that was acknowledged before. The reply is `Done`.
     Begin,

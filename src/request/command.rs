@@ -19,6 +19,7 @@ use super::Answer;
 
 /// A command on one key, a few keys or a database.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Command {
     /// Reads a key's value and version. The answer is [`Answer::Item`] or [`Answer::Collection`].
     Get(Key),

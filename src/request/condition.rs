@@ -6,6 +6,7 @@ use super::key::Key;
 
 /// What must be true of a key for a command to be executed.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Condition {
     /// Always true.
     Always,
@@ -51,6 +52,7 @@ impl Condition {
 /// What must be true of a key's current expiry time for an `ExpireOnly` to change it. A key without
 /// an expiry time counts as one that expires later than any other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Only {
     /// The key has no expiry time (NX).
     IfNone,

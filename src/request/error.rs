@@ -2,6 +2,7 @@
 
 /// Why a request failed, and whether it may have had an effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum ErrorKind {
     /// The request is invalid or exceeds a limit. It had no effect.
     Invalid,

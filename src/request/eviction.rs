@@ -6,6 +6,7 @@ use crate::util::encoding::{Malformed, Reader, wire_enum, wire_structs};
 
 /// Which keys are evicted. The names are those of Redis' `maxmemory-policy`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum EvictionPolicy {
     /// No key is evicted. Writes that would grow the data set are refused.
     #[default]
@@ -95,6 +96,7 @@ wire_structs! {
 
 /// How the next key to evict is chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum EvictionOrder {
     /// The key whose last use is longest ago.
     Lru,

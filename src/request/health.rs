@@ -4,6 +4,7 @@ use crate::util::encoding::{Malformed, Reader, wire_enum, wire_structs};
 
 /// Whether clients should use a node. PING tells it to load balancers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Availability {
     /// The node serves clients, or has lost its leader only a moment ago.
     #[default]
@@ -51,6 +52,7 @@ impl Availability {
 
 /// What a node knows about the other members.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Health {
     /// The names of the members from which the leader receives no heartbeat responses. Without a
     /// leader, they are those that this node can't reach.
@@ -64,6 +66,7 @@ pub struct Health {
 
 /// A member that stores the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Replica {
     /// Its address for clients.
     pub client_address: String,
@@ -73,6 +76,7 @@ pub struct Replica {
 
 /// What a [`Problem`] means for the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub enum Severity {
     /// The member or link doesn't count, and the status has a warning.
     Broken,
@@ -84,6 +88,7 @@ pub enum Severity {
 
 /// Something that is wrong with a member, or with the link between two.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub struct Problem {
     /// Its consequence.
     pub severity: Severity,

@@ -27,6 +27,7 @@ const LENGTH_BYTES: usize = 4;
 
 /// The command that is executed for each key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Verb {
     /// Reads the values. The answer is `Nested`, with an `Item` for each key.
     Get,

@@ -16,54 +16,67 @@
 //!
 //! # Where to find what
 //!
-//! Some of these modules are written in `types/base`, because the value types need them too.
+//! These modules are internal: programs use the types by their names in `request`. Some of the
+//! modules are written in `types/base`, because the value types need them too.
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`command`], [`answer`] | the commands on keys, and their answers |
-//! | [`many`] | one command on up to a million keys |
-//! | [`call`], [`value`] | the commands of the value types, and their replies |
-//! | [`event`] | what applied entries have done, for waiters and subscribers |
-//! | [`notification`], [`tracking`] | keyspace notifications; the notes of CLIENT TRACKING |
-//! | [`client_list`] | the named connections that nodes report to each other |
-//! | [`operation`] | INCREX, whose arguments are parsed before they enter the log |
-//! | [`declaration`], [`syntax`] | a command's name, keys and categories; parsing its arguments |
-//! | [`security`] | passwords, and the rules that give users their permissions |
-//! | [`decimal`] | exact arithmetic for INCRBYFLOAT and INCREX |
-//! | [`bytes`](mod@bytes) | how requests and replies are encoded in the log and between nodes |
-//! | [`eviction`] | the memory limit, and which keys are evicted when it is reached |
-//! | [`settings`] | a change of the cluster's settings |
+//! | `command`, `answer` | the commands on keys, and their answers |
+//! | `many` | one command on up to a million keys |
+//! | `call`, `value` | the commands of the value types, and their replies |
+//! | `event` | what applied entries have done, for waiters and subscribers |
+//! | `notification`, `tracking` | keyspace notifications; the notes of CLIENT TRACKING |
+//! | `client_list` | the named connections that nodes report to each other |
+//! | `operation` | INCREX, whose arguments are parsed before they enter the log |
+//! | `declaration`, `syntax` | a command's name, keys and categories; parsing its arguments |
+//! | `security` | passwords, and the rules that give users their permissions |
+//! | `decimal` | exact arithmetic for INCRBYFLOAT and INCREX |
+//! | `bytes` | how requests and replies are encoded in the log and between nodes |
+//! | `eviction` | the memory limit, and which keys are evicted when it is reached |
+//! | `settings` | a change of the cluster's settings |
 //! | `shards` | slots, the map of the shards, and the requests about it |
 //! | `warnings` | the catalogue of the warnings in a status |
 //! | `released` | reads the facts that released versions send only as sentences |
-//! | [`glob`] | the patterns of KEYS and SCAN |
-//! | [`expected`] | keys to load into the CPU caches in advance |
+//! | `glob` | the patterns of KEYS and SCAN |
+//! | `expected` | keys to load into the CPU caches in advance |
 //! | `spare` | the memory of the last read, for the next one |
 
 mod backup;
 mod batch;
+#[doc(hidden)]
 pub mod bytes;
+#[doc(hidden)]
 pub mod call;
+#[doc(hidden)]
 pub mod client_list;
+#[doc(hidden)]
 pub mod command;
 mod condition;
 pub(crate) mod directory;
 mod error;
+#[doc(hidden)]
 pub mod eviction;
+#[doc(hidden)]
 pub mod expected;
+#[doc(hidden)]
 pub mod guards;
 mod health;
+#[doc(hidden)]
 pub mod many;
+#[doc(hidden)]
 pub mod operation;
 #[doc(hidden)]
 pub mod released;
 mod rule;
+#[doc(hidden)]
 pub mod security;
+#[doc(hidden)]
 pub mod settings;
 #[doc(hidden)]
 pub mod shards;
 pub(crate) mod spare;
 mod status;
+#[doc(hidden)]
 pub mod tracking;
 #[doc(hidden)]
 pub mod warnings;
@@ -72,8 +85,10 @@ use std::time::Duration;
 
 pub use answer::{Answer, Collection, Encoding, Failure, Item, Ttl};
 pub use backup::{BackupChunk, BackupStep};
+#[doc(hidden)]
+pub use batch::FORMAT_1_PARTS;
 pub(crate) use batch::USUAL_WATCHED_KEYS;
-pub use batch::{Batch, FORMAT_1_PARTS, Guard, MAX_PARTS, max_answer_bytes};
+pub use batch::{Batch, Guard, MAX_PARTS, max_answer_bytes};
 pub use call::Call;
 pub use command::{Command, Condition, DATABASES, Expiry, Key, Only, Test};
 pub use declaration::{Access, Category, Declaration};
@@ -92,10 +107,12 @@ pub use status::{MemberInfo, RoleName, Status, Upgrade, Version};
 pub use value::Value;
 
 pub(crate) use crate::types::base::key;
+#[doc(hidden)]
 pub use crate::types::base::{
     answer, decimal, declaration, event, glob, notification, syntax, value,
 };
-use crate::util::format::Format;
+pub use crate::types::collection::Kind;
+pub use crate::util::format::{Format, Program};
 
 /// Identifies a write of a session, so that a retry of the same write is recognized.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,6 +125,7 @@ pub struct SessionStamp {
 
 /// Whether a read may return old data.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Consistency {
     /// The read sees every write that any node acknowledged before the read began.
     #[default]
@@ -119,6 +137,7 @@ pub enum Consistency {
 
 /// A request, which a client can send to any node.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Request {
     /// Checks that the node is alive. Every node answers it itself, with [`Reply::Pong`].
     Ping,
@@ -237,6 +256,7 @@ pub enum Request {
 
 /// The reason why a node wants to set its data aside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum RebuildReason {
     /// It has `--rebuild`, and takes part under this id meanwhile.
     Unwanted(u128),
@@ -344,6 +364,7 @@ pub const TOO_LARGE_TO_SEND: &str = "done, but the reply is too large to send";
 
 /// The reply to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Reply {
     /// The reply to `Ping`.
     Pong,

@@ -41,6 +41,7 @@ impl From<Access> for KeyAccess {
 
 /// The commands that a rule is about. It also covers those that later versions add.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Target {
     /// All commands.
     All,
@@ -66,6 +67,7 @@ impl Target {
 
 /// One change of a user.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Rule {
     /// `on` or `off`: sets whether the user can be used.
     Enable(bool),

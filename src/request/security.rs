@@ -103,6 +103,7 @@ impl Wire for PasswordHash {
 
 /// A change of the users, or of the security between nodes. It needs cluster format 2.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum SecurityChange {
     /// Creates a user if there is none of this name, and applies all rules or none.
     SetUser {

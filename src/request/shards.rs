@@ -21,9 +21,6 @@ pub use crate::types::slots::{
 use crate::util::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
 use crate::util::format::Format;
 
-// Programs know these types by their first names too.
-pub use crate::types::slots::{Fence as Doubt, ShardState as Standing, WitnessView as Testimony};
-
 /// The name of the first shard.
 pub const FIRST_NAME: &str = "first";
 

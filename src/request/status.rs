@@ -24,6 +24,7 @@ pub struct MemberInfo {
 
 /// The role of a node in its cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum RoleName {
     /// Follows a leader, or waits for one to be elected.
     Follower,
@@ -71,6 +72,7 @@ pub struct Upgrade {
 
 /// The state of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Status {
     /// The node's name.
     pub name: String,

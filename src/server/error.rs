@@ -7,6 +7,7 @@ use crate::wal::WalError;
 
 /// Why a node didn't start, or had to stop. The operator reads it as the last line of the log.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum StartError {
     /// An address can't be listened on.
     #[error("cannot listen on {address} ({flag}): {reason}")]

@@ -6,11 +6,11 @@
 //! # Threads
 //!
 //! One thread runs the event loop. It owns the router. On a small machine it also runs the
-//! [`frontend`], which serves the clients, so a request needs no switch between
+//! `frontend`, which serves the clients, so a request needs no switch between
 //! threads. With `--io-threads`, several front ends have a thread each. The links to other nodes
 //! stay on the thread of the event loop. Three more threads do work that would block it: one writes
 //! and fsyncs the journal (the write-ahead log), one reads and writes snapshot files, and one frees
-//! the disk space of deleted files (all in [`disk`]). Further threads accept clients, watch tokio's
+//! the disk space of deleted files (all in `disk`). Further threads accept clients, watch tokio's
 //! timers, write the node's log, hash passwords, do the cryptography of handshakes, and free large
 //! blocks of memory.
 //!
@@ -20,41 +20,49 @@
 //!
 //! | folder | job |
 //! |---|---|
-//! | [`frontend`] | serves the connections of clients, and counts their requests |
-//! | [`system`] | calls the operating system: clocks, signals, memory, ports and the log |
-//! | [`config`] | turns flags and environment variables into settings |
-//! | [`queues`] | carries inputs from the other tasks and threads to the event loop |
-//! | [`disk`] | runs the disk threads, and keeps the small files of the data directory |
-//! | [`client_io`] | opens the ports for clients, and runs the front ends |
-//! | [`peers`] | finds and authenticates the other nodes, and exchanges messages with them |
-//! | [`lifecycle`] | opens the data directory, and gets this node into a cluster: by bootstrapping, joining, a rebuild or a restore |
+//! | `frontend` | serves the connections of clients, and counts their requests |
+//! | `system` | calls the operating system: clocks, signals, memory, ports and the log |
+//! | `config` | turns flags and environment variables into settings |
+//! | `queues` | carries inputs from the other tasks and threads to the event loop |
+//! | `disk` | runs the disk threads, and keeps the small files of the data directory |
+//! | `client_io` | opens the ports for clients, and runs the front ends |
+//! | `peers` | finds and authenticates the other nodes, and exchanges messages with them |
+//! | `lifecycle` | opens the data directory, and gets this node into a cluster: by bootstrapping, joining, a rebuild or a restore |
 //! | `demo` | is `cached demo`: it runs a cluster in child processes, and kills its leader |
-//! | [`offline`] | has the subcommands of `cached`; all but the demo work on a data directory |
-//! | [`event_loop`] | runs the turns; it also describes the path of a request |
+//! | `offline` | has the subcommands of `cached`; all but the demo work on a data directory |
+//! | `event_loop` | runs the turns; it also describes the path of a request |
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operate/members.md"))]
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/reference/node-health.md"))]
 
+#[doc(hidden)]
 pub mod client_io;
+#[doc(hidden)]
 pub mod config;
 mod demo;
+#[doc(hidden)]
 pub mod disk;
 mod error;
+#[doc(hidden)]
 pub mod event_loop;
+#[doc(hidden)]
 pub mod frontend;
+#[doc(hidden)]
 pub mod lifecycle;
+#[doc(hidden)]
 pub mod offline;
+#[doc(hidden)]
 pub mod peers;
+#[doc(hidden)]
 pub mod queues;
+#[doc(hidden)]
 pub mod system;
 
 use std::net::TcpListener;
 
 use tokio::task::LocalSet;
 
-#[doc(hidden)]
-pub use crate::old_paths::server::*;
-pub use config::{Flags, ServerConfig, Settings};
+pub use config::{Flags, Settings};
 pub use error::StartError;
 
 use crate::util::format::{DEBUG_BUILD_WARNING, IS_DEBUG_BUILD};
@@ -62,11 +70,6 @@ use client_io::ports::ClientPorts;
 use event_loop::EventLoop;
 use event_loop::tasks::Runtime;
 use system::service_manager::SupervisedStart;
-
-/// Does what [`run_with`] does, with the settings that a [`ServerConfig`] has or was made from.
-pub fn run(config: ServerConfig) -> Result<(), StartError> {
-    run_with(config::extras::reunite(config))
-}
 
 /// Runs a node until it is asked to stop. The process has to exit afterwards, because the state is
 /// never freed. The node binds its addresses before it touches the data directory, so a node that
@@ -83,8 +86,7 @@ pub fn run(config: ServerConfig) -> Result<(), StartError> {
 /// ```
 pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     crate::os::try_optional_calls();
-    let notify_socket =
-        settings.extras.like_redis.as_ref().and_then(|start| start.notify_socket.clone());
+    let notify_socket = settings.like_redis.as_ref().and_then(|start| start.notify_socket.clone());
     let supervised = notify_socket.map(SupervisedStart::begin).transpose()?;
 
     settings.read_mode = system::platform::safe_read_mode(settings.read_mode);
@@ -145,7 +147,7 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
 /// default is in use, because Redis doesn't need that port.
 fn listen_for_nodes(settings: &mut Settings) -> Result<Vec<TcpListener>, StartError> {
     const FLAG: &str = "--peer-listen";
-    let binding = settings.extras.binding();
+    let binding = settings.binding();
     let is_only_v6 = binding.is_only_v6 && binding.has_derived_peer_port;
     let listen = |addresses: &[String]| {
         let sockets = system::listen::bind_with(FLAG, addresses, is_only_v6)?;

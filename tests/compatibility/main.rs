@@ -12,7 +12,7 @@ mod export;
 mod import;
 mod like_redis;
 mod manual;
-mod rust_api;
+mod rust_examples;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/mod.rs"]
 mod support;

@@ -5,10 +5,11 @@ use std::collections::VecDeque;
 
 use raftcache::raft::NodeId;
 use raftcache::replica::group::Input;
+use raftcache::replica::lifecycle::decision::Holdings;
 use raftcache::request::{
     Answer, Command, Condition, Expiry, Key, Operation, Reply, Request, Ttl, Value,
 };
-use raftcache::server::start::is_pristine;
+use raftcache::server::lifecycle::handle::holdings;
 
 use crate::cluster::{Cluster, id};
 use crate::{error, is_stored, set, set_for};
@@ -346,5 +347,5 @@ fn a_new_offset_is_no_write() {
     set_clocks(&mut cluster, [DAY_MS; 3]);
     cluster.run_ms(3000);
     assert_eq!(offset_days(&cluster), 1);
-    assert!(is_pristine(cluster.nodes[&id(1)].router.group()));
+    assert_eq!(holdings(cluster.nodes[&id(1)].router.group()), Some(Holdings::UnusedCluster));
 }

@@ -1,7 +1,8 @@
 //! The memory settings before and after the upgrade to format 2.
 
+use raftcache::replica::lifecycle::decision::Holdings;
 use raftcache::request::{EvictionPolicy, MemoryChange, MemoryLimit, Reply, Request};
-use raftcache::server::start::is_pristine;
+use raftcache::server::lifecycle::handle::holdings;
 
 use crate::cluster::{Cluster, id};
 
@@ -50,9 +51,9 @@ fn flags_leave_a_node_unused_at_every_moment_and_config_set_does_not() {
     cluster.restart(id(1));
     cluster.run_until("the new flag is taken over", |cluster| {
         let group = cluster.nodes[&id(1)].router.group();
-        assert!(is_pristine(group) || !group.is_current());
+        assert!(holdings(group) == Some(Holdings::UnusedCluster) || !group.is_current());
         group.is_current() && group.memory_limit().bytes == 2 << 20
     });
     cluster.call(id(1), 1, set_memory(1 << 20, EvictionPolicy::AllKeysLru));
-    assert!(!is_pristine(cluster.nodes[&id(1)].router.group()));
+    assert_ne!(holdings(cluster.nodes[&id(1)].router.group()), Some(Holdings::UnusedCluster));
 }

@@ -17,10 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use bytes::Bytes;
-use raftcache::protocol::resp::interpreter;
 use raftcache::raft::{self, ClusterId, Member, NodeId, Raft, Time};
 use raftcache::replica::group::{
-    Config, Group, Input, Now, Run, RunEvent, Ticket, Tunnel, TunnelEnd,
+    Config, Group, Input, Interpreter, Now, Run, RunEvent, Ticket, Tunnel, TunnelEnd,
 };
 use raftcache::replica::router::Router;
 use raftcache::replica::storage::backup::{self, InitialMember, SEED};
@@ -29,8 +28,8 @@ use raftcache::request::shards::{Map, SLOTS};
 use raftcache::request::{
     Answer, Batch, Call, Command, Consistency, Key, Reply, Request, SessionStamp, Ttl, Upgrade,
 };
+use raftcache::server::disk::key_file::KeyFile;
 use raftcache::server::disk::{acknowledged_file, clock_file};
-use raftcache::server::peer_auth::key_file::KeyFile;
 use raftcache::util::format::{Format, Program};
 use raftcache::wal::{self, Disk, Identity, SnapshotReader, StdDisk};
 use tempfile::TempDir;
@@ -118,7 +117,7 @@ impl Node {
         // The journal is complete, so the keys alone would not show that the snapshot was skipped.
         assert!(opened.newest_snapshot.is_some(), "the snapshot can't be read");
         let raft = Raft::new(raft::Config::new(id, id.0 as u64), opened.recovered, Time::ZERO);
-        let interpreter = Some(interpreter(None));
+        let interpreter = Some(Interpreter::new(None));
         let config =
             Config { cluster, run: INSTANCE, interpreter, ..Config::new(identity.name, 1 << 30) };
         let router = Router::new(Group::new(config, raft, opened.fsm, opened.newest_snapshot));

@@ -67,17 +67,17 @@ const LAYERS: [(&str, &str); 28] = [
     ("acl", "encoding types request format"),
     ("commands", "encoding format units collection types request acl"),
     ("lua", "encoding format types request acl commands"),
-    ("raft", "encoding format old_paths"),
-    ("fsm", "encoding format collection types request acl old_paths"),
+    ("raft", "encoding format"),
+    ("fsm", "encoding format collection types request acl"),
     ("wal", "encoding format raft"),
-    ("protocol", "encoding format units collection types request acl commands old_paths"),
+    ("protocol", "encoding format units collection types request acl commands"),
     ("client", "address format request protocol tls"),
-    ("replica/group", "encoding format types request acl commands lua raft fsm old_paths"),
+    ("replica/group", "encoding format types request acl commands lua raft fsm"),
     ("replica/shards", "encoding format collection types request acl commands raft fsm group"),
     ("replica/router", "format types request acl raft group shards"),
-    ("replica/peer", "encoding format types request acl protocol raft group old_paths"),
+    ("replica/peer", "encoding format types request acl protocol raft group"),
     ("replica/lifecycle", "address request raft wal group router protocol peer"),
-    ("replica/storage", "encoding format types request raft fsm wal group old_paths"),
+    ("replica/storage", "encoding format types request raft fsm wal group"),
     ("server/frontend", "address format types request acl commands group protocol peer tls os"),
 ];
 
@@ -429,41 +429,6 @@ fn a_circle_within_the_front_end_is_found() {
     assert!(circle.unwrap().contains("client -> server/frontend/host"));
 }
 
-/// The modules that have moved since version 0.7, by the paths that only users' programs need.
-const OLD_PATHS: [&str; 14] = [
-    "address",
-    "collection",
-    "command_line",
-    "encoding",
-    "format",
-    "frontend",
-    "group",
-    "lifecycle",
-    "mutants",
-    "protocol/peer",
-    "router",
-    "server/front_ends",
-    "storage",
-    "units",
-];
-
-#[test]
-fn our_own_code_uses_no_old_path() {
-    let mut wrong = Vec::new();
-    for file in all_sources().filter(|file| !short(file).contains("/rust_api/")) {
-        let name = short(&file);
-        let library = if name.starts_with("src/") { "crate::" } else { "raftcache::" };
-        let text = fs::read_to_string(&file).unwrap();
-        for mut rest in text.match_indices(library).map(|(at, _)| &text[at + library.len()..]) {
-            let is_old = |path: &String| OLD_PATHS.iter().any(|old| is_within(path, old));
-            for path in take_paths(&mut rest).into_iter().filter(is_old) {
-                wrong.push(format!("{name}: `{path}` has moved; see src/lib.rs"));
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
-}
-
 /// The ways in which code looks at the name of a command, or at its group.
 const COMPARISONS: [&str; 10] = [
     "name ==",
@@ -672,16 +637,6 @@ fn only_one_module_decides_by_a_sentence() {
         }
     }
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
-}
-
-/// A look-up in that map can miss, and then silently gives the defaults.
-#[test]
-fn only_run_reads_the_global_map_of_settings() {
-    let mut readers = Vec::new();
-    for (file, code) in product_code("").filter(|(file, _)| file != "src/server/config/extras.rs") {
-        readers.extend(code.matches("reunite").map(|_| file.clone()));
-    }
-    assert_eq!(readers, ["src/server/mod.rs"], "take `Settings` as a parameter");
 }
 
 #[test]

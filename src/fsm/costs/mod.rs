@@ -10,7 +10,6 @@
 //! | `forecast` | the memory and the work that a write needs after the pending ones |
 //! | `calls`, `strings` | the formulas for these three: for calls, and for all other commands |
 //! | [`growth`] | the memory that a write adds, estimated from its arguments alone |
-//! | [`estimate`] | one bound of `demand`, kept for released versions |
 //! | `replies` | the likely size of a reply, by which a pipeline is paced |
 //! | `own_writes` | what the unapplied writes of a connection add to that size |
 //! | `checks` | comparing these costs with the limits |
@@ -18,13 +17,9 @@
 mod calls;
 mod checks;
 pub(crate) mod demand;
-pub mod estimate;
 pub(crate) mod forecast;
 pub mod growth;
 pub(crate) mod own_writes;
 pub(crate) mod replies;
 pub(crate) mod sizes;
 mod strings;
-
-#[doc(hidden)]
-pub use crate::old_paths::costs::*;

@@ -28,6 +28,3 @@ mod objects;
 mod prefetched;
 pub mod store;
 pub mod walk;
-
-#[doc(hidden)]
-pub use crate::old_paths::data::*;

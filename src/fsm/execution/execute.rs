@@ -8,8 +8,6 @@
 //! between two keys of a `Clear` or a `Many`. It continues from its [`ExecutionState`]. The result never
 //! depends on the pauses, so each node may pause at other places.
 
-pub use crate::old_paths::execute::*;
-
 use super::answer_size::answers_fit;
 use super::job::LongCall;
 use super::view::{Beneath, View};

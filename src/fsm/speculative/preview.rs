@@ -36,9 +36,6 @@ use crate::request::{Batch, Command, Condition, Expected, Key, MAX_PARTS, Reply}
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::scripts;
 
-#[doc(hidden)]
-pub use SpeculativeState as Preview;
-
 /// The speculative state is rebuilt after this many entries. Otherwise it would come to hold a
 /// second copy of a busy collection.
 const MAX_AGE_ENTRIES: u64 = 4096;

@@ -2,6 +2,8 @@
 //! of INCREX.
 
 use super::*;
+use crate::fsm::costs::growth::growth_bytes;
+use crate::fsm::data::item;
 use crate::request::declaration::{Access, Category, Declaration};
 use crate::request::operation::{self, Definition, Functions, ValueType};
 use crate::request::{Operation, Ttl, Value};
@@ -58,7 +60,7 @@ fn an_entry_with_an_unknown_operation_is_unreadable() {
 #[test]
 fn limits_and_growth_follow_from_the_definition() {
     let batch = Batch::of(parse("INCREX key"));
-    assert_eq!(command::growth_bytes(&batch), item::OVERHEAD_BYTES + 3 + 40);
+    assert_eq!(growth_bytes(&batch), item::OVERHEAD_BYTES + 3 + 40);
     assert!(Limits { key_bytes: 2, ..Limits::default() }.check(&batch).is_err());
     let nested = Batch::of(Command::Chain { tests: vec![], then: batch.commands });
     assert!(Limits::default().check(&nested).is_err());

@@ -4,6 +4,7 @@ use rand::RngExt;
 
 use super::random::{Generator, small_window};
 use super::*;
+use crate::fsm::execution::execute;
 use crate::request::many::{Many, Verb};
 use crate::request::{DATABASES, Guard, Test};
 use crate::tiers::few_or_all;

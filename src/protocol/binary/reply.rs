@@ -229,6 +229,7 @@ fn failure_of_status(status: u8) -> Option<Failure> {
 
 /// What a client needs to know about a request to decode its reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Awaited {
     /// The classic SET.
     ClassicSet,
@@ -264,6 +265,7 @@ pub enum Awaited {
 
 /// What the answer to a successful command contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Form {
     /// A version and a value.
     Item,

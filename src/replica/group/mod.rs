@@ -59,16 +59,12 @@ mod status;
 pub mod time;
 mod tunnels;
 
-#[doc(hidden)]
-pub use crate::old_paths::group::*;
-
 pub use crate::fsm::Origin;
 pub(crate) use crate::fsm::data::store::DefragCursor;
 pub use crate::lua::stack::Interpreter;
 pub use auth::key_file_update::KeyFileUpdate;
 pub use auth::key_holders::{KeyReport, Recipient, Visit};
 pub use auth::key_ring::{KeyChange, KeyRing, NodeKey, Stamp};
-pub use auth::key_rotation::KeyWork;
 pub use config::{Config, Requirepass};
 pub use counts::Counts;
 pub use effects::{ARRIVAL_BYTES, CanWait, DiskUsage, Effects, Input, RunEvent};
@@ -98,6 +94,3 @@ pub use snapshots::window::TransferWindow;
 pub use time::clock_note::ClockNote;
 pub use time::log_clock::Now;
 pub use tunnels::{Tunnel, TunnelEnd};
-
-#[doc(hidden)]
-pub use AcknowledgedIndexes as Evidence;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::auth::key_rotation::{self, KeyWork};
+use super::auth::key_rotation;
 use super::capacity::headroom;
 use super::capacity::settings::explain_too_small;
 use super::config::Config;
@@ -227,11 +227,6 @@ impl Group {
     /// Whether this node exchanges messages with this process instance of another node.
     pub fn run_verdict(&self, node: NodeId, run: Run) -> RunVerdict {
         self.instances.verdict(&self.core, node, run)
-    }
-
-    /// The work on node keys that is due. Only a leader has any.
-    pub fn key_work(&self, now: Now) -> Option<KeyWork> {
-        key_rotation::work(&self.core, now.time)
     }
 
     /// The keyspace notifications that this node's subscribers get.

@@ -111,10 +111,10 @@ mod tests {
             Step::Done,
             Step::Invitation("name".to_owned()),
             Step::Failed("reason".to_owned()),
-            join_state(Stage::Unwilling),
-            join_state(Stage::Restored { backup: 7, index: 8, founder: 9 }),
-            join_state(Stage::Waiting { voters: vec![1, 2, 3], is_forced: true }),
-            join_state(Stage::Joined { cluster: 9, has_log: true, has_leader: false }),
+            join_state(JoinStage::Unwilling),
+            join_state(JoinStage::Restored { backup: 7, index: 8, founder: 9 }),
+            join_state(JoinStage::Waiting { voters: vec![1, 2, 3], is_forced: true }),
+            join_state(JoinStage::Joined { cluster: 9, has_log: true, has_leader: false }),
             Step::Offer(vec![1, 2, 3], ring.clone()),
         ] {
             let ends = || [Side::Dialer, Side::Acceptor].map(|side| Channel::new(binding, side));

@@ -20,9 +20,6 @@ use crate::wal::{
     self, Disk, DiskFile, Identity, Result, SnapshotReader, SnapshotWriter, Wal, WalError,
 };
 
-#[doc(hidden)]
-pub use InitialMember as Founder;
-
 /// The name of the seed in a data directory.
 pub const SEED: &str = "restored";
 

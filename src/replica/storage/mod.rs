@@ -37,7 +37,6 @@ mod replay;
 pub mod snapshots;
 mod tail;
 
-pub use crate::old_paths::storage::*;
 pub use feed::JournalFeed;
 pub use group_commit::GroupCommitDelay;
 pub use journal::{JournalJob, JournalWorker};

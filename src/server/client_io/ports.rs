@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
 use crate::os;
-use crate::server::config::{ServerConfig, Settings};
+use crate::server::config::Settings;
 use crate::server::error::StartError;
 use crate::server::frontend::{Frontend, TcpSockets, Worker};
 use crate::server::system::{listen, platform};
@@ -26,11 +26,10 @@ pub struct ClientPorts {
 impl ClientPorts {
     /// Binds the addresses for clients, but doesn't accept connections yet.
     pub fn bind(settings: &Settings) -> Result<Self, StartError> {
-        let is_only_v6 = settings.extras.binding().is_only_v6;
+        let is_only_v6 = settings.binding().is_only_v6;
         let usual = listen::bind_with("--listen", &settings.listen, is_only_v6)?;
-        let cluster = listen::bind("--listen-cluster", settings.extras.listen_cluster.as_slice())?;
-        let sentinel =
-            listen::bind("--listen-sentinel", settings.extras.listen_sentinel.as_slice())?;
+        let cluster = listen::bind("--listen-cluster", settings.listen_cluster.as_slice())?;
+        let sentinel = listen::bind("--listen-sentinel", settings.listen_sentinel.as_slice())?;
         let cashe = listen::bind("--listen-cashe", &settings.listen_cashe)?;
         Ok(Self { usual, cashe, cluster, sentinel })
     }
@@ -42,9 +41,9 @@ impl ClientPorts {
 
     /// Opens the ports and creates the front ends. It starts the threads that accept clients, hash
     /// passwords, run TLS handshakes and reload the certificate.
-    pub fn open(self, config: &ServerConfig) -> Result<Vec<Frontend>, StartError> {
+    pub fn open(self, settings: &Settings) -> Result<Vec<Frontend>, StartError> {
         let Self { usual, cashe, cluster, sentinel } = self;
-        let limits = &config.clients;
+        let limits = &settings.clients;
         if !limits.keepalive.is_zero() {
             for listener in usual.iter().chain(&cashe).chain(&cluster).chain(&sentinel) {
                 listen::keep_alive(listener, limits.keepalive)?;
@@ -61,11 +60,11 @@ impl ClientPorts {
 
         let listeners = usual.into_iter().chain(cashe).chain(cluster).chain(sentinel).collect();
         let sockets = TcpSockets::start(listeners, limits.io_threads, os::lower_priority)?;
-        let port = address::port_of(&config.advertise);
+        let port = address::port_of(&settings.advertise);
         let mut frontends = Frontend::for_each(sockets, limits, port);
 
         let shared = Arc::clone(frontends[0].shared());
-        let dir = config.data_dir.clone();
+        let dir = settings.data_dir.clone();
         shared.disk_space.get_or_init(|| Box::new(move || os::disk_space(&dir)));
         shared.spread_ids(platform::random_u128() as u64);
 
@@ -77,13 +76,13 @@ impl ClientPorts {
         let hasher = Worker::start("passwords", os::lower_priority, report)?;
 
         for frontend in &mut frontends {
-            frontend.set_up_logins(hasher.clone(), platform::random_u128(), config.http.clone());
-            frontend.set_request_timeout(config.request_timeout);
-            frontend.set_peer_address(&config.peer_advertise);
+            frontend.set_up_logins(hasher.clone(), platform::random_u128(), settings.http.clone());
+            frontend.set_request_timeout(settings.request_timeout);
+            frontend.set_peer_address(&settings.peer_advertise);
             frontend.set_cashe_addresses(cashe_addresses.clone());
             frontend.set_cluster_addresses(cluster_addresses.clone());
             frontend.set_sentinel_addresses(sentinel_addresses.clone());
-            if let Some(tls) = config.tls.clone() {
+            if let Some(tls) = settings.tls.clone() {
                 // With a lower priority, no client could connect to a busy node.
                 let keep_priority = || ();
                 let worker = Worker::start("tls", keep_priority, frontend.sockets().reporter())?;
@@ -91,7 +90,7 @@ impl ClientPorts {
             }
         }
 
-        if let Some(tls) = &config.tls {
+        if let Some(tls) = &settings.tls {
             tls.watch()?;
         }
         Ok(frontends)

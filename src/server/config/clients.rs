@@ -5,9 +5,6 @@ use std::time::Duration;
 use clap::{Args, value_parser};
 
 use super::addresses::parse_address;
-use super::history::HistoryFlags;
-use super::redis::LikeRedis;
-use super::site::SiteFlags;
 use crate::protocol::plain_lines::PlainLines;
 use crate::request::directory::{DEFAULT_NAME, host_and_port};
 use crate::server::frontend::ClientLimits;
@@ -91,25 +88,10 @@ pub struct ClientFlags {
     #[arg(long, env = "CACHED_ADVERTISE_CLUSTER", value_name = ":PORT", requires = "listen_cluster",
           value_parser = |text: &str| parse_address("--advertise-cluster", text))]
     pub(super) advertise_cluster: Option<String>,
-
-    /// The name of a further shard.
-    ///
-    /// Its nodes have a --join list of their own, and serve no keys before `cachecli shards add`.
-    #[arg(long, env = "CACHED_SHARD", value_name = "NAME", value_parser = one_word)]
-    pub(super) shard: Option<String>,
-
-    // These are here because a new field in `Flags` would break programs that build it.
-    #[command(flatten)]
-    pub(super) history: HistoryFlags,
-    #[command(flatten)]
-    pub(super) site: SiteFlags,
-    #[arg(skip)]
-    pub(super) like_redis: Option<Box<LikeRedis>>,
-    #[arg(skip)]
-    pub(in crate::server) has_default_data_dir: bool,
 }
 
-fn one_word(text: &str) -> Result<String, &'static str> {
+/// Reads the name of a shard or of a Sentinel master.
+pub(super) fn one_word(text: &str) -> Result<String, &'static str> {
     let is_word = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
     is_word.then(|| text.to_owned()).ok_or("write one word in ASCII, such as mymaster")
 }
@@ -135,14 +117,9 @@ impl ClientFlags {
         Ok(())
     }
 
-    /// Whether each line of the log is JSON.
-    pub fn logs_json(&self) -> bool {
-        self.site.logs_json()
-    }
-
     /// The limits that these flags ask for.
     pub fn limits(&self) -> ClientLimits {
-        let mut limits = ClientLimits {
+        ClientLimits {
             io_threads: self.io_threads.map_or(1, usize::from),
             connections: self.max_connections as usize,
             idle_timeout: Duration::from_secs(self.idle_timeout_s.into()),
@@ -153,11 +130,6 @@ impl ClientFlags {
                 None => PlainLines::Text,
             },
             ..ClientLimits::default()
-        };
-
-        if let Some(like_redis) = &self.like_redis {
-            limits.set_output_limit(like_redis.tunables.clients.output_limit_bytes);
         }
-        limits
     }
 }

@@ -1,16 +1,18 @@
 //! The flags of a node. `-h` shows the first paragraph of each comment, and `--help` all of it.
 
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::builder::{FalseyValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Arg, CommandFactory, Parser, ValueEnum};
 
-use super::clients::ClientFlags;
+use super::clients::{ClientFlags, one_word};
 use super::credentials::CredentialFlags;
+use super::history::HistoryFlags;
+use super::redis::LikeRedis;
 use super::variables;
 use crate::request::{EvictionPolicy, SMALLEST_MEMORY_BYTES};
-use crate::tls::TlsFlags;
+use crate::tls::{TlsFlags, TlsMode};
 use crate::util::format::LONG_VERSION;
 use crate::util::{command_line, units};
 
@@ -46,7 +48,7 @@ pub struct Flags {
     /// otherwise called node1.
     #[arg(long, env = "CACHED_ID", value_name = "NAME")]
     #[arg(help_heading = "Node")]
-    pub id: Option<String>,
+    pub(super) id: Option<String>,
 
     /// The address for clients.
     ///
@@ -59,7 +61,7 @@ pub struct Flags {
         value_delimiter = ','
     )]
     #[arg(help_heading = "Node")]
-    pub listen: Vec<String>,
+    pub(super) listen: Vec<String>,
 
     /// The address for the other nodes.
     ///
@@ -72,7 +74,7 @@ pub struct Flags {
         value_delimiter = ','
     )]
     #[arg(help_heading = "Node")]
-    pub peer_listen: Vec<String>,
+    pub(super) peer_listen: Vec<String>,
 
     /// The client addresses of all nodes, as a list.
     ///
@@ -80,7 +82,7 @@ pub struct Flags {
     /// the empty ones join the existing cluster. A list that doesn't name this node only joins.
     #[arg(long, env = "CACHED_JOIN", value_name = "HOST:PORT", value_delimiter = ',')]
     #[arg(help_heading = "Node")]
-    pub join: Vec<String>,
+    pub(super) join: Vec<String>,
 
     /// The directory for the data of this node.
     ///
@@ -88,7 +90,7 @@ pub struct Flags {
     /// exist.
     #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]
     #[arg(help_heading = "Node")]
-    pub data_dir: PathBuf,
+    pub(super) data_dir: PathBuf,
 
     /// Maximum size of the data set in memory.
     ///
@@ -98,7 +100,7 @@ pub struct Flags {
     #[arg(long, env = "CACHED_MAX_MEMORY_BYTES", value_name = "BYTES",
           value_parser = size(SMALLEST_MEMORY_BYTES..=u64::MAX))]
     #[arg(help_heading = "Memory and disk")]
-    pub max_memory_bytes: Option<u64>,
+    pub(super) max_memory_bytes: Option<u64>,
 
     /// Which keys are evicted when memory is full.
     ///
@@ -108,7 +110,7 @@ pub struct Flags {
     #[arg(long, env = "CACHED_MAX_MEMORY_POLICY", value_name = "POLICY",
           default_value = "noeviction", ignore_case = true, value_parser = eviction_policy())]
     #[arg(help_heading = "Memory and disk")]
-    pub max_memory_policy: EvictionPolicy,
+    pub(super) max_memory_policy: EvictionPolicy,
 
     /// The size of the log that causes a snapshot.
     ///
@@ -117,7 +119,7 @@ pub struct Flags {
     #[arg(long, env = "CACHED_SNAPSHOT_LOG_BYTES", default_value = "64mb",
           value_name = "BYTES", value_parser = size(1..=u64::MAX))]
     #[arg(help_heading = "Memory and disk")]
-    pub snapshot_log_bytes: u64,
+    pub(super) snapshot_log_bytes: u64,
 
     /// The size of one file of the write-ahead log.
     ///
@@ -126,62 +128,88 @@ pub struct Flags {
     #[arg(long, env = "CACHED_SEGMENT_BYTES", default_value = "64mb", value_name = "BYTES",
           value_parser = size(64 << 10..=1 << 30))]
     #[arg(help_heading = "Memory and disk")]
-    pub segment_bytes: u64,
+    pub(super) segment_bytes: u64,
+
+    /// The limits of the history.
+    #[command(flatten)]
+    pub(super) history: HistoryFlags,
 
     /// The user and the password.
     #[command(flatten, next_help_heading = "Security")]
-    pub credentials: CredentialFlags,
+    pub(super) credentials: CredentialFlags,
 
     /// The certificate, and whether clients have to use TLS.
     #[command(flatten, next_help_heading = "Security")]
-    pub tls: TlsFlags,
+    pub(super) tls: TlsFlags,
 
     /// Whether /metrics and /ready need authentication.
     #[arg(long, env = "CACHED_MONITORING", value_name = "ACCESS", default_value = "closed",
           value_parser = ["open", "closed"])]
     #[arg(help_heading = "Security")]
-    pub monitoring: String,
+    pub(super) monitoring: String,
 
     /// A host name that browsers may use over loopback.
     ///
     /// An example is the name of a reverse proxy. Can be given several times.
     #[arg(long, env = "CACHED_HTTP_HOST", value_name = "NAME", value_delimiter = ',')]
     #[arg(help_heading = "Security")]
-    pub http_host: Vec<String>,
+    pub(super) http_host: Vec<String>,
+
+    /// Whether other nodes have to use TLS.
+    ///
+    /// With `only`, this node uses TLS on all its links, from its first start on. A cluster that it
+    /// bootstraps requires TLS of all nodes, as after `cachecli tls require`.
+    #[arg(long, env = "CACHED_PEER_TLS", value_name = "MODE", default_value = "optional")]
+    #[arg(help_heading = "Security", requires_if("only", "tls_ca"), hide_possible_values = true)]
+    pub(super) peer_tls: TlsMode,
+
+    /// Require client certificates from this CA (PEM).
+    ///
+    /// The file may hold several CAs, and is read again when it changes. This implies `--tls only`,
+    /// and in a cluster needs a password or `--peer-tls only`. Users still log in by password. Only
+    /// /health and the routes of `--monitoring open` need no certificate.
+    #[arg(long, env = "CACHED_TLS_CLIENT_CA", value_name = "FILE", requires = "tls_cert")]
+    #[arg(help_heading = "Security")]
+    pub(super) tls_client_ca: Option<PathBuf>,
 
     /// The least important messages that are logged.
     #[arg(long, env = "CACHED_LOG_LEVEL", value_name = "LEVEL", default_value = "info",
           ignore_case = true, value_parser = log_level())]
     #[arg(help_heading = "Logging")]
-    pub log_level: log::LevelFilter,
+    pub(super) log_level: log::LevelFilter,
 
     /// A file for the log, instead of standard error.
     ///
     /// The node appends to it, and reopens it after a rotation and on SIGHUP.
     #[arg(long, env = "CACHED_LOG_FILE", value_name = "FILE")]
     #[arg(help_heading = "Logging")]
-    pub log_file: Option<PathBuf>,
+    pub(super) log_file: Option<PathBuf>,
+
+    /// The format of the log: text or json.
+    #[arg(long, env = "CACHED_LOG_FORMAT", value_name = "FORMAT", default_value = "text")]
+    #[arg(help_heading = "Logging")]
+    pub(super) log_format: LogFormat,
 
     /// The address that clients are told.
     ///
     /// Clients on other machines have to reach this node there. Default: the first --listen.
     #[arg(long, env = "CACHED_ADVERTISE", value_name = "HOST:PORT")]
     #[arg(help_heading = "Cluster")]
-    pub advertise: Option<String>,
+    pub(super) advertise: Option<String>,
 
     /// The address that other nodes are told.
     ///
     /// They have to reach this node there. Default: the first --peer-listen.
     #[arg(long, env = "CACHED_PEER_ADVERTISE", value_name = "HOST:PORT")]
     #[arg(help_heading = "Cluster")]
-    pub peer_advertise: Option<String>,
+    pub(super) peer_advertise: Option<String>,
 
     /// Whether an empty node may create a cluster.
     ///
     /// It bootstraps one alone if it has no --join, or together with the other nodes of its list.
     #[arg(long, env = "CACHED_BOOTSTRAP", value_name = "WHEN", default_value = "auto")]
     #[arg(help_heading = "Cluster")]
-    pub bootstrap: BootstrapFlag,
+    pub(super) bootstrap: BootstrapFlag,
 
     /// Replace this node's data with a fresh copy.
     ///
@@ -189,7 +217,7 @@ pub struct Flags {
     /// aside, not deleted. This works once, and then again after a start without the flag.
     #[arg(long, env = "CACHED_REBUILD", value_parser = FalseyValueParser::new())]
     #[arg(help_heading = "Cluster")]
-    pub rebuild: bool,
+    pub(super) rebuild: bool,
 
     /// Whether a damaged node rebuilds itself.
     ///
@@ -198,7 +226,7 @@ pub struct Flags {
     #[arg(long, env = "CACHED_REPAIR", value_name = "WHEN", default_value = "auto",
           value_parser = ["auto", "never"])]
     #[arg(help_heading = "Cluster")]
-    pub repair: String,
+    pub(super) repair: String,
 
     /// How the leader makes reads linearizable.
     ///
@@ -207,7 +235,16 @@ pub struct Flags {
     /// no clock, if all nodes use it.
     #[arg(long, env = "CACHED_READ_MODE", value_name = "MODE", default_value = "lease")]
     #[arg(help_heading = "Cluster")]
-    pub read_mode: ReadModeFlag,
+    pub(super) read_mode: ReadModeFlag,
+
+    /// Join as a member that never votes.
+    ///
+    /// A read replica has all data and serves all requests, but doesn't enlarge the majority. It
+    /// needs --join. The flag applies only at the first join; `cachecli promote` makes the node a
+    /// voter later.
+    #[arg(long, env = "CACHED_READ_REPLICA", value_parser = FalseyValueParser::new())]
+    #[arg(help_heading = "Cluster")]
+    pub(super) read_replica: bool,
 
     /// Maximum time until a request is answered.
     ///
@@ -215,11 +252,18 @@ pub struct Flags {
     #[arg(long, env = "CACHED_REQUEST_TIMEOUT_MS", default_value_t = 3000, value_name = "MS",
           value_parser = clap::value_parser!(u64).range(1..=600_000))]
     #[arg(help_heading = "Clients")]
-    pub request_timeout_ms: u64,
+    pub(super) request_timeout_ms: u64,
 
     /// The limits for the connections of clients.
     #[command(flatten, next_help_heading = "Clients")]
-    pub clients: ClientFlags,
+    pub(super) clients: ClientFlags,
+
+    /// The name of a further shard.
+    ///
+    /// Its nodes have a --join list of their own, and serve no keys before `cachecli shards add`.
+    #[arg(long, env = "CACHED_SHARD", value_name = "NAME", value_parser = one_word)]
+    #[arg(help_heading = "Clients")]
+    pub(super) shard: Option<String>,
 
     /// An address for the clients of Cashe.
     ///
@@ -227,18 +271,44 @@ pub struct Flags {
     /// several times.
     #[arg(long, env = "CACHED_LISTEN_CASHE", value_name = "HOST:PORT", value_delimiter = ',')]
     #[arg(help_heading = "Clients")]
-    pub listen_cashe: Vec<String>,
+    pub(super) listen_cashe: Vec<String>,
+
+    /// What a start like Redis' adds to the flags, if this is one.
+    #[arg(skip)]
+    pub(super) like_redis: Option<Box<LikeRedis>>,
+
+    /// Whether the command line and the variables leave `--data-dir` at its default.
+    #[arg(skip)]
+    pub(in crate::server) has_default_data_dir: bool,
 }
 
 impl Flags {
-    /// Reads the flags and variables of this process. Exits if they ask for help or can't be
-    /// parsed.
-    pub fn of_process() -> Self {
-        let args: Vec<_> = std::env::args_os().collect();
-        command_line::parse(Self::command(), &args).unwrap_or_else(|error| error.exit())
+    /// The value of `--data-dir`.
+    #[doc(hidden)]
+    pub fn data_dir(&self) -> &Path {
+        &self.data_dir
+    }
+
+    /// The value of `--log-file`.
+    #[doc(hidden)]
+    pub fn log_file(&self) -> Option<&Path> {
+        self.log_file.as_deref()
+    }
+
+    /// The value of `--log-level`.
+    #[doc(hidden)]
+    pub fn log_level(&self) -> log::LevelFilter {
+        self.log_level
+    }
+
+    /// Whether each line of the log is JSON.
+    #[doc(hidden)]
+    pub fn logs_json(&self) -> bool {
+        self.log_format == LogFormat::Json
     }
 
     /// Returns the variables among `names` that look like flags but aren't, such as `CACHED_LISTN`.
+    #[doc(hidden)]
     pub fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
         variables::unknown_to_node(&names.collect::<Vec<_>>())
     }
@@ -276,6 +346,15 @@ pub enum ReadModeFlag {
     Lease,
     /// The leader asks a majority for each read.
     ReadIndex,
+}
+
+/// The format of the lines of the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum LogFormat {
+    /// A line for people.
+    Text,
+    /// An object with the fields time, level and message.
+    Json,
 }
 
 /// Whether a node may create a new cluster.

@@ -19,7 +19,7 @@ const BLANK: &str = "begins or ends with a space or a line end, which counts as 
 
 /// Returns a warning for each suspicious flag. None of them is about the user or the password.
 pub fn of_flags(flags: &Flags) -> Vec<Warning> {
-    let mut warnings = flags.clients.history.mistakes();
+    let mut warnings = flags.history.mistakes();
 
     // A wrong path of any other file stops the start.
     for (flag, path) in [("data-dir", Some(&flags.data_dir)), ("log-file", flags.log_file.as_ref())]
@@ -34,7 +34,7 @@ pub fn of_flags(flags: &Flags) -> Vec<Warning> {
         ("id", flags.id.as_ref()),
         ("advertise", flags.advertise.as_ref()),
         ("peer-advertise", flags.peer_advertise.as_ref()),
-        ("shard", flags.clients.shard.as_ref()),
+        ("shard", flags.shard.as_ref()),
         ("sentinel-name", Some(&flags.clients.sentinel_name)),
     ] {
         // The parsers of these flags remove or refuse white space.

@@ -8,7 +8,6 @@
 pub(super) mod addresses;
 mod clients;
 pub mod credentials;
-pub(super) mod extras;
 mod flags;
 mod history;
 mod mistakes;
@@ -16,11 +15,9 @@ pub(super) mod other_servers;
 mod peer_limits;
 pub mod redis;
 mod settings;
-mod site;
 pub mod variables;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::system::{memory, platform};
@@ -28,88 +25,17 @@ use crate::protocol::http::HttpSettings;
 use crate::raft::{Membership, ReadMode};
 use crate::replica::group::Run;
 use crate::request::MemoryLimit;
-use crate::server::frontend::ClientLimits;
-use crate::tls::{OtherFiles, Tls};
+use crate::request::shards::FIRST_NAME;
+use crate::tls::{OtherFiles, Tls, TlsMode};
+use crate::util::address;
 use addresses::{
     elements, listen_and_advertise, parse_addresses, parse_join_address, refuse_password,
 };
-pub use clients::ClientFlags;
 use credentials::Credentials;
-pub use flags::{BootstrapFlag, EXIT_WITH_STDIN, Flags, ReadModeFlag};
+use flags::{BootstrapFlag, ReadModeFlag};
+pub use flags::{EXIT_WITH_STDIN, Flags};
 pub use peer_limits::PeerLimits;
-use settings::Extras;
 pub use settings::Settings;
-
-/// The settings of a node that a program can set. Flags for which this has no field reach
-/// [`run`](super::run) only if it was made from [`Flags`], and still has its `run` or its `data_dir`.
-#[derive(Debug, Clone)]
-pub struct ServerConfig {
-    /// The name of the node.
-    pub name: String,
-    /// Whether `--id` gave the name. If not, the start may choose another one.
-    pub is_named: bool,
-    /// The id of this process instance, which tells it from all others that have had the node's
-    /// identity.
-    pub run: Run,
-    /// The addresses on which the node accepts clients.
-    pub listen: Vec<String>,
-    /// The addresses on which it accepts the clients of Cashe.
-    pub listen_cashe: Vec<String>,
-    /// The address at which clients reach the node.
-    pub advertise: String,
-    /// The addresses on which the node accepts other nodes.
-    pub peer_listen: Vec<String>,
-    /// The address at which other nodes reach this one. If its host is unspecified, the others fill
-    /// in where this node connects from.
-    pub peer_advertise: String,
-    /// Client addresses of the nodes to join, or to bootstrap a cluster with.
-    pub join: Vec<String>,
-    /// Whether the node replaces a lost one of the same name.
-    pub rebuild: bool,
-    /// Whether the node may do so by itself if its data is damaged.
-    pub repair: bool,
-    /// Whether a node with an empty data directory may create a new cluster.
-    pub bootstrap: bool,
-    /// The certificate of the node, if it has one.
-    pub tls: Option<Arc<Tls>>,
-    /// The user and the password, if a password was given.
-    pub credentials: Option<Credentials>,
-    /// The settings for HTTP.
-    pub http: HttpSettings,
-    /// The directory for everything that is durable.
-    pub data_dir: PathBuf,
-    /// How reads are made linearizable.
-    pub read_mode: ReadMode,
-    /// Maximum time until a request is answered.
-    pub request_timeout: Duration,
-    /// The limits for clients.
-    pub clients: ClientLimits,
-    /// The maximum size of the data set, and what is evicted then.
-    pub memory: MemoryLimit,
-    /// Whether that size is the default, rather than the operator's choice.
-    pub is_memory_default: bool,
-    /// The largest data set that this machine can hold.
-    pub machine_limit_bytes: u64,
-    /// The size of a journal segment.
-    pub segment_bytes: u64,
-    /// The size of the journal at which a snapshot is taken.
-    pub snapshot_log_bytes: u64,
-}
-
-impl ServerConfig {
-    /// Whether a node with an empty data directory would bootstrap a cluster of its own.
-    pub fn founds_alone(&self) -> bool {
-        self.join.is_empty() && !self.rebuild
-    }
-}
-
-impl TryFrom<Flags> for ServerConfig {
-    type Error = String;
-
-    fn try_from(flags: Flags) -> Result<Self, String> {
-        Settings::try_from(flags).map(extras::split_off)
-    }
-}
 
 impl TryFrom<Flags> for Settings {
     type Error = String;
@@ -125,34 +51,47 @@ impl TryFrom<Flags> for Settings {
         flags.clients.check_advertised(&advertise)?;
         let join = join_addresses(&flags)?;
 
-        let extras = Extras::of_flags(&flags);
-        if extras.read_replica && join.is_empty() {
+        if flags.read_replica && join.is_empty() {
             return Err(
                 "--read-replica also needs --join: name members of the cluster to copy the data from"
                     .into(),
             );
         }
-        if let Some(reason) = extras.missing_password {
+
+        let like_redis = flags.like_redis.as_deref();
+        let requirepass = like_redis.and_then(|start| start.requirepass.password.clone());
+        let missing_password =
+            flags.credentials.missing_password().filter(|_| requirepass.is_none());
+        if let Some(reason) = missing_password {
             log::warn!("{reason}, so this node has no password and won't bootstrap a cluster");
         }
-        for warning in &extras.mistakes {
+        let mistakes = mistakes::of_flags(&flags);
+        for warning in &mistakes {
             log::warn!("{warning}");
         }
 
-        let bootstrap = flags.bootstrap == BootstrapFlag::Auto && extras.missing_password.is_none();
-        let requirepass =
-            flags.clients.like_redis.as_ref().and_then(|start| start.requirepass.password.clone());
+        let bootstrap = flags.bootstrap == BootstrapFlag::Auto && missing_password.is_none();
         let credentials = match requirepass {
             Some(password) => Some(Credentials::new(flags.credentials.user.clone(), password)?),
             None => Credentials::load(&flags.credentials)?,
         };
 
+        let files = named_files(&flags);
+        let has_client_ca = flags.tls_client_ca.is_some();
         let other_tls_files = OtherFiles {
-            client_ca: flags.clients.site.tls_client_ca.clone(),
-            intermediates: extras.like_redis.as_ref().and_then(|start| start.ca_file.clone()),
+            client_ca: flags.tls_client_ca,
+            intermediates: like_redis.and_then(|start| start.ca_file.clone()),
         };
 
-        let config = ServerConfig {
+        let mut clients = flags.clients.limits();
+        if let Some(like_redis) = like_redis {
+            clients.set_output_limit(like_redis.tunables.clients.output_limit_bytes);
+        }
+        let announced = |advertised: &Option<String>, bound: &Option<String>| {
+            advertised.as_deref().or(bound.as_deref()).map_or(0, address::port_of)
+        };
+
+        let mut settings = Self {
             is_named: flags.id.is_some(),
             // The id 0 stands for an unknown process instance.
             run: Run((platform::random_u128() as u64).max(1)),
@@ -179,7 +118,7 @@ impl TryFrom<Flags> for Settings {
                 ReadModeFlag::ReadIndex => ReadMode::ReadIndex,
             },
             request_timeout: Duration::from_millis(flags.request_timeout_ms),
-            clients: flags.clients.limits(),
+            clients,
             is_memory_default: flags.max_memory_bytes.is_none(),
             machine_limit_bytes: memory::machine_limit(
                 memory::system_bytes(),
@@ -191,20 +130,65 @@ impl TryFrom<Flags> for Settings {
             },
             segment_bytes: flags.segment_bytes,
             snapshot_log_bytes: flags.snapshot_log_bytes,
+            files,
+            missing_password,
+            mistakes,
+            sentinel_name: flags.clients.sentinel_name,
+            sentinel_port: announced(
+                &flags.clients.advertise_sentinel,
+                &flags.clients.listen_sentinel,
+            ),
+            cluster_port: announced(
+                &flags.clients.advertise_cluster,
+                &flags.clients.listen_cluster,
+            ),
+            listen_sentinel: flags.clients.listen_sentinel,
+            listen_cluster: flags.clients.listen_cluster,
+            shard: flags.shard.filter(|name| name != FIRST_NAME),
+            history: flags.history.limits(),
+            requires_peer_tls: flags.peer_tls == TlsMode::Only,
+            read_replica: flags.read_replica,
+            has_default_data_dir: flags.has_default_data_dir,
+            like_redis: like_redis.cloned(),
+            tunables: like_redis.map(|start| start.tunables).unwrap_or_default(),
         };
 
-        let is_single = config.join.is_empty() && extras.shard.is_none();
-        if config.credentials.is_none() && !is_single {
-            flags.clients.site.check_client_ca_without_password()?;
+        if has_client_ca {
+            check_peers_are_authenticated(&settings)?;
         }
-
-        let mut settings = Self { config, extras };
         if let Some(warning) = settings.password_contradiction() {
             log::warn!("{warning}");
-            settings.extras.mistakes.push(warning);
+            settings.mistakes.push(warning);
         }
         Ok(settings)
     }
+}
+
+/// Returns the files that the flags name.
+fn named_files(flags: &Flags) -> Vec<PathBuf> {
+    let ca_of_redis = flags.like_redis.as_ref().and_then(|start| start.ca_file.clone());
+    let files = [
+        &flags.log_file,
+        &flags.credentials.password_file,
+        &flags.tls.tls_cert,
+        &flags.tls.tls_key,
+        &flags.tls.tls_ca,
+        &flags.tls_client_ca,
+        &ca_of_redis,
+    ];
+    files.into_iter().flatten().cloned().collect()
+}
+
+/// Refuses to demand certificates of clients at a node that has to let other nodes in, and has
+/// nothing by which it could tell them from any other caller.
+fn check_peers_are_authenticated(settings: &Settings) -> Result<(), String> {
+    let is_single = settings.join.is_empty() && settings.shard.is_none();
+    if is_single || settings.credentials.is_some() || settings.requires_peer_tls {
+        return Ok(());
+    }
+    Err("with --join or --shard, --tls-client-ca also needs a password or --peer-tls only: \
+         otherwise anyone without a certificate could join as a node, and would get all data"
+        .to_owned())
 }
 
 /// Returns the addresses of `--join`.
@@ -245,7 +229,7 @@ mod tests {
     use super::*;
     use crate::request::EvictionPolicy;
 
-    fn parse(args: &[&str]) -> Result<ServerConfig, String> {
+    fn parse(args: &[&str]) -> Result<Settings, String> {
         let args = std::iter::once("cached").chain(args.iter().copied());
         Flags::try_parse_from(args).map_err(|error| error.to_string())?.try_into()
     }
@@ -306,7 +290,7 @@ mod tests {
         for list in ["a:1 b:2", "a:1, b:2", " a:1 ,\tb:2,\n"] {
             let flags = ["--listen", "--peer-listen", "--listen-cashe", "--join", "--http-host"];
             let config = parse(&flags.map(|flag| [flag, list]).concat()).unwrap();
-            let ServerConfig { listen, peer_listen, listen_cashe, join, http, .. } = config;
+            let Settings { listen, peer_listen, listen_cashe, join, http, .. } = config;
             for elements in [listen, peer_listen, listen_cashe, join, http.hosts] {
                 assert_eq!(elements, ["a:1", "b:2"], "{list:?}");
             }

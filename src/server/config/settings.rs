@@ -1,37 +1,116 @@
 //! The settings that a node runs with.
-//!
-//! Programs build [`ServerConfig`] field by field, so a new field there would break them. A new
-//! setting becomes a field of [`Extras`] instead. Both travel as [`Settings`].
 
 use std::io;
 use std::net::Ipv4Addr;
-use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
+use super::credentials::Credentials;
 use super::redis::{Binding, LikeRedis, data};
-use super::{Flags, ServerConfig, mistakes};
 use crate::acl::DisabledCommands;
 use crate::commands::Changeable;
+use crate::protocol::http::HttpSettings;
+use crate::raft::ReadMode;
+use crate::replica::group::Run;
 use crate::replica::storage::history::retention::Limits;
+use crate::request::MemoryLimit;
 use crate::request::guards::Guards;
-use crate::request::shards::FIRST_NAME;
 use crate::request::warnings::Warning;
+use crate::server::frontend::ClientLimits;
 use crate::tls::Tls;
 use crate::util::address;
 
-/// All settings of a node, for [`run_with`](crate::server::run_with). They are made from [`Flags`], and
-/// later releases may add to them. This dereferences to a [`ServerConfig`], whose fields a program can
-/// change.
+/// All settings of a node, for [`run_with`](crate::server::run_with). `Settings::try_from` checks the
+/// [`Flags`](super::Flags), and makes the settings from them.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    pub(super) config: ServerConfig,
-    pub(crate) extras: Extras,
+    /// The directory for everything that is durable.
+    pub data_dir: PathBuf,
+
+    /// The name of the node.
+    pub(crate) name: String,
+    /// Whether `--id` gave the name. If not, the start may choose another one.
+    pub(crate) is_named: bool,
+    /// The id of this process instance, which tells it from all others that have had the node's
+    /// identity.
+    pub(crate) run: Run,
+    /// The addresses on which the node accepts clients.
+    pub(crate) listen: Vec<String>,
+    /// The addresses on which it accepts the clients of Cashe.
+    pub(crate) listen_cashe: Vec<String>,
+    /// The address at which clients reach the node.
+    pub(crate) advertise: String,
+    /// The addresses on which the node accepts other nodes.
+    pub(crate) peer_listen: Vec<String>,
+    /// The address at which other nodes reach this one. If its host is unspecified, the others fill
+    /// in where this node connects from.
+    pub(crate) peer_advertise: String,
+    /// Client addresses of the nodes to join, or to bootstrap a cluster with.
+    pub(crate) join: Vec<String>,
+    /// Whether the node replaces a lost one of the same name.
+    pub(crate) rebuild: bool,
+    /// Whether the node may do so by itself if its data is damaged.
+    pub(crate) repair: bool,
+    /// Whether a node with an empty data directory may create a new cluster.
+    pub(crate) bootstrap: bool,
+    /// The certificate of the node, if it has one.
+    pub(crate) tls: Option<Arc<Tls>>,
+    /// The user and the password, if a password was given.
+    pub(crate) credentials: Option<Credentials>,
+    /// The settings for HTTP.
+    pub(crate) http: HttpSettings,
+    /// How reads are made linearizable.
+    pub(crate) read_mode: ReadMode,
+    /// Maximum time until a request is answered.
+    pub(crate) request_timeout: Duration,
+    /// The limits for clients.
+    pub(crate) clients: ClientLimits,
+    /// The maximum size of the data set, and what is evicted then.
+    pub(crate) memory: MemoryLimit,
+    /// Whether that size is the default, rather than the operator's choice.
+    pub(crate) is_memory_default: bool,
+    /// The largest data set that this machine can hold.
+    pub(crate) machine_limit_bytes: u64,
+    /// The size of a journal segment.
+    pub(crate) segment_bytes: u64,
+    /// The size of the journal at which a snapshot is taken.
+    pub(crate) snapshot_log_bytes: u64,
+    /// The files that flags name. They may lie in the data directory, and are never moved.
+    pub(crate) files: Vec<PathBuf>,
+    /// The setting which shows that a password was intended, if the node has none.
+    pub(crate) missing_password: Option<&'static str>,
+    /// The warnings about flags that were probably mistyped.
+    pub(crate) mistakes: Vec<Warning>,
+    /// The value of `--sentinel-name`.
+    pub(crate) sentinel_name: String,
+    /// The value of `--listen-sentinel`.
+    pub(crate) listen_sentinel: Option<String>,
+    /// The value of `--listen-cluster`.
+    pub(crate) listen_cluster: Option<String>,
+    /// The numbers under which these two ports are announced; 0 without such a port.
+    pub(crate) sentinel_port: u16,
+    pub(crate) cluster_port: u16,
+    /// The value of `--shard`; `None` for the first shard, whether that is named or not.
+    pub(crate) shard: Option<String>,
+    /// The values of `--history` and `--history-bytes`, if there is a history.
+    pub(crate) history: Option<Limits>,
+    /// Whether `--peer-tls` is `only`.
+    pub(crate) requires_peer_tls: bool,
+    /// The value of `--read-replica`.
+    pub(crate) read_replica: bool,
+    /// Whether the command line and the variables leave `--data-dir` at its default.
+    pub(crate) has_default_data_dir: bool,
+    /// What a start like Redis' adds to the flags, if this is one.
+    pub(crate) like_redis: Option<LikeRedis>,
+    /// The settings of a `redis.conf` that have no flag.
+    pub(crate) tunables: Changeable,
 }
 
 impl Settings {
     /// Whether the node admits no client without a password, whatever its cluster does.
     pub(in crate::server) fn demands_password(&self) -> bool {
-        self.extras.like_redis.is_some() && self.credentials.is_some()
+        self.like_redis.is_some() && self.credentials.is_some()
     }
 
     /// Whether the node's password comes from a variable, while a file has another `requirepass`. A
@@ -42,7 +121,7 @@ impl Settings {
 
     /// The warning that names both of these sources.
     pub(super) fn password_contradiction(&self) -> Option<Warning> {
-        let like_redis = self.extras.like_redis.as_ref()?;
+        let like_redis = self.like_redis.as_ref()?;
         like_redis.requirepass.contradiction(&self.credentials.as_ref()?.password)
     }
 
@@ -51,135 +130,164 @@ impl Settings {
         let tls = self.tls.as_deref();
         Guards {
             is_tls_only: tls.is_some_and(Tls::is_only),
-            is_peer_tls_only: self.extras.requires_peer_tls,
+            is_peer_tls_only: self.requires_peer_tls,
             has_tls_ca: tls.is_some_and(Tls::serves_nodes),
             has_client_ca: tls.is_some_and(Tls::demands_client_certificates),
             is_monitoring_open: self.http.is_monitoring_open,
-            disabled_commands: self.extras.disabled_commands().names().to_vec(),
+            disabled_commands: self.disabled_commands().names().to_vec(),
         }
     }
 
     /// Refuses a first start that would ignore a password, or the data of a Redis or of another node.
     pub(in crate::server) fn check_data_of_redis(&self) -> Result<(), String> {
         let address = address::with_host(&self.advertise, Ipv4Addr::LOCALHOST.into());
-        if let Some(like_redis) = &self.extras.like_redis {
+        if let Some(like_redis) = &self.like_redis {
             if let Some(reason) = &like_redis.unused_password {
                 return Err(reason.clone());
             }
             like_redis.data.check(&self.data_dir, &address)?;
-        } else if self.extras.has_default_data_dir {
+        } else if self.has_default_data_dir {
             data::check_own_default(&self.data_dir)?;
         }
 
         // A rebuild sets all files of the data directory aside, as its operator has asked.
         if self.rebuild { Ok(()) } else { data::check_data_dir(&self.data_dir, &address) }
     }
-}
 
-impl Deref for Settings {
-    type Target = ServerConfig;
-
-    fn deref(&self) -> &ServerConfig {
-        &self.config
-    }
-}
-
-impl DerefMut for Settings {
-    fn deref_mut(&mut self) -> &mut ServerConfig {
-        &mut self.config
-    }
-}
-
-/// The settings for which [`ServerConfig`] has no field. The default is that of a node whose
-/// [`ServerConfig`] a program has built without flags.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Extras {
-    /// The files that flags name. They may lie in the data directory, and are never moved.
-    pub files: Vec<PathBuf>,
-    /// The setting which shows that a password was intended, if the node has none.
-    pub missing_password: Option<&'static str>,
-    /// The warnings about flags that were probably mistyped.
-    pub mistakes: Vec<Warning>,
-    /// The value of `--sentinel-name`.
-    pub sentinel_name: Option<String>,
-    /// The value of `--listen-sentinel`.
-    pub listen_sentinel: Option<String>,
-    /// The value of `--listen-cluster`.
-    pub listen_cluster: Option<String>,
-    /// The numbers under which these two ports are announced; 0 without such a port.
-    pub sentinel_port: u16,
-    pub cluster_port: u16,
-    /// The value of `--shard`; `None` for the first shard, whether that is named or not.
-    pub shard: Option<String>,
-    /// The values of `--history` and `--history-bytes`, if there is a history.
-    pub history: Option<Limits>,
-    /// Whether `--peer-tls` is `only`.
-    pub requires_peer_tls: bool,
-    /// The value of `--read-replica`.
-    pub read_replica: bool,
-    /// Whether the command line and the variables leave `--data-dir` at its default.
-    pub has_default_data_dir: bool,
-    /// What a start like Redis' adds to the flags, if this is one.
-    pub like_redis: Option<LikeRedis>,
-    /// The settings of a `redis.conf` that have no flag.
-    pub tunables: Changeable,
-}
-
-impl Extras {
-    /// Takes the settings from the flags of a node.
-    pub(super) fn of_flags(flags: &Flags) -> Self {
-        let Flags { tls, credentials, log_file, clients, .. } = flags;
-        let like_redis = clients.like_redis.as_deref();
-        let ca_of_redis = like_redis.and_then(|start| start.ca_file.clone());
-        let files = [
-            log_file,
-            &credentials.password_file,
-            &tls.tls_cert,
-            &tls.tls_key,
-            &tls.tls_ca,
-            &clients.site.tls_client_ca,
-            &ca_of_redis,
-        ];
-        let announced = |advertised: &Option<String>, bound: &Option<String>| {
-            advertised.as_deref().or(bound.as_deref()).map_or(0, address::port_of)
-        };
-        let has_requirepass = like_redis.is_some_and(|start| start.requirepass.password.is_some());
-
-        Self {
-            files: files.into_iter().flatten().cloned().collect(),
-            missing_password: credentials.missing_password().filter(|_| !has_requirepass),
-            mistakes: mistakes::of_flags(flags),
-            sentinel_name: Some(clients.sentinel_name.clone()),
-            listen_sentinel: clients.listen_sentinel.clone(),
-            listen_cluster: clients.listen_cluster.clone(),
-            sentinel_port: announced(&clients.advertise_sentinel, &clients.listen_sentinel),
-            cluster_port: announced(&clients.advertise_cluster, &clients.listen_cluster),
-            shard: clients.shard.clone().filter(|name| name != FIRST_NAME),
-            history: clients.history.limits(),
-            requires_peer_tls: clients.site.requires_peer_tls(),
-            read_replica: clients.site.read_replica,
-            has_default_data_dir: clients.has_default_data_dir,
-            like_redis: like_redis.cloned(),
-            tunables: like_redis.map(|start| start.tunables).unwrap_or_default(),
-        }
-    }
-
-    pub fn binding(&self) -> Binding {
+    /// How the node binds its ports.
+    pub(in crate::server) fn binding(&self) -> Binding {
         self.like_redis.as_ref().map(|like_redis| like_redis.binding).unwrap_or_default()
     }
 
     /// The commands that this node refuses.
-    pub fn disabled_commands(&self) -> DisabledCommands {
+    pub(in crate::server) fn disabled_commands(&self) -> DisabledCommands {
         self.like_redis.as_ref().map(|like_redis| like_redis.disabled.clone()).unwrap_or_default()
     }
 
     /// Refuses to bootstrap a cluster that would lack authentication because a secret is missing.
-    pub fn check_may_bootstrap(&self) -> io::Result<()> {
+    pub(in crate::server) fn check_may_bootstrap(&self) -> io::Result<()> {
         let Some(reason) = self.missing_password else { return Ok(()) };
         Err(io::Error::other(format!(
             "{reason}, so a new cluster would have no authentication: give the password in \
              CACHED_PASSWORD or --password-file, or remove that setting to bootstrap a cluster \
              without authentication"
         )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::path::Path;
+
+    use clap::{Arg, CommandFactory, Parser};
+
+    use super::*;
+    use crate::server::config::Flags;
+    use crate::tls::Authority;
+
+    /// `main.rs` applies these flags to the whole process, before it calls `run_with`.
+    const OF_THE_PROCESS: [&str; 2] = ["log-level", "log-format"];
+
+    /// For each other flag, a command line whose last argument gives it another value than it has
+    /// without that argument. `DIR` is a temporary directory.
+    const EXAMPLES: &[&str] = &[
+        "--id=a",
+        "--listen=127.0.0.1:1",
+        "--peer-listen=127.0.0.1:1",
+        "--join=127.0.0.1:1",
+        "--data-dir=DIR/other",
+        "--max-memory-bytes=3mb",
+        "--max-memory-policy=allkeys-lru",
+        "--snapshot-log-bytes=1mb",
+        "--segment-bytes=1mb",
+        "--password-file=DIR/password",
+        "--password-file=DIR/password --user=admin",
+        "--tls-key=DIR/key --tls-cert=DIR/cert --tls-cert=DIR/same-cert",
+        "--tls-key=DIR/key --tls-cert=DIR/cert --tls-key=DIR/same-key",
+        "--tls-key=DIR/key --tls-cert=DIR/cert --tls-ca=DIR/ca",
+        "--tls-key=DIR/key --tls-cert=DIR/cert --tls=only",
+        "--tls-key=DIR/key --tls-cert=DIR/cert --tls-ca=DIR/ca --peer-tls=only",
+        "--tls-key=DIR/key --tls-cert=DIR/cert --password-file=DIR/password --tls-client-ca=DIR/ca",
+        "--monitoring=open",
+        "--http-host=proxy",
+        "--log-file=DIR/log",
+        "--advertise=127.0.0.1:1",
+        "--peer-advertise=127.0.0.1:1",
+        "--bootstrap=never",
+        "--join=127.0.0.1:1 --rebuild",
+        "--join=127.0.0.1:1 --read-replica",
+        "--repair=never",
+        "--read-mode=read-index",
+        "--request-timeout-ms=1",
+        "--max-connections=1",
+        "--idle-timeout-s=1",
+        "--tcp-keepalive-s=1",
+        "--plain-lines=redis",
+        "--io-threads=64",
+        "--sentinel-name=other",
+        "--listen-sentinel=127.0.0.1:1",
+        "--listen-cluster=127.0.0.1:1",
+        "--listen-sentinel=127.0.0.1:1 --advertise-sentinel=:2",
+        "--listen-cluster=127.0.0.1:1 --advertise-cluster=:2",
+        "--shard=b",
+        "--history=24h",
+        "--history=24h --history-bytes=1gb",
+        "--listen-cashe=127.0.0.1:1",
+    ];
+
+    #[derive(Parser)]
+    #[command(args_override_self = true)]
+    struct CommandLine {
+        #[command(flatten)]
+        flags: Flags,
+    }
+
+    fn flags(dir: &Path, args: &[&str]) -> Flags {
+        let all = ["cached", "--data-dir=DIR/data"].iter().chain(args);
+        let all = all.map(|arg| arg.replace("DIR", dir.to_str().unwrap()));
+        CommandLine::try_parse_from(all).unwrap().flags
+    }
+
+    /// Prints all settings, except for the one that is random.
+    fn describe(mut settings: Settings) -> String {
+        settings.run = Run::default();
+        format!("{settings:#?}")
+    }
+
+    fn write_secrets(dir: &Path) {
+        let write = |name, content: &str| std::fs::write(dir.join(name), content).unwrap();
+        let ca = Authority::create().unwrap();
+        write("ca", &ca.certificate);
+        write("ca-key", &ca.key);
+
+        let ca = Authority::load(&dir.join("ca"), &dir.join("ca-key")).unwrap();
+        let node = ca.issue("a", &["127.0.0.1".to_owned()], 1).unwrap();
+        write("cert", &node.certificate);
+        write("same-cert", &node.certificate);
+        write("key", &node.key);
+        write("same-key", &node.key);
+        write("password", "secret");
+    }
+
+    #[test]
+    fn every_flag_changes_the_settings() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
+        write_secrets(dir);
+        let settings = |args: &[&str]| describe(Settings::try_from(flags(dir, args)).unwrap());
+
+        let mut covered = BTreeSet::from(OF_THE_PROCESS);
+        for example in EXAMPLES {
+            let args = Vec::from_iter(example.split(' '));
+            let (last, earlier) = args.split_last().unwrap();
+            assert!(settings(&args) != settings(earlier), "{last} changes no setting");
+            covered.insert(last.trim_start_matches('-').split('=').next().unwrap());
+        }
+
+        let command = Flags::command();
+        for flag in command.get_arguments().filter_map(Arg::get_long) {
+            assert!(covered.contains(flag), "add --{flag} to EXAMPLES");
+        }
     }
 }

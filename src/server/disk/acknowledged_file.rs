@@ -21,9 +21,6 @@ use crate::replica::storage::backup::SEED;
 use crate::util::encoding::{Reader, Wire};
 use crate::wal::{Disk, DiskFile, StdDisk};
 
-#[doc(hidden)]
-pub use AcknowledgedFile as EvidenceFile;
-
 const NAME: &str = "acknowledged";
 
 const SLOT_BYTES: usize = 4096;

@@ -20,6 +20,3 @@ pub(super) mod small_file;
 pub(super) mod start_record;
 pub(super) mod volume;
 mod workers;
-
-#[doc(hidden)]
-pub use crate::old_paths::disk::*;

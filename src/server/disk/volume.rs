@@ -5,7 +5,7 @@ use std::path::{Path, absolute};
 
 use crate::os;
 use crate::request::warnings::{self, Warning};
-use crate::server::config::ServerConfig;
+use crate::server::config::Settings;
 use crate::server::system::platform;
 use crate::wal::{Disk, SnapshotReader, StdDisk, WalError, snapshot_file};
 
@@ -20,17 +20,17 @@ const SMALLEST_SEGMENT_BYTES: u64 = 256 << 10;
 
 /// Adapts the size of segments to the volume of the data directory, and warns if a full data set
 /// wouldn't fit there.
-pub fn fit_settings(config: &mut ServerConfig) {
-    let Some(volume_bytes) = size_bytes(&config.data_dir) else { return };
-    config.segment_bytes = segment_bytes(config.segment_bytes, volume_bytes);
+pub fn fit_settings(settings: &mut Settings) {
+    let Some(volume_bytes) = size_bytes(&settings.data_dir) else { return };
+    settings.segment_bytes = segment_bytes(settings.segment_bytes, volume_bytes);
 
-    let limit_bytes = config.memory.bytes;
-    let needed_bytes = least_bytes(limit_bytes, config.segment_bytes);
-    if !config.is_memory_default && volume_bytes < needed_bytes {
+    let limit_bytes = settings.memory.bytes;
+    let needed_bytes = least_bytes(limit_bytes, settings.segment_bytes);
+    if !settings.is_memory_default && volume_bytes < needed_bytes {
         log::warn!(
             "the disk of {} has {volume_bytes} bytes, but a data set at the memory limit of \
              {limit_bytes} bytes may need {needed_bytes}: enlarge the volume, or lower maxmemory",
-            config.data_dir.display()
+            settings.data_dir.display()
         );
     }
 }

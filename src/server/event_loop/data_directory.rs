@@ -22,7 +22,7 @@ pub struct Findings {
 /// Inspects the directory on another thread, because the disk may hang.
 pub fn inspect(settings: &Settings, group: &Group) -> impl Future<Output = Findings> + use<> {
     let dir = settings.data_dir.clone();
-    let files = settings.extras.files.clone();
+    let files = settings.files.clone();
     let lacks_space = group.lacks_disk_space();
     let read = move || Findings {
         old_copies: set_aside::count_within(&dir, &files).unwrap_or(0),

@@ -100,9 +100,6 @@ use small_files::SmallFiles;
 use tasks::Tasks;
 use turn_timer::TurnTimer;
 
-#[doc(hidden)]
-pub use crate::old_paths::event_loop::*;
-
 /// Maximum time that a stopping node waits until all requests are answered.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -104,7 +104,7 @@ fn about_logins(settings: &Settings, exposure: &Exposure, group: &Group) -> Vec<
     if admits_any_client {
         open.extend(exposure.of_clients.iter().map(SocketAddr::to_string));
     }
-    if users.admits_any_node() && !users.requires_tls && !settings.extras.requires_peer_tls {
+    if users.admits_any_node() && !users.requires_tls && !settings.requires_peer_tls {
         open.extend(exposure.of_nodes.iter().map(SocketAddr::to_string));
     }
     if !open.is_empty() {

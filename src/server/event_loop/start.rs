@@ -62,7 +62,7 @@ impl EventLoop {
         event_loop.accept_other_nodes(nodes)?;
         let requests = Rc::clone(&event_loop.own_requests);
         spawn_local(password_reset::propose_note(settings.data_dir.clone(), requests));
-        if let Some(keys) = settings.extras.tunables.tracked_keys {
+        if let Some(keys) = settings.tunables.tracked_keys {
             event_loop.inbox.submit(Input::Track(Ticket::OWN, Note::Limit(keys)));
         }
 
@@ -82,12 +82,11 @@ impl EventLoop {
     ) -> Result<Self, StartError> {
         let Started { group, unjoined, own, disk, keys, beginning, history, .. } = started;
         let mut frontends = clients.open(settings)?;
-        let is_protected =
-            settings.extras.like_redis.as_ref().is_some_and(|start| start.is_protected);
+        let is_protected = settings.like_redis.as_ref().is_some_and(|start| start.is_protected);
         for frontend in &mut frontends {
-            frontend.set_restrictions(settings.extras.disabled_commands(), is_protected);
-            frontend.set_latency_settings(settings.extras.tunables.latency);
-            frontend.set_subscriber_limit(settings.extras.tunables.clients.subscriber_limit_bytes);
+            frontend.set_restrictions(settings.disabled_commands(), is_protected);
+            frontend.set_latency_settings(settings.tunables.latency);
+            frontend.set_subscriber_limit(settings.tunables.clients.subscriber_limit_bytes);
         }
         let shared = Arc::clone(frontends[0].shared());
         shared.guards.get_or_init(|| settings.guards());
@@ -200,7 +199,7 @@ impl<'a> NodeParts<'a> {
         let joiner = Joiner {
             join_addresses: lifecycle.machine().addresses().to_vec(),
             is_named: settings.is_named,
-            shard: settings.extras.shard.clone().unwrap_or_else(|| FIRST_NAME.to_owned()),
+            shard: settings.shard.clone().unwrap_or_else(|| FIRST_NAME.to_owned()),
             own: peers.own(),
             remembered,
             access: Rc::clone(&peers.access),

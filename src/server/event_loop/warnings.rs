@@ -14,7 +14,7 @@ impl Periodic {
     /// Computes the lasting warnings and notices, and gives them to the front ends. A timer does this
     /// instead of a request, because some have to be logged when they arise.
     pub(super) fn publish_warnings(&mut self, group: &Group) {
-        let mut all = self.settings.extras.mistakes.clone();
+        let mut all = self.settings.mistakes.clone();
         all.extend(self.history.as_ref().and_then(|history| history.warning()));
         all.extend(self.directory.warnings(&self.settings.data_dir, group));
         all.extend(self.risks.warnings(&self.settings, group));

@@ -13,7 +13,7 @@ use crate::os;
 use crate::replica::lifecycle::machine::Restart;
 use crate::replica::lifecycle::plan::{Cleanup, Contents, Directory};
 use crate::replica::storage::backup::{SEED, UNFINISHED_SEED};
-use crate::server::config::{ServerConfig, Settings};
+use crate::server::config::Settings;
 use crate::server::disk::set_aside::{self, INVITED, LEAVING, REBUILT, own_names, unexpected_file};
 use crate::server::disk::{acknowledged_file, rebuilt, small_file};
 use crate::server::peers::Peers;
@@ -52,7 +52,7 @@ pub fn contents(settings: &Settings, locked: Option<&StdDisk>) -> io::Result<Con
         _ => {}
     }
 
-    let names = own_names(&settings.data_dir, &settings.extras.files)?;
+    let names = own_names(&settings.data_dir, &settings.files)?;
     if names.iter().any(|name| name == "raft.db") {
         return Ok(Contents::OfAnotherProgram);
     }
@@ -62,7 +62,7 @@ pub fn contents(settings: &Settings, locked: Option<&StdDisk>) -> io::Result<Con
 /// Finishes what an earlier process has begun.
 pub fn clean_up(settings: &Settings, cleanup: Cleanup) -> io::Result<()> {
     let dir = &settings.data_dir;
-    let operator_files = &settings.extras.files;
+    let operator_files = &settings.files;
     let disk = StdDisk::open(dir)?;
     match cleanup {
         Cleanup::FinishLeaving => {
@@ -82,13 +82,13 @@ pub fn prepare_restart(settings: &Settings, restart: &Restart) -> io::Result<()>
     let dir = &settings.data_dir;
     match restart {
         Restart::AsNewNode => {
-            set_aside::put_aside(dir, &settings.extras.files)?;
+            set_aside::put_aside(dir, &settings.files)?;
             // Without its folder, a node would refuse to start beside the files of a Redis.
             os::create_private_dir(dir)
         }
         Restart::Invited(address) => small_file::write(dir, LEAVING, address.as_bytes(), None),
         Restart::Rebuilt => {
-            set_aside::put_aside(dir, &settings.extras.files)?;
+            set_aside::put_aside(dir, &settings.files)?;
             mark_rebuilt(settings)
         }
         Restart::WithData => Ok(()),
@@ -96,12 +96,12 @@ pub fn prepare_restart(settings: &Settings, restart: &Restart) -> io::Result<()>
 }
 
 /// Marks the data directory as rebuilt, and creates it if it has just been renamed.
-pub fn mark_rebuilt(config: &ServerConfig) -> io::Result<()> {
-    let dir = &config.data_dir;
+pub fn mark_rebuilt(settings: &Settings) -> io::Result<()> {
+    let dir = &settings.data_dir;
     os::create_private_dir(dir)?;
     // An empty mark fits on a full disk, and already keeps the node from bootstrapping a cluster.
     os::open_or_create(fs::File::options().append(true), &dir.join(REBUILT), os::Readers::Owner)?;
-    rebuilt::note_name(dir, &config.name)
+    rebuilt::note_name(dir, &settings.name)
 }
 
 /// Deletes the inviter's address once this node is a member, because the log names all members.

@@ -18,12 +18,11 @@ use crate::replica::lifecycle::decision::Restored;
 use crate::replica::storage::backup::{self, InitialMember, SEED};
 use crate::replica::storage::{self, Opened};
 use crate::request::security::LoginMode;
-use crate::server::config::{ServerConfig, Settings};
+use crate::server::config::Settings;
 use crate::server::disk::journal::wal_config;
 use crate::server::disk::key_file::KeyFile;
 use crate::server::disk::set_aside::{self, HELD, REBUILT, may_remain, own_names, unexpected_file};
 use crate::server::disk::{read_progress, rebuilt};
-use crate::server::error::StartError;
 use crate::server::system::platform;
 use crate::util::encoding::Wire;
 use crate::wal::{self, Disk, Identity, SnapshotReader, StdDisk, WalError, segment, snapshot_file};
@@ -43,7 +42,7 @@ impl Seed {
     pub fn read_checked(settings: &Settings) -> io::Result<Self> {
         let seed = Self::read(&settings.data_dir)?;
         if !seed.has_changed_default_user {
-            settings.extras.check_may_bootstrap()?;
+            settings.check_may_bootstrap()?;
         }
         Ok(seed)
     }
@@ -75,21 +74,6 @@ fn explain(error: WalError) -> io::Error {
     io::Error::other(backup::explain(&error))
 }
 
-/// Waits while a member of the seed's old cluster answers. Only other programs call this; a node
-/// leaves the wait to [`bootstrap`](super::bootstrap).
-#[doc(hidden)]
-pub fn await_old_members(config: &ServerConfig) -> Result<(), StartError> {
-    let answers = || -> Result<bool, Box<dyn std::error::Error>> {
-        let seed = backup::open(std::fs::File::open(config.data_dir.join(SEED))?, SEED)?;
-        Ok(!super::old_members::find(seed.cluster(), &seed.meta().membership)?.is_empty())
-    };
-    let failure = |error: Box<_>| StartError::Seed(config.data_dir.join(SEED), format!("{error}"));
-    while config.data_dir.join(SEED).exists() && answers().map_err(failure)? {
-        std::thread::sleep(std::time::Duration::from_millis(500));
-    }
-    Ok(())
-}
-
 /// Notes that no cluster may be bootstrapped from the seed. The note is empty, so that it fits on a
 /// full disk.
 pub(crate) fn hold(dir: &Path) -> io::Result<()> {
@@ -112,7 +96,7 @@ fn replace_seed<T>(
     write: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<T> {
     let dir = &settings.data_dir;
-    let operator_files = &settings.extras.files;
+    let operator_files = &settings.files;
     if unexpected_file(&own_names(dir, operator_files)?).is_some() {
         set_aside::announce(&set_aside::move_aside(dir, operator_files)?);
     }
@@ -215,7 +199,7 @@ fn write_cluster(
 }
 
 fn remove_attempt(settings: &Settings, disk: &StdDisk) -> io::Result<()> {
-    let names = own_names(&settings.data_dir, &settings.extras.files)?;
+    let names = own_names(&settings.data_dir, &settings.files)?;
     for name in names.iter().filter(|name| !may_remain(name)) {
         disk.remove(name)?;
     }

@@ -20,8 +20,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::handle::Handle;
-#[doc(hidden)]
-pub use super::handle::Handle as Shared;
 use crate::replica::group::Peer;
 use crate::replica::lifecycle::machine::{Invitation, UNPROVED};
 use crate::replica::peer::{Hello, Intent, LinkClass, Step};

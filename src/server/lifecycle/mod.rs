@@ -23,7 +23,7 @@ pub(super) mod directory;
 pub(super) mod driver;
 pub mod from_backup;
 pub(crate) mod group_view;
-pub(super) mod handle;
+pub mod handle;
 pub mod invitation;
 pub mod join;
 pub mod old_members;
@@ -34,6 +34,3 @@ mod shard_name;
 pub mod start;
 #[cfg(test)]
 mod tests;
-
-#[doc(hidden)]
-pub use crate::old_paths::lifecycle::*;

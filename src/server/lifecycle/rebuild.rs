@@ -8,8 +8,6 @@ use std::time::Duration;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep};
 
-#[doc(hidden)]
-pub use super::directory::mark_rebuilt as mark;
 use super::handle::Handle;
 use super::start::{self, Started};
 use super::{directory, rebuild_approval};
@@ -28,9 +26,6 @@ use crate::server::peers::auth::access::Access;
 use crate::server::system::platform;
 use crate::util::format::Program;
 use crate::wal::{Identity, StdDisk, WalError};
-
-#[doc(hidden)]
-pub use open_or_rebuild as open;
 
 /// The pause between two questions.
 const ASK_AGAIN: Duration = Duration::from_millis(300);
@@ -122,7 +117,7 @@ fn repair(
     if !keys.ring.is_demanded {
         return Err(io::Error::other("a repair needs cluster format 2"));
     }
-    if set_aside::count_within(dir, &settings.extras.files)? >= MAX_OLD_COPIES {
+    if set_aside::count_within(dir, &settings.files)? >= MAX_OLD_COPIES {
         let reason = "it keeps the data of earlier repairs: check the disk, and delete old-…";
         return Err(io::Error::other(reason));
     }
@@ -135,7 +130,7 @@ fn repair(
 
     // The files move within the directory, so that the mark is there at every moment.
     directory::mark_rebuilt(settings)?;
-    let old = set_aside::move_aside(dir, &settings.extras.files)?;
+    let old = set_aside::move_aside(dir, &settings.files)?;
     set_aside::announce(&old);
     os::sync_directory(dir)
 }
@@ -222,16 +217,16 @@ async fn keep_asking(
 mod tests {
     use clap::Parser;
 
-    use super::*;
     use crate::server::Flags;
     use crate::server::disk::set_aside::REBUILT;
+    use crate::server::lifecycle::directory::mark_rebuilt;
 
     #[test]
     fn a_directory_is_marked_even_if_the_name_cannot_be_stored() {
         let dir = tempfile::tempdir().unwrap();
-        let flags = Flags { data_dir: dir.path().into(), ..Flags::parse_from(["cached"]) };
+        let flags = Flags::parse_from(["cached", "--data-dir", dir.path().to_str().unwrap()]);
         std::fs::create_dir(dir.path().join("rebuilt.tmp")).unwrap();
-        assert!(mark(&flags.try_into().unwrap()).is_err());
+        assert!(mark_rebuilt(&flags.try_into().unwrap()).is_err());
         assert!(dir.path().join(REBUILT).exists());
     }
 }

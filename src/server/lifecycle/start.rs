@@ -6,10 +6,8 @@ use std::sync::Arc;
 
 use super::directory;
 use super::from_backup::Seed;
-pub use super::handle::is_only_member;
+use super::handle::is_only_member;
 use crate::fsm::{Fsm, Limits};
-#[doc(hidden)]
-pub use crate::old_paths::start::*;
 use crate::os;
 use crate::raft::{self, ClusterId, Member, Membership, NodeId, Raft, Recovered};
 use crate::replica::group::{self, Group, KeyChange, KeyRing, Peer};
@@ -21,8 +19,8 @@ use crate::replica::storage;
 use crate::replica::storage::backup::{SEED, UNFINISHED_SEED};
 use crate::replica::storage::open::open_with_reader;
 use crate::request::security::{LoginMode, PasswordHash};
+use crate::server::config::Settings;
 use crate::server::config::credentials::Credentials;
-use crate::server::config::{ServerConfig, Settings};
 use crate::server::disk::discard::{await_discarded, discard, free_bytes};
 use crate::server::disk::history::Keeper;
 use crate::server::disk::journal::{Unjoined, wal_config};
@@ -79,7 +77,7 @@ pub(super) fn start_flags(settings: &Settings) -> StartFlags {
         rebuild: settings.rebuild,
         repair: settings.repair,
         bootstrap: settings.bootstrap,
-        read_replica: settings.extras.read_replica,
+        read_replica: settings.read_replica,
         has_password: settings.credentials.is_some(),
     }
 }
@@ -103,7 +101,7 @@ pub(super) fn carry_out(
     let identity = take_identity(settings, &disk, way, &found.contents)?;
     let is_bootstrapping = identity.founder && !identity.has_journal;
     if is_bootstrapping {
-        settings.extras.check_may_bootstrap()?;
+        settings.check_may_bootstrap()?;
     }
     let keys = match way {
         Way::Restore => KeyFile::default(),
@@ -196,7 +194,7 @@ fn load(
         run: settings.run,
         machine_limit_bytes: Some(settings.machine_limit_bytes),
     };
-    let history = Keeper::start(&disk, settings.extras.history);
+    let history = Keeper::start(&disk, settings.history);
 
     let mut journal = None;
     let mut unjoined = None;
@@ -273,19 +271,18 @@ pub(super) fn first_group(
 /// The settings of the group.
 pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> group::Config {
     let hashed = |login: &Credentials| (login.user.clone(), PasswordHash::of(&login.password.0));
-    let extras = &settings.extras;
     let mut defaults = group::Config::new(settings.name.clone(), settings.memory.bytes);
     memory::headroom(settings.machine_limit_bytes).fit_group(&mut defaults);
 
     group::Config {
         cluster,
-        sentinel_name: extras.sentinel_name.clone().unwrap_or(defaults.sentinel_name),
-        shard: extras.shard.clone(),
-        requires_tls: extras.requires_peer_tls,
-        cluster_port: extras.cluster_port,
-        sentinel_port: extras.sentinel_port,
-        has_read_replica_flag: extras.read_replica,
-        joins_as_read_replica: extras.read_replica,
+        sentinel_name: settings.sentinel_name.clone(),
+        shard: settings.shard.clone(),
+        requires_tls: settings.requires_peer_tls,
+        cluster_port: settings.cluster_port,
+        sentinel_port: settings.sentinel_port,
+        has_read_replica_flag: settings.read_replica,
+        joins_as_read_replica: settings.read_replica,
         request_timeout: settings.request_timeout,
         snapshot_log_bytes: settings.snapshot_log_bytes,
         memory: settings.memory,
@@ -293,9 +290,9 @@ pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> g
         machine_limit_bytes: settings.machine_limit_bytes,
         system_bytes: memory::system_bytes(),
         credentials: settings.credentials.as_ref().map(hashed),
-        requirepass: settings.extras.like_redis.as_ref().map(|_| requirepass(settings)),
-        disabled_commands: extras.disabled_commands(),
-        own_classes: extras.tunables.notified.unwrap_or_default(),
+        requirepass: settings.like_redis.as_ref().map(|_| requirepass(settings)),
+        disabled_commands: settings.disabled_commands(),
+        own_classes: settings.tunables.notified.unwrap_or_default(),
         has_certificate: settings.tls.as_ref().is_some_and(|tls| tls.serves_nodes()),
         clock_note: cluster.and_then(|_| clock_file::load(&settings.data_dir)),
         run: settings.run,
@@ -319,11 +316,11 @@ fn requirepass(settings: &Settings) -> group::Requirepass {
 }
 
 /// This node as the only member of a new cluster.
-pub(super) fn first_member(config: &ServerConfig) -> Member {
+pub(super) fn first_member(settings: &Settings) -> Member {
     Member {
-        name: config.name.clone(),
-        peer_address: address::with_own_host(&config.peer_advertise),
-        client_address: address::with_own_host(&config.advertise),
+        name: settings.name.clone(),
+        peer_address: address::with_own_host(&settings.peer_advertise),
+        client_address: address::with_own_host(&settings.advertise),
         voter: true,
     }
 }
@@ -346,8 +343,8 @@ pub fn stored_identity(dir: &Path) -> Option<Identity> {
 }
 
 /// Generates the node key of a new cluster.
-pub fn first_ring(config: &ServerConfig, cluster: ClusterId) -> KeyRing {
-    let is_closed = config.credentials.is_some();
+pub fn first_ring(settings: &Settings, cluster: ClusterId) -> KeyRing {
+    let is_closed = settings.credentials.is_some();
     let mut ring =
         KeyRing { cluster: cluster.0, is_demanded: true, is_closed, ..KeyRing::default() };
 
@@ -361,14 +358,14 @@ pub fn first_ring(config: &ServerConfig, cluster: ClusterId) -> KeyRing {
 /// Loads the node keys. A bootstrapping node generates one before it writes its first entry, and a
 /// rebuilt node takes those of its old directory.
 fn load_keys(
-    config: &ServerConfig,
+    settings: &Settings,
     disk: &StdDisk,
     identity: &Identity,
     discovery: &DiscoverySettings,
 ) -> io::Result<KeyFile> {
     let is_ours =
         |file: &KeyFile| identity.cluster.is_none_or(|cluster| cluster.0 == file.ring.cluster);
-    if let Some(file) = KeyFile::load(&config.data_dir)?.filter(is_ours) {
+    if let Some(file) = KeyFile::load(&settings.data_dir)?.filter(is_ours) {
         return Ok(file);
     }
 
@@ -376,9 +373,9 @@ fn load_keys(
     file.ring.cluster = identity.cluster.map_or(0, |cluster| cluster.0);
     file.ring.is_demanded = identity.format.has(Feature::NodeKey);
     if identity.founder && !identity.has_journal {
-        file.ring = first_ring(config, ClusterId(file.ring.cluster));
+        file.ring = first_ring(settings, ClusterId(file.ring.cluster));
     } else if discovery.is_rebuilding
-        && let Some(old) = keys_set_aside(&config.data_dir)
+        && let Some(old) = keys_set_aside(&settings.data_dir)
     {
         file = old;
     } else {
@@ -420,14 +417,14 @@ fn recover(
 }
 
 /// Generates the identity of a node that has no cluster yet.
-pub(super) fn new_identity(config: &ServerConfig) -> Identity {
+pub(super) fn new_identity(settings: &Settings) -> Identity {
     Identity {
         node: NodeId(platform::random_u128()),
         cluster: None,
         founder: false,
         has_journal: false,
         format: Format::V1,
-        name: config.name.clone(),
+        name: settings.name.clone(),
     }
 }
 
@@ -435,7 +432,7 @@ pub(super) fn new_identity(config: &ServerConfig) -> Identity {
 /// becomes the first voter, so the highest bit puts read replicas last.
 pub(super) fn restored_identity(settings: &Settings) -> Identity {
     let identity = new_identity(settings);
-    let highest_bit = u128::from(settings.extras.read_replica) << 127;
+    let highest_bit = u128::from(settings.read_replica) << 127;
     Identity { node: NodeId(highest_bit | (identity.node.0 >> 1)), ..identity }
 }
 
@@ -457,7 +454,7 @@ fn explain_refusal(settings: &Settings, refusal: StartRefusal) -> StartError {
             StartError::OtherName { dir, theirs, ours: settings.name.clone() }
         }
         StartRefusal::Unjoined => StartError::Unjoined(dir),
-        StartRefusal::Empty => match settings.extras.check_may_bootstrap() {
+        StartRefusal::Empty => match settings.check_may_bootstrap() {
             Ok(()) => StartError::Empty(dir),
             Err(missing_password) => missing_password.into(),
         },
@@ -465,7 +462,7 @@ fn explain_refusal(settings: &Settings, refusal: StartRefusal) -> StartError {
 }
 
 /// Returns the function that describes an error of the data directory for the operator.
-pub(super) fn unusable(config: &ServerConfig) -> impl Fn(io::Error) -> StartError + Copy {
+pub(super) fn unusable(settings: &Settings) -> impl Fn(io::Error) -> StartError + Copy {
     |error| {
         let error = match error.kind() {
             io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
@@ -473,6 +470,6 @@ pub(super) fn unusable(config: &ServerConfig) -> impl Fn(io::Error) -> StartErro
             }
             _ => error,
         };
-        StartError::DataDir(config.data_dir.clone(), error)
+        StartError::DataDir(settings.data_dir.clone(), error)
     }
 }

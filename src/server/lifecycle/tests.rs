@@ -15,6 +15,7 @@ use crate::server::disk::journal::Unjoined;
 use crate::server::disk::key_file::{self, KeyFile};
 use crate::server::disk::rebuilt;
 use crate::server::disk::set_aside::{self, names_in};
+use crate::server::lifecycle::directory::mark_rebuilt;
 use crate::server::lifecycle::handle::holdings;
 use crate::server::lifecycle::start::{Started, found, open, restored_identity, stored_identity};
 use crate::server::lifecycle::{from_backup, rebuild};
@@ -33,7 +34,7 @@ fn start(dir: &Path, args: &[&str]) -> Result<Started, StartError> {
     if args.contains(&"--rebuild")
         && stored_identity(dir).is_some_and(|identity| identity.has_journal)
     {
-        set_aside::put_aside(dir, &settings.extras.files).unwrap();
+        set_aside::put_aside(dir, &settings.files).unwrap();
     }
     open(&settings)
 }
@@ -157,7 +158,7 @@ fn the_noted_role_is_kept_until_the_rebuild_is_over() {
     start();
     rebuilt::note_role(&dir, true).unwrap();
     assert!(start().read_replica, "the leader may have removed this node already");
-    rebuild::mark(&config(&dir, &[])).unwrap();
+    mark_rebuilt(&config(&dir, &[])).unwrap();
     assert!(!start().read_replica);
 }
 
@@ -170,7 +171,7 @@ fn a_rebuilt_node_asks_for_no_rebuild_until_a_start_without_the_flag() {
         rebuild::open_or_rebuild(&config(&dir, args)).unwrap().beginning.asks_for_rebuild()
     };
     assert!(!asks(&[]) && asks(&flag));
-    rebuild::mark(&config(&dir, &flag)).unwrap();
+    mark_rebuilt(&config(&dir, &flag)).unwrap();
     assert!(!asks(&flag) && !asks(&flag));
     assert!(!asks(&[]) && asks(&flag));
 }

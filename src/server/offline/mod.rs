@@ -73,7 +73,7 @@ impl CommandLine {
         let mut parsed: Self = command_line::parse(command, args)?;
         let has_flag = args.iter().any(|arg| arg.as_encoded_bytes().starts_with(b"--data-dir"));
         let has_variable = command_line::variable("CACHED_DATA_DIR").is_some();
-        parsed.flags.clients.has_default_data_dir = !has_flag && !has_variable;
+        parsed.flags.has_default_data_dir = !has_flag && !has_variable;
         Ok(parsed)
     }
 }

@@ -16,7 +16,6 @@ pub struct Inbox {
     /// The inputs that need no turn, as the last turn has named them.
     pub can_wait: Cell<CanWait>,
     turn_requested: Notify,
-    turn_started: Notify,
 }
 
 impl Inbox {
@@ -51,21 +50,15 @@ impl Inbox {
         }
     }
 
-    /// Waits until the next turn has taken all queued inputs.
-    pub async fn next_turn(&self) {
-        self.turn_started.notified().await;
-    }
-
     /// The inputs that needed no turn. A turn takes them before the requests that came later.
     pub fn postponed(&self) -> RefMut<'_, Vec<Input>> {
         self.postponed.borrow_mut()
     }
 
-    /// Gives a turn access to the queued inputs, and wakes the tasks that wait for a turn. No input
-    /// can be queued until the returned guard is dropped.
+    /// Gives a turn access to the queued inputs. No input can be queued until the returned guard is
+    /// dropped.
     pub fn open(&self) -> RefMut<'_, Vec<Input>> {
         self.needs_turn.set(false);
-        self.turn_started.notify_waiters();
         self.inputs.borrow_mut()
     }
 }

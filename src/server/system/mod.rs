@@ -13,9 +13,6 @@ pub(super) mod service_manager;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-#[doc(hidden)]
-pub use crate::old_paths::system::*;
-
 /// The time since the first call.
 pub(super) fn uptime() -> Duration {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);

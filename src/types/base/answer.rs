@@ -10,6 +10,7 @@ pub(crate) const ANSWER_BYTES: usize = 48;
 
 /// The answer to one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Answer {
     /// The command was executed, and there is nothing to return.
     Done,
@@ -97,6 +98,7 @@ pub struct Collection {
 /// The way in which Redis would store a collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "these are the names that Redis documents")]
+#[non_exhaustive]
 pub enum Encoding {
     Listpack,
     ListpackEx,
@@ -121,6 +123,7 @@ pub enum Ttl {
 
 /// Why a command had no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Failure {
     /// `Increment` of a value that is not a 64-bit decimal integer.
     #[error("value is not an integer or out of range")]

@@ -130,6 +130,7 @@ fn leading_number(arg: &[u8]) -> usize {
 
 /// An ACL category of Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Category {
     /// Works on keys of any type, or on a whole database.
     Keyspace,

@@ -128,8 +128,7 @@ pub enum Route {
     ImportState,
 }
 
-/// Everything that is known about a command apart from its code. [`Declaration`] is a part of the
-/// Rust API and can't gain a field, so new facts belong here.
+/// Everything that is known about a command apart from its code.
 #[derive(Debug, Clone, Copy)]
 pub struct CommandFacts {
     pub declaration: Declaration,

@@ -37,6 +37,7 @@ impl Key {
 
 /// The time at which a key expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Expiry {
     /// Never. An existing expiry time is removed.
     Never,

@@ -30,6 +30,7 @@ const PART_BYTES: usize = 64;
 
 /// The reply of a call or an operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Value {
     /// Nothing, for example in place of an absent key.
     Null,

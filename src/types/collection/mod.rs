@@ -4,7 +4,7 @@
 //! and its file in [`request::call`](crate::request::call) has a diagram of that layout. So memory
 //! accounting, the state hash, snapshots and copies are written once for all types.
 //!
-//! Up to [`FLAT_BYTES`], the rows are a single byte string, which is stored like any value. Beyond
+//! Up to [`FLAT_BYTES`](rows::FLAT_BYTES), the rows are a single byte string, which is stored like any value. Beyond
 //! that they become a B+ tree, and stay one. Its nodes are shared between clones and copied when
 //! they are written, so a clone for a snapshot or a worker thread costs nothing.
 //!
@@ -22,7 +22,7 @@ pub use chunks::{CHUNK_BYTES, chunk_name, joined, joined_len, joined_part, overw
 #[cfg(feature = "server")]
 pub(crate) use leaf::CACHE_LINE_BYTES;
 pub use row::{DEADLINES, MEMBERS, Name, Row, put_varint, take_varint};
-pub use rows::{FLAT_BYTES, Iter, Rows, Totals};
+pub use rows::{Iter, Rows, Totals};
 pub use tree::Garbage;
 #[cfg(feature = "server")]
 pub(crate) use tree::Relocation;
@@ -31,6 +31,7 @@ use crate::util::encoding::{Malformed, Reader, wire_enum};
 
 /// The type of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Kind {
     /// A string. Only a large one that is changed in parts is kept in rows.
     String,

@@ -158,7 +158,7 @@ impl UsedDirectory<'_> {
             if matches!(&*name, "--requirepass" | "--user" | "--aclfile" | "--include") {
                 warning += &format!(". {SKIPPED_LOGIN}");
             }
-            flags.clients.like_redis.get_or_insert_default().warnings.push(warning);
+            flags.like_redis.get_or_insert_default().warnings.push(warning);
         }
         flags
     }
@@ -199,7 +199,7 @@ impl UsedDirectory<'_> {
 }
 
 fn instance_name(flags: &Flags) -> Option<String> {
-    flags.clients.like_redis.as_ref().map(|like_redis| like_redis.data.instance_name())
+    flags.like_redis.as_ref().map(|like_redis| like_redis.data.instance_name())
 }
 
 /// Whether a path names a pipe or a device.

@@ -69,8 +69,7 @@ impl Flags {
     #[doc(hidden)]
     pub fn paths_for_entrypoint(&self) -> Option<String> {
         variable(PRINT_PATHS)?;
-        let dir =
-            self.clients.like_redis.as_ref().map(|like_redis| like_redis.data.dir().join("."));
+        let dir = self.like_redis.as_ref().map(|like_redis| like_redis.data.dir().join("."));
         let paths: [(&str, Option<&Path>); 3] = [
             ("dir", dir.as_deref()),
             ("data", Some(&self.data_dir)),

@@ -104,7 +104,7 @@ pub(in crate::server) fn parse(
     };
 
     // An upgrade must not stop a node that has been running without the password of another image.
-    if let Some(like_redis) = &mut flags.clients.like_redis
+    if let Some(like_redis) = &mut flags.like_redis
         && like_redis.unused_password.is_some()
         && find_earlier_start(&flags.data_dir).is_some()
     {
@@ -131,7 +131,7 @@ fn translate(command: &Command, arguments: &Arguments) -> Result<Flags, clap::Er
     if arguments.has_secrets {
         like_redis.args_without_secrets = Some(arguments.without_secrets.clone());
     }
-    flags.clients.like_redis = Some(Box::new(like_redis));
+    flags.like_redis = Some(Box::new(like_redis));
     Ok(flags)
 }
 
@@ -237,8 +237,7 @@ impl LikeRedis {
             self.warnings.push(NEEDS_DISK.to_owned());
         }
 
-        let admits_any_client =
-            flags.tls.tls_cert.is_some() && flags.clients.site.tls_client_ca.is_none();
+        let admits_any_client = flags.tls.tls_cert.is_some() && flags.tls_client_ca.is_none();
         if let Some(directive) = directives.get("tls-auth-clients")
             && directive.is_yes() == Ok(true)
             && admits_any_client
@@ -292,7 +291,7 @@ impl LikeRedis {
 impl Flags {
     /// The warnings about settings of Redis that have no effect, or another one.
     pub fn warnings_about_redis(&self) -> &[String] {
-        self.clients.like_redis.as_ref().map_or(&[], |like_redis| &like_redis.warnings)
+        self.like_redis.as_ref().map_or(&[], |like_redis| &like_redis.warnings)
     }
 
     /// Replaces the process with one whose arguments have no password, and gives it the value of
@@ -300,7 +299,7 @@ impl Flags {
     /// list of processes, where Redis hides them. This returns if there is nothing to hide, or if the
     /// system can't do it.
     pub fn hide_passwords(&self) {
-        let Some(like_redis) = &self.clients.like_redis else { return };
+        let Some(like_redis) = &self.like_redis else { return };
         let Some(args) = &like_redis.args_without_secrets else { return };
 
         // The new process reads any other password from its source, and so still knows that source.

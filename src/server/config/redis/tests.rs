@@ -55,7 +55,7 @@ fn error(line: &str) -> String {
 }
 
 fn password(flags: &Flags) -> Option<&[u8]> {
-    let requirepass = &flags.clients.like_redis.as_ref()?.requirepass;
+    let requirepass = &flags.like_redis.as_ref()?.requirepass;
     requirepass.password.as_ref().map(|password| &password.0[..])
 }
 
@@ -186,7 +186,7 @@ fn flags_have_the_forms_that_compose_files_use() {
     assert_eq!(flags.id.as_deref(), Some("a"));
 
     // With empty values in their place, the arguments mean the same.
-    let hidden = flags.clients.like_redis.unwrap().args_without_secrets.unwrap();
+    let hidden = flags.like_redis.unwrap().args_without_secrets.unwrap();
     assert_eq!(hidden, [&args[1..], &["--requirepass", "", "--id", "a"]].concat());
 }
 
@@ -324,7 +324,7 @@ fn a_port_for_tls_demands_certificates_unless_the_file_says_otherwise() {
         "dir DIR\nrequirepass a\nport 0\ntls-port 6380\ntls-cert-file cert\ntls-key-file key\n\
          tls-ca-cert-file clients",
     );
-    let names_ca = |flags: &Flags| format!("{:?}", flags.clients.site).contains("clients\"");
+    let names_ca = |flags: &Flags| format!("{:?}", flags.tls_client_ca).contains("clients\"");
 
     let flags = site.flags("").unwrap();
     assert_eq!(flags.listen, [":6380"]);

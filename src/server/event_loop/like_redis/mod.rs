@@ -28,7 +28,7 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Refuses to start in the data directory of another instance of Redis.
 pub fn check_instance(settings: &Settings) -> Result<(), StartError> {
-    let Some(like_redis) = &settings.extras.like_redis else { return Ok(()) };
+    let Some(like_redis) = &settings.like_redis else { return Ok(()) };
     let Some(record) = StartRecord::load(&settings.data_dir) else { return Ok(()) };
     let checked = like_redis.data.check_instance(&settings.data_dir, &record.instance_name);
     checked.map_err(StartError::DataOfRedis)
@@ -54,7 +54,7 @@ pub struct Watch {
 impl Watch {
     /// Reads or writes the record. Returns `None` unless the node is started like Redis.
     pub fn begin(settings: &Settings, started: &Started) -> Option<Self> {
-        let like_redis = settings.extras.like_redis.as_ref()?;
+        let like_redis = settings.like_redis.as_ref()?;
         let places = like_redis.data.clone();
         let saved = StartRecord::load(&settings.data_dir);
         let mut record = saved.clone().unwrap_or_else(|| StartRecord {

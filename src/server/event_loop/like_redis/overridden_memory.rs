@@ -5,7 +5,7 @@
 use crate::fsm::MemorySettings;
 use crate::request::EvictionPolicy;
 use crate::request::warnings::{self, Warning};
-use crate::server::config::ServerConfig;
+use crate::server::config::Settings;
 use crate::server::config::redis::LikeRedis;
 
 /// The given settings that the node hasn't seen in force since its start.
@@ -17,11 +17,11 @@ pub struct OverriddenMemory {
 }
 
 impl OverriddenMemory {
-    pub fn new(config: &ServerConfig, like_redis: &LikeRedis) -> Self {
+    pub fn new(settings: &Settings, like_redis: &LikeRedis) -> Self {
         Self {
-            limit_bytes: like_redis.has_memory_limit.then_some(config.memory.bytes),
-            policy: like_redis.has_eviction_policy.then_some(config.memory.eviction),
-            is_limit_default: config.is_memory_default,
+            limit_bytes: like_redis.has_memory_limit.then_some(settings.memory.bytes),
+            policy: like_redis.has_eviction_policy.then_some(settings.memory.eviction),
+            is_limit_default: settings.is_memory_default,
         }
     }
 

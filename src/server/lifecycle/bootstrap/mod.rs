@@ -28,8 +28,3 @@
 
 pub mod name;
 pub mod questions;
-
-#[doc(hidden)]
-pub use super::{driver::Driver as Founder, handle::Handle as Shared, handle::holdings};
-#[doc(hidden)]
-pub use crate::replica::lifecycle::decision;

@@ -5,7 +5,7 @@
 
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 
-use crate::server::config::{ServerConfig, check_name};
+use crate::server::config::{Settings, check_name};
 use crate::server::disk::rebuilt;
 use crate::server::disk::set_aside::REBUILT;
 use crate::server::lifecycle::start::stored_identity;
@@ -14,15 +14,16 @@ use crate::server::system::listen::is_local;
 /// Returns the name in the data directory, or else this node's address in a `--join` list of
 /// several nodes. The address also prevails over the name of a node that hasn't joined and isn't being
 /// rebuilt, so that taking out a copied `--id` corrects it.
-pub fn choose(config: &ServerConfig, listeners: &[TcpListener]) -> Option<String> {
+pub fn choose(settings: &Settings, listeners: &[TcpListener]) -> Option<String> {
     let bound: Vec<_> = listeners.iter().flat_map(TcpListener::local_addr).collect();
-    let listed = || own_address(&config.join, &config.advertise, &bound);
-    let before_rebuild = || rebuilt::name(&config.data_dir).filter(|name| check_name(name).is_ok());
-    let Some(stored) = stored_identity(&config.data_dir) else {
+    let listed = || own_address(&settings.join, &settings.advertise, &bound);
+    let before_rebuild =
+        || rebuilt::name(&settings.data_dir).filter(|name| check_name(name).is_ok());
+    let Some(stored) = stored_identity(&settings.data_dir) else {
         return before_rebuild().or_else(listed);
     };
 
-    let is_rebuilding = config.rebuild || config.data_dir.join(REBUILT).exists();
+    let is_rebuilding = settings.rebuild || settings.data_dir.join(REBUILT).exists();
     if stored.cluster.is_some() || is_rebuilding {
         return Some(stored.name);
     }

@@ -58,7 +58,7 @@ impl Access {
     pub fn new(settings: &Settings, disk: StdDisk, saved: KeyFile, inbox: Rc<Inbox>) -> Self {
         let access = Self {
             tls: settings.tls.clone().filter(|tls| tls.serves_nodes()),
-            is_tls_only: settings.extras.requires_peer_tls,
+            is_tls_only: settings.requires_peer_tls,
             demands_client_certificates: settings
                 .tls
                 .as_ref()
