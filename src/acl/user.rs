@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::auth_context::{BACKUP, LEADER, UPGRADE};
 use crate::request::glob::{Pattern, first_special};
 use crate::request::security::{KeyAccess, PasswordHash, Rule, Target};
-use crate::request::{Declaration, ErrorKind, KEYS_WITHHELD, Reply};
+use crate::request::{Declaration, ErrorKind, Reply};
 
 /// A denial keeps at most this much of a key's name.
 const SHOWN_KEY_BYTES: usize = 256;
@@ -26,9 +26,6 @@ pub enum Denial {
          started with: try later, or use another node"
     )]
     Loading,
-    /// A node of version 0.7 or earlier serves no keys until its cluster requires its `requirepass`.
-    #[error("{KEYS_WITHHELD}")]
-    KeysWithheld,
     /// The node is about to replace this password with its edited `requirepass`.
     #[error(
         "LOADING this node is replacing this password with its edited requirepass: log in with the \
@@ -52,7 +49,7 @@ impl Denial {
         match self {
             Self::NoLogin => ErrorKind::NoAuth,
             Self::WrongPassword => ErrorKind::WrongPassword,
-            Self::Loading | Self::KeysWithheld | Self::BeingReplaced => ErrorKind::NoLeader,
+            Self::Loading | Self::BeingReplaced => ErrorKind::NoLeader,
             Self::Command(..) | Self::Key(..) | Self::Channel(..) => ErrorKind::NoPermission,
         }
     }

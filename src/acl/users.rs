@@ -15,7 +15,7 @@ use std::sync::Arc;
 use super::user::{Denial, User};
 use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash, Rule, SecurityChange};
 use crate::util::encoding::{Malformed, Reader, Wire, digest};
-use crate::util::format::{Feature, Format};
+use crate::util::format::{Format, Stored};
 
 const MAX_USERS: usize = 1024;
 const MAX_NAME_BYTES: usize = 256;
@@ -334,7 +334,7 @@ impl Users {
             SecurityChange::RequireTls(is_required) => new.requires_tls = *is_required,
         }
 
-        if format.has(Feature::EndedLogins) {
+        if format.has(Stored::EndedLogins) {
             new.count_turned_off(self);
         }
 

@@ -18,7 +18,6 @@ use crate::types::base::limit_errors::{TOO_MANY_KEYS_TO_LIST, TOO_MANY_KEYS_TO_S
 use crate::types::collection::Kind;
 use crate::types::{Args, Route, commands};
 use crate::util::encoding::parse_i64;
-use crate::util::format::Feature;
 
 /// Redis calls a string up to this length embedded.
 const EMBEDDED_BYTES: usize = 44;
@@ -319,15 +318,9 @@ fn scan(call: &mut Invocation<'_>) -> PlanResult {
     let count = count.min(MAX_SCAN_COUNT) as u32;
     let db = call.state.settings.db;
     let (scan, type_matches) = match kind {
-        Some(Some(kind)) if call.node.format().has(Feature::ValueTypes) => {
-            (Command::ScanKind { db, cursor, count, pattern, kind }, true)
-        }
-        // A plain scan serves three cases: no TYPE, an unknown type, and an earlier cluster format,
-        // which has only strings. If no key can have the type, the reply keeps only the cursor.
-        _ => {
-            let wants_strings = matches!(kind, None | Some(Some(Kind::String)));
-            (Command::Scan { db, cursor, count, pattern }, wants_strings)
-        }
+        Some(Some(kind)) => (Command::ScanKind { db, cursor, count, pattern, kind }, true),
+        // No key has an unknown type, so the reply then keeps only the cursor.
+        _ => (Command::Scan { db, cursor, count, pattern }, kind.is_none()),
     };
 
     let shape = ReplyShape::of(move |answer, out| {
@@ -343,11 +336,7 @@ fn scan(call: &mut Invocation<'_>) -> PlanResult {
 /// a script, which can take several turns.
 fn keys_in_transaction(call: &Invocation<'_>) -> PlanResult {
     let db = call.state.settings.db;
-    let command = if call.node.format().has(Feature::KeysAsInScripts) {
-        Command::Call(Call::new(db, false, Args::of([b"_keys", &call[1]].into_iter()))?)
-    } else {
-        one_scan(db, call.bytes(1))
-    };
+    let command = Command::Call(Call::new(db, false, Args::of([b"_keys", &call[1]].into_iter()))?);
 
     let shape = ReplyShape::of(|answer, out| match answer {
         Answer::Value(value) => out.value(value),

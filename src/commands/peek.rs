@@ -6,7 +6,6 @@ use super::reply::writer::ReplyWriter;
 use crate::request::command::offsets_between;
 use crate::request::syntax::{WRONG_TYPE, failed};
 use crate::request::{Answer, Command, Key};
-use crate::util::format::Feature;
 
 /// The first and the last position of a part, as GETRANGE takes them.
 #[derive(Clone, Copy)]
@@ -29,11 +28,8 @@ impl ByteRange {
     /// The part without any byte.
     pub const NONE: Self = Self { from: 1, to: 0 };
 
-    /// The command that reads this part. Before format 4, it has to read the whole value.
-    pub fn read(self, call: &Invocation<'_>, key: Key) -> Command {
-        if !call.node.format().has(Feature::PartialReads) {
-            return Command::Get(key);
-        }
+    /// The command that reads this part.
+    pub fn read(self, key: Key) -> Command {
         Command::Peek { key, from: self.from, to: self.to }
     }
 
@@ -62,7 +58,7 @@ pub fn peek(
         Peeked { answer: Answer::Failed(failure), .. } => out.error(&failed(name, *failure).0),
         peeked => write(peeked, out),
     });
-    execute(part.read(call, call.key(i)), shape)
+    execute(part.read(call.key(i)), shape)
 }
 
 /// Does the same for a key that must not hold a collection.

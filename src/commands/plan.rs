@@ -18,7 +18,6 @@ use crate::request::{
     Request, Status, Value, Verb, spare,
 };
 use crate::types::{Args, CommandFacts, Definition, Flags};
-use crate::util::format::Format;
 
 /// The function that plans a command.
 pub type Planner = fn(&mut Invocation<'_>) -> PlanResult;
@@ -56,9 +55,6 @@ impl Deref for Spec {
 }
 
 impl Spec {
-    /// A planned command becomes requests that every format has, unless its spec names a later one.
-    pub const FIRST_FORMAT: Format = Format::V1;
-
     pub const fn new(facts: CommandFacts, planner: Planner) -> Self {
         Self {
             facts,

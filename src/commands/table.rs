@@ -18,7 +18,6 @@ use crate::request::syntax::{CommandError, SYNTAX, wrong_arity};
 use crate::request::{Category, Command, Declaration, Operation};
 use crate::types::base::limit_errors::TOO_MANY_COMMAND_NAMES;
 use crate::types::{self, Args, CommandFacts, Definition, Flags, commands};
-use crate::util::format::Format;
 
 /// No name in the table is longer.
 const MAX_NAME_BYTES: usize = 40;
@@ -37,7 +36,7 @@ commands! {
     /// Creates or changes a user, on all nodes.
     "ACL SETUSER username [rule ...]"
     "acl|setuser" -3 [LOCAL NO_MULTI NO_SCRIPT] [Admin],
-        since: Format::V2, shown_args: Some(|_| 2) =>
+        shown_args: Some(|_| 2) =>
         |call| acl::set_user(call, |name| find(name.as_bytes()).is_some());
     /// Describes all commands.
     "COMMAND"
@@ -110,8 +109,7 @@ fn of_operation(definition: &operation::Definition) -> Spec {
     let declaration = definition.declaration;
     let usage = definition.usage.replace("KEY", "key");
     let syntax = format!("{} {usage}", declaration.name.to_uppercase()).leak();
-    let mut facts =
-        CommandFacts::new(declaration, syntax, definition.id.0.name(), definition.format);
+    let mut facts = CommandFacts::new(declaration, syntax, definition.id.0.name());
     facts.flags.set(Flags::GROWS, definition.code.grows());
 
     Spec::new(facts, |call| {
@@ -130,7 +128,7 @@ fn with_subcommands(family: &[Spec]) -> Spec {
     let derive = |name: &'static str, arity, categories, summary| {
         let declaration = Declaration { name, arity, categories, keys: &[], summary };
         let syntax = name.to_uppercase().replace('|', " ").leak();
-        let mut facts = CommandFacts::new(declaration, syntax, last.group, Spec::FIRST_FORMAT);
+        let mut facts = CommandFacts::new(declaration, syntax, last.group);
         // A script can ask for help only about commands that don't need the data.
         let helps_scripts =
             family.iter().all(|spec| spec.has(Flags::LOCAL) && !spec.has(Flags::NO_SCRIPT));

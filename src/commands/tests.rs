@@ -30,11 +30,17 @@ fn every_command_is_found_by_its_name() {
 
 /// A node of a released version would fail on a call that it doesn't know, at every start.
 #[test]
-fn a_frozen_format_has_only_the_calls_that_were_released_with_it() {
-    let frozen = [(Format::V3, 188), (Format::V4, 195), (Format::V5, 195), (Format::V6, 196)];
-    for (format, released) in frozen {
-        let count = types::all().filter(|call| call.since <= format).count();
-        assert_eq!(count, released, "{format}: the row of a new call needs `since: Format::V7`");
+fn the_floor_has_only_the_calls_that_were_released_with_it() {
+    let count = types::all().filter(|call| call.since <= Format::FLOOR).count();
+    assert_eq!(count, 196, "the row of a new call needs `since: Format::V7`");
+}
+
+/// After the floor has risen, this names the rows whose `since` can go.
+#[test]
+fn no_command_names_a_format_that_every_cluster_has() {
+    let planned = table::each().map(|spec| (spec.name, spec.since));
+    for (name, since) in planned.chain(types::all().map(|call| (call.name, call.since))) {
+        assert!(since == Format::OLDEST || since > Format::FLOOR, "{name} names {since}");
     }
 }
 

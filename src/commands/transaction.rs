@@ -91,7 +91,7 @@ fn watch(call: &mut Invocation<'_>) -> PlanResult {
         }
     };
 
-    let mut reads = Vec::from_iter(keys.iter().map(|key| ByteRange::NONE.read(call, key.clone())));
+    let mut reads = Vec::from_iter(keys.iter().map(|key| ByteRange::NONE.read(key.clone())));
     // A final EXISTS tells the router to keep more watched keys than it usually does.
     let total = call.state.watched.len() + keys.len();
     if total > USUAL_WATCHED_KEYS.max(keys.len())

@@ -12,7 +12,7 @@
 
 use super::entries::command::to_wall_ms;
 use super::state::Fsm;
-use crate::util::format::Feature;
+use crate::util::format::Stored;
 
 /// The numbers that are skipped if the clock is behind them, and so can't tell how many were lost.
 const MARGIN: u64 = 1 << 40;
@@ -33,14 +33,14 @@ impl Fsm {
     /// Sets the base, if the entry with this stamp is the first that advances log time.
     #[inline]
     pub(super) fn set_base_at_first_write(&mut self, stamp_ms: u64) {
-        if self.log_time_ms == 0 && stamp_ms > 0 && self.format.has(Feature::SerialBase) {
+        if self.log_time_ms == 0 && stamp_ms > 0 && self.format.has(Stored::SerialBase) {
             self.serial_base = most_entries_in(to_wall_ms(stamp_ms, self.wall_offset_ms));
         }
     }
 
     /// Counts the numbers after the last one that lost entries may have had.
     pub(super) fn count_lost_serials(&self) -> u64 {
-        if !self.format.has(Feature::SerialBase) {
+        if !self.format.has(Stored::SerialBase) {
             return 0;
         }
         let by_clock = most_entries_in(to_wall_ms(self.log_time_ms, self.wall_offset_ms));

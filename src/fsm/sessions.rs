@@ -49,7 +49,7 @@ use super::entries::limits::SessionLimits;
 use crate::request::released::BELOW_WINDOW;
 use crate::request::shards::dedup::{FIRST_DEDUP_TABLE, WriteId};
 use crate::request::{Reply, SessionStamp};
-use crate::util::format::{Feature, Format};
+use crate::util::format::{Format, Stored};
 
 pub(super) use moves::Summary;
 
@@ -323,7 +323,7 @@ impl Sessions {
             }
             session.extend_window(id, sequence, limits.window);
             session.insert(id, sequence, bytes);
-            if format.has(Feature::SmallRepliesKept) {
+            if format.has(Stored::SmallRepliesKept) {
                 session.make_room(id, sequence, limits.replies_bytes);
             } else {
                 session.drop_oldest_replies(id, limits.replies_bytes, |_| true);
@@ -373,7 +373,7 @@ impl Sessions {
     /// leaves as much memory free as it takes, so that a few users can't shut out all others.
     fn in_excess(&self, user: u64, limits: &SessionLimits, format: Format) -> Option<&ByUse> {
         let is_full = self.memory_bytes > limits.total_bytes;
-        if !format.has(Feature::SessionShares) {
+        if !format.has(Stored::SessionShares) {
             return (is_full || self.sessions.len() > limits.count).then_some(&self.by_use);
         }
 

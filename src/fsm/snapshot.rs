@@ -56,7 +56,7 @@ use crate::request::security::DEFAULT_USER;
 use crate::request::{ElectionTimeout, SecurityChange};
 use crate::types::base::key::HIDDEN;
 use crate::util::encoding::{Malformed, Reader, Wire};
-use crate::util::format::{Feature, Format, Secret};
+use crate::util::format::{Format, Secret, Stored};
 
 /// Announces the offset in a head. The users, which may stand there instead, begin with 0 or 1.
 const HAS_OFFSET: u8 = 2;
@@ -70,7 +70,7 @@ const HAS_SERIAL_BASE: u8 = 5;
 
 /// The number of databases in a head.
 fn databases_in(format: Format) -> usize {
-    usize::from(HIDDEN) + usize::from(format.has(Feature::HiddenDatabase))
+    usize::from(HIDDEN) + usize::from(format.has(Stored::HiddenDatabase))
 }
 
 /// Describes a snapshot, and holds everything except the items.
@@ -209,7 +209,7 @@ impl SnapshotHead {
     /// Appends the encoding of the head.
     pub fn encode(&self, buffer: &mut Vec<u8>) {
         buffer.put_u8(self.format.0);
-        if self.format.has(Feature::HashSecret) {
+        if self.format.has(Stored::HashSecret) {
             Secret::encode(self.secret, buffer);
         }
         buffer.put_u64_le(self.applied);
@@ -246,7 +246,7 @@ impl SnapshotHead {
         let mut reader = Reader::new(bytes.clone());
         let format = Format::decode(&mut reader)?;
         let secret =
-            if format.has(Feature::HashSecret) { Secret::decode(&mut reader)? } else { None };
+            if format.has(Stored::HashSecret) { Secret::decode(&mut reader)? } else { None };
         let applied = reader.u64()?;
         let log_time_ms = reader.u64()?;
         let contents_hash = reader.u64()?;
@@ -263,18 +263,18 @@ impl SnapshotHead {
         let mut memory_settings = None;
         let mut election_timeout = None;
         let mut serial_base = 0;
-        if format.has(Feature::SnapshotSections) {
+        if format.has(Stored::SnapshotSections) {
             wall_offset_ms = decode_section::<i64>(&bytes, &mut reader, HAS_OFFSET)?.unwrap_or(0);
             memory_settings = decode_section(&bytes, &mut reader, HAS_MEMORY_SETTINGS)?;
             election_timeout = decode_section(&bytes, &mut reader, HAS_ELECTION_TIMEOUT)?;
-            if format.has(Feature::SerialBase) {
+            if format.has(Stored::SerialBase) {
                 serial_base =
                     decode_section::<u64>(&bytes, &mut reader, HAS_SERIAL_BASE)?.unwrap_or(0);
             }
         }
 
         let mut users = Arc::default();
-        if format.has(Feature::Users) && reader.remaining() > 0 {
+        if format.has(Stored::Users) && reader.remaining() > 0 {
             users = Users::decode(&mut reader)?.into();
             sessions.decode_owners(&mut reader)?;
         }

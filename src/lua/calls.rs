@@ -6,15 +6,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use parking_lot::MutexGuard;
 
 use super::Engine;
 use super::host::{Host, Mode, Oom, Stop};
 use super::stack::{RunningBatch, Setting};
 use crate::acl::{Calls, Denial};
 use crate::commands::context::limits::Limits;
-use crate::commands::context::node_context::{NoNode, NodeContext};
-use crate::commands::context::slow_log::SlowLog;
+use crate::commands::context::node_context::NoNode;
 use crate::commands::plan::{
     Continuation, Invocation, Plan, PlanResult, ShownToScript, Spec, batch_request,
 };
@@ -26,7 +24,6 @@ use crate::request::syntax::{CommandError, OUT_OF_MEMORY};
 use crate::request::{Answer, Batch, Call, Category, Command, Consistency, Reply, Request, Value};
 use crate::types::base::limit_errors::{self, REPLY_TOO_LARGE};
 use crate::types::{Args, Flags};
-use crate::util::format::Format;
 
 const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
 const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
@@ -63,22 +60,6 @@ struct ScriptConnection {
     state: RefCell<ClientState>,
     shown: ShownToScript,
     has_written: Cell<bool>,
-}
-
-/// The node, as far as the commands of a script ask for it.
-struct Leader<'a> {
-    setting: &'a Setting,
-    rest: NoNode,
-}
-
-impl NodeContext for Leader<'_> {
-    fn format(&self) -> Format {
-        self.setting.format
-    }
-
-    fn slow_log(&self) -> MutexGuard<'_, SlowLog> {
-        self.rest.slow_log()
-    }
 }
 
 fn error(error: impl Into<CommandError>) -> Result<Value, Stop> {
@@ -120,7 +101,7 @@ impl ScriptConnection {
 
     fn plan(&self, spec: &'static Spec, args: &Args) -> PlanResult {
         let state = &mut *self.state.borrow_mut();
-        let node = &mut Leader { setting: &self.run.setting, rest: NoNode::default() };
+        let node = &mut NoNode::default();
         let limits = &Limits::default();
         (spec.planner)(&mut Invocation { spec, args, packed: None, state, node, limits })
     }
@@ -255,10 +236,6 @@ impl Host for ScriptConnection {
             return error("ERR Invalid command passed to redis.acl_check_cmd()");
         };
         Ok(Value::Integer(self.check_permissions(spec, &args).is_ok().into()))
-    }
-
-    fn format(&self) -> Format {
-        self.run.setting.format
     }
 
     fn sources_version(&self) -> Option<u64> {

@@ -20,7 +20,6 @@ use crate::types::hidden::functions::{self, ALLOW_OOM, DESCRIBED, NO_WRITES, NOT
 use crate::types::hidden::scripts::{Digest, NO_SCRIPT, key_count, parse_digest};
 use crate::types::hidden::shebang;
 use crate::types::{Args, Flags, Script};
-use crate::util::format::Feature;
 
 /// The maximum length of a script source. It also keeps the lexer from overflowing
 /// (CVE-2025-46819).
@@ -170,10 +169,6 @@ impl Interpreter {
     /// Returns whether the source of a compiled script is stored, and keeps it from being evicted.
     /// Its age needs a check only if other sources have been stored since the last one.
     fn keep_stored(&mut self, digest: &Digest) -> Result<bool> {
-        if !self.sandbox.resources().ask(|host| Ok(host.format()))?.has(Feature::ScriptRenewal) {
-            return Ok(self.own(&[b"_hasscript", digest])? != Value::Integer(0));
-        }
-
         // The lookup costs as much as a command of the script, and the sources seldom change.
         let version = self.sandbox.resources().ask(|host| Ok(host.sources_version()))?;
         if version.is_some() && self.cache[&digest[..]].found_in == version {

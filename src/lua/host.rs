@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use crate::request::Value;
 use crate::types::Args;
-use crate::util::format::Format;
 
 /// The range of the limit on Lua's memory. The limit of a node depends on its machine.
 pub const LEAST_MEMORY_BYTES: usize = 64 << 20;
@@ -48,9 +47,6 @@ pub trait Host {
     fn sources_version(&self) -> Option<u64> {
         None
     }
-
-    /// The cluster format.
-    fn format(&self) -> Format;
 
     /// Whether memory was full when the script began.
     fn is_full(&self) -> bool;

@@ -8,7 +8,6 @@ use super::Engine;
 use super::host::{Host, Mode, Stop};
 use crate::request::{Call, Value};
 use crate::types::Args;
-use crate::util::format::Format;
 
 /// Returns a function that runs each EVAL in the same sandbox, for at most `max_ticks`. Its error is
 /// the reason why the script was stopped.
@@ -36,10 +35,6 @@ impl Host for Echo {
 
     fn may_run(&self, _: Args) -> Result<Value, Stop> {
         Ok(Value::Integer(1))
-    }
-
-    fn format(&self) -> Format {
-        Format::NEWEST
     }
 
     fn is_full(&self) -> bool {

@@ -20,7 +20,6 @@ use super::host::Stop;
 use super::{Engine, calls};
 use crate::acl::{AuthContext, Calls, Denial, DisabledCommands, Users};
 use crate::request::{Answer, Batch, Command, Declaration, Reply};
-use crate::util::format::Format;
 
 const STACK_BYTES: usize = 8 << 20;
 
@@ -51,8 +50,6 @@ pub struct Setting {
     pub clock: Rc<ScriptClock>,
     /// The ids of the leader's node and of its process instance.
     pub run: (u128, u64),
-    /// The cluster format.
-    pub format: Format,
     /// Whether memory was full at the beginning.
     pub is_full: bool,
     /// The memory that Lua may take.

@@ -31,10 +31,6 @@ impl Host for Node {
         self.call(args, Mode { resp3: false, may_write: true, oom: Oom::Allow })
     }
 
-    fn format(&self) -> crate::util::format::Format {
-        crate::util::format::Format::NEWEST
-    }
-
     fn may_run(&self, args: Args) -> Result<Value, Stop> {
         Ok(Value::Integer(args.is(0, "get").into()))
     }

@@ -83,8 +83,6 @@ pub struct RaftCore {
     /// Number of terms in which this node led and stepped down because it could commit
     /// nothing, since the commit index last grew or it deleted entries that it couldn't store.
     pub(super) terms_without_progress: u32,
-    /// Whether the members send [`Message::Receiving`].
-    pub(super) has_delivery_reports: bool,
 }
 
 impl RaftCore {
@@ -126,7 +124,6 @@ impl RaftCore {
             grant_bytes: u64::MAX,
             is_full: false,
             terms_without_progress: 0,
-            has_delivery_reports: false,
             config,
         };
 

@@ -17,7 +17,7 @@ use bytes::{BufMut, Bytes};
 
 use super::membership::Membership;
 use crate::util::encoding::{Malformed, Reader};
-use crate::util::format::{Feature, Format, Secret};
+use crate::util::format::{Format, Secret, Stored};
 
 const KIND_NOOP: u8 = 0;
 const KIND_COMMAND: u8 = 1;
@@ -282,7 +282,7 @@ impl Entry {
                 let format = Format::decode(&mut inner)?;
                 let secret = Secret::decode(&mut inner)?;
                 inner.finish()?;
-                if !format.has(Feature::FormatEntries) {
+                if !format.has(Stored::FormatEntries) {
                     return Err(Malformed("no entry sets format 1"));
                 }
                 Payload::Format { format, secret }

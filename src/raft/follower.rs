@@ -234,9 +234,7 @@ impl Follower {
 
     /// Tells the leader that its link isn't the reason why this log doesn't grow.
     pub(super) fn report_delivery(&self, core: &mut RaftCore, leader: NodeId) {
-        if core.has_delivery_reports {
-            core.send(leader, Message::Receiving { drops_entries: self.drops_entries() });
-        }
+        core.send(leader, Message::Receiving { drops_entries: self.drops_entries() });
     }
 
     /// Handles the read index that this node has asked for. That index is committed, so the node

@@ -170,7 +170,7 @@ impl Leader {
             self.progress.get(&voter).is_some_and(|progress| !receives(progress))
                 && self.heard_lately(core, voter, now)
         };
-        if !core.has_delivery_reports || !core.voters().any(is_starved) {
+        if !core.voters().any(is_starved) {
             return false;
         }
 

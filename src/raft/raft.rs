@@ -221,6 +221,12 @@ impl Raft {
         Ok(self.core.append(payload))
     }
 
+    /// Appends an entry that raises the format as a new leader appends its no-op, whatever the state of its disk is.
+    pub fn append_format(&mut self, format: Format) {
+        assert!(matches!(self.role, Role::Leader(_)), "only a leader appends entries");
+        self.core.append(Payload::Format { format, secret: None });
+    }
+
     /// Appends an empty entry, for which even a full disk has room. `None` if this node doesn't
     /// lead, or is handing leadership over.
     pub fn propose_noop(&mut self) -> Option<EntryId> {
@@ -352,11 +358,6 @@ impl Raft {
         } else if let Some(progress) = self.progress_of(node) {
             progress.is_lagging = is_lagging;
         }
-    }
-
-    /// Says whether all members send and understand [`Message::Receiving`].
-    pub fn set_delivery_reports(&mut self, has_reports: bool) {
-        self.core.has_delivery_reports = has_reports;
     }
 
     /// Notes that many bytes have arrived on a node's link for entries.

@@ -130,10 +130,7 @@ impl Raft {
         let Some(progress) = leader.progress.get(&node) else { return false };
         let awaits_disk =
             progress.matched < progress.received && !progress.has_entries_in_transit();
-        self.core.has_delivery_reports
-            && progress.received < index
-            && !awaits_disk
-            && !progress.drops_entries
+        progress.received < index && !awaits_disk && !progress.drops_entries
     }
 
     /// Whether this node leads, and a member has less on its disk than it had acknowledged to it.

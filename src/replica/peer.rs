@@ -16,7 +16,7 @@
 //!             | name | client address | peer address
 //!             class: 0 urgent  1 entries  2 snapshot
 //!  welcome    0 | options u8 | cluster u128 | node u128 | name | client address
-//!             in version 2, both end with: highest format it reads u8 | version of the binary
+//!             both end with: highest format it reads u8 | version of the binary
 //!             | instance u64 | limit of the machine: 0, or 1 and bytes u64
 //!  refused    1 foreign cluster, theirs u128    3 unknown version
 //!             2 wrong addressee, theirs u128    4 too many connections
@@ -25,14 +25,15 @@
 //!  challenge  6 | X25519 key, 32 bytes
 //!  options    1 has a cluster   2 rebuild   4 has an addressee (ids that are absent are 0)
 //!             8 a committed entry has made the node a member
-//!             16 it joins as a read replica (only in a welcome, to a node that reads format 5)
+//!             16 it joins as a read replica (only in a welcome)
 //! ```
 //!
-//! The first 16 bytes are the same in every version. A node connects with version 2, and with
-//! version 1 if that is refused. A welcome has the version of its hello, and a refusal has
-//! version 1. Later cluster formats keep this handshake and only name a higher number in it.
+//! The first 16 bytes are the same in every version. A hello and a welcome have version 2, and a
+//! refusal and a challenge have version 1. Later cluster formats keep this handshake and only name a
+//! higher number in it. A node that doesn't read the [floor](crate::util::format::Format::FLOOR) is
+//! refused.
 //!
-//! A hello of version 2 is first answered with a challenge. The nodes then prove knowledge of the
+//! A hello is first answered with a challenge. The nodes then prove knowledge of the
 //! node key in encrypted [`Step`]s, which `peer/channel.rs` lists, and one of these has the
 //! welcome. Nodes with certificates do all of this inside TLS.
 //!
@@ -125,7 +126,7 @@ mod numbers;
 mod tests;
 mod tunnel;
 
-pub use channel::{Binding, Channel, Intent, Proof, Side, Step, trusts_unproved};
+pub use channel::{Binding, Channel, Intent, Proof, Side, Step};
 pub use frames::{Endpoints, FRAME_HEAD_BYTES, FrameDecoder, decode_frame, encode_frame};
 pub use handshake::{Hello, Refusal, Welcome};
 pub use join_state::{JoinStage, JoinState};
@@ -136,11 +137,11 @@ use crate::raft::Message;
 use crate::replica::group::PeerMessage;
 use crate::util::encoding::Malformed;
 
-/// The highest version of the handshake.
+/// The version of the handshake.
 pub const VERSION: u16 = 2;
 
 /// A joining node sends this line to a port for clients. The answer is the same line, and then the
-/// address for nodes. Version 0.1 answers with an error of the text protocol.
+/// address for nodes.
 pub const JOIN_QUESTION: &str = "RAFTJOIN\n";
 
 /// The answer of the port for nodes to every other protocol. HTTP gets its text in a response.

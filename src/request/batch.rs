@@ -3,7 +3,7 @@
 use super::command::{self, Command, Key};
 use super::many::Many;
 use crate::types::Flags;
-use crate::util::format::{Feature, Format};
+use crate::util::format::{Format, Stored};
 
 #[cfg(doc)]
 use super::Reply;
@@ -39,7 +39,7 @@ pub const MAX_PARTS: usize = 110_000;
 /// The maximum size of the answers to a batch with writes. The reply to any batch that stays within
 /// it can be sent between nodes, and to a client of RESP. A part of the log's format.
 pub fn max_answer_bytes(format: Format) -> usize {
-    if format.has(Feature::LargeBatches) { 128 << 20 } else { 64 << 20 }
+    if format.has(Stored::LargeBatches) { 128 << 20 } else { 64 << 20 }
 }
 
 /// Commands that are executed together, without other commands in between.
@@ -73,14 +73,9 @@ impl Batch {
         self.guards.len() + self.commands.iter().map(Command::work).sum::<usize>()
     }
 
-    /// The lowest cluster format in which the batch may be executed.
+    /// The cluster format that the batch needs; [`Format::OLDEST`] if every cluster runs it.
     pub fn format(&self) -> Format {
-        let lowest = if self.parts() > FORMAT_1_PARTS {
-            Feature::LargeBatches.first_format()
-        } else {
-            Format::OLDEST
-        };
-        self.commands.iter().map(Command::format).fold(lowest, Format::max)
+        self.commands.iter().map(Command::format).fold(Format::OLDEST, Format::max)
     }
 
     /// The number of guards and commands, with the [parts](Command::parts) of each.

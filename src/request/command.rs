@@ -333,36 +333,15 @@ impl Command {
         }
     }
 
-    /// The cluster format that has introduced the command. A cluster with a lower one refuses it.
+    /// The cluster format that the command needs; [`Format::OLDEST`] if every cluster runs it.
     pub fn format(&self) -> Format {
-        // There is no arm for all others, so that a new command has to name its format.
         match self {
-            Self::Get(_)
-            | Self::Exists(_)
-            | Self::Ttl(_)
-            | Self::Deadline(_)
-            | Self::Count { .. }
-            | Self::CountExpiring { .. }
-            | Self::Scan { .. }
-            | Self::Set { .. }
-            | Self::Delete(_)
-            | Self::Expire { .. }
-            | Self::ExpireOnly { .. }
-            | Self::Increment { .. }
-            | Self::IncrementFloat { .. }
-            | Self::Append { .. }
-            | Self::SetRange { .. }
-            | Self::Rename { .. }
-            | Self::Copy { .. }
-            | Self::Clear { .. } => Format::V1,
-            Self::Operation(operation) => operation.definition().format,
-            Self::Many(_) => Format::V2,
             Self::Call(call) => call.format(),
-            Self::ScanKind { .. } => Format::V3,
-            Self::Peek { .. } => Format::V4,
             Self::When { then, .. } | Self::Chain { then, .. } => {
-                then.iter().map(Self::format).max().unwrap_or_default()
+                then.iter().map(Self::format).fold(Format::OLDEST, Format::max)
             }
+            // New commands are calls.
+            _ => Format::OLDEST,
         }
     }
 

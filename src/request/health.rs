@@ -23,14 +23,7 @@ pub enum Availability {
     Unlisted,
     /// The node is so far behind its leader that its reads may time out.
     Lagging,
-    /// The node runs version 0.7 or earlier, and has a `requirepass` that its cluster doesn't require.
-    KeysWithheld,
 }
-
-/// The error of a node with [`Availability::KeysWithheld`].
-pub(crate) const KEYS_WITHHELD: &str = "LOADING this node serves no keys until its cluster requires \
-    the password of its requirepass: run `cachecli passwd`, logged in with the cluster's old password \
-    if it has one, and otherwise follow it with `cachecli passwd --require`";
 
 impl Availability {
     /// The error that PING returns instead of PONG. Its first word is the error code that Redis
@@ -43,7 +36,6 @@ impl Availability {
                 Some("LOADING this node's shard isn't a part of the cluster: see its status")
             }
             Self::Lagging => Some("LOADING this node lags behind its leader: use another node"),
-            Self::KeysWithheld => Some(KEYS_WITHHELD),
             Self::NoLeader => Some("MASTERDOWN this node has no leader: use another node"),
             Self::NotServing => Some("MASTERDOWN this node doesn't trust its data: use another"),
         }
@@ -60,7 +52,7 @@ pub struct Health {
     /// The other members that respond to the leader's heartbeats.
     pub replicas: Vec<Replica>,
     /// The number of further voters that may fail before writes stop. `None` on a follower whose
-    /// leader hasn't told it, as in cluster format 1.
+    /// leader hasn't told it yet.
     pub tolerated_failures: Option<usize>,
 }
 

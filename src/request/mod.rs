@@ -97,7 +97,6 @@ pub use eviction::{
     EvictionOrder, EvictionPolicy, MemoryChange, MemoryLimit, MemoryValues, SMALLEST_MEMORY_BYTES,
 };
 pub use expected::Expected;
-pub(crate) use health::KEYS_WITHHELD;
 pub use health::{Availability, Health, Problem, Replica, Severity, spare_voters};
 pub use many::{Many, Packer, Verb};
 pub use operation::Operation;
@@ -330,16 +329,11 @@ impl Request {
         }
     }
 
-    /// The lowest cluster format in which the request may be executed.
+    /// The cluster format that the request needs; [`Format::OLDEST`] if every cluster runs it.
     pub fn format(&self) -> Format {
         match self {
             Self::Run { batch, .. } => batch.format(),
-            Self::Secure(_) | Self::Replace { .. } | Self::Rebuild { .. } | Self::Configure(_) => {
-                Format::V2
-            }
-            Self::Shards(order) => order.format(),
-            Self::Promote { .. } => Format::V5,
-            _ => Format::V1,
+            _ => Format::OLDEST,
         }
     }
 

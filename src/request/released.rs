@@ -147,10 +147,6 @@ pub(super) fn kind_of_warning(text: &str) -> Option<Kind> {
     if text.strip_prefix("not serving: ").is_some_and(begins_with_caller) {
         return Some(Kind::BlockedByOtherCluster);
     }
-    // Version 0.7 has worded this kind differently.
-    if has_opening(text, "the earlier requirepass of this node") {
-        return Some(Kind::OldPasswordValid);
-    }
 
     let row = CATALOGUE.iter().find(|row| has_opening(text, row.opening))?;
     Some(row.kind)

@@ -19,7 +19,6 @@ pub use crate::types::slots::{
     Stage, WitnessView, slot_of,
 };
 use crate::util::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
-use crate::util::format::Format;
 
 /// The name of the first shard.
 pub const FIRST_NAME: &str = "first";
@@ -61,7 +60,7 @@ pub enum Order {
     Pick(u32),
     /// Copies the slots of the open move with this id and size to its target.
     Copy(u64, u64),
-    /// Returns the node's [`Survey`], for the shard with this id.
+    /// Returns the node's [`Survey`], for the shard with this id. Only version 0.8 sends this.
     Survey(ShardId),
     /// Returns the node's [`Overview`].
     Overview,
@@ -77,7 +76,8 @@ pub enum Order {
     Keys(u32, u64),
     /// Returns the named connections of the shard's node with this id, as far as they are known.
     Clients(u128),
-    /// Returns what [`Order::Survey`] does, and the read replicas of the shard that serve.
+    /// Returns what [`Order::Survey`] does, and the read replicas of the shard that serve. Only
+    /// version 0.8 sends this.
     SurveyWithReplicas(ShardId),
     /// Returns the node's [`Overview`], with the read replicas behind the voters of each shard, and the
     /// states of the members.
@@ -173,33 +173,6 @@ impl Order {
                 | Self::Common
                 | Self::Change(Change::Link { .. } | Change::Map(..) | Change::Pause(_))
         )
-    }
-
-    /// The first format that has it.
-    pub(crate) fn format(&self) -> Format {
-        match self {
-            Self::Change(change) => change.format(),
-            Self::Report | Self::Layout | Self::Common => Format::V3,
-            Self::Owner(_) | Self::Pick(_) | Self::Copy(..) => Format::V3,
-            // A node answers this for its own clients in any format, and stores nothing. The
-            // coordinator asks only shards in format 4 or later.
-            Self::Overview | Self::OverviewWithReplicas => Format::V3,
-            Self::Survey(_) | Self::Details | Self::Relayed => Format::V4,
-            Self::SurveyWithReplicas(_) => Format::V5,
-            Self::SurveyWithStates(_) => Format::V6,
-            Self::Hold(..) | Self::CountKeys(_) | Self::Keys(..) | Self::Clients(_) => Format::V4,
-        }
-    }
-}
-
-impl Change {
-    /// The first format that has it.
-    pub(crate) fn format(&self) -> Format {
-        match self {
-            Self::Link { .. } | Self::Map(..) | Self::Common(..) => Format::V3,
-            Self::Piece { .. } | Self::Session(..) | Self::Port(..) => Format::V3,
-            Self::Doubt(_) | Self::Pause(_) | Self::Hold(..) | Self::Receipts(..) => Format::V4,
-        }
     }
 }
 

@@ -45,7 +45,7 @@ commands! {
     /// Combines strings bit by bit, and stores the result.
     "BITOP <AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destination key [key ...]"
     "bitop" -4 [GROWS STORES] [Write Bitmap] [REPLACE.at(2), READ.rest(3, 1)] =>
-        Change(combine::bitop), options_since: combine::format, event: Some("set");
+        Change(combine::bitop), event: Some("set");
     /// Returns the offset of the first 0 or 1.
     "BITPOS key bit [start [end [BYTE | BIT]]]"
     "bitpos" -3 [] [Read Bitmap] [READ.at(1)] => Query(bitpos);

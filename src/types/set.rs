@@ -16,7 +16,7 @@ use super::base::syntax::SYNTAX;
 use crate::types::collection::Kind::Set;
 use crate::types::collection::{Name, Row, Rows};
 use crate::util::encoding::parse_i64;
-use crate::util::format::Feature;
+use crate::util::format::Stored;
 
 commands! {
     static COMMANDS: [Definition];
@@ -244,7 +244,7 @@ fn intersection(data: &Data, mut sets: Vec<&Rows>) -> Outcome<Rows> {
 fn difference(data: &Data, sets: Vec<&Rows>) -> Outcome<Rows> {
     let (small, large): (Vec<&Rows>, Vec<&Rows>) =
         sets[1..].iter().partition(|set| set.len() < sets[0].len() / 2);
-    if small.len() < 2 || !data.format.has(Feature::UnitedDifference) {
+    if small.len() < 2 || !data.format.has(Stored::UnitedDifference) {
         return select(data, &sets, Membership::InNone);
     }
     let united = union(data, small)?;

@@ -67,8 +67,7 @@ commands! {
     "ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] \
      [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]"
     "zinter" -3 [] [Read SortedSet] [READ.counted(1, 1)] =>
-        Query(|args, data| combine::list(args, data, Intersection)),
-        options_since: |args| combine::format(args, 1);
+        Query(|args, data| combine::list(args, data, Intersection));
     /// Counts the members that all sorted sets have.
     "ZINTERCARD numkeys key [key ...] [LIMIT limit]"
     "zintercard" -3 [] [Read SortedSet] [READ.counted(1, 1)] => Query(combine::zintercard);
@@ -76,8 +75,7 @@ commands! {
     "ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM \
      | MIN | MAX | COUNT>]"
     "zinterstore" -4 [GROWS STORES] [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
-        Change(|args, data| combine::store(args, data, Intersection)),
-        options_since: |args| combine::format(args, 2);
+        Change(|args, data| combine::store(args, data, Intersection));
     /// Counts the members between two strings.
     "ZLEXCOUNT key min max"
     "zlexcount" 4 [] [Read SortedSet Fast] [READ.at(1)] =>
@@ -173,14 +171,12 @@ commands! {
     "ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] \
      [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]"
     "zunion" -3 [] [Read SortedSet] [READ.counted(1, 1)] =>
-        Query(|args, data| combine::list(args, data, Union)),
-        options_since: |args| combine::format(args, 1);
+        Query(|args, data| combine::list(args, data, Union));
     /// Stores the members of all sorted sets.
     "ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM \
      | MIN | MAX | COUNT>]"
     "zunionstore" -4 [GROWS STORES] [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
-        Change(|args, data| combine::store(args, data, Union)),
-        options_since: |args| combine::format(args, 2);
+        Change(|args, data| combine::store(args, data, Union));
 }
 
 const SCORES: u8 = 1;

@@ -37,7 +37,7 @@ use super::base::syntax::{SYNTAX, wrong_arity};
 use super::base::value::Value;
 use crate::types::collection::Kind::Stream;
 use crate::types::collection::Rows;
-use crate::util::format::{Feature, Format};
+use crate::util::format::{Format, Stored};
 use removal::{Policy, Removal};
 
 commands! {
@@ -49,13 +49,13 @@ commands! {
     "xack" -4 [WRITES_HIT] [Write Stream Fast] [UPDATE.at(1)] => Change(groups::xack), event: None;
     /// Marks pending entries of a group as done, and removes them from the stream.
     "XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]"
-    "xackdel" -6 [WRITES_HIT] [Write Stream Fast] [UPDATE_AND_DELETE.at(1)], since: Format::V4 =>
+    "xackdel" -6 [WRITES_HIT] [Write Stream Fast] [UPDATE_AND_DELETE.at(1)] =>
         Change(removal::xackdel), visits: |args| removal::most_visited(args, 3), event: None;
     /// Adds an entry at the end of a stream.
     "XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] \
      [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]"
     "xadd" -5 [GROWS] [Write Stream Fast] [UPDATE.at(1)] =>
-        Change(xadd), options_since: TrimOptions::format, visits: TrimOptions::most_visited,
+        Change(xadd), visits: TrimOptions::most_visited,
         removes: TrimOptions::most_removed, reach: TrimOptions::reach;
     /// Finds idle pending entries, and gives them to a consumer.
     "XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]"
@@ -66,14 +66,13 @@ commands! {
     "XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] \
      [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]"
     "xclaim" -6 [WRITES_HIT] [Write Stream Fast] [UPDATE.at(1)] => Change(claims::xclaim),
-        uses_reserve: true, visits: Args::len, event: None, returns: Some(Args::len),
-        options_since: claims::format_of_claim;
+        uses_reserve: true, visits: Args::len, event: None, returns: Some(Args::len);
     /// Removes entries by their ids.
     "XDEL key id [id ...]"
     "xdel" -3 [] [Write Stream Fast] [DELETE_IF.at(1)] => Change(xdel);
     /// Removes entries by their ids, with a policy for those that a group still needs.
     "XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]"
-    "xdelex" -5 [] [Write Stream Fast] [DELETE_IF.at(1)], since: Format::V4 =>
+    "xdelex" -5 [] [Write Stream Fast] [DELETE_IF.at(1)] =>
         Change(removal::xdelex), visits: |args| removal::most_visited(args, 2), event: None;
     /// Adds a consumer group to a stream.
     "XGROUP CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read]"
@@ -132,10 +131,10 @@ commands! {
     "xreadgroup" -7 [WRITES_HIT] [Write Stream Blocking] [MODIFY.streams(4)] =>
         Change(delivery::xreadgroup), blocking: delivery::BLOCKING, uses_reserve: true,
         reach: delivery::reach_of_group_read, visits: delivery::most_read, event: None, returns: Some(delivery::most_delivered),
-        options_since: delivery::format_of_read, due_queries: delivery::due_queries;
+        due_queries: delivery::due_queries;
     /// Returns the milliseconds until a pending entry of a group has been idle for a given time.
     "_XDUE key group min-idle-time"
-    "_xdue" 4 [INTERNAL] [Read Stream] [READ.at(1)], since: Format::V4 => Query(delivery::due);
+    "_xdue" 4 [INTERNAL] [Read Stream] [READ.at(1)] => Query(delivery::due);
     /// Returns the last id of each stream.
     "_XLAST key [key ...]"
     "_xlast" -2 [INTERNAL] [Read Stream] [READ.rest(1, 1)] => Query(delivery::last_ids);
@@ -152,7 +151,7 @@ commands! {
     /// Removes the oldest entries.
     "XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]"
     "xtrim" -4 [] [Write Stream] [DELETE_IF.at(1)] =>
-        Change(xtrim), options_since: TrimOptions::format, visits: TrimOptions::most_visited,
+        Change(xtrim), visits: TrimOptions::most_visited,
         removes: TrimOptions::most_removed, reach: TrimOptions::reach;
 }
 
@@ -201,8 +200,7 @@ impl TrimOptions {
         let mut options = Self::default();
         let mut i = 2;
         loop {
-            let takes_policy =
-                format.has(Feature::StreamDeletePolicies) && options.policy.is_none();
+            let takes_policy = format.has(Stored::StreamDeletePolicies) && options.policy.is_none();
             let has_value = i + 1 < args.len();
             match &args.keyword(i)[..] {
                 b"maxlen" | b"minid" if has_value && options.keep.is_some() => {
@@ -237,14 +235,6 @@ impl TrimOptions {
 
     fn policy_of(args: &Args) -> Option<Policy> {
         Self::parse(args, Format::NEWEST).ok()?.policy
-    }
-
-    fn format(args: &Args) -> Format {
-        if Self::policy_of(args).is_some() {
-            Feature::StreamDeletePolicies.first_format()
-        } else {
-            Format::V3
-        }
     }
 
     fn most_visited(args: &Args) -> usize {

@@ -126,7 +126,7 @@ fn sets_combine_and_refuse_a_count_that_no_reply_could_hold() {
 /// option that a function forgets to guard would change what an old entry does.
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
-fn a_call_needs_format_4_exactly_if_it_works_only_there() {
+fn a_call_needs_the_newest_format_exactly_if_it_works_only_there() {
     let mut keys = Keys::default();
     let rng = &mut SmallRng::seed_from_u64(1);
     let mut newer = std::collections::BTreeSet::new();
@@ -134,13 +134,13 @@ fn a_call_needs_format_4_exactly_if_it_works_only_there() {
         let args = templates::ALL.choose(rng).unwrap().draw(rng, 0.2);
         let Ok(call) = Call::parse(0, &args) else { continue };
         let mut old_keys = keys.clone();
-        old_keys.context.format = Format::V3;
+        old_keys.context.format = Format::FLOOR;
         let old = old_keys.call(&call);
         let new = keys.call(&call);
 
-        if call.definition().since > Format::V3 {
+        if call.definition().since > Format::FLOOR {
             assert_eq!(call.format(), call.definition().since);
-        } else if call.format() > Format::V3 {
+        } else if call.format() > Format::FLOOR {
             assert!(matches!(old, Value::Error(_)), "{args:?}: {old:?}");
             newer.insert(call.declaration().name);
         } else if !matches!((&old, &new), (Value::Error(_), Value::Error(_))) {
@@ -148,6 +148,6 @@ fn a_call_needs_format_4_exactly_if_it_works_only_there() {
         }
     }
 
-    let expected = "bitop xadd xreadgroup xtrim zinter zinterstore zunion zunionstore";
-    assert_eq!(Vec::from_iter(newer).join(" "), expected);
+    let with_newer_options: [&str; 0] = [];
+    assert_eq!(Vec::from_iter(newer), with_newer_options);
 }

@@ -41,7 +41,7 @@ use super::disk::{Disk, DiskFile};
 use super::error::{FileContext, Result, WalError};
 use crate::raft::{ClusterId, NodeId};
 use crate::util::encoding::{Malformed, Reader, put_bytes};
-use crate::util::format::{Feature, Format};
+use crate::util::format::{Format, Stored};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"RAFTNODE");
 const TEMPORARY: &str = "identity.tmp";
@@ -106,7 +106,7 @@ impl Identity {
 
     /// Replaces the identity, durably.
     pub fn save<D: Disk>(&self, disk: &D) -> Result<()> {
-        if !self.format.has(Feature::MarkedIdentity) {
+        if !self.format.has(Stored::MarkedIdentity) {
             return self.write(disk, Self::NAME);
         }
 
@@ -121,7 +121,7 @@ impl Identity {
 
     /// Records durably that the directory may hold files of this format. The mark is never lowered.
     pub fn mark<D: Disk>(disk: &D, format: Format) -> Result<()> {
-        if !format.has(Feature::MarkedIdentity) {
+        if !format.has(Stored::MarkedIdentity) {
             return Ok(());
         }
 

@@ -48,7 +48,7 @@ use super::stream::UNKNOWN_SIZE;
 use super::temporary_file::TemporaryFile;
 use crate::raft::{ClusterId, EntryId, Index, SnapshotMeta};
 use crate::util::encoding::{Malformed, Reader, put_bytes};
-use crate::util::format::{Feature, Format};
+use crate::util::format::{Format, Stored};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"RAFTSNAP");
 const VERSION: u32 = 1;
@@ -154,7 +154,7 @@ impl<D: Disk> SnapshotWriter<D> {
 
     /// Compresses the blocks, if all versions that read this format can decompress them.
     pub fn in_format(self, format: Format) -> Self {
-        let may_compress = format.has(Feature::CompressedSnapshots);
+        let may_compress = format.has(Stored::CompressedSnapshots);
         Self { compressor: Compressor::new(1).ok().filter(|_| may_compress), ..self }
     }
 

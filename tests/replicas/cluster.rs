@@ -18,7 +18,7 @@ use raftcache::replica::group::{
 };
 use raftcache::replica::router::{Invariants, Router};
 use raftcache::request::security::PasswordHash;
-use raftcache::request::{MemoryLimit, Reply, Request};
+use raftcache::request::{MemoryChange, MemoryLimit, Reply, Request};
 use raftcache::util::format::{Format, Program, Secret};
 
 /// The wall clocks at time 0, in milliseconds since 1970.
@@ -445,6 +445,13 @@ impl Cluster {
 
     pub fn input(&mut self, node: NodeId, input: Input) {
         self.nodes.get_mut(&node).expect("the node runs").inbox.push(input);
+    }
+
+    /// Changes the cluster's memory settings, as CONFIG SET does.
+    pub fn set_memory_limit(&mut self, limit: MemoryLimit) {
+        let change = MemoryChange { bytes: Some(limit.bytes), eviction: Some(limit.eviction) };
+        let reply = self.call(self.leader().unwrap(), 98, Request::Configure(change.into()));
+        assert_eq!(reply, Reply::Done);
     }
 
     pub fn reply(&self, asked: (NodeId, Ticket)) -> Option<&Reply> {

@@ -1,7 +1,7 @@
 //! Eviction: when memory is full, the same keys are deleted on every node.
 
 use raftcache::raft::NodeId;
-use raftcache::replica::group::{Input, Ticket};
+use raftcache::replica::group::Ticket;
 use raftcache::request::{
     Answer, Command, ErrorKind, EvictionPolicy, Expiry, Key, MemoryLimit, Reply, Request,
 };
@@ -195,7 +195,7 @@ fn keys_are_evicted_when_the_limit_is_lowered() {
     let leader = cluster.leader().unwrap();
     fill(&mut cluster, leader, 0..900, 10);
     let limit = MemoryLimit { bytes: LIMIT_BYTES / 4, eviction: EvictionPolicy::AllKeysRandom };
-    cluster.input(leader, Input::MemoryLimit(limit));
+    cluster.set_memory_limit(limit);
     cluster.run_ms(100);
     assert!(memory(&cluster).iter().all(|&bytes| bytes <= limit.bytes), "{:?}", memory(&cluster));
     assert!(is_stored(&cluster.call(leader, 1, large("new"))));
@@ -212,7 +212,7 @@ fn a_new_policy_takes_effect_at_once() {
     let full = (0..300).any(|n| !is_stored(&cluster.call(leader, 1, large(&format!("more{n}")))));
     assert!(full, "no write was refused, although no key has a TTL");
     let limit = MemoryLimit { bytes: LIMIT_BYTES, eviction: EvictionPolicy::AllKeysLru };
-    cluster.input(leader, Input::MemoryLimit(limit));
+    cluster.set_memory_limit(limit);
     assert!(is_stored(&cluster.call(leader, 1, large("new"))));
 }
 

@@ -142,7 +142,7 @@ fn a_key_is_not_evicted_for_a_ttl_that_it_has_only_within_an_entry() {
     };
     begin(&mut cluster, [set(Expiry::AfterMs(9000)), count_up(500), set(Expiry::Never)].concat());
     let limit = MemoryLimit { bytes: 1000, eviction: EvictionPolicy::VolatileRandom };
-    cluster.input(leader, Input::MemoryLimit(limit));
+    cluster.set_memory_limit(limit);
     cluster.run_ms(1000);
     assert_eq!(value(&cluster.call(leader, 2, get("k"))).as_deref(), Some("kept"));
 }
@@ -152,7 +152,7 @@ fn a_long_entry_lets_no_write_past_the_memory_limit() {
     let (mut cluster, leader) = slow_cluster(u64::MAX);
     cluster.call(leader, 1, set("filler", &"x".repeat(20_000)));
     let (bytes, eviction) = (fsm(&cluster, leader).memory_bytes(), EvictionPolicy::VolatileLru);
-    cluster.input(leader, Input::MemoryLimit(MemoryLimit { bytes, eviction }));
+    cluster.set_memory_limit(MemoryLimit { bytes, eviction });
     begin(&mut cluster, vec![Command::Delete(Key::new("absent")); 500]);
     assert_eq!(error(&cluster.call(leader, 2, set("k", "v"))).0, ErrorKind::OutOfMemory);
 }

@@ -95,10 +95,6 @@ impl Host for Node {
         1
     }
 
-    fn usable_format(&self) -> Format {
-        self.format
-    }
-
     fn is_caught_up(&self) -> bool {
         true
     }

@@ -98,7 +98,6 @@ use faulty_disk::Crash;
 use node::{Machine, StateFault};
 use plan::SECOND;
 use raftcache::raft::Index;
-use raftcache::util::format::Feature;
 use raftcache::wal::Disk;
 use world::{Event, World};
 
@@ -171,7 +170,7 @@ impl World {
 
     /// Starts the clients that close early, and those that look at their keys after UNKNOWN.
     fn start_outcome_clients(&mut self) {
-        if self.plan.checks_outcomes && self.plan.first_format().has(Feature::Lua) {
+        if self.plan.checks_outcomes {
             self.after(1, Event::SendAndClose);
             self.after(1, Event::WriteOnce);
         }

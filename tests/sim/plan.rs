@@ -3,7 +3,7 @@
 
 use raftcache::raft::ReadMode;
 use raftcache::request::shards::{SLOTS, slot_of};
-use raftcache::util::format::{Feature, Format};
+use raftcache::util::format::Format;
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 
@@ -251,7 +251,7 @@ pub struct Plan {
 /// The number of read replicas in a cluster of this seed.
 fn read_replicas(seed: u64, start: Start) -> usize {
     let is_listed = seed % SLOW_APPLY_SEEDS < UNLISTED_SEEDS;
-    let has_some = !is_listed && seed % 3 == 1 && start.format.has(Feature::ReadReplicas);
+    let has_some = !is_listed && seed % 3 == 1;
     if has_some { 1 + (seed / 3 % 2) as usize } else { 0 }
 }
 

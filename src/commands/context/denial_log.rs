@@ -65,7 +65,7 @@ impl DenialLog {
             Denial::Command(..) => self.counts.commands += 1,
             Denial::Key(..) => self.counts.keys += 1,
             Denial::Channel(..) => self.counts.channels += 1,
-            Denial::NoLogin | Denial::Loading | Denial::KeysWithheld | Denial::BeingReplaced => {}
+            Denial::NoLogin | Denial::Loading | Denial::BeingReplaced => {}
         }
 
         let is_same = |old: &LoggedDenial| {

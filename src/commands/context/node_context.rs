@@ -235,11 +235,6 @@ pub trait NodeContext {
         self.node_info()
     }
 
-    /// The cluster format at the last entry that the node has applied.
-    fn format(&self) -> Format {
-        self.node_info().format
-    }
-
     /// The counts about all clients of the node.
     fn client_counts(&mut self) -> ClientCounts {
         ClientCounts::default()

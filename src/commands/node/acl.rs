@@ -16,7 +16,6 @@ use crate::request::syntax::{CommandError, wrong_arity};
 use crate::request::{Category, Request, SecurityChange, Value};
 use crate::types::Args;
 use crate::types::commands;
-use crate::util::format::Format;
 
 commands! {
     static COMMANDS: [Spec];
@@ -25,7 +24,7 @@ commands! {
     /// Deletes users on all nodes, and closes their connections.
     "ACL DELUSER username [username ...]"
     "acl|deluser" -3 [LOCAL NO_MULTI NO_SCRIPT] [Admin],
-        since: Format::V2, shown_args: Some(|_| 2) => |call| {
+        shown_args: Some(|_| 2) => |call| {
         let names = (2..call.len()).map(|i| call.text(i).into_owned()).collect();
         change(SecurityChange::DeleteUsers(names), ReplyShape::Integer)
     };
@@ -217,11 +216,9 @@ fn log(call: &mut Invocation<'_>) -> PlanResult {
 
 fn write_denial(entry: &LoggedDenial, now_ms: u64, out: &mut ReplyWriter<'_>) {
     let (reason, object) = match &entry.denial {
-        Denial::NoLogin
-        | Denial::WrongPassword
-        | Denial::Loading
-        | Denial::KeysWithheld
-        | Denial::BeingReplaced => ("auth", "AUTH"),
+        Denial::NoLogin | Denial::WrongPassword | Denial::Loading | Denial::BeingReplaced => {
+            ("auth", "AUTH")
+        }
         Denial::Command(_, command) => ("command", *command),
         Denial::Key(_, key) => ("key", key.as_str()),
         Denial::Channel(_, channel) => ("channel", channel.as_str()),

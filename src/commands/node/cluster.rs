@@ -18,7 +18,6 @@ use crate::request::syntax::SYNTAX;
 use crate::request::{Answer, BackupStep, Request};
 use crate::types::commands;
 use crate::util::encoding::Wire;
-use crate::util::format::{Feature, Format};
 
 commands! {
     static COMMANDS: [Spec];
@@ -32,7 +31,7 @@ commands! {
     "cluster|getkeysinslot" 4 [LOCAL] [] => keys_in_slot;
     /// Returns a summary of the state of the shards.
     "CLUSTER INFO"
-    "cluster|info" 2 [LOCAL] [], since: Format::V3 => |call| describe(call, info);
+    "cluster|info" 2 [LOCAL] [] => |call| describe(call, info);
     /// Returns the slot of a key.
     "CLUSTER KEYSLOT key"
     "cluster|keyslot" 3 [LOCAL] [] => |call| match call.state.knows_slots() {
@@ -41,20 +40,20 @@ commands! {
     };
     /// Returns the id of this node.
     "CLUSTER MYID"
-    "cluster|myid" 2 [LOCAL] [], since: Format::V3 =>
+    "cluster|myid" 2 [LOCAL] [] =>
         |call| describe(call, |view, out| out.bulk(long_id(view.overview.node)));
     /// Lists the nodes of all shards.
     "CLUSTER NODES"
-    "cluster|nodes" 2 [LOCAL] [], since: Format::V3 => |call| describe(call, nodes);
+    "cluster|nodes" 2 [LOCAL] [] => |call| describe(call, nodes);
     /// Lists the shards with their slots and nodes.
     "CLUSTER SHARDS"
-    "cluster|shards" 2 [LOCAL] [], since: Format::V3 => |call| describe(call, shards);
+    "cluster|shards" 2 [LOCAL] [] => |call| describe(call, shards);
     /// Lists the ranges of slots with their nodes.
     "CLUSTER SLOTS"
-    "cluster|slots" 2 [LOCAL] [], since: Format::V3 => |call| describe(call, slots);
+    "cluster|slots" 2 [LOCAL] [] => |call| describe(call, slots);
     /// Pauses slot moves for some seconds, or resumes them, for `cachecli backup`.
     "SHARDS HOLD holder <ON | OFF>"
-    "shards|hold" 4 [LOCAL NO_MULTI NO_SCRIPT] [Admin], since: Format::V4 => |call| {
+    "shards|hold" 4 [LOCAL NO_MULTI NO_SCRIPT] [Admin] => |call| {
         if !call.is(3, "on") && !call.is(3, "off") {
             return Err(SYNTAX);
         }
@@ -64,14 +63,14 @@ commands! {
     };
     /// Returns the encoded shard map, for `cachecli`.
     "SHARDS MAP"
-    "shards|map" 2 [LOCAL NO_MULTI NO_SCRIPT] [Dangerous], since: Format::V3 =>
+    "shards|map" 2 [LOCAL NO_MULTI NO_SCRIPT] [Dangerous] =>
         |_| plan_order(Order::Layout);
     /// Executes an encoded request from `cachecli shards`.
     "SHARDS ORDER order"
-    "shards|order" 3 [LOCAL NO_MULTI NO_SCRIPT] [Admin], since: Format::V3 => order_of_operator;
+    "shards|order" 3 [LOCAL NO_MULTI NO_SCRIPT] [Admin] => order_of_operator;
     /// Returns the encoded shard map and this node's view of the shards' health, for `cachecli`.
     "SHARDS OVERVIEW"
-    "shards|overview" 2 [LOCAL NO_MULTI NO_SCRIPT] [Dangerous], since: Format::V3 =>
+    "shards|overview" 2 [LOCAL NO_MULTI NO_SCRIPT] [Dangerous] =>
         |_| plan_order(Order::Overview);
 }
 
@@ -143,9 +142,6 @@ fn describe(
 ) -> PlanResult {
     if !call.state.knows_slots() || call.state.is_in_transaction() {
         return unsupported(call);
-    }
-    if !call.node.node_settings().format.has(Feature::Shards) {
-        return Err("CLUSTERDOWN this port needs cluster format 3: run `cachecli upgrade`".into());
     }
 
     let resume = move |answers: &[Answer], out: &mut ReplyWriter<'_>| {

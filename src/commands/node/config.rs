@@ -24,7 +24,6 @@ use crate::request::{
 use crate::types::hidden::notifications::{set_all_shards, set_classes};
 use crate::types::{Route, commands};
 use crate::util::encoding::parse_i64;
-use crate::util::format::Feature;
 use crate::util::units;
 
 commands! {
@@ -104,8 +103,7 @@ fn settings(
         found.push((name, value.to_owned()));
     }
     for (name, default) in settings::ignored().filter(|(name, _)| is_wanted(name)) {
-        // `notify-keyspace-events` is ignored only until the cluster format supports it.
-        let value = if name == SETTING && node_info.format.has(Feature::KeyspaceNotifications) {
+        let value = if name == SETTING {
             node_info.notified.to_string()
         } else {
             call.node.ignored_setting(name).unwrap_or_else(|| default.to_owned())
@@ -209,13 +207,9 @@ fn check_changes(
             return Err(unknown_setting(&arg));
         };
 
-        if *name == SETTING && call.node.node_settings().format.has(Feature::KeyspaceNotifications)
-        {
+        if *name == SETTING {
             let wrong = || failed("Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.");
             changed.notified = Some(Classes::parse(&call[i + 1]).ok_or_else(wrong)?);
-            // A value of `notify-keyspace-events` from before the upgrade was stored as ignored.
-            // Clearing it ends the warning about it.
-            ignored.push((*name, String::new()));
             continue;
         }
 

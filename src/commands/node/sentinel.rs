@@ -19,7 +19,6 @@ use crate::request::directory::{Directory, Listed, host_and_port, long_id};
 use crate::request::syntax::CommandError;
 use crate::request::{Availability, Category, ErrorKind, Reply, Request};
 use crate::types::{Flags, commands};
-use crate::util::format::Feature;
 
 commands! {
     static COMMANDS: [Spec];
@@ -202,9 +201,6 @@ fn fail_over(call: &mut Invocation<'_>) -> PlanResult {
         return Ok(Plan::Pending);
     }
     check_name(call)?;
-    if !call.node.node_settings().format.has(Feature::SentinelReports) {
-        return Err("ERR a failover needs cluster format 5: run `cachecli upgrade`".into());
-    }
 
     let view = SentinelView::of(call);
     let master = view.named().ok_or(NO_MASTER)?;

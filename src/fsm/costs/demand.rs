@@ -18,7 +18,6 @@ use crate::request::answer::ANSWER_BYTES;
 use crate::request::{Command, Condition, Key};
 use crate::types::Budget;
 use crate::types::base::data::ROW_BYTES;
-use crate::util::format::Format;
 
 /// A step counts as this much work, and so do this many bytes that a call copies or compares.
 pub(super) const STEP: u64 = ROW_BYTES as u64;
@@ -32,7 +31,6 @@ pub(super) const SHORT_REPLY_BYTES: u64 = 256;
 pub struct Keys<'a> {
     pub store: &'a Store,
     pub sizes: &'a KeySizes,
-    pub format: Format,
 }
 
 impl Keys<'_> {

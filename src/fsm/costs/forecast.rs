@@ -206,7 +206,7 @@ impl Forecast {
                 }
                 sum.cost.work_bytes += COMMAND_COST_BYTES as u64;
                 self.follow(fsm, step, measuring, &mut sum);
-                self.sizes.follow(&fsm.store, fsm.format, step);
+                self.sizes.follow(&fsm.store, step);
             }
         }
         sum.finish()
@@ -228,6 +228,6 @@ impl Forecast {
     }
 
     fn keys<'a>(&'a self, fsm: &'a Fsm) -> Keys<'a> {
-        Keys { store: &fsm.store, sizes: &self.sizes, format: fsm.format }
+        Keys { store: &fsm.store, sizes: &self.sizes }
     }
 }

@@ -18,7 +18,6 @@ use crate::fsm::state::Fsm;
 use crate::request::answer::ANSWER_BYTES;
 use crate::request::{Command, DATABASES, Expiry, Key, Verb};
 use crate::types::base::args::most_positions;
-use crate::util::format::{Feature, Format};
 
 /// The memory that a command without nested ones adds, as if all of its keys were new.
 pub(super) fn growth_of(command: &Command) -> u64 {
@@ -58,7 +57,7 @@ pub(super) fn gap_bytes(command: &Command) -> u64 {
 impl KeySizes {
     /// Notes how large a pending command without nested ones can make its keys. For a call,
     /// [`Forecast::follow_call`] does that.
-    pub fn follow(&mut self, store: &Store, format: Format, command: &Command) {
+    pub fn follow(&mut self, store: &Store, command: &Command) {
         let likely_bytes = growth_of(command);
         let bytes = likely_bytes + DEADLINE_BYTES;
         let expected = Addition { likely_bytes, ..Addition::default() };
@@ -71,7 +70,7 @@ impl KeySizes {
                 let added = Addition {
                     bytes: in_chunks(bytes),
                     string_bytes: value.len() as u64,
-                    extension_bytes: split_bytes(&self.of(store, key), format, bytes),
+                    extension_bytes: split_bytes(&self.of(store, key), bytes),
                     ..expected
                 };
                 self.note(key, SizeChange { added, ..SizeChange::default() });
@@ -80,7 +79,7 @@ impl KeySizes {
             Command::SetRange { key, offset, value } => {
                 let end = u64::from(*offset) + value.len() as u64;
                 let value = Bound { bytes: in_chunks(bytes), ..Bound::of_string(end) };
-                let extension_bytes = split_bytes(&self.of(store, key), format, bytes);
+                let extension_bytes = split_bytes(&self.of(store, key), bytes);
                 self.note_replacement(key, value, Addition { extension_bytes, ..expected });
             }
             Command::Rename { from, to, .. } | Command::Copy { from, to, .. } => {
@@ -184,17 +183,13 @@ impl Forecast {
     /// Adds the cost of writing a part of a string, which may begin after `gap_bytes` of zeros.
     fn follow_part(&self, fsm: &Fsm, key: &Key, by_args: Growth, gap_bytes: u64, sum: &mut Sum) {
         let size = self.size(fsm, key);
-        let copied_bytes = if fsm.format.has(Feature::ChunkedStrings) {
-            size.whole_string_bytes
-        } else {
-            size.most.string_bytes
-        };
+        let copied_bytes = size.whole_string_bytes;
         let likely_gap_bytes = gap_bytes.saturating_sub(size.likely_string_bytes());
         sum.cost.work_bytes += size.likely_bytes.min(copied_bytes) + likely_gap_bytes;
 
         sum.add(Growth { max_bytes: in_chunks(by_args.max_bytes), ..by_args }, Reserve::None);
         // The bound counts the whole gap, because a pending write may delete the string.
-        let split_bytes = split_bytes(&size, fsm.format, gap_bytes + by_args.max_bytes);
+        let split_bytes = split_bytes(&size, gap_bytes + by_args.max_bytes);
         let max_bytes = in_chunks(gap_bytes) + split_bytes;
         sum.add_unsure(Growth { likely_bytes: likely_gap_bytes, max_bytes });
     }
@@ -218,11 +213,11 @@ impl<'a> Demand<'a> {
             Command::Append { key, value } => {
                 let size = keys.size(key);
                 let length = size.most.string_bytes + value.len() as u64;
-                self.add_part(keys.format, key, length, value.len() as u64);
+                self.add_part(key, length, value.len() as u64);
             }
             Command::SetRange { key, offset, value } => {
                 let length = keys.string_bytes(key).max(u64::from(*offset) + value.len() as u64);
-                self.add_part(keys.format, key, length, value.len() as u64);
+                self.add_part(key, length, value.len() as u64);
             }
             // A tree is shared and not copied, and a small collection is as short as a small string.
             Command::Rename { from, to, .. } | Command::Copy { from, to, .. } => {
@@ -275,16 +270,11 @@ impl<'a> Demand<'a> {
     }
 
     /// Adds the writing of a part of a string, which has at most this length afterwards.
-    fn add_part(&mut self, format: Format, key: &'a Key, length: u64, part_bytes: u64) {
+    fn add_part(&mut self, key: &'a Key, length: u64, part_bytes: u64) {
         self.is_unbounded |= length > GROWN_VALUE_BYTES as u64;
         let paid = self.paid.entry(key).or_default();
         // The string may be whole again, so that the next SETBIT has to split it.
         paid.call_work = 0;
-
-        if !format.has(Feature::ChunkedStrings) {
-            self.altered_bytes += length;
-            return;
-        }
 
         // A short string is copied each time. A long one is copied once, into chunks.
         self.altered_bytes += length.min(WHOLE_STRING_BYTES as u64).max(part_bytes);
@@ -299,13 +289,8 @@ fn in_chunks(bytes: u64) -> u64 {
 }
 
 /// The most memory that a string gains by being split into chunks, when a part of it is written.
-fn split_bytes(size: &Size, format: Format, part_bytes: u64) -> u64 {
-    // Before format 4, a write joins the chunks, and the format may be raised before the next one.
-    let whole_bytes = if format.has(Feature::ChunkedStrings) {
-        size.whole_string_bytes
-    } else {
-        size.most.string_bytes
-    };
+fn split_bytes(size: &Size, part_bytes: u64) -> u64 {
+    let whole_bytes = size.whole_string_bytes;
     if whole_bytes + part_bytes > WHOLE_STRING_BYTES as u64 { whole_bytes / 4 } else { 0 }
 }
 

@@ -38,12 +38,6 @@ pub(crate) fn is_kept_out(mode: Option<Mode>, batch: &Batch) -> bool {
     })
 }
 
-/// Whether a batch is a step of an import that keeps the writes of clients out.
-pub(crate) fn is_read_only_step(batch: &Batch) -> bool {
-    let step = batch.commands.first().and_then(step_of);
-    step.is_some_and(|[_, new]| Mode::of(new) == Some(Mode::FollowReadOnly))
-}
-
 /// Checks the place of a step in its batch. One that changes the grace period has to be alone, or
 /// the result of the other commands would depend on where a node pauses among them.
 pub(super) fn check(batch: &Batch) -> Result<(), String> {

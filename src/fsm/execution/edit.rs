@@ -11,7 +11,7 @@ use crate::request::decimal::Decimal;
 use crate::request::{Answer, Failure, Item as ItemAnswer, Key, Only};
 use crate::types::collection::{Kind, Rows, overwrite};
 use crate::types::{Content, Object};
-use crate::util::format::Feature;
+use crate::util::format::Stored;
 
 /// From format 4 on, a longer string is split into chunks when a part of it changes. Otherwise each
 /// change would copy and hash all of it. A part of the format.
@@ -56,7 +56,7 @@ impl Execution<'_> {
         let end = checked_length(offset, part.len())?;
         let length = old_length.max(end);
 
-        if self.format.has(Feature::ChunkedStrings) && (has_chunks || length > WHOLE_STRING_BYTES) {
+        if self.format.has(Stored::ChunkedStrings) && (has_chunks || length > WHOLE_STRING_BYTES) {
             let changed_bytes = if has_chunks { end - offset.min(old_length) } else { length };
             self.spend(changed_bytes)?;
             self.write_chunks(key, offset, part, event);

@@ -22,7 +22,7 @@ use crate::request::{
 };
 use crate::types::Budget;
 use crate::util::encoding::parse_i64;
-use crate::util::format::{Feature, Format};
+use crate::util::format::{Format, Stored};
 
 /// Executing a command takes about as long as copying this many bytes.
 pub const COMMAND_COST_BYTES: usize = 256;
@@ -186,8 +186,8 @@ impl<'a> Execution<'a> {
 
             // From format 5 on, the leader checks the size of the reply before it proposes the entry.
             // `answers_fit` only has an upper bound, and could refuse a batch that the leader found to fit.
-            let is_checked_here = self.format.has(Feature::ReplyLimitOnApply)
-                && !self.format.has(Feature::ReplyLimitAtLeader);
+            let is_checked_here = self.format.has(Stored::ReplyLimitOnApply)
+                && !self.format.has(Stored::ReplyLimitAtLeader);
             let is_limited = is_checked_here && !self.progress.is_script;
             if is_limited && !answers_fit(batch, &self.view(), limit_bytes) {
                 return Some(Reply::too_large_to_answer(limit_bytes));

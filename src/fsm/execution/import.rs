@@ -14,7 +14,7 @@ use crate::fsm::entries::import_step::step_of;
 use crate::request::{Answer, Batch, Command, Value};
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::import::{ImportMarker, KEY, follows};
-use crate::util::format::Feature;
+use crate::util::format::Stored;
 
 impl Execution<'_> {
     /// Whether a batch isn't a step of an import, or is the one that comes next.
@@ -54,7 +54,7 @@ impl Execution<'_> {
         let count = match batch.commands.first().and_then(step_of) {
             Some(_) => answers.iter().filter(|answer| has_failed(answer)).count(),
             // While the import follows its source, any change of keys by another client counts.
-            None if self.format.has(Feature::ImportGuard)
+            None if self.format.has(Stored::ImportGuard)
                 && follows(self.store.import().position) =>
             {
                 usize::from(self.hash_of_keys() != self.progress.keys_hash_before)

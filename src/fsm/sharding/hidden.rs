@@ -14,7 +14,7 @@ use crate::types::hidden::sources::ScriptSources;
 use crate::types::hidden::{functions, scripts};
 use crate::types::{Content, Object};
 use crate::util::encoding::{Wire, digest};
-use crate::util::format::Feature;
+use crate::util::format::Stored;
 
 /// The hidden key with the highest id of a session that has ended in this shard.
 pub(super) const HORIZON: &str = "horizon";
@@ -41,7 +41,7 @@ impl Fsm {
     #[inline]
     pub(crate) fn is_sharded(&self) -> bool {
         self.shard_state()
-            .is_some_and(|own| !self.format.has(Feature::LastShardUnsharded) || !own.is_alone())
+            .is_some_and(|own| !self.format.has(Stored::LastShardUnsharded) || !own.is_alone())
     }
 
     /// The number that all shards of this cluster have in common; 0 without a hash secret.

@@ -14,7 +14,7 @@ use crate::types::Content;
 use crate::types::base::key::HIDDEN;
 use crate::types::collection::Kind;
 use crate::types::hidden::outbox::{OUTBOX, RELAYED, empty_outbox};
-use crate::util::format::{Feature, Format};
+use crate::util::format::{Format, Stored};
 
 /// The reason why a change had no effect.
 pub(super) type ChangeRefusal = &'static str;
@@ -46,7 +46,7 @@ impl LinkMode {
     /// Reads the mode from the fields of a link. Only a cluster that is being added gets a name, and
     /// only `relink` names a horizon.
     fn of(name: &str, horizon: u64, format: Format) -> Self {
-        let is_from_relink = horizon > 0 && format.has(Feature::ShardFencing);
+        let is_from_relink = horizon > 0 && format.has(Stored::ShardFencing);
         match name {
             "" if is_from_relink => Self::Relink,
             "" => Self::Update,
@@ -202,7 +202,7 @@ impl Fsm {
         if own.is_first() && (replaces != own.map.revision || !is_newer) {
             return Err("the map has changed meanwhile");
         }
-        if !self.format.has(Feature::ShardFencing) || !is_newer {
+        if !self.format.has(Stored::ShardFencing) || !is_newer {
             return Ok(is_newer);
         }
 
@@ -234,7 +234,7 @@ impl Fsm {
         // With `relink --force`, slots begin empty rather than with a part of their keys.
         let is_complete = |slots: &&Slots| slots.without(&self.received_slots()).is_empty();
         let gained =
-            gained.filter(|slots| !self.format.has(Feature::ShardFencing) || is_complete(slots));
+            gained.filter(|slots| !self.format.has(Stored::ShardFencing) || is_complete(slots));
         let lost = own.slots.without(&new.slots);
 
         // No client has changed these keys.
@@ -257,7 +257,7 @@ impl Fsm {
     fn shard_state_after(&self, own: &ShardState, map: &Map) -> ShardState {
         let assigned = map.slots_of(own.id);
         let mut new = ShardState { slots: assigned.clone(), map: map.clone(), ..own.clone() };
-        if !self.format.has(Feature::ShardFencing) {
+        if !self.format.has(Stored::ShardFencing) {
             return new;
         }
 

@@ -24,7 +24,7 @@ use crate::types::base::key::{HIDDEN, MAX_TIME_MS};
 use crate::types::collection::{Kind, Row, Rows};
 use crate::types::{Content, Object, put_shifted};
 use crate::util::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
-use crate::util::format::Feature;
+use crate::util::format::Stored;
 
 /// A piece is full at this size. Each record counts for some bytes besides its content.
 const PIECE_BYTES: usize = 512 << 10;
@@ -235,7 +235,7 @@ impl Fsm {
         }
 
         let mut stored = bytes.clone();
-        if self.format.has(Feature::MoveArrivals) {
+        if self.format.has(Stored::MoveArrivals) {
             records.insert(0, MoveRecord::Arrival(self.log_time_ms));
             stored = records.encoded().into();
         }

@@ -5,7 +5,6 @@ use crate::fsm::costs::forecast::{Basis, Cost, Growth, Reserve};
 use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::request::many::Packer;
 use crate::request::{Answer, Batch, Command, Key, Reply, Verb};
-use crate::util::format::{Feature, Format};
 
 /// The most that a script which drains a queue may add besides its jobs.
 const MAX_NOTES_BYTES: i64 = 4096;
@@ -64,14 +63,14 @@ impl Changes {
     }
 
     /// Adds a batch that has had an effect. Of a DEL, only the keys that existed are kept.
-    pub(super) fn add(&mut self, batch: &Batch, reply: &Reply, format: Format) {
+    pub(super) fn add(&mut self, batch: &Batch, reply: &Reply) {
         let answers = if let Reply::Answers(answers) = reply { &answers[..] } else { &[] };
         for (place, command) in batch.commands.iter().enumerate() {
             match (command, answers.get(place)) {
                 (Command::Delete(_), Some(Answer::Integer(0))) => {}
                 (Command::Delete(key), _) => {
                     self.deleted_keys += 1;
-                    if self.deleted_keys > PLAIN_DELETES && format.has(Feature::PackedDeletes) {
+                    if self.deleted_keys > PLAIN_DELETES {
                         self.pack(key);
                     } else {
                         self.push(command);

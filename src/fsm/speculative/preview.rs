@@ -350,7 +350,7 @@ impl SpeculativeState {
         // Each effect emits an event, and the events were cleared when the batch began.
         let has_effect = self.store.events.count() > 0;
         if has_effect {
-            self.changes.add(batch, &reply, fsm.format);
+            self.changes.add(batch, &reply);
             self.changes.takes_something |= added_bytes < 0 || may_use_reserve;
         } else {
             self.close_missing_keys();

@@ -76,7 +76,6 @@ const LENGTH: Definition = Definition {
     },
     usage: "KEY…",
     id: (ValueType::String, 255),
-    format: Format::V2,
     scans_values: true,
     code: &Functions {
         parse: |_| Ok(()),

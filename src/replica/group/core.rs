@@ -24,7 +24,7 @@ use crate::fsm::{Action, Fsm, Origin, Proposal, to_log_ms};
 use crate::raft::{EntryId, NodeId, ProposeError, Raft, Time};
 use crate::request::{ErrorKind, Reply};
 use crate::types::CommandFacts;
-use crate::util::format::{Feature, Format, Program};
+use crate::util::format::{Format, Program};
 
 /// A member counts as silent if it hasn't responded to its leader for this long.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
@@ -94,10 +94,7 @@ impl Core {
 
     /// What this node knows about log time, for a new leader.
     pub fn clock_reading(&self, now: Now) -> ClockReading {
-        // Format 1 has no offset, so there only a start by the wall clocks corrects a large error.
-        let note =
-            self.config.clock_note.filter(|_| self.latest_format().has(Feature::ClockOffset));
-        let wall_ms = match note {
+        let wall_ms = match self.config.clock_note {
             Some(note) => note.guess_ms(now, self.config.boot),
             None => to_log_ms(now.wall_ms, self.fsm.wall_offset_ms()),
         };
@@ -176,10 +173,11 @@ impl Core {
         proposal: Proposal,
         is_bundle: bool,
     ) -> Result<(EntryId, Bytes), ProposeError> {
-        let is_marked = is_bundle && self.fsm.format().has(Feature::MarkedBundles);
-        let command = self.proposals.encode(origin, &proposal, is_marked);
-
+        let command = self.proposals.encode(origin, &proposal, is_bundle);
         let entry = self.raft.propose(command.clone())?;
+
+        // In an older format, the entry would have another effect, or make snapshots unreadable.
+        assert!(self.latest_format() >= Format::FLOOR, "a leader raises the format first");
         self.clock.last_stamp_ms = self.clock.last_stamp_ms.max(proposal.stamp_ms);
         Ok((entry, command))
     }

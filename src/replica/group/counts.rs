@@ -28,8 +28,6 @@ pub struct Counts {
     pub notifies_all_shards: bool,
     /// The cluster format at the last entry that it has applied.
     pub format: Format,
-    /// The highest format that all shards are known to have. Requests must not need a higher one.
-    pub usable_format: Format,
     /// The shortest election timeout that it uses.
     pub election_timeout: Duration,
     /// The keyspace notifications that the cluster sends.

@@ -21,7 +21,7 @@ use crate::raft::message::{AppendResponse, Message};
 use crate::raft::{ClusterId, DiskWrite, Entry, EntryId, Fetch, Index, NodeId, Time, WriteSeq};
 use crate::request::client_list::ClientList;
 use crate::request::tracking::Note;
-use crate::request::{Batch, MemoryLimit, Problem, Reply, Request};
+use crate::request::{Batch, Problem, Reply, Request};
 use crate::util::format::Program;
 
 /// The bytes that show that a connection carries large packets. A jumbo frame has about half as many.
@@ -156,8 +156,6 @@ pub enum Input {
     Snapshot(SnapshotReport),
     /// A worker thread has run a job.
     Worked(Work),
-    /// The memory limit of this node has changed. It has no effect if the cluster has settings.
-    MemoryLimit(MemoryLimit),
     /// The kernel's report on whether the wall clock is synchronised has changed.
     ClockSynchronised(bool),
     /// A shard has begun or ceased to expect another cluster at the address of this empty one.
@@ -196,7 +194,6 @@ pub(crate) enum GroupInput {
 
     // The operating system and the operator cause these.
     FreeMemory(u64),
-    MemoryLimit(MemoryLimit),
     ClockSynchronised(bool),
     Stop,
 }

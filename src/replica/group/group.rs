@@ -16,7 +16,7 @@ use super::members::lag::Lag;
 use super::members::replacement::Replacements;
 use super::members::stopping::Stopping;
 use super::members::tasks::Tasks;
-use super::members::{memory_reports, removal, upgrade};
+use super::members::{memory_reports, migrate, removal, upgrade};
 use super::messages::{GroupMessage, PeerMessage};
 use super::requests::apply::Applier;
 use super::requests::interests::Interests;
@@ -33,8 +33,7 @@ use crate::fsm::Fsm;
 use crate::raft::{EntryId, Message, NodeId, Raft, Ready, Role, Term, Time};
 use crate::request::event::Event;
 use crate::request::shards::FIRST_NAME;
-use crate::request::{ErrorKind, MemoryChange, Reply};
-use crate::util::format::Feature;
+use crate::request::{ErrorKind, Reply};
 
 /// After FLUSHALL or FLUSHDB, a turn frees the memory of this many deleted keys.
 const RECLAIM_KEYS_PER_TURN: usize = 256;
@@ -126,11 +125,6 @@ impl Group {
             GroupInput::PeerConnected(node, program) => {
                 // The node may have restarted with another certificate, or without its key.
                 core.keys.visits.remove(&node);
-                // Version 0.1 reports no acknowledged indexes, so the check of this node's disk
-                // counts it as having answered.
-                if !program.reads.has(Feature::RollbackCheck) {
-                    self.rollback_check.add_witness(&core.raft, node);
-                }
                 upgrade::note_program(core, node, Some(program));
             }
             // A process instance opens one connection for each class of messages.
@@ -188,12 +182,6 @@ impl Group {
                     }
                 }
             },
-            GroupInput::MemoryLimit(limit) => {
-                let is_resized = limit.bytes != core.capacity.limit.bytes;
-                let bytes = is_resized.then_some(limit.bytes);
-                let change = MemoryChange { bytes, eviction: Some(limit.eviction) };
-                self.memory.change_own(&mut core.capacity, &core.fsm, change);
-            }
             GroupInput::ClockSynchronised(is_synchronised) => {
                 self.wall_clocks.is_unsynchronised = !is_synchronised
             }
@@ -318,6 +306,7 @@ impl Group {
 
         core.leads = leads;
         if leads {
+            migrate::raise_to_floor(core);
             ticks::lead(core, now);
         } else {
             self.tasks.release(core);
@@ -424,7 +413,6 @@ impl Group {
         self.lag.measure_and_react(core, now);
         self.start_progress.log_if_due(core, now);
 
-        core.raft.set_delivery_reports(core.fsm.format().has(Feature::DeliveryReports));
         if let Some(timeout) = core.fsm.election_timeout() {
             core.raft.set_election_timeout(now, timeout.duration());
         }
@@ -443,8 +431,7 @@ impl Group {
     pub(crate) fn listen(&mut self, interests: Interests) {
         self.core.fsm.omit_changes(!interests.keys);
         self.applier.interests = interests;
-        let watches_commits = interests.any() && self.core.fsm.format().has(Feature::PubSub);
-        self.core.raft.watch_commits(watches_commits);
+        self.core.raft.watch_commits(interests.any());
     }
 
     /// Removes the events of the finished entries.

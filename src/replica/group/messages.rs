@@ -179,7 +179,7 @@ pub struct Forward {
     pub connection: u64,
     /// The request itself.
     pub request: Request,
-    /// `None` in format 1.
+    /// `None` from a node of version 0.8 that has just joined, and has applied no format yet.
     pub author: Option<Author>,
 }
 
@@ -228,9 +228,9 @@ pub struct Peer {
     pub read_replica: bool,
     /// The version that it runs.
     pub program: Program,
-    /// Its present process instance; unknown for version 0.1.
+    /// Its present process instance.
     pub run: Run,
-    /// The largest data set that its machine can hold, in bytes; `None` for version 0.1.
+    /// The largest data set that its machine can hold, in bytes; `None` from an offline command.
     pub machine_limit_bytes: Option<u64>,
 }
 

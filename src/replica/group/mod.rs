@@ -74,7 +74,6 @@ pub(crate) use group::Turn;
 pub use integrity::acknowledged::{Acknowledged, AcknowledgedIndexes, Report, Run};
 pub use integrity::clone_check::RunVerdict;
 pub(crate) use integrity::clone_check::RunVerdicts;
-pub(crate) use members::joining::explain_read_replica_format;
 pub(crate) use messages::GroupMessage;
 pub use messages::{
     Author, Forward, Inquiry, LeaderReply, MasterChoice, MemoryReport, Peer, PeerMessage, Probe,

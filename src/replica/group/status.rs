@@ -12,6 +12,7 @@ use super::group::Group;
 use super::integrity::acknowledged::{AcknowledgedIndexes, Run};
 use super::integrity::clone_check::RunVerdict;
 use super::members::lookup::member_called;
+use super::members::migrate;
 use super::members::read_replicas::flag_warning;
 use super::members::upgrade::version_warning;
 use super::requests::pending::{PendingRequest, batch_of};
@@ -30,7 +31,7 @@ use crate::request::{
     Answer, EvictionPolicy, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status, Version,
 };
 use crate::types::hidden::import::Mode;
-use crate::util::format::Feature;
+use crate::util::format::Format;
 
 /// The share of the memory limit, in percent, from which the status has a warning.
 const MEMORY_WARNING_PERCENT: u64 = 90;
@@ -113,9 +114,17 @@ impl Group {
 
     /// Whether this node demands a password, while callers without one may have the node key.
     pub(crate) fn has_exposed_node_key(&self) -> bool {
-        self.demands_password()
-            && self.users().admits_any_node()
-            && self.core.fsm.format().has(Feature::NodeKey)
+        self.demands_password() && self.users().admits_any_node() && self.is_migrated()
+    }
+
+    /// Whether this node has applied the format that writes need; see [`migrate`].
+    pub(crate) fn is_migrated(&self) -> bool {
+        migrate::is_done(&self.core)
+    }
+
+    /// The format that the cluster has once this node's whole log is applied.
+    pub fn latest_format(&self) -> Format {
+        self.core.latest_format()
     }
 
     /// The last step of a turn: decides what the node's `requirepass` means for the present users.
@@ -348,10 +357,10 @@ impl Group {
         knows_time && self.clock_error_ms(now).unsigned_abs() <= AGREEMENT_MS
     }
 
-    /// The note for the next start. `None` in format 1, and while this node isn't up to date.
+    /// The note for the next start. `None` while this node isn't up to date.
     pub fn clock_note(&self, now: Now) -> Option<ClockNote> {
         let core = &self.core;
-        if !core.is_current() || !core.fsm.format().has(Feature::ClockOffset) {
+        if !core.is_current() {
             return None;
         }
 
@@ -371,6 +380,7 @@ impl Group {
         if let Some(fault) = &self.core.fault {
             warnings.push(warnings::not_serving(fault));
         }
+        warnings.extend(migrate::warning(&self.core));
         if !self.core.raft.has_room() {
             warnings.push(warnings::disk_full());
         }

@@ -32,14 +32,12 @@ pub enum Tunnel {
     Reply(Ticket, Reply),
     /// Messages for subscribers.
     Push(SharedPush),
-    /// This request waits until its client has taken the replies before it. This needs a sending
-    /// node whose version reads format 4.
+    /// This request waits until its client has taken the replies before it.
     Paused(Ticket),
     /// The client has taken them. Only a `Paused` is answered with this.
     Resume(Ticket),
     /// The other side's version reads this format. The caller tells the receiving node after
-    /// `Open`, and the receiving node tells a sending node that reads format 4. Without this, it is
-    /// format 3.
+    /// `Open`, and the receiving node answers with its own.
     Reads(Format),
     /// The caller tells the sending node that the connection is established.
     Connected {

@@ -12,7 +12,7 @@
 //!  join       an admission and -> Done, unless a key was proved     <- Done
 //!  delivery   <- Done, or an admission      -> Ring        <- Stored
 //!  rebuild    without a key, an admission that ends with <- Done     -> Rebuild
-//!             <- Role and -> Done, for a running member of format 5     <- Done
+//!             <- Role and -> Done, for a running member     <- Done
 //!  inspection <- LastEntry, if the hello names the cluster of the node
 //!  question   a login, unless a key was proved      <- JoinState
 //!  bootstrap  a login      <- Done      -> Offer    <- Done
@@ -62,7 +62,7 @@ pub enum Intent {
     Rebuild,
     /// It leads another cluster, to which an administrator adds this node.
     Invite,
-    /// It belongs to another shard, and opens a tunnel. This needs format 3.
+    /// It belongs to another shard, and opens a tunnel.
     Tunnel,
 }
 
@@ -118,9 +118,9 @@ pub enum Step {
     Signatures(Vec<Bytes>),
     /// The sender's map lacks the shard that opens a tunnel. This has the sender's encoded view of
     /// that shard, and a signature of this view and of the binding by each key of the sender's
-    /// shard. It needs format 4.
+    /// shard.
     Dismissal(Bytes, Vec<Bytes>),
-    /// Whether the member that asks for a rebuild is a read replica. This needs format 5.
+    /// Whether the member that asks for a rebuild is a read replica.
     Role(bool),
 }
 
@@ -257,29 +257,4 @@ impl Channel {
         reader.finish()?;
         Ok(Some(step))
     }
-}
-
-/// Whether a node lets in the link, the probe or the delivery of a node that has proved no key.
-pub fn trusts_unproved(
-    hello: &Hello,
-    ring: &KeyRing,
-    has_joined: bool,
-    has_password: bool,
-) -> bool {
-    // The leader has to find a waiting node that an administrator adds.
-    let is_probe = hello.to.is_none();
-    if is_probe && !has_joined {
-        return true;
-    }
-
-    if ring.is_demanded {
-        return false;
-    }
-    if has_joined || !has_password {
-        return true;
-    }
-
-    // With a password, a joining node accepts only the cluster that it has found by `--join`.
-    let is_expected = hello.sender.cluster.is_some_and(|cluster| cluster.0 == ring.cluster);
-    is_expected && ring.cluster != 0
 }

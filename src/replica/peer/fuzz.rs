@@ -24,7 +24,6 @@ mod tests {
     }
 
     fn hello(rng: &mut SmallRng) -> Hello {
-        let is_new = rng.random();
         let sender = Peer {
             node: NodeId(rng.random()),
             cluster: rng.random_bool(0.8).then(|| ClusterId(rng.random_range(0..10))),
@@ -32,9 +31,9 @@ mod tests {
             client_address: "a:1".to_owned(),
             rebuild: rng.random(),
             member: rng.random(),
-            program: if is_new { Program::current() } else { Program::first() },
-            run: crate::replica::group::Run(if is_new { rng.random() } else { 0 }),
-            machine_limit_bytes: is_new.then_some(1 << 30),
+            program: Program::current(),
+            run: crate::replica::group::Run(rng.random()),
+            machine_limit_bytes: rng.random_bool(0.8).then_some(1 << 30),
             read_replica: false,
         };
         let to = rng.random_bool(0.8).then(|| NodeId(rng.random()));
@@ -69,9 +68,6 @@ mod tests {
                 let _ = Welcome::decode(&mut bytes[..].into());
                 if let Ok(Some(hello)) = Hello::decode(&mut bytes[..].into()) {
                     Binding::new(b"", &hello, &[0; 32], &[0; 32]);
-                    assert!(!trusts_unproved(&hello, &ring(rng), true, rng.random()));
-                    let is_trusted = trusts_unproved(&hello, &KeyRing::default(), false, true);
-                    assert_eq!(is_trusted, hello.to.is_none());
                 }
             }
         }

@@ -8,10 +8,13 @@ use super::{LinkClass, PeerError, VERSION};
 use crate::raft::{ClusterId, Membership, NodeId};
 use crate::replica::group::{Peer, Run};
 use crate::util::encoding::{Malformed, Reader, Wire, put_bytes};
-use crate::util::format::{Feature, Program};
+use crate::util::format::Program;
 
 const HELLO: &[u8; 8] = b"RAFTPEER";
 const WELCOME: &[u8; 8] = b"RAFTHERE";
+
+/// The version of a refusal and of a challenge. Every release can read such a refusal.
+const PLAIN_VERSION: u16 = 1;
 
 /// Size of magic, version, length and checksum.
 const HEAD_BYTES: usize = 8 + 2 + 2 + 4;
@@ -23,7 +26,7 @@ const HAS_CLUSTER: u8 = 1;
 const REBUILDS: u8 = 2;
 const HAS_ADDRESSEE: u8 = 4;
 const MEMBER: u8 = 8;
-/// Only a welcome has this option, and only for a node that reads format 5.
+/// Only a welcome has this option.
 const READ_REPLICA: u8 = 16;
 
 /// The options that describe a node, in a hello as in a welcome.
@@ -60,14 +63,13 @@ impl Hello {
         put_bytes(&mut body, self.sender.name.as_bytes());
         put_bytes(&mut body, self.sender.client_address.as_bytes());
         put_bytes(&mut body, self.peer_address.as_bytes());
-
-        let version = put_process(&mut body, &self.sender);
-        with_header(HELLO, version, &body)
+        put_process(&mut body, &self.sender);
+        with_header(HELLO, VERSION, &body)
     }
 
     /// Takes a hello off the front of `input`, or returns `None` while it is incomplete.
     pub fn decode(input: &mut BytesMut) -> Result<Option<Self>, PeerError> {
-        let Some((version, body)) = take_body(HELLO, input)? else { return Ok(None) };
+        let Some(body) = take_body(HELLO, VERSION, input)? else { return Ok(None) };
         let mut reader = Reader::new(body);
         let class = match reader.u8()? {
             0 => LinkClass::Urgent,
@@ -84,7 +86,7 @@ impl Hello {
         let name = text(&mut reader)?;
         let client_address = text(&mut reader)?;
         let peer_address = text(&mut reader)?;
-        let (program, run, machine_limit_bytes) = decode_process(version, &mut reader)?;
+        let (program, run, machine_limit_bytes) = decode_process(&mut reader)?;
         reader.finish()?;
 
         let sender = Peer {
@@ -155,7 +157,7 @@ impl Welcome {
     /// Encodes the answer in the layout that the [module](super) shows.
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
-        let mut version = 1;
+        let mut version = PLAIN_VERSION;
         match self {
             Self::Accepted(peer) => {
                 let read_replica = if peer.read_replica { READ_REPLICA } else { 0 };
@@ -164,7 +166,8 @@ impl Welcome {
                 body.put_u128_le(peer.node.0);
                 put_bytes(&mut body, peer.name.as_bytes());
                 put_bytes(&mut body, peer.client_address.as_bytes());
-                version = put_process(&mut body, peer);
+                put_process(&mut body, peer);
+                version = VERSION;
             }
             Self::Refused(Refusal::ForeignCluster(theirs)) => {
                 body.put_u8(1);
@@ -186,11 +189,11 @@ impl Welcome {
 
     /// Takes an answer off the front of `input`, or returns `None` while it is incomplete.
     pub fn decode(input: &mut BytesMut) -> Result<Option<Self>, PeerError> {
-        let Some((version, body)) = take_body(WELCOME, input)? else { return Ok(None) };
+        let Some(body) = take_body(WELCOME, PLAIN_VERSION, input)? else { return Ok(None) };
         let mut reader = Reader::new(body);
 
         let welcome = match reader.u8()? {
-            0 => Self::Accepted(decode_peer(version, &mut reader)?),
+            0 => Self::Accepted(decode_peer(&mut reader)?),
             1 => Self::Refused(Refusal::ForeignCluster(ClusterId(reader.u128()?))),
             2 => Self::Refused(Refusal::WrongAddressee(NodeId(reader.u128()?))),
             3 => Self::Refused(Refusal::UnknownVersion),
@@ -206,35 +209,24 @@ impl Welcome {
     }
 }
 
-/// Appends the node's version, its process instance and the machine's limit, except for the first
-/// release. Returns the version of the handshake.
-fn put_process(body: &mut Vec<u8>, peer: &Peer) -> u16 {
-    if !peer.program.reads.has(Feature::VersionInHandshake) {
-        return 1;
-    }
+/// Appends the node's version, its process instance and the machine's limit.
+fn put_process(body: &mut Vec<u8>, peer: &Peer) {
     peer.program.encode(body);
     peer.run.encode(body);
     peer.machine_limit_bytes.encode(body);
-    VERSION
 }
 
-fn decode_process(
-    version: u16,
-    reader: &mut Reader,
-) -> Result<(Program, Run, Option<u64>), Malformed> {
-    if version == 1 {
-        return Ok((Program::first(), Run::default(), None));
-    }
+fn decode_process(reader: &mut Reader) -> Result<(Program, Run, Option<u64>), Malformed> {
     Ok((Program::decode(reader)?, Run::decode(reader)?, Wire::decode(reader)?))
 }
 
-fn decode_peer(version: u16, reader: &mut Reader) -> Result<Peer, Malformed> {
+fn decode_peer(reader: &mut Reader) -> Result<Peer, Malformed> {
     let options = HelloFlags::decode(reader, PEER_OPTIONS | READ_REPLICA)?;
     let cluster = options.if_set(HAS_CLUSTER, ClusterId(reader.u128()?));
     let node = NodeId(reader.u128()?);
     let name = text(reader)?;
     let client_address = text(reader)?;
-    let (program, run, machine_limit_bytes) = decode_process(version, reader)?;
+    let (program, run, machine_limit_bytes) = decode_process(reader)?;
 
     Ok(Peer {
         node,
@@ -302,9 +294,13 @@ fn with_header(magic: &[u8; 8], version: u16, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Takes a handshake message off the front of `input` and returns its version and its body. A
+/// Takes a handshake message off the front of `input` and returns its body. A
 /// sender that isn't a node is recognised by its first wrong byte.
-fn take_body(magic: &[u8; 8], input: &mut BytesMut) -> Result<Option<(u16, Bytes)>, PeerError> {
+fn take_body(
+    magic: &[u8; 8],
+    lowest_version: u16,
+    input: &mut BytesMut,
+) -> Result<Option<Bytes>, PeerError> {
     let opening = &input[..input.len().min(magic.len())];
     if !magic.starts_with(opening) {
         return Err(PeerError::NotAPeer);
@@ -317,7 +313,7 @@ fn take_body(magic: &[u8; 8], input: &mut BytesMut) -> Result<Option<(u16, Bytes
     let version = head.get_u16_le();
     let length = head.get_u16_le() as usize;
     let crc = head.get_u32_le();
-    if !(1..=VERSION).contains(&version) {
+    if !(lowest_version..=VERSION).contains(&version) {
         return Err(PeerError::OtherVersion(version));
     }
     if length > BODY_LIMIT_BYTES {
@@ -331,5 +327,5 @@ fn take_body(magic: &[u8; 8], input: &mut BytesMut) -> Result<Option<(u16, Bytes
     if crc32fast::hash(&body) != crc {
         return Err(PeerError::Checksum);
     }
-    Ok(Some((version, body)))
+    Ok(Some(body))
 }

@@ -6,8 +6,7 @@
 //!            1 waiting: count u32, node u128 … | is forced u8
 //!            2 joined:  cluster u128 | has a log u8 | has a leader u8
 //!            3 restored: backup u64 | index u64 | bootstrapping node u128
-//!                         (only to readers of format 3)
-//!            4 read replica (only to readers of format 5)
+//!            4 read replica
 //! ```
 
 use crate::raft::Membership;

@@ -42,7 +42,7 @@ fn peer(cluster: Option<u128>) -> Peer {
         client_address: "a:3001".into(),
         rebuild: cluster.is_none(),
         member: false,
-        program: Program::first(),
+        program: Program { version: "0.8.0".to_owned(), reads: Format::V6 },
         run: Default::default(),
         machine_limit_bytes: None,
         read_replica: false,

@@ -12,7 +12,6 @@ use crate::raft::{NodeId, Time};
 use crate::replica::group::{Group, Input, Ticket};
 use crate::request::{Command, Reply, Request, SecurityChange};
 use crate::types::hidden::backups;
-use crate::util::format::Feature;
 
 /// The time between two looks at the group, and so the least time between two attempts.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -76,7 +75,7 @@ struct BackupNote {
 impl BackupNote {
     fn next_input(&mut self, group: &Group, tickets: &mut Tickets) -> Option<Input> {
         let backup_ms = group.last_backup_ms();
-        let is_due = backup_ms != self.noted_ms && group.fsm().format().has(Feature::BackupTime);
+        let is_due = backup_ms != self.noted_ms && group.is_migrated();
         if !is_due || self.in_flight.is_some() {
             return None;
         }

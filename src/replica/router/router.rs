@@ -25,7 +25,6 @@ use crate::request::client_list::ClientList;
 use crate::request::directory::Directory;
 use crate::request::shards::SLOTS;
 use crate::request::{Availability, Health, Problem, Reply, Request, Status};
-use crate::util::format::{Feature, Format};
 
 /// A node without its disk, its sockets and its clocks. See the [module](super).
 pub struct Router {
@@ -86,7 +85,6 @@ impl Router {
     pub fn counts(&self) -> Counts {
         let mut counts = self.group.counts(self.forwarding.total);
         self.shards.count(&mut counts);
-        counts.usable_format = self.format_of_all_shards();
         counts.history_since_ms = self.history_since_ms;
         counts.was_reached = self.monitor.was_reached;
         counts.is_unlisted = shards::unlisted(&self.group).is_some();
@@ -98,11 +96,6 @@ impl Router {
         let subscribers = self.subscribers.counts();
         let tracked = self.clients.trackers.counts();
         Counts { waiters, blocking_keys, subscribers, tracked, ..counts }
-    }
-
-    /// The highest format that all shards are known to have; see [`Counts::usable_format`].
-    pub(crate) fn format_of_all_shards(&self) -> Format {
-        self.shards.common_format(self.group.fsm().format())
     }
 
     /// Whether clients should use this node.
@@ -154,10 +147,8 @@ impl Router {
     /// LIST of other shards.
     pub(super) fn share_own_clients(&mut self, list: Arc<ClientList>) {
         let raft = self.group.raft();
-        if self.group.fsm().format().has(Feature::ClientLists) {
-            for (node, _) in raft.membership().iter().filter(|&(node, _)| node != raft.id()) {
-                self.clients.outbox.messages.push((node, PeerMessage::Clients(Arc::clone(&list))));
-            }
+        for (node, _) in raft.membership().iter().filter(|&(node, _)| node != raft.id()) {
+            self.clients.outbox.messages.push((node, PeerMessage::Clients(Arc::clone(&list))));
         }
         self.shards.hold_clients(raft.id(), list);
     }

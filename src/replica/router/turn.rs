@@ -210,7 +210,6 @@ impl Router {
             Input::Snapshot(report) => self.group.step(now, GroupInput::Snapshot(report)),
             Input::Worked(work) => self.group.step(now, GroupInput::Worked(work)),
             Input::FreeMemory(bytes) => self.group.step(now, GroupInput::FreeMemory(bytes)),
-            Input::MemoryLimit(limit) => self.group.step(now, GroupInput::MemoryLimit(limit)),
             Input::ClockSynchronised(is_synchronised) => {
                 self.group.step(now, GroupInput::ClockSynchronised(is_synchronised))
             }
@@ -237,7 +236,7 @@ impl Router {
     /// Forgets a connection that has ended, with its queued requests. The front end keeps the
     /// connection of a closed socket until those have run.
     fn close(&mut self, now: Now, connection: u64) {
-        self.forwarding.withdraw(&self.group, &mut self.clients, connection);
+        self.forwarding.withdraw(&mut self.clients, connection);
         self.clients.connections.close(connection);
         self.clients.cluster_clients.close(connection);
         self.bundles.close(connection);
@@ -328,7 +327,7 @@ impl Router {
             self.group.fix_memory_limit();
             self.group.check_role();
         }
-        self.group.follow_users(self.monitor.is_ready(self.group.raft()), effects);
+        self.group.follow_users(self.monitor.is_ready(&self.group), effects);
 
         let Self { group, clients, .. } = self;
         clients.take_outputs(group);

@@ -19,7 +19,6 @@ struct Failures {
 #[derive(Debug, Clone, Default)]
 pub struct Members {
     pub read_replicas: Vec<Node>,
-    /// Empty if the shard has a format below 6. It then names only the read replicas that serve.
     pub vitals: Vec<Vitals>,
 }
 

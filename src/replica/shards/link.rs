@@ -19,7 +19,7 @@ use crate::request::released::Reason;
 use crate::request::shards::dedup::WriteId;
 use crate::request::shards::{Order, Shard};
 use crate::request::{Consistency, ErrorKind, Reply, Request, SessionStamp};
-use crate::util::format::{Feature, Format};
+use crate::util::format::Format;
 
 /// The state of the present tunnel.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -159,8 +159,7 @@ impl Link {
         self.tunnel = TunnelEnd::Guest.number(serial);
         self.phase = Phase::Dialling;
         self.pulse = pulse;
-        // A receiving node of version 0.3 doesn't report its version.
-        self.receiver_reads = Format::V3;
+        self.receiver_reads = Format::FLOOR;
         self.emit(Tunnel::Open(shard.id, shard.nodes[place].peer_address.clone()), out);
     }
 
@@ -169,15 +168,13 @@ impl Link {
         out.events.push((self.tunnel, event));
     }
 
-    /// Sends a request that the link [takes](Self::takes), to a shard that has at least this format.
-    /// Records what will be known about its outcome if the tunnel breaks. If the request can't be
-    /// sent, its error goes to `out` instead.
+    /// Sends a request that the link [takes](Self::takes). Records what will be known about its
+    /// outcome if the tunnel breaks. If the request can't be sent, its error goes to `out` instead.
     pub fn send(
         &mut self,
         ticket: Ticket,
         mut request: Request,
         mut auth: AuthContext,
-        format: Format,
         out: &mut Traffic,
     ) {
         // A receiving node that can't decode the request would close the tunnel, with the requests
@@ -189,7 +186,7 @@ impl Link {
         }
 
         let mut loss = if is_harmless(&request) { Loss::Harmless } else { Loss::Unknown };
-        let needs_table = self.needs_table(&request, &auth, format);
+        let needs_table = Self::needs_table(&request, &auth);
         if let Request::Run { consistency, session, .. } = &mut request {
             // A stale read could miss the client's earlier writes, which may have gone through
             // another receiving node.
@@ -202,25 +199,17 @@ impl Link {
             }
         }
 
-        auth.no_touch &= self.receiver_reads.has(Feature::ForwardedNoTouch);
         let has_subscribed = self.connections.entry(ticket.connection).or_default();
         *has_subscribed |= changes_of(&request).is_some();
         self.requests.insert(ticket, loss);
         self.emit(Tunnel::Request(ticket, request, auth), out);
     }
 
-    /// Whether a request is a write of a client that a table can cover in a shard of this format. A
-    /// blocking pop makes several attempts, so one id wouldn't do.
-    pub fn needs_table(&self, request: &Request, auth: &AuthContext, format: Format) -> bool {
-        let Request::Run { batch, session, .. } = request else { return false };
-        let is_supported = match session {
-            // The shard may have been restored by an older version since it has reported its format.
-            Some(_) => format.min(self.receiver_reads).has(Feature::SealableSessions),
-            None if batch.has_script() => format.has(Feature::ScriptWriteIds),
-            None => format.has(Feature::TunnelRetries),
-        };
-        is_supported
-            && !batch.only_reads()
+    /// Whether a request is a write of a client that a table can cover. A blocking pop makes several
+    /// attempts, so one id wouldn't do.
+    pub fn needs_table(request: &Request, auth: &AuthContext) -> bool {
+        let Request::Run { batch, .. } = request else { return false };
+        !batch.only_reads()
             && auth.blocking_call(request).is_none()
             && auth.calls != Calls::Exempt
             && changes_of(request).is_none()
@@ -306,10 +295,6 @@ impl Link {
             }
         }
 
-        // A node of version 0.5 takes a read-only script for a write.
-        if loss == Loss::Harmless && is_undecided(&reply) {
-            reply = interrupted();
-        }
         out.replies.push((ticket, reply));
     }
 

@@ -24,7 +24,6 @@ use crate::request::shards::{Health, ShardId, ShardState, WitnessView};
 use crate::request::{Reply, Request};
 use crate::types::Unblock;
 use crate::types::hidden::sources::ScriptSources;
-use crate::util::format::{Feature, Format};
 
 /// The pause before a request that had no effect is sent again.
 pub const RETRY_AFTER: Duration = Duration::from_millis(5);
@@ -76,14 +75,10 @@ pub struct Net {
     /// The request timeout.
     pub timeout: Duration,
     pub own: OwnShard,
-    /// Whether this node's version opens deduplication tables.
-    pub keeps_dedup_tables: bool,
     links: BTreeMap<ShardId, Link>,
     pub probes: BTreeMap<ShardId, Probes>,
     /// The other shards' views of this shard that aren't examined yet, by the shard that sent each.
     pub shard_views: BTreeMap<ShardId, WitnessView>,
-    /// The revision of a map that is proved to be out of date, in a format that can't store that.
-    pub outdated_revision: Option<u64>,
     pub client_lists: ClientLists,
     last_number: u64,
 
@@ -217,15 +212,9 @@ impl Net {
         self.links.get_mut(&shard)
     }
 
-    /// The format that another shard is known to have. One that hasn't answered a probe yet may have
-    /// the first format with shards.
-    pub fn format_of(&self, shard: ShardId) -> Format {
-        self.reported_format(shard).unwrap_or(Feature::Shards.first_format())
-    }
-
-    /// The format in a shard's last answer to a probe.
-    pub fn reported_format(&self, shard: ShardId) -> Option<Format> {
-        Some(self.probes.get(&shard)?.survey.as_ref()?.format)
+    /// Whether a shard has ever answered a probe of this node.
+    pub fn has_answered(&self, shard: ShardId) -> bool {
+        self.probes.get(&shard).is_some_and(|probes| probes.survey.is_some())
     }
 
     /// Marks the keys of a request as indeterminate, if the shard's reply leaves its outcome open.
@@ -240,7 +229,7 @@ impl Net {
 
     /// Returns the tables to seal, if this node has to open a new deduplication table in a shard.
     pub fn due_renewal(&self, shard: ShardId) -> Option<Vec<u64>> {
-        if !self.format_of(shard).has(Feature::TunnelRetries) {
+        if !self.has_answered(shard) {
             return None;
         }
         self.links.get(&shard)?.dedup_tables.due_renewal(self.now)
@@ -268,12 +257,7 @@ impl Net {
     /// could settle its outcome after its tunnel has broken.
     pub fn awaits_write_id(&self, shard: ShardId, request: &Request, auth: &AuthContext) -> bool {
         let Some(link) = self.links.get(&shard) else { return false };
-        if !self.keeps_dedup_tables || !link.dedup_tables.awaits_renewal() {
-            return false;
-        }
-
-        // Before its first answer, the shard may have any format.
-        link.needs_table(request, auth, self.reported_format(shard).unwrap_or(Format::NEWEST))
+        link.dedup_tables.awaits_renewal() && Link::needs_table(request, auth)
     }
 
     /// Sends a request after [`Self::can_send`]. Its reply will have the returned ticket.
@@ -295,9 +279,8 @@ impl Net {
             self.published.insert(connection_id, to);
         }
 
-        let format = self.format_of(to);
         match self.links.get_mut(&to) {
-            Some(link) => link.send(ticket, request, auth, format, &mut self.traffic),
+            Some(link) => link.send(ticket, request, auth, &mut self.traffic),
             None => self.local.push(Input::Request { ticket, request, auth }),
         }
         ticket
@@ -314,7 +297,7 @@ impl Net {
     /// Lets a shard proceed with a request that it has paused.
     pub fn resume(&mut self, Paused { shard, ticket }: Paused) {
         match self.links.get(&shard) {
-            // A new tunnel may lead to a node of an older version, which doesn't support pauses.
+            // The tunnel of that request has closed since.
             Some(link) if !link.has_request(ticket) => {}
             Some(link) => link.emit(Tunnel::Resume(ticket), &mut self.traffic),
             None => self.local.push(Input::Resume(ticket)),
@@ -403,20 +386,15 @@ impl Net {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::shards::Survey;
     use crate::request::shards::dedup::FIRST_DEDUP_TABLE;
     use crate::request::{Command, ErrorKind, Key};
 
     const SHARD: ShardId = 1;
 
     fn linked() -> Net {
-        let mut net = Net { keeps_dedup_tables: true, ..Net::default() };
+        let mut net = Net::default();
         net.links.insert(SHARD, Link::default());
         net
-    }
-
-    fn report(net: &mut Net, format: Format) {
-        net.probes.entry(SHARD).or_default().survey = Some(Survey { format, ..Survey::default() });
     }
 
     fn write() -> Request {
@@ -428,14 +406,10 @@ mod tests {
     }
 
     #[test]
-    fn the_first_writes_wait_for_a_table_unless_their_shard_has_none() {
+    fn the_first_writes_wait_for_a_table() {
         let mut net = linked();
         assert!(waits(&net, &write()));
         assert!(!waits(&net, &Request::run(Command::Get(Key::new("k")))));
-        report(&mut net, Format::V3);
-        assert!(!waits(&net, &write()));
-        report(&mut net, Format::V4);
-        assert!(waits(&net, &write()));
 
         net.link_mut(SHARD).unwrap().dedup_tables.renew(Time::ZERO, FIRST_DEDUP_TABLE, &[], &[]);
         assert!(!waits(&net, &write()));
@@ -444,7 +418,6 @@ mod tests {
     #[test]
     fn a_write_gets_the_error_with_which_its_shard_has_refused_a_table() {
         let mut net = linked();
-        report(&mut net, Format::NEWEST);
         let full = Reply::Error(ErrorKind::DiskFull, "full".to_owned());
         net.link_mut(SHARD).unwrap().dedup_tables.refusal = Some(full.clone());
 

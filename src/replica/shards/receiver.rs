@@ -10,14 +10,12 @@ use crate::replica::group::{Input, SharedPush, Ticket, Tunnel};
 use crate::request::Reply;
 use crate::request::event::MAX_PUSHED_BYTES;
 use crate::types::Unblock;
-use crate::util::format::{Feature, Format};
+use crate::util::format::Format;
 
 /// A node of another shard that has a tunnel to this one.
 #[derive(Debug, Default)]
 struct SendingNode {
     pulse: Pulse,
-    /// Whether its version reads format 4, and so knows of pauses.
-    knows_pauses: bool,
     is_leaving: bool,
     /// The local connection for each of its remote connections.
     connections: BTreeMap<u64, u64>,
@@ -65,12 +63,7 @@ impl ReceivingNode {
         sender.pulse.heard_at = net.now;
 
         match event {
-            // The nodes tell each other the highest format that they can read, if both know this
-            // event.
-            Tunnel::Reads(format)
-                if format.min(self.readable_format).has(Feature::TunnelControl) =>
-            {
-                sender.knows_pauses = true;
+            Tunnel::Reads(_) => {
                 net.traffic.events.push((tunnel, Tunnel::Reads(self.readable_format)));
             }
             Tunnel::Request(Ticket { connection: remote_id, number }, request, auth) => {
@@ -191,7 +184,7 @@ impl ReceivingNode {
             return false;
         };
         match self.senders.get_mut(&tunnel) {
-            Some(sender) if sender.knows_pauses && !sender.is_leaving => {
+            Some(sender) if !sender.is_leaving => {
                 sender.pauses.insert(remote_id, ticket);
                 let ticket = Ticket { connection: remote_id, ..ticket };
                 net.traffic.events.push((tunnel, Tunnel::Paused(ticket)));
@@ -243,9 +236,8 @@ mod tests {
     use crate::request::shards::{Node, Shard, ShardState};
     use crate::request::{Command, Key, Request};
 
-    /// Returns a receiving node with one sending node, which reads this format, and the ticket of
-    /// that node's only request.
-    fn with_sender(reads: Format) -> (ReceivingNode, Net, Ticket) {
+    /// Returns a receiving node with one sending node, and the ticket of that node's only request.
+    fn with_sender() -> (ReceivingNode, Net, Ticket) {
         let mut receiver = ReceivingNode {
             serves: true,
             readable_format: Format::NEWEST,
@@ -254,7 +246,6 @@ mod tests {
         let mut net = Net::default();
         let ticket = Ticket { connection: 7, number: 0 };
         receiver.on_tunnel(&mut net, 1, Tunnel::Open(0, String::new()));
-        receiver.on_tunnel(&mut net, 1, Tunnel::Reads(reads));
         receiver.on_tunnel(
             &mut net,
             1,
@@ -270,7 +261,7 @@ mod tests {
 
     #[test]
     fn the_requests_of_a_sending_node_that_leaves_wait_for_no_client() {
-        let (mut receiver, mut net, ticket) = with_sender(Format::V4);
+        let (mut receiver, mut net, ticket) = with_sender();
         receiver.pause(&mut net, ticket);
         assert_eq!(resumes(&net), 0);
         receiver.on_tunnel(&mut net, 1, Tunnel::Leaving);
@@ -280,16 +271,8 @@ mod tests {
     }
 
     #[test]
-    fn a_sending_node_of_version_0_3_gets_nothing_that_it_cannot_read() {
-        let (mut receiver, mut net, ticket) = with_sender(Format::V3);
-        receiver.pause(&mut net, ticket);
-        assert_eq!(net.traffic.events, []);
-        assert_eq!(resumes(&net), 1);
-    }
-
-    #[test]
     fn a_subscriber_with_too_many_messages_ends_before_they_fill_its_tunnel() {
-        let (mut receiver, mut net, ticket) = with_sender(Format::V3);
+        let (mut receiver, mut net, ticket) = with_sender();
         let to = [ticket.connection].into();
         let push = SharedPush { to, tail: vec![0; 10 << 20].into(), ..SharedPush::default() };
         for _ in 0..100 {

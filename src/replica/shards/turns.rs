@@ -25,7 +25,6 @@ use crate::request::directory::Directory;
 use crate::request::shards::{Order, Place, ShardId, Slots};
 use crate::request::warnings::Warning;
 use crate::request::{Availability, Batch, Request};
-use crate::util::format::{Feature, Format};
 
 /// What the router has to do at the beginning of a turn.
 #[derive(Debug, Default)]
@@ -76,13 +75,6 @@ impl Shards {
     /// The warnings for the node's status.
     pub fn warnings(&self, group: &Group) -> Vec<Warning> {
         warnings::all(group, &self.net.borrow())
-    }
-
-    /// The highest format that all shards of the map are known to have, given that of this one.
-    pub fn common_format(&self, own: Format) -> Format {
-        let net = self.net.borrow();
-        let others = net.shard_state().map.shards.iter().filter(|shard| shard.id != net.own.id);
-        others.map(|shard| net.format_of(shard.id)).fold(own, Format::min)
     }
 
     /// Adds what the probes have found to the node's counts.
@@ -177,9 +169,7 @@ impl Shards {
         }
         net.own.has_leader = group.raft().leader().is_some() && group.serves();
 
-        let readable_format = group.config().program.reads;
-        net.keeps_dedup_tables = readable_format.has(Feature::TunnelRetries);
-        self.receiver.readable_format = readable_format;
+        self.receiver.readable_format = group.config().program.reads;
 
         // The shard state has the map and this shard's place in it. Each change makes a new `Arc`.
         let shard_state = fsm.shard_state();

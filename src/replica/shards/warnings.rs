@@ -87,8 +87,6 @@ pub fn all(group: &Group, net: &Net) -> Vec<Warning> {
     if let Some(doubt) = &own.marks.doubt {
         let effect = effect_of_fencing(&own.withheld());
         warnings.push(warnings::shard_rolled_back(&doubt.witness, effect));
-    } else if net.outdated_revision == Some(own.map.revision) {
-        warnings.push(warnings::shard_outdated());
     }
     // A node that replays its log may be at a time when its shard had another name.
     let name = own.listed_name();

@@ -8,7 +8,7 @@ use crate::raft::{
 };
 use crate::replica::group::SnapshotInfo;
 use crate::request::SecurityChange;
-use crate::util::format::{Feature, Format, Secret};
+use crate::util::format::{Format, Secret};
 use crate::wal::{self, Disk, DiskFile, Identity, Result, SnapshotReader, Wal};
 
 /// The index of the entry that enables authentication, if a cluster is bootstrapped with a
@@ -33,9 +33,9 @@ pub struct Founding {
     pub member: Member,
     /// The cluster format.
     pub format: Format,
-    /// The secret, which is ignored in format 1.
+    /// The secret with which the names of keys are hashed.
     pub secret: Secret,
-    /// The changes that make the first users, which are ignored in format 1.
+    /// The changes that make the first users.
     pub users: Vec<SecurityChange>,
 }
 
@@ -142,21 +142,17 @@ fn bootstrap<D: Disk>(
     let Founding { member, format, secret, users } = founding;
     membership.insert(identity.node, member);
     let first = Entry { id: EntryId::new(1, 1), payload: Payload::Membership(membership) };
-    let mut entries = vec![first];
-
-    if format.has(Feature::FormatEntries) {
-        // Without the mark in the identity, an older version would take the entry for damage.
-        identity.format = format;
-        identity.save(wal.disk())?;
-
-        let payload = Payload::Format { format, secret: Some(secret) };
-        entries.push(Entry { id: EntryId::new(1, 2), payload });
-        for (change, index) in users.into_iter().zip(FIRST_USER_INDEX..) {
-            let proposal = Proposal { stamp_ms: 0, action: Action::Secure { change, by: None } };
-            let payload = Payload::Command(proposal.encode());
-            entries.push(Entry { id: EntryId::new(1, index), payload });
-        }
+    let payload = Payload::Format { format, secret: Some(secret) };
+    let mut entries = vec![first, Entry { id: EntryId::new(1, 2), payload }];
+    for (change, index) in users.into_iter().zip(FIRST_USER_INDEX..) {
+        let proposal = Proposal { stamp_ms: 0, action: Action::Secure { change, by: None } };
+        let payload = Payload::Command(proposal.encode());
+        entries.push(Entry { id: EntryId::new(1, index), payload });
     }
+
+    // Without the mark in the identity, an older version would take the format's entry for damage.
+    identity.format = format;
+    identity.save(wal.disk())?;
 
     let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
     let write = DiskWrite { seq: WriteSeq(0), hard_state, base: None, entries: entries.clone() };

@@ -10,7 +10,6 @@ use crate::request::syntax::CommandError;
 use crate::request::value::Value;
 use crate::types::base::key::Expiry;
 use crate::util::encoding::{Malformed, Reader, Wire};
-use crate::util::format::Format;
 
 /// The type of the values that an operation works on. The numbers are a part of the log's format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,8 +35,6 @@ pub struct Definition {
     pub usage: &'static str,
     /// The value type, and the number among the operations of that type.
     pub id: (ValueType, u8),
-    /// The cluster format that has introduced the command. A cluster with a lower one refuses it.
-    pub format: Format,
     /// Whether its time grows with the size of the stored values. They then count towards the
     /// limits on the work of a batch and of an entry.
     pub scans_values: bool,

@@ -11,7 +11,6 @@ use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, failed};
 use crate::request::value::Value;
 use crate::types::base::key::Expiry;
 use crate::util::encoding::{Malformed, Reader, Wire, parse_i64, wire_enum};
-use crate::util::format::Format;
 
 pub(super) static DEFINITIONS: &[Definition] = &[
     // INCREX is that of Redis 8.8.
@@ -26,7 +25,6 @@ pub(super) static DEFINITIONS: &[Definition] = &[
         usage: "KEY [BYINT n | BYFLOAT n] [LBOUND n] [UBOUND n] [SATURATE] \
                 [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]",
         id: (ValueType::String, 0),
-        format: Format::V2,
         scans_values: false,
         code: &Functions {
             parse: Increx::parse,

@@ -7,7 +7,6 @@ use proptest::prelude::*;
 use super::*;
 use crate::request::{Answer, Command};
 use crate::util::encoding::{Reader, Wire};
-use crate::util::format::Format;
 
 fn parse(line: &'static str) -> Operation {
     Operation::parse(2, &line.split(' ').map(Bytes::from).collect::<Vec<_>>()).unwrap()
@@ -34,9 +33,8 @@ fn assert_encoding<T: Wire + PartialEq + std::fmt::Debug>(value: T, parts: &[&[u
 #[test]
 fn definitions_are_consistent() {
     let mut ids = BTreeSet::new();
-    for definition @ Definition { declaration, format, .. } in definitions() {
+    for definition @ Definition { declaration, .. } in definitions() {
         assert!(ids.insert(definition.encoded_id()), "the number of {definition:?} is taken");
-        assert!((Format::V2..=Format::NEWEST).contains(format), "{definition:?}");
         let is_lower_case = !declaration.name.contains(char::is_uppercase);
         assert!(is_lower_case, "RESP finds {definition:?} only if it is declared in lower case");
 

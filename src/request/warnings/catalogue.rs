@@ -225,7 +225,7 @@ catalogue! {
     // Security
     AuthenticationOff = authentication_off(reason), Warning:
         "authentication stays off" ", because {reason}"
-        => "Start all members with the same password. In format 1, run `cachecli upgrade`.";
+        => "Start all members with the same password.";
     PasswordUnknown = password_unknown(user, place), Warning:
         "this node was started with a password"
         " that the cluster's user {user} doesn't have, and only the cluster's passwords are \
@@ -255,14 +255,6 @@ catalogue! {
          from `cachecli cert`"
         => "Give all nodes --tls-ca and certificates from `cachecli cert`, unless you trust their \
             network. The TLS settings of a redis.conf concern only clients.";
-    #[expect(dead_code, reason = "only released versions report this")]
-    KeysWithheld = keys_withheld(member, way_out), Critical:
-        "keys are withheld"
-        " by {member}, because its cluster doesn't require the password of its requirepass: {way_out}"
-        => "This node refuses data commands, as only versions 0.6 and 0.7 do. Run `cachecli \
-         passwd`, and then `cachecli passwd \
-            --require`. If the cluster has another password, add this one with \
-            `--new-password-file`, or correct `requirepass`.";
     OldPasswordValid = old_password_valid(user, count, place), Warning:
         "several passwords are valid"
         " for the user {user}, who has {count}: log in with the one that your clients use, and run \
@@ -327,10 +319,6 @@ catalogue! {
         "notify-keyspace-events has the letters"
         " {letters}, whose events are never sent: subscribe to the events of whole keys instead"
         => "Remove these letters with CONFIG SET, and subscribe to the events of whole keys.";
-    EventsNeedUpgrade = events_need_upgrade(), Warning:
-        "a client has set notify-keyspace-events"
-        ", but a cluster sends no events before format 3: set it again after cachecli upgrade"
-        => "Run `cachecli upgrade`, and repeat the CONFIG SET.";
     TextSetWithOptions = text_set_with_options(address), Warning:
         "client {address} has sent a SET"
         " that ends in options of Redis, such as NX or EX, which the text protocol doesn't \
@@ -378,11 +366,6 @@ catalogue! {
         ": stop its nodes, or run `cachecli shards relink` with it in place of its successor"
         => "Stop this shard. If it has the data that you need, run `cachecli shards relink` with \
             it in place of its successor.";
-    ShardOutdated = shard_outdated(), Warning:
-        "another shard shows that this one was replaced"
-        " or rolled back, so both may serve the same slots: stop its nodes, or run `cachecli \
-         shards relink`"
-        => "Stop this shard if it was replaced, and otherwise run `cachecli shards relink`.";
     ShardRolledBack = shard_rolled_back(witness, effect), Warning:
         "shard {witness} has proved" " that this shard was rolled back to an old copy, {effect}"
         => "Run `cachecli shards relink`.";
@@ -408,6 +391,10 @@ catalogue! {
         => "Remove the obstacle that is named. The move is retried.";
 
     // Members and their links
+    FormatTooOld = format_too_old(format, floor, advice), Critical:
+        "this node takes no writes" " until its cluster is raised from {format} to {floor}: {advice}"
+        => "Let a node of the new version lead, with `cachecli transfer`. It raises the format by \
+            itself. If the node has no leader, follow the changelog's steps for older data.";
     MemberTooOld = member_too_old(name, version, format, readers), Warning:
         "{name} runs {version}, which can't read" " {format}: start it with {readers}"
         => "Install a newer version on that member.";

@@ -13,7 +13,6 @@ use crate::request::{Availability, Health, MemoryLimit};
 use crate::server::frontend::{Frontend, Host, Sockets};
 use crate::server::system::platform;
 use crate::types::hidden::sources::ScriptSources;
-use crate::util::format::Format;
 
 /// An I/O thread runs a round at least this often, so that its rate of requests is current.
 const LONGEST_SLEEP: Duration = Duration::from_secs(1);
@@ -143,10 +142,6 @@ impl Host for ThreadHost {
 
     fn counts(&self) -> Counts {
         self.exchange.view.state().counts
-    }
-
-    fn usable_format(&self) -> Format {
-        self.exchange.view.usable_format()
     }
 
     fn has_shards(&self) -> bool {

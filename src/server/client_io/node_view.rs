@@ -1,8 +1,8 @@
 //! Gives a front end its view of the router and of the system.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU8};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -17,7 +17,6 @@ use crate::request::{Availability, Expected, Health, MemoryLimit, Reply, Request
 use crate::server::frontend::Host;
 use crate::server::system::{logging, memory, platform};
 use crate::types::hidden::sources::ScriptSources;
-use crate::util::format::Format;
 
 /// The greatest age of a [`NodeView`], unless the event loop is held up.
 const VIEW_AGE: Duration = Duration::from_millis(50);
@@ -34,10 +33,6 @@ impl Host for Router {
 
     fn counts(&self) -> Counts {
         self.counts()
-    }
-
-    fn usable_format(&self) -> Format {
-        self.format_of_all_shards()
     }
 
     fn has_shards(&self) -> bool {
@@ -86,8 +81,7 @@ impl Host for Router {
 /// The state of the router, for front ends on other threads.
 pub struct NodeView {
     state: Mutex<NodeViewState>,
-    /// Every request needs these two, so they have to be read without a lock.
-    usable_format: AtomicU8,
+    /// Every request needs this, so it has to be read without a lock.
     has_shards: AtomicBool,
 }
 
@@ -108,18 +102,13 @@ impl Default for NodeView {
     fn default() -> Self {
         let state =
             NodeViewState { availability: Availability::Loading, ..NodeViewState::default() };
-        let usable_format = AtomicU8::new(state.counts.usable_format.0);
-        Self { state: Mutex::new(state), usable_format, has_shards: AtomicBool::new(false) }
+        Self { state: Mutex::new(state), has_shards: AtomicBool::new(false) }
     }
 }
 
 impl NodeView {
     pub fn state(&self) -> MutexGuard<'_, NodeViewState> {
         self.state.lock()
-    }
-
-    pub fn usable_format(&self) -> Format {
-        Format(self.usable_format.load(SeqCst))
     }
 
     pub fn has_shards(&self) -> bool {
@@ -150,9 +139,6 @@ impl NodeView {
         state.script_sources = Host::script_sources(router);
 
         // A store would evict the value from the caches of all I/O threads.
-        if self.usable_format() != state.counts.usable_format {
-            self.usable_format.store(state.counts.usable_format.0, SeqCst);
-        }
         if self.has_shards() != router.has_shards() {
             self.has_shards.store(router.has_shards(), SeqCst);
         }

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use crate::replica::group::Group;
 use crate::request::client_list::{ClientList, PAUSE_PER_CLIENT};
 use crate::server::frontend::Shared;
-use crate::util::format::Feature;
 
 /// The time between two looks for a change, if the list is empty.
 pub const PAUSE: Duration = Duration::from_millis(200);
@@ -55,10 +54,9 @@ impl NamedClients {
     }
 }
 
-/// Whether there is another shard, or another member that takes the list.
+/// Whether there is another shard, or another member.
 fn has_receivers(group: &Group) -> bool {
     let raft = group.raft();
     let has_other_members = raft.membership().iter().any(|(node, _)| node != raft.id());
-    group.fsm().is_sharded()
-        || (has_other_members && group.fsm().format().has(Feature::ClientLists))
+    group.fsm().is_sharded() || has_other_members
 }

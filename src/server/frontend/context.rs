@@ -35,7 +35,6 @@ use crate::request::warnings::Warning;
 use crate::request::{Availability, Declaration, Health, Security, Status};
 use crate::types::Unblock;
 use crate::types::hidden::sources::ScriptCounts;
-use crate::util::format::Format;
 
 /// Reading or writing this many bytes takes about as long as executing one command.
 pub const BYTES_PER_COMMAND: usize = 1 << 10;
@@ -197,10 +196,6 @@ impl fmt::Display for ConnectionContext<'_> {
 }
 
 impl NodeContext for ConnectionContext<'_> {
-    fn format(&self) -> Format {
-        self.host.usable_format()
-    }
-
     fn node_info(&self) -> NodeInfo {
         let scripts = self.host.script_sources().counts();
         NodeInfo { usage: self.host.usage(), scripts, ..self.node_settings() }

@@ -9,7 +9,6 @@ use crate::replica::group::{Counts, Input, ReadPermit};
 use crate::request::directory::Directory;
 use crate::request::{Availability, Expected, Health, MemoryLimit, Reply, Request};
 use crate::types::hidden::sources::ScriptSources;
-use crate::util::format::Format;
 
 /// The services that a front end borrows from the thread on which it runs.
 pub trait Host {
@@ -29,11 +28,6 @@ pub trait Host {
     /// The counts of the router and the cluster format, for INFO and `/metrics`.
     fn counts(&self) -> Counts {
         Counts::default()
-    }
-
-    /// The format by which commands are planned; see [`Counts::usable_format`].
-    fn usable_format(&self) -> Format {
-        self.counts().usable_format
     }
 
     /// Whether requests may go to other shards, whose data this node doesn't have.

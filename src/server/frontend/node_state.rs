@@ -30,7 +30,6 @@ use crate::replica::group::ClientBuffers;
 use crate::replica::group::requests::buffers::LARGE_BYTES;
 use crate::request::client_list::NamedClient;
 use crate::request::guards::Guards;
-use crate::request::notification::SETTING as EVENTS_SETTING;
 use crate::request::warnings::{self, Level, Warning};
 
 /// The minimum time between two warnings about options in a text SET.
@@ -250,9 +249,6 @@ impl Shared {
     }
 
     pub(super) fn set_ignored_setting(&self, name: &'static str, value: String) {
-        if name == EVENTS_SETTING && !value.is_empty() {
-            log::warn!("{}", warnings::events_need_upgrade());
-        }
         self.ignored_settings.lock().insert(name, value);
     }
 
@@ -296,10 +292,6 @@ impl Shared {
     /// The warnings that the front ends add to the node's status.
     pub(super) fn warnings(&self, now: Instant) -> impl Iterator<Item = Warning> {
         let mut warnings = Vec::new();
-        if self.ignored_setting(EVENTS_SETTING).is_some_and(|value| !value.is_empty()) {
-            warnings.push(warnings::events_need_upgrade());
-        }
-
         let options_warning = self.options_warning.lock().clone();
         if let Some((at, warning)) = options_warning
             && now < at + OPTIONS_SHOWN_FOR

@@ -7,13 +7,13 @@
 //! 4. The leader probes until it finds the new node, and then continues with the request.
 //!
 //! A link of another cluster counts as an invitation without a proof, because that cluster has a
-//! member at this address. So does a probe of version 0.1, which knows no invitations.
+//! member at this address.
 //!
 //! A node that is inviting another doesn't agree, and a node that has agreed invites no other.
 //! Without these rules, two nodes could leave their clusters for each other, and wait forever.
 
 use std::io;
-use std::io::ErrorKind::{PermissionDenied, Unsupported};
+use std::io::ErrorKind::PermissionDenied;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -32,7 +32,6 @@ use crate::server::peers::auth::enrol::{check_caller, log_in, wait_for_turn};
 use crate::server::peers::auth::handshake::{Conversation, denied, out_of_turn};
 use crate::server::peers::dial::{DialError, Opened, explain_failure, open};
 use crate::util::address;
-use crate::util::format::Feature;
 
 /// Maximum time that a leader waits for a node that has agreed. It covers the slowest stop.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
@@ -97,8 +96,8 @@ async fn probe_until_new(
                 ));
             }
             Err(_) if has_agreed => {}
-            // The node is a member without the key, or it runs version 0.1.
-            Err(error) if matches!(error.kind(), PermissionDenied | Unsupported) => {
+            // The node is a member without the key.
+            Err(error) if error.kind() == PermissionDenied => {
                 return found.map_err(String::from);
             }
             Err(error) => return Err(explain_failure(address, &error)),
@@ -119,10 +118,6 @@ async fn invite(address: &str, name: &str, peers: &Peers) -> io::Result<()> {
     let patience = peers.patience(peers.limits.probe_timeout);
     let opened = open(address, &hello, Intent::Invite, access, patience).await;
     let Opened { mut talk, is_proved, .. } = opened.map_err(io::Error::other)?;
-    // Version 0.1 exchanges no keys, and knows no invitations.
-    if talk.binding().is_none() {
-        return Err(Unsupported.into());
-    }
     if is_proved {
         return Ok(());
     }
@@ -200,11 +195,11 @@ fn must_move(own: &Peer, name: &str, leader: &Peer) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Takes a link of another cluster, or a probe of version 0.1, as an invitation without a proof.
+/// Takes a link of another cluster as an invitation without a proof.
 pub fn note_claim(hello: &Hello, source: IpAddr, lifecycle: &Handle, peers: &Peers) {
     if let (Some(theirs), Some(ours)) = (hello.sender.cluster, peers.access.cluster())
         && theirs != ours
-        && (hello.to.is_some() || !hello.sender.program.reads.has(Feature::Invitations))
+        && hello.to.is_some()
     {
         let is_proved = false;
         // The log has the reason for a refusal, and the sender expects no answer.

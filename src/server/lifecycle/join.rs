@@ -7,8 +7,7 @@
 //! correct it while the node keeps asking.
 //!
 //! `--join` names ports for clients. These only tell the address for nodes, where the request is
-//! made after a proof of the node key or an [enrolment](enrol). Version 0.1 gets an ordinary client
-//! request instead.
+//! made after a proof of the node key or an [enrolment](enrol).
 //!
 //! A member that restarts doesn't join again. But if it has no leader, or if the others know it
 //! under another address, then it or the others may have moved. It then sends the same request, and
@@ -25,17 +24,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::rebuild_approval::has_left;
 use super::shard_name::{self, Found};
-use crate::client::Client;
 use crate::raft::Raft;
-use crate::replica::group::{KeyRing, Peer};
+use crate::replica::group::Peer;
 use crate::replica::peer::{Hello, Intent, JOIN_QUESTION, LinkClass, NOT_FOR_CLIENTS, Step};
-use crate::request::Status;
 use crate::request::released::{self, Reason};
-use crate::server::peers::auth::accept::NOT_A_MEMBER;
 use crate::server::peers::auth::access::Access;
 use crate::server::peers::auth::enrol;
 use crate::server::peers::auth::handshake::{denied, out_of_turn, within};
@@ -205,12 +201,7 @@ impl Joiner {
     async fn ask_at(&self, address: &str, peer_address: String) -> io::Result<()> {
         let access = &self.access;
         let member = within(LONGEST_WAIT, find_peer_address(address)).await?;
-        let port_for_nodes = member.as_deref().unwrap_or_default();
-        let accepts_no_auth = self.accepts_no_auth(address, port_for_nodes).await;
-        let Some(member) = member else {
-            return self.ask_first_release(address, peer_address, accepts_no_auth).await;
-        };
-
+        let accepts_no_auth = self.accepts_no_auth(address, &member).await;
         self.check_shard(address).await?;
 
         let mut sender = Peer { cluster: access.cluster(), ..self.own.clone() };
@@ -268,7 +259,7 @@ impl Joiner {
     async fn accepts_no_auth(&self, address: &str, port_for_nodes: &str) -> bool {
         let access = &self.access;
         if access.cluster().is_some() {
-            return !access.ring().is_demanded || access.users().admits_any_node();
+            return access.users().admits_any_node();
         }
 
         // The named node may have lost its volume, and bootstrapped another cluster.
@@ -278,24 +269,6 @@ impl Joiner {
             return false;
         }
         self.join_addresses.iter().any(|named| named == address)
-    }
-
-    /// Asks a node of version 0.1, whose cluster never has authentication.
-    async fn ask_first_release(
-        &self,
-        address: &str,
-        own: String,
-        is_trusted: bool,
-    ) -> io::Result<()> {
-        let cluster = first_release_status(address).await?.cluster;
-        if !is_trusted || cluster == 0 {
-            return Err(denied(NOT_A_MEMBER));
-        }
-
-        let expected = KeyRing { cluster, ..KeyRing::default() };
-        self.access.update(|file| file.ring.adopt(expected)).await.map_err(io::Error::other)?;
-        let mut client = Client::new([address]).with_timeout(REQUEST_TIMEOUT);
-        client.join(self.own.name.clone(), own).await.map_err(|error| denied(error.to_string()))
     }
 
     /// Returns the addresses to ask, and the address of this node for the request. Each round
@@ -321,19 +294,8 @@ fn is_answer(error: &io::Error) -> bool {
         && released::reason(&error.to_string()) != Some(Reason::NotAMember)
 }
 
-/// Asks for the status of a server that doesn't know the question of a joining node.
-pub async fn first_release_status(address: &str) -> io::Result<Status> {
-    match Client::new([address]).with_timeout(PROBE_TIMEOUT).status().await {
-        Ok(status) => Ok(status),
-        Err(error) => Err(match timeout(PROBE_TIMEOUT, speaks_resp(address)).await {
-            Ok(Ok(true)) => io::Error::other("it is a Redis server, not a raftcache node"),
-            _ => io::Error::other(error),
-        }),
-    }
-}
-
-/// Asks a port for clients for the address for nodes. `None` if it doesn't know the question.
-pub async fn find_peer_address(address: &str) -> io::Result<Option<String>> {
+/// Asks a port for clients for the address for nodes.
+pub async fn find_peer_address(address: &str) -> io::Result<String> {
     let mut stream = names::connect(address).await?;
     stream.write_all(JOIN_QUESTION.as_bytes()).await?;
 
@@ -342,12 +304,17 @@ pub async fn find_peer_address(address: &str) -> io::Result<Option<String>> {
     if first == NOT_FOR_CLIENTS.trim_end() {
         return Err(io::Error::other("it is a port for nodes; --join needs the one for clients"));
     }
-    if first != JOIN_QUESTION.trim_end() {
-        return Ok(None);
+    if first == JOIN_QUESTION.trim_end()
+        && let Some(found) = lines.next_line().await?
+        && !found.contains(char::is_control)
+    {
+        return Ok(address::with_host_of(&found, address));
     }
 
-    let found = lines.next_line().await?.filter(|line| !line.contains(char::is_control));
-    Ok(found.map(|found| address::with_host_of(&found, address)))
+    if speaks_resp(address).await.unwrap_or(false) {
+        return Err(io::Error::other("it is a Redis server, not a raftcache node"));
+    }
+    Err(io::Error::other("it doesn't answer as a raftcache node"))
 }
 
 /// Whether a server replies to PING as Redis does: with PONG, or with an error such as `-NOAUTH`.

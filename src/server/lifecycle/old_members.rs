@@ -2,8 +2,7 @@
 //!
 //! A backup has no node key, and a password must not go to whatever has an old address by now. So
 //! the question only names the cluster's id, which outsiders don't know. A node of that cluster
-//! answers with its last entry. Version 0.1 doesn't know the question, and gets an ordinary client
-//! request instead.
+//! answers with its last entry.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -31,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 pub struct Survivor {
     /// Its name and addresses.
     pub member: Member,
-    /// The last entry of its log. Version 0.1 tells its current term instead of that of the entry.
+    /// The last entry of its log.
     pub last: EntryId,
 }
 
@@ -120,15 +119,7 @@ pub async fn ask(cluster: ClusterId, member: Member) -> Option<Survivor> {
     let hello = Hello { class: LinkClass::Urgent, sender, peer_address: String::new(), to: None };
 
     let access = Access::default();
-    if let Ok(mut opened) =
-        open(&member.peer_address, &hello, Intent::Inspect, &access, PATIENCE).await
-        && opened.talk.binding().is_some()
-    {
-        let Ok(Step::LastEntry(term, index)) = opened.talk.receive().await else { return None };
-        return Some(Survivor { member, last: EntryId::new(term, index) });
-    }
-
-    // Version 0.1 answers only the request of a client.
-    let status = status(cluster, &member).await?;
-    Some(Survivor { member, last: EntryId::new(status.term, status.last) })
+    let opened = open(&member.peer_address, &hello, Intent::Inspect, &access, PATIENCE).await;
+    let Ok(Step::LastEntry(term, index)) = opened.ok()?.talk.receive().await else { return None };
+    Some(Survivor { member, last: EntryId::new(term, index) })
 }

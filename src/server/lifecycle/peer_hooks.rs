@@ -66,7 +66,7 @@ impl Lifecycle for PeerHooks {
         let Self(lifecycle) = self;
         Box::pin(async move {
             match intent {
-                Intent::Ask => questions::answer(talk, hello, is_proved, lifecycle, peers).await,
+                Intent::Ask => questions::answer(talk, is_proved, lifecycle, peers).await,
                 Intent::Found => questions::consider(talk, hello, lifecycle, peers).await,
                 // A node with the same key is in the same cluster, so there is nothing to move.
                 Intent::Invite if is_proved => Ok(()),

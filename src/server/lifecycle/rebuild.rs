@@ -114,9 +114,6 @@ fn repair(
             "it knows no other member; if there is none, run `cached restore` with a backup";
         return Err(io::Error::other(reason));
     }
-    if !keys.ring.is_demanded {
-        return Err(io::Error::other("a repair needs cluster format 2"));
-    }
     if set_aside::count_within(dir, &settings.files)? >= MAX_OLD_COPIES {
         let reason = "it keeps the data of earlier repairs: check the disk, and delete old-…";
         return Err(io::Error::other(reason));

@@ -10,11 +10,10 @@ use tokio::task::spawn_blocking;
 
 use super::join::{PROBE_TIMEOUT, find_peer_address};
 use super::old_members;
-use crate::client::Client;
 use crate::raft::{ClusterId, Member};
 use crate::replica::group::Peer;
 use crate::replica::peer::{Hello, Intent, LinkClass, Step};
-use crate::request::{ErrorKind, MemberInfo, RebuildReason, Reply, Request};
+use crate::request::{MemberInfo, RebuildReason, Reply, Request};
 use crate::server::disk::rebuilt;
 use crate::server::disk::set_aside::ROLE;
 use crate::server::peers::Peers;
@@ -24,7 +23,6 @@ use crate::server::peers::auth::handshake::{Conversation, denied, out_of_turn, w
 use crate::server::peers::dial::{Opened, explain_failure, open};
 use crate::server::peers::names;
 use crate::util::address::is_known_as;
-use crate::util::format::Feature;
 
 /// Maximum time to wait for one step. The leader may need its request timeout.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -53,10 +51,9 @@ pub async fn ask(
     Err(failures.join("; "))
 }
 
-/// Asks the node with this address for clients to approve the rebuild. Version 0.1 names no port
-/// for nodes, and gets ordinary client requests. `remembered` has the client addresses of the
-/// members that this node knew. With `accepts_no_auth`, an approval counts even if the other node
-/// proves neither the node key nor the password.
+/// Asks the node with this address for clients to approve the rebuild. `remembered` has the client
+/// addresses of the members that this node knew. With `accepts_no_auth`, an approval counts even if
+/// the other node proves neither the node key nor the password.
 async fn ask_at(
     address: &str,
     remembered: &[String],
@@ -65,19 +62,7 @@ async fn ask_at(
     access: &Access,
     accepts_no_auth: bool,
 ) -> io::Result<()> {
-    let Some(peer_address) = within(PROBE_TIMEOUT, find_peer_address(address)).await? else {
-        let no_peer_address = "";
-        if !accepts_no_auth || has_left(address, no_peer_address, remembered, access).await {
-            return Err(denied("it has proved neither the key nor the password of the node"));
-        }
-        let mut client = Client::new([address]).with_timeout(PATIENCE);
-        let call = async |request| {
-            let reply = client.call(request).await;
-            reply.unwrap_or_else(|error| Reply::Error(ErrorKind::Unknown, error.to_string()))
-        };
-        return agree_in_format_1(reason, call).await.map_err(denied);
-    };
-
+    let peer_address = within(PROBE_TIMEOUT, find_peer_address(address)).await?;
     let hello = Hello {
         class: LinkClass::Urgent,
         sender: own.clone(),
@@ -130,8 +115,7 @@ async fn store_role(is_read_replica: bool, own: &Peer, access: &Access) -> io::R
 }
 
 /// Whether another cluster answers in the place of a member. That member may have lost its disk and
-/// bootstrapped an empty cluster, whose leader would approve the loss of all other copies. A
-/// cluster without authentication can be asked without a `peer_address`.
+/// bootstrapped an empty cluster, whose leader would approve the loss of all other copies.
 pub async fn has_left(
     address: &str,
     peer_address: &str,
@@ -195,18 +179,9 @@ pub async fn answer(
         return talk.send(Step::Failed(NO_LEADER.to_owned())).await;
     }
 
-    let call = async |request| access.requests.call(request).await;
-    if let Reply::Version(version) = call(Request::Version).await
-        && !version.format.has(Feature::RebuildApproval)
-    {
-        let outcome = agree_in_format_1(reason, call).await;
-        return send_outcome(talk, outcome).await;
-    }
-
     // A caller that still runs as a member is removed when the leader approves. Before that, it has
     // to store whether it is a read replica, so that it joins again in the same role.
     if let RebuildReason::Unwanted(node) = reason
-        && hello.sender.program.reads.has(Feature::ReadReplicas)
         && let Some(is_read_replica) = role_of(node, access).await
     {
         talk.send(Step::Role(is_read_replica)).await?;
@@ -214,19 +189,16 @@ pub async fn answer(
     }
 
     // The leader decides by the name alone, so a repair also needs the caller to be that member.
-    let reply = call(Request::Rebuild { name: hello.sender.name.clone(), reason }).await;
+    let request = Request::Rebuild { name: hello.sender.name.clone(), reason };
+    let reply = access.requests.call(request).await;
     let is_repair = reason == RebuildReason::Damaged;
     let checked = if is_repair { check_member(&hello.sender, access).await } else { Ok(()) };
-    send_outcome(talk, checked.and(done(reply))).await
-}
-
-async fn send_outcome(talk: &mut Conversation, outcome: Result<(), String>) -> io::Result<()> {
+    let outcome = checked.and(done(reply));
     talk.send(outcome.map_or_else(Step::Failed, |()| Step::Done)).await
 }
 
-/// Whether a node is a read replica. `None` if it isn't a member, or the format has no such role.
+/// Whether a node is a read replica. `None` if it isn't a member.
 async fn role_of(node: u128, access: &Access) -> Option<bool> {
-    let Reply::Version(version) = access.requests.call(Request::Version).await else { return None };
     let lists = async |request| match access.requests.call(request).await {
         Reply::Members(members) => members.iter().any(|member| member.node == node),
         _ => false,
@@ -235,7 +207,7 @@ async fn role_of(node: u128, access: &Access) -> Option<bool> {
     // A removal between these two questions must not make a read replica look like a voter.
     let is_read_replica = lists(Request::ReadReplicas).await;
     let is_member = lists(Request::Members).await;
-    (is_member && version.format.has(Feature::ReadReplicas)).then_some(is_read_replica)
+    is_member.then_some(is_read_replica)
 }
 
 /// Checks that a damaged node is the member of its name, about which the leader has just decided.
@@ -247,7 +219,7 @@ async fn check_member(node: &Peer, access: &Access) -> Result<(), String> {
         _ => return Err(NO_LEADER.to_owned()),
     };
 
-    // A node that has lost its identity, or runs version 0.2, sends a random one.
+    // A node that has lost its identity sends a random one.
     let is_same = |member: &MemberInfo| match node.member {
         true => member.node == node.node.0,
         false => is_known_as(&node.client_address, &member.client_address),
@@ -268,31 +240,6 @@ async fn check_member(node: &Peer, access: &Access) -> Result<(), String> {
 }
 
 const NO_LEADER: &str = "it has no leader";
-
-/// Does what version 0.1 understands too: there has to be a leader, and a node that takes part
-/// leaves first.
-async fn agree_in_format_1(
-    reason: RebuildReason,
-    mut call: impl AsyncFnMut(Request) -> Reply,
-) -> Result<(), String> {
-    let status = match call(Request::Status).await {
-        Reply::Status(status) if status.leader.is_some() => status,
-        other => return done(other).and(Err(NO_LEADER.to_owned())),
-    };
-
-    let member = match reason {
-        RebuildReason::Damaged => return Err("a repair needs cluster format 2".to_owned()),
-        RebuildReason::Unusable => None,
-        RebuildReason::Unwanted(node) => status.members.iter().find(|member| member.node == node),
-    };
-    let Some(member) = member else { return Ok(()) };
-
-    let voters = status.members.iter().filter(|member| member.voter).count();
-    if member.voter && voters < 3 {
-        return Err(format!("the voters are not a majority without {:?}", member.name));
-    }
-    done(call(Request::Leave { name: member.name.clone() }).await)
-}
 
 fn done(reply: Reply) -> Result<(), String> {
     if let Reply::Error(_, reason) = reply { Err(reason) } else { Ok(()) }

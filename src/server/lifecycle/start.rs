@@ -31,7 +31,7 @@ use crate::server::disk::{acknowledged_file, clock_file, permissions, read_ahead
 use crate::server::error::StartError;
 use crate::server::system::{memory, platform};
 use crate::util::address;
-use crate::util::format::{Feature, Format, Program, Secret};
+use crate::util::format::{Format, Program, Secret};
 use crate::wal::{Identity, StdDisk, SystemCalls, Wal, WalError};
 
 /// The parts that a node starts with.
@@ -117,7 +117,8 @@ pub(super) fn carry_out(
         cluster: identity.cluster,
         remembers_members: !keys.addresses.is_empty(),
     };
-    let started = load(settings, disk, identity, keys, beginning)?;
+    let mut started = load(settings, disk, identity, keys, beginning)?;
+    add_provisional_key(&mut started).map_err(unusable)?;
 
     let Beginning { discovery, cluster, .. } = &started.beginning;
     // A node without a cluster has no data to replace. The mark keeps `--rebuild` from replacing
@@ -127,6 +128,15 @@ pub(super) fn carry_out(
     }
     log_start(&started);
     Ok(started)
+}
+
+/// Stores the key with which a member of format 1 connects to the others.
+fn add_provisional_key(Started { group, keys, disk, .. }: &mut Started) -> io::Result<()> {
+    let has_cluster = group.config().cluster.is_some();
+    if has_cluster && keys.ring.add_provisional_key(group.latest_format()) {
+        keys.save(disk)?;
+    }
+    Ok(())
 }
 
 /// Loads or generates the identity, in a directory that is locked by now. `found` was read before
@@ -369,9 +379,9 @@ fn load_keys(
         return Ok(file);
     }
 
-    let mut file = KeyFile::default();
-    file.ring.cluster = identity.cluster.map_or(0, |cluster| cluster.0);
-    file.ring.is_demanded = identity.format.has(Feature::NodeKey);
+    let cluster = identity.cluster.map_or(0, |cluster| cluster.0);
+    let ring = KeyRing::without_keys(cluster, identity.format);
+    let mut file = KeyFile { ring, ..KeyFile::default() };
     if identity.founder && !identity.has_journal {
         file.ring = first_ring(settings, ClusterId(file.ring.cluster));
     } else if discovery.is_rebuilding

@@ -28,7 +28,6 @@ use crate::server::config::credentials::{CredentialFlags, Credentials};
 use crate::server::disk::small_file;
 use crate::server::queues::own_requests::OwnRequests;
 use crate::util::encoding::{Reader, Wire};
-use crate::util::format::Feature;
 use crate::wal::{Identity, StdDisk};
 
 /// The name of the command, and of its note.
@@ -117,7 +116,7 @@ fn read_shard_state(path: &Path) -> Result<Option<Arc<ShardState>>, String> {
     Ok(replay.map_err(|error| error.to_string())?.fsm.shard_state().cloned())
 }
 
-/// Locks the directory of a stopped member in format 2. The user is the owner of its files.
+/// Locks the directory of a stopped member. The user is the owner of its files.
 pub(super) fn lock_member(path: &Path) -> Result<(StdDisk, ClusterId, User), String> {
     let dir = path.display();
     if path.join(SEED).exists() && !path.join(Identity::NAME).exists() {
@@ -132,12 +131,9 @@ pub(super) fn lock_member(path: &Path) -> Result<(StdDisk, ClusterId, User), Str
         .map_err(|error| format!("cannot lock {dir} ({error}): stop its node first"))?;
 
     let identity = Identity::load(&disk).map_err(|error| error.to_string())?;
-    let identity = identity.filter(|identity| identity.format.has(Feature::Users));
     match identity.and_then(|identity| identity.cluster) {
         Some(cluster) => Ok((disk, cluster, owner)),
-        None => {
-            Err(format!("the node of {dir} isn't a member of a cluster that supports passwords"))
-        }
+        None => Err(format!("the node of {dir} isn't a member of a cluster")),
     }
 }
 

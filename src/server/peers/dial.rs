@@ -20,7 +20,7 @@ use crate::replica::group::Peer;
 use crate::replica::peer::{Hello, Intent, Refusal, Side, Step, Welcome};
 use crate::request::released::{self, Reason, TLS_FAILED};
 use crate::tls;
-use crate::util::format::{Feature, Program};
+use crate::util::format::Format;
 
 /// The system checks a connection that was idle for this time, and repeats the check at this
 /// interval (TCP keep-alive).
@@ -84,8 +84,8 @@ pub async fn dial(
     access: &Access,
     patience: Duration,
 ) -> Result<(Opened, Peer), DialError> {
-    let negotiated = negotiate(address, hello, access, patience).await;
-    let opened = negotiated.map_err(|error| {
+    let opened = open(address, hello, Intent::Link, access, patience).await;
+    let opened = opened.map_err(|error| {
         let explanation = explain_failure(address, &error);
         // The other node tells its refusal only as a sentence.
         match released::reason(&error.to_string()) {
@@ -96,16 +96,16 @@ pub async fn dial(
 
     match opened.welcome.clone() {
         Welcome::Accepted(peer) => {
-            let is_newcomer = hello.to.is_none() && peer.cluster.is_none();
-            if opened.is_proved || is_newcomer || !access.ring().is_demanded {
-                return Ok((opened, peer));
+            let name = format!("the node at {address}");
+            if let Some(too_old) = peer.program.explain_too_old(&name, Format::FLOOR) {
+                return Err(DialError::Failed(too_old));
             }
 
-            let name = format!("the node at {address}");
-            match peer.program.explain_too_old(&name, Feature::NodeKey.first_format()) {
-                Some(explanation) => Err(DialError::Failed(explanation)),
-                None => Err(DialError::NoCommonKey(format!("{address}: {NO_COMMON_KEY}"))),
+            let is_newcomer = hello.to.is_none() && peer.cluster.is_none();
+            if !opened.is_proved && !is_newcomer {
+                return Err(DialError::NoCommonKey(format!("{address}: {NO_COMMON_KEY}")));
             }
+            Ok((opened, peer))
         }
         Welcome::Refused(refusal) => {
             let explanation = format!("{address} refuses this node: {refusal}");
@@ -148,29 +148,6 @@ pub(super) async fn dial_member(
     dialled
 }
 
-/// Sends the hello, and sends it again in the form of version 0.1 if the node knows no other.
-async fn negotiate(
-    address: &str,
-    hello: &Hello,
-    access: &Access,
-    patience: Duration,
-) -> io::Result<Opened> {
-    const IS_OLD: Welcome = Welcome::Refused(Refusal::UnknownVersion);
-    let first = open(address, hello, Intent::Link, access, patience).await?;
-    if first.welcome != IS_OLD {
-        return Ok(first);
-    }
-
-    let mut old_hello = hello.clone();
-    old_hello.sender.program = Program::first();
-    let fallback = open(address, &old_hello, Intent::Link, access, patience).await?;
-
-    // The node may have been replaced by a newer one between the two attempts. It would take this
-    // node for an old one as long as the connection lasts, so the new form gets another try.
-    let again = open(address, hello, Intent::Link, access, patience).await?;
-    Ok(if again.welcome == IS_OLD { fallback } else { again })
-}
-
 /// Connects, sends the hello, and exchanges the proofs. The caller has to check the result. Each
 /// round trip may take `patience`, because a new node doesn't know its cluster's timeouts yet. The
 /// lookup of a host name doesn't count.
@@ -183,7 +160,11 @@ pub async fn open(
 ) -> io::Result<Opened> {
     let found = names::resolve(address).await?;
     let mut opened = greet(&found, hello, access, patience).await?;
-    let Welcome::Challenge(challenge) = opened.welcome else { return Ok(opened) };
+    let challenge = match opened.welcome {
+        Welcome::Challenge(challenge) => challenge,
+        Welcome::Refused(refusal) => return Err(denied(refusal.to_string())),
+        Welcome::Accepted(_) => return Err(out_of_turn()),
+    };
 
     let talk = &mut opened.talk;
     let binding = talk.exchange_keys(hello, Some(challenge)).await?;

@@ -36,7 +36,6 @@ use crate::replica::peer::{
     Refusal, Side, Step, Welcome,
 };
 use crate::server::system::listen;
-use crate::util::format::{Feature, Program};
 
 /// Minimum space in the buffer for each read from the socket.
 const READ_BYTES: usize = 64 << 10;
@@ -215,7 +214,7 @@ async fn receive_messages(
     peers: &Rc<Peers>,
 ) -> Result<(), LinkError> {
     let credentials = Rc::new(Credentials {
-        binding: talk.binding(),
+        binding: talk.binding()?,
         has_tls: talk.has_tls(),
         proofs: RefCell::new(proofs),
     });
@@ -288,20 +287,11 @@ async fn welcome(
         checked = peers.admit_run(&hello.sender).await.and(checked);
     }
 
-    let mut own = peers.own();
-    if !hello.sender.program.reads.has(Feature::VersionInHandshake) {
-        // Version 0.1 understands only a welcome in its own form.
-        own.program = Program::first();
-    }
-    own.read_replica &= hello.sender.program.reads.has(Feature::ReadReplicas);
     let welcome = match &checked {
-        Ok(_) => Welcome::Accepted(own),
+        Ok(_) => Welcome::Accepted(peers.own()),
         Err(refusal) => Welcome::Refused(*refusal),
     };
-    match talk.channel {
-        Some(_) => talk.send(Step::Welcome(welcome.encode().into())).await?,
-        None => talk.write(&welcome.encode()).await?,
-    }
+    talk.send(Step::Welcome(welcome.encode().into())).await?;
 
     peers.lifecycle.on_link_answered(hello, source, peers);
     if let Some(member) = hello.to
@@ -370,7 +360,7 @@ fn explain(hello: &Hello, refusal: Refusal, peers: &Peers) -> String {
 
 /// The credentials with which a connection has shown that it belongs to a member.
 struct Credentials {
-    binding: Option<Binding>,
+    binding: Binding,
     has_tls: bool,
     proofs: RefCell<Vec<Proof>>,
 }
@@ -381,9 +371,8 @@ impl Credentials {
     fn are_valid(&self, peers: &Peers) -> bool {
         let ring = peers.access.ring();
         let proofs = self.proofs.borrow();
-        let is_proved =
-            self.binding.is_some_and(|binding| binding.verify(Side::Dialer, &ring, &proofs));
-        (is_proved || !ring.is_demanded) && (self.has_tls || !peers.access.requires_tls())
+        let is_proved = self.binding.verify(Side::Dialer, &ring, &proofs);
+        is_proved && (self.has_tls || !peers.access.requires_tls())
     }
 }
 

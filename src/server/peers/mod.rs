@@ -385,7 +385,7 @@ impl Peers {
         let (opened, peer) = dial(address, &hello, &self.access, patience).await?;
 
         let is_member = (self.member_name)(peer.node).is_some();
-        if is_member && !opened.is_proved && self.access.ring().is_demanded {
+        if is_member && !opened.is_proved {
             let reason = format!("the node at {address} has a member's id, but not the node key");
             return Err(DialError::Failed(reason));
         }

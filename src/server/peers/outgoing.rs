@@ -308,7 +308,7 @@ impl Link {
     /// Uses a connection until it breaks, and returns the reason. It writes the queued frames when
     /// the socket has room, and proves each new node key to the peer.
     async fn use_connection(&self, mut talk: Conversation, address: String, run: Run) -> String {
-        let binding = talk.binding();
+        let binding = talk.binding().expect("a link has proved the node key");
         let has_tls = talk.has_tls();
         let mut proved_keys = Vec::new();
         let mut changes = self.peers.access.changes();
@@ -396,7 +396,7 @@ impl Link {
     /// the cluster now requires.
     fn renew_proofs(
         &self,
-        binding: Option<Binding>,
+        binding: Binding,
         has_tls: bool,
         proved_keys: &mut Vec<NodeKey>,
     ) -> Result<(), &'static str> {
@@ -404,13 +404,8 @@ impl Link {
         if !has_tls && self.peers.access.requires_tls() {
             return Err("the cluster now requires TLS");
         }
-        if binding.is_none() && ring.is_demanded {
-            return Err("the cluster now requires the node key");
-        }
 
-        if let Some(binding) = binding
-            && *proved_keys != ring.keys
-        {
+        if *proved_keys != ring.keys {
             self.send(&PeerMessage::KeyProofs(binding.prove(Side::Dialer, &ring)));
         }
         let has_retired_key = ring.keys.len() < proved_keys.len();

@@ -36,7 +36,6 @@ use crate::request::warnings::Warning;
 use crate::server::system::platform;
 use crate::util::address;
 use crate::util::encoding::Wire;
-use crate::util::format::Feature;
 
 /// The maximum number of tunnels of a node.
 const MAX_TUNNELS: usize = 1024;
@@ -180,7 +179,7 @@ async fn connect(
     let patience = peers.patience(peers.limits.dial_timeout);
     let mut talk = dial::open(address, &hello, Intent::Tunnel, &peers.access, patience).await?.talk;
 
-    let binding = talk.channel()?.binding;
+    let binding = talk.binding()?;
     // The id of a shard is that of its Raft cluster. The dialling shard comes first.
     let shards = [peers.access.ring().cluster, shard];
     talk.send(Step::Signatures(sign(peers, &binding.to_sign(Side::Dialer, shards)))).await?;
@@ -218,14 +217,12 @@ pub async fn admit(
     peers: &Peers,
 ) -> io::Result<(ShardId, Vec<Bytes>)> {
     let sender = hello.sender.cluster.map_or(0, |cluster| cluster.0);
-    let binding = talk.channel()?.binding;
+    let binding = talk.binding()?;
     let shards = [sender, peers.access.ring().cluster];
     let own_text = binding.to_sign(Side::Acceptor, shards);
     let Step::Signatures(signatures) = talk.receive().await? else { return Err(out_of_turn()) };
 
-    if hello.sender.program.reads.has(Feature::ShardDismissals)
-        && let Some(view) = dismissal_of(peers, sender)
-    {
+    if let Some(view) = dismissal_of(peers, sender) {
         let encoded = view.encoded();
         let signatures = sign(peers, &[&own_text[..], &encoded].concat());
         talk.send(Step::Dismissal(encoded.into(), signatures)).await?;

@@ -113,15 +113,12 @@ pub struct Definition {
 }
 
 impl Definition {
-    /// The format that has added calls. The spec of a later call has to name its own.
-    pub const FIRST_FORMAT: Format = Format::V3;
-
     pub const fn new(facts: CommandFacts, code: Code) -> Self {
         let visits_all = facts.has(Flags::STORES) || matches!(code, Code::Query(_));
         Self {
             facts,
             code,
-            options_since: |_| Self::FIRST_FORMAT,
+            options_since: |_| Format::OLDEST,
             blocking: None,
             due_queries: |_| Vec::new(),
             hidden: &[],

@@ -44,7 +44,7 @@ macro_rules! commands {
             let facts = facts::CommandFacts {
                 $($fact: $fact_value,)*
                 flags: facts::Flags::empty()$(.union(facts::Flags::$flag))*,
-                ..facts::CommandFacts::new(declaration, $syntax, $group, $spec::FIRST_FORMAT)
+                ..facts::CommandFacts::new(declaration, $syntax, $group)
             };
             $spec { $($field: $value,)* ..$spec::new(facts, $function) }
         },)+)+];
@@ -137,7 +137,8 @@ pub struct CommandFacts {
     /// The command's group in the documentation of Redis.
     pub group: &'static str,
     pub flags: Flags,
-    /// The first cluster format that has the command. A cluster in an earlier one refuses it.
+    /// The first cluster format that has the command, if that is above [`Format::FLOOR`], and
+    /// otherwise [`Format::OLDEST`]. A cluster in an earlier format refuses the command.
     pub since: Format,
     pub route: Route,
     /// The positions of its shard channels, by which clients of Redis Cluster choose a shard.
@@ -148,18 +149,13 @@ pub struct CommandFacts {
 
 impl CommandFacts {
     /// Returns the facts of a command without flags.
-    pub const fn new(
-        declaration: Declaration,
-        syntax: &'static str,
-        group: &'static str,
-        since: Format,
-    ) -> Self {
+    pub const fn new(declaration: Declaration, syntax: &'static str, group: &'static str) -> Self {
         Self {
             declaration,
             syntax,
             group,
             flags: Flags::empty(),
-            since,
+            since: Format::OLDEST,
             route: Route::ByKeys,
             shard_channels: None,
             shown_args: None,

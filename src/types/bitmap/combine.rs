@@ -6,7 +6,7 @@ use crate::types::base::data::{Content, Data, Object, Outcome};
 use crate::types::base::reply::count;
 use crate::types::base::syntax::SYNTAX;
 use crate::types::collection::CHUNK_BYTES;
-use crate::util::format::{Feature, Format};
+use crate::util::format::{Format, Stored};
 
 /// The rule for the bits that are 1 in the result.
 #[derive(Clone, Copy)]
@@ -40,11 +40,11 @@ impl Operator {
         }
     }
 
-    fn since(self) -> Format {
+    fn is_known_in(self, format: Format) -> bool {
         match self {
-            Self::And | Self::Or | Self::Xor | Self::Not => Format::V3,
+            Self::And | Self::Or | Self::Xor | Self::Not => true,
             Self::Diff | Self::Diff1 | Self::AndOr | Self::One => {
-                Feature::BitopOperators.first_format()
+                format.has(Stored::BitopOperators)
             }
         }
     }
@@ -105,13 +105,8 @@ fn against_others<'a>(
     fold(result, first, join);
 }
 
-/// The format that the operator needs.
-pub fn format(args: &Args) -> Format {
-    Operator::of(args).map_or(Format::V3, Operator::since)
-}
-
 pub fn bitop(args: &Args, data: &mut Data) -> Outcome {
-    let is_known = |operator: &Operator| operator.since() <= data.format;
+    let is_known = |operator: &Operator| operator.is_known_in(data.format);
     let operator = Operator::of(args).filter(is_known).ok_or(SYNTAX)?;
     operator.check_sources(args)?;
 

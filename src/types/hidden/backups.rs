@@ -7,7 +7,6 @@ use crate::types::base::definition::Code::Change;
 use crate::types::base::definition::Definition;
 use crate::types::base::facts::commands;
 use crate::types::base::reply::ok;
-use crate::util::format::Format;
 
 commands! {
     static COMMANDS: [Definition];
@@ -15,7 +14,7 @@ commands! {
     group "server"
     /// Notes that a client has stored a complete backup.
     "_BACKEDUP unix-time-milliseconds"
-    "_backedup" 2 [INTERNAL] [], since: Format::V4 => Change(store), hidden: &[KEY];
+    "_backedup" 2 [INTERNAL] [] => Change(store), hidden: &[KEY];
 }
 
 /// The name of the hidden key.

@@ -8,7 +8,6 @@ use crate::types::base::definition::Definition;
 use crate::types::base::facts::commands;
 use crate::types::base::notification::{ALL_SHARDS, Classes, SETTING};
 use crate::types::base::reply::ok;
-use crate::util::format::Format;
 
 commands! {
     static COMMANDS: [Definition];
@@ -20,7 +19,7 @@ commands! {
         Change(|args, data| store(args, data, SETTING)), hidden: &[SETTING];
     /// Chooses whether a subscriber gets the keyspace notifications of all shards.
     "_NOTIFYALL <YES | NO>"
-    "_notifyall" 2 [INTERNAL] [], since: Format::V4 =>
+    "_notifyall" 2 [INTERNAL] [] =>
         Change(|args, data| store(args, data, ALL_SHARDS)), hidden: &[ALL_SHARDS];
 }
 

@@ -16,7 +16,6 @@ use crate::types::base::reply::{count, ok};
 use crate::types::base::value::Value;
 use crate::types::collection::{Kind, Name, Row, Rows, put_varint, take_varint};
 use crate::types::sorted_set::Score;
-use crate::util::format::Format;
 
 commands! {
     static COMMANDS: [Definition];
@@ -60,10 +59,10 @@ commands! {
     "_hasscript" 2 [INTERNAL] [] => Query(|args, data| has(data, &args[1])), hidden: HIDDEN;
     /// Returns nil for an unknown digest, and otherwise a number that changes with each new script.
     "_FINDSCRIPT sha1"
-    "_findscript" 2 [INTERNAL] [], since: Format::V4 => Query(find), hidden: HIDDEN;
+    "_findscript" 2 [INTERNAL] [] => Query(find), hidden: HIDDEN;
     /// Makes a script the newest one, if it is close to being evicted.
     "_RENEWSCRIPT sha1"
-    "_renewscript" 2 [INTERNAL] [], since: Format::V4 => Change(renew), hidden: HIDDEN;
+    "_renewscript" 2 [INTERNAL] [] => Change(renew), hidden: HIDDEN;
     /// Returns the script source for a digest.
     "_GETSCRIPT sha1"
     "_getscript" 2 [INTERNAL] [] => Query(|args, data| show(data, &args[1])), hidden: HIDDEN;
@@ -72,7 +71,7 @@ commands! {
     "_putscript" 4 [INTERNAL] [] => Change(put), hidden: HIDDEN;
     /// Returns the keys that match a pattern, for a transaction.
     "_KEYS pattern"
-    "_keys" 2 [INTERNAL READ_ONLY] [], since: Format::V6 => Lua(Script::Keys);
+    "_keys" 2 [INTERNAL READ_ONLY] [] => Lua(Script::Keys);
 }
 
 pub const HIDDEN: &[&str] = &["scripts"];

@@ -8,7 +8,7 @@ use crate::types::base::data::{Data, Outcome};
 use crate::types::base::reply::count;
 use crate::types::base::syntax::SYNTAX;
 use crate::types::collection::{Iter, Kind, MEMBERS, Row, Rows};
-use crate::util::format::{Feature, Format};
+use crate::util::format::Stored;
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Operator {
@@ -57,15 +57,6 @@ fn sum(a: f64, b: f64) -> f64 {
 
 fn or_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
-}
-
-/// The format that the options of a union or an intersection need. Argument `counter` is the number
-/// of its keys.
-pub fn format(args: &Args, counter: usize) -> Format {
-    let keys = args.at_least(counter, 1).unwrap_or(usize::MAX);
-    let mut options = keys.saturating_add(counter + 1)..args.len();
-    let counts = options.any(|i| args.is(i, "aggregate") && args.is(i + 1, "count"));
-    if counts { Feature::AggregateCount.first_format() } else { Format::V3 }
 }
 
 pub fn list(args: &Args, data: &Data, operator: Operator) -> Outcome {
@@ -126,7 +117,7 @@ fn combine<'a>(
                 // `f64::min` and `f64::max` leave the choice between 0 and -0 to the platform.
                 aggregate = match &args.keyword(i + 1)[..] {
                     b"sum" => sum,
-                    b"count" if data.format.has(Feature::AggregateCount) => sum,
+                    b"count" if data.format.has(Stored::AggregateCount) => sum,
                     b"min" => |a, b| if b < a { b } else { a },
                     b"max" => |a, b| if b > a { b } else { a },
                     _ => return Err(SYNTAX),

@@ -28,12 +28,6 @@ fn claim_reply(data: &Data, entries: Vec<StreamEntry>, only_ids: bool) -> Outcom
     data.list(entries.iter().map(|entry| entry.reply(data)))
 }
 
-/// The format that the options of XCLAIM need.
-pub fn format_of_claim(args: &Args) -> Format {
-    let keeps = (6..args.len()).any(|i| &args.keyword(i)[..] == b"keepref");
-    if keeps { Feature::ClaimKeepsDeleted.first_format() } else { Format::V3 }
-}
-
 /// The arguments of XCLAIM after the consumer.
 struct ClaimArguments {
     min_idle_ms: i64,
@@ -74,7 +68,7 @@ impl ClaimArguments {
                 b"force" => claim.is_forced = true,
                 b"justid" => claim.only_ids = true,
                 // Redis lacks this option. An import needs it to rebuild a large stream.
-                b"keepref" if format.has(Feature::ClaimKeepsDeleted) => claim.keeps_deleted = true,
+                b"keepref" if format.has(Stored::ClaimKeepsDeleted) => claim.keeps_deleted = true,
                 // All other options have an argument.
                 _ if positions.next().is_none() => return unknown(),
                 b"idle" => claim.time_ms = now_ms.saturating_sub(number(i + 1, "IDLE option")?),

@@ -11,7 +11,7 @@ use crate::types::base::reply::Element;
 use crate::types::base::syntax::CommandError;
 use crate::types::base::value::Token;
 use crate::types::blocking::check_timeout;
-use crate::util::format::Feature;
+use crate::util::format::Stored;
 
 /// The arguments of XREAD and XREADGROUP.
 struct Read {
@@ -54,7 +54,7 @@ impl Read {
                     timeout_ms = Some(check_timeout(ms, unix_ms)?);
                     timeout_at = Some(i + 1);
                 }
-                b"claim" if format.has(Feature::ReadGroupClaims) && positions.next().is_some() => {
+                b"claim" if format.has(Stored::ReadGroupClaims) && positions.next().is_some() => {
                     if is_xread {
                         return Err(only_for_groups(args, i));
                     }
@@ -123,12 +123,6 @@ pub fn most_read(args: &Args) -> usize {
         Some(read) => read.limit.saturating_mul(read.keys.len()),
         None => 0,
     }
-}
-
-/// The format that the options of XREADGROUP need.
-pub fn format_of_read(args: &Args) -> Format {
-    let claims = Read::of(args).is_some_and(|read| read.min_idle_ms.is_some());
-    if claims { Feature::ReadGroupClaims.first_format() } else { Format::V3 }
 }
 
 /// The most entries that XREADGROUP returns from one stream.

@@ -136,7 +136,6 @@ impl World {
         }
 
         let availability = process.router.availability(machine.clock.read(self.now).time);
-        assert_ne!(availability, Availability::KeysWithheld);
         let serves = !matches!(availability, Availability::Loading | Availability::NotServing);
         let checked = Some((process.router.group().users_for_clients().hash(), serves));
         if std::mem::replace(&mut files.witness.checked, checked) != checked {

@@ -93,7 +93,7 @@ fn commands_are_planned_for_the_oldest_format_among_the_shards() {
             world.in_each_shard(|world| {
                 for process in world.machines.iter().filter_map(|machine| machine.process.as_ref())
                 {
-                    assert_eq!(process.router.counts().usable_format, usable, "from {oldest}");
+                    assert_eq!(process.router.counts().format, usable, "from {oldest}");
                 }
             });
         }

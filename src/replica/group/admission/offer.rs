@@ -3,6 +3,7 @@
 use super::route::Position;
 use crate::fsm::Origin;
 use crate::replica::group::group::Group;
+use crate::replica::group::members::migrate;
 use crate::replica::group::requests::pending::{
     NotTaken, PendingRequest, StageResult, Wait, is_logged_write,
 };
@@ -41,6 +42,7 @@ impl Group {
         if position.follows_forward || position.is_relayed {
             pending.fast_path = None;
         }
+        migrate::check_write(&self.core, now, &pending.request)?;
         let executor = self.route(pending, position)?;
         if position.is_own_bundle {
             self.check_bundle(pending, executor)?;

@@ -10,7 +10,6 @@ use crate::replica::group::group::Group;
 use crate::replica::group::requests::pending::{PendingRequest, StageResult, Wait, batch_of};
 use crate::replica::group::speculation::scripts::out_of_memory;
 use crate::request::{Category, Command, ErrorKind, Reply};
-use crate::util::format::Feature;
 
 impl Group {
     /// Lets a write that lacks memory wait, if its connection may be about to free some.
@@ -31,10 +30,9 @@ impl Group {
     }
 
     fn follows_removal(&self, pending: &PendingRequest) -> bool {
-        // In these cases the wait may count against the timeout, and BUSY would cut the pipeline off.
-        if pending.auth.calls == Calls::Exempt
-            || !self.core.fsm.format().has(Feature::PipelineTimeouts)
-        {
+        // For a node's own requests the wait counts against the timeout, and BUSY would cut the
+        // pipeline off.
+        if pending.auth.calls == Calls::Exempt {
             return false;
         }
 

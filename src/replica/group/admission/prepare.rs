@@ -8,11 +8,10 @@ use super::{bundles, transactions};
 use crate::fsm::Fsm;
 use crate::fsm::costs::forecast::{Basis, Cost, Measuring};
 use crate::fsm::costs::growth::argument_bytes;
-use crate::fsm::entries::import_step::{READ_ONLY, is_kept_out, is_read_only_step};
+use crate::fsm::entries::import_step::{READ_ONLY, is_kept_out};
 use crate::replica::group::capacity::state::Capacity;
 use crate::replica::group::core::Core;
 use crate::replica::group::group::Group;
-use crate::replica::group::members::upgrade::explain_format;
 use crate::replica::group::requests::pending::{
     NotTaken, PendingRequest, StageResult, Wait, batch_of, is_logged_write,
 };
@@ -21,7 +20,6 @@ use crate::replica::group::speculation::scripts::{ScriptEntry, out_of_memory};
 use crate::replica::group::time::log_clock::Now;
 use crate::request::shards::dedup::TABLE_ENDED;
 use crate::request::{Batch, ErrorKind, Reply, Request};
-use crate::util::format::Feature;
 
 /// This text begins with `OOM`, so clients of Redis get it in place of their usual one.
 const TOO_LONG_TO_TRY: &str = "OOM the result may not fit, and measuring it takes too long, \
@@ -260,12 +258,6 @@ fn refusal_for_import(fsm: &Fsm, request: &Request) -> Option<String> {
     // The empty write that settles an unknown outcome has to pass at any time.
     if batch.many().is_some_and(|many| many.count() == 0) {
         return None;
-    }
-
-    // A leader of an older version wouldn't keep them out.
-    if !fsm.format().has(Feature::ImportGuard) {
-        return is_read_only_step(batch)
-            .then(|| explain_format(fsm, Feature::ImportGuard.first_format()));
     }
 
     // A retry only gets the reply to a write that has had its effect.

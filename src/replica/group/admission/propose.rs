@@ -3,6 +3,7 @@
 use super::disk::{adds_data, check_disks, explain};
 use super::own_removals::may_remove;
 use super::prepare::Admission;
+use super::transactions::MAX_IMPLIED_ANSWER_BYTES;
 use super::victims;
 use crate::acl::{AuthContext, Calls};
 use crate::fsm::costs::forecast::Cost;
@@ -17,8 +18,7 @@ use crate::replica::group::speculation::scripts::ScriptEntry;
 use crate::replica::group::time::log_clock::Now;
 use crate::request::shards::dedup::WriteId;
 use crate::request::shards::{Change, Order};
-use crate::request::{Batch, Command, ErrorKind, Reply, Request, max_answer_bytes};
-use crate::util::format::Format;
+use crate::request::{Batch, Command, ErrorKind, Reply, Request};
 
 /// A write that is admitted.
 struct Write {
@@ -142,12 +142,12 @@ impl Group {
             Request::Run { batch, session, .. } => {
                 // A command on a long list of keys may return their values. The state machine checks
                 // such a reply only against the limit of RESP. The other protocols, whose requests
-                // have `Calls::Implied`, keep the lower limit of format 1, which is checked here.
+                // have `Calls::Implied`, have a lower limit, which is checked here.
                 if batch.many().is_some()
                     && pending.auth.calls == Calls::Implied
                     && !session.is_some_and(|stamp| self.core.fsm.is_retry(stamp))
                     && let Err(error) =
-                        self.core.fsm.check_answers(&batch, max_answer_bytes(Format::V1))
+                        self.core.fsm.check_answers(&batch, MAX_IMPLIED_ANSWER_BYTES)
                 {
                     self.core.reply(ticket, error);
                     return None;
@@ -171,11 +171,6 @@ impl Group {
                 let author = self.core.users().get(user).filter(|_| is_of_client);
                 let by = author.map(|author| author.name.clone());
                 return Some(Action::Secure { change, by });
-            }
-            // Until the cluster has replicated settings, each node has its own.
-            Request::Configure(change) if self.core.fsm.memory_settings().is_none() => {
-                self.memory.change_own(&mut self.core.capacity, &self.core.fsm, change.memory);
-                self.core.reply(ticket, Reply::Done);
             }
             Request::Configure(change) => return Some(Action::Configure(change)),
             Request::Shards(order) => match *order {

@@ -7,7 +7,6 @@ use crate::replica::group::group::Group;
 use crate::replica::group::members::upgrade;
 use crate::replica::group::requests::pending::{PendingRequest, StageResult, Wait};
 use crate::request::{Consistency, Request, SecurityChange};
-use crate::util::format::Feature;
 
 /// The facts that only the router knows about a request's way to the leader.
 #[derive(Debug, Clone, Copy)]
@@ -80,16 +79,15 @@ impl Group {
             Request::Run { consistency, .. } => {
                 core.leads || core.can_reach_read_index() || *consistency == Consistency::Stale
             }
-            _ => upgrade::configures_own_node(core, request),
+            _ => false,
         }
     }
 
     /// Checks that this node can execute a request as the leader.
     fn check_at_leader(&self, pending: &PendingRequest) -> StageResult {
         let core = &self.core;
-        let is_new = core.applied.term < core.raft.term();
         // A new leader may not have applied the last change of permissions yet.
-        if is_new && core.latest_format().has(Feature::WritesAwaitNewTerm) {
+        if core.applied.term < core.raft.term() {
             return Err(Wait::NewTerm.into());
         }
         // Admission looks at the unapplied entries, and these are still on the disk.
@@ -112,16 +110,6 @@ impl Group {
         // A new node has checked the login against its flags, and not against the cluster's users.
         if users.is_provisional() && matches!(pending.request, Request::Run { .. }) {
             return Err(Wait::Users.into());
-        }
-        // The request would travel without its login.
-        if !users.is_initial() && !self.core.fsm.format().has(Feature::ForwardedLogins) {
-            return Err(Wait::Format.into());
-        }
-        // The sending shard may know a format that this node hasn't applied, or that a restore has undone.
-        if pending.auth.dedup_table.is_some()
-            && !self.core.fsm.format().has(Feature::SealableSessions)
-        {
-            return Err(Wait::Format.into());
         }
         // The reads before the request must not see its effect, so they have to travel ahead of it.
         if !self.can_take_back_reads(pending.ticket) {

@@ -18,7 +18,6 @@ use crate::fsm::entries::import_step::step_of;
 use crate::replica::group::core::Core;
 use crate::request::{Batch, ErrorKind, Reply, max_answer_bytes};
 use crate::types::base::limit_errors;
-use crate::util::format::Format;
 
 /// The reason for refusing a transaction whose dry run hasn't finished.
 const TOO_LONG_TO_CHECK: &str = "the transaction may exceed a limit, and its dry run could not \
@@ -44,10 +43,12 @@ pub fn is_transaction(batch: &Batch, calls: &Calls) -> bool {
     }
 }
 
-/// The size of the largest reply that the sender of a write can get. Only RESP takes more than the
-/// limit of format 1.
+/// The size of the largest reply to a write in the protocols other than RESP.
+pub const MAX_IMPLIED_ANSWER_BYTES: usize = 64 << 20;
+
+/// The size of the largest reply that the sender of a write can get.
 pub fn reply_limit_bytes(fsm: &Fsm, calls: &Calls) -> usize {
-    max_answer_bytes(if *calls == Calls::Implied { Format::V1 } else { fsm.format() })
+    if *calls == Calls::Implied { MAX_IMPLIED_ANSWER_BYTES } else { max_answer_bytes(fsm.format()) }
 }
 
 /// Estimates the cost of a transaction, and whether it may exceed a limit.

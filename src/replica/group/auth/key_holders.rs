@@ -51,8 +51,6 @@ pub struct KeyHolders {
     pub confirmed: BTreeMap<NodeId, Stamp>,
     /// The nodes that become members once they have the ring.
     pub newcomers: BTreeMap<NodeId, Recipient>,
-    /// Whether an upgrade waits until all members have a key.
-    pub is_upgrading: bool,
     /// The nodes with a visit in flight. The server reports the end of each.
     pub visiting: BTreeSet<NodeId>,
     /// The last update of the key file; `None` if the ring has changed since.

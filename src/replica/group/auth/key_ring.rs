@@ -16,9 +16,13 @@ use ring::signature::{Ed25519KeyPair, KeyPair};
 
 use crate::raft::Raft;
 use crate::util::encoding::{Malformed, Reader, Wire, wire_structs};
+use crate::util::format::{Format, Stored};
 
 /// The term of the leader that made a ring, and the number of the change in that term.
 pub type Stamp = (u64, u64);
+
+/// The epoch of a provisional key. The users never have it, so a leader replaces that key.
+const PROVISIONAL_EPOCH: u64 = u64::MAX;
 
 /// The secret that members prove to each other. `Debug` doesn't show it.
 #[derive(Clone, PartialEq, Eq)]
@@ -46,12 +50,12 @@ pub struct KeyRing {
     pub cluster: u128,
     /// Orders the rings of a cluster.
     pub stamp: Stamp,
-    /// The key in use, and during a change the new one. Empty before an upgrade.
+    /// The key in use, and during a change the new one. Empty until the node is admitted.
     pub keys: Vec<NodeKey>,
     /// The [epoch](crate::acl::Users::key_epoch) for which the last key was generated.
     pub epoch: u64,
-    /// Whether format 2 is known to be committed, so that other nodes have to prove knowledge of a
-    /// key.
+    /// Whether the cluster is known to have left format 1, which has no node keys. The previous
+    /// release demands a key only then, so it can still start from a provisional ring.
     pub is_demanded: bool,
     /// Whether the cluster had authentication when this was last known. It is used by a node that
     /// has no users yet.
@@ -70,6 +74,38 @@ pub enum KeyChange {
 }
 
 impl KeyRing {
+    /// The ring of a node without a key file, whose identity is marked with this format.
+    pub fn without_keys(cluster: u128, marked: Format) -> Self {
+        Self { cluster, is_demanded: marked.has(Stored::NodeKey), ..Self::default() }
+    }
+
+    /// Gives a member whose log has format 1 the *provisional key*, which follows from the
+    /// cluster's id. Returns whether the ring has changed. It then has to be stored before the node
+    /// takes a turn, because a log with the raise no longer shows that the key is needed.
+    ///
+    /// That key is no secret, but format 1 proves nothing at all. It lets a majority connect and
+    /// raise the format without the other members, and an ordinary change then replaces it.
+    pub fn add_provisional_key(&mut self, log_format: Format) -> bool {
+        // A newcomer's log begins in format 1 too, but its ring is demanded.
+        if self.is_demanded || log_format.has(Stored::NodeKey) {
+            return false;
+        }
+
+        let cluster = hmac::Key::new(hmac::HMAC_SHA256, &self.cluster.to_le_bytes());
+        let derived = hmac::sign(&cluster, b"provisional node key");
+        let provisional = NodeKey(derived.as_ref().try_into().expect("SHA-256 has 32 bytes"));
+        if self.keys.contains(&provisional) {
+            return false;
+        }
+
+        // An interrupted upgrade may have left a key. A member that has stored the entry of that
+        // upgrade has no other.
+        self.keys = [provisional].into_iter().chain(self.keys.pop()).collect();
+        self.stamp = (0, 0);
+        self.epoch = PROVISIONAL_EPOCH;
+        true
+    }
+
     /// The keys by which other shards know this one.
     pub(crate) fn public_keys(&self) -> Vec<bytes::Bytes> {
         self.keys.iter().map(|key| key.signer().public_key().as_ref().to_vec().into()).collect()
@@ -217,6 +253,30 @@ mod tests {
             own.adopt(ring((2, 1), &[1, 2]));
             assert_eq!(own, ring((2, 1), &[2]));
         }
+    }
+
+    #[test]
+    fn members_of_format_1_share_a_provisional_key_that_a_leader_replaces() {
+        let mut plain = ring((0, 0), &[]);
+        let mut interrupted = ring((3, 1), &[7]);
+        assert!(plain.add_provisional_key(Format::V1));
+        assert!(interrupted.add_provisional_key(Format::V1));
+        assert_eq!(interrupted.keys, [plain.keys[0].clone(), NodeKey([7; 32])]);
+        assert!(!interrupted.add_provisional_key(Format::V1), "a second start adds nothing");
+        assert!(!plain.is_demanded, "the previous release would be cut off from its cluster");
+        assert_eq!(plain.next_change(4, 0, &[None]), Some(KeyChange::Draw(0)));
+
+        let mut foreign = KeyRing::without_keys(1, Format::V1);
+        assert!(foreign.add_provisional_key(Format::V1));
+        assert_ne!(foreign.keys, plain.keys);
+    }
+
+    #[test]
+    fn a_cluster_that_may_have_passwords_gets_no_provisional_key() {
+        let mut newcomer = KeyRing { is_demanded: true, ..ring((1, 1), &[1]) };
+        assert!(!newcomer.add_provisional_key(Format::V1));
+        assert!(!KeyRing::without_keys(1, Format::V2).add_provisional_key(Format::V1));
+        assert!(!ring((1, 1), &[1]).add_provisional_key(Format::V2));
     }
 
     #[test]

@@ -11,10 +11,10 @@ use super::key_ring::{KeyChange, KeyRing, Stamp};
 use crate::fsm::Fsm;
 use crate::raft::{NodeId, Time};
 use crate::replica::group::core::Core;
+use crate::replica::group::members::migrate;
 use crate::replica::group::requests::pending::{NotTaken, StageResult, TaskStep, Wait, refused};
 use crate::request::ErrorKind;
 use crate::request::warnings::{self, Warning};
-use crate::util::format::Feature;
 
 /// The time after which a failed visit, or a check of a certificate, is repeated.
 const VISIT_INTERVAL: Duration = Duration::from_millis(500);
@@ -57,7 +57,6 @@ pub fn begin_turn(core: &mut Core) {
         keys.visits.retain(|&node, _| *leads && is_known(node));
         keys.confirmed.retain(|node, _| keys.visits.contains_key(node));
     }
-    keys.is_upgrading = false;
 }
 
 /// Adds the visits that are due to the effects, and an update of the key file if there is a new one.
@@ -102,8 +101,8 @@ fn rebuild_record(core: &Core) -> Option<RebuildRecord> {
 
 /// The ring, if this node is in charge of handing it out.
 fn leaders_ring(core: &Core) -> Option<&KeyRing> {
-    let needs_key = core.latest_format().has(Feature::NodeKey) || core.keys.is_upgrading;
-    core.keys.ring.as_ref().filter(|_| needs_key && core.leads && core.is_current())
+    // Until the raise is committed, a member may derive the provisional key again at its start.
+    core.keys.ring.as_ref().filter(|_| core.leads && core.is_current() && migrate::is_done(core))
 }
 
 fn next_change(core: &Core, ring: &KeyRing) -> Option<KeyChange> {
@@ -153,9 +152,7 @@ fn settled_stamp(core: &Core) -> Option<Stamp> {
 
 /// Holds back a newcomer until it has the ring on its disk.
 pub fn await_newcomer(core: &mut Core, node: NodeId, recipient: Recipient) -> Option<TaskStep> {
-    if core.keys.ring.is_none() || !core.latest_format().has(Feature::NodeKey) {
-        return None;
-    }
+    core.keys.ring.as_ref()?;
     if let Some(failure) = core.keys.failure_of(node) {
         return Some(refused(format!("the node can't be given the node key: {failure}")));
     }
@@ -163,18 +160,6 @@ pub fn await_newcomer(core: &mut Core, node: NodeId, recipient: Recipient) -> Op
     core.keys.newcomers.insert(node, recipient);
     let has_ring = settled_stamp(core).is_some_and(|stamp| core.keys.stamp_of(node) == Some(stamp));
     (!has_ring).then_some(TaskStep::Wait)
-}
-
-/// Holds back an upgrade until all members have a key on their disks.
-pub fn await_members(core: &mut Core) -> Option<TaskStep> {
-    core.keys.ring.as_ref()?;
-    core.keys.is_upgrading = true;
-
-    let missing = match settled_stamp(core) {
-        Some(stamp) => list(core, |node| core.keys.stamp_of(node) != Some(stamp))?,
-        None => core.config.name.clone(),
-    };
-    Some(TaskStep::Blocked(format!("retry when these members can store the node key: {missing}")))
 }
 
 /// Names some of the other members, each with the failure of its last visit.

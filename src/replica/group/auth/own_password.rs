@@ -16,14 +16,12 @@ use crate::raft::ClusterId;
 use crate::replica::group::config::Requirepass;
 use crate::replica::group::core::Core;
 use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash};
-use crate::util::format::Feature;
 
 /// The facts on which a verdict depends. It is made again only when one of them changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct PasswordFacts {
     users_hash: u64,
     cluster: Option<ClusterId>,
-    has_users: bool,
     is_caught_up: bool,
     is_only_member: bool,
 }
@@ -66,7 +64,6 @@ impl OwnPassword {
         let facts = PasswordFacts {
             users_hash: users.hash(),
             cluster: core.config.cluster,
-            has_users: core.latest_format().has(Feature::Users),
             is_caught_up: is_caught_up && !users.is_provisional(),
             is_only_member: is_only_member(core),
         };
@@ -168,10 +165,7 @@ impl OwnPassword {
         // may have clients that use those.
         let is_alone = facts.is_only_member && self.was_alone != Some(false) && !self.is_settled;
         self.is_settled |= facts.is_caught_up && verdict == PasswordRelation::Shared;
-        self.edits.clear();
-        if facts.has_users {
-            self.edits = requirepass::edits(users, start, verdict, is_alone);
-        }
+        self.edits = requirepass::edits(users, start, verdict, is_alone);
 
         self.local_users = None;
         if verdict != PasswordRelation::Shared {

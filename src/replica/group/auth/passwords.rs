@@ -25,7 +25,6 @@ use crate::replica::group::messages::PeerMessage;
 use crate::replica::group::time::log_clock::Now;
 use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash, SecurityChange};
 use crate::request::warnings::{self, Warning};
-use crate::util::format::Feature;
 
 /// The time between two comparisons of the passwords.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -215,9 +214,8 @@ impl Passwords {
             }
             Some(PasswordRelation::Shared) | None => {
                 let is_offered = self.own_tag(core).is_some();
-                let has_users = core.latest_format().has(Feature::Users);
                 let is_unknown = !core.users().has_password(name, *password);
-                (is_unknown && has_users && !is_offered)
+                (is_unknown && !is_offered)
                     .then(|| warnings::password_unknown(format!("{name:?}"), place))
             }
         }
@@ -225,13 +223,6 @@ impl Passwords {
 
     /// Says why a cluster without authentication doesn't take the password of a member, if so.
     fn about_offer(&self, core: &Core, now: Time) -> Option<Warning> {
-        if !core.latest_format().has(Feature::Users) {
-            let is_unknown =
-                |(name, password): &(String, _)| !core.users().has_password(name, *password);
-            core.config.credentials.as_ref().filter(|own| is_unknown(own))?;
-            return Some(warnings::authentication_off("a password needs `cachecli upgrade`"));
-        }
-
         let of_other = self.tags.values().next().map(|sent| sent.value);
         let tag = self.own_tag(core).or(of_other).filter(|_| awaits_password(core))?;
         let names = self.members_without(core, now, tag).join(", ");
@@ -300,7 +291,5 @@ fn decides_users(fsm: &Fsm) -> bool {
 /// Whether the cluster could take its first password.
 fn awaits_password(core: &Core) -> bool {
     let users = core.users();
-    core.fsm.format().has(Feature::Users)
-        && !users.had_password
-        && users.login_mode() == LoginMode::Open
+    !users.had_password && users.login_mode() == LoginMode::Open
 }

@@ -10,7 +10,7 @@
 //! become victims. So only the items of victims are read. LRU ranks keys by their idle time, and LFU
 //! by how soon keys of their kind have been used again; see `reuse`.
 //!
-//! Each node only sees the reads that it serves. So from format 2 on, followers report the keys that
+//! Each node only sees the reads that it serves. So followers report the keys that
 //! were read there to the leader; see `read_reports`.
 
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
@@ -35,7 +35,6 @@ use crate::request::{
     Answer, Batch, Command, Condition, EvictionOrder, EvictionPolicy, Expiry, Key, Only, Reply,
     Test,
 };
-use crate::util::format::Feature;
 
 /// The number of keys in a sample, and how many of them there are for each victim. Redis samples
 /// five.
@@ -63,9 +62,6 @@ const MAX_ENTRIES_IN_FLIGHT: usize = 64;
 
 /// The largest number of spared keys that are remembered.
 const MAX_SPARED: usize = 1 << 16;
-
-/// The largest number of keys that are remembered from the messages of followers before format 5.
-const MAX_READ_ELSEWHERE: usize = 1 << 16;
 
 /// A key of a sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -106,9 +102,6 @@ pub struct Evictions {
     /// The term of the last applied entry.
     applied_term: Term,
     rng: Xoshiro256PlusPlus,
-    /// The hashes of keys that followers have read, before format 5. Such a hash doesn't lead to its
-    /// key, so the use is noted only when the key would be chosen.
-    read_elsewhere: HashSet<u64, FixedState>,
     /// The rest of the last sample, and the number of victims that it may still give.
     sample: BinaryHeap<SampledKey>,
     victims_left: usize,
@@ -144,7 +137,6 @@ impl Evictions {
             reuse: None,
             applied_term: Term::default(),
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
-            read_elsewhere: HashSet::default(),
             sample: BinaryHeap::new(),
             victims_left: 0,
             chosen: Vec::new(),
@@ -248,8 +240,7 @@ impl Evictions {
             && self.read_reports.admit(&mut self.rng)
             && let Some(hint) = fsm.store().hint_for(key)
         {
-            let has_slots = fsm.format().has(Feature::ReadHintsWithSlots);
-            self.read_reports.push(if has_slots { hint } else { hash_of(fsm, key.db, &key.name) });
+            self.read_reports.push(hint);
         }
     }
 
@@ -266,14 +257,6 @@ impl Evictions {
     /// Notes that the keys with these hashes were read on a follower.
     pub fn note_read_keys(&mut self, hashes: &[u64], fsm: &mut Fsm, now: Time) {
         if !self.is_by_usage() {
-            return;
-        }
-
-        if !fsm.format().has(Feature::ReadHintsWithSlots) {
-            if self.read_elsewhere.len() >= MAX_READ_ELSEWHERE {
-                self.read_elsewhere.clear();
-            }
-            self.read_elsewhere.extend(hashes);
             return;
         }
 
@@ -312,12 +295,6 @@ impl Evictions {
 
             let Some(candidate) = self.sample.pop() else { continue };
             let Some(victim) = self.victim_for(candidate, fsm) else { continue };
-            // Followers may have read all keys, so the last sample gives a victim anyway.
-            let was_read_elsewhere = self.read_elsewhere.remove(&victim.hash);
-            if was_read_elsewhere && samples < MAX_SAMPLES {
-                self.note_use_of(&victim.key, fsm, now);
-                continue;
-            }
 
             self.victims_left -= 1;
             self.victim_hashes.insert(victim.hash);

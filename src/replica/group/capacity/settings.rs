@@ -1,8 +1,8 @@
 //! Keeps the cluster's memory settings in step with the flags and the machines of its members.
 //!
-//! From format 2 on, the settings are a part of the state, so every leader evicts and refuses by
-//! the same ones. Each member reports its flags and its machine's limit to the leader. The leader
-//! proposes an entry only in these cases:
+//! The settings are a part of the state, so every leader evicts and refuses by the same ones. Each
+//! member reports its flags and its machine's limit to the leader. The leader proposes an entry only
+//! in these cases:
 //!
 //! - The cluster has no settings yet. It takes over the leader's.
 //! - All members have the same new value for a flag.
@@ -24,8 +24,8 @@ use crate::raft::{EntryId, NodeId, Raft, Term, Time};
 use crate::replica::group::config::Config;
 use crate::replica::group::messages::{MemoryReport, Peer};
 use crate::replica::group::requests::pending::{TaskStep, refused};
+use crate::request::MemoryValues;
 use crate::request::warnings::{self, Warning};
-use crate::request::{MemoryChange, MemoryValues};
 
 /// The time between two reports of a follower, and between two checks of the leader.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -34,8 +34,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Memory {
     own: MemoryReport,
-    /// This node's flags, with the changes that CONFIG SET has made in format 1.
-    own_values: MemoryValues,
     /// The reports of connected members. Only a leader has any.
     reports: BTreeMap<NodeId, MemoryReport>,
     /// The entry by which this node has last proposed settings.
@@ -53,27 +51,11 @@ impl Memory {
         let flags = MemoryValues { bytes, eviction: config.memory.eviction };
         Self {
             own: MemoryReport { flags, machine_bytes: config.machine_limit_bytes },
-            own_values: flags,
             reports: BTreeMap::new(),
             proposed: EntryId::ZERO,
             last_term: Term(0),
             next_at: Time::ZERO,
         }
-    }
-
-    /// Changes the settings of this node alone, unless the cluster has its own.
-    pub fn change_own(&mut self, capacity: &mut Capacity, fsm: &Fsm, change: MemoryChange) {
-        if fsm.memory_settings().is_some() {
-            return;
-        }
-
-        self.own_values = self.own_values.changed(change);
-        // A change of the policy alone leaves the default limit in force.
-        if let Some(bytes) = change.bytes {
-            capacity.default_limit_bytes = None;
-            capacity.limit.bytes = bytes;
-        }
-        capacity.set_policy(self.own_values.eviction);
     }
 
     /// Notes the report of a member to its leader. A new one is checked in this turn.
@@ -123,7 +105,7 @@ impl Memory {
     ) -> Option<MemorySettings> {
         let old = fsm.memory_settings();
         let first = MemorySettings {
-            values: self.own_values,
+            values: self.own.flags,
             flags: self.own.flags,
             machine_bytes: self.own.machine_bytes.max(capacity.limit.bytes),
         };

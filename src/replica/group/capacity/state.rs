@@ -40,11 +40,6 @@ impl Capacity {
         }
     }
 
-    pub fn set_policy(&mut self, policy: EvictionPolicy) {
-        self.limit.eviction = policy;
-        self.evictions.set_policy(policy);
-    }
-
     /// Follows the size of the data set and the cluster's memory settings after entries were applied.
     ///
     /// Without such settings, a default limit grows with the data until the node has caught up.

@@ -77,7 +77,7 @@ pub struct Report {
     /// admit the same ones.
     pub runs: Vec<(NodeId, Run)>,
     /// The members that don't respond to the sender, if it leads. This is only shown to operators.
-    /// From format 3 on, a sender whose committed entries conflict with a leader's names itself.
+    /// A sender whose committed entries conflict with a leader's names itself.
     pub silent: Vec<NodeId>,
 }
 

@@ -29,7 +29,6 @@ use crate::replica::group::effects::RunEvent;
 use crate::replica::group::messages::PeerMessage;
 use crate::replica::group::outputs::Outputs;
 use crate::request::warnings::{self, Warning};
-use crate::util::format::Feature;
 
 /// How long the earlier process instance has for its answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
@@ -62,8 +61,7 @@ struct Admitted {
 /// The verdict on a process instance, given the one that is admitted for its node.
 fn verdict_beside(admitted: Option<Admitted>, run: Run) -> RunVerdict {
     let Some(admitted) = admitted else { return RunVerdict::Admitted };
-    // Version 0.1 names no instance.
-    if run == Run::default() || run == admitted.run {
+    if run == admitted.run {
         return RunVerdict::Admitted;
     }
     if admitted.is_alive { RunVerdict::Refused } else { RunVerdict::Pending }
@@ -136,10 +134,9 @@ impl ProcessInstances {
         // A probe can find a clone of this node itself.
         let own = (node == core.raft.id()).then_some(core.config.run);
         let run = own.or(self.named_by_leader(&core.raft, node)).or(self.of(node))?;
-        let is_checked = core.latest_format().has(Feature::CloneCheck) && run != Run::default();
 
         let has_answered = self.questions.get(&node).is_some_and(|question| question.is_answered);
-        is_checked.then_some(Admitted { run, is_alive: own.is_some() || has_answered })
+        Some(Admitted { run, is_alive: own.is_some() || has_answered })
     }
 
     pub fn verdict(&self, core: &Core, node: NodeId, run: Run) -> RunVerdict {

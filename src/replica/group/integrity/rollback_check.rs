@@ -23,15 +23,12 @@
 //! | Only entries of the leader's own term are noted. | Only those count for a commit, and a follower that has stored one has stored that term too. |
 //! | A node records that its disk is stale. | The acknowledged indexes may be gone at its next start. |
 //! | A leader stops counting a node that reports less on its disk than it had acknowledged. | A machine that is restored with its memory continues as the same process instance. |
-//!
-//! All of this needs cluster format 2.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::acknowledged::{Acknowledged, AcknowledgedIndexes, Report, Run};
 use super::clone_check::ProcessInstances;
-use crate::fsm::Fsm;
 use crate::raft::message::AppendResponse;
 use crate::raft::quorum::reached_by_majority;
 use crate::raft::{EntryId, Envelope, Fault, Index, Message, NodeId, Raft, Role, Term, Time};
@@ -39,7 +36,6 @@ use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::request::warnings::{self, Warning};
-use crate::util::format::Feature;
 
 /// The shortest time between two reports of a leader. Reads can cause far more heartbeats.
 const LEADER_INTERVAL: Duration = Duration::from_millis(25);
@@ -96,7 +92,8 @@ pub struct RollbackCheck {
 impl RollbackCheck {
     /// Starts with the acknowledged indexes that were on the disk.
     pub fn new(core: &mut Core) -> Self {
-        let waits = core.latest_format().has(Feature::RollbackCheck);
+        // A node without a log knows no members to ask.
+        let waits = core.raft.last() > EntryId::ZERO;
         let mut check = Self {
             at_start: (core.raft.term(), core.raft.last()),
             indexes: std::mem::take(&mut core.config.evidence),
@@ -112,7 +109,9 @@ impl RollbackCheck {
         // The journal may have been rolled back, but not the file with the acknowledged indexes.
         let own = check.indexes.acknowledged.get(&core.raft.id());
         check.indexes.is_lost |= own.is_some_and(|own| check.proves_loss(&core.config, own));
-        check.add_witness(&core.raft, core.raft.id());
+
+        let voters = Vec::from_iter(core.raft.membership().voters());
+        check.add_witnesses(&[core.raft.id()], &voters);
         check
     }
 
@@ -130,12 +129,6 @@ impl RollbackCheck {
     fn proves_loss(&self, config: &Config, own: &Acknowledged) -> bool {
         let (term, last) = self.at_start;
         own.run != config.run && own.is_missing_from(term, last)
-    }
-
-    /// Counts a node as a witness without a report: this one, or one that keeps no acknowledged
-    /// indexes.
-    pub fn add_witness(&mut self, raft: &Raft, node: NodeId) {
-        self.add_witnesses(&[node], &raft.membership().voters().collect::<Vec<_>>());
     }
 
     fn add_witnesses(&mut self, nodes: &[NodeId], voters: &[NodeId]) {
@@ -171,7 +164,6 @@ impl RollbackCheck {
     fn note_as_leader(&mut self, core: &Core, node: NodeId, run: Run, index: Index) {
         if let Role::Leader(leader) = core.raft.role()
             && (leader.noop()..=core.raft.last().index).contains(&index)
-            && core.latest_format().has(Feature::RollbackCheck)
         {
             let entry = EntryId { term: core.raft.term(), index };
             self.indexes.note(node, Acknowledged { entry, run }, core.raft.membership());
@@ -208,7 +200,7 @@ impl RollbackCheck {
                 self.add_witnesses(&[&report.witnesses[..], &[from]].concat(), &voters);
             }
         } else if members.contains(from) {
-            self.note_stale_member(&core.fsm, &mut core.raft, from);
+            self.note_stale_member(&mut core.raft, from);
         }
         self.log_lost_majority(&core.config, &core.raft);
 
@@ -235,12 +227,12 @@ impl RollbackCheck {
     }
 
     /// Stops counting a member that has reported its own disk as stale.
-    fn note_stale_member(&mut self, fsm: &Fsm, raft: &mut Raft, member: NodeId) {
+    fn note_stale_member(&mut self, raft: &mut Raft, member: NodeId) {
         self.stale.retain(|&node, _| raft.membership().contains(node));
         let is_new = self.stale.insert(member, true).is_none();
         if is_new {
             let can_rebuild = self.explain_no_majority(raft).is_none();
-            log::error!("{}", explain_loss(fsm, raft, member, can_rebuild));
+            log::error!("{}", explain_loss(raft, member, can_rebuild));
         }
         raft.set_rolled_back(member, true);
     }
@@ -251,9 +243,7 @@ impl RollbackCheck {
         if let Some(is_current) = self.stale.get_mut(&node) {
             *is_current = false;
         }
-        if core.latest_format().has(Feature::RollbackCheck) {
-            core.raft.set_rolled_back(node, false);
-        }
+        core.raft.set_rolled_back(node, false);
     }
 
     fn log_lost_majority(&mut self, config: &Config, raft: &Raft) {
@@ -272,12 +262,6 @@ impl RollbackCheck {
         if self.indexes.is_lost {
             core.raft.note_lost_entries(now);
         }
-
-        // If a leader has replaced the entry that raised the format, no node keeps acknowledged
-        // indexes.
-        if self.witnesses.is_some() && !core.latest_format().has(Feature::RollbackCheck) {
-            self.witnesses = None;
-        }
         core.raft.set_abstaining(now, self.witnesses.is_some() || instances.is_refused());
     }
 
@@ -295,7 +279,6 @@ impl RollbackCheck {
 
         let is_due = if core.leads {
             messages.iter().any(|envelope| matches!(envelope.message, Message::Heartbeat(_)))
-                && core.latest_format().has(Feature::RollbackCheck)
                 && self.reported_at.is_none_or(|(_, last)| now >= last + LEADER_INTERVAL)
         } else {
             self.wake_at(core).is_some_and(|at| now >= at)
@@ -361,9 +344,8 @@ impl RollbackCheck {
     /// passed the check: a member that it needs for an election may not know whom to ask.
     pub fn wake_at(&self, core: &Core) -> Option<Time> {
         let is_settled = core.raft.leader().is_some() && self.witnesses.is_none();
-        if !self.indexes.is_lost
-            && (is_settled || !core.latest_format().has(Feature::RollbackCheck))
-        {
+        let has_log = core.raft.last() > EntryId::ZERO;
+        if !self.indexes.is_lost && (is_settled || !has_log) {
             return None;
         }
 
@@ -423,7 +405,7 @@ impl RollbackCheck {
                 };
                 warnings.push(warnings::member_diverged(&member.name, advice));
             } else if node != core.raft.id() && self.is_stale(&core.raft, node) {
-                warnings.push(explain_loss(&core.fsm, &core.raft, node, no_majority.is_none()));
+                warnings.push(explain_loss(&core.raft, node, no_majority.is_none()));
             }
         }
 
@@ -440,7 +422,7 @@ impl RollbackCheck {
 /// Adds the silent members only here, because a change among them is no reason for a report.
 fn send_report(core: &mut Core, now: Time, to: NodeId, report: Report) {
     let mut report = Report { silent: core.silent_members(now), ..report };
-    if has_diverged(&core.raft) && core.latest_format().has(Feature::DivergenceReports) {
+    if has_diverged(&core.raft) {
         report.silent.push(core.raft.id());
     }
     core.outputs.send(to, PeerMessage::Report(Box::new(report)));
@@ -450,15 +432,8 @@ fn has_diverged(raft: &Raft) -> bool {
     matches!(raft.fault(), Some(Fault::Diverged { .. }))
 }
 
-fn explain_loss(fsm: &Fsm, raft: &Raft, node: NodeId, can_rebuild: bool) -> Warning {
-    let advice = match can_rebuild {
-        // In format 1 the node doesn't know, and would vote until a leader has agreed to the rebuild.
-        true if !fsm.format().has(Feature::RollbackCheck) => {
-            ": restart it with an empty data directory, --rebuild and --join"
-        }
-        true => ": restart it with --rebuild and --join",
-        false => "",
-    };
+fn explain_loss(raft: &Raft, node: NodeId, can_rebuild: bool) -> Warning {
+    let advice = if can_rebuild { ": restart it with --rebuild and --join" } else { "" };
     let name = raft.name_of(node);
     warnings::member_disk_stale(name, advice)
 }

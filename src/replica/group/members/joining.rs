@@ -11,7 +11,6 @@
 use super::lookup::{find_member, is_called, member_called};
 use super::places::check_room;
 use super::removal::{Removal, propose_change, tell_if_removed};
-use crate::fsm::Fsm;
 use crate::raft::{Change, Member, Membership, NodeId, Raft, Replacement, Time};
 use crate::replica::group::auth::key_holders::Recipient;
 use crate::replica::group::auth::key_rotation::await_newcomer;
@@ -21,7 +20,6 @@ use crate::replica::group::effects::GroupOutput;
 use crate::replica::group::messages::Peer;
 use crate::replica::group::requests::pending::{TaskStep, refused};
 use crate::request::Reply;
-use crate::util::format::Feature;
 
 /// A request to make the node at an address a member.
 #[derive(Debug, Clone)]
@@ -58,7 +56,8 @@ impl Joining {
         }
         // The role of a member is in the membership, whatever its flag says by now.
         if !membership.contains(peer.node)
-            && let Some(reason) = self.check_role(&core.fsm, &core.raft, peer, old)
+            && let Some(old) = old
+            && let Some(reason) = self.check_role(&core.raft, peer, old)
         {
             return refused(reason);
         }
@@ -176,20 +175,8 @@ impl Joining {
         Some(refused(format!("the node at {address} was removed from this cluster; {way_back}")))
     }
 
-    /// Says why a node that isn't a member can't get the role that it asks for. `predecessor` is
-    /// the member whose place it is to take.
-    fn check_role(
-        &self,
-        fsm: &Fsm,
-        raft: &Raft,
-        peer: &Peer,
-        predecessor: Option<NodeId>,
-    ) -> Option<String> {
-        let Some(old) = predecessor else {
-            // The entry of the format must be committed. Otherwise an older version could still lead.
-            let is_too_early = peer.read_replica && !fsm.format().has(Feature::ReadReplicas);
-            return is_too_early.then(explain_read_replica_format);
-        };
+    /// Says why a node can't take the place of the member `old` in the role that it asks for.
+    fn check_role(&self, raft: &Raft, peer: &Peer, old: NodeId) -> Option<String> {
         let was_read_replica = raft.membership().is_read_replica(old);
         if peer.rebuild || peer.read_replica == was_read_replica {
             return None;
@@ -251,10 +238,6 @@ impl Joining {
         }
         match earlier {
             Some(earlier) => self.removal.try_remove(core, now, earlier),
-            // This format can't record a replacement. The node asks again once `old` is gone.
-            None if !core.latest_format().has(Feature::Replacement) => {
-                self.removal.try_remove(core, now, old)
-            }
             None => {
                 propose_change(&mut core.raft, now, &Change::Replace(node, member, replacement))
             }
@@ -270,15 +253,6 @@ impl Joining {
         let newcomer = Some(member.name.clone());
         await_newcomer(core, node, Recipient { address, newcomer, is_invited: self.is_invited })
     }
-}
-
-/// The reason why a read replica doesn't join a cluster of an older format.
-pub fn explain_read_replica_format() -> String {
-    let format = Feature::ReadReplicas.first_format();
-    format!(
-        "a read replica needs {format}: run `cachecli upgrade` once all members run {}",
-        format.readers()
-    )
 }
 
 /// Refuses to replace a member with the node `new` at `address`, unless it has been silent for long

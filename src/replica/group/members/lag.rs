@@ -4,13 +4,11 @@
 //! a time: a node notes an index that another one has applied, and sees how long it needs to get
 //! there. Lag that both share doesn't show in this.
 //!
-//! From format 4 on, each member tells all others what it has applied. In earlier formats a follower
-//! learns that only of its leader, and only now and then: from state checks, from offers of
-//! snapshots and from the replies to forwarded requests.
+//! Each member tells all others what it has applied.
 //!
 //! | this node is behind | by | consequence |
 //! |---|---|---|
-//! | another voter; before format 4, its own commit index | a second | It lets the others campaign first |
+//! | another voter | a second | It lets the others campaign first |
 //! | another voter | a second as a new leader, otherwise three | It hands over leadership |
 //! | its leader | half of the request timeout | It isn't ready, and reports that as a problem |
 //! | its leader as above, and its own commit index | the time that a snapshot would take | It requests one; see `snapshots/skip.rs` |
@@ -24,14 +22,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::fsm::Fsm;
 use crate::raft::{Index, NodeId, Raft, Time};
 use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
-use crate::replica::group::messages::{GroupMessage, PeerMessage, StateMessage};
-use crate::replica::group::snapshots::jobs::SnapshotMessage;
+use crate::replica::group::messages::{GroupMessage, PeerMessage};
 use crate::request::{Problem, Severity};
-use crate::util::format::Feature;
 
 /// A node with this much more to apply than another voter lets that one lead.
 const YIELD_AFTER: Duration = Duration::from_secs(1);
@@ -139,12 +134,7 @@ impl Lag {
         message: &GroupMessage,
     ) {
         match message {
-            GroupMessage::Applied(index) | GroupMessage::State(StateMessage::Ask { index }) => {
-                self.note_applied(raft, from, *index)
-            }
-            GroupMessage::Snapshot(SnapshotMessage::Offer { last, .. }) => {
-                self.note_applied(raft, from, last.index);
-            }
+            GroupMessage::Applied(index) => self.note_applied(raft, from, *index),
             GroupMessage::Problems(problems) if raft.membership().contains(from) => {
                 let is_own = |problem: &Problem| {
                     problem.node == from.0
@@ -156,16 +146,6 @@ impl Lag {
                 self.others.entry(from).or_default().is_unfit_until = until;
             }
             _ => {}
-        }
-    }
-
-    /// Notes what the leader had applied when it replied to a forwarded request.
-    pub fn on_leader_reply(&mut self, core: &Core, applied: Index) {
-        if !core.fsm.format().has(Feature::AppliedReports)
-            && let Some(leader) = core.raft.leader()
-            && !core.leads
-        {
-            self.note_applied(&core.raft, leader, applied);
         }
     }
 
@@ -213,9 +193,7 @@ impl Lag {
     }
 
     fn tell_others(&mut self, core: &mut Core, now: Time) {
-        if self.tell_at.is_some_and(|at| now < at)
-            || !core.fsm.format().has(Feature::AppliedReports)
-        {
+        if self.tell_at.is_some_and(|at| now < at) {
             return;
         }
 
@@ -241,19 +219,12 @@ impl Lag {
     }
 
     /// Whether another voter can be expected to serve a second earlier as the next leader.
-    ///
-    /// Before format 4, this node has to assume that the others have nothing to apply. If they all
-    /// wait, little is lost, because a new leader serves only after it has applied its log.
     fn lets_others_campaign(&self, core: &Core, now: Time) -> bool {
         let raft = &core.raft;
         let is_long =
             |pursuit: &Pursuit| pursuit.expected_lag(now, core.applied.index) >= YIELD_AFTER;
         let is_rival = |&voter: &NodeId| voter != raft.id() && Some(voter) != raft.leader();
         let mut rivals = raft.membership().voters().filter(is_rival);
-
-        if !core.fsm.format().has(Feature::AppliedReports) {
-            return rivals.next().is_some() && is_long(&self.of_commit);
-        }
         rivals.any(|voter| self.others.get(&voter).is_some_and(|other| is_long(&other.pursuit)))
     }
 
@@ -310,13 +281,10 @@ impl Lag {
     }
 
     /// A committed index that this node hasn't applied, and for how long it has waited for that.
-    /// From format 4 on, it knows how much of that time its leader has needed too, and leaves it out.
-    pub fn overdue(&self, fsm: &Fsm, raft: &Raft, now: Time) -> Option<(Index, Duration)> {
+    /// The time that its leader has needed too is left out.
+    pub fn overdue(&self, raft: &Raft, now: Time) -> Option<(Index, Duration)> {
         let goal = self.of_commit.goal?;
         let waited = now.since(goal.set_at);
-        if !fsm.format().has(Feature::AppliedReports) {
-            return Some((goal.index, waited));
-        }
         let leader = self.others.get(&raft.leader()?)?;
         Some((goal.index, waited.min(leader.pursuit.lag(now))))
     }

@@ -6,18 +6,10 @@ use crate::replica::group::capacity::settings::Memory;
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::replica::group::time::log_clock::Now;
-use crate::util::format::Feature;
 
 /// As a follower, sends this node's report. As the leader, proposes settings that have changed.
 pub fn report_or_propose_settings(core: &mut Core, memory: &mut Memory, now: Now) {
-    // The first settings follow the entry of an upgrade at once, so that they are the settings of
-    // the leader that was asked for it.
-    let format = || if core.leads { core.latest_format() } else { core.fsm.format() };
-    if !memory.is_due(core.raft.term(), now.time)
-        || !format().has(Feature::ClusterSettings)
-        || !core.is_current()
-        || core.fault.is_some()
-    {
+    if !memory.is_due(core.raft.term(), now.time) || !core.is_current() || core.fault.is_some() {
         return;
     }
 

@@ -6,7 +6,6 @@
 //!
 //! | rule | reason | where |
 //! |---|---|---|
-//! | It joins only a cluster of format 5. | An older leader would promote it. | `joining.rs` |
 //! | A node that is rebuilt gets the role of its predecessor. Any other replacement must ask for it. | A forgotten flag must not change the number of voters. | `joining.rs` |
 //! | No further one joins a cluster of 27 members. | A replacement needs a free place, and dead read replicas keep theirs. | `places.rs` |
 //! | It is promoted only if it serves, keeps up, and has room for the data. | As a voter, it enlarges the majority at once. | here |

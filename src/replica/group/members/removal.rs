@@ -10,7 +10,6 @@ use crate::raft::{Change, ChangeError, InvalidChange, NodeId, Raft, Time};
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::replica::group::requests::pending::{TaskStep, refused};
-use crate::util::format::Feature;
 
 /// The reason why a leader can't hand over leadership.
 pub const NO_SUCCESSOR: &str = "no other voter can lead now: check that the other voters \
@@ -53,9 +52,7 @@ impl Removal {
             core.raft.transfer_leadership(now, successor);
             return TaskStep::Wait;
         }
-        let is_recorded = core.latest_format().has(Feature::RecordedRemovals);
-        let change = if is_recorded { Change::RemoveAndRecord(node) } else { Change::Remove(node) };
-        propose_change(&mut core.raft, now, &change)
+        propose_change(&mut core.raft, now, &Change::RemoveAndRecord(node))
     }
 }
 
@@ -75,9 +72,9 @@ pub fn propose_change(raft: &mut Raft, now: Time, change: &Change) -> TaskStep {
 }
 
 /// Tells a node if it was removed. The log may never tell it: the node may have been down, or be
-/// unable to catch up. Version 0.1 doesn't know this message.
+/// unable to catch up.
 pub fn tell_if_removed(core: &mut Core, node: NodeId) {
-    if core.fsm.format().has(Feature::RecordedRemovals) && core.raft.has_removed(node) {
+    if core.raft.has_removed(node) {
         core.outputs.send(node, PeerMessage::Removed);
     }
 }

@@ -12,9 +12,6 @@
 //! The old member stays until the new one has caught up, because it may hold data that the cluster
 //! needs. If it responds again before that, and no operator has asked for the replacement, the new
 //! one is removed.
-//!
-//! Format 1 can't record this. There the old member is removed at once, and the new node keeps
-//! asking to join until a leader has added it.
 
 use std::collections::BTreeMap;
 

@@ -52,7 +52,7 @@ enum Goal {
     Spared(Rebuild),
     /// Another voter leads: the one with this name or, without a name, the best candidate.
     Transferred { to: Option<String>, has_started: bool },
-    /// The cluster has the newest format. With `check`, it is enough that it could have it.
+    /// The cluster has the highest format that all members read. With `check`, it is enough that it could have it.
     Upgraded { check: bool, progress: UpgradeProgress },
     /// Enough disks hold the log.
     Durable(Wait),

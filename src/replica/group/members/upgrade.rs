@@ -4,9 +4,8 @@
 //! lasts, because the node may come back with an older one. It is not a part of the membership,
 //! which is in the state hash: old and new nodes would disagree about it.
 //!
-//! - The leader proposes the entry that raises the format only when an operator asks for it, and
-//!   only if every member, learners included, responds, stores entries, and reads the new format.
-//!   Each of them has to store the node key first.
+//! - The leader proposes a format above the [floor](super::migrate) only when an operator asks for
+//!   it, and only if every member, learners included, responds, stores entries, and reads it.
 //! - Once that entry is in its log, the leader admits no node that can't read the format.
 //! - Once a node has applied the entry, it accepts the commands of the new format.
 //! - A member can still go back to an older version after the leader's check and before it has
@@ -15,17 +14,17 @@
 //! - While the entry isn't applied, a node doesn't try to lead such a member, but follows it. So if
 //!   a majority has gone back, it elects an old leader, which replaces the entry.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::fsm::Fsm;
 use crate::raft::{Index, Message, NodeId, Time};
-use crate::replica::group::auth::key_rotation::await_members;
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::replica::group::requests::pending::{NotTaken, StageResult, TaskStep, Wait, refused};
 use crate::request::warnings::{self, Warning};
 use crate::request::{ErrorKind, Reply, Request, Upgrade};
-use crate::util::format::{Feature, Format, Program};
+use crate::util::format::{Format, Program};
 
 /// How long an upgrade waits for a member's disk, before its proposal and again after it.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -73,7 +72,7 @@ pub fn may_send(core: &Core, to: NodeId, message: &PeerMessage) -> bool {
     let claims_leadership = matches!(message, PeerMessage::Raft { envelope, .. }
         if matches!(envelope.message, PreVote(_) | RequestVote(_) | Heartbeat(_) | Append(_)));
     let needed = match message {
-        PeerMessage::Report(_) => Feature::RollbackCheck.first_format(),
+        PeerMessage::Report(_) => Format::FLOOR,
         _ if claims_leadership => core.latest_format(),
         _ => core.fsm.format(),
     };
@@ -96,46 +95,25 @@ pub fn version_warning(core: &Core, node: NodeId, format: Format) -> Option<Warn
     ))
 }
 
-/// Whether a request changes settings that each node has for itself, as in format 1.
-pub fn configures_own_node(core: &Core, request: &Request) -> bool {
-    matches!(request, Request::Configure(_))
-        && !core.latest_format().has(Feature::ClusterSettings)
-        && core.is_current()
-}
-
 /// Holds back or refuses a request that another node might not understand.
 #[inline]
 pub fn check_format(core: &Core, request: &Request) -> StageResult {
-    let refuse = |reason: String| Err(NotTaken::error(ErrorKind::Refused, reason));
-    match request {
-        Request::Configure(change) if configures_own_node(core, request) => {
-            match change.election_timeout {
-                Some(_) => {
-                    refuse(explain_format(&core.fsm, Feature::ClusterSettings.first_format()))
-                }
-                None => Ok(()),
-            }
-        }
-        Request::Configure(_) if core.fsm.memory_settings().is_none() => Err(Wait::Format.into()),
-        _ if core.fsm.format() < Format::NEWEST && request.format() > core.fsm.format() => {
-            let needed = request.format();
-            // A node that has just started or joined may not have applied the cluster's format yet.
-            if needed <= core.latest_format() || !core.is_current() {
-                return Err(Wait::Format.into());
-            }
-            refuse(explain_format(&core.fsm, needed))
-        }
-        // Version 0.1 would close the connection on which this request is forwarded.
-        Request::Upgrade { .. } => {
-            let Some(leader) = core.raft.leader() else { return Ok(()) };
-            if program_of(core, leader).is_none() {
-                return Err(Wait::Format.into());
-            }
-            let needed = Feature::FormatEntries.first_format();
-            explain_too_old(core, leader, needed).map_or(Ok(()), refuse)
-        }
-        _ => Ok(()),
+    // A change applies to the settings that the first leader has proposed.
+    if matches!(request, Request::Configure(_)) && core.fsm.memory_settings().is_none() {
+        return Err(Wait::Format.into());
     }
+
+    let applied = core.fsm.format();
+    if applied == Format::NEWEST || request.format() <= applied {
+        return Ok(());
+    }
+
+    // A node that has just started or joined may not have applied the cluster's format yet.
+    let needed = request.format();
+    if needed <= core.latest_format() || !core.is_current() {
+        return Err(Wait::Format.into());
+    }
+    Err(NotTaken::error(ErrorKind::Refused, explain_format(&core.fsm, needed)))
 }
 
 /// Tells a client that its command needs a higher format, and how to get that.
@@ -148,7 +126,7 @@ pub fn explain_format(fsm: &Fsm, needed: Format) -> String {
     )
 }
 
-/// Takes the next step towards the highest format that any member reads.
+/// Takes the next step towards the highest format that all members read.
 /// With `check`, it only reports what an upgrade would do, and proposes nothing.
 pub fn upgrade(
     core: &mut Core,
@@ -173,7 +151,7 @@ pub fn upgrade(
     }
 
     let programs = members().filter_map(|node| program_of(core, node));
-    let to = programs.map(|program| program.reads).fold(from, Format::max);
+    let to = goal(from, programs.map(|program| program.reads).collect());
     let upgrade = progress.proposed.unwrap_or(Upgrade { from, to });
     // Either there is nothing to raise, or the entry that an earlier call has proposed is applied.
     if upgrade.to <= from {
@@ -190,10 +168,6 @@ pub fn upgrade(
         return TaskStep::Finished(Reply::Upgrade(upgrade));
     }
 
-    // All members have to store the node key first.
-    if let Some(step) = await_members(core) {
-        return step;
-    }
     if core.proposals.is_write_locked() {
         return TaskStep::Wait;
     }
@@ -204,6 +178,15 @@ pub fn upgrade(
             TaskStep::Proposed
         }
         Err(error) => TaskStep::Blocked(format!("{error}: retry later")),
+    }
+}
+
+/// The highest format that all members read. If that raises nothing, it is the highest that any
+/// member reads, so that the refusal names the older members.
+fn goal(from: Format, readable: BTreeSet<Format>) -> Format {
+    match readable.first() {
+        Some(&common) if common > from => common,
+        _ => readable.into_iter().fold(from, Format::max),
     }
 }
 

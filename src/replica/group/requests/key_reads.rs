@@ -21,7 +21,6 @@ use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::request::{Answer, Batch, Category, Command, Declaration, Key, Reply};
 use crate::types::{CommandFacts, Flags};
-use crate::util::format::Feature;
 
 impl Core {
     /// Prepares [`Self::count_query`] for a batch that only reads.
@@ -156,7 +155,6 @@ impl Core {
         if let Some(hashes) = self.capacity.evictions.take_read_keys(now)
             && let Some(leader) = self.raft.leader()
             && !self.leads
-            && self.fsm.format().has(Feature::FollowerReadHints)
         {
             self.outputs.send(leader, PeerMessage::ReadKeys(hashes));
         }

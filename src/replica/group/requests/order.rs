@@ -71,7 +71,6 @@ impl Group {
     /// for the entry.
     pub(crate) fn note_seen(&mut self, ticket: Ticket, entry: EntryId) {
         if entry > self.core.applied {
-            self.lag.on_leader_reply(&self.core, entry.index);
             let queue = self.queues.open(ticket);
             queue.last_write = queue.last_write.max(entry);
         }

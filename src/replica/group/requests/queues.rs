@@ -13,7 +13,7 @@ use super::deadlines::{is_committed, leader_busy, leads_with_majority};
 use super::long_calls::LongCalls;
 use super::pending::{NO_LEADER, PendingRequest, Reclaimed, reads_of};
 use super::reads::{Read, ReadProgress, Reads};
-use super::ticket::{RequestSource, Ticket};
+use super::ticket::Ticket;
 use super::writes::PendingWrite;
 use crate::acl::AuthContext;
 use crate::fsm::costs::replies::LargeWrites;
@@ -22,7 +22,6 @@ use crate::replica::group::core::Core;
 use crate::replica::group::effects::{GroupOutput, RequestOutcome};
 use crate::replica::group::time::log_clock::Now;
 use crate::request::{Batch, Consistency, ErrorKind, Reply, Request};
-use crate::util::format::Feature;
 
 /// A turn serves reads until they have this many commands. Thousands of reads may have waited for
 /// the same read index.
@@ -299,11 +298,7 @@ impl ConnectionQueues {
         // The time behind a write of its own connection doesn't count for a read. That write is
         // committed or has a deadline of its own.
         let later = now + core.config.request_timeout;
-        let follower_waits = core.fsm.format().has(Feature::PipelineTimeouts);
         let postponed = |read: &Read| {
-            if read.ticket.source() == RequestSource::Peer && !follower_waits {
-                return None;
-            }
             let write = core.proposals.writes.get(read.after)?;
             (write.ticket.connection == read.ticket.connection).then_some(later)
         };

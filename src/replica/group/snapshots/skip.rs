@@ -5,8 +5,7 @@
 //! behind by hours with a few megabytes of entries, and its next start would take as long.
 //!
 //! Only a node that is far behind its leader takes over that snapshot. If the leader shares the
-//! backlog, little is gained, and all followers would be loading at once. Before format 4 a node may
-//! not know that yet, so it asks anyway, and the offer tells it how far the leader is.
+//! backlog, little is gained, and all followers would be loading at once.
 //!
 //! The follower keeps its log. A former leader first applies the writes that its clients wait for,
 //! because the snapshot would hide their results.
@@ -18,7 +17,6 @@ use super::wanted::Wish;
 use crate::raft::Time;
 use crate::replica::group::core::Core;
 use crate::replica::group::members::lag::Lag;
-use crate::util::format::Feature;
 
 /// A follower skips its backlog if an entry has waited this long, plus the time of a snapshot.
 const SKIP_AFTER: Duration = Duration::from_secs(5);
@@ -28,7 +26,7 @@ const STEPS_OF_TRANSFER: u32 = 4;
 
 /// The wish of a follower that serves, while no snapshot is being received.
 pub fn wish(core: &Core, now: Time, lag: &Lag) -> Option<Wish> {
-    let (since, waited) = lag.overdue(&core.fsm, &core.raft, now)?;
+    let (since, waited) = lag.overdue(&core.raft, now)?;
     let follows = core.raft.leader().is_some() && !core.leads && !core.raft.is_loading();
     let is_quicker = waited >= SKIP_AFTER + loading_time(&core.fsm) * STEPS_OF_TRANSFER;
     // A former leader has writes of its own clients in the backlog. A snapshot would hide their
@@ -38,10 +36,7 @@ pub fn wish(core: &Core, now: Time, lag: &Lag) -> Option<Wish> {
         return None;
     }
 
-    if is_worthwhile(lag) {
-        return Some(Wish::Skip(since));
-    }
-    (!core.fsm.format().has(Feature::AppliedReports)).then_some(Wish::Compare(since))
+    is_worthwhile(lag).then_some(Wish::Skip(since))
 }
 
 /// Whether this node is still far from having caught up by itself.

@@ -22,8 +22,6 @@ pub enum Wish {
     Replace(Index),
     /// It spares this node its backlog.
     Skip(Index),
-    /// Only its offer is wanted, which shows how far the leader is.
-    Compare(Index),
 }
 
 /// See the [module](self).
@@ -48,13 +46,12 @@ impl WantedSnapshot {
         match self.wish? {
             Wish::Replace(since) => Some(since.max(applied)),
             Wish::Skip(since) => Some(since),
-            Wish::Compare(_) => None,
         }
     }
 
     /// Returns the request for the leader, if one is due.
     pub fn take_request(&mut self, raft: &Raft, now: Time) -> Option<(NodeId, PeerMessage)> {
-        let (Wish::Replace(since) | Wish::Skip(since) | Wish::Compare(since)) = self.wish?;
+        let (Wish::Replace(since) | Wish::Skip(since)) = self.wish?;
         let leader = raft.leader().filter(|&leader| leader != raft.id())?;
         if now < self.request_at {
             return None;

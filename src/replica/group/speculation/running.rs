@@ -39,7 +39,7 @@ pub(super) struct ScriptState {
     /// The only data that it may use, if there are shards.
     pub place: Option<Place>,
     pub stamp_ms: u64,
-    /// The first seed for its random writes; 0 before format 4.
+    /// The first seed for its random writes.
     pub seed: u64,
     /// Its stamp in a deduplication table, if it has come from another shard.
     pub write_id: Option<SessionStamp>,

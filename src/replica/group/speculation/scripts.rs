@@ -40,7 +40,6 @@ use crate::request::shards::{Place, elsewhere};
 use crate::request::{
     Answer, Batch, Command, ErrorKind, MAX_PARTS, Reply, Request, SessionStamp, Value,
 };
-use crate::util::format::Feature;
 
 /// A larger reply is left out of its entry, if no other node needs it.
 const MAX_NEEDLESS_REPLY_BYTES: usize = 1 << 20;
@@ -65,7 +64,7 @@ impl Speculation {
         is_full: bool,
     ) -> StageResult {
         self.check_turn()?;
-        let write_id = write_id_of(&core.fsm, &pending.request)?;
+        let write_id = write_id_of(&pending.request)?;
         check_batch(pending, batch)?;
         let adds_data = true;
         check_disks(core, now, adds_data)
@@ -74,7 +73,7 @@ impl Speculation {
 
         self.seed_counter += 1;
         let random = FixedState::with_seed(core.raft.seed()).hash_one(self.seed_counter);
-        let seed = if core.fsm.format().has(Feature::ScriptSeeds) { random.max(1) } else { 0 };
+        let seed = random.max(1);
         let state = ScriptState { is_full, seed, write_id, ..ScriptState::default() };
         self.begin(core, pending.ticket, Running::Script(state));
         Ok(())
@@ -292,9 +291,9 @@ fn run_and_count(
 
 /// The stamp of a batch with scripts. Only that of a deduplication table is allowed, because no write
 /// is sent twice with it. A retry in a session would run on its own effects.
-fn write_id_of(fsm: &Fsm, request: &Request) -> StageResult<Option<SessionStamp>> {
+fn write_id_of(request: &Request) -> StageResult<Option<SessionStamp>> {
     let Request::Run { session: Some(stamp), .. } = *request else { return Ok(None) };
-    if WriteId::of(stamp).is_none() || !fsm.format().has(Feature::ScriptWriteIds) {
+    if WriteId::of(stamp).is_none() {
         return Err(NotTaken::error(ErrorKind::Invalid, "a script can't be a write of a session"));
     }
     Ok(Some(stamp))
@@ -332,7 +331,6 @@ pub(super) fn setting_of(
         unix_ms: to_wall_ms(stamp_ms, core.fsm.wall_offset_ms()),
         clock: Rc::clone(clock),
         run: (core.raft.id().0, core.config.run.0),
-        format: core.fsm.format(),
         is_full: false,
         memory_limit_bytes: core.config.script_memory_bytes,
         sources_version: None,

@@ -29,7 +29,6 @@ use crate::raft::{EntryId, NodeId, Raft, Role, Time};
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::request::{Batch, Command, SessionStamp};
-use crate::util::format::Feature;
 
 /// The time between two readings of a node.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -99,7 +98,7 @@ impl WallClocks {
     /// node's wall clock. As the leader, also corrects the offset; a follower's proposal just
     /// fails.
     pub fn share_and_correct_offset(&mut self, core: &mut Core, now: Now) {
-        if !core.fsm.format().has(Feature::ClockOffset) || !core.is_current() {
+        if !core.is_current() {
             return;
         }
         let Some(own) = self.own_reading(core, now) else { return };
@@ -155,7 +154,6 @@ impl WallClocks {
         session: Option<SessionStamp>,
     ) -> Result<(), String> {
         if !batch.commands.iter().any(Command::has_absolute_expiry)
-            || !core.fsm.format().has(Feature::ClockOffset)
             || session.is_some_and(|stamp| core.fsm.is_retry(stamp))
         {
             return Ok(());

@@ -23,7 +23,6 @@ use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::replica::group::requests::reads::Reads;
 use crate::replica::group::time::log_clock::LogClock;
-use crate::util::format::Feature;
 
 /// The shortest time between two rounds of ticks, if the first one has removed all expired keys.
 const TICK_INTERVAL: Duration = Duration::from_millis(10);
@@ -79,9 +78,7 @@ pub fn lead(core: &mut Core, now: Now) {
         _ => false,
     };
     let has_third = core.raft.membership().voters().count() > 2;
-    // Only in format 2 do writes wait until the leader has applied an entry of its term.
-    let can_wait = core.latest_format().has(Feature::WritesAwaitNewTerm);
-    if is_disputed && has_third && can_wait && now.time < until {
+    if is_disputed && has_third && now.time < until {
         return;
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A node that doesn't lead forwards its clients' writes to the leader, together with the term in
 //! which it believes that node to lead. The receiver executes a request in that term or never, and
-//! those of one connection in order. From format 2 on, a write is *traced*: its entry names its
+//! those of one connection in order. A write is *traced*: its entry names its
 //! [`Origin`](crate::replica::group::Origin). Then one of these things happens first:
 //!
 //! - *The leader replies.* The reply says which entry the leader had applied. Later reads of the
@@ -37,7 +37,6 @@ use std::time::Duration;
 use super::ids::{SentForward, SentForwards};
 use super::inquiries::{COMMIT_NOTICE, NOTICE_SPAN};
 use super::relay::{self, Path};
-use crate::acl::AuthContext;
 use crate::raft::{Index, NodeId, Raft, Term, Time};
 use crate::replica::group::requests::pending::{
     OUTCOME_UNKNOWN, PendingRequest, Reclaimed, batch_of, is_logged_write, is_retryable, no_leader,
@@ -55,7 +54,6 @@ use crate::replica::router::tracking::delayed_replies::DelayedReplies;
 use crate::request::bytes::LIST_LIMIT;
 use crate::request::released::Reason;
 use crate::request::{Batch, ErrorKind, Reply, Request};
-use crate::util::format::Feature;
 
 /// How long a request waits after the leader has refused it.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
@@ -73,8 +71,6 @@ pub struct Forwarding {
     pub highest_applied: Index,
     /// The highest id of a write whose deadline has passed.
     expired_id: u64,
-    /// The highest id that was sent in format 1. The leader stores no replies for such requests.
-    last_id_in_format_1: u64,
     /// The path at the last call of [`Self::inquire`].
     last_path: Option<Path>,
     /// When the next inquiry is due.
@@ -117,21 +113,16 @@ impl Forwarding {
         let id = self.sent.next_id();
 
         let first_waiting = self.sent.iter().next().map_or(id, |sent| sent.id);
-        let has_author = group.fsm().format().has(Feature::ForwardedLogins);
-        let no_touch = pending.auth.no_touch && group.fsm().format().has(Feature::ForwardedNoTouch);
-        let author = has_author.then(|| Author {
-            auth: AuthContext { no_touch, ..pending.auth.clone() },
+        let author = Some(Author {
+            auth: pending.auth.clone(),
             run: group.config().run,
             // The leader may drop its records up to this id, and must execute none of those
             // requests.
             ended_id: self.expired_id.max(first_waiting - 1),
         });
-        if !has_author {
-            self.last_id_in_format_1 = id;
-        }
 
         // A traced write names this process instance in its entry, so the log shows its outcome.
-        let is_traced = has_author && is_logged_write(&request);
+        let is_traced = is_logged_write(&request);
         if is_traced {
             clients.trackers.note_forward(id, pending.ticket);
         }
@@ -153,11 +144,11 @@ impl Forwarding {
 
     /// Lets the leader drop the waiting requests of a connection that ends. Each of them would
     /// otherwise get a whole timeout there, after the one before it.
-    pub fn withdraw(&self, group: &Group, clients: &mut Clients, connection: u64) {
+    pub fn withdraw(&self, clients: &mut Clients, connection: u64) {
         // On another path it could overtake a request. There it follows the next inquiry.
         let forwarded = self.of(&clients.connections, connection);
         if let Some(path) = forwarded.path.filter(|_| forwarded.count > 0) {
-            send_withdrawal(group, clients, path, connection);
+            send_withdrawal(clients, path, connection);
         }
     }
 
@@ -181,8 +172,7 @@ impl Forwarding {
         self.overdue_id = self.sent.last_id();
 
         let asked = self.sent.iter().take_while(|sent| has_changed || sent.id <= overdue_id);
-        let asked =
-            asked.filter(|sent| sent.path.term == term && sent.id > self.last_id_in_format_1);
+        let asked = asked.filter(|sent| sent.path.term == term);
 
         let mut ids = Vec::new();
         let mut closed_connections = BTreeSet::new();
@@ -207,7 +197,7 @@ impl Forwarding {
 
         // The link may have lost their withdrawals too.
         for connection in closed_connections {
-            send_withdrawal(group, clients, path, connection);
+            send_withdrawal(clients, path, connection);
         }
     }
 
@@ -390,11 +380,9 @@ impl Forwarding {
     }
 }
 
-fn send_withdrawal(group: &Group, clients: &mut Clients, path: Path, connection: u64) {
-    if group.fsm().format().has(Feature::Withdrawals) {
-        let withdrawal = PeerMessage::Withdrawal { connection };
-        clients.outbox.messages.push(relay::address(path.leader, path.relay, withdrawal));
-    }
+fn send_withdrawal(clients: &mut Clients, path: Path, connection: u64) {
+    let withdrawal = PeerMessage::Withdrawal { connection };
+    clients.outbox.messages.push(relay::address(path.leader, path.relay, withdrawal));
 }
 
 /// The forwarded requests of a request's connection, if that is open.

@@ -190,7 +190,7 @@ impl SentForwards {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sender {
     pub node: NodeId,
-    /// The process instance of that node; `None` in format 1.
+    /// The process instance of that node; `None` if the request has no author.
     pub run: Option<Run>,
     pub id: u64,
     /// The node that has passed the request on, and passes the reply back.
@@ -272,7 +272,7 @@ impl ReceivedForwards {
         ticket
     }
 
-    /// What the entry of a request has to name. `None` unless it was forwarded in format 2.
+    /// What the entry of a request has to name. `None` unless it was forwarded with an author.
     pub fn origin_of(&self, ticket: Ticket) -> Option<Origin> {
         let Sender { node, run, id, .. } = self.waiting.get(number_of(ticket)?)?;
         Some(Origin { node: node.0, run: (*run)?.0, number: *id })

@@ -14,7 +14,7 @@
 //! The leader says nothing if it may have dropped the record, or has dropped the reply.
 //!
 //! Each forwarded request tells which earlier ones have ended, so there are usually only as many
-//! records as requests in flight. They need format 2, and are dropped when the leader steps down.
+//! records as requests in flight. They are dropped when the leader steps down.
 //!
 //! The leader remembers up to 262,144 requests and 16 MiB of replies for each node. Beyond that the
 //! outcome stays unknown, because a wrong refusal would let a write take effect twice.
@@ -29,8 +29,7 @@ use crate::replica::group::{Forward, Inquiry, LeaderReply, Run};
 use crate::request::Reply;
 
 /// The answer to an inquiry which says that a write is committed, and that its reply will follow.
-/// No forwarded request has this reply, because every node answers a ping itself. This needs
-/// format 4.
+/// No forwarded request has this reply, because every node answers a ping itself.
 pub const COMMIT_NOTICE: Reply = Reply::Pong;
 
 /// A notice is sent from this long before the deadline of a write on, and lets the write wait at

@@ -5,8 +5,7 @@
 //!
 //! A node that has no leader, or suspects that its messages don't reach it, asks all members. If
 //! the leader itself answers, the node uses the direct path. If only a follower answers, that one
-//! becomes the relay: it passes each request and each reply on once, and waits for none. This needs
-//! format 2.
+//! becomes the relay: it passes each request and each reply on once, and waits for none.
 //!
 //! Reads go to the leader by way of the relay too, because no read index arrives.
 
@@ -14,7 +13,6 @@ use std::time::Duration;
 
 use crate::raft::{NodeId, Raft, Term, Time};
 use crate::replica::group::{Group, PeerMessage};
-use crate::util::format::Feature;
 
 /// The time between two questions.
 const QUESTION_INTERVAL: Duration = Duration::from_millis(100);
@@ -86,15 +84,9 @@ impl Pathfinder {
     /// Notes that messages between this node and another may be lost.
     pub fn note_link_failure(&mut self, group: &Group, node: NodeId) {
         if group.raft().leader() == Some(node) {
-            self.begin_search(group);
+            self.search.get_or_insert_default();
         } else if let Some(search) = &mut self.search {
             search.offer.take_if(|offer| offer.path.relay == Some(node));
-        }
-    }
-
-    fn begin_search(&mut self, group: &Group) {
-        if group.fsm().format().has(Feature::Relays) {
-            self.search.get_or_insert_default();
         }
     }
 
@@ -112,7 +104,7 @@ impl Pathfinder {
         if !group.serves() || (has_changed && direct.is_some()) {
             self.search = None;
         } else if direct.is_none() {
-            self.begin_search(group);
+            self.search.get_or_insert_default();
         }
 
         let Some(search) = &mut self.search else { return };

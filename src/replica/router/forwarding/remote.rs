@@ -8,7 +8,6 @@ use crate::raft::{NodeId, Time};
 use crate::replica::group::requests::pending::no_leader;
 use crate::replica::group::{Group, Inquiry, LeaderReply, PeerMessage, Ticket};
 use crate::replica::router::outbox::Outbox;
-use crate::util::format::Feature;
 
 /// The other nodes, and the requests that they have forwarded.
 #[derive(Debug, Default)]
@@ -52,9 +51,6 @@ impl Remote {
         }
 
         // A notice keeps the node from timing out a write that is committed, but not applied yet.
-        if !group.fsm().format().has(Feature::CommitNotices) {
-            return;
-        }
         for ticket in group.committed_writes_due_by(now + NOTICE_SPAN) {
             if let Some(id) = self.received.id_in(ticket, from, inquiry) {
                 let answer = LeaderReply { reply: COMMIT_NOTICE, applied: group.applied() };

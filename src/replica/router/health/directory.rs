@@ -9,8 +9,6 @@
 //! | doesn't respond to the leader, has lost its link to this node, or has stopped reporting | down |
 //! | reports, but lags or has another problem | loading |
 //! | responds to the leader without reporting, as during its first copy | loading |
-//!
-//! Below format 4 there are no such reports, so a member serves unless a problem is known.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +17,6 @@ use crate::raft::{Index, NodeId, Raft, Time};
 use crate::replica::group::{Group, PeerMessage};
 use crate::request::MemberInfo;
 use crate::request::directory::{Listed, MemberRole, MemberState};
-use crate::util::format::Feature;
 
 /// A member that hasn't reported for this long hangs, or is cut off. A leader names a silent one sooner.
 const OUT_OF_TOUCH_AFTER: Duration = Duration::from_secs(2);
@@ -71,7 +68,6 @@ impl MemberStates {
     /// Decides anew about each member.
     pub fn reassess(&mut self, group: &Group, now: Time, objections: &Objections) {
         let raft = group.raft();
-        let has_reports = group.fsm().format().has(Feature::AppliedReports);
         self.0.retain(|&node, _| raft.membership().contains(node));
 
         for (node, _) in raft.membership().iter() {
@@ -82,8 +78,7 @@ impl MemberStates {
             }
 
             let needs_no_report = node == raft.id() || Some(node) == raft.leader();
-            let is_assumed = !has_reports && is_silent != Some(true);
-            member.state = match needs_no_report || is_assumed {
+            member.state = match needs_no_report {
                 true => MemberState::Serving,
                 false => member.state_by_reports(now, is_silent, raft.last().index),
             };

@@ -1,4 +1,4 @@
-//! Collects the problems of the members, and from format 3 on tells the other members about them.
+//! Collects the problems of the members, and tells the other members about them.
 //!
 //! Each node looks at itself, a leader also at its followers, and the server adds the results of
 //! its checks. A node that sees no problem sends nothing, so what isn't reported counts as healthy.
@@ -10,7 +10,6 @@ use crate::raft::{Index, NodeId, Raft, Time};
 use crate::replica::group::{Group, PeerMessage};
 use crate::request::warnings::{self, Warning};
 use crate::request::{Problem, Severity};
-use crate::util::format::Feature;
 
 /// A member that needs this long to store an entry doesn't count.
 pub const STALLED_AFTER: Duration = Duration::from_secs(3);
@@ -109,7 +108,7 @@ impl Problems {
         let seen = self.seen(group, now);
         let is_repeated = !seen.is_empty() && now >= self.sent.at + REPEAT_INTERVAL;
         let is_due = is_repeated || seen != self.sent.problems;
-        if !is_due || !group.fsm().format().has(Feature::ProblemReports) {
+        if !is_due {
             return None;
         }
         self.sent = ProblemReport { problems: seen.clone(), at: now };

@@ -17,7 +17,7 @@ use crate::request::{Availability, Health, Problem, Replica, Severity, spare_vot
 const ELECTION_GRACE: Duration = Duration::from_secs(2);
 
 /// The age of the commit index that a starting node has to reach. Under a steady load, it may never
-/// have the very latest one. A leader of version 0.1 sends its heartbeats this often.
+/// have the very latest one.
 const COMMIT_AGE: Duration = Duration::from_millis(50);
 
 /// The status names at most this many problems, the gravest first.
@@ -109,17 +109,19 @@ impl Monitor {
         self.has_caught_up
     }
 
-    /// Whether this node has caught up, and a committed entry makes it a voter or a read replica.
-    pub fn is_ready(&self, raft: &Raft) -> bool {
+    /// Whether this node has caught up, takes writes, and a committed entry makes it a voter or a
+    /// read replica.
+    pub fn is_ready(&self, group: &Group) -> bool {
+        let raft = group.raft();
         let members = raft.applied_membership();
         let has_role = members.is_voter(raft.id()) || members.is_read_replica(raft.id());
-        self.has_caught_up && has_role
+        self.has_caught_up && has_role && group.is_migrated()
     }
 
     /// Tells the other members about the problems that this node sees, if that is due.
     pub fn report(&mut self, group: &Group, now: Time, out: &mut Vec<(NodeId, PeerMessage)>) {
         let raft = group.raft();
-        let is_ready = self.is_ready(raft);
+        let is_ready = self.is_ready(group);
         if let Some(report) = self.problems.check_disks_and_report(group, now, is_ready) {
             let others = raft.membership().iter().filter(|&(node, _)| node != raft.id());
             out.extend(others.map(|(node, _)| (node, report.clone())));
@@ -137,7 +139,7 @@ impl Monitor {
         if !group.serves() {
             return Availability::NotServing;
         }
-        if !self.is_ready(raft) {
+        if !self.is_ready(group) {
             return Availability::Loading;
         }
         if self.has_given_up(now) {

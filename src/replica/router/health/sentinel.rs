@@ -22,8 +22,6 @@
 //! reaches, unless no voter would remain. Only GET-MASTER-ADDR-BY-NAME and MASTER name a stand-in, and only
 //! on a connection that wasn't told a master or a stand-in before. Otherwise clients such as Redisson would
 //! take each stand-in for a failover.
-//!
-//! Below format 5 there are no reports, and each node chooses for itself by the same rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,16 +39,12 @@ use crate::replica::router::pubsub::delivery::Audiences;
 use crate::replica::router::requests::replies::Clients;
 use crate::request::directory::{Directory, Listed, MemberRole, MemberState};
 use crate::request::{Availability, MemberInfo, Severity};
-use crate::util::format::Feature;
 
 /// The time between two looks at the members.
 const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The time after which a report is repeated.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
-
-/// If this node takes no turn for this long, its peers stop naming it.
-const PAUSE: Duration = Duration::from_secs(1);
 
 /// A node that has had no leader for this time, and for this many election timeouts, names stand-ins.
 /// An election ends sooner, and by then the members that have stopped reporting count as down.
@@ -141,9 +135,9 @@ impl Sentinel {
         }
 
         let unfit = self.find_unfit(group, monitor, peers, now);
-        let master = self.choose(group, availability, &unfit, now);
+        let master = self.choose(group, &unfit, now);
         self.named = master.filter(|&node| group.raft().membership().contains(node)).or(self.named);
-        if now >= self.report_at && group.fsm().format().has(Feature::SentinelReports) {
+        if now >= self.report_at {
             self.report(group, messages, now);
         }
 
@@ -175,27 +169,12 @@ impl Sentinel {
 
     /// Returns the master. A leader first replaces an `unfit` master with itself, and any node
     /// completes a SENTINEL FAILOVER that waits. Both change the choice that this node reports.
-    fn choose(
-        &mut self,
-        group: &Group,
-        availability: Availability,
-        unfit: &BTreeSet<NodeId>,
-        now: Time,
-    ) -> Option<NodeId> {
+    fn choose(&mut self, group: &Group, unfit: &BTreeSet<NodeId>, now: Time) -> Option<NodeId> {
         let raft = group.raft();
         let may_stay = |node: &NodeId| {
             let is_fit = !unfit.contains(node) && raft.membership().is_voter(*node);
             is_fit || Some(*node) == raft.leader()
         };
-
-        if !group.fsm().format().has(Feature::SentinelReports) {
-            // The clients of a node that was away have moved already, so it follows them silently.
-            let was_away = now > self.look_at + PAUSE || availability.error().is_some();
-            if was_away && self.named == Some(raft.id()) {
-                self.forget_named();
-            }
-            return self.named.filter(may_stay).or(raft.leader());
-        }
 
         // A leader that is cut off must not choose, because all other nodes seem down to it.
         if raft.leader() == Some(raft.id()) && !raft.leads_without_majority(now) {

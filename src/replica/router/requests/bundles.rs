@@ -34,7 +34,6 @@ use crate::request::shards::moved::Moved;
 use crate::request::shards::slot_of;
 use crate::request::{Batch, Call, Category, Command, Condition, Declaration, Key, Reply, Request};
 use crate::types::Flags;
-use crate::util::format::Feature;
 
 /// The largest number of commands in a bundle. It has to stay below the 64 expired keys that an
 /// entry removes, or expiry would fall behind.
@@ -214,7 +213,7 @@ fn count_sharing(group: &Group, clients: &Clients, first: &Input, rest: &[Input]
 
 /// The largest number of commands in a bundle that begins with this request, or 0 if none may.
 fn max_commands(group: &Group, clients: &Clients, first: Ticket) -> usize {
-    if first.source() != RequestSource::Client || !group.fsm().format().has(Feature::Bundles) {
+    if first.source() != RequestSource::Client {
         return 0;
     }
     if group.may_forward_bundle(first) {

@@ -343,8 +343,7 @@ impl Router {
     /// there were any.
     pub(in crate::replica::router) fn send_empty_writes(&mut self, now: Now) -> bool {
         let Some(Path { term, .. }) = self.path() else { return false };
-        let writes =
-            self.clients.indeterminate.take_empty_writes(now.time, term, self.group.fsm().format());
+        let writes = self.clients.indeterminate.take_empty_writes(now.time, term);
         let has_writes = !writes.is_empty();
         for (ticket, request) in writes {
             self.accept_new(now, ticket, request, AuthContext::OF_NODE);

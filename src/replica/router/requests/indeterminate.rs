@@ -23,8 +23,7 @@ use std::time::Duration;
 use crate::raft::{EntryId, Index, Term, Time};
 use crate::replica::group::Ticket;
 use crate::replica::group::requests::key_hashes::{KeyHash, key_hashes, names_any};
-use crate::request::{Batch, Command, Consistency, Guard, Key, Many, Reply, Request, Verb};
-use crate::util::format::{Feature, Format};
+use crate::request::{Batch, Command, Consistency, Many, Reply, Request, Verb};
 
 /// The pause after an empty write has failed.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -205,12 +204,7 @@ impl Indeterminate {
 
     /// Returns the empty writes that have to be sent now, to the leader of this term.
     #[inline]
-    pub fn take_empty_writes(
-        &mut self,
-        now: Time,
-        term: Term,
-        format: Format,
-    ) -> Vec<(Ticket, Request)> {
+    pub fn take_empty_writes(&mut self, now: Time, term: Term) -> Vec<(Ticket, Request)> {
         let is_needed = self.is_awaited || self.bytes() > IDLE_BYTES;
         self.is_awaited = false;
         let mut writes = Vec::new();
@@ -226,7 +220,7 @@ impl Indeterminate {
                 unknown.empty_write = Some(self.last_number);
                 self.empty_writes.insert(self.last_number, connection);
                 let ticket = Ticket { connection: Ticket::SETTLING, number: self.last_number };
-                writes.push((ticket, empty_write(format)));
+                writes.push((ticket, empty_write()));
             }
         }
         writes
@@ -270,15 +264,9 @@ impl Indeterminate {
 }
 
 /// A request that gets an entry, and changes nothing.
-fn empty_write(format: Format) -> Request {
-    // A list without keys suits every shard. Before such lists, there were no shards either.
-    let batch = if format.has(Feature::KeyLists) {
-        let no_keys = Many::new(Verb::Delete, 0, std::iter::empty());
-        Batch::of(Command::Many(no_keys.expect("a list of names is never incomplete")))
-    } else {
-        let key = Key::new("settled");
-        let fails = Guard { key: key.clone(), version: u64::MAX };
-        Batch { guards: vec![fails], commands: vec![Command::Delete(key)] }
-    };
+fn empty_write() -> Request {
+    // A list without keys suits every shard.
+    let no_keys = Many::new(Verb::Delete, 0, std::iter::empty());
+    let batch = Batch::of(Command::Many(no_keys.expect("a list of names is never incomplete")));
     Request::Run { batch, consistency: Consistency::Linearizable, session: None }
 }

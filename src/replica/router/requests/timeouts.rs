@@ -26,7 +26,6 @@ use crate::replica::group::requests::deadlines::leader_busy;
 use crate::replica::group::requests::pending::{PendingRequest, Wait};
 use crate::replica::group::{Group, RequestOutcome, RequestSource};
 use crate::request::{ErrorKind, Reply};
-use crate::util::format::Feature;
 
 /// The longest wait of a forwarded attempt.
 const ATTEMPT_WAIT: Duration = Duration::from_millis(50);
@@ -55,11 +54,8 @@ impl TimeoutStart {
         let ticket = pending.ticket;
         let is_of_peer = ticket.source() == RequestSource::Peer;
 
-        // The requests that a node makes itself share a connection, but not a purpose. And a follower
-        // of an older version wouldn't wait as long as its leader.
-        let has_fixed_deadline = pending.auth.calls == Calls::Exempt
-            || (is_of_peer && !group.fsm().format().has(Feature::PipelineTimeouts));
-        if has_fixed_deadline {
+        // The requests that a node makes itself share a connection, but not a purpose.
+        if pending.auth.calls == Calls::Exempt {
             return Self::Fixed;
         }
 
@@ -182,7 +178,6 @@ fn outcome_of_late(group: &Group, now: Time, reason: Wait) -> RequestOutcome {
 /// BUSY.
 fn is_repeated_by_sender(group: &Group, pending: &PendingRequest) -> bool {
     pending.ticket.source() == RequestSource::Peer
-        && group.fsm().format().has(Feature::BlockedCallsRepeated)
         && pending.auth.blocking_call(&pending.request).is_some()
         && !group.is_running(pending.ticket)
 }

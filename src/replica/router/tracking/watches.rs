@@ -190,7 +190,7 @@ fn is_watched_exec(auth: &AuthContext, batch: &Batch) -> bool {
     !batch.guards.is_empty() && matches!(auth.calls, Calls::Many(_))
 }
 
-/// Whether an answer to WATCH says that the key doesn't exist. From format 4 on, it is nested.
+/// Whether an answer to WATCH says that the key doesn't exist. That of a partial read is nested.
 fn is_absent(answer: &Answer) -> bool {
     match answer {
         Answer::Nested(Some(parts)) => parts.first().is_some_and(is_absent),

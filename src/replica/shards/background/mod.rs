@@ -25,7 +25,6 @@ use super::task::{Principal, Task, TaskContext, poll};
 use crate::acl::AuthContext;
 use crate::replica::group::{Group, Ticket};
 use crate::request::shards::{Order, ShardId, ShardState, Stage};
-use crate::util::format::Feature;
 use reports::Reports;
 
 /// The purpose of a task. Each has at most one task.
@@ -143,7 +142,7 @@ impl BackgroundTasks {
         let node = group.raft().id().0;
         let port = group.config().cluster_port;
         self.has_named_port = group.fsm().cluster_port(node) == u32::from(port);
-        if !self.has_named_port && group.fsm().format().has(Feature::Shards) {
+        if !self.has_named_port && group.is_migrated() {
             self.start(net, Purpose::NamePort, async move |cx| {
                 upkeep::name_port(cx, node, port).await
             });
@@ -160,9 +159,7 @@ impl BackgroundTasks {
         }
         self.probes_assigned_for = Some(Arc::clone(&shard_state));
 
-        let knows_probes = group.config().program.reads.has(Feature::ShardProbes);
-        let may_probe =
-            knows_probes && net.borrow().is_listed() && shard_state.map.shards.len() > 1;
+        let may_probe = net.borrow().is_listed() && shard_state.map.shards.len() > 1;
         let is_probed = |shard| {
             may_probe
                 && shard_state.map.get(shard).is_some_and(|listed| listed.stage != Stage::Gone)

@@ -10,8 +10,7 @@ use crate::replica::shards::health::Members;
 use crate::replica::shards::net::Net;
 use crate::replica::shards::task::TaskContext;
 use crate::request::client_list::{ClientList, PAUSE_PER_CLIENT};
-use crate::request::shards::{Change, Order, Report, ShardId, Survey, WitnessView};
-use crate::util::format::{Feature, Format};
+use crate::request::shards::{Change, Order, ShardId, Survey, WitnessView};
 
 /// The longest time between two probes of a shard.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -57,42 +56,9 @@ fn store_result(
     }
 }
 
-/// Probes a shard once, with the newest kind of order that it understands. Returns its answer, the
-/// *survey*, and as much about its members as that kind of order tells.
+/// Probes a shard once. Returns its answer, the *survey*, and the states of its members.
 async fn ask(cx: &TaskContext, shard: ShardId) -> ShardResult<(Survey, Members)> {
-    let order = Order::Survey(cx.own());
-    cx.reach(shard, &order.clone().into(), cx.deadline()).await?;
-
-    let reported_format = cx.net().reported_format(shard);
-    // This is the highest format that the node at the other end of the tunnel can read. It is
-    // `None` for this node's own shard, which needs no tunnel.
-    let receiver_format = cx.net().link(shard).map(|link| link.receiver_reads);
-    // A shard that was restored from an old backup may have an older format than at its last answer.
-    let has =
-        |feature| reported_format.min(receiver_format).is_some_and(|format| format.has(feature));
-    if has(Feature::MemberStates) {
-        return cx.order(shard, Order::SurveyWithStates(cx.own())).await;
-    }
-    if has(Feature::ReadReplicas) {
-        let (survey, read_replicas) = cx.order(shard, Order::SurveyWithReplicas(cx.own())).await?;
-        return Ok((survey, Members { read_replicas, vitals: Vec::new() }));
-    }
-    if receiver_format.is_none_or(|format| format.has(Feature::ShardProbes)) {
-        return Ok((cx.order(shard, order).await?, Members::default()));
-    }
-
-    // A node of version 0.3 has only the report, which is larger and needs a read index.
-    let report: Report = cx.order(shard, Order::Report).await?;
-    let view_of_own_shard = report.standing.map(|theirs| theirs.view_of(cx.own()));
-    let survey = Survey {
-        format: Format::V3,
-        keys: report.keys,
-        memory_bytes: report.memory_bytes,
-        limit_bytes: report.limit_bytes,
-        testimony: view_of_own_shard.unwrap_or_default(),
-        ..Survey::default()
-    };
-    Ok((survey, Members::default()))
+    cx.order(shard, Order::SurveyWithStates(cx.own())).await
 }
 
 /// Whether another shard's view of this one means that slots have to be fenced, according to the
@@ -111,13 +77,6 @@ pub async fn examine(cx: &TaskContext, view: WitnessView) {
     }
     let copy = view.clone();
     if !cx.look(move |group| is_proof(group, &copy)).await {
-        return;
-    }
-
-    let format = cx.look(|group| group.fsm().format()).await;
-    if !format.has(Feature::ShardFencing) {
-        let revision = cx.shard_state().map.revision;
-        cx.net().outdated_revision = Some(revision);
         return;
     }
 

@@ -7,19 +7,12 @@
 use crate::replica::shards::errors::{ShardResult, refused};
 use crate::replica::shards::task::TaskContext;
 use crate::request::shards::{Order, Overview, Shard, ShardId};
-use crate::util::format::Feature;
 
 /// Returns true if the shard `new` and all shards with slots reach each other, and fails if two don't.
 ///
 /// It returns false while some probes have no result. It doesn't wait for them, because they may need
 /// a corrected address that the coordinator has yet to put into the map.
 pub async fn check(cx: &TaskContext, new: &Shard) -> ShardResult<bool> {
-    // In an older format, nodes may run a version that doesn't probe.
-    let format = cx.look(|group| group.fsm().format()).await;
-    if !format.has(Feature::ShardProbes) {
-        return Ok(true);
-    }
-
     let shard_state = cx.shard_state();
     let owners = shard_state.map.shards.iter().filter(|shard| !shard.slots.is_empty());
     for (from, to) in owners.flat_map(|owner| [(new, owner), (owner, new)]) {
@@ -37,10 +30,8 @@ pub async fn check(cx: &TaskContext, new: &Shard) -> ShardResult<bool> {
 
 /// Whether a node of one shard reaches another shard; `None` while that isn't known.
 async fn reaches(cx: &TaskContext, from: ShardId, to: ShardId) -> ShardResult<Option<bool>> {
-    let Some(format) = cx.net().reported_format(from) else { return Ok(None) };
-    // A node of version 0.3 would close the tunnel at the question.
-    if !format.has(Feature::ShardProbes) {
-        return Ok(Some(true));
+    if !cx.net().has_answered(from) {
+        return Ok(None);
     }
 
     let overview: Overview = cx.order(from, Order::Overview).await?;

@@ -3,7 +3,7 @@
 use crate::replica::shards::errors::{ShardResult, unknown};
 use crate::replica::shards::task::{Target, TaskContext, run_call, side_by_side};
 use crate::request::shards::{Change, Order, ShardId};
-use crate::request::{Answer, Call, Command, ErrorKind, Reply, Request, Value};
+use crate::request::{Answer, Call, Command, Reply, Request, Value};
 use crate::types::Script;
 use crate::types::hidden::notifications::{set_all_shards, set_classes, sets_all_shards};
 use crate::types::hidden::scripts::NewSource;
@@ -173,9 +173,6 @@ pub async fn copy_notifications(cx: &TaskContext, to: ShardId) -> ShardResult<()
     cx.send(to, run_call(set_classes(classes))).await?;
 
     let is_on = cx.look(|group| group.fsm().notifies_all_shards()).await;
-    match cx.send(to, run_call(set_all_shards(is_on))).await {
-        // A shard in format 3 lacks this setting.
-        Ok(_) | Err(Reply::Error(ErrorKind::Refused, _)) => Ok(()),
-        Err(error) => Err(error),
-    }
+    cx.send(to, run_call(set_all_shards(is_on))).await?;
+    Ok(())
 }

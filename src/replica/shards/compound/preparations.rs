@@ -4,7 +4,7 @@
 use crate::replica::shards::errors::ShardResult;
 use crate::replica::shards::task::{Target, TaskContext, answers_of};
 use crate::request::shards::{Change, Order, ShardId};
-use crate::request::{Answer, Call, ErrorKind, Reply, Request};
+use crate::request::{Answer, Call, Request};
 use crate::types::Pinned;
 
 /// Makes a client's session known to `shard`, unless that shard knows it already. Sessions are
@@ -40,11 +40,7 @@ pub async fn pin_ids(
 /// earlier requests have ended.
 pub async fn await_messages(cx: &TaskContext, shard: ShardId) -> ShardResult<()> {
     if shard != cx.first() {
-        match cx.order::<()>(shard, Order::Relayed).await {
-            // A node of version 0.3 refuses this order, so there is no way to wait for it.
-            Ok(()) | Err(Reply::Error(ErrorKind::Refused, _)) => {}
-            Err(error) => return Err(error),
-        }
+        cx.order::<()>(shard, Order::Relayed).await?;
     }
     cx.net().published.remove(&cx.connection_id);
     Ok(())

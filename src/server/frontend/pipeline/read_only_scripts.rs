@@ -8,11 +8,10 @@
 //! At other times the call stays as it is, because a node that lags would make a function fail that
 //! has just lost its flag.
 
-use crate::acl::{AuthContext, Calls, Users};
+use crate::acl::AuthContext;
 use crate::protocol::node_context::NodeContext;
 use crate::request::{Batch, Command, Consistency, Request};
 use crate::server::frontend::context::ConnectionContext;
-use crate::util::format::{Feature, Format};
 
 /// Turns the scripts of a request into read-only ones, if they count as reads and nothing else in it
 /// writes.
@@ -46,14 +45,6 @@ fn as_reads(batch: &Batch, auth: &AuthContext, cx: &ConnectionContext) -> Option
     let users = cx.users();
     let is_read = reads.only_reads()
         && auth.check_batch(&users, batch).is_ok()
-        && is_allowed_at_leader(&reads, auth, &users, cx.format());
+        && auth.check_batch(&users, &reads).is_ok();
     is_read.then_some(reads)
-}
-
-fn is_allowed_at_leader(reads: &Batch, auth: &AuthContext, users: &Users, format: Format) -> bool {
-    if format.has(Feature::ScriptsAsReads) {
-        return auth.check_batch(users, reads).is_ok();
-    }
-    // A leader of version 0.5 asks for the permission to run the read-only commands themselves.
-    AuthContext::new(auth.login, Calls::Implied).check_batch(users, reads).is_ok()
 }

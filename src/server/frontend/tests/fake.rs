@@ -215,11 +215,7 @@ impl Host for FakeHost {
     }
 
     fn counts(&self) -> Counts {
-        Counts {
-            usable_format: self.data.format(),
-            loads_snapshot: self.availability == Availability::Loading,
-            ..Counts::default()
-        }
+        Counts { loads_snapshot: self.availability == Availability::Loading, ..Counts::default() }
     }
 
     fn has_shards(&self) -> bool {

@@ -14,14 +14,13 @@ use crate::replica::group::KeyRing;
 use crate::replica::lifecycle::decision::{Answer, Failure};
 use crate::replica::peer::{Hello, Intent, JoinStage, JoinState, LinkClass, Step};
 use crate::server::lifecycle::handle::Handle;
-use crate::server::lifecycle::join::{PROBE_TIMEOUT, find_peer_address, first_release_status};
+use crate::server::lifecycle::join::{PROBE_TIMEOUT, find_peer_address};
 use crate::server::lifecycle::old_members;
 use crate::server::peers::Peers;
 use crate::server::peers::auth::enrol::{check_caller, log_in};
 use crate::server::peers::auth::handshake::{Conversation, denied, out_of_turn, within};
 use crate::server::peers::dial::{Opened, explain_failure, open};
 use crate::server::peers::names;
-use crate::util::format::Feature;
 
 /// The number of connections to each port for clients. A load balancer shows itself by passing them
 /// to different nodes.
@@ -105,11 +104,7 @@ async fn ask_socket(
 ) -> io::Result<()> {
     let mut asked = BTreeSet::new();
     for _ in 0..CONNECTIONS {
-        let Some(address) = within(PROBE_TIMEOUT, find_peer_address(socket)).await? else {
-            // Version 0.1 names no peer port.
-            found.push(Reached { node: ask_first_release(socket).await?, is_proved: false });
-            break;
-        };
+        let address = within(PROBE_TIMEOUT, find_peer_address(socket)).await?;
         let is_new = asked.insert(address.clone());
         if !is_new {
             continue;
@@ -168,30 +163,10 @@ async fn find_harmless(address: &str, lifecycle: &Handle, peers: &Peers) -> Opti
     Some(survivor.join_state(original, has_leader))
 }
 
-/// Asks a node of version 0.1 as a client would.
-async fn ask_first_release(socket: &str) -> io::Result<JoinState> {
-    let status = first_release_status(socket).await?;
-    if status.cluster == 0 {
-        return Err(denied("it runs version 0.1, which can't bootstrap a cluster with others"));
-    }
-
-    let has_log = status.last > 0;
-    let has_leader = status.leader.is_some();
-    Ok(JoinState {
-        node: status.node,
-        name: status.name,
-        client_address: socket.to_owned(),
-        peer_address: String::new(),
-        list: String::new(),
-        stage: JoinStage::Joined { cluster: status.cluster, has_log, has_leader },
-    })
-}
-
 /// Tells a caller the identity and the stage of this node, if the caller has the node key or could
 /// be admitted.
 pub async fn answer(
     talk: &mut Conversation,
-    hello: &Hello,
     is_proved: bool,
     lifecycle: &Handle,
     peers: &Peers,
@@ -216,17 +191,7 @@ pub async fn answer(
         list.truncate(list.floor_char_boundary(JoinState::TEXT_LIMIT_BYTES));
     }
 
-    // An older caller can't read the newer stages.
-    let mut stage = lifecycle.machine().stage(lifecycle.facts());
-    let needed = match stage {
-        JoinStage::Restored { .. } => Some(Feature::RestoredStage),
-        JoinStage::ReadReplica => Some(Feature::ReadReplicas),
-        _ => None,
-    };
-    if needed.is_some_and(|feature| !hello.sender.program.reads.has(feature)) {
-        stage = JoinStage::Unwilling;
-    }
-
+    let stage = lifecycle.machine().stage(lifecycle.facts());
     let own = JoinState {
         node: sender.node.0,
         name: sender.name,

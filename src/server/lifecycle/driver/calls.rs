@@ -1,7 +1,7 @@
 //! Tells the nodes at the listed addresses that this one has data, so that they create no cluster.
 //!
-//! Version 0.5 takes each hello with an addressee for a call. This one asks for the last entry, because
-//! that needs no password, and is no invitation.
+//! Each hello with an addressee counts as a call. This one asks for the last entry, because that needs
+//! no password, and is no invitation.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -62,7 +62,7 @@ impl CallMaker {
     /// Calls the node that has this port for clients.
     async fn call_node(self: Rc<Self>, socket: SocketAddr, hello: Hello) {
         let found = within(PATIENCE, find_peer_address(&socket.to_string())).await;
-        let Ok(Some(address)) = found else { return };
+        let Ok(address) = found else { return };
         let is_only_call = self.in_handshake.borrow_mut().insert(socket);
         if !is_only_call {
             return;

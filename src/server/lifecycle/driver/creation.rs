@@ -15,7 +15,7 @@ use crate::server::lifecycle::bootstrap::questions::offer;
 use crate::server::lifecycle::{from_backup, start};
 use crate::server::peers::dial::explain_failure;
 use crate::server::system::platform;
-use crate::util::format::{Feature, Format};
+use crate::util::format::Format;
 
 /// A new cluster whose key all its voters have stored.
 pub(super) struct Offered {
@@ -36,9 +36,9 @@ impl Driver {
         let nodes: Vec<_> = voters.voters().map(|node| node.0).collect();
         let mut format = Format::NEWEST;
         for (node, member) in voters.iter().filter(|&(node, _)| node != own) {
-            // Every voter has to read the first entries. Version 0.1 agrees to no offer.
+            // Every voter has to read the first entries.
             let reads = peers.probe_address(&member.peer_address).await?.program.reads;
-            format = reads.clamp(Feature::JointBootstrap.first_format(), format);
+            format = format.min(reads);
             let offered = offer((node, &member.peer_address), &nodes, &ring, peers).await;
             offered.map_err(|error| explain_failure(&member.peer_address, &error))?;
         }
@@ -111,16 +111,12 @@ impl Driver {
     /// after tasks have run, so that no turn comes in between.
     pub(crate) fn replace_router_if_due(&self, router: &mut Router) {
         let Some(group) = self.new_group.take() else { return };
-        let Self { settings, peers, .. } = self;
+        let settings = &self.settings;
         let mut old = std::mem::replace(router, Router::new(*group));
 
         // A turn at a time far enough ahead lets all requests in the old router time out.
         let late =
             || Now { time: platform::now().time + 2 * settings.request_timeout, ..platform::now() };
         self.replies.borrow_mut().extend(old.turn([].into_iter(), late).replies);
-
-        if old.group().memory_limit() != settings.memory {
-            peers.inbox.submit(Input::MemoryLimit(old.group().memory_limit()));
-        }
     }
 }

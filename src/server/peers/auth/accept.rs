@@ -9,10 +9,10 @@ use tokio::net::TcpStream;
 use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
+use super::access::Access;
 use super::enrol;
 use super::handshake::{Conversation, Stream, aside, denied, out_of_turn, within};
 use crate::protocol::{Protocol, Recognition, http, recognise};
-use crate::replica::group::explain_read_replica_format;
 use crate::replica::peer::{
     Hello, Intent, NOT_FOR_CLIENTS, PeerError, Proof, Refusal, Side, Step, Welcome,
 };
@@ -22,7 +22,7 @@ use crate::server::peers::Peers;
 use crate::server::peers::hooks::ProvedCaller;
 use crate::tls;
 use crate::util::address;
-use crate::util::format::Feature;
+use crate::util::format::Format;
 
 /// A new key is confirmed only after this time, in which this node's links prove it to the other
 /// members. A link whose proof comes after the old key is dropped has to connect again.
@@ -31,12 +31,6 @@ const PROVING_TIME: Duration = Duration::from_millis(100);
 /// The reason why a new node refuses a link that is meant for an earlier node at its address.
 pub(crate) const IN_PLACE_OF_MEMBER: &str =
     "a new node has the address of a member, as after the loss of a disk, and hasn't joined yet";
-
-const NEEDS_JOIN: &str = "a waiting node that has a password can't be added to a cluster of \
-                          format 1: start it with a member's address in --join";
-
-const NEEDS_UPGRADE: &str = "a node with a requirepass takes no link in format 1, where nodes prove \
-                             nothing: start it without the password, and run `cachecli upgrade`";
 
 const IS_RESTORED: &str =
     "the node waits to bootstrap a cluster from restored data: see its status";
@@ -100,26 +94,14 @@ pub async fn open(
     peers: &Peers,
 ) -> io::Result<Opening> {
     let access = &peers.access;
-    // Version 0.1 knows neither proofs nor intents. It can only open a link, where no key is
-    // demanded.
-    if let Some(too_old) =
-        hello.sender.program.explain_too_old("it", Feature::NodeKey.first_format())
-    {
-        peers.lifecycle.on_hello(hello, Intent::Link, source);
-        let may_be_added = !peers.lifecycle.is_restored() && !would_be_promoted(hello, peers);
-        if admits_unproved(hello, talk.has_tls(), peers) && may_be_added {
-            return Ok(Opening { intent: Intent::Link, proofs: Vec::new(), is_proved: false });
-        }
-
-        talk.write(&Welcome::Refused(Refusal::UnknownVersion).encode()).await?;
-        peers.lifecycle.on_link_answered(hello, source, peers);
-        return Err(denied(if is_waiting(peers) { NEEDS_JOIN } else { &too_old }));
-    }
-
     let received_challenge = None;
     let binding = talk.exchange_keys(hello, received_challenge).await?;
     let Step::Open(intent, proofs) = talk.receive().await? else { return Err(out_of_turn()) };
     peers.lifecycle.on_hello(hello, intent, source);
+    let sender = &hello.sender;
+    if let Some(too_old) = sender.program.explain_too_old(&sender.name, Format::FLOOR) {
+        return talk.fail(&too_old.replace(char::is_control, "")).await;
+    }
     if access.requires_tls() && !talk.has_tls() && intent != Intent::Inspect {
         return talk.fail(NEEDS_TLS).await;
     }
@@ -130,27 +112,21 @@ pub async fn open(
     Ok(Opening { intent, proofs, is_proved })
 }
 
-/// Whether a caller is let in that has proved no key. A node without a cluster has no data to give
-/// away, and has to answer the probes of those that bootstrap with it.
-fn admits_unproved(hello: &Hello, has_tls: bool, peers: &Peers) -> bool {
-    let access = &peers.access;
+/// Whether a caller without the node key may probe this node, or deliver a ring to it. Only a node
+/// without a cluster allows either, because it has no data to give away.
+fn admits_unproved(hello: &Hello, intent: Intent, has_tls: bool, access: &Access) -> bool {
     // The caller could give such a node its own cluster, and would then get what clients write.
-    if access.has_only_client_ca() && !has_tls {
+    if access.cluster().is_some() || (access.has_only_client_ca() && !has_tls) {
         return false;
     }
-    access.trusts_unproved(hello) && (access.cluster().is_none() || access.may_skip_proof(has_tls))
-}
 
-/// Whether this node has neither a cluster nor a key to demand.
-fn is_waiting(peers: &Peers) -> bool {
-    peers.access.cluster().is_none() && !peers.access.ring().is_demanded
-}
-
-/// Whether this node wants to join as a read replica, and the sender is too old to know that role.
-fn would_be_promoted(hello: &Hello, peers: &Peers) -> bool {
-    peers.access.cluster().is_none()
-        && peers.own().read_replica
-        && !hello.sender.program.reads.has(Feature::ReadReplicas)
+    match intent {
+        // A leader has to find the node that an administrator adds, and so do the nodes that
+        // bootstrap a cluster with it.
+        Intent::Link => hello.to.is_none(),
+        Intent::Deliver => access.credentials.is_none() && access.ring().keys.is_empty(),
+        _ => false,
+    }
 }
 
 /// Checks the sender of a hello. Returns its proofs if it waits for a welcome, and `None` if it had
@@ -163,20 +139,17 @@ pub async fn check(
     peers: &Peers,
 ) -> io::Result<Option<Vec<Proof>>> {
     let access = &peers.access;
-    let binding = talk.binding();
+    let binding = talk.binding()?;
     let has_tls = talk.has_tls();
     // This is checked anew at each use, because the node keys may change while the handshake waits.
     let is_trusted = || {
-        binding.is_some_and(|binding| binding.verify(Side::Dialer, &access.ring(), &proofs))
-            || admits_unproved(hello, has_tls, peers)
+        binding.verify(Side::Dialer, &access.ring(), &proofs)
+            || admits_unproved(hello, intent, has_tls, access)
     };
 
     match intent {
         Intent::Link | Intent::Deliver if peers.lifecycle.is_restored() => {
             talk.fail(IS_RESTORED).await
-        }
-        Intent::Link | Intent::Deliver if would_be_promoted(hello, peers) => {
-            talk.fail(&explain_read_replica_format()).await
         }
         Intent::Link if is_trusted() => Ok(Some(proofs)),
         Intent::Link => {
@@ -211,12 +184,6 @@ fn explain_refused_link(hello: &Hello, peers: &Peers) -> &'static str {
     let access = &peers.access;
     if access.cluster().is_none() && hello.to.is_some_and(|to| to != peers.own().node) {
         return IN_PLACE_OF_MEMBER;
-    }
-    if is_waiting(peers) {
-        return NEEDS_JOIN;
-    }
-    if access.trusts_unproved(hello) && access.demanded_password().is_some() {
-        return NEEDS_UPGRADE;
     }
     NO_COMMON_KEY
 }

@@ -10,7 +10,7 @@ use tokio::task::{spawn_blocking, spawn_local};
 use crate::acl::Users;
 use crate::raft::{ClusterId, EntryId};
 use crate::replica::group::{Group, Input, KeyReport, KeyRing};
-use crate::replica::peer::{Hello, trusts_unproved};
+
 use crate::request::security::PasswordHash;
 use crate::server::config::Settings;
 use crate::server::config::credentials::Credentials;
@@ -18,7 +18,6 @@ use crate::server::disk::key_file::KeyFile;
 use crate::server::queues::inbox::Inbox;
 use crate::server::queues::own_requests::OwnRequests;
 use crate::tls::Tls;
-use crate::util::format::Feature;
 use crate::wal::StdDisk;
 
 /// The secrets of a node. The default has none, and keeps any that it gets only in memory.
@@ -121,11 +120,6 @@ impl Access {
         self.demands_client_certificates && self.credentials.is_none() && !self.is_tls_only
     }
 
-    /// Whether a node is let in that has proved no key.
-    pub fn trusts_unproved(&self, hello: &Hello) -> bool {
-        trusts_unproved(hello, &self.ring(), self.cluster().is_some(), self.credentials.is_some())
-    }
-
     /// Checks that a delivered ring can be the leader's. A leader that is refused tries again.
     pub fn check_delivery(&self, ring: &KeyRing) -> Result<(), String> {
         self.ring.borrow().check_delivery(ring, self.first_refused_term.get())
@@ -145,9 +139,8 @@ impl Access {
     }
 
     /// Copies what handshakes need from the group, after each turn: the last entry, the users, and
-    /// the terms whose leaders may deliver node keys. Once the cluster's format has node keys, it
-    /// also begins to demand them. Open connections are checked again if that or the rule for TLS
-    /// changes.
+    /// the terms whose leaders may deliver node keys. Open connections are checked again if the rule
+    /// for TLS changes.
     pub fn observe(&self, group: &Group) {
         let users = group.users();
         let raft = group.raft();
@@ -163,13 +156,7 @@ impl Access {
             }
         }
 
-        // A change of the users in the log shows that format 2 is committed, even before a replay.
-        let has_users = || {
-            !users.is_initial() && raft.format().is_some_and(|format| format.has(Feature::Users))
-        };
-        if !self.ring.borrow().is_demanded
-            && (group.fsm().format().has(Feature::NodeKey) || has_users())
-        {
+        if !self.ring.borrow().is_demanded && group.is_migrated() {
             self.publish(KeyRing { is_demanded: true, ..self.ring() });
         }
     }
@@ -338,10 +325,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_member_that_has_missed_the_upgrade_catches_up_before_it_admits() {
+    async fn a_member_that_has_missed_the_first_password_catches_up_before_it_admits() {
         let member = member_with_auth();
         member.access.users.take();
-        member.access.ring.send_modify(|ring| ring.is_demanded = false);
+        member.access.bind(ClusterId(9));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
 

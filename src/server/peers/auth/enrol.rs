@@ -14,7 +14,7 @@ use subtle::ConstantTimeEq;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::access::Access;
-use super::handshake::{Conversation, aside, out_of_turn};
+use super::handshake::{Conversation, aside, denied, out_of_turn};
 use crate::replica::peer::{Binding, Proof, Step};
 use crate::request::security::{DEFAULT_USER, PasswordHash};
 use crate::server::system::platform;
@@ -74,6 +74,9 @@ async fn in_fixed_time<T: Send + 'static>(
     result
 }
 
+const NEEDS_UPGRADE: &str = "the cluster has no node key, as in format 1: run `cachecli upgrade` \
+                             while all its nodes run version 0.8, and then start this version";
+
 /// The newcomer's side: gets the ring and stores it. With `accepts_no_auth`, it also takes the ring
 /// from a cluster that proves nothing.
 pub async fn apply(
@@ -84,6 +87,11 @@ pub async fn apply(
     let (Step::Ring(ring), _) = log_in(talk, access, accepts_no_auth).await? else {
         return Err(out_of_turn());
     };
+    // A member of the previous release may still run format 1. Its empty ring would replace this
+    // node's provisional key.
+    if ring.keys.is_empty() {
+        return Err(denied(NEEDS_UPGRADE));
+    }
     access.update(|file| file.ring.adopt(ring)).await.map_err(io::Error::other)
 }
 
@@ -94,7 +102,7 @@ pub async fn log_in(
     access: &Access,
     accepts_no_auth: bool,
 ) -> io::Result<(Step, bool)> {
-    let binding = talk.channel()?.binding;
+    let binding = talk.binding()?;
     let credentials = access.credentials.as_ref();
     let user = credentials.map_or(DEFAULT_USER, |credentials| &credentials.user).to_owned();
     let password = credentials.map(|credentials| credentials.password.0.clone());
@@ -154,13 +162,11 @@ fn find_proved(
 pub async fn admit(talk: &mut Conversation, access: &Access, application: Step) -> io::Result<()> {
     // The ring is taken first, so that it isn't newer than the users that decide about it.
     let ring = access.ring_to_send();
-    // A node with a key may have missed the upgrade, and that authentication was turned on
-    // afterwards.
-    if ring.is_demanded || !ring.keys.is_empty() {
-        wait_for_turn(access).await;
-        if !access.requests.catch_up().await {
-            return talk.fail("there is no leader to admit a node").await;
-        }
+
+    // This node may have missed that authentication was turned on.
+    wait_for_turn(access).await;
+    if !access.requests.catch_up().await {
+        return talk.fail("there is no leader to admit a node").await;
     }
 
     check_application(talk, access, application, Passwords::AlsoEdited).await?;
@@ -243,7 +249,7 @@ async fn check_password(
     }
 
     // Random hashes fill the list, so that the answers don't show how many passwords the user has.
-    let binding = talk.channel()?.binding;
+    let binding = talk.binding()?;
     let answer_shares = async move {
         let decoys = std::iter::repeat_with(|| PasswordHash(platform::random_key()));
         let candidates = hashes.into_iter().rev().chain(decoys);

@@ -66,7 +66,7 @@ pub struct Conversation {
     pub stream: Stream,
     /// The bytes that have arrived and aren't decoded yet.
     pub input: BytesMut,
-    /// `None` before the key exchange, and with version 0.1.
+    /// `None` before the key exchange.
     pub channel: Option<Channel>,
     /// Maximum time to wait for one message.
     pub patience: Duration,
@@ -83,9 +83,9 @@ impl Conversation {
         matches!(self.stream, Either::Right(_))
     }
 
-    /// The secret of the connection, once there is one.
-    pub fn binding(&self) -> Option<Binding> {
-        self.channel.as_ref().map(|channel| channel.binding)
+    /// The secret of the connection. It is an error if the keys aren't exchanged yet.
+    pub fn binding(&self) -> io::Result<Binding> {
+        self.channel.as_ref().map(|channel| channel.binding).ok_or_else(out_of_turn)
     }
 
     /// The channel. It is an error if there is none.

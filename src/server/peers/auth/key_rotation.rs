@@ -70,7 +70,7 @@ pub(crate) async fn visit(peers: Rc<Peers>, node: NodeId, to: Recipient) {
 async fn deliver(opened: Opened, peers: &Peers, to: &Recipient) -> io::Result<Stamp> {
     let Opened { mut talk, is_proved, .. } = opened;
     let ring = peers.access.ring_to_send();
-    if !to.is_invited && !is_proved && ring.is_demanded {
+    if !to.is_invited && !is_proved {
         return Err(denied(NO_COMMON_KEY));
     }
     if let Some(name) = &to.newcomer {

@@ -196,22 +196,6 @@ fn what_lfu_has_learned_ends_with_the_term_and_with_the_policy() {
     assert!(cache.leader.evictions.reuse.is_none());
 }
 
-#[test]
-#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
-fn a_victim_is_found_although_followers_of_an_old_format_have_read_every_key() {
-    let mut cache = Cache::new(EvictionPolicy::AllKeysLru, u64::MAX);
-    let names = Vec::from_iter((0..50_000).map(|i| Bytes::from(i.to_string())));
-    for name in &names {
-        cache.look_up(name, Time::ZERO);
-    }
-    let hashes = Vec::from_iter(names.iter().map(|name| hash_of(&cache.leader.fsm, 0, name)));
-
-    for _ in 0..20 {
-        cache.leader.evictions.note_read_keys(&hashes, &mut cache.leader.fsm, Time::ZERO);
-        assert!(cache.leader.evictions.choose_victim(&mut cache.leader.fsm, Time::ZERO));
-    }
-}
-
 /// An entry with 512 names of 64 KiB, each of them twice, would be larger than a frame between
 /// nodes. No follower would ever get it, and nothing could be committed any more.
 #[test]
