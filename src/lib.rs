@@ -64,8 +64,8 @@
 //! | [`server::run_with`] | runs a node in your process, with the [`server::Settings`] that [`server::Flags`] give |
 //!
 //! The Rust API is what the manual shows of these items, with the types that they name. It keeps
-//! working in later releases, but enums may gain variants, and
-//! `#[non_exhaustive]` structs may gain fields.
+//! working in later releases, but enums may gain variants, and `#[non_exhaustive]` structs may gain
+//! fields.
 //!
 //! **Everything else is internal,** and may move or change in any release. It is public because
 //! `cachecli` and our tests are other crates. [`raft`], [`wal`], [`fsm`], [`replica`] and the rest of

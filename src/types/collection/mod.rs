@@ -18,11 +18,16 @@ mod rows;
 mod tests;
 mod tree;
 
-pub use chunks::{CHUNK_BYTES, chunk_name, joined, joined_len, joined_part, overwrite};
+pub use chunks::{CHUNK_BYTES, chunk_name, joined, joined_len};
+#[cfg(feature = "server")]
+pub use chunks::{joined_part, overwrite};
 #[cfg(feature = "server")]
 pub(crate) use leaf::CACHE_LINE_BYTES;
 pub use row::{DEADLINES, MEMBERS, Name, Row, put_varint, take_varint};
-pub use rows::{Iter, Rows, Totals};
+#[cfg(feature = "server")]
+pub use rows::Totals;
+pub use rows::{Iter, Rows};
+#[cfg(feature = "server")]
 pub use tree::Garbage;
 #[cfg(feature = "server")]
 pub(crate) use tree::Relocation;

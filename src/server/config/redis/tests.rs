@@ -64,7 +64,7 @@ fn a_command_line_without_a_setting_of_redis_is_left_alone() {
     let command = Flags::command();
     let names = command.get_arguments().filter_map(|flag| flag.get_long());
     let shared = Vec::from_iter(names.filter(|name| table::find(name).is_some()));
-    assert_eq!(shared, ["user", "io-threads", "log-format"]);
+    assert_eq!(shared, ["user", "log-format", "io-threads"]);
 
     for line in [
         "cached",
