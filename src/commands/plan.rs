@@ -14,8 +14,8 @@ use crate::acl::Denial;
 use crate::request::call::pubsub::{Changes, request_for};
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::{
-    Answer, Batch, Call, Category, Command, Consistency, DATABASES, FORMAT_1_PARTS, Key, Many,
-    Request, Status, Value, Verb, spare,
+    Answer, Batch, Call, Category, Command, Consistency, DATABASES, Key, Many, Request, Status,
+    UNPACKED_PARTS, Value, Verb, spare,
 };
 use crate::types::{Args, CommandFacts, Definition, Flags};
 
@@ -213,9 +213,9 @@ impl Invocation<'_> {
         let count = (self.len() - 1) / args_per_key;
         let queued =
             self.state.transaction.as_ref().map_or(0, |transaction| transaction.commands.len());
-        // Usually each key becomes a command of the batch. If the batch would then have more parts
-        // than cluster format 1 allows, all keys are packed into one `Command::Many`.
-        let is_packed = count > 1 && queued + count > FORMAT_1_PARTS;
+        // Usually each key becomes a command of the batch. If the batch would then have too many
+        // parts, all keys are packed into one `Command::Many`.
+        let is_packed = count > 1 && queued + count > UNPACKED_PARTS;
 
         let commands = if is_packed {
             let db = self.state.settings.db;

@@ -83,7 +83,7 @@ pub enum Message {
     /// Tells the leader of an earlier term that its term is over. The envelope has the new term.
     Outdated,
     /// Tells the leader that its link for entries works, which the follower's log doesn't show while
-    /// a large message arrives. This needs format 6.
+    /// a large message arrives.
     Receiving {
         /// Whether the follower has dropped entries, and still has no room for them.
         drops_entries: bool,
@@ -208,6 +208,6 @@ pub struct ReadId(pub u64);
 
 impl ReadId {
     /// No read has this id. A follower that asks for it *watches* commits: for a while, the leader
-    /// responds with each new commit index that no append carries. This needs format 3.
+    /// responds with each new commit index that no append carries.
     pub const WATCH: Self = Self(0);
 }

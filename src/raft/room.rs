@@ -15,8 +15,7 @@
 //!
 //! The caller may also say that the node is full while its journal still has room. Such a follower
 //! reports that it has no room, so that the leader admits no more data. It also sends a delivery report
-//! after each heartbeat, so that the leader keeps sending entries. Version 0.7 repeats such reports
-//! only while it drops entries, so it doesn't count as a node that takes deletes.
+//! after each heartbeat, so that the leader keeps sending entries.
 //!
 //! If the disks of a majority are full, the writes that they can't store fail, and reads wait only
 //! for the next election. Reads need a majority whose disks hold all committed entries.

@@ -59,44 +59,44 @@
 //!         9 read index          id u64
 //!        10 read index response id u64, index u64
 //!        11 timeout now        12 outdated
-//!        13 receiving           drops entries u8 (format 6)
-//!        30 withdraw (format 6) connection u64
-//!        31 inquiry (format 2)  term u64, instance u64, was cut off u8,
+//!        13 receiving           drops entries u8
+//!        30 withdraw            connection u64
+//!        31 inquiry             term u64, instance u64, was cut off u8,
 //!                               count u32, ascending id u64 …
 //!        32 forward             id u64, term u64, timeout in µs u64, connection u64, request
 //!        33 reply to 32         id u64, applied id, reply
-//!        34 forward (format 2)  as 32, then user u64, fingerprint of the password u64, calls,
+//!        34 forward             as 32, then user u64, fingerprint of the password u64, calls,
 //!                               instance u64, ended id u64
-//!        35 password tag        tag u64 (format 2)
+//!        35 password tag        tag u64
 //!        36 key proofs          count u32, 32 bytes … (only after a challenge)
-//!        37 you were removed    (format 2)
-//!        38 relay question      (format 2)
+//!        37 you were removed
+//!        38 relay question
 //!        39 answer to 38        leader u128, term u64
-//!        40 wall clock          offset in ms i64, is untrusted u8 (format 2)
-//!        41 report (format 2)   term u64, leads u8, wants reply u8, acknowledged,
+//!        40 wall clock          offset in ms i64, is untrusted u8
+//!        41 report              term u64, leads u8, wants reply u8, acknowledged,
 //!                               count u32, witness u128 …, last id, count u32, voter u128 …,
 //!                               count u32, (node u128, instance u64) …, count u32, silent u128 …
-//!        42 instance question   number u64 (format 2)
+//!        42 instance question   number u64
 //!        43 answer to 42        number u64
-//!        44 keys that were read count u32, hash u64 … (format 2)
-//!        45 memory (format 2)   --max-memory-bytes: 0 | 1, bytes u64; policy u8,
+//!        44 keys that were read count u32, hash u64 …
+//!        45 memory              --max-memory-bytes: 0 | 1, bytes u64; policy u8,
 //!                               limit of the machine u64
-//!        46 pass on (format 2)  addressee u128, then kind and payload of 30 to 34
+//!        46 pass on             addressee u128, then kind and payload of 30 to 34
 //!        47 passed on           sender u128, then the same
 //!        48 snapshot offer      last id, size u64
 //!        49 snapshot request    last id, offset u64
 //!        50 snapshot chunk      last id, offset u64, length u32, bytes …
 //!        51 snapshot needed     since u64
-//!        52 problems (format 3) count u32, (severity u8, node u128, peer u128, text) …
-//!        53 applied (format 4)  index u64
-//!        54 clients (format 4)  valid for ms u32, count u32, (id u64, is subscriber u8, line) …
-//!        55 sentinel (format 5) port u32, then 0 | 1, term u64, number u64, master u128
+//!        52 problems            count u32, (severity u8, node u128, peer u128, text) …
+//!        53 applied             index u64
+//!        54 clients             valid for ms u32, count u32, (id u64, is subscriber u8, line) …
+//!        55 sentinel            port u32, then 0 | 1, term u64, number u64, master u128
 //!        64 ask for state hash  index u64, 0
 //!        65 state hash          index u64, 0 | 1, hash u64
 //!        66 hash of majority    index u64, 0 | 1, hash u64
 //!  calls  0 implied | 1, name | 2, count u32, (name, commands u32) … | 3 exempt
-//!         | 4, deduplication table u64, then 5 or one of 0 to 3 (format 6)
-//!         | 5 no touch, then one of 0 to 3 (format 6)
+//!         | 4, deduplication table u64, then 5 or one of 0 to 3
+//!         | 5 no touch, then one of 0 to 3
 //!  acknowledged  is lost u8, count u32, (node u128, id, instance u64) …
 //!  clock  0 | 1, wall ms u64 | 2, estimate ms u64, wall ms u64
 //!  id     term u64 | index u64

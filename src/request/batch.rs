@@ -26,14 +26,14 @@ impl Guard {
 /// the connection watches more, its WATCH ends with [`Command::Exists`], and the router keeps all.
 pub(crate) const USUAL_WATCHED_KEYS: usize = 1000;
 
-/// The maximum number of [parts](Batch::parts) of a batch in format 1.
-pub const FORMAT_1_PARTS: usize = 10_000;
+/// The keys of a command are packed into one list if its batch would have more
+/// [parts](Batch::parts) than this.
+pub const UNPACKED_PARTS: usize = 10_000;
 
-/// The maximum number of parts of a batch from format 2 on. The leader estimates and encodes a
-/// batch within one turn, which takes about a microsecond for each part.
+/// The maximum number of parts of a batch. The leader estimates and encodes a batch within one turn,
+/// which takes about a microsecond for each part.
 ///
-/// Only the node that admits a batch checks it. A leader of version 0.7 or earlier refuses more than
-/// 100,000 parts, but every version applies an entry with up to 2²⁰ commands.
+/// Only the node that admits a batch checks it. Every node applies an entry with up to 2²⁰ commands.
 pub const MAX_PARTS: usize = 110_000;
 
 /// The maximum size of the answers to a batch with writes. The reply to any batch that stays within

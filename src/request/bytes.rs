@@ -15,13 +15,13 @@
 //!             9 await durable  others u32, own u8, within (microseconds) u64
 //!            10 usage          key
 //!            11 version
-//!            12 upgrade        check u8 (only sent to a node that reads format 2)
-//!            13 secure         change (format 2)
-//!            14 replace        name of the old member, peer address (format 2)
-//!            15 rebuild        name, reason (format 2)
-//!            16 set memory     optional maxmemory u64, optional policy u8 (format 2)
-//!            17 shards         order (format 3)
-//!            18 promote        name (format 5)
+//!            12 upgrade        check u8
+//!            13 secure         change
+//!            14 replace        name of the old member, peer address
+//!            15 rebuild        name, reason
+//!            16 set memory     optional maxmemory u64, optional policy u8
+//!            17 shards         order
+//!            18 promote        name
 //! batch     | number of guards u32 | guard … | number of commands u32 | command …
 //! guard     | key | version u64 |
 //! key       | database u8 | length u32 | name … |

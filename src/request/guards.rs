@@ -56,7 +56,7 @@ impl Guards {
         let _ = write!(text, "raft_disabled_commands:{}\r\n", self.disabled_commands.join(","));
     }
 
-    /// Reads the reply to INFO. Returns `None` for a node before version 0.7, which lacks the fields.
+    /// Reads the reply to INFO. Returns `None` if it lacks the fields.
     pub fn of_info(info: &str) -> Option<Self> {
         let field = |name: &str| {
             let prefix = format!("raft_{name}:");

@@ -86,7 +86,7 @@ use std::time::Duration;
 pub use answer::{Answer, Collection, Encoding, Failure, Item, Ttl};
 pub use backup::{BackupChunk, BackupStep};
 #[doc(hidden)]
-pub use batch::FORMAT_1_PARTS;
+pub use batch::UNPACKED_PARTS;
 pub(crate) use batch::USUAL_WATCHED_KEYS;
 pub use batch::{Batch, Guard, MAX_PARTS, max_answer_bytes};
 pub use call::Call;
@@ -235,8 +235,8 @@ pub enum Request {
         /// The reason why it asks.
         reason: RebuildReason,
     },
-    /// Changes the settings of the cluster or, in format 1, the memory settings of the node that is
-    /// asked. Only CONFIG SET makes this request. The reply is [`Reply::Done`].
+    /// Changes the settings of the cluster. Only CONFIG SET makes this request. The reply is
+    /// [`Reply::Done`].
     Configure(SettingsChange),
     /// Asks what is wrong with the members and their links. Every node answers it itself, with
     /// [`Reply::Problems`].

@@ -41,9 +41,6 @@ pub const TLS_FAILED: &str = "TLS failed";
 /// The end of the client's error if its input has ended.
 pub const CLOSED: &str = "the node closed the connection";
 
-/// The end of the client's error if that happened at a request about security.
-pub const LACKS_PASSWORDS: &str = "if it runs version 0.1, which has no passwords, update it first";
-
 /// The reason for an error, where its kind doesn't tell enough.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
@@ -71,8 +68,6 @@ pub enum Reason {
     TlsFailed,
     /// The node has closed the connection.
     Closed,
-    /// The node has closed the connection at a login, as version 0.1 does.
-    LacksPasswords,
 }
 
 /// Reads the reason from the text of an error. Returns `None` for a text that no caller acts on.
@@ -94,7 +89,6 @@ pub fn reason(text: &str) -> Option<Reason> {
         // These texts follow the address of a node.
         _ if text.ends_with(NO_COMMON_KEY) => Reason::NoCommonKey,
         _ if text.ends_with(CLOSED) => Reason::Closed,
-        _ if text.ends_with(LACKS_PASSWORDS) => Reason::LacksPasswords,
         _ => return None,
     };
     Some(reason)
@@ -116,11 +110,7 @@ impl Reason {
             Self::CrossSlot => kind == ErrorKind::Refused,
             Self::ShardUnreachable => matches!(kind, ErrorKind::NoLeader | ErrorKind::Refused),
             // These are failures of a connection, and not replies.
-            Self::NotAMember
-            | Self::NoCommonKey
-            | Self::TlsFailed
-            | Self::Closed
-            | Self::LacksPasswords => false,
+            Self::NotAMember | Self::NoCommonKey | Self::TlsFailed | Self::Closed => false,
         }
     }
 }
@@ -217,9 +207,6 @@ mod tests {
         assert_eq!(reason(&format!("{OUTCOME_UNKNOWN} {cause}")), Some(Reason::OutcomeUnknown));
         assert_eq!(reason(&format!("{NO_LEADER} {cause}")), None);
         assert_eq!(reason(&format!("a:1: {CLOSED}")), Some(Reason::Closed));
-
-        let at_login = format!("a:1: {CLOSED}; {LACKS_PASSWORDS}");
-        assert_eq!(reason(&at_login), Some(Reason::LacksPasswords));
     }
 
     #[test]

@@ -101,7 +101,7 @@ impl Wire for PasswordHash {
     }
 }
 
-/// A change of the users, or of the security between nodes. It needs cluster format 2.
+/// A change of the users, or of the security between nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SecurityChange {

@@ -593,6 +593,36 @@ fn code_asks_for_a_feature_and_not_for_the_number_of_a_format() {
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
 }
 
+/// Anywhere else, a row of that table would keep an old format running, and not only readable.
+#[test]
+fn only_code_that_reads_or_applies_stored_data_asks_for_old_formats() {
+    const READERS: [&str; 8] = [
+        "src/util/format.rs",
+        "src/fsm/",
+        "src/types/",
+        "src/acl/",
+        "src/wal/",
+        "src/raft/entry.rs",
+        "src/request/batch.rs",
+        "src/replica/group/auth/key_ring.rs",
+    ];
+    // These parts of `fsm` only decide what a leader proposes.
+    const PROPOSERS: [&str; 2] = ["src/fsm/costs", "src/fsm/speculative"];
+
+    let mut wrong = Vec::new();
+    for file in ["src", "tools/cachecli"].into_iter().flat_map(sources) {
+        let name = short(&file);
+        let is_in = |places: &[&str]| places.iter().any(|place| name.starts_with(place));
+        if is_in(&READERS) && !is_in(&PROPOSERS) {
+            continue;
+        }
+        for (line, _) in code(&file).iter().filter(|(_, text)| text.contains("Stored::")) {
+            wrong.push(format!("{name}:{line}: every running cluster has this; delete the gate"));
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
 #[test]
 fn comparisons_of_formats_are_found() {
     for line in [
@@ -605,7 +635,7 @@ fn comparisons_of_formats_are_found() {
     ] {
         assert!(compares_format(line), "{line}");
     }
-    for line in ["since: Format::V4 => Query(find)", "Self::Many(_) => Format::V2,"] {
+    for line in ["since: Format::V7 => Query(find)", "if format >= Format::FLOOR {"] {
         assert!(!compares_format(line), "{line}");
     }
 }

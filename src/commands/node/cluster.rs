@@ -123,7 +123,7 @@ struct ClusterView {
 }
 
 impl ClusterView {
-    /// Returns what is known about a node of a shard. One of an older format tells no states.
+    /// Returns what is known about a node of a shard.
     fn vitals_of(&self, shard: ShardId, node: &Node) -> Vitals {
         let known = self.vitals.iter().find(|vitals| vitals.node == node.id).copied();
         let mut vitals =

@@ -24,7 +24,6 @@
 //!
 //! `info.rs` has the payloads of MEMBERS, REPLICAS, STATUS, VERSION and PROBLEMS. The payload of UPGRADE is the
 //! old and the new format, a `u8` each, which are equal if there was nothing to do. The other replies are empty.
-//! PROBLEMS needs a node of version 0.3, and PROMOTE and REPLICAS need 0.5.
 //!
 //! # Backups
 //!

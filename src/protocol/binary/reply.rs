@@ -106,7 +106,7 @@ pub(super) fn encode_list(reply: &Reply, limits: &Limits, output: &mut BytesMut)
     put_reply(output, status::OK, |output| {
         output.put_u32_le(answers.len() as u32);
         for answer in answers {
-            // The Rust client of version 0.2 can't decode `ERROR` inside a list.
+            // The protocol has no `ERROR` inside a list.
             put_answer(output, answer, status::NOT_AN_INTEGER);
         }
     });
@@ -123,8 +123,8 @@ fn answer_bytes(answer: &Answer) -> usize {
     HEAD_BYTES + payload
 }
 
-/// Encodes the answer to one command. The status of a WRONGTYPE error is a parameter, because the Rust
-/// client of version 0.2 can't decode `ERROR` inside a list, and gets `NOT_AN_INTEGER` there.
+/// Encodes the answer to one command. The status of a WRONGTYPE error is a parameter, because it is
+/// `NOT_AN_INTEGER` inside a list.
 fn put_answer(output: &mut BytesMut, answer: &Answer, wrong_type_status: u8) {
     match answer {
         Answer::Done => put_reply(output, status::OK, |_| ()),

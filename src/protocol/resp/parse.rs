@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::commands::{Input, table};
 use crate::protocol::{Limits, ProtocolError, is_cross_protocol};
-use crate::request::{FORMAT_1_PARTS, Packer};
+use crate::request::{Packer, UNPACKED_PARTS};
 use crate::types::{Args, Span, Spans};
 use crate::util::encoding::parse_i64;
 
@@ -88,7 +88,7 @@ impl Parser {
 
     /// Whether the incomplete command has announced so many arguments that they may be packed.
     pub(super) fn has_long_list(&self) -> bool {
-        self.spans.len() + self.missing > FORMAT_1_PARTS
+        self.spans.len() + self.missing > UNPACKED_PARTS
     }
 
     /// Parses a command that is an array of bulk strings, from where the last call has stopped.

@@ -24,17 +24,17 @@ pub enum PeerMessage {
     },
     /// A message about a snapshot. These have a link of their own, because they are large.
     Snapshot(SnapshotMessage),
-    /// The sender's wall clock, once a second from format 2 on.
+    /// The sender's wall clock, once a second.
     WallClock(WallReading),
-    /// What a member tells its leader about memory, once a second from format 2 on.
+    /// What a member tells its leader about memory, once a second.
     Memory(MemoryReport),
-    /// The problems that the sender sees, in place of those it has sent before. This needs format 3.
+    /// The problems that the sender sees, in place of those it has sent before.
     Problems(Vec<Problem>),
-    /// The last index that the sender has applied, five times a second from format 4 on.
+    /// The last index that the sender has applied, five times a second.
     Applied(Index),
-    /// The sender's named connections, in place of those it has sent before. This needs format 4.
+    /// The sender's named connections, in place of those it has sent before.
     Clients(Arc<ClientList>),
-    /// What the sender knows as a sentinel, twice a second from format 5 on.
+    /// What the sender knows as a sentinel, twice a second.
     Sentinel(SentinelReport),
     /// A message of a state check.
     State(StateMessage),
@@ -42,18 +42,15 @@ pub enum PeerMessage {
     PasswordTag(u64),
     /// Proves the sender's node keys again, after they have changed. It ends at the link.
     KeyProofs(Vec<[u8; 32]>),
-    /// A committed entry has removed the receiver from the cluster. This needs format 2.
+    /// A committed entry has removed the receiver from the cluster.
     Removed,
-    /// What the sender knows about the disks and the process instances of the members. This needs
-    /// format 2.
+    /// What the sender knows about the disks and the process instances of the members.
     Report(Box<Report>),
-    /// Asks whether the receiving process instance is alive, with a random number. This needs
-    /// format 2.
+    /// Asks whether the receiving process instance is alive, with a random number.
     RunQuestion(u64),
     /// The answer to that question, with its number.
     RunAnswer(u64),
-    /// The hashes of keys that were read on a follower, for eviction. This needs format 2. From
-    /// format 5 on, each also has its key's slot and database.
+    /// The hashes of keys that were read on a follower, with their slots and databases, for eviction.
     ReadKeys(Vec<u64>),
     /// A client's request that a follower forwards to the leader. The receiver executes it or
     /// refuses it.
@@ -66,13 +63,12 @@ pub enum PeerMessage {
         answer: LeaderReply,
     },
     /// A connection of the sender has ended, so the leader refuses those of its forwarded requests
-    /// that haven't begun. This needs format 6.
+    /// that haven't begun.
     Withdrawal {
         /// The number of the connection.
         connection: u64,
     },
-    /// Asks the leader what became of forwarded requests. This and the following messages need
-    /// format 2.
+    /// Asks the leader what became of forwarded requests.
     Inquiry(Inquiry),
     /// Asks whether the receiver leads, or reaches a leader.
     RelayQuestion,
@@ -183,7 +179,7 @@ pub struct Forward {
     pub author: Option<Author>,
 }
 
-/// What a forwarded request tells about its client and its sender, from format 2 on.
+/// What a forwarded request tells about its client and its sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Author {
     /// The client and its commands.

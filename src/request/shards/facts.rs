@@ -1,4 +1,4 @@
-//! What a node tells about its shard and about the others, beyond the report of format 3.
+//! What a node tells about its shard and about the others, beyond its report.
 
 use crate::types::slots::{Map, ShardId, Slots, WitnessView};
 use crate::util::encoding::{Malformed, Reader, Wire, wire_options, wire_structs};
@@ -69,7 +69,7 @@ pub struct Survey {
     pub memory_bytes: u64,
     /// The limit of that size.
     pub limit_bytes: u64,
-    /// Its settings; `None` from a node of version 0.3.
+    /// Its settings, if it has told them.
     pub settings: Option<Settings>,
     /// Whether it is fenced, because it has proof that it was rolled back.
     pub is_in_doubt: bool,

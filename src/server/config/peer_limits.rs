@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Limits for the connections between nodes.
 #[derive(Debug, Clone)]
 pub struct PeerLimits {
-    /// Maximum size of a frame. The largest one is a reply; in format 1 none has more than 64 MiB.
+    /// Maximum size of a frame. The largest one is a reply.
     pub frame_bytes: usize,
     /// Bytes that may wait to be written to the urgent link of a node.
     pub urgent_queue_bytes: usize,

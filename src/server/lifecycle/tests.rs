@@ -11,7 +11,7 @@ use crate::replica::storage;
 use crate::server::Flags;
 use crate::server::StartError;
 use crate::server::config::Settings;
-use crate::server::disk::journal::Unjoined;
+use crate::server::disk::journal::{Unjoined, wal_config};
 use crate::server::disk::key_file::{self, KeyFile};
 use crate::server::disk::rebuilt;
 use crate::server::disk::set_aside::{self, names_in};
@@ -317,4 +317,23 @@ fn a_full_disk_is_explained() {
     {
         assert!(error.contains(part), "no {part:?} in {error:?}");
     }
+}
+
+#[test]
+fn a_member_of_format_1_stores_the_provisional_key_before_its_first_turn() {
+    let temp = tempfile::tempdir().unwrap();
+    let args = ["--join", "b:1", "--segment-bytes", "64kb"];
+    let newcomer = start(temp.path(), &args).unwrap();
+    assert!(newcomer.keys.ring.keys.is_empty(), "a node without a cluster derives no key");
+
+    // In format 1, a node joins without a key.
+    let Unjoined { disk, mut identity, segment_bytes } = newcomer.unjoined.unwrap();
+    let journal = wal_config(&identity, ClusterId(8), segment_bytes);
+    storage::adopt(&disk, &mut identity, ClusterId(8), journal).unwrap();
+    drop((disk, newcomer.disk));
+
+    let member = start(temp.path(), &args).unwrap();
+    assert_eq!(member.group.latest_format(), Format::V1);
+    assert_eq!(member.keys.ring.keys.len(), 1);
+    assert_eq!(KeyFile::load(temp.path()).unwrap(), Some(member.keys));
 }

@@ -268,6 +268,16 @@ mutants_of_replication_and! {
     SnapshotBeforeFormatMark,
     /// A node that can't read the cluster's format becomes a member.
     OldNodeAdmitted,
+    /// The first leader of old data doesn't raise it to the floor.
+    OldFormatNotRaised,
+    /// A node takes writes before it has applied the raise to the floor.
+    WriteBeforeRaise,
+    /// A member of format 1 doesn't store its provisional node key at its start.
+    ProvisionalKeyNotStored,
+    /// No leader replaces the provisional node key, which is no secret.
+    ProvisionalKeyStays,
+    /// A node that has just joined accepts the provisional node key, because its log is still empty.
+    NewcomerGetsProvisionalKey,
 
     // Clients: their replies, their pushes, and the closing of their connections.
     /// All requests of a pipeline begin at once, however large their replies will be.

@@ -29,7 +29,7 @@ use crate::request::warnings::{self, Warning};
 /// The time between two comparisons of the passwords.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// The time for which the tag of an edit counts. A member that has crashed may get another file.
+/// The time for which a tag counts. A member that has crashed may get another file.
 const TAG_LIFETIME: Duration = Duration::from_secs(1);
 
 /// A tag that a member has sent. Equal passwords have equal tags.
@@ -139,9 +139,7 @@ impl Passwords {
 
     /// The names of the members that aren't known to have the password with this tag.
     fn members_without(&self, core: &Core, now: Time, tag: u64) -> Vec<String> {
-        // A node of version 0.7 may repeat the tag of an offer less often.
-        let is_offer = self.own.next_edit().is_none();
-        let counts = |sent: &&Tag| is_offer || now < sent.arrived_at + TAG_LIFETIME;
+        let counts = |sent: &&Tag| now < sent.arrived_at + TAG_LIFETIME;
         let tag_of = |node| match node == core.raft.id() {
             true => self.own_tag(core),
             false => self.tags.get(&node).filter(counts).map(|sent| sent.value),

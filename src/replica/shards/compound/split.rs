@@ -7,7 +7,7 @@ use crate::replica::shards::errors::{
 };
 use crate::replica::shards::task::{TaskContext, answers_of, run_all, side_by_side};
 use crate::request::shards::{ShardId, elsewhere, slot_of};
-use crate::request::{Answer, Batch, Command, FORMAT_1_PARTS, Many, Reply, Verb, max_answer_bytes};
+use crate::request::{Answer, Batch, Command, Many, Reply, UNPACKED_PARTS, Verb, max_answer_bytes};
 use crate::util::format::Format;
 
 /// Runs a batch whose commands have one key each, or one packed list of them.
@@ -35,8 +35,8 @@ impl Scatter {
         let mut value_bytes = 0;
         let mut count = 0;
 
-        for _ in 0..many.count().div_ceil(FORMAT_1_PARTS) {
-            let piece = commands.by_ref().take(FORMAT_1_PARTS).collect();
+        for _ in 0..many.count().div_ceil(UNPACKED_PARTS) {
+            let piece = commands.by_ref().take(UNPACKED_PARTS).collect();
             for answer in self.run(cx, piece).await? {
                 match answer {
                     Answer::Integer(found) => count += found,
