@@ -17,7 +17,6 @@ use super::sockets;
 use crate::protocol::binary::{Awaited, decode_reply, encode_call, encode_request};
 use crate::protocol::calls::{Standalone, refusal_of};
 use crate::protocol::{Limits, ProtocolError};
-use crate::request::released::CLOSED;
 use crate::request::{self, Reply, Request};
 use crate::tls::{Session, Trust};
 
@@ -212,7 +211,7 @@ impl ClientConnection {
         let before = self.input.len();
         let count = unless_blocked(self.stream.try_read_buf(&mut self.input))?;
         if count == Some(0) {
-            return Err(Error::new(ErrorKind::UnexpectedEof, CLOSED));
+            return Err(Error::new(ErrorKind::UnexpectedEof, "the node closed the connection"));
         }
 
         if let Some((session, _)) = &mut self.tls {

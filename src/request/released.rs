@@ -38,9 +38,6 @@ pub const NO_COMMON_KEY: &str = "the nodes have no node key in common; if one be
 /// The beginning of the reason for an unencrypted link, if a node has refused a certificate.
 pub const TLS_FAILED: &str = "TLS failed";
 
-/// The end of the client's error if its input has ended.
-pub const CLOSED: &str = "the node closed the connection";
-
 /// The reason for an error, where its kind doesn't tell enough.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
@@ -66,8 +63,6 @@ pub enum Reason {
     NoCommonKey,
     /// One node has refused the certificate of the other.
     TlsFailed,
-    /// The node has closed the connection.
-    Closed,
 }
 
 /// Reads the reason from the text of an error. Returns `None` for a text that no caller acts on.
@@ -88,7 +83,6 @@ pub fn reason(text: &str) -> Option<Reason> {
 
         // These texts follow the address of a node.
         _ if text.ends_with(NO_COMMON_KEY) => Reason::NoCommonKey,
-        _ if text.ends_with(CLOSED) => Reason::Closed,
         _ => return None,
     };
     Some(reason)
@@ -110,7 +104,7 @@ impl Reason {
             Self::CrossSlot => kind == ErrorKind::Refused,
             Self::ShardUnreachable => matches!(kind, ErrorKind::NoLeader | ErrorKind::Refused),
             // These are failures of a connection, and not replies.
-            Self::NotAMember | Self::NoCommonKey | Self::TlsFailed | Self::Closed => false,
+            Self::NotAMember | Self::NoCommonKey | Self::TlsFailed => false,
         }
     }
 }
@@ -206,7 +200,6 @@ mod tests {
         let cause = "(there is no majority, because b can't be reached)";
         assert_eq!(reason(&format!("{OUTCOME_UNKNOWN} {cause}")), Some(Reason::OutcomeUnknown));
         assert_eq!(reason(&format!("{NO_LEADER} {cause}")), None);
-        assert_eq!(reason(&format!("a:1: {CLOSED}")), Some(Reason::Closed));
     }
 
     #[test]

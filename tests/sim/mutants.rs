@@ -260,6 +260,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::WriteBeforeRaise, "replicas", "floor::"),
     (Mutant::ProvisionalKeyNotStored, "lib", "provisional_key"),
     (Mutant::ProvisionalKeyStays, "lib", "provisional_key"),
+    (Mutant::PasswordBesideProvisionalKey, "end_to_end", "provisional_key"),
     (Mutant::NewcomerGetsProvisionalKey, "lib", "provisional_key"),
     (Mutant::SessionsOfOthersEvicted, "replicas", "users"),
     (Mutant::EndedLoginReturns, "replicas", "users"),

@@ -380,7 +380,7 @@ impl Group {
         if let Some(fault) = &self.core.fault {
             warnings.push(warnings::not_serving(fault));
         }
-        warnings.extend(migrate::warning(&self.core));
+        warnings.extend(migrate::warning(&self.core, now.time));
         if !self.core.raft.has_room() {
             warnings.push(warnings::disk_full());
         }

@@ -5,6 +5,7 @@ use super::orders::facts;
 use crate::replica::group::Group;
 use crate::request::shards::{FIRST_NAME, Settings, Shard, Slots};
 use crate::request::warnings::{self, Warning};
+use crate::util::format::Format;
 
 const CALLED: &str = "another cluster contacts this node, which may have lost its disk, not applied: \
     use another node, and see the status of this one";
@@ -126,6 +127,9 @@ fn of_other(net: &Net, shard: &Shard, own: &Settings) -> Option<Warning> {
     if survey.is_in_doubt {
         let effect = effect_of_fencing(&survey.withheld);
         return Some(warnings::other_shard_rolled_back(name, effect));
+    }
+    if survey.format < Format::FLOOR {
+        return Some(warnings::other_shard_too_old(name, survey.format));
     }
 
     let theirs = survey.settings.as_ref()?;

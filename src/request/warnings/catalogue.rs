@@ -146,8 +146,8 @@ catalogue! {
         "sessions take {percent} % of the memory limit"
         ", and no eviction frees that: let clients close properly and live longer, or raise the limit"
         => "Sessions keep their replies until their client closes, or for an hour after their last \
-            write. Close clients properly, reuse them, and update those older than 0.7, which \
-            release none. Otherwise raise the limit. The warning begins at 25 %.";
+            write. Close clients properly, and reuse them. Otherwise raise the limit. The warning \
+            begins at 25 %.";
     MemoryLimitTooHigh =
         memory_limit_too_high(limit_bytes, needed_bytes, system_bytes, advice), Warning:
         "the memory limit is too high"
@@ -372,6 +372,12 @@ catalogue! {
     OtherShardRolledBack = other_shard_rolled_back(name, effect), Warning:
         "shard {name} was rolled back" " to an old copy, {effect}"
         => "Run `cachecli shards relink`.";
+    OtherShardTooOld = other_shard_too_old(name, format), Critical:
+        "shard {name} has an old format"
+        ", {format}, so requests for its keys may fail here: let a node of this version lead it, \
+         with `cachecli transfer`"
+        => "Start one voter of that shard with the new version, and make it the leader with \
+            `cachecli transfer`. It raises the format by itself.";
     OtherShardDown = other_shard_down(name, count), Warning:
         "shard {name} doesn't answer"
         " this node, so its {count} slots are unavailable here: check its nodes, and the \

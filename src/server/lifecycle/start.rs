@@ -134,7 +134,8 @@ pub(super) fn carry_out(
 fn add_provisional_key(Started { group, keys, disk, .. }: &mut Started) -> io::Result<()> {
     let has_cluster = group.config().cluster.is_some();
     if has_cluster && keys.ring.add_provisional_key(group.latest_format()) {
-        keys.save(disk)?;
+        let explain = |error| io::Error::other(format!("cannot store a node key: {error}"));
+        keys.save(disk).map_err(explain)?;
     }
     Ok(())
 }

@@ -276,6 +276,8 @@ mutants_of_replication_and! {
     ProvisionalKeyNotStored,
     /// No leader replaces the provisional node key, which is no secret.
     ProvisionalKeyStays,
+    /// A cluster takes a password while the provisional node key lets callers past it.
+    PasswordBesideProvisionalKey,
     /// A node that has just joined accepts the provisional node key, because its log is still empty.
     NewcomerGetsProvisionalKey,
 

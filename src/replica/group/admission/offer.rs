@@ -42,7 +42,7 @@ impl Group {
         if position.follows_forward || position.is_relayed {
             pending.fast_path = None;
         }
-        migrate::check_write(&self.core, now, &pending.request)?;
+        migrate::check_write(&self.core, now.time, &pending.request)?;
         let executor = self.route(pending, position)?;
         if position.is_own_bundle {
             self.check_bundle(pending, executor)?;

@@ -94,14 +94,17 @@ impl Group {
         if core.raft.is_replaying() {
             return Err(Wait::NewTerm.into());
         }
-        // Requiring TLS would cut off a member without a certificate. Only a user who may do it
-        // learns which members those are.
-        if let Request::Secure(SecurityChange::RequireTls(true)) = pending.request
-            && pending.auth.check(core.users(), &pending.request).is_ok()
-        {
-            return key_rotation::check_certificates(core);
+
+        // Only a user who may make a change learns which members are in its way.
+        let Request::Secure(change) = &pending.request else { return Ok(()) };
+        if pending.auth.check(core.users(), &pending.request).is_err() {
+            return Ok(());
         }
-        Ok(())
+        match change {
+            SecurityChange::RequireTls(true) => key_rotation::check_certificates(core),
+            SecurityChange::RequireTls(false) | SecurityChange::NewNodeKey => Ok(()),
+            _ => key_rotation::check_key_is_secret(core),
+        }
     }
 
     /// Checks that a request can be forwarded.

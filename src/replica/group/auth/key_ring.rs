@@ -83,27 +83,42 @@ impl KeyRing {
     /// cluster's id. Returns whether the ring has changed. It then has to be stored before the node
     /// takes a turn, because a log with the raise no longer shows that the key is needed.
     ///
-    /// That key is no secret, but format 1 proves nothing at all. It lets a majority connect and
-    /// raise the format without the other members, and an ordinary change then replaces it.
+    /// That key lets a majority connect and raise the format without the other members, and an
+    /// ordinary change then replaces it. It is no secret, so it admits no caller that format 1 would
+    /// refuse, and the cluster takes no password before it is gone.
     pub fn add_provisional_key(&mut self, log_format: Format) -> bool {
         // A newcomer's log begins in format 1 too, but its ring is demanded.
         if self.is_demanded || log_format.has(Stored::NodeKey) {
             return false;
         }
-
-        let cluster = hmac::Key::new(hmac::HMAC_SHA256, &self.cluster.to_le_bytes());
-        let derived = hmac::sign(&cluster, b"provisional node key");
-        let provisional = NodeKey(derived.as_ref().try_into().expect("SHA-256 has 32 bytes"));
-        if self.keys.contains(&provisional) {
+        if self.has_provisional_key() {
             return false;
         }
 
         // An interrupted upgrade may have left a key. A member that has stored the entry of that
         // upgrade has no other.
-        self.keys = [provisional].into_iter().chain(self.keys.pop()).collect();
+        self.keys = [self.provisional_key()].into_iter().chain(self.keys.pop()).collect();
         self.stamp = (0, 0);
         self.epoch = PROVISIONAL_EPOCH;
         true
+    }
+
+    fn provisional_key(&self) -> NodeKey {
+        let cluster = hmac::Key::new(hmac::HMAC_SHA256, &self.cluster.to_le_bytes());
+        let derived = hmac::sign(&cluster, b"provisional node key");
+        NodeKey(derived.as_ref().try_into().expect("SHA-256 has 32 bytes"))
+    }
+
+    /// Whether the provisional key is still valid.
+    pub fn has_provisional_key(&self) -> bool {
+        self.keys.contains(&self.provisional_key())
+    }
+
+    /// This ring without the provisional key.
+    pub(crate) fn only_secret(mut self) -> Self {
+        let provisional = self.provisional_key();
+        self.keys.retain(|key| *key != provisional);
+        self
     }
 
     /// The keys by which other shards know this one.

@@ -196,6 +196,23 @@ pub fn warning(core: &Core) -> Option<Warning> {
     Some(warnings::old_node_key_valid(condition))
 }
 
+/// Checks a change of the users, on the leader. No password would protect a cluster whose
+/// provisional key is still valid.
+pub fn check_key_is_secret(core: &Core) -> StageResult {
+    if !core.keys.ring.as_ref().is_some_and(KeyRing::has_provisional_key) {
+        return Ok(());
+    }
+
+    let Some(names) = list(core, |node| core.keys.failure_of(node).is_some()) else {
+        return Err(Wait::Visits.into());
+    };
+    let reason = format!(
+        "the users can't change while the node key is the provisional one of format 1, which is no \
+         secret: start or remove these members first: {names}"
+    );
+    Err(NotTaken::error(ErrorKind::Refused, reason))
+}
+
 /// Checks a request to require TLS, on the leader. It would cut off a member without a
 /// working certificate.
 pub fn check_certificates(core: &Core) -> StageResult {
@@ -209,7 +226,7 @@ pub fn check_certificates(core: &Core) -> StageResult {
     }
     for node in core.other_members() {
         let Some((_, visit)) = core.keys.visits.get(&node) else {
-            return Err(Wait::Certificates.into());
+            return Err(Wait::Visits.into());
         };
         if let Some(problem) = &visit.tls_problem {
             problems.push(format!("{} ({problem})", core.raft.name_of(node)));

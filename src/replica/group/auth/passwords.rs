@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::key_rotation::check_key_is_secret;
 use super::own_password::{OwnPassword, is_only_member};
 use crate::acl::requirepass::{PasswordRelation, SeenPasswords};
 use crate::fsm::{Action, Fsm, Proposal};
@@ -99,7 +100,7 @@ impl Passwords {
             core.outputs.send(node, PeerMessage::PasswordTag(tag));
         }
 
-        let decides = core.leads && decides_users(&core.fsm);
+        let decides = core.leads && decides_users(&core.fsm) && check_key_is_secret(core).is_ok();
         if !decides || !self.members_without(core, now.time, tag).is_empty() {
             return;
         }

@@ -18,13 +18,17 @@
 //! Format 1 has no node key, without which members can't connect; see
 //! [`KeyRing::add_provisional_key`](crate::replica::group::KeyRing::add_provisional_key).
 
-use crate::replica::group::admission::disk::check_disks;
+use crate::raft::Time;
 use crate::replica::group::core::Core;
 use crate::replica::group::requests::pending::{NotTaken, StageResult, Wait, is_logged_write};
-use crate::replica::group::time::log_clock::Now;
 use crate::request::warnings::{self, Warning};
 use crate::request::{ErrorKind, Request};
 use crate::util::format::Format;
+
+const FREE_SPACE: &str = "free disk space on the nodes, because a full disk can't store the raise";
+
+const START_MAJORITY: &str = "start most voters with this version; if they have to keep running, \
+    start this node with their version again, and run `cachecli upgrade` first";
 
 /// Appends the raise, unless the log of this leader has reached the floor.
 pub fn raise_to_floor(core: &mut Core) {
@@ -51,33 +55,45 @@ pub fn is_done(core: &Core) -> bool {
 
 /// Holds back or refuses a write until this node has applied the raise.
 #[inline]
-pub fn check_write(core: &Core, now: Now, request: &Request) -> StageResult {
+pub fn check_write(core: &Core, now: Time, request: &Request) -> StageResult {
     if is_done(core) || !is_logged_write(request) {
         return Ok(());
     }
-    if let Some(advice) = advise_transfer(core) {
-        return Err(NotTaken::error(ErrorKind::Refused, explain(core, advice)));
+    match obstacle(core, now) {
+        Some((kind, advice)) => Err(NotTaken::error(kind, explain(core, &advice))),
+        None => Err(Wait::Format.into()),
     }
-
-    // A full disk doesn't store the raise, because the mark in the identity file needs space.
-    let adds_data = true;
-    check_disks(core, now, adds_data).map_err(|(kind, reason)| NotTaken::error(kind, reason))?;
-    Err(Wait::Format.into())
 }
 
-/// Tells the operator how to get the raise, if this member's log lacks it.
-pub fn warning(core: &Core) -> Option<Warning> {
-    let is_member = core.raft.membership().contains(core.raft.id());
-    if !is_member || core.latest_format() >= Format::FLOOR {
+/// Tells the operator how to get the raise, if this member waits for it.
+pub fn warning(core: &Core, now: Time) -> Option<Warning> {
+    if is_done(core) {
         return None;
     }
+    if let Some((_, advice)) = obstacle(core, now) {
+        return Some(explain(core, &advice));
+    }
 
-    let advice = advise_transfer(core).unwrap_or_else(|| {
-        "start most voters with this version; if they have to keep running, start this node with \
-         their version again, and run `cachecli upgrade` first"
-            .to_owned()
-    });
-    Some(explain(core, advice))
+    // A node whose log has the raise only has to apply it.
+    let lacks_raise = is_member(core) && core.latest_format() < Format::FLOOR;
+    lacks_raise.then(|| explain(core, START_MAJORITY))
+}
+
+/// What keeps the raise from this node until an operator acts: the kind of error, and the advice.
+fn obstacle(core: &Core, now: Time) -> Option<(ErrorKind, String)> {
+    if let Some(advice) = advise_transfer(core) {
+        return Some((ErrorKind::Refused, advice));
+    }
+
+    // The mark in the identity file needs space.
+    let is_majority_full = core.leads && !core.raft.majority_takes_deletes(now);
+    let is_full = is_majority_full || !core.raft.journal_has_room();
+    (is_member(core) && is_full).then(|| (ErrorKind::DiskFull, FREE_SPACE.to_owned()))
+}
+
+/// A node that isn't in its own log yet only lags, whatever format it has applied.
+fn is_member(core: &Core) -> bool {
+    core.raft.membership().contains(core.raft.id())
 }
 
 /// The command that leads to the raise, if this node follows a leader that won't append it.
@@ -95,6 +111,6 @@ fn advise_transfer(core: &Core) -> Option<String> {
     Some(format!("let a voter of this version lead, with `cachecli transfer {name}`"))
 }
 
-fn explain(core: &Core, advice: String) -> Warning {
-    warnings::format_too_old(core.latest_format(), Format::FLOOR, advice)
+fn explain(core: &Core, advice: &str) -> Warning {
+    warnings::format_too_old(core.fsm.format(), Format::FLOOR, advice)
 }

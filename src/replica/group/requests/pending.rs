@@ -227,8 +227,9 @@ pub enum Wait {
     Format,
     /// This node is new, and doesn't know the cluster's users yet.
     Users,
-    /// TLS is to be required, and a member hasn't shown its certificate yet.
-    Certificates,
+    /// A change of security needs the result of the leader's visit to a member: its certificate, or
+    /// that it has a secret node key.
+    Visits,
     /// Earlier requests of the connection were forwarded, and may have to be sent again.
     OwnForwards,
     /// An earlier write of the connection is in the log of a former term, and may be replaced.

@@ -32,6 +32,10 @@ const PROVING_TIME: Duration = Duration::from_millis(100);
 pub(crate) const IN_PLACE_OF_MEMBER: &str =
     "a new node has the address of a member, as after the loss of a disk, and hasn't joined yet";
 
+const NEEDS_SECRET_KEY: &str = "the provisional node key of format 1 is no secret, so it doesn't get \
+                                past a requirepass or --tls-client-ca: start the nodes without \
+                                these until all have run with this version";
+
 const IS_RESTORED: &str =
     "the node waits to bootstrap a cluster from restored data: see its status";
 
@@ -106,7 +110,7 @@ pub async fn open(
         return talk.fail(NEEDS_TLS).await;
     }
 
-    let is_proved = binding.verify(Side::Dialer, &access.ring(), &proofs);
+    let is_proved = binding.verify(Side::Dialer, &access.ring_for_caller(talk.has_tls()), &proofs);
     let own = if is_proved { binding.prove(Side::Acceptor, &access.ring()) } else { Vec::new() };
     talk.send(Step::Proofs(own)).await?;
     Ok(Opening { intent, proofs, is_proved })
@@ -143,7 +147,7 @@ pub async fn check(
     let has_tls = talk.has_tls();
     // This is checked anew at each use, because the node keys may change while the handshake waits.
     let is_trusted = || {
-        binding.verify(Side::Dialer, &access.ring(), &proofs)
+        binding.verify(Side::Dialer, &access.ring_for_caller(has_tls), &proofs)
             || admits_unproved(hello, intent, has_tls, access)
     };
 
@@ -153,7 +157,7 @@ pub async fn check(
         }
         Intent::Link if is_trusted() => Ok(Some(proofs)),
         Intent::Link => {
-            let refused = talk.fail(explain_refused_link(hello, peers)).await;
+            let refused = talk.fail(explain_refused_link(hello, has_tls, peers)).await;
             peers.lifecycle.on_link_answered(hello, source, peers);
             refused
         }
@@ -180,10 +184,13 @@ pub async fn check(
 }
 
 /// The reason for refusing the link of a sender that isn't trusted.
-fn explain_refused_link(hello: &Hello, peers: &Peers) -> &'static str {
+fn explain_refused_link(hello: &Hello, has_tls: bool, peers: &Peers) -> &'static str {
     let access = &peers.access;
     if access.cluster().is_none() && hello.to.is_some_and(|to| to != peers.own().node) {
         return IN_PLACE_OF_MEMBER;
+    }
+    if access.ring().has_provisional_key() && !access.may_skip_proof(has_tls) {
+        return NEEDS_SECRET_KEY;
     }
     NO_COMMON_KEY
 }

@@ -78,6 +78,12 @@ impl Access {
         self.ring.borrow().clone()
     }
 
+    /// The node keys by which a caller shows that it is a member. The provisional key is no secret,
+    /// so it counts only if the caller would need none.
+    pub(in crate::server) fn ring_for_caller(&self, has_tls: bool) -> KeyRing {
+        if self.may_skip_proof(has_tls) { self.ring() } else { self.ring().only_secret() }
+    }
+
     /// The node keys, as a member hands them to another node.
     pub fn ring_to_send(&self) -> KeyRing {
         KeyRing { is_closed: !self.users().admits_any_node(), ..self.ring() }
