@@ -46,6 +46,7 @@ mod relays;
 mod released;
 mod removals;
 mod replacements;
+mod replay;
 mod scripts;
 mod sentinels;
 mod slow_links;

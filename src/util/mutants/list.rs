@@ -556,4 +556,48 @@ mutants_of_replication_and! {
     RestoreBelowEarlierRestore,
     /// A sentinel that is cut off also names the voters that are cut off with it.
     StandInsOnOwnSide,
+    /// A full session of format 1 keeps its small replies.
+    OldSmallRepliesKept,
+    /// An entry of format 1 may have a reply of 128 MiB.
+    OldBatchesLarge,
+    /// An entry of format 1 is refused for the bound on its reply.
+    OldReplyBounded,
+    /// Each user has a share of the sessions in format 2.
+    OldSessionsShared,
+    /// An entry of format 2 that disables a user ends its logins.
+    OldLoginsEnded,
+    /// An entry of format 3 keeps a long string in chunks.
+    OldStringsChunked,
+    /// An import of format 3 counts the writes of other clients.
+    OldImportGuarded,
+    /// A difference of sets in format 3 unites the small sets first.
+    OldDifferenceUnited,
+    /// An entry of format 3 knows `AGGREGATE COUNT`.
+    OldAggregateCounts,
+    /// An entry of format 3 knows the later operators of BITOP.
+    OldBitopKnowsAll,
+    /// An entry of format 3 knows the delete policies of XADD and XTRIM.
+    OldTrimTakesPolicy,
+    /// An entry of format 3 knows `KEEPREF` of XCLAIM.
+    OldClaimKeepsDeleted,
+    /// An entry of format 3 knows `CLAIM` of XREADGROUP.
+    OldReadGroupClaims,
+    /// A link of format 3 prepares the shard for the map of `relink`.
+    OldLinkRelinks,
+    /// A shard of format 3 refuses a map that has forgotten moves.
+    OldForgetfulMapRefused,
+    /// A shard of format 3 installs no keys of an incomplete move.
+    OldIncompleteMoveDropped,
+    /// A shard of format 3 doesn't serve slots that it got without a move.
+    OldUnmovedSlotsFenced,
+    /// A shard of format 3 stores the time at which a piece has arrived.
+    OldPiecesDated,
+    /// The last shard of format 3 accepts a batch that needs several slots.
+    OldLastShardUnsharded,
+    /// An entry of format 4 is executed whatever the bound on its reply is.
+    OldReplyUnbounded,
+    /// A first write in format 5 sets the base of the serial numbers.
+    OldSerialsBased,
+    /// A relink of format 5 skips serial numbers.
+    OldRelinkSkipsSerials,
 }
