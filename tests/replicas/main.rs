@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails where a step fails")]
 
 mod agreement;
+mod archives;
 mod await_durable;
 mod backlog;
 mod backups;
@@ -35,6 +36,7 @@ mod lease_reads;
 mod long_entries;
 mod members;
 mod memory;
+mod migration;
 #[path = "../sim/old_version.rs"]
 mod old_version;
 mod order;

@@ -10,32 +10,24 @@
 //! version 0.6, `versions` has keys with their versions, and `sessions` has counters with the session
 //! whose first write has incremented them.
 //!
-//! The nodes use real files, but no sockets, because the stored members have fixed ports. Their
-//! clocks are simulated, so the keys in the data never expire.
+//! [`archives`] runs the nodes. Those of an older format raise it to [`Format::FLOOR`] by themselves.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use raftcache::raft::{self, ClusterId, Member, NodeId, Raft, Time};
-use raftcache::replica::group::{
-    Config, Group, Input, Interpreter, Now, Run, RunEvent, Ticket, Tunnel, TunnelEnd,
-};
-use raftcache::replica::router::Router;
+use raftcache::raft::{ClusterId, Member, NodeId};
 use raftcache::replica::storage::backup::{self, InitialMember, SEED};
-use raftcache::replica::storage::{self, JournalFeed, JournalWorker};
 use raftcache::request::shards::{Map, SLOTS};
 use raftcache::request::{
-    Answer, Batch, Call, Command, Consistency, Key, Reply, Request, SessionStamp, Ttl, Upgrade,
+    Answer, Batch, Command, Consistency, Key, Reply, Request, SessionStamp, Ttl,
 };
 use raftcache::server::disk::key_file::KeyFile;
 use raftcache::server::disk::{acknowledged_file, clock_file};
-use raftcache::util::format::{Format, Program};
-use raftcache::wal::{self, Disk, Identity, SnapshotReader, StdDisk};
+use raftcache::util::format::Format;
+use raftcache::wal::{self, Disk, SnapshotReader, StdDisk};
 use tempfile::TempDir;
 
-use crate::blocking::show;
-use crate::together;
+use crate::archives::{self, Nodes, WALL_MS, marked_formats};
 
 /// The contents of an archive.
 struct Release {
@@ -81,187 +73,7 @@ const VERSION_0_5: &str = "0.5-shards";
 /// The archive of a build with format 6.
 const VERSION_0_6: &str = "0.6-shards";
 
-/// The wall clocks at the first start: after the data was written, and before its first expiry
-/// time. The sessions of version 0.6 were used less than an hour before it, so they are still open.
-const WALL_MS: u64 = 1_800_000_000_000;
-
-thread_local! {
-    /// The time since then. If a restart set the clocks back, the cluster would shift its expiry
-    /// times.
-    static ELAPSED_MS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
-}
-
-/// The id of every process instance. No test here runs two instances of one node.
-const INSTANCE: Run = Run(1);
-
-struct Node {
-    cluster: ClusterId,
-    router: Router,
-    feed: JournalFeed,
-    journal: JournalWorker<StdDisk>,
-    inbox: Vec<Input>,
-}
-
-impl Node {
-    /// Opens a data directory, which has to be marked with this format.
-    fn open(dir: &Path, format: Format) -> (NodeId, Self) {
-        let disk = StdDisk::open(dir).unwrap();
-        let mut identity = Identity::load(&disk).unwrap().unwrap();
-        assert_eq!(identity.format, format);
-        let (id, cluster) = (identity.node, identity.cluster);
-        let sizes =
-            wal::Config { segment_bytes: 1 << 20, ..wal::Config::new(id, cluster.unwrap()) };
-        let opened =
-            storage::open(&disk, &mut identity, sizes, || panic!("the write-ahead log is empty"))
-                .unwrap();
-        // The journal is complete, so the keys alone would not show that the snapshot was skipped.
-        assert!(opened.newest_snapshot.is_some(), "the snapshot can't be read");
-        let raft = Raft::new(raft::Config::new(id, id.0 as u64), opened.recovered, Time::ZERO);
-        let interpreter = Some(Interpreter::new(None));
-        let config =
-            Config { cluster, run: INSTANCE, interpreter, ..Config::new(identity.name, 1 << 30) };
-        let router = Router::new(Group::new(config, raft, opened.fsm, opened.newest_snapshot));
-        (
-            id,
-            Self {
-                cluster: cluster.unwrap(),
-                router,
-                feed: JournalFeed::default(),
-                journal: JournalWorker::new(opened.wal),
-                inbox: vec![Input::DiskUsage(Box::default())],
-            },
-        )
-    }
-
-    fn peer_address(&self) -> Option<&str> {
-        let raft = self.router.group().raft();
-        raft.membership().get(raft.id()).map(|member| member.peer_address.as_str())
-    }
-
-    /// The map of the shards, as far as this node has applied it.
-    fn map(&self) -> Option<&Map> {
-        self.router.group().fsm().shard_state().map(|shard_state| &shard_state.map)
-    }
-
-    /// Lists the users as `ACL LIST` does.
-    fn users(&self) -> String {
-        let mut lines = Vec::new();
-        for user in self.router.group().fsm().users().iter() {
-            let mut fields = vec![b"user".to_vec(), user.name.as_bytes().to_vec()];
-            fields.extend(user.rules().iter().map(|rule| rule.to_word()));
-            lines.push(String::from_utf8(fields.join(&b' ')).unwrap() + "\n");
-        }
-        lines.sort();
-        lines.concat()
-    }
-}
-
-/// One end of a tunnel between two shards.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct End {
-    node: NodeId,
-    number: u64,
-}
-
-/// The nodes of an archive, with a network that loses nothing.
-struct Nodes {
-    nodes: BTreeMap<NodeId, Node>,
-    /// The other end of each tunnel, in both directions.
-    tunnels: BTreeMap<End, End>,
-    now_ms: u64,
-}
-
 impl Nodes {
-    fn start(dir: &Path, format: Format) -> Self {
-        let dirs = (1..).map(|number| dir.join(format!("n{number}")));
-        Self::of(dirs.take_while(|dir| dir.exists()).map(|dir| Node::open(&dir, format)).collect())
-    }
-
-    fn of(nodes: BTreeMap<NodeId, Node>) -> Self {
-        let mut started = Self { nodes, tunnels: BTreeMap::new(), now_ms: 0 };
-        let clusters = Vec::from_iter(started.nodes.iter().map(|(&id, node)| (id, node.cluster)));
-        for (&id, node) in &mut started.nodes {
-            let own = node.cluster;
-            for &(peer, _) in
-                clusters.iter().filter(|&&(peer, cluster)| peer != id && cluster == own)
-            {
-                node.inbox.push(Input::PeerConnected(peer, Program::current()));
-                node.inbox.push(Input::Run(peer, RunEvent::Connected(INSTANCE)));
-            }
-        }
-        started
-    }
-
-    fn ids(&self) -> Vec<NodeId> {
-        self.nodes.keys().copied().collect()
-    }
-
-    /// Gives each node a turn, and returns the reply to a client if there is one.
-    fn run_one_ms(&mut self) -> Option<Reply> {
-        self.now_ms += 1;
-        ELAPSED_MS.set(ELAPSED_MS.get() + 1);
-        let now = Now { time: Time::from_millis(self.now_ms), wall_ms: WALL_MS + ELAPSED_MS.get() };
-        let mut replies = Vec::new();
-        for from in self.ids() {
-            let Node { router, feed, journal, inbox, .. } = self.nodes.get_mut(&from).unwrap();
-            let mut effects = router.turn(inbox.drain(..), || now);
-            assert_eq!(effects.fault, None);
-            let mut report = |input| inbox.push(input);
-            feed.take_jobs(&mut effects, |job| journal.accept_job(job, &mut report).unwrap());
-            journal.flush(&mut report).unwrap();
-            for (to, message) in effects.messages {
-                // The log also names a fourth member, which was removed.
-                if let Some(node) = self.nodes.get_mut(&to) {
-                    node.inbox.push(Input::Peer { from, message });
-                }
-            }
-            for (number, event) in effects.tunnels {
-                self.use_tunnel(End { node: from, number }, event);
-            }
-            replies.extend(effects.replies);
-        }
-        replies.pop().map(|(_, reply)| reply)
-    }
-
-    /// Hands an event to the other end of its tunnel.
-    fn use_tunnel(&mut self, from: End, mut event: Tunnel) {
-        if let Tunnel::Open(_, address) = &event {
-            let receiver = self.nodes.iter().find(|(_, node)| node.peer_address() == Some(address));
-            let number = TunnelEnd::Host.number(self.tunnels.len() as u64);
-            let to = End { node: *receiver.unwrap().0, number };
-            self.tunnels.extend([(from, to), (to, from)]);
-            let sender = &self.nodes[&from.node];
-            event = Tunnel::Open(sender.cluster.0, sender.peer_address().unwrap().to_owned());
-        }
-        let End { node, number } = self.tunnels[&from];
-        self.nodes.get_mut(&node).unwrap().inbox.push(Input::Tunnel(number, Box::new(event)));
-    }
-
-    fn run_until(&mut self, what: &str, is_done: impl Fn(&Node) -> bool) {
-        let until_ms = self.now_ms + 60_000;
-        while !self.nodes.values().all(&is_done) {
-            assert!(self.now_ms < until_ms, "{what}: this didn't happen within 60 s");
-            self.run_one_ms();
-        }
-    }
-
-    fn call(&mut self, node: NodeId, request: Request) -> Reply {
-        let ticket = Ticket { connection: 1, number: self.now_ms };
-        self.nodes.get_mut(&node).unwrap().inbox.push(Input::Request {
-            ticket,
-            request,
-            auth: Default::default(),
-        });
-        (0..20_000).find_map(|_| self.run_one_ms()).expect("a reply within 20 s")
-    }
-
-    fn read(&mut self, node: NodeId, commands: Vec<Command>) -> Vec<Answer> {
-        match self.call(node, together(commands)) {
-            Reply::Answers(answers) => answers.to_vec(),
-            other => panic!("{other:?}"),
-        }
-    }
-
     fn names(&mut self, node: NodeId, db: u8) -> BTreeSet<Bytes> {
         let (mut all, mut cursor) = (BTreeSet::new(), 0);
         loop {
@@ -305,7 +117,7 @@ impl Nodes {
                 assert_eq!(names.len(), count, "database {db} of {node}");
                 assert_eq!(self.digest(node, db, names), digest, "database {db} of {node}");
             }
-            let fsm = self.nodes[&node].router.group().fsm();
+            let fsm = self.nodes[&node].group().fsm();
             let keys = release.databases.iter().map(|&(_, count, _)| count as u64).sum();
             assert_eq!((fsm.keys(), fsm.format()), (keys, format), "{node}");
             assert_eq!(fsm.users().iter().len(), 1 + release.users.len());
@@ -317,88 +129,56 @@ impl Nodes {
             }
         }
     }
-
-    /// Checks that every node gives the replies in the file `reads` of an archive.
-    fn assert_reads(&mut self, dir: &TempDir) {
-        let reads = std::fs::read_to_string(dir.path().join("reads")).unwrap();
-        assert!(reads.lines().count() > 50, "{reads}");
-        for node in self.ids() {
-            let mut db = 0;
-            for (line, expected) in reads.lines().map(|line| line.split_once(" => ").unwrap()) {
-                let args = Vec::from_iter(line.split(' '));
-                if let ["SELECT", number] = args[..] {
-                    db = number.parse().unwrap();
-                } else {
-                    assert_eq!(self.ask(node, db, &args), expected, "{line} at {node}");
-                }
-            }
-        }
-    }
-
-    /// Runs a command of Redis that only reads, and returns its reply as text.
-    fn ask(&mut self, node: NodeId, db: u8, args: &[&str]) -> String {
-        let key = |name: &str| Key { db, name: name.to_owned().into() };
-        let command = match *args {
-            ["GET", name] => Command::Get(key(name)),
-            ["PEXPIRETIME", name] => Command::Deadline(key(name)),
-            ["DBSIZE"] => Command::Count { db },
-            _ => Command::Call(Call::parse(db, args).unwrap()),
-        };
-        match &self.read(node, vec![command])[..] {
-            [Answer::Value(value)] => show(&value.clone().unpacked().unwrap()),
-            [Answer::Item(Some(item))] => item.value.escape_ascii().to_string(),
-            [Answer::Item(None)] => "nil".to_owned(),
-            [Answer::Ttl(Ttl::Ms(at))] => at.to_string(),
-            [Answer::Ttl(Ttl::Never)] => "-1".to_owned(),
-            [Answer::Ttl(Ttl::Absent)] => "-2".to_owned(),
-            [Answer::Integer(count)] => count.to_string(),
-            other => panic!("{args:?}: {other:?}"),
-        }
-    }
-
-    /// Checks that every node has this format, and the users in the file `users` of an archive.
-    fn assert_users(&self, dir: &TempDir, format: Format) {
-        let users = std::fs::read_to_string(dir.path().join("users")).unwrap();
-        for node in self.nodes.values() {
-            assert_eq!((node.users(), node.router.group().fsm().format()), (users.clone(), format));
-        }
-    }
-
-    /// Raises the format of each shard, and of the first one last.
-    fn upgrade(&mut self, from: Format) {
-        let shards = self.nodes.iter().map(|(&id, node)| (node.cluster.0, id));
-        let mut one_of_each = Vec::from_iter(BTreeMap::from_iter(shards).into_values());
-        let is_first = |node: &Node| node.map().is_some_and(|map| map.first() == node.cluster.0);
-        one_of_each.sort_by_key(|id| is_first(&self.nodes[id]));
-        for node in one_of_each {
-            let reply = self.call(node, Request::Upgrade { check: false });
-            assert_eq!(reply, Reply::Upgrade(Upgrade { from, to: Format::NEWEST }));
-        }
-    }
 }
 
 fn unpack(name: &str) -> TempDir {
-    let (dir, root) = (tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
-    let archive = format!("{root}/tests/replicas/released-{name}.tar.gz");
-    let decompressed = flate2::read::GzDecoder::new(std::fs::File::open(archive).unwrap());
-    tar::Archive::new(decompressed).unpack(&dir).unwrap();
-    dir
+    archives::unpack(&format!("released-{name}"))
+}
+
+/// Starts the nodes of an archive, which all have to be marked with this format.
+fn start(dir: &TempDir, format: Format, down: Option<&str>) -> Nodes {
+    let marks = marked_formats(dir.path());
+    assert!(marks.iter().all(|&mark| mark == format), "{marks:?}");
+    Nodes::start_without(dir.path(), down)
+}
+
+/// Checks an archive once it has raised itself, after a restart, after the upgrade, and after another
+/// restart. Then checks that it also raises itself without each of `n1` to `n3`, which returns later.
+fn assert_migrates(
+    name: &str,
+    format: Format,
+    assert_whole: impl Fn(&mut Nodes, &TempDir, Format),
+) {
+    let check = |nodes: &mut Nodes, dir: &TempDir, format| {
+        nodes.run_until_format(format);
+        assert_whole(nodes, dir, format);
+    };
+    let dir = unpack(name);
+    check(&mut start(&dir, format, None), &dir, Format::FLOOR);
+
+    let mut nodes = start(&dir, Format::FLOOR, None);
+    check(&mut nodes, &dir, Format::FLOOR);
+    nodes.upgrade(Format::FLOOR);
+    check(&mut nodes, &dir, Format::NEWEST);
+    drop(nodes);
+    check(&mut start(&dir, Format::NEWEST, None), &dir, Format::NEWEST);
+
+    for down in ["n1", "n2", "n3"] {
+        let dir = unpack(name);
+        let mut nodes = start(&dir, format, Some(down));
+        check(&mut nodes, &dir, Format::FLOOR);
+        nodes.start_node(&dir.path().join(down));
+        check(&mut nodes, &dir, Format::FLOOR);
+    }
 }
 
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_data_of_each_release_is_whole_before_and_after_the_upgrade() {
     for release in [VERSION_0_1, VERSION_0_2] {
-        let (dir, from, to) = (unpack(release.archive), release.format, Format::NEWEST);
-        Nodes::start(dir.path(), from).assert_whole(&release, from);
-
-        let mut nodes = Nodes::start(dir.path(), from);
-        nodes.assert_whole(&release, from);
-        nodes.upgrade(from);
-        nodes.assert_whole(&release, to);
-        drop(nodes);
-
-        Nodes::start(dir.path(), to).assert_whole(&release, to);
+        assert_migrates(release.archive, release.format, |nodes, _, format| {
+            nodes.assert_whole(&release, format);
+        });
     }
 }
 
@@ -432,7 +212,10 @@ fn restore(dir: &TempDir, name: &str) -> Nodes {
     let (identity, _) = backup::found(&disk, &mut seed, initial_member).unwrap();
     identity.save(&disk).unwrap();
     drop(disk);
-    Nodes::of([Node::open(&restored, identity.format)].into())
+
+    let mut nodes = Nodes::default();
+    nodes.start_node(&restored);
+    nodes
 }
 
 #[test]
@@ -447,35 +230,26 @@ fn a_backup_of_version_0_2_is_restored_whole() {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_data_and_the_backup_of_the_first_build_with_format_3_are_whole() {
     let dir = unpack("0.3-early");
-    for mut nodes in [Nodes::start(dir.path(), Format::V3), restore(&dir, "backup")] {
+    let assert_whole = |nodes: &mut Nodes, dir: &TempDir| {
         for node in nodes.ids() {
             assert_eq!(nodes.names(node, 0).len(), 838);
         }
-        nodes.assert_reads(&dir);
-    }
+        nodes.assert_reads(&dir.path().join("reads"));
+    };
+    assert_whole(&mut restore(&dir, "backup"), &dir);
+    assert_migrates("0.3-early", Format::V3, |nodes, dir, _| assert_whole(nodes, dir));
 }
 
-/// Checks an archive that describes itself: in its own format, after the upgrade, and after a restart.
-/// An archive of the newest format needs no upgrade, so it is only restarted.
+/// Checks an archive that describes itself.
 fn assert_whole_before_and_after_the_upgrade(name: &str, format: Format, shards: usize) {
-    let dir = unpack(name);
-    let assert_whole = |nodes: &mut Nodes, format| {
+    assert_migrates(name, format, |nodes, dir, format| {
         nodes.run_until("the slots are balanced", |node| {
             let is_balanced = |map: &Map| map.shards.len() == shards && map.is_balanced();
-            node.router.group().is_current() && node.map().map_or(shards == 0, is_balanced)
+            node.group().is_current() && node.map().map_or(shards == 0, is_balanced)
         });
-        nodes.assert_reads(&dir);
-        nodes.assert_users(&dir, format);
-    };
-    let mut nodes = Nodes::start(dir.path(), format);
-    assert_whole(&mut nodes, format);
-    if format < Format::NEWEST {
-        nodes.upgrade(format);
-        assert_whole(&mut nodes, Format::NEWEST);
-    }
-    drop(nodes);
-
-    assert_whole(&mut Nodes::start(dir.path(), Format::NEWEST), Format::NEWEST);
+        nodes.assert_reads(&dir.path().join("reads"));
+        nodes.assert_users(dir.path(), format);
+    });
 }
 
 /// Both archives have every type, users, functions and scripts, in snapshots and in the journal.
@@ -495,10 +269,10 @@ fn a_backup_of_version_0_3_is_restored_whole() {
     let dir = unpack("0.3");
     let mut nodes = restore(&dir, "backup");
     // After its first turns, the node would have replaced this limit by that of its own flags.
-    let settings = nodes.nodes[&NodeId(1)].router.group().fsm().memory_settings().unwrap();
+    let settings = nodes.nodes[&NodeId(1)].group().fsm().memory_settings().unwrap();
     assert_eq!(settings.values.bytes, Some(100 << 20));
-    nodes.assert_reads(&dir);
-    nodes.assert_users(&dir, Format::NEWEST);
+    nodes.assert_reads(&dir.path().join("reads"));
+    nodes.assert_users(dir.path(), Format::NEWEST);
 }
 
 /// This archive has the shards `first` with three nodes and `b` with one. It has every type, strings in
@@ -552,8 +326,8 @@ fn numbers_by_key(dir: &TempDir, file: &str) -> Vec<(Key, u64)> {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_keys_of_version_0_6_keep_their_versions_and_new_ones_are_higher() {
     let dir = unpack(VERSION_0_6);
-    let mut nodes = Nodes::start(dir.path(), Format::V6);
-    nodes.run_until("the nodes have caught up", |node| node.router.group().is_current());
+    let mut nodes = start(&dir, Format::V6, None);
+    nodes.run_until("the nodes have caught up", |node| node.group().is_current());
 
     for (key, stored) in numbers_by_key(&dir, "versions") {
         assert!(stored > u64::from(u32::MAX), "the version of {key:?} is only an index: {stored}");
@@ -574,8 +348,8 @@ fn the_keys_of_version_0_6_keep_their_versions_and_new_ones_are_higher() {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_sessions_of_version_0_6_execute_a_repeated_write_only_once() {
     let dir = unpack(VERSION_0_6);
-    let mut nodes = Nodes::start(dir.path(), Format::V6);
-    nodes.run_until("the nodes have caught up", |node| node.router.group().is_current());
+    let mut nodes = start(&dir, Format::V6, None);
+    nodes.run_until("the nodes have caught up", |node| node.group().is_current());
 
     for (key, session) in numbers_by_key(&dir, "sessions") {
         let increment = |sequence| Request::Run {
@@ -601,8 +375,8 @@ fn read_replicas_and_promoted_voters_keep_their_roles() {
 
 /// The role of `n5` comes from the snapshots, and that of `n6` from the write-ahead log.
 fn assert_roles_are_kept(dir: &TempDir, format: Format) {
-    let mut nodes = Nodes::start(dir.path(), format);
-    nodes.run_until("the nodes have caught up", |node| node.router.group().is_current());
+    let mut nodes = start(dir, format, None);
+    nodes.run_until("the nodes have caught up", |node| node.group().is_current());
     // A leader would promote an ordinary learner within this time.
     for _ in 0..5000 {
         nodes.run_one_ms();
@@ -614,7 +388,7 @@ fn assert_roles_are_kept(dir: &TempDir, format: Format) {
             continue;
         }
         members_of_first += 1;
-        let membership = node.router.group().raft().applied_membership();
+        let membership = node.group().raft().applied_membership();
         let (replica, _) = membership.by_name("n5").unwrap();
         let (promoted, _) = membership.by_name("n6").unwrap();
         assert_eq!(membership.read_replicas(), &BTreeSet::from([replica]));
@@ -639,8 +413,8 @@ fn assert_backups_of_shards_are_whole(dir: &TempDir) {
     let (mut keys, mut slots) = (0, Vec::new());
     for name in ["backup/first.backup", "backup/b.backup"] {
         let nodes = restore(dir, name);
-        nodes.assert_users(dir, Format::NEWEST);
-        let fsm = nodes.nodes[&NodeId(1)].router.group().fsm();
+        nodes.assert_users(dir.path(), Format::NEWEST);
+        let fsm = nodes.nodes[&NodeId(1)].group().fsm();
         keys += fsm.keys();
         slots.extend((0..SLOTS).filter(|&slot| fsm.shard_state().unwrap().serves(slot)));
     }
