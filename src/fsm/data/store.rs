@@ -422,7 +422,7 @@ impl Store {
         let mut names_bytes = 0;
         let next = database.slots.scan(cursor, count, |item| {
             // An answer with more names is dropped anyway.
-            if names_bytes <= max_answer_bytes(Format::NEWEST) && is_wanted(item) {
+            if names_bytes <= max_answer_bytes(Format::V3) && is_wanted(item) {
                 names_bytes += item.name().len();
                 names.push(Bytes::copy_from_slice(item.name()));
             }
