@@ -7,10 +7,10 @@
 //! A change adds or removes at most one voter, so any majority of the old configuration overlaps
 //! with any majority of the new one. A new member starts as a learner: it receives the whole log,
 //! but doesn't count in any majority until it has caught up. A *read replica* is a learner that
-//! stays one until an operator promotes it. That role needs cluster format 5.
+//! stays one until an operator promotes it.
 //!
-//! From cluster format 2 on, a configuration also says which member replaces which, and which nodes
-//! were removed. So every later leader knows that, too.
+//! A configuration also says which member replaces which, and which nodes were removed. So every
+//! later leader knows that, too.
 //!
 //! A member is known by its incarnation, a random 128-bit number of its data directory. If a node
 //! that returns with an empty disk counted as the old member, it could vote for a leader that lacks
@@ -68,7 +68,7 @@ pub struct Replacement {
 pub enum Change {
     /// Adds a node as a learner.
     AddLearner(NodeId, Member),
-    /// Adds a node as a read replica. This needs format 5.
+    /// Adds a node as a read replica.
     AddReadReplica(NodeId, Member),
     /// Makes a learner a voter, also one that is a read replica.
     Promote(NodeId),
@@ -81,12 +81,10 @@ pub enum Change {
         /// The new address for clients.
         client_address: String,
     },
-    /// Removes a member permanently.
+    /// Removes a member permanently, and records its id.
     Remove(NodeId),
-    /// Removes a member permanently, and records its id. This needs format 2.
-    RemoveAndRecord(NodeId),
     /// Records that a node replaces a member. If it isn't a member itself, it is added as a learner,
-    /// and as a read replica if the old member is one. This needs format 2.
+    /// and as a read replica if the old member is one.
     Replace(NodeId, Member, Replacement),
 }
 
@@ -177,7 +175,7 @@ impl Membership {
         self.removed.contains(&node)
     }
 
-    /// Whether it has replacements or removed nodes, which need format 2.
+    /// Whether it has replacements or removed nodes. No configuration of format 1 has any.
     pub fn has_records(&self) -> bool {
         !self.replacements.is_empty() || !self.removed.is_empty()
     }
@@ -233,8 +231,7 @@ impl Membership {
                 member.peer_address.clone_from(peer_address);
                 member.client_address.clone_from(client_address);
             }
-            Change::Remove(node) => next.remove(*node)?,
-            Change::RemoveAndRecord(node) => {
+            Change::Remove(node) => {
                 next.remove(*node)?;
                 remember(&mut next.removed, *node);
             }
@@ -473,7 +470,9 @@ mod tests {
         assert_eq!(four.to_string(), "{n1 n2 n3 n4r}");
         let promoted = four.with(&Change::Promote(NodeId(4))).unwrap();
         assert!(promoted.is_voter(NodeId(4)) && !promoted.is_read_replica(NodeId(4)));
-        assert_eq!(four.with(&Change::Remove(NodeId(4))), Ok(three()));
+        let removed = four.with(&Change::Remove(NodeId(4))).unwrap();
+        assert_eq!(removed.to_string(), "{n1 n2 n3}");
+        assert!(!removed.is_read_replica(NodeId(4)));
     }
 
     #[test]
@@ -495,14 +494,14 @@ mod tests {
         let mut membership = three();
         for node in (100..=100 + MAX_REMOVED as u128).map(NodeId) {
             let added = membership.with(&Change::AddLearner(node, Member::test("d", false)));
-            membership = added.unwrap().with(&Change::RemoveAndRecord(node)).unwrap();
+            membership = added.unwrap().with(&Change::Remove(node)).unwrap();
         }
         assert!(!membership.has_removed(NodeId(100)) && membership.has_removed(NodeId(101)));
     }
 
     #[test]
     fn encoding_and_decoding_returns_the_same_members() {
-        let two = three().with(&Change::RemoveAndRecord(NodeId(1))).unwrap();
+        let two = three().with(&Change::Remove(NodeId(1))).unwrap();
         for membership in
             [three(), two.with(&replace(4, "c", 3)).unwrap(), two, with_read_replica()]
         {

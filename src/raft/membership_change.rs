@@ -70,7 +70,7 @@ impl Leader {
             return Err(ChangeError::InFlight);
         }
 
-        if let Change::Remove(node) | Change::RemoveAndRecord(node) = *change
+        if let Change::Remove(node) = *change
             && node == core.config.id
         {
             return Err(ChangeError::Leader);

@@ -221,7 +221,8 @@ impl Raft {
         Ok(self.core.append(payload))
     }
 
-    /// Appends an entry that raises the format as a new leader appends its no-op, whatever the state of its disk is.
+    /// Appends an entry that raises the format as a new leader appends its no-op, whatever the state
+    /// of its disk is.
     pub fn append_format(&mut self, format: Format) {
         assert!(matches!(self.role, Role::Leader(_)), "only a leader appends entries");
         self.core.append(Payload::Format { format, secret: None });

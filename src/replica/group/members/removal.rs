@@ -52,7 +52,7 @@ impl Removal {
             core.raft.transfer_leadership(now, successor);
             return TaskStep::Wait;
         }
-        propose_change(&mut core.raft, now, &Change::RemoveAndRecord(node))
+        propose_change(&mut core.raft, now, &Change::Remove(node))
     }
 }
 
