@@ -4,7 +4,7 @@ use super::connection::subscriptions;
 use super::context::limits::Limits;
 use super::context::node_context::NodeContext;
 use super::node::info;
-use super::peek::ByteRange;
+use super::peek::Peeked;
 use super::plan::{Confirmation, Continuation, PlanStep, batch_request};
 use super::reply::shape;
 use super::reply::writer::ReplyWriter;
@@ -53,7 +53,7 @@ pub fn write(
 
         (Continuation::Watch(keys), Reply::Answers(answers)) => {
             for (key, answer) in keys.into_iter().zip(answers) {
-                state.watched.add(key, ByteRange::NONE.of(answer).answer.version());
+                state.watched.add(key, Peeked::of(answer).answer.version());
             }
             state.publish_description(node);
             out.ok();

@@ -3,7 +3,6 @@
 use super::plan::{Invocation, PlanResult, execute};
 use super::reply::shape::{self, ReplyShape};
 use super::reply::writer::ReplyWriter;
-use crate::request::command::offsets_between;
 use crate::request::syntax::{WRONG_TYPE, failed};
 use crate::request::{Answer, Command, Key};
 
@@ -32,17 +31,17 @@ impl ByteRange {
     pub fn read(self, key: Key) -> Command {
         Command::Peek { key, from: self.from, to: self.to }
     }
+}
 
-    /// Finds this part in the answer to that command.
-    pub fn of(self, answer: &Answer) -> Peeked<'_> {
+impl<'a> Peeked<'a> {
+    /// Finds the part in the answer to [`ByteRange::read`]. A failure has no bytes.
+    pub fn of(answer: &'a Answer) -> Self {
         if let Answer::Nested(Some(answers)) = answer
             && let [answer, Answer::Integer(length)] = &answers[..]
         {
-            return Peeked { answer, bytes: shape::value(answer), length: *length as usize };
+            return Self { answer, bytes: shape::value(answer), length: *length as usize };
         }
-        let whole = shape::value(answer);
-        let bytes = &whole[offsets_between(self.from, self.to, whole.len())];
-        Peeked { answer, bytes, length: whole.len() }
+        Self { answer, bytes: &[], length: 0 }
     }
 }
 
@@ -54,7 +53,7 @@ pub fn peek(
     write: impl Fn(Peeked<'_>, &mut ReplyWriter<'_>) + Send + 'static,
 ) -> PlanResult {
     let name = call.spec.declaration.name;
-    let shape = ReplyShape::of(move |answer, out| match part.of(answer) {
+    let shape = ReplyShape::of(move |answer, out| match Peeked::of(answer) {
         Peeked { answer: Answer::Failed(failure), .. } => out.error(&failed(name, *failure).0),
         peeked => write(peeked, out),
     });
@@ -75,7 +74,7 @@ pub fn peek_string(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::request::command::offsets_between;
 
     #[test]
     fn ranges_are_those_of_redis() {

@@ -56,11 +56,7 @@ pub fn authorize(call: &mut Invocation<'_>) -> Verdict {
 
 #[inline]
 fn judgement_of(spec: &Spec, is_in_transaction: bool) -> Judgement {
-    // Below format 3, the node itself answers SCRIPT and FUNCTION.
-    let manages_scripts = spec.flags.intersection(Flags::NO_SCRIPT | Flags::RUNS_SCRIPT)
-        == Flags::NO_SCRIPT
-        && spec.is_in(Category::Scripting);
-    if !spec.has(Flags::LOCAL) && !manages_scripts {
+    if !spec.has(Flags::LOCAL) {
         let is_message = spec.keys.is_empty() && spec.is_in(Category::PubSub);
         return if is_message { Judgement::Message } else { Judgement::Repeated };
     }
