@@ -8,6 +8,7 @@ use raftcache::replica::group::Input;
 use raftcache::request::{Answer, ErrorKind, Reply, Request};
 
 use crate::cluster::{Cluster, id, remaining_node};
+use crate::members::settled;
 use crate::{error, is_stored, set};
 
 /// A request that waits for the leader's disk and this many others.
@@ -59,7 +60,7 @@ fn a_node_that_is_cut_off_counts_only_when_it_is_back() {
 /// The request covers all writes before it in the pipeline, even if they aren't committed yet.
 #[test]
 fn a_write_that_is_not_committed_yet_is_covered() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = settled(3);
     let leader = cluster.leader().unwrap();
     cut_off(&mut cluster, leader);
     cluster.send(leader, 1, set("k", "v"));

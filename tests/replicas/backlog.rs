@@ -5,7 +5,6 @@ use raftcache::raft::NodeId;
 use raftcache::request::{
     Answer, Call, Command, ErrorKind, Expiry, MemoryChange, Reply, Request, Value,
 };
-use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::collections::{call, fill};
@@ -14,7 +13,7 @@ use crate::{error, is_stored, set, set_for};
 /// Starts a cluster with a set `s`. The backlog has room for two or three copies of it.
 fn with_large_set() -> Cluster {
     let mut cluster = Cluster::with(3, |it| {
-        (it.format, it.applied_bytes_per_turn) = (Format::NEWEST, 10_000);
+        it.applied_bytes_per_turn = 10_000;
         it.max_backlog_bytes = 800_000;
     });
     cluster.run_ms(200);

@@ -8,16 +8,16 @@ use raftcache::request::security::{Rule, SecurityChange};
 use raftcache::request::{
     Answer, Batch, Call, Command, Consistency, ErrorKind, Reply, Request, Value,
 };
-use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
+use crate::members::settled;
 use crate::read_replicas::add_read_replica;
 use crate::{set, with_small_journals};
 
 type Asked = (NodeId, Ticket);
 
 fn three() -> (Cluster, [NodeId; 3]) {
-    let mut cluster = Cluster::with(3, |it| it.format = Format::NEWEST);
+    let mut cluster = Cluster::new(3);
     cluster.run_ms(200);
     let roles = cluster.roles();
     (cluster, roles)
@@ -179,7 +179,8 @@ fn each_group_and_each_id_of_a_stream_has_its_own_queue() {
 
 #[test]
 fn a_snapshot_wakes_waiters_and_a_node_that_stays_cut_off_ends_them() {
-    let mut cluster = with_small_journals(3).upgrade();
+    let mut cluster = with_small_journals(3);
+    cluster.run_ms(200);
     let [leader, late, third] = cluster.roles();
     let [first, second] = [(); 2].map(|()| block(&mut cluster, late, "BLPOP q 0"));
     cluster.cut(leader, late);
@@ -206,7 +207,7 @@ fn a_waiter_that_has_lost_its_permission_leaves_the_element_to_the_next() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_keys_of_all_waiters_are_limited() {
-    let mut cluster = Cluster::upgraded(1);
+    let mut cluster = settled(1);
     let (node, line) = (cluster.leader().unwrap(), format!("BLPOP {}0", "q ".repeat(10_000)));
     let waiters = [(); 25].map(|()| block(&mut cluster, node, &line));
     assert_eq!(run(&mut cluster, &line), "refused");

@@ -6,13 +6,12 @@ use raftcache::raft::NodeId;
 use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::security::{KeyAccess, Rule, SecurityChange};
 use raftcache::request::{Answer, Call, Command, ErrorKind, EvictionPolicy, Key, Reply, Request};
-use raftcache::util::format::Format;
 
 use crate::cluster::{Cluster, id};
 use crate::{error, get, increment, is_stored, set, value};
 
-fn start(format: Format, memory_bytes: u64) -> Cluster {
-    let mut cluster = Cluster::with(3, |it| (it.format, it.memory.bytes) = (format, memory_bytes));
+fn start(memory_bytes: u64) -> Cluster {
+    let mut cluster = Cluster::with(3, |it| it.memory.bytes = memory_bytes);
     cluster.run_ms(200);
     cluster
 }
@@ -69,8 +68,7 @@ fn different_writes_share_an_entry_and_get_the_replies_that_they_would_get_alone
         .concat()
     };
     for role in 0..2 {
-        let (mut alone, mut bundled) =
-            (start(Format::NEWEST, 1 << 30), start(Format::NEWEST, 1 << 30));
+        let (mut alone, mut bundled) = (start(1 << 30), start(1 << 30));
         let node = alone.roles()[role];
         let expected = pipeline().into_iter().map(|request| alone.call(node, 1, request));
         let expected = Vec::from_iter(expected);
@@ -83,7 +81,6 @@ fn near_the_limit_a_follower_makes_bundles_only_if_any_key_can_be_evicted() {
     for (eviction, entries) in [(EvictionPolicy::AllKeysLru, 2), (EvictionPolicy::VolatileLru, 40)]
     {
         let mut cluster = Cluster::with(3, |it| {
-            it.format = Format::NEWEST;
             it.memory.bytes = 16 << 20;
             it.memory.eviction = eviction;
         });
@@ -96,7 +93,7 @@ fn near_the_limit_a_follower_makes_bundles_only_if_any_key_can_be_evicted() {
 #[test]
 fn a_blocked_reader_gets_an_entry_that_the_next_command_of_a_pipeline_removes() {
     for remover in [delete("s"), call("XADD s MAXLEN 0 2 f v"), call("XDEL s 1")] {
-        let mut cluster = start(Format::NEWEST, 1 << 30);
+        let mut cluster = start(1 << 30);
         let [leader, follower, _] = cluster.roles();
         let reader = send(&mut cluster, follower, vec![call("XREAD BLOCK 0 STREAMS s 0")])[0];
         cluster.run_ms(50);
@@ -104,19 +101,15 @@ fn a_blocked_reader_gets_an_entry_that_the_next_command_of_a_pipeline_removes() 
         let reply = cluster.wait_for(reader);
         assert!(matches!(&reply, Reply::Answers(it) if matches!(it[..], [Answer::Value(_)])));
     }
-    let mut cluster = start(Format::NEWEST, 1 << 30);
+    let mut cluster = start(1 << 30);
     let adds = vec![call("XADD a * f v"), call("XADD b MAXLEN ~ 1000 * f v"), call("XADD c * f v")];
     assert_eq!(run_counted(&mut cluster, id(1), adds).1, 1);
 }
 
 #[test]
-fn sets_share_entries_from_format_3_on_at_the_leader_or_while_memory_is_ample() {
-    for (format, bytes, entries_by_role) in [
-        (Format::V3, 1 << 30, [2; 3]),
-        (Format::V2, 1 << 30, [40; 3]),
-        (Format::V3, 1 << 20, [2, 40, 40]),
-    ] {
-        let mut cluster = start(format, bytes);
+fn sets_share_entries_at_the_leader_or_while_memory_is_ample() {
+    for (bytes, entries_by_role) in [(1 << 30, [2; 3]), (1 << 20, [2, 40, 40])] {
+        let mut cluster = start(bytes);
         for (node, entries) in cluster.roles().into_iter().zip(entries_by_role) {
             let mut replies = run(&mut cluster, node, sets(40));
             assert!(replies.iter().all(is_stored));
@@ -128,14 +121,14 @@ fn sets_share_entries_from_format_3_on_at_the_leader_or_while_memory_is_ample() 
 
 #[test]
 fn a_client_that_sees_versions_gets_one_for_each_write() {
-    let mut cluster = start(Format::V3, 1 << 30);
+    let mut cluster = start(1 << 30);
     let [first, second] = ["a", "b"].map(|it| cluster.send(id(1), 1, set("k", it)));
     assert_ne!(cluster.wait_for(first), cluster.wait_for(second));
 }
 
 #[test]
 fn a_write_without_permission_for_its_key_fails_alone() {
-    let mut cluster = start(Format::V3, 1 << 30);
+    let mut cluster = start(1 << 30);
     let rules = vec![Rule::ResetKeys, Rule::Keys(KeyAccess::ALL, "k".into())];
     let change = SecurityChange::SetUser { name: "default".to_owned(), rules };
     let leader = cluster.leader().unwrap();
@@ -149,7 +142,7 @@ fn a_write_without_permission_for_its_key_fails_alone() {
 #[test]
 fn bundles_and_reads_keep_their_order_whenever_the_leader_dies() {
     for after_ms in 0..12 {
-        let mut cluster = start(Format::V3, 1 << 30);
+        let mut cluster = start(1 << 30);
         let [leader, follower, _] = cluster.roles();
         let requests = [sets(40), vec![get("k")], sets(3), vec![get("k")]].concat();
         let asked = send(&mut cluster, follower, requests);
@@ -163,7 +156,7 @@ fn bundles_and_reads_keep_their_order_whenever_the_leader_dies() {
 
 #[test]
 fn every_command_of_a_bundle_reports_an_unknown_outcome() {
-    let mut cluster = start(Format::V3, 1 << 30);
+    let mut cluster = start(1 << 30);
     let [leader, followers @ ..] = cluster.roles();
     cluster.stuck_disks.extend(followers);
     let replies = run(&mut cluster, leader, sets(5));
@@ -186,7 +179,7 @@ fn overflowing_writes() -> Vec<Request> {
 /// Checks that the writes have filled the cache, and that only the SETs beyond that were refused.
 #[track_caller]
 fn assert_only_surplus_refused(replies: &[Reply]) {
-    let mut alone = start(Format::NEWEST, SMALL_LIMIT_BYTES);
+    let mut alone = start(SMALL_LIMIT_BYTES);
     let leader = alone.leader().unwrap();
     let one_by_one = overflowing_writes().into_iter().map(|write| alone.call(leader, 1, write));
     let fitting = one_by_one.filter(is_stored).count();
@@ -200,7 +193,7 @@ fn assert_only_surplus_refused(replies: &[Reply]) {
 
 #[test]
 fn a_bundle_that_does_not_fit_is_split_in_its_place() {
-    let mut cluster = start(Format::NEWEST, SMALL_LIMIT_BYTES);
+    let mut cluster = start(SMALL_LIMIT_BYTES);
     let leader = cluster.leader().unwrap();
     let replies = run(&mut cluster, leader, overflowing_writes());
 
@@ -210,7 +203,7 @@ fn a_bundle_that_does_not_fit_is_split_in_its_place() {
 
 #[test]
 fn a_former_leader_splits_the_bundles_that_its_successor_might_refuse() {
-    let mut cluster = start(Format::NEWEST, SMALL_LIMIT_BYTES);
+    let mut cluster = start(SMALL_LIMIT_BYTES);
     let [leader, successor, _] = cluster.roles();
     cluster.send(leader, 1, Request::Transfer { to: Some(format!("node{}", successor.0)) });
     cluster.run_until("the handover begins", |it| it.raft(leader).is_transferring());
@@ -223,7 +216,6 @@ fn a_former_leader_splits_the_bundles_that_its_successor_might_refuse() {
 #[test]
 fn many_pipelines_whose_bundles_are_split_stay_below_the_limit_on_requests() {
     let mut cluster = Cluster::with(3, |it| {
-        it.format = Format::NEWEST;
         it.memory.bytes = 1 << 20;
         it.max_pending_requests = 300;
     });
@@ -251,7 +243,7 @@ fn a_write_gets_the_memory_that_an_earlier_one_of_its_pipeline_frees() {
     let script = call("EVAL redis.call('SET','new','value') 0");
     for write in [set("new", &"x".repeat(2000)), script] {
         for role in 0..2 {
-            let mut cluster = start(Format::NEWEST, SMALL_LIMIT_BYTES);
+            let mut cluster = start(SMALL_LIMIT_BYTES);
             let node = cluster.roles()[role];
             // Only a script can go beyond the limit.
             cluster.call(node, 1, call("EVAL redis.call('SET','large',string.rep('x',100000)) 0"));
@@ -266,7 +258,7 @@ fn a_write_gets_the_memory_that_an_earlier_one_of_its_pipeline_frees() {
 
 #[test]
 fn refusals_wait_for_no_write_that_frees_nothing() {
-    let mut cluster = start(Format::NEWEST, SMALL_LIMIT_BYTES);
+    let mut cluster = start(SMALL_LIMIT_BYTES);
     let [leader, followers @ ..] = cluster.roles();
     assert!(is_stored(&cluster.call(leader, 1, set("large", &"x".repeat(99_000)))));
 

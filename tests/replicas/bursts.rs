@@ -6,7 +6,6 @@ use bytes::Bytes;
 use raftcache::replica::group::{ClientBuffers, Input};
 use raftcache::request::{Call, Command, Consistency, Request};
 use raftcache::server::frontend::ClientLimits;
-use raftcache::util::format::Format;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
@@ -88,7 +87,7 @@ impl Exchange {
 
 /// Starts a cluster with a string and a hash of `large_bytes` each, and the front ends of one node.
 fn start(is_at_leader: bool, limits: &ClientLimits, large_bytes: usize) -> Crowd {
-    let mut cluster = Cluster::with(3, |it| it.format = Format::NEWEST);
+    let mut cluster = Cluster::new(3);
     cluster.run_ms(200);
     let [leader, follower, _] = cluster.roles();
     cluster.call(leader, 0, set("string", &"s".repeat(large_bytes.min(MAX_STRING_BYTES))));

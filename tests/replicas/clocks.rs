@@ -12,16 +12,16 @@ use raftcache::request::{
 use raftcache::server::lifecycle::handle::holdings;
 
 use crate::cluster::{Cluster, id};
+use crate::members::settled;
 use crate::{error, is_stored, set, set_for};
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
 const LIFE_MS: u64 = 3_600_000;
 
-/// Three nodes in format 2, and the time at which the key `k` expires.
+/// Three nodes, and the time at which the key `k` expires.
 fn three() -> (Cluster, u64) {
     let mut cluster = Cluster::with(3, |cluster| cluster.snapshot_log_bytes = 500);
     let leader = cluster.leader().unwrap();
-    cluster.call(leader, 1, Request::Upgrade { check: false });
     assert!(is_stored(&cluster.call(leader, 1, set_for("k", "v", Expiry::AfterMs(LIFE_MS)))));
     let end_ms = cluster.now().wall_ms + LIFE_MS;
     cluster.run_ms(200);
@@ -260,7 +260,7 @@ fn clocks_that_agree_closely_correct_an_error_of_a_few_seconds_and_refuse_no_wri
 fn a_lock_is_granted_once_right_after_all_clocks_were_set_back() {
     // Followers report their clocks at their next heartbeat, whereas a single node needs no time.
     for (count, delay_ms) in [(3, 100), (1, 0)] {
-        let mut cluster = Cluster::upgraded(count);
+        let mut cluster = settled(count);
         let leader = cluster.leader().unwrap();
         assert!(is_stored(&cluster.call(leader, 1, set("started", "v"))));
         cluster.run_ms(2500);
@@ -342,8 +342,7 @@ fn followers_that_get_log_time_late_do_not_change_the_offset() {
 
 #[test]
 fn a_new_offset_is_no_write() {
-    let mut cluster = Cluster::with(1, |_| ());
-    cluster.call(id(1), 1, Request::Upgrade { check: false });
+    let mut cluster = Cluster::new(1);
     set_clocks(&mut cluster, [DAY_MS; 3]);
     cluster.run_ms(3000);
     assert_eq!(offset_days(&cluster), 1);

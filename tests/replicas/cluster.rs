@@ -120,7 +120,7 @@ pub struct Cluster {
     pub closed_runs: Vec<(NodeId, NodeId, Run)>,
     /// The format in which the cluster is bootstrapped.
     pub format: Format,
-    /// The nodes that run the release of that format from their next start on.
+    /// The nodes that run the previous release from their next start on.
     pub old: BTreeSet<NodeId>,
     /// The nodes that have a cluster port and a sentinel port from their next start on.
     pub with_ports: BTreeSet<NodeId>,
@@ -149,6 +149,21 @@ fn member(number: u128) -> Member {
     }
 }
 
+/// The journal of a cluster with the voters 1 to `count` that was bootstrapped in this format.
+pub fn first_journal(count: u128, format: Format) -> Recovered {
+    let mut membership = Membership::default();
+    (1..=count).for_each(|n| membership.insert(id(n), member(n)));
+    let first = Entry { id: EntryId::new(1, 1), payload: Payload::Membership(membership) };
+    let mut entries = vec![first];
+    if format > Format::V1 {
+        let payload = Payload::Format { format, secret: Some(Secret(5)) };
+        entries.push(Entry { id: EntryId::new(1, 2), payload });
+    }
+
+    let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
+    Recovered { hard_state, snapshot: None, on_disk: None, entries }
+}
+
 impl Cluster {
     /// Starts a cluster with the voters 1 to `count`, and waits until it has a leader.
     pub fn new(count: u128) -> Self {
@@ -159,28 +174,19 @@ impl Cluster {
         Self::with(count, |cluster| cluster.read_mode = read_mode)
     }
 
-    /// Like [`Cluster::new`], in the newest format.
-    pub fn upgraded(count: u128) -> Self {
-        Self::new(count).upgrade()
-    }
-
-    /// Raises the format, and waits until all nodes have applied that.
-    pub fn upgrade(mut self) -> Self {
-        let reply = self.call(id(1), 99, Request::Upgrade { check: false });
-        assert!(matches!(reply, Reply::Upgrade(_)), "{reply:?}");
-        self.run_ms(200);
-        self
-    }
-
     /// Like [`Cluster::new`], with other settings.
     pub fn with(count: u128, set: impl FnOnce(&mut Self)) -> Self {
-        let mut membership = Membership::default();
-        (1..=count).for_each(|n| membership.insert(id(n), member(n)));
-        let first = Entry { id: EntryId::new(1, 1), payload: Payload::Membership(membership) };
-        let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
-        let mut journal =
-            Recovered { hard_state, snapshot: None, on_disk: None, entries: vec![first] };
-        let mut cluster = Self {
+        let mut cluster = Self::without_nodes();
+        set(&mut cluster);
+        let journal = first_journal(count, cluster.format);
+        (1..=count).for_each(|n| cluster.start(n, journal.clone()));
+        cluster.run_until("a leader", |cluster| cluster.leader().is_some());
+        cluster
+    }
+
+    /// A network with the default settings, in which no node runs yet.
+    pub fn without_nodes() -> Self {
+        Self {
             nodes: BTreeMap::new(),
             replies: BTreeMap::new(),
             pushed: BTreeMap::new(),
@@ -220,21 +226,13 @@ impl Cluster {
             acknowledged: BTreeMap::new(),
             next_instance: None,
             closed_runs: Vec::new(),
-            format: Format::V1,
+            format: Format::NEWEST,
             old: BTreeSet::new(),
             with_ports: BTreeSet::new(),
             with_replica_flag: BTreeSet::new(),
             with_requirepass: BTreeSet::new(),
             last_number: 0,
-        };
-        set(&mut cluster);
-        if cluster.format > Format::V1 {
-            let payload = Payload::Format { format: cluster.format, secret: Some(Secret(5)) };
-            journal.entries.push(Entry { id: EntryId::new(1, 2), payload });
         }
-        (1..=count).for_each(|n| cluster.start(n, journal.clone()));
-        cluster.run_until("a leader", |cluster| cluster.leader().is_some());
-        cluster
     }
 
     pub fn start(&mut self, number: u128, journal: Recovered) {
@@ -317,7 +315,7 @@ impl Cluster {
     }
 
     fn program_of(&self, node: NodeId) -> Program {
-        if self.old.contains(&node) { release(self.format) } else { Program::current() }
+        if self.old.contains(&node) { release(Format::FLOOR) } else { Program::current() }
     }
 
     /// Starts a node that is no member yet, and that probes find at `peerN`.
@@ -511,7 +509,7 @@ impl Cluster {
             let is_state = matches!(message, PeerMessage::State(_));
             let lost = self.cut_links.contains(&(from, to))
                 || !self.nodes.contains_key(&from)
-                || (self.old.contains(&to) && is_too_new(self.format, &message))
+                || (self.old.contains(&to) && is_too_new(Format::FLOOR, &message))
                 || (is_state && self.silent_about_state.contains(&from))
                 || (self.loses_snapshot_messages && matches!(message, PeerMessage::Snapshot(_)));
             if let (false, Some(node)) = (lost, self.nodes.get_mut(&to)) {

@@ -9,7 +9,6 @@ use raftcache::request::shards::slot_of;
 use raftcache::request::{
     Answer, Batch, Call, Command, Consistency, ErrorKind, Guard, Key, Reply, Request,
 };
-use raftcache::util::format::Format;
 
 use crate::blocking::send_with_ticket;
 use crate::cluster::{Cluster, id};
@@ -21,7 +20,6 @@ const USUAL: u64 = 8;
 
 fn start_with(set: impl FnOnce(&mut Cluster)) -> (Cluster, [NodeId; 3]) {
     let mut cluster = Cluster::with(3, |it| {
-        it.format = Format::NEWEST;
         it.with_ports = (1..=3).map(id).collect();
         set(it);
     });

@@ -3,7 +3,6 @@
 use raftcache::request::{
     Answer, Call, Command, ErrorKind, EvictionPolicy, Key, MemoryLimit, Reply, Request, Value,
 };
-use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::{all_agree, error, get, set};
@@ -25,7 +24,7 @@ pub fn fill(start: &str, pattern: &str, count: usize) -> Request {
 /// Starts a cluster with a set `s` of 1,000 members. Calls on all of them are long.
 fn with_large_set() -> Cluster {
     let mut cluster = Cluster::with(3, |it| {
-        (it.format, it.applied_bytes_per_turn) = (Format::NEWEST, 10_000);
+        it.applied_bytes_per_turn = 10_000;
         it.snapshot_log_bytes = 20_000;
     });
     cluster.run_ms(200);
@@ -99,7 +98,7 @@ fn reads_of_a_bitmap_between_two_writes_are_not_all_copied_in_one_turn() {
 const LIMIT_BYTES: u64 = 1 << 20;
 
 fn limited(eviction: EvictionPolicy) -> Cluster {
-    Cluster::with(3, |it| it.memory = MemoryLimit { bytes: LIMIT_BYTES, eviction }).upgrade()
+    Cluster::with(3, |it| it.memory = MemoryLimit { bytes: LIMIT_BYTES, eviction })
 }
 
 /// Sends writes at once, and counts those for which there is memory.

@@ -5,7 +5,6 @@
 
 use raftcache::raft::ReadMode;
 use raftcache::request::{Call, Command, Request};
-use raftcache::util::format::Format;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
@@ -138,7 +137,6 @@ enum Place {
 /// Starts a cluster, executes these writes, and connects a client.
 fn connect(place: Place, read_mode: ReadMode, writes: Vec<Request>) -> Client {
     let mut cluster = Cluster::with(3, |cluster| {
-        cluster.format = Format::NEWEST;
         cluster.read_mode = read_mode;
     });
     cluster.run_ms(200);

@@ -6,7 +6,6 @@ use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{
     Answer, Call, Command, Condition, ErrorKind, Expiry, Key, Reply, Request, Value,
 };
-use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::collections::{call, fill};
@@ -15,7 +14,7 @@ use crate::{error, get, increment, is_stored, set, stale, value};
 type Asked = (NodeId, Ticket);
 
 fn start() -> Cluster {
-    let mut cluster = Cluster::with(3, |it| it.format = Format::NEWEST);
+    let mut cluster = Cluster::new(3);
     cluster.run_ms(200);
     cluster
 }
@@ -24,7 +23,7 @@ fn start() -> Cluster {
 /// takes this long.
 fn with_long_commands(took_ms: u64) -> Cluster {
     let mut cluster = Cluster::with(3, |it| {
-        (it.format, it.applied_bytes_per_turn) = (Format::NEWEST, 10_000);
+        it.applied_bytes_per_turn = 10_000;
         it.max_backlog_bytes = 800_000;
     });
     cluster.run_ms(200);
@@ -75,8 +74,7 @@ fn a_pipeline_of_large_writes_is_paused_and_not_refused() {
 
 #[test]
 fn many_pipelines_of_tiny_writes_are_paused_and_not_refused() {
-    let mut cluster =
-        Cluster::with(5, |it| (it.format, it.max_pending_requests) = (Format::NEWEST, 1000));
+    let mut cluster = Cluster::with(5, |it| it.max_pending_requests = 1000);
     cluster.run_ms(200);
     let mut asked = Vec::new();
     for node in Vec::from_iter(cluster.nodes.keys().copied()) {
@@ -205,8 +203,7 @@ fn a_delete_follows_the_set_of_another_connection() {
     for read_mode in [ReadMode::Lease, ReadMode::ReadIndex] {
         // A disk that is slower than a round trip lets the DEL get its read index first.
         for (role, fsync_ms) in [(0, 1), (1, 1), (0, 20), (1, 20), (0, 300), (1, 300)] {
-            let mut cluster =
-                Cluster::with(3, |it| (it.format, it.read_mode) = (Format::NEWEST, read_mode));
+            let mut cluster = Cluster::with(3, |it| it.read_mode = read_mode);
             cluster.run_ms(200);
             cluster.fsync_ms = fsync_ms;
             let node = cluster.roles()[role];
@@ -262,44 +259,40 @@ fn fifty_clients_that_try_a_taken_lock_append_nothing_beside_a_writer() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_read_after_an_unknown_write_waits_for_its_outcome() {
-    for format in [Format::V1, Format::V2, Format::NEWEST] {
-        for role in 0..2 {
-            let mut cluster = Cluster::with(3, |it| it.format = format);
-            cluster.run_ms(200);
-            let nodes = cluster.roles();
-            let node = nodes[role];
-            // The leader keeps its lease, and commits nothing.
-            cluster.stuck_disks.extend(&nodes[1..]);
-            assert_eq!(error(&cluster.call(node, 1, increment("n"))).0, ErrorKind::Unknown);
-            cluster.input(node, Input::ConnectionClosed { connection: 1 });
+    for role in 0..2 {
+        let mut cluster = Cluster::new(3);
+        cluster.run_ms(200);
+        let nodes = cluster.roles();
+        let node = nodes[role];
+        // The leader keeps its lease, and commits nothing.
+        cluster.stuck_disks.extend(&nodes[1..]);
+        assert_eq!(error(&cluster.call(node, 1, increment("n"))).0, ErrorKind::Unknown);
+        cluster.input(node, Input::ConnectionClosed { connection: 1 });
 
-            assert_eq!(value(&cluster.call(node, 2, get("other"))), None);
-            assert_eq!(value(&cluster.call(node, 2, stale("n"))), None);
-            let failed = cluster.call(node, 2, get("n"));
-            assert!(matches!(error(&failed).0, ErrorKind::Busy | ErrorKind::NoLeader));
+        assert_eq!(value(&cluster.call(node, 2, get("other"))), None);
+        assert_eq!(value(&cluster.call(node, 2, stale("n"))), None);
+        let failed = cluster.call(node, 2, get("n"));
+        assert!(matches!(error(&failed).0, ErrorKind::Busy | ErrorKind::NoLeader));
 
-            let read = cluster.send(node, 2, get("n"));
-            cluster.run_ms(100);
-            cluster.stuck_disks.clear();
-            assert_eq!(value(&cluster.wait_for(read)).as_deref(), Some("1"), "{format}");
-        }
+        let read = cluster.send(node, 2, get("n"));
+        cluster.run_ms(100);
+        cluster.stuck_disks.clear();
+        assert_eq!(value(&cluster.wait_for(read)).as_deref(), Some("1"));
     }
 }
 
 #[test]
 fn an_empty_write_settles_a_forward_that_has_never_arrived() {
-    for format in [Format::V1, Format::V2, Format::NEWEST] {
-        let mut cluster = Cluster::with(3, |it| it.format = format);
-        cluster.run_ms(200);
-        let [leader, follower, other] = cluster.roles();
-        cluster.cut_links.extend([(follower, leader), (follower, other)]);
-        assert_eq!(error(&cluster.call(follower, 1, increment("n"))).0, ErrorKind::Unknown);
-        cluster.cut_links.clear();
-        cluster.run_ms(500);
-        let before = cluster.raft(leader).last().index.0;
-        (0..3).for_each(|_| assert_eq!(value(&cluster.call(follower, 2, get("n"))), None));
-        assert_eq!(cluster.raft(leader).last().index.0, before + 1, "{format}");
-    }
+    let mut cluster = Cluster::new(3);
+    cluster.run_ms(200);
+    let [leader, follower, other] = cluster.roles();
+    cluster.cut_links.extend([(follower, leader), (follower, other)]);
+    assert_eq!(error(&cluster.call(follower, 1, increment("n"))).0, ErrorKind::Unknown);
+    cluster.cut_links.clear();
+    cluster.run_ms(500);
+    let before = cluster.raft(leader).last().index.0;
+    (0..3).for_each(|_| assert_eq!(value(&cluster.call(follower, 2, get("n"))), None));
+    assert_eq!(cluster.raft(leader).last().index.0, before + 1);
 }
 
 #[test]

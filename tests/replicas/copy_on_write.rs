@@ -5,7 +5,6 @@ use raftcache::replica::group::{Input, SnapshotJob};
 use raftcache::request::{
     BackupStep, Command, ErrorKind, EvictionPolicy, MemoryLimit, Reply, Request,
 };
-use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::{all_agree, error, get, is_stored, set, value};
@@ -27,7 +26,6 @@ fn write(cluster: &mut Cluster, number: u64) -> Reply {
 /// Returns three voters with 40 MB, and their roles.
 fn filled(change: impl FnOnce(&mut Cluster)) -> (Cluster, [NodeId; 3]) {
     let mut cluster = Cluster::with(3, |cluster| {
-        cluster.format = Format::NEWEST;
         cluster.copy_on_write_bytes = ALLOWANCE_BYTES;
         change(cluster);
     });

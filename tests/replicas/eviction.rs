@@ -5,7 +5,6 @@ use raftcache::replica::group::Ticket;
 use raftcache::request::{
     Answer, Command, ErrorKind, EvictionPolicy, Expiry, Key, MemoryLimit, Reply, Request,
 };
-use raftcache::util::format::Format;
 
 use crate::cluster::{Cluster, id};
 use crate::{error, get, is_stored, set, set_for, together, value};
@@ -342,12 +341,9 @@ fn no_key_is_evicted_while_expired_keys_free_memory() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn keys_that_are_read_only_on_a_follower_are_kept() {
-    let policies = [EvictionPolicy::AllKeysLru, EvictionPolicy::AllKeysLfu];
-    for (eviction, format) in
-        policies.into_iter().flat_map(|it| [(it, Format::V4), (it, Format::V5)])
-    {
+    for eviction in [EvictionPolicy::AllKeysLru, EvictionPolicy::AllKeysLfu] {
         let memory = MemoryLimit { bytes: LIMIT_BYTES, eviction };
-        let mut cluster = Cluster::with(3, |it| (it.memory, it.format) = (memory, format));
+        let mut cluster = Cluster::with(3, |it| it.memory = memory);
         let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
         cluster.run_ms(1000);
         fill(&mut cluster, leader, 0..50, 10);
@@ -358,7 +354,7 @@ fn keys_that_are_read_only_on_a_follower_are_kept() {
             cluster.run_ms(250);
             fill(&mut cluster, leader, first..first + 100, 10);
         }
-        assert!(found >= 48, "{eviction:?} has kept {found} of 50 in {format:?}");
+        assert!(found >= 48, "{eviction:?} has kept {found} of 50");
     }
 }
 
@@ -368,7 +364,7 @@ fn keys_that_are_read_only_on_a_follower_are_kept() {
 fn the_leader_learns_of_every_read_in_a_burst_at_a_follower() {
     const KEYS: u64 = 13_000;
     let memory = MemoryLimit { bytes: 16 * LIMIT_BYTES, eviction: EvictionPolicy::AllKeysLru };
-    let mut cluster = Cluster::with(3, |it| (it.memory, it.format) = (memory, Format::NEWEST));
+    let mut cluster = Cluster::with(3, |it| it.memory = memory);
     let [leader, follower, _] = cluster.roles();
     let key = |number: u64| Key::new(number.to_string());
     for number in 0..KEYS {

@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use raftcache::fsm::MAX_EXPIRED_PER_ENTRY;
 use raftcache::raft::NodeId;
 use raftcache::request::{Command, Condition, EvictionPolicy, Expiry, Key, MemoryLimit, Request};
-use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
+use crate::members::settled;
 use crate::{is_stored, set, together};
 
 /// The number of keys that a round of the usual size removes.
@@ -34,7 +34,7 @@ fn keys(cluster: &Cluster, node: NodeId) -> u64 {
 /// keys take four fifths of the memory limit.
 fn loaded() -> (Cluster, NodeId) {
     let memory = MemoryLimit { bytes: 5 << 20, eviction: EvictionPolicy::NoEviction };
-    let mut cluster = Cluster::with(3, |it| (it.memory, it.format) = (memory, Format::NEWEST));
+    let mut cluster = Cluster::with(3, |it| it.memory = memory);
     cluster.run_ms(500);
     let [leader, ..] = cluster.roles();
     let due_at_ms = cluster.now_ms + 1000;
@@ -92,7 +92,7 @@ fn a_round_grows_only_by_the_memory_that_a_waiting_write_lacks() {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn expiry_keeps_pace_with_batched_writes_at_a_round_trip_of_50_ms() {
     const KEYS_PER_MS: u64 = 250;
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, ..] = cluster.roles();
 
     // A round trip brings three times as many keys as a round of the usual size removes.

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use raftcache::raft::{Message, NodeId};
 use raftcache::replica::group::{Input, PeerMessage};
-use raftcache::request::{ElectionTimeout, ErrorKind, Reply, Request, SettingsChange};
+use raftcache::request::{ElectionTimeout, Reply, Request, SettingsChange};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
 use crate::cluster::{Cluster, id};
 use crate::lease_reads::read_without_turn;
-use crate::{error, is_stored, set, with_small_journals};
+use crate::members::settled;
+use crate::{is_stored, set, with_small_journals};
 
 fn set_election_timeout(millis: u32) -> Request {
     let election_timeout = ElectionTimeout::from_millis(millis);
@@ -34,7 +35,7 @@ fn replace_leader(cluster: &mut Cluster) -> (u64, u64) {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_leader_whose_process_crashes_is_replaced_when_the_promises_have_expired() {
-    for mut cluster in [Cluster::new(3), Cluster::upgraded(3), Cluster::upgraded(5)] {
+    for mut cluster in [settled(3), settled(3), settled(5)] {
         cluster.run_ms(500);
         for _ in 0..20 {
             let (took_ms, terms) = replace_leader(&mut cluster);
@@ -46,7 +47,7 @@ fn a_leader_whose_process_crashes_is_replaced_when_the_promises_have_expired() {
 
 #[test]
 fn the_next_voter_campaigns_soon_if_the_first_lacks_entries() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, first, second] = cluster.roles();
     cluster.cut(leader, first);
     cluster.call(leader, 1, set("k", "v"));
@@ -60,7 +61,7 @@ fn the_next_voter_campaigns_soon_if_the_first_lacks_entries() {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn slow_disks_cost_a_failover_no_further_term() {
     for fsync_ms in [20, 50, 150, 300, 500, 900] {
-        let mut cluster = Cluster::upgraded(3);
+        let mut cluster = settled(3);
         cluster.fsync_ms = fsync_ms;
         for _ in 0..5 {
             // The candidate's vote just misses a sync, so it needs as long as the other one.
@@ -77,7 +78,7 @@ fn slow_disks_cost_a_failover_no_further_term() {
 
 #[test]
 fn a_split_vote_is_repeated_after_a_short_wait() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, first, second] = cluster.roles();
     let term = cluster.raft(leader).term();
     cluster.crash_process(leader);
@@ -94,7 +95,7 @@ fn a_split_vote_is_repeated_after_a_short_wait() {
 
 #[test]
 fn a_follower_that_cannot_win_tries_again_after_growing_random_waits() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, first, second] = cluster.roles();
     cluster.cut(first, second);
     cluster.crash_process(leader);
@@ -121,7 +122,7 @@ fn a_follower_that_cannot_win_tries_again_after_growing_random_waits() {
 /// A firewall closes the connections while the leader lives.
 #[test]
 fn no_other_node_leads_while_the_lease_holds_although_the_connections_are_closed() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, one, another] = cluster.roles();
     for follower in [one, another] {
         cluster.cut(leader, follower);
@@ -136,7 +137,7 @@ fn no_other_node_leads_while_the_lease_holds_although_the_connections_are_closed
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn an_hour_of_slow_syncs_and_pauses_causes_no_election() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, follower, _] = cluster.roles();
     let (term, end_ms) = (cluster.raft(leader).term(), cluster.now_ms + 3_600_000);
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
@@ -157,7 +158,7 @@ fn an_hour_of_slow_syncs_and_pauses_causes_no_election() {
 #[test]
 fn a_transfer_ends_with_the_link_to_the_successor() {
     for is_asked_to_campaign in [false, true] {
-        let mut cluster = Cluster::upgraded(3);
+        let mut cluster = settled(3);
         let [leader, successor, _] = cluster.roles();
         cluster.crash_process(successor);
         if !is_asked_to_campaign {
@@ -177,7 +178,7 @@ fn a_transfer_ends_with_the_link_to_the_successor() {
 #[test]
 fn a_stopping_leader_passes_over_a_voter_whose_link_is_lost() {
     for is_first_gone in [false, true] {
-        let mut cluster = Cluster::upgraded(3);
+        let mut cluster = settled(3);
         let [leader, first, second] = cluster.roles();
         let (gone, left) = if is_first_gone { (first, second) } else { (second, first) };
         cluster.crash_process(gone);
@@ -195,9 +196,6 @@ fn election_timeouts(cluster: &Cluster) -> Vec<Duration> {
 #[test]
 fn the_election_timeout_is_one_setting_of_the_cluster() {
     let mut cluster = with_small_journals(3);
-    let reply = cluster.call(cluster.follower(), 1, set_election_timeout(2000));
-    assert!(matches!(error(&reply), (ErrorKind::Refused, why) if why.contains("cachecli upgrade")));
-    let mut cluster = cluster.upgrade();
     assert_eq!(cluster.call(cluster.follower(), 1, set_election_timeout(2000)), Reply::Done);
     // The entry leaves the log, so the nodes start with the timeout of their snapshots.
     (0..100).for_each(|_| drop(cluster.call(id(1), 1, set("k", &"v".repeat(200)))));
@@ -218,7 +216,7 @@ fn the_election_timeout_is_one_setting_of_the_cluster() {
 /// The followers have promised 100 ms. They never get a heartbeat that asks for more.
 #[test]
 fn a_longer_election_timeout_does_not_lengthen_the_present_lease() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, one, another]: [NodeId; 3] = cluster.roles();
     let change = cluster.send(leader, 1, set_election_timeout(3000));
     cluster.wait_for(change);

@@ -5,6 +5,7 @@ use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{Answer, Command, ErrorKind, Key, Reply, Request};
 
 use crate::cluster::Cluster;
+use crate::members::settled;
 use crate::{error, get, increment, is_stored, set, stale, together, value, with_small_journals};
 
 pub fn integer(number: i64) -> Reply {
@@ -40,7 +41,7 @@ impl Counter {
 fn pipelines_at_followers_notice_only_a_pause_whenever_the_leader_crashes() {
     for (closes_connections, fsync_ms) in [(true, 1), (true, 7), (false, 1), (false, 7)] {
         for crashes_at_ms in 0..12 {
-            let mut cluster = Cluster::upgraded(3);
+            let mut cluster = settled(3);
             cluster.fsync_ms = fsync_ms;
             let [leader, one, another] = cluster.roles();
             let mut counters = [(one, Counter::default()), (another, Counter::default())];
@@ -64,7 +65,7 @@ fn pipelines_at_followers_notice_only_a_pause_whenever_the_leader_crashes() {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_write_waits_behind_one_whose_outcome_is_not_known_yet() {
     for pause_ms in (90..170).step_by(2) {
-        let mut cluster = Cluster::upgraded(3);
+        let mut cluster = settled(3);
         cluster.fsync_ms = 7;
         let [leader, one, another] = cluster.roles();
         let send = |cluster: &mut Cluster| {
@@ -93,7 +94,7 @@ fn commit_and_crash(cluster: &mut Cluster, [leader, follower, _]: [NodeId; 3]) {
 
 #[test]
 fn a_value_that_a_dead_leader_took_out_reaches_the_client() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     // The transaction takes several turns.
     cluster.applied_bytes_per_turn = 100;
     let roles @ [_, follower, _] = cluster.roles();
@@ -111,7 +112,8 @@ fn a_value_that_a_dead_leader_took_out_reaches_the_client() {
 
 #[test]
 fn a_write_is_not_sent_again_if_a_snapshot_may_have_hidden_its_entry() {
-    let mut cluster = with_small_journals(3).upgrade();
+    let mut cluster = with_small_journals(3);
+    cluster.run_ms(200);
     let [leader, follower, third] = cluster.roles();
     let asked = [get("n"), increment("n")].map(|request| cluster.send(follower, 1, request));
     cluster.cut_links.insert((leader, follower));
@@ -128,7 +130,7 @@ fn a_write_is_not_sent_again_if_a_snapshot_may_have_hidden_its_entry() {
 /// The link breaks for a moment, and the leader stays.
 #[test]
 fn a_lost_write_is_not_sent_again_after_a_later_one_has_taken_effect() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, follower, third] = cluster.roles();
     cluster.cut_links.insert((follower, leader));
     let first = cluster.send(follower, 1, set("k", "first"));
@@ -142,7 +144,7 @@ fn a_lost_write_is_not_sent_again_after_a_later_one_has_taken_effect() {
 
 #[test]
 fn the_entry_of_an_earlier_process_instance_answers_no_request() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, follower, _] = cluster.roles();
     let restart = |cluster: &mut Cluster, run| {
         // Both processes start in the same millisecond, so they generate the same ids.
@@ -163,7 +165,7 @@ fn the_entry_of_an_earlier_process_instance_answers_no_request() {
 
 #[test]
 fn the_writes_of_a_closed_connection_are_not_sent_again() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, follower, third] = cluster.roles();
     cluster.kill(leader);
     cluster.send(follower, 1, increment("n"));
@@ -171,19 +173,4 @@ fn the_writes_of_a_closed_connection_are_not_sent_again() {
     cluster.input(follower, Input::ConnectionClosed { connection: 1 });
     cluster.run_ms(1000);
     assert_eq!(value(&cluster.call(third, 1, get("n"))), None);
-}
-
-/// Version 0.1 couldn't apply an entry with an origin.
-#[test]
-fn in_format_1_the_outcome_stays_unknown() {
-    let mut cluster = Cluster::new(3);
-    cluster.run_ms(500);
-    let roles @ [_, follower, third] = cluster.roles();
-    let asked = cluster.send(follower, 1, increment("n"));
-    commit_and_crash(&mut cluster, roles);
-    cluster.run_ms(1);
-    let later = cluster.send(follower, 2, increment("n"));
-    assert_eq!(error(&cluster.wait_for(asked)).0, ErrorKind::Unknown);
-    assert_eq!(cluster.wait_for(later), integer(2), "it waited for the next leader");
-    assert_eq!(value(&cluster.call(third, 1, get("n"))).as_deref(), Some("2"));
 }

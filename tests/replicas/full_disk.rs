@@ -3,9 +3,10 @@
 use crate::agreement::restart_corrupted;
 use crate::cluster::{Cluster, id, remaining_node};
 use crate::files::Files;
+use crate::members::settled;
 use crate::{error, get, is_stored, set, set_for, value};
 use raftcache::fsm::{Fsm, Limits, Restore};
-use raftcache::raft::{EntryId, NodeId, Payload, SnapshotMeta, WriteSeq};
+use raftcache::raft::{EntryId, NodeId, SnapshotMeta, WriteSeq};
 use raftcache::replica::group::{DiskUsage, Input, SnapshotReport};
 use raftcache::request::{Command, ErrorKind, Expiry, Key, Reply, Request};
 
@@ -168,10 +169,10 @@ fn a_full_disk_stores_the_first_entry_of_a_new_leader() {
     }
 }
 
-/// A read that was forwarded to a failed leader is forwarded again, unless a later write of its
-/// connection was also forwarded to that leader. That write may have taken effect.
+/// A read that was forwarded to a failed leader is served again. It must not see a later write of its
+/// connection, which was also forwarded to that leader.
 #[test]
-fn a_read_is_forwarded_again_only_without_a_later_write() {
+fn a_read_that_is_served_again_does_not_see_a_later_write() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader().expect("a leader");
     assert!(is_stored(&cluster.call(leader, 1, set("k", "old"))));
@@ -185,8 +186,8 @@ fn a_read_is_forwarded_again_only_without_a_later_write() {
     cluster.kill(leader);
     let reply = cluster.wait_for(again);
     assert!(matches!(value(&reply).as_deref(), Some("old" | "new")), "{reply:?}");
-    assert_eq!(error(&cluster.wait_for(write)).0, ErrorKind::Unknown);
-    assert_eq!(error(&cluster.wait_for(overtaken)).0, ErrorKind::NoLeader);
+    assert!(is_stored(&cluster.wait_for(write)));
+    assert_eq!(value(&cluster.wait_for(overtaken)).as_deref(), Some("old"));
     assert_eq!(value(&cluster.call(reader, 9, get("k"))).as_deref(), Some("new"));
 }
 
@@ -268,8 +269,7 @@ fn a_full_disk_has_space_for_votes() {
     cluster.stuck_disks.clear();
     cluster.run_ms(50);
     let stored = cluster.nodes[&others[0]].journal_entries();
-    let commands = |payload: &&Payload| matches!(payload, Payload::Command(_));
-    assert_eq!(stored.iter().map(|entry| &entry.payload).filter(commands).count(), 2);
+    assert_eq!(stored.iter().filter(|entry| entry.size() > large.len()).count(), 2);
     cluster.kill(leader);
     cluster.run_until("another leader", |cluster| {
         cluster.leader().is_some_and(|leads| leads != leader)
@@ -401,9 +401,11 @@ fn a_leader_does_not_step_down_for_a_disk_that_lost_entries() {
     let others = followers(&cluster);
     overfill(&mut cluster, &others);
     let began = term(&cluster, leader);
+    cluster.expects_faults = true;
     cluster.restart_with(others[0], |journal| drop(journal.entries.pop()));
     cluster.nodes.get_mut(&others[0]).expect("the node runs").set_room(0);
     cluster.run_ms(10_000);
+    assert!(cluster.faults[&others[0]].contains("has lost entries"));
     assert_eq!((cluster.leader(), term(&cluster, leader)), (Some(leader), began));
 }
 
@@ -538,7 +540,7 @@ fn a_full_leader_says_that_too_many_disks_are_full_only_if_no_successor_can_help
     for (count, full_followers, is_said) in
         [(1, 0, false), (3, 0, false), (3, 1, true), (3, 2, true)]
     {
-        let mut cluster = Cluster::upgraded(count);
+        let mut cluster = settled(count);
         let leader = cluster.leader().unwrap();
         for follower in followers(&cluster).into_iter().take(full_followers) {
             fill(&mut cluster, follower.0, 0);
@@ -646,7 +648,7 @@ fn a_full_leader_that_has_deleted_its_oversized_entry_goes_first_in_the_next_ele
 fn one_large_write_on_full_disks_stops_neither_reads_nor_expiry() {
     // The leader comes first.
     for (count, full) in [(1, 0..1), (3, 0..3), (3, 0..2), (3, 1..3), (5, 0..3)] {
-        let mut cluster = Cluster::upgraded(count);
+        let mut cluster = settled(count);
         let leader = cluster.leader().unwrap();
         let nodes = [vec![leader], followers(&cluster)].concat();
         cluster.call(leader, 1, set("k", "v"));
@@ -695,7 +697,8 @@ fn a_full_node_takes_no_snapshot_of_entries_that_it_has_not_stored() {
 
 /// A cluster, its leader, and a follower that is about to need the leader's snapshot.
 fn with_a_late_follower() -> (Cluster, NodeId, NodeId) {
-    let mut cluster = crate::with_small_journals(3).upgrade();
+    let mut cluster = crate::with_small_journals(3);
+    cluster.run_ms(200);
     let [leader, late, _] = cluster.roles();
     cluster.cut(leader, late);
     for _ in 0..300 {
@@ -792,7 +795,7 @@ fn last_index(cluster: &Cluster, node: NodeId) -> u64 {
 
 #[test]
 fn a_follower_drops_a_command_that_exceeds_its_grant_and_asks_again_once_it_fits() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, short, _] = cluster.roles();
     leave_free(&mut cluster, short, 7 << 20);
     assert!(is_stored(&cluster.call(leader, 1, set("large", &"x".repeat(3 << 20)))));
@@ -813,7 +816,7 @@ fn delete(key: &str) -> Request {
 /// Otherwise it would never get the deletes that end its shortage.
 #[test]
 fn a_full_follower_still_gets_entries_while_the_majority_has_room() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, full, _] = cluster.roles();
     assert!(is_stored(&cluster.call(leader, 1, set("k", "v"))));
     leave_free(&mut cluster, full, 5 << 20);
@@ -829,7 +832,8 @@ fn a_full_follower_still_gets_entries_while_the_majority_has_room() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_follower_without_room_for_a_value_catches_up_once_that_is_deleted() {
-    let mut cluster = crate::with_journals_of(3, 1 << 20).upgrade();
+    let mut cluster = crate::with_journals_of(3, 1 << 20);
+    cluster.run_ms(200);
     let [leader, full, _] = cluster.roles();
     leave_free(&mut cluster, full, 4 << 20);
     cluster.run_ms(SETTLING_MS);
@@ -846,7 +850,7 @@ fn a_follower_without_room_for_a_value_catches_up_once_that_is_deleted() {
 
 #[test]
 fn full_nodes_take_deletes_at_each_node_unless_their_journals_have_no_room() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let nodes = cluster.roles();
     let [leader, one, another] = nodes;
     for key in ["0", "1", "2", "last"] {
@@ -899,7 +903,8 @@ fn a_leader_low_on_space_keeps_sending_its_older_snapshot_if_the_newest_is_damag
 /// The leader may offer a newer snapshot while the last chunk of an older one is being stored.
 #[test]
 fn a_received_snapshot_that_is_no_longer_wanted_is_deleted_unless_it_may_be_in_use() {
-    let mut cluster = crate::with_small_journals(3).upgrade();
+    let mut cluster = crate::with_small_journals(3);
+    cluster.run_ms(200);
     let [leader, follower, _] = cluster.roles();
     for _ in 0..300 {
         cluster.call(leader, 1, set("k", "v"));

@@ -5,10 +5,10 @@ use raftcache::request::{
     Answer, Batch, Call, Command, Condition, Consistency, ErrorKind, EvictionPolicy, Expiry, Guard,
     Key, MemoryChange, MemoryLimit, Reply, Request, SessionStamp, Value,
 };
-use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::collections::{call, fill};
+use crate::members::settled;
 use crate::{all_agree, get, set, set_for, together, value};
 
 const LIMIT_BYTES: u64 = 1 << 20;
@@ -18,18 +18,13 @@ const CEILING_BYTES: u64 = LIMIT_BYTES + RESERVE_BYTES;
 const POLICIES: [EvictionPolicy; 3] =
     [EvictionPolicy::NoEviction, EvictionPolicy::AllKeysLru, EvictionPolicy::VolatileLru];
 
-fn limited_in(format: Format, eviction: EvictionPolicy) -> Cluster {
+fn limited(eviction: EvictionPolicy) -> Cluster {
     let mut cluster = Cluster::with(3, |it| {
-        it.format = format;
         it.memory = MemoryLimit { bytes: LIMIT_BYTES, eviction };
         it.memory_reserve_bytes = RESERVE_BYTES;
     });
     cluster.run_ms(500);
     cluster
-}
-
-fn limited(eviction: EvictionPolicy) -> Cluster {
-    limited_in(Format::NEWEST, eviction)
 }
 
 fn command(request: Request) -> Command {
@@ -246,26 +241,20 @@ fn many_pending_writes_to_one_key_evict_nothing_and_are_not_refused() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_key_that_is_written_all_the_time_is_evicted() {
-    for format in [Format::V3, Format::NEWEST] {
-        for policy in [EvictionPolicy::AllKeysLru, EvictionPolicy::VolatileLru] {
-            let mut cluster = limited_in(format, policy);
-            let [leader, follower, _] = cluster.roles();
-            let (add, mut sent) = (call(&format!("XADD s * f {}", "x".repeat(20_000))), Vec::new());
-            for n in 0..300 {
-                let expiry = Expiry::AfterMs(900_000 + n);
-                cluster.send(
-                    leader,
-                    2,
-                    Request::run(Command::Expire { key: Key::new("s"), expiry }),
-                );
-                sent.push(cluster.send(follower, 1, add.clone()));
-                cluster.run_ms(1);
-            }
-            assert!(evicted(&cluster) >= 4, "{policy:?}: {} evictions", evicted(&cluster));
-            assert!(sent.into_iter().all(|asked| !is_out_of_memory(&cluster.wait_for(asked))));
-            assert!(peak_bytes(&cluster) <= LIMIT_BYTES * 9 / 8 + 25_000, "{policy:?}");
-            all_agree(&mut cluster);
+    for policy in [EvictionPolicy::AllKeysLru, EvictionPolicy::VolatileLru] {
+        let mut cluster = limited(policy);
+        let [leader, follower, _] = cluster.roles();
+        let (add, mut sent) = (call(&format!("XADD s * f {}", "x".repeat(20_000))), Vec::new());
+        for n in 0..300 {
+            let expiry = Expiry::AfterMs(900_000 + n);
+            cluster.send(leader, 2, Request::run(Command::Expire { key: Key::new("s"), expiry }));
+            sent.push(cluster.send(follower, 1, add.clone()));
+            cluster.run_ms(1);
         }
+        assert!(evicted(&cluster) >= 4, "{policy:?}: {} evictions", evicted(&cluster));
+        assert!(sent.into_iter().all(|asked| !is_out_of_memory(&cluster.wait_for(asked))));
+        assert!(peak_bytes(&cluster) <= LIMIT_BYTES * 9 / 8 + 25_000, "{policy:?}");
+        all_agree(&mut cluster);
     }
 }
 
@@ -321,7 +310,7 @@ fn expiry_keeps_up_with_batches_so_that_no_live_key_is_evicted_or_refused() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn expired_keys_do_not_pile_up_between_writes_while_there_is_memory() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, ..] = cluster.roles();
     for n in 0..100 {
         let key = |i| command(set_for(&format!("{n}:{i}"), "value", Expiry::AfterMs(1)));
@@ -437,9 +426,7 @@ fn a_dry_run_that_takes_too_long_names_the_flag_to_raise() {
 
 #[test]
 fn the_reserve_is_there_after_the_limit_was_lowered_and_no_failover_renews_it() {
-    let mut cluster = Cluster::with(3, |it| {
-        (it.format, it.memory_reserve_bytes) = (Format::NEWEST, RESERVE_BYTES);
-    });
+    let mut cluster = Cluster::with(3, |it| it.memory_reserve_bytes = RESERVE_BYTES);
     cluster.run_ms(500);
     queues(&mut cluster);
     done(&mut cluster, pages(200));
@@ -461,7 +448,7 @@ fn the_reserve_is_there_after_the_limit_was_lowered_and_no_failover_renews_it() 
 #[test]
 fn writes_go_on_while_keys_are_evicted_down_to_a_lowered_limit() {
     let mut cluster = Cluster::with(3, |it| {
-        (it.format, it.memory_reserve_bytes) = (Format::NEWEST, RESERVE_BYTES);
+        it.memory_reserve_bytes = RESERVE_BYTES;
         it.memory.eviction = EvictionPolicy::AllKeysRandom;
     });
     cluster.run_ms(500);

@@ -2,13 +2,14 @@
 //! how full its memory is.
 
 use raftcache::raft::NodeId;
-use raftcache::replica::group::{Input, PeerMessage};
+use raftcache::replica::group::Input;
 use raftcache::request::{
     Answer, Availability, EvictionPolicy, Health, Key, MemoryLimit, Problem, Reply, Request,
     Severity,
 };
 
 use crate::cluster::{Cluster, id, remaining_node};
+use crate::members::settled;
 use crate::{get, is_stored, set, warnings};
 
 pub fn availability(cluster: &Cluster, node: NodeId) -> Availability {
@@ -68,7 +69,6 @@ fn every_node_names_the_silent_members_and_how_many_more_may_fail() {
     let mut cluster = Cluster::new(5);
     let leader = cluster.leader().unwrap();
     cluster.run_ms(1000);
-    cluster.call(leader, 1, Request::Upgrade { check: false });
     let followers: Vec<_> = (1..=5).map(id).filter(|&node| node != leader).collect();
     let (silent, name) = (followers[0], format!("node{}", followers[0].0));
     for is_paused in [true, false] {
@@ -87,14 +87,6 @@ fn every_node_names_the_silent_members_and_how_many_more_may_fail() {
 }
 
 #[test]
-fn a_follower_in_format_1_does_not_guess_how_many_voters_may_fail() {
-    let mut cluster = Cluster::new(3);
-    cluster.run_ms(1000);
-    assert_eq!(health(&cluster, cluster.follower()).tolerated_failures, None);
-    assert_eq!(health(&cluster, cluster.leader().unwrap()).tolerated_failures, Some(1));
-}
-
-#[test]
 fn memory_that_is_nearly_full_is_a_warning_unless_any_key_may_be_evicted() {
     for (eviction, warns) in
         [(EvictionPolicy::NoEviction, true), (EvictionPolicy::AllKeysLru, false)]
@@ -108,7 +100,7 @@ fn memory_that_is_nearly_full_is_a_warning_unless_any_key_may_be_evicted() {
     }
 }
 
-/// Otherwise the first start of a version that knows the container's limit would evict keys.
+/// Otherwise a start in a smaller container would evict keys.
 #[test]
 fn only_a_limit_that_the_operator_has_set_evicts_keys_at_a_start() {
     for is_default in [true, false] {
@@ -116,16 +108,15 @@ fn only_a_limit_that_the_operator_has_set_evicts_keys_at_a_start() {
         for number in 0..100 {
             cluster.call(id(1), 1, set(&number.to_string(), &"x".repeat(1000)));
         }
-        let held_bytes = cluster.nodes[&id(1)].router.group().fsm().memory_bytes();
         cluster.memory = MemoryLimit { bytes: 50_000, eviction: EvictionPolicy::AllKeysRandom };
+        cluster.machine_limit_bytes = 50_000;
         (cluster.is_memory_default, cluster.applied_bytes_per_turn) = (is_default, 5000);
         cluster.restart(id(1));
         cluster.run_ms(2000);
         assert_eq!(cluster.nodes[&id(1)].router.group().fsm().keys() == 100, is_default);
-        // The limit doesn't go on growing with the data.
         assert!(is_stored(&cluster.call(id(1), 1, set("more", &"x".repeat(5000)))));
         let limit = cluster.nodes[&id(1)].router.group().memory_limit();
-        assert_eq!(limit.bytes, if is_default { held_bytes + 1 } else { 50_000 });
+        assert_eq!(limit.bytes, if is_default { 1 << 30 } else { 50_000 });
     }
 }
 
@@ -164,7 +155,7 @@ fn without_an_eviction_policy_idle_times_count_from_the_first_question() {
 
 #[test]
 fn a_leader_is_not_ready_once_its_links_to_a_majority_are_lost() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, one, another] = cluster.roles();
     for (node, expected) in [(one, Availability::Serving), (another, Availability::Interrupted)] {
         cluster.crash_process(node);
@@ -177,7 +168,7 @@ fn a_leader_is_not_ready_once_its_links_to_a_majority_are_lost() {
 /// Otherwise the next disk could be replaced while the cluster can't spare another voter.
 #[test]
 fn a_new_node_is_ready_only_as_a_committed_voter() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, old, hanging] = cluster.roles();
     cluster.start_newcomer(4);
     cluster.kill(old);
@@ -209,7 +200,7 @@ fn expect_everywhere(cluster: &mut Cluster, tolerated: usize, warning: &str) {
 #[test]
 fn a_voter_with_a_hanging_or_full_disk_is_named_and_does_not_count() {
     for role in 0..2 {
-        let mut cluster = Cluster::upgraded(3);
+        let mut cluster = settled(3);
         let node = cluster.roles()[role];
         cluster.stuck_disks.insert(node);
         assert!(is_stored(&cluster.call(cluster.roles()[0], 1, set("k", "v"))));
@@ -223,7 +214,7 @@ fn a_voter_with_a_hanging_or_full_disk_is_named_and_does_not_count() {
 
 #[test]
 fn a_broken_link_between_followers_costs_a_tolerated_failure() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [_, one, another] = cluster.roles();
     for (severity, tolerated) in [(Severity::Broken, 0), (Severity::Warning, 1)] {
         let problem = Problem::new([one.0, another.0], severity, "a bad link");
@@ -231,17 +222,4 @@ fn a_broken_link_between_followers_costs_a_tolerated_failure() {
         cluster.run_ms(5000);
         expect_everywhere(&mut cluster, tolerated, "a bad link");
     }
-}
-
-#[test]
-fn before_format_3_the_leader_notices_a_hanging_disk_without_a_new_message() {
-    let mut cluster = Cluster::new(3);
-    cluster.run_ms(200);
-    let [leader, follower, _] = cluster.roles();
-    cluster.stuck_disks.insert(follower);
-    cluster.send(leader, 1, set("k", "v"));
-    cluster.run_until("the disk to be noticed", |it| {
-        assert!(!it.network.iter().any(|it| matches!(it.2, PeerMessage::Problems(_))));
-        health(it, leader).tolerated_failures == Some(0)
-    });
 }

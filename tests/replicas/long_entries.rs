@@ -56,8 +56,6 @@ fn later_entries_are_committed_meanwhile_and_applied_afterwards() {
 fn a_write_gets_its_reply_even_if_applying_it_exceeds_the_request_timeout() {
     for is_forwarded in [false, true] {
         let (mut cluster, leader) = slow_cluster(u64::MAX);
-        cluster.call(leader, 1, Request::Upgrade { check: false });
-        cluster.run_ms(100);
         let node = if is_forwarded { cluster.follower() } else { leader };
         let long = cluster.send(node, 1, together(count_up(4000)));
         let behind = cluster.send(node, 1, increment("n"));
@@ -162,8 +160,6 @@ fn long_lists_of_keys_are_copied_over_several_turns_and_keep_their_order() {
     let mut cluster = Cluster::new(3);
     cluster.run_ms(100);
     let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
-    cluster.call(leader, 1, Request::Upgrade { check: false });
-    cluster.run_ms(100);
     let filler = [b'x'; 60_000];
     let delete = |name: &str| {
         let names = [&filler[..]; 50].into_iter().chain([name.as_bytes()]);

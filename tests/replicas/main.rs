@@ -26,6 +26,7 @@ mod expiry;
 mod failover;
 mod failures;
 mod files;
+mod floor;
 mod forwarded_writes;
 mod front_end;
 mod full_disk;
@@ -69,6 +70,7 @@ mod wrong_disks;
 
 use bytes::Bytes;
 use cluster::{CLUSTER, Cluster, id};
+use members::settled;
 use raftcache::fsm::MAX_EXPIRED_PER_ENTRY;
 use raftcache::raft::{ReadMode, Recovered};
 use raftcache::replica::group::{Input, Peer};
@@ -196,7 +198,7 @@ fn a_pipeline_is_executed_in_order_on_every_node_in_every_read_mode() {
 /// writing would take a round trip.
 #[test]
 fn a_pipeline_of_reads_and_writes_takes_one_round_trip_to_the_leader() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = settled(3);
     let follower = cluster.follower();
     let takes_ms = |cluster: &mut Cluster, requests: &[Request]| {
         let begun = cluster.now_ms;
@@ -287,13 +289,13 @@ fn a_stale_read_needs_no_leader_even_if_a_write_follows() {
     let write = cluster.send(follower, 1, set("k", "w"));
     let reply = cluster.wait_for(read);
     assert_eq!(value(&reply).as_deref(), Some("v"));
-    let reply = cluster.wait_for(write);
-    assert_eq!(error(&reply).0, ErrorKind::Unknown);
+    assert_eq!(cluster.leader(), None, "the read has waited for the election");
+    assert!(is_stored(&cluster.wait_for(write)));
 }
 
 #[test]
 fn without_a_majority_errors_say_whether_a_write_may_take_effect() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = settled(3);
     let leader = cluster.leader().unwrap();
     for node in (1..=3).map(id).filter(|&node| node != leader) {
         cluster.kill(node);
@@ -317,8 +319,8 @@ fn without_a_majority_errors_say_whether_a_write_may_take_effect() {
 }
 
 #[test]
-fn a_write_forwarded_to_a_failed_leader_is_unknown_once_another_leads() {
-    let mut cluster = Cluster::new(3);
+fn a_write_forwarded_to_a_failed_leader_gets_its_result_once_another_leads() {
+    let mut cluster = settled(3);
     let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
     cluster.stuck_disks.extend([id(1), id(2), id(3)]);
     let asked = cluster.send(follower, 1, set("k", "v"));
@@ -327,7 +329,7 @@ fn a_write_forwarded_to_a_failed_leader_is_unknown_once_another_leads() {
     cluster.kill(leader);
     let before = cluster.now_ms;
     let reply = cluster.wait_for(asked);
-    assert_eq!(error(&reply).0, ErrorKind::Unknown);
+    assert!(is_stored(&reply), "{reply:?}");
     assert!(
         cluster.now_ms - before < 3000,
         "the client was told only at the timeout, not at the election"
@@ -406,7 +408,7 @@ fn a_stopping_leader_hands_over_leadership_first() {
 
 #[test]
 fn a_single_node_stops_without_a_successor() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = settled(1);
     let asked = cluster.send(id(1), 1, set("k", "v"));
     cluster.input(id(1), Input::Stop);
     cluster.run_until("the node to stop", |cluster| cluster.nodes[&id(1)].drained);

@@ -3,7 +3,7 @@
 use raftcache::raft::{NodeId, Recovered};
 use raftcache::replica::group::{Peer, Ticket};
 use raftcache::request::{ErrorKind, Reply, Request};
-use raftcache::util::format::{Format, Program};
+use raftcache::util::format::Program;
 
 use crate::cluster::{CLUSTER, Cluster, id};
 use crate::tiers::few_or_all;
@@ -26,9 +26,9 @@ pub fn is_voter(cluster: &Cluster, node: NodeId) -> bool {
     })
 }
 
-/// A cluster that has this format, and a leader that has received replies from all nodes.
-pub fn with_format(format: Format, voters: u128) -> Cluster {
-    let mut cluster = Cluster::with(voters, |cluster| cluster.format = format);
+/// A cluster whose leader has received replies from all nodes.
+pub fn settled(voters: u128) -> Cluster {
+    let mut cluster = Cluster::new(voters);
     cluster.run_ms(1000);
     cluster
 }
@@ -184,7 +184,7 @@ fn a_new_node_does_not_delay_writes_while_a_voter_is_down() {
 /// The follower may learn of the new leader before the old one's refusal arrives, or instead.
 #[test]
 fn a_leader_is_removed_through_a_follower_that_gets_no_reply_from_it() {
-    let mut cluster = Cluster::upgraded(4);
+    let mut cluster = settled(4);
     let leader = cluster.leader().unwrap();
     let through = *cluster.nodes.keys().rfind(|&&node| node != leader).unwrap();
     let leaving = cluster.send(through, 1, leave(leader));

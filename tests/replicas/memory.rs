@@ -1,4 +1,4 @@
-//! The memory settings before and after the upgrade to format 2.
+//! The cluster's memory settings.
 
 use raftcache::replica::lifecycle::decision::Holdings;
 use raftcache::request::{EvictionPolicy, MemoryChange, MemoryLimit, Reply, Request};
@@ -6,37 +6,27 @@ use raftcache::server::lifecycle::handle::holdings;
 
 use crate::cluster::{Cluster, id};
 
-const UPGRADE: Request = Request::Upgrade { check: false };
-
 fn set_memory(bytes: u64, eviction: EvictionPolicy) -> Request {
     Request::Configure(MemoryChange { bytes: Some(bytes), eviction: Some(eviction) }.into())
 }
 
-fn limits(cluster: &Cluster) -> Vec<MemoryLimit> {
+pub fn limits(cluster: &Cluster) -> Vec<MemoryLimit> {
     cluster.nodes.values().map(|node| node.router.group().memory_limit()).collect()
 }
 
 #[test]
-fn the_upgrade_takes_over_the_values_of_the_leader() {
+fn config_set_changes_the_settings_of_all_nodes_and_survives_their_restart() {
     let mut cluster = Cluster::new(3);
-    let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
-    let last = |cluster: &Cluster| cluster.nodes[&leader].router.group().raft().last();
-    cluster.run_ms(1000);
-    let before = last(&cluster);
+    let [leader, follower, _] = cluster.roles();
     let (bytes, eviction) = (5 << 20, EvictionPolicy::VolatileLfu);
-    let small = set_memory(1 << 20, EvictionPolicy::AllKeysLru);
-    assert_eq!(cluster.call(leader, 1, set_memory(bytes, eviction)), Reply::Done);
-    assert_eq!(cluster.call(follower, 1, small), Reply::Done);
-    let mut own: Vec<_> = limits(&cluster).iter().map(|limit| limit.bytes).collect();
-    own.sort();
-    assert_eq!((own, last(&cluster)), (vec![1 << 20, 5 << 20, 1 << 30], before));
-
-    assert!(matches!(cluster.call(follower, 1, UPGRADE), Reply::Upgrade(_)));
+    assert_eq!(cluster.call(follower, 1, set_memory(bytes, eviction)), Reply::Done);
     cluster.run_ms(200);
     assert_eq!(limits(&cluster), [MemoryLimit { bytes, eviction }; 3]);
-    let after = last(&cluster);
+
+    let last = cluster.raft(leader).last();
     cluster.run_ms(5000);
-    assert_eq!(last(&cluster), after, "nothing is proposed while nothing changes");
+    assert_eq!(cluster.raft(leader).last(), last, "nothing is proposed while nothing changes");
+
     (1..=3).for_each(|number| cluster.restart(id(number)));
     cluster.run_ms(5000);
     assert_eq!(limits(&cluster), [MemoryLimit { bytes, eviction }; 3]);
@@ -45,7 +35,6 @@ fn the_upgrade_takes_over_the_values_of_the_leader() {
 #[test]
 fn flags_leave_a_node_unused_at_every_moment_and_config_set_does_not() {
     let mut cluster = Cluster::new(1);
-    cluster.call(id(1), 1, UPGRADE);
     cluster.run_ms(100);
     (cluster.memory.bytes, cluster.fsync_ms) = (2 << 20, 10);
     cluster.restart(id(1));

@@ -6,6 +6,7 @@ use raftcache::replica::group::Input;
 use raftcache::request::{Command, ErrorKind, Expiry, Key, Reply, Request};
 
 use crate::cluster::{Cluster, id};
+use crate::members::settled;
 use crate::{error, get, increment, is_stored, set, set_for, stale, together, value};
 
 /// Cuts two of five nodes off from the others, and returns the others.
@@ -42,15 +43,15 @@ fn a_write_is_not_sent_again_after_a_later_read_was_served() {
     cluster.cut_links.clear();
     let (write, read) = (cluster.wait_for(write), cluster.wait_for(read));
     assert_eq!(value(&read).as_deref(), Some("old"));
-    assert_eq!(error(&write).0, ErrorKind::Unknown);
+    assert_eq!(error(&write).0, ErrorKind::NoLeader);
+    assert_eq!(value(&cluster.call(follower, 1, get("k"))).as_deref(), Some("old"));
 }
 
-/// A follower is paused while the leader changes. It then forwards a new write to the next leader,
-/// and gets back an earlier write that the old leader has refused. It must not forward that one
-/// after the new write.
+/// A follower is paused while the leader changes. It then gets a new write for the next leader, and
+/// an earlier write that the old leader has refused. It must not forward that one after the new write.
 #[test]
 fn a_refused_write_is_not_sent_again_after_a_later_write() {
-    let mut cluster = Cluster::new(5);
+    let mut cluster = settled(5);
     let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
     cluster.paused.insert(leader);
     let first = cluster.send(follower, 1, set("k", "first"));
@@ -65,7 +66,8 @@ fn a_refused_write_is_not_sent_again_after_a_later_write() {
     cluster.run_ms(100);
     cluster.paused.clear();
     let (first, second) = (cluster.wait_for(first), cluster.wait_for(second));
-    assert!(is_stored(&second) && !is_stored(&first), "{first:?} {second:?}");
+    assert!(is_stored(&second) && is_stored(&first), "{first:?} {second:?}");
+    assert_eq!(value(&cluster.call(follower, 1, get("k"))).as_deref(), Some("second"));
 }
 
 /// A read must not be sent again after a later read of its connection. Otherwise the later one

@@ -4,16 +4,13 @@ use raftcache::raft::NodeId;
 use raftcache::replica::group::Input;
 use raftcache::request::call::pubsub::{TopicKind, request_for};
 use raftcache::request::{Answer, Call, Command, ErrorKind, Reply, Request, Value};
-use raftcache::util::format::Format;
 
 use crate::cluster::{Cluster, id};
+use crate::members::settled;
 use crate::tiers::few_or_all;
 
 fn start(set: impl FnOnce(&mut Cluster)) -> Cluster {
-    let mut cluster = Cluster::with(3, |it| {
-        it.format = Format::NEWEST;
-        set(it);
-    });
+    let mut cluster = Cluster::with(3, set);
     cluster.run_ms(200);
     cluster
 }
@@ -105,7 +102,7 @@ fn a_node_that_the_leader_has_given_up_closes_its_subscribers() {
 
 #[test]
 fn a_long_time_without_a_turn_is_no_gap() {
-    let mut cluster = Cluster::upgraded(1);
+    let mut cluster = settled(1);
     subscribe(&mut cluster, id(1), 1);
     cluster.run_ms(200);
     cluster.now_ms += 10_000;
@@ -160,14 +157,6 @@ fn a_large_delivery_takes_several_turns_and_keeps_its_order() {
     assert!(received(&cluster, leader, 500).len() <= 200);
     cluster.run_ms(20);
     assert_eq!(received(&cluster, leader, 500), Vec::from_iter((0..600).map(|it| it / 2)));
-}
-
-#[test]
-fn an_older_format_refuses_subscriptions() {
-    let mut cluster = start(|it| it.format = Format::V2);
-    let refusal = cluster.call(id(1), 1, subscription("news", true));
-    assert!(matches!(refusal, Reply::Error(ErrorKind::Refused, _)), "{refusal:?}");
-    assert_eq!(cluster.nodes[&id(1)].router.counts().subscribers.clients, 0);
 }
 
 fn publish_to(channel: &str, number: usize) -> Request {

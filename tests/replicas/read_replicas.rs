@@ -6,11 +6,10 @@ use raftcache::acl::AuthContext;
 use raftcache::raft::{Membership, NodeId, Role};
 use raftcache::replica::group::Input;
 use raftcache::request::{Answer, ErrorKind, RebuildReason, Reply, Request};
-use raftcache::util::format::Format;
 
 use crate::agreement::{restart_corrupted, write_until_next_sample};
 use crate::cluster::{Cluster, id};
-use crate::members::{assert_refused, join, leave, with_format};
+use crate::members::{assert_refused, join, leave, settled};
 use crate::replacements::start_namesake;
 use crate::{error, get, is_stored, members, set, stale, value, warnings};
 
@@ -27,7 +26,7 @@ pub fn add_read_replica(cluster: &mut Cluster, number: u128) -> NodeId {
 
 /// Three voters and the read replicas 4 and 5. Also returns the leader and its two followers.
 fn with_two_replicas() -> (Cluster, [NodeId; 3]) {
-    let mut cluster = with_format(Format::NEWEST, 3);
+    let mut cluster = settled(3);
     assert!(is_stored(&cluster.call(id(1), 1, set("precious", "right"))));
     add_read_replica(&mut cluster, 4);
     add_read_replica(&mut cluster, 5);
@@ -184,7 +183,7 @@ fn wrong_clocks_of_read_replicas_move_no_expiry_time() {
 
 #[test]
 fn a_small_one_lowers_no_limit_and_stops_serving_when_the_data_outgrows_it() {
-    let mut cluster = with_format(Format::NEWEST, 3);
+    let mut cluster = settled(3);
     let leader = cluster.leader().unwrap();
     cluster.expects_faults = true;
     (cluster.machine_limit_bytes, cluster.memory.bytes) = (1 << 20, 1 << 20);
@@ -213,8 +212,7 @@ fn a_small_one_lowers_no_limit_and_stops_serving_when_the_data_outgrows_it() {
 /// Otherwise the process could be killed for its memory at each start, and never say why.
 #[test]
 fn a_small_one_does_not_load_a_snapshot_that_is_too_large() {
-    let mut cluster =
-        Cluster::with(3, |it| (it.format, it.snapshot_log_bytes) = (Format::NEWEST, 500));
+    let mut cluster = Cluster::with(3, |it| it.snapshot_log_bytes = 500);
     cluster.run_ms(1000);
     cluster.expects_faults = true;
     cluster.machine_limit_bytes = 20_000;
@@ -249,9 +247,7 @@ fn fill(cluster: &mut Cluster, bytes: usize) {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_small_one_joins_a_cluster_whose_data_set_has_shrunk() {
     for snapshot_log_bytes in [40_000, 1 << 30] {
-        let mut cluster = Cluster::with(3, |it| {
-            (it.format, it.snapshot_log_bytes) = (Format::NEWEST, snapshot_log_bytes);
-        });
+        let mut cluster = Cluster::with(3, |it| it.snapshot_log_bytes = snapshot_log_bytes);
         cluster.run_ms(1000);
         fill(&mut cluster, 1000);
         fill(&mut cluster, 1);
@@ -269,7 +265,7 @@ fn a_small_one_joins_a_cluster_whose_data_set_has_shrunk() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_new_one_checks_its_memory_before_it_has_the_entry_that_adds_it() {
-    let mut cluster = with_format(Format::NEWEST, 3);
+    let mut cluster = settled(3);
     for _ in 0..3 {
         fill(&mut cluster, 100_000);
     }
@@ -286,7 +282,7 @@ fn a_new_one_checks_its_memory_before_it_has_the_entry_that_adds_it() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_small_one_requests_only_one_snapshot_and_serves_after_a_restart_with_less_data() {
-    let mut cluster = with_format(Format::NEWEST, 3);
+    let mut cluster = settled(3);
     let leader = cluster.leader().unwrap();
     cluster.expects_faults = true;
     cluster.machine_limit_bytes = 20_000;
@@ -336,18 +332,6 @@ fn it_gets_entries_in_batches_but_its_reads_do_not_wait_for_one() {
 }
 
 #[test]
-fn it_joins_no_cluster_below_format_5() {
-    let mut cluster = with_format(Format::V4, 3);
-    cluster.with_replica_flag.insert(id(4));
-    cluster.start_newcomer(4);
-    assert_refused(cluster.call(id(1), 1, join(4)), "a read replica needs format 5");
-    assert_refused(cluster.call(id(1), 1, promote(id(2))), "needs format 5");
-    let mut cluster = cluster.upgrade();
-    assert_eq!(cluster.call(id(1), 1, join(4)), Reply::Done);
-    assert!(membership(&cluster).is_read_replica(id(4)));
-}
-
-#[test]
 fn only_one_that_keeps_up_is_promoted() {
     let (mut cluster, [leader, follower, _]) = with_two_replicas();
     assert_refused(cluster.call(leader, 1, promote(id(9))), "no member is called");
@@ -371,7 +355,7 @@ fn only_one_that_keeps_up_is_promoted() {
 /// The promotion would count at once, and could never be committed or taken back.
 #[test]
 fn one_whose_disk_hangs_in_an_idle_cluster_is_not_promoted() {
-    let mut cluster = with_format(Format::NEWEST, 1);
+    let mut cluster = settled(1);
     let replica = add_read_replica(&mut cluster, 2);
     cluster.stuck_disks.insert(replica);
     assert_eq!(error(&cluster.call(id(1), 1, promote(replica))).0, ErrorKind::Refused);
@@ -453,7 +437,7 @@ fn it_is_repaired_although_a_voter_is_down() {
 
 #[test]
 fn one_with_the_name_of_a_voter_is_told_to_take_another() {
-    let mut cluster = with_format(Format::NEWEST, 3);
+    let mut cluster = settled(3);
     cluster.with_replica_flag.insert(id(9));
     let request = start_namesake(&mut cluster, id(9), id(1), false);
     let reply = cluster.call(id(1), 1, request);

@@ -2,10 +2,9 @@
 
 use raftcache::raft::NodeId;
 use raftcache::request::{RebuildReason, Reply, Request};
-use raftcache::util::format::Format;
 
 use crate::cluster::{id, remaining_node};
-use crate::members::{assert_refused, leave, with_format};
+use crate::members::{assert_refused, leave, settled};
 use crate::{is_stored, members, set};
 
 fn rebuild(node: NodeId, reason: RebuildReason) -> Request {
@@ -15,7 +14,7 @@ fn rebuild(node: NodeId, reason: RebuildReason) -> Request {
 #[test]
 fn of_three_running_nodes_that_ask_at_once_one_may_go() {
     for first in 0..3 {
-        let mut cluster = with_format(Format::V2, 3);
+        let mut cluster = settled(3);
         let leader = cluster.leader().unwrap();
         let nodes = [0, 1, 2].map(|number| id(1 + (first + number) % 3));
         let ask = |(node, connection): (NodeId, _)| {
@@ -30,7 +29,7 @@ fn of_three_running_nodes_that_ask_at_once_one_may_go() {
 
 #[test]
 fn a_node_keeps_its_data_while_a_disk_hangs_that_the_majority_would_need() {
-    let mut cluster = with_format(Format::V2, 3);
+    let mut cluster = settled(3);
     let (leader, node) = (cluster.leader().unwrap(), cluster.follower());
     cluster.stuck_disks.insert(remaining_node(leader, node));
     let request = rebuild(node, RebuildReason::Unwanted(node.0));
@@ -46,7 +45,7 @@ fn a_node_keeps_its_data_while_a_disk_hangs_that_the_majority_would_need() {
 
 #[test]
 fn a_member_repairs_itself_only_if_it_is_down_and_all_other_voters_store() {
-    let mut cluster = with_format(Format::V2, 5);
+    let mut cluster = settled(5);
     let leader = cluster.leader().unwrap();
     let mut followers = (1..=5).map(id).filter(|&node| node != leader);
     let (damaged, other) = (followers.next().unwrap(), followers.next().unwrap());
@@ -65,7 +64,7 @@ fn a_member_repairs_itself_only_if_it_is_down_and_all_other_voters_store() {
 #[test]
 fn a_node_with_the_name_of_another_that_responds_keeps_its_data() {
     for reason in [RebuildReason::Unusable, RebuildReason::Unwanted(99)] {
-        let mut cluster = with_format(Format::V2, 3);
+        let mut cluster = settled(3);
         let [leader, named, _] = cluster.roles();
         assert_refused(cluster.call(leader, 1, rebuild(named, reason)), "is alive");
         cluster.kill(named);
@@ -75,7 +74,7 @@ fn a_node_with_the_name_of_another_that_responds_keeps_its_data() {
 
 #[test]
 fn a_node_that_cannot_start_keeps_its_data_while_the_other_voters_cannot_store() {
-    let mut cluster = with_format(Format::V2, 3);
+    let mut cluster = settled(3);
     let [leader, node, other] = cluster.roles();
     cluster.kill(node);
     cluster.run_ms(2000);

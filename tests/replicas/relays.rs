@@ -7,6 +7,7 @@ use raftcache::request::{Availability, ErrorKind};
 use crate::cluster::Cluster;
 use crate::forwarded_writes::{Counter, integer};
 use crate::health::availability;
+use crate::members::settled;
 use crate::tiers::few_or_all;
 use crate::{error, get, increment, is_stored, set, stale, value, warnings};
 
@@ -20,7 +21,7 @@ fn force_relay(cluster: &mut Cluster, leader: NodeId, follower: NodeId) {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_follower_serves_its_clients_without_a_link_to_the_leader_in_one_or_both_directions() {
     for (can_send, can_receive) in [(false, false), (false, true), (true, false)] {
-        let mut cluster = Cluster::upgraded(3);
+        let mut cluster = settled(3);
         let [leader, follower, _] = cluster.roles();
         let term = cluster.raft(leader).term();
         cluster.cut_links.extend((!can_send).then_some((follower, leader)));
@@ -46,7 +47,7 @@ fn a_follower_serves_its_clients_without_a_link_to_the_leader_in_one_or_both_dir
 
 #[test]
 fn a_closed_link_costs_a_short_pause() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, follower, _] = cluster.roles();
     cluster.cut_links.insert((follower, leader));
     cluster.input(follower, Input::LinkLost(leader));
@@ -57,7 +58,7 @@ fn a_closed_link_costs_a_short_pause() {
 
 #[test]
 fn a_link_that_is_back_at_once_needs_no_relay() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, follower, _] = cluster.roles();
     cluster.input(follower, Input::LinkLost(leader));
     for _ in 0..300 {
@@ -68,7 +69,7 @@ fn a_link_that_is_back_at_once_needs_no_relay() {
 
 #[test]
 fn a_stale_read_needs_no_relay_unless_its_connection_has_written() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, follower, _] = cluster.roles();
     force_relay(&mut cluster, leader, follower);
     cluster.call(follower, 1, set("k", "v"));
@@ -79,7 +80,7 @@ fn a_stale_read_needs_no_relay_unless_its_connection_has_written() {
 #[test]
 fn a_relayed_write_takes_effect_once_whenever_the_leader_crashes() {
     for ends_at_ms in 0..few_or_all(1, 10) {
-        let mut cluster = Cluster::upgraded(3);
+        let mut cluster = settled(3);
         cluster.duplicates_messages = true;
         let [leader, follower, _] = cluster.roles();
         force_relay(&mut cluster, leader, follower);
@@ -103,7 +104,7 @@ fn a_pipeline_notices_only_a_pause_whenever_and_however_its_link_fails() {
     let directions = [(false, false), (false, true), (true, false)];
     for (cut_at_ms, (can_send, can_receive)) in (0..9).flat_map(|ms| directions.map(|it| (ms, it)))
     {
-        let mut cluster = Cluster::upgraded(3);
+        let mut cluster = settled(3);
         cluster.fsync_ms = 4;
         cluster.duplicates_messages = true;
         let [leader, follower, _] = cluster.roles();
@@ -126,7 +127,7 @@ fn a_pipeline_notices_only_a_pause_whenever_and_however_its_link_fails() {
 
 #[test]
 fn a_write_that_is_still_in_flight_at_the_leader_is_answered_through_the_relay() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, follower, third] = cluster.roles();
     cluster.stuck_disks.insert(third);
     cluster.cut_links.insert((leader, follower));
@@ -151,7 +152,7 @@ fn intercept(cluster: &mut Cluster, matches: fn(&PeerMessage) -> bool) -> PeerMe
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_write_on_a_link_that_is_reset_takes_effect_once_and_in_order() {
     for (arrives_at_ms, next_at_ms) in (0..70).flat_map(|ms| [(ms, 0), (ms, ms), (69, ms)]) {
-        let mut cluster = Cluster::upgraded(3);
+        let mut cluster = settled(3);
         let [leader, follower, _] = cluster.roles();
         let first = cluster.send(follower, 1, increment("n"));
         let message = intercept(&mut cluster, |it| matches!(it, PeerMessage::Forward(_)));
@@ -177,7 +178,7 @@ fn a_loss_behind_the_relay_is_noticed_although_the_path_stays() {
         |it| matches!(it.content(), PeerMessage::ForwardReply { .. }),
     ];
     for is_lost in losses {
-        let mut cluster = Cluster::upgraded(3);
+        let mut cluster = settled(3);
         let [leader, follower, _] = cluster.roles();
         force_relay(&mut cluster, leader, follower);
         let asked = cluster.send(follower, 1, increment("n"));
@@ -192,7 +193,7 @@ fn a_loss_behind_the_relay_is_noticed_although_the_path_stays() {
 #[test]
 fn a_lost_write_that_a_later_one_has_overtaken_is_reported_as_not_applied() {
     for fsync_ms in [1, 60] {
-        let mut cluster = Cluster::upgraded(3);
+        let mut cluster = settled(3);
         cluster.fsync_ms = fsync_ms;
         let [leader, follower, _] = cluster.roles();
         let asked = ["first", "second"].map(|text| cluster.send(follower, 1, set("k", text)));
@@ -204,22 +205,9 @@ fn a_lost_write_that_a_later_one_has_overtaken_is_reported_as_not_applied() {
     }
 }
 
-/// The leader has no stored reply for that write, although it has executed it.
-#[test]
-fn a_write_from_before_the_upgrade_is_not_sent_again() {
-    let mut cluster = Cluster::new(3);
-    let [leader, follower, _] = cluster.roles();
-    let asked = cluster.send(follower, 1, increment("n"));
-    intercept(&mut cluster, |it| matches!(it, PeerMessage::ForwardReply { .. }));
-    let mut cluster = cluster.upgrade();
-    cluster.input(follower, Input::LinkLost(leader));
-    assert_eq!(error(&cluster.wait_for(asked)).0, ErrorKind::Unknown);
-    assert_eq!(cluster.call(follower, 1, increment("n")), integer(2));
-}
-
 #[test]
 fn a_node_without_a_leader_is_no_relay() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, follower, third] = cluster.roles();
     force_relay(&mut cluster, leader, follower);
     cluster.stuck_disks.insert(third);
@@ -231,7 +219,7 @@ fn a_node_without_a_leader_is_no_relay() {
 
 #[test]
 fn another_relay_takes_over_as_soon_as_the_first_one_is_gone() {
-    let mut cluster = Cluster::upgraded(5);
+    let mut cluster = settled(5);
     let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
     force_relay(&mut cluster, leader, follower);
     let warning = warnings(&mut cluster, follower);
@@ -253,7 +241,7 @@ fn another_relay_takes_over_as_soon_as_the_first_one_is_gone() {
 /// Otherwise the node would remember the connection for ever.
 #[test]
 fn the_read_of_a_closed_connection_is_not_relayed() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, follower, _] = cluster.roles();
     force_relay(&mut cluster, leader, follower);
     let before = cluster.nodes[&follower].router.counts().forwarded;

@@ -4,10 +4,9 @@ use raftcache::acl::AuthContext;
 use raftcache::raft::{Membership, NodeId, Payload};
 use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{Reply, Request};
-use raftcache::util::format::Format;
 
 use crate::cluster::{Cluster, id, remaining_node};
-use crate::members::{assert_refused, is_voter, join, leave, with_format};
+use crate::members::{assert_refused, is_voter, join, leave, settled};
 use crate::{is_stored, members, set, warnings};
 
 const NEW: NodeId = NodeId(9);
@@ -49,7 +48,7 @@ fn voter_counts(cluster: &mut Cluster) -> Vec<usize> {
 /// Three voters, of which one has been silent for a minute. A node with its name was added, and
 /// can't catch up. Returns the cluster and the silent member.
 fn with_unfinished_replacement() -> (Cluster, NodeId) {
-    let mut cluster = with_format(Format::V2, 3);
+    let mut cluster = settled(3);
     let (leader, old) = (cluster.leader().unwrap(), cluster.follower());
     cluster.paused.insert(old);
     cluster.run_ms(60_100);
@@ -65,20 +64,18 @@ fn with_unfinished_replacement() -> (Cluster, NodeId) {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn an_empty_node_takes_the_place_of_one_that_has_been_silent_for_a_minute() {
-    for (format, counts) in [(Format::V1, [3, 2, 2, 3]), (Format::V2, [3, 3, 2, 3])] {
-        let mut cluster = with_format(format, 3);
-        let (leader, old) = (cluster.leader().unwrap(), cluster.follower());
-        let request = start_namesake(&mut cluster, NEW, old, false);
-        assert_refused(cluster.call(leader, 1, request.clone()), "is alive");
-        cluster.kill(old);
-        cluster.run_ms(59_000);
-        assert_refused(cluster.call(leader, 1, request.clone()), "silent for 60 s");
-        cluster.run_ms(1100);
-        assert_eq!(cluster.call(leader, 1, request), Reply::Done);
-        wait_until_replaced(&mut cluster, old, NEW);
-        assert_eq!(voter_counts(&mut cluster), counts);
-        assert_eq!(members(&mut cluster), "node1 node2 node3");
-    }
+    let mut cluster = settled(3);
+    let (leader, old) = (cluster.leader().unwrap(), cluster.follower());
+    let request = start_namesake(&mut cluster, NEW, old, false);
+    assert_refused(cluster.call(leader, 1, request.clone()), "is alive");
+    cluster.kill(old);
+    cluster.run_ms(59_000);
+    assert_refused(cluster.call(leader, 1, request.clone()), "silent for 60 s");
+    cluster.run_ms(1100);
+    assert_eq!(cluster.call(leader, 1, request), Reply::Done);
+    wait_until_replaced(&mut cluster, old, NEW);
+    assert_eq!(voter_counts(&mut cluster), [3, 3, 2, 3]);
+    assert_eq!(members(&mut cluster), "node1 node2 node3");
 }
 
 #[test]
@@ -131,7 +128,7 @@ fn a_replacement_that_is_lost_itself_is_replaced() {
 #[test]
 fn a_living_member_is_removed_after_the_new_one_is_promoted() {
     for rebuild in [true, false] {
-        let mut cluster = with_format(Format::V2, 3);
+        let mut cluster = settled(3);
         let (leader, old) = (cluster.leader().unwrap(), cluster.follower());
         cluster.kill(remaining_node(leader, old));
         let request = start_namesake(&mut cluster, NEW, old, rebuild);
@@ -147,7 +144,7 @@ fn a_living_member_is_removed_after_the_new_one_is_promoted() {
 
 #[test]
 fn the_only_voter_is_replaced_by_a_node_that_has_joined_under_another_name() {
-    let mut cluster = with_format(Format::V2, 1);
+    let mut cluster = settled(1);
     cluster.start_newcomer(NEW.0);
     assert_refused(cluster.call(id(1), 1, replace(id(7))), "no member is called");
     assert_eq!(cluster.call(id(1), 1, join(NEW.0)), Reply::Done);
@@ -156,29 +153,13 @@ fn the_only_voter_is_replaced_by_a_node_that_has_joined_under_another_name() {
     assert_eq!(members(&mut cluster), "node9");
 }
 
-#[test]
-fn in_format_1_a_rebuilt_node_waits_for_the_disks_of_the_remaining_voters() {
-    let mut cluster = with_format(Format::V1, 3);
-    let (leader, old) = (cluster.leader().unwrap(), cluster.follower());
-    let request = start_namesake(&mut cluster, NEW, old, true);
-    assert_refused(cluster.call(leader, 1, replace(old)), "needs format 2");
-    assert_refused(cluster.call(leader, 1, request.clone()), "is alive");
-    cluster.kill(old);
-    cluster.run_ms(2000);
-    cluster.stuck_disks.insert(remaining_node(leader, old));
-    assert_refused(cluster.call(leader, 1, request.clone()), "check their disks");
-    cluster.stuck_disks.clear();
-    assert_eq!(cluster.call(leader, 1, request), Reply::Done);
-    wait_until_replaced(&mut cluster, old, NEW);
-}
-
 /// In each run, the leader restarts a millisecond later. The request is never repeated.
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_next_leader_finishes_a_replacement() {
     for old_one in ["lives", "is dead", "leads"] {
         for moment in 0..25 {
-            let mut cluster = with_format(Format::V2, 3);
+            let mut cluster = settled(3);
             let leader = cluster.leader().unwrap();
             let old = if old_one == "leads" { leader } else { cluster.follower() };
             if old_one == "is dead" {
@@ -218,23 +199,21 @@ fn ask_as_node(cluster: &mut Cluster, via: NodeId, name: &str, address: &str) ->
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_node_without_an_id_replaces_the_silent_member_at_its_address() {
-    for format in [Format::V2, Format::V3] {
-        let mut cluster = with_format(format, 3);
-        let [_, old, other] = cluster.roles();
-        let address = lose_disk(&mut cluster, old, "default");
-        // The member sent a message a moment ago, but the advice must not be to choose another
-        // name.
-        assert_refused(ask_as_node(&mut cluster, other, "", &address), "silent for 60 s");
-        cluster.run_ms(60_100);
-        assert_eq!(ask_as_node(&mut cluster, other, "", &address), Reply::Done);
-        wait_until_replaced(&mut cluster, old, NEW);
-        assert_eq!(voter_counts(&mut cluster), [3, 3, 2, 3]);
-    }
+    let mut cluster = settled(3);
+    let [_, old, other] = cluster.roles();
+    let address = lose_disk(&mut cluster, old, "default");
+    // The member sent a message a moment ago, but the advice must not be to choose another
+    // name.
+    assert_refused(ask_as_node(&mut cluster, other, "", &address), "silent for 60 s");
+    cluster.run_ms(60_100);
+    assert_eq!(ask_as_node(&mut cluster, other, "", &address), Reply::Done);
+    wait_until_replaced(&mut cluster, old, NEW);
+    assert_eq!(voter_counts(&mut cluster), [3, 3, 2, 3]);
 }
 
 #[test]
 fn a_node_with_the_address_of_one_member_and_the_default_name_of_another_replaces_neither() {
-    let mut cluster = with_format(Format::V3, 3);
+    let mut cluster = settled(3);
     let [leader, old, other] = cluster.roles();
     let address = lose_disk(&mut cluster, old, &format!("node{}", other.0));
     cluster.nodes_by_address.get_mut(&address).unwrap().rebuild = true;
@@ -246,7 +225,7 @@ fn a_node_with_the_address_of_one_member_and_the_default_name_of_another_replace
 
 #[test]
 fn another_id_joins_at_once_and_the_shared_address_then_names_no_member() {
-    let mut cluster = with_format(Format::V3, 3);
+    let mut cluster = settled(3);
     let [leader, old, _] = cluster.roles();
     let address = lose_disk(&mut cluster, old, "node9");
     assert_eq!(ask_as_node(&mut cluster, leader, "node9", &address), Reply::Done);
@@ -264,7 +243,7 @@ fn another_id_joins_at_once_and_the_shared_address_then_names_no_member() {
 
 #[test]
 fn a_rebuilt_node_with_a_copied_id_displaces_no_member_that_responds() {
-    let mut cluster = with_format(Format::NEWEST, 3);
+    let mut cluster = settled(3);
     let [leader, lost, healthy] = cluster.roles();
     let name = format!("node{}", healthy.0);
     let address = lose_disk(&mut cluster, lost, &name);
@@ -275,7 +254,7 @@ fn a_rebuilt_node_with_a_copied_id_displaces_no_member_that_responds() {
 
 #[test]
 fn a_rebuilt_node_at_the_old_address_does_not_wait() {
-    let mut cluster = with_format(Format::NEWEST, 3);
+    let mut cluster = settled(3);
     let [leader, old, _] = cluster.roles();
     let name = format!("node{}", old.0);
     let address = lose_disk(&mut cluster, old, &name);
@@ -287,7 +266,7 @@ fn a_rebuilt_node_at_the_old_address_does_not_wait() {
 #[test]
 fn a_rebuilt_node_at_a_new_address_replaces_a_silent_member_unless_that_returns() {
     for returns in [false, true] {
-        let mut cluster = with_format(Format::NEWEST, 3);
+        let mut cluster = settled(3);
         let [leader, old, _] = cluster.roles();
         cluster.paused.insert(old);
         cluster.run_ms(2000);

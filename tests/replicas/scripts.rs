@@ -10,7 +10,6 @@ use raftcache::request::{
     Answer, Batch, Call, Command, Condition, Consistency, EvictionPolicy, Expiry, Guard, Key, Many,
     MemoryLimit, Reply, Request, Value, Verb,
 };
-use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 
@@ -46,8 +45,7 @@ fn shown(reply: Reply) -> String {
 }
 
 fn cluster() -> Cluster {
-    let mut cluster =
-        Cluster::with(3, |it| (it.format, it.applied_bytes_per_turn) = (Format::NEWEST, 10_000));
+    let mut cluster = Cluster::with(3, |it| it.applied_bytes_per_turn = 10_000);
     cluster.run_ms(200);
     cluster
 }
@@ -296,7 +294,7 @@ fn an_entry_that_is_prepared_stays_so_while_a_script_waits() {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn scripts_do_not_outrun_eviction() {
     let limit = MemoryLimit { bytes: 2 << 20, eviction: EvictionPolicy::AllKeysRandom };
-    let mut cluster = Cluster::with(3, |it| (it.format, it.memory) = (Format::NEWEST, limit));
+    let mut cluster = Cluster::with(3, |it| it.memory = limit);
     cluster.run_ms(500);
     let [leader, ..] = cluster.roles();
     let fill =
@@ -308,18 +306,9 @@ fn scripts_do_not_outrun_eviction() {
     assert!(peak_bytes < limit.bytes * 3 / 2, "{peak_bytes}");
 }
 
-/// A client that has loaded the script with which redis-py releases a lock before the upgrade.
-#[test]
-fn a_known_digest_works_without_its_source() {
-    let args = ["EVALSHA", "c3f8721cbb97f72bc19e972846bd7aaf91901658", "1", "n", "5"];
-    let release = Request::run(Command::Call(Call::parse(0, &args).unwrap()));
-    assert_eq!(together(&mut cluster(), [add(5), release, add(0)]), ["5", "1", "0"]);
-}
-
 /// A cluster whose scripts have time for hundreds of thousands of commands.
-fn patient_cluster(format: Format) -> Cluster {
-    let mut cluster =
-        Cluster::with(3, |it| (it.format, it.applied_bytes_per_turn) = (format, 8 << 20));
+fn patient_cluster() -> Cluster {
+    let mut cluster = Cluster::with(3, |it| it.applied_bytes_per_turn = 8 << 20);
     cluster.run_ms(200);
     cluster
 }
@@ -338,15 +327,13 @@ fn writes_without_effect_do_not_count_towards_the_limits() {
                   redis.call('SET', keys[1], 1) redis.call('DEL', unpack(keys)) \
                   redis.call('SINTERSTORE', 'none', unpack(keys)) \
                 end return redis.call('DBSIZE')";
-    for format in [Format::V3, Format::NEWEST] {
-        assert_eq!(together(&mut patient_cluster(format), [eval(source)]), ["0"]);
-    }
+    assert_eq!(together(&mut patient_cluster(), [eval(source)]), ["0"]);
 }
 
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_script_deletes_more_keys_than_it_may_write_and_keeps_their_order() {
-    let mut cluster = patient_cluster(Format::NEWEST);
+    let mut cluster = patient_cluster();
     let names = Vec::from_iter((0..120_000).map(|number| number.to_string()));
     let pairs = names.iter().flat_map(|name| [name.as_bytes(), b"v"]);
     let fill = Request::run(Command::Many(Many::new(Verb::Set, 0, pairs).unwrap()));
@@ -436,7 +423,7 @@ fn at_follower(cluster: &mut Cluster, before: Request, source: &str) -> (String,
 }
 
 fn cluster_with_usual_turns() -> Cluster {
-    let mut cluster = Cluster::with(3, |it| it.format = Format::NEWEST);
+    let mut cluster = Cluster::new(3);
     cluster.run_ms(200);
     cluster
 }

@@ -5,18 +5,14 @@ use raftcache::raft::{Index, NodeId};
 use raftcache::replica::group::{Input, PeerMessage};
 use raftcache::request::call::pubsub::{TopicKind, request_for};
 use raftcache::request::{Availability, Reply, Request};
-use raftcache::util::format::Format;
 
-use crate::cluster::{Cluster, id, remaining_node};
+use crate::cluster::{Cluster, id};
 use crate::read_replicas::add_read_replica;
 
 const SUBSCRIBER: u64 = 5;
 
 fn start_with(count: u128, set: impl FnOnce(&mut Cluster)) -> Cluster {
-    let mut cluster = Cluster::with(count, |it| {
-        it.format = Format::NEWEST;
-        set(it);
-    });
+    let mut cluster = Cluster::with(count, set);
     cluster.run_ms(500);
     (1..=count).for_each(|number| subscribe(&mut cluster, id(number)));
     cluster
@@ -156,28 +152,13 @@ fn a_removed_master_is_replaced_by_a_voter() {
 }
 
 #[test]
-fn the_sentinels_come_to_agree_and_learn_their_ports_when_the_format_is_raised() {
-    let mut cluster = start_with(3, |it| {
-        it.format = Format::V4;
-        it.with_ports = [id(1), id(2)].into();
-    });
-    let (first, second) = (cluster.leader().unwrap(), cluster.follower());
-    let third = remaining_node(first, second);
-    transfer(&mut cluster, second);
-    cluster.restart(third);
-    cluster.run_ms(1000);
-    assert_eq!(
-        [named_by(&cluster, second), named_by(&cluster, third)],
-        [Some(first), Some(second)]
-    );
+fn the_sentinels_learn_the_ports_of_each_other() {
+    let mut cluster = start_with(3, |it| it.with_ports = [id(1), id(2)].into());
     let ports_at_3 = |cluster: &Cluster| {
         let directory = cluster.nodes[&id(3)].router.directory();
         Vec::from_iter(directory.voters().map(|listed| listed.sentinel_port))
     };
-    assert_eq!(ports_at_3(&cluster), [0; 3], "an older node would not understand a report");
-
-    let mut cluster = cluster.upgrade();
-    assert_all_name(&cluster, first);
+    cluster.run_ms(500);
     assert_eq!(ports_at_3(&cluster), [26379, 26379, 0]);
     cluster.with_ports.clear();
     cluster.restart(id(2));

@@ -8,11 +8,13 @@ use raftcache::request::{Availability, BackupStep, Batch, Command, ErrorKind, Ke
 use raftcache::wal::{Disk, StdDisk};
 
 use crate::cluster::{CLUSTER, Cluster};
+use crate::members::settled;
 use crate::{all_agree, error, get, set, stale, value, with_small_journals};
 
 #[test]
 fn a_follower_holds_no_old_keys_and_does_not_lead_while_it_loads() {
-    let mut cluster = with_small_journals(3).upgrade();
+    let mut cluster = with_small_journals(3);
+    cluster.run_ms(200);
     let [leader, late, third] = cluster.roles();
     cluster.call(leader, 1, set("k", "old"));
     cluster.run_ms(200);
@@ -71,7 +73,7 @@ fn a_snapshot_with_a_damaged_item_gets_no_file() {
 #[test]
 fn a_node_that_finds_a_damaged_item_serves_no_backup_and_gets_the_state_of_another() {
     for role in [0, 1] {
-        let mut cluster = Cluster::upgraded(3);
+        let mut cluster = settled(3);
         let node = cluster.roles()[role];
         cluster.call(node, 1, set("k", "v"));
         cluster.expects_faults = true;

@@ -6,10 +6,11 @@ use raftcache::request::tracking::{Mode, Note};
 
 use crate::blocking::send_with_ticket;
 use crate::cluster::Cluster;
+use crate::members::settled;
 
 /// Returns a cluster, and a follower whose connection 1 has cached the key `k`.
 fn with_cached_key() -> (Cluster, NodeId) {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let follower = cluster.follower();
     let read = Note::Read(1, Some(vec!["k".into()]));
     for note in [Note::Mode(Some(Mode::default())), read, Note::Replied(1)] {

@@ -4,10 +4,9 @@ use raftcache::request::{
     Answer, Batch, Call, Command, Condition, Consistency, ErrorKind, EvictionPolicy, Expiry, Key,
     MemoryLimit, Reply, Request, SessionStamp, Test, Value,
 };
-use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
-use crate::{all_agree, error, get, set, together, value};
+use crate::{all_agree, error, get, is_stored, set, together, value};
 
 /// Exceeds the limit on replies, unless the set is absent.
 const TOO_MANY: &str = "SRANDMEMBER members -99999999";
@@ -24,9 +23,8 @@ fn delete(name: &str) -> Command {
     Command::Delete(Key::new(name.to_owned()))
 }
 
-fn cluster_in(format: Format, bytes: u64) -> Cluster {
+fn cluster_with_limit(bytes: u64) -> Cluster {
     let mut cluster = Cluster::with(3, |it| {
-        it.format = format;
         it.memory = MemoryLimit { bytes, eviction: EvictionPolicy::NoEviction };
         it.memory_reserve_bytes = 512 << 10;
     });
@@ -35,7 +33,7 @@ fn cluster_in(format: Format, bytes: u64) -> Cluster {
 }
 
 fn cluster() -> Cluster {
-    cluster_in(Format::NEWEST, 1 << 30)
+    cluster_with_limit(1 << 30)
 }
 
 fn answers(reply: Reply) -> Vec<Answer> {
@@ -58,21 +56,18 @@ fn each_kind_of_limit_refuses_the_whole_transaction() {
         (vec![call(&format!("PUBLISH {} message", "c".repeat(70_000)))], "a channel"),
         (vec![call(&format!("SORT members BY none{}", " GET m*".repeat(60_000)))], "too many"),
     ];
-    for format in [Format::V4, Format::NEWEST] {
-        let mut cluster = cluster_in(format, 1 << 30);
-        let follower = cluster.follower();
-        cluster.call(follower, 1, Request::run(call("SADD members one")));
-        cluster.call(follower, 1, set("long", &"v".repeat(15 << 20)));
-        cluster.call(follower, 1, set("kept", "value"));
-        for (commands, reason) in kinds.clone() {
-            let reply =
-                cluster.call(follower, 1, together([commands, vec![delete("kept")]].concat()));
-            let (kind, text) = error(&reply);
-            assert!(kind == ErrorKind::Invalid && text.contains(reason), "{reason}: {text}");
-            assert!(value(&cluster.call(follower, 1, get("kept"))).is_some(), "{reason}");
-        }
-        all_agree(&mut cluster);
+    let mut cluster = cluster_with_limit(1 << 30);
+    let follower = cluster.follower();
+    cluster.call(follower, 1, Request::run(call("SADD members one")));
+    cluster.call(follower, 1, set("long", &"v".repeat(15 << 20)));
+    cluster.call(follower, 1, set("kept", "value"));
+    for (commands, reason) in kinds.clone() {
+        let reply = cluster.call(follower, 1, together([commands, vec![delete("kept")]].concat()));
+        let (kind, text) = error(&reply);
+        assert!(kind == ErrorKind::Invalid && text.contains(reason), "{reason}: {text}");
+        assert!(value(&cluster.call(follower, 1, get("kept"))).is_some(), "{reason}");
     }
+    all_agree(&mut cluster);
 }
 
 #[test]
@@ -184,7 +179,7 @@ fn a_bound_on_memory_refuses_no_transaction_that_fits() {
         vec![part; 100],
     ];
     for (number, commands) in kinds.into_iter().enumerate() {
-        let mut cluster = cluster_in(Format::NEWEST, 1 << 20);
+        let mut cluster = cluster_with_limit(1 << 20);
         let [leader, ..] = cluster.roles();
         cluster.send(leader, 1, set("table", &"v".repeat(100_000)));
         let count = commands.len();
@@ -199,7 +194,7 @@ fn a_bound_on_memory_refuses_no_transaction_that_fits() {
     }
 }
 
-/// Before format 5, each of these reads counts as the whole string.
+/// The bound counts each of these reads as the whole string.
 #[test]
 fn a_bound_on_the_reply_refuses_no_transaction_that_fits() {
     let mut cluster = cluster();
@@ -213,4 +208,35 @@ fn a_bound_on_the_reply_refuses_no_transaction_that_fits() {
     };
     let commands = [vec![shorten], vec![Command::Get(Key::new("long")); 100]].concat();
     assert_eq!(answers(cluster.call(follower, 1, together(commands))).len(), 101);
+}
+
+/// These requests come from a protocol whose replies have at most 64 MiB.
+#[test]
+fn the_leader_refuses_a_batch_that_it_could_not_answer() {
+    let mut cluster = cluster();
+    let [leader, follower, _] = cluster.roles();
+    assert!(is_stored(&cluster.call(leader, 1, set("k", &"v".repeat(1 << 20)))));
+    let mut commands = vec![Command::Get(Key::new("k")); 64];
+    commands.push(Command::Delete(Key::new("k")));
+    let reply = cluster.call(follower, 1, together(commands.clone()));
+    assert!(reply == Reply::too_large_to_answer(64 << 20));
+
+    let reply = cluster.call(follower, 1, together(commands.split_off(1)));
+    assert!(matches!(reply, Reply::Answers(answers) if answers[63] == Answer::Integer(1)));
+}
+
+/// The refusal says that the write was not applied, which would be false.
+#[test]
+fn a_retry_is_not_refused_for_values_that_have_grown_since() {
+    let mut cluster = Cluster::new(3);
+    let [leader, ..] = cluster.roles();
+    let opened = cluster.call(leader, 1, Request::OpenSession);
+    let Reply::SessionOpened { session } = opened else { panic!("{opened:?}") };
+    let mut commands = vec![Command::Get(Key::new("k")); 64];
+    commands.push(Command::set(Key::new("k"), vec![0; 1 << 20]));
+    let (batch, consistency) = (Batch::all(commands), Consistency::Linearizable);
+    let session = Some(SessionStamp { session, sequence: 1 });
+    let request = Request::Run { batch, consistency, session };
+    let first = cluster.call(leader, 1, request.clone());
+    assert!(matches!(first, Reply::Answers(_)) && cluster.call(leader, 1, request) == first);
 }

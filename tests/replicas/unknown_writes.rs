@@ -2,7 +2,6 @@
 
 use raftcache::replica::group::PeerMessage;
 use raftcache::request::{Call, Command, ErrorKind, Reply, Request};
-use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::error;
@@ -10,7 +9,7 @@ use crate::error;
 const LENGTH: &str = "return redis.call('LLEN', KEYS[1])";
 
 fn start() -> Cluster {
-    let mut cluster = Cluster::with(3, |it| it.format = Format::NEWEST);
+    let mut cluster = Cluster::new(3);
     cluster.run_ms(200);
     cluster
 }

@@ -29,11 +29,10 @@ fn change(cluster: &mut Cluster, rules: &str) {
     assert!(matches!(reply, Reply::Answers(_)), "{reply:?}");
 }
 
-/// Three nodes in the newest format with the key `k`: the leader, and both followers.
+/// Three nodes with the key `k`: the leader, and both followers.
 fn three(settings: impl FnOnce(&mut Cluster)) -> (Cluster, [NodeId; 3]) {
     let mut cluster = Cluster::with(3, settings);
     let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
-    cluster.call(leader, 9, Request::Upgrade { check: false });
     assert!(is_stored(&cluster.call(leader, 9, set("k", "v"))));
     cluster.run_ms(200);
     (cluster, [leader, follower, remaining_node(leader, follower)])
@@ -109,16 +108,6 @@ fn a_follower_gets_the_users_of_a_snapshot_before_its_keys() {
     cluster.nodes.get_mut(&follower).unwrap().files.loads_slowly = false;
     assert!(is_denied(cluster.call(follower, 1, get("k"))));
     assert_eq!(users_hash(&cluster, follower), users_hash(&cluster, leader));
-}
-
-#[test]
-fn format_1_has_no_users() {
-    let mut cluster = Cluster::new(3);
-    for node in [cluster.leader().unwrap(), cluster.follower()] {
-        let reply = cluster.call(node, 1, set_user("default", "off"));
-        assert!(matches!(error(&reply), (ErrorKind::Refused, why) if why.contains("upgrade")));
-        assert!(is_stored(&cluster.call(node, 1, set("k", "v"))));
-    }
 }
 
 /// Otherwise a user could read the stored replies of another, or use up its sequence numbers, so
@@ -202,7 +191,7 @@ fn open_sessions(fsm: &mut Fsm, user: u64, count: usize, value_bytes: usize) -> 
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn from_format_3_on_a_user_pushes_out_only_its_own_sessions() {
-    for format in [Format::V2, Format::V3] {
+    for format in [Format::V2, Format::V3, Format::NEWEST] {
         // The first flood exceeds the number of sessions, and the second their memory.
         for (earlier, flood, value_bytes) in [(6000, 10_001, 0), (260, 300, 250_000)] {
             let mut fsm = Fsm::new(Limits::default());
@@ -214,7 +203,7 @@ fn from_format_3_on_a_user_pushes_out_only_its_own_sessions() {
             assert!(format == Format::V2 || !are_open(&fsm, &flood));
             let later = open_sessions(&mut fsm, 3, 10, value_bytes);
             assert!(are_open(&fsm, &later));
-            assert_eq!(are_open(&fsm, &earlier), format == Format::V3);
+            assert_eq!(are_open(&fsm, &earlier), format >= Format::V3);
         }
     }
 }
@@ -223,7 +212,7 @@ fn from_format_3_on_a_user_pushes_out_only_its_own_sessions() {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_full_sessions_of_many_users_fit_into_a_snapshot() {
     let mut fsm = Fsm::new(Limits::default());
-    fsm.apply_format(1, Format::V3, None);
+    fsm.apply_format(1, Format::NEWEST, None);
     let newest = [1, 2, 3, 4, 5].map(|user| open_sessions(&mut fsm, user, 270, 250_000)[269]);
     assert!(newest.iter().all(|&id| fsm.owner_of_session(id).is_some()));
     // Further users take what is left, and still can't shut out the last one.

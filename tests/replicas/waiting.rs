@@ -4,7 +4,6 @@
 use raftcache::raft::{Index, NodeId};
 use raftcache::replica::group::{Input, PeerMessage, StateMessage, Ticket};
 use raftcache::request::{Answer, Call, Command, ErrorKind, Reply, Request};
-use raftcache::util::format::Format;
 
 use crate::blocking::{send_with_ticket, show};
 use crate::cluster::Cluster;
@@ -19,9 +18,8 @@ const TIMEOUT_MS: u64 = 3000;
 /// The connection that keeps the leader busy.
 const HEAVY: u64 = 50;
 
-fn three(format: Format) -> (Cluster, [NodeId; 3]) {
+fn three() -> (Cluster, [NodeId; 3]) {
     let mut cluster = Cluster::with(3, |cluster| {
-        cluster.format = format;
         cluster.applied_bytes_per_turn = 10_000;
         cluster.snapshot_log_bytes = 1 << 20;
     });
@@ -84,25 +82,23 @@ fn run_without_entries_for(cluster: &mut Cluster, follower: NodeId, millis: u64)
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_committed_pop_waits_for_its_job_on_every_node() {
-    for format in [Format::V3, Format::NEWEST] {
-        let (mut cluster, nodes) = three(format);
-        cluster.call(nodes[0], 1, call("RPUSH jobs a b c"));
-        stall_applying(&mut cluster);
-        let pops = nodes.map(|node| {
-            cluster.run_ms(5);
-            send_blocking(&mut cluster, node, "BLPOP jobs 1")
-        });
-        cluster.run_ms(4 * TIMEOUT_MS);
-        assert_eq!(pops.map(|pop| cluster.reply(pop)), [None; 3]);
-        cluster.stuck_workers = false;
-        assert_eq!(pops.map(|pop| told(&mut cluster, pop)), ["jobs a", "jobs b", "jobs c"]);
-    }
+    let (mut cluster, nodes) = three();
+    cluster.call(nodes[0], 1, call("RPUSH jobs a b c"));
+    stall_applying(&mut cluster);
+    let pops = nodes.map(|node| {
+        cluster.run_ms(5);
+        send_blocking(&mut cluster, node, "BLPOP jobs 1")
+    });
+    cluster.run_ms(4 * TIMEOUT_MS);
+    assert_eq!(pops.map(|pop| cluster.reply(pop)), [None; 3]);
+    cluster.stuck_workers = false;
+    assert_eq!(pops.map(|pop| told(&mut cluster, pop)), ["jobs a", "jobs b", "jobs c"]);
 }
 
 #[test]
 fn the_reads_around_a_committed_write_get_busy_and_later_ones_see_it() {
     for place in 0..2 {
-        let (mut cluster, nodes) = three(Format::NEWEST);
+        let (mut cluster, nodes) = three();
         stall_applying(&mut cluster);
         let [before, write, after] =
             [get("n"), increment("n"), get("n")].map(|it| cluster.send(nodes[place], 1, it));
@@ -120,7 +116,7 @@ fn the_reads_around_a_committed_write_get_busy_and_later_ones_see_it() {
 
 #[test]
 fn a_committed_write_gets_its_result_although_the_leader_dies() {
-    let (mut cluster, [leader, follower, _]) = three(Format::NEWEST);
+    let (mut cluster, [leader, follower, _]) = three();
     stall_applying(&mut cluster);
     let write = cluster.send(follower, 1, increment("n"));
     cluster.run_ms(2 * TIMEOUT_MS);
@@ -132,7 +128,7 @@ fn a_committed_write_gets_its_result_although_the_leader_dies() {
 
 #[test]
 fn a_write_that_is_not_committed_keeps_its_deadline() {
-    let (mut cluster, nodes) = three(Format::NEWEST);
+    let (mut cluster, nodes) = three();
     stall_applying(&mut cluster);
     cluster.stuck_disks.extend(nodes);
     let writes = nodes.map(|node| cluster.send(node, 1, increment("n")));
@@ -144,7 +140,7 @@ fn a_write_that_is_not_committed_keeps_its_deadline() {
 
 #[test]
 fn a_write_whose_index_another_entry_has_taken_keeps_its_deadline() {
-    let (mut cluster, [old, one, another]) = three(Format::NEWEST);
+    let (mut cluster, [old, one, another]) = three();
     stall_applying(&mut cluster);
     cluster.cut(old, one);
     cluster.cut(old, another);
@@ -160,11 +156,17 @@ fn a_write_whose_index_another_entry_has_taken_keeps_its_deadline() {
 
 #[test]
 fn a_node_that_stops_serving_ends_the_wait_of_its_committed_writes() {
-    let (mut cluster, [leader, follower, _]) = three(Format::V3);
+    let (mut cluster, [leader, follower, _]) = three();
     cluster.expects_faults = true;
     stall_applying(&mut cluster);
     let write = cluster.send(follower, 1, increment("n"));
-    cluster.run_ms(2 * TIMEOUT_MS);
+    // Without the leader's notices, only the follower's own log extends the wait.
+    for _ in 0..2 * TIMEOUT_MS {
+        cluster.run_ms(1);
+        cluster
+            .network
+            .retain(|(.., message)| !matches!(message, PeerMessage::ForwardReply { .. }));
+    }
     assert_eq!(cluster.reply(write), None);
     let index = Index(cluster.nodes[&follower].router.group().fsm().applied());
     let message = PeerMessage::State(StateMessage::Verdict { index, hash: Some(0) });
@@ -175,7 +177,7 @@ fn a_node_that_stops_serving_ends_the_wait_of_its_committed_writes() {
 
 #[test]
 fn a_snapshot_ends_the_wait_of_a_committed_write() {
-    let (mut cluster, [leader, follower, third]) = three(Format::V3);
+    let (mut cluster, [leader, follower, third]) = three();
     stall_applying(&mut cluster);
     let write = cluster.send(follower, 1, increment("n"));
     cluster.run_ms(2 * TIMEOUT_MS);
@@ -199,12 +201,8 @@ fn a_snapshot_ends_the_wait_of_a_committed_write() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_follower_without_the_entry_waits_as_long_as_the_leader_says_that_it_is_committed() {
-    for (format, is_leader_lost, outcome) in [
-        (Format::NEWEST, false, "1"),
-        (Format::NEWEST, true, "unknown"),
-        (Format::V3, false, "unknown"),
-    ] {
-        let (mut cluster, [leader, follower, third]) = three(format);
+    for (is_leader_lost, outcome) in [(false, "1"), (true, "unknown")] {
+        let (mut cluster, [leader, follower, third]) = three();
         stall_applying(&mut cluster);
         let write = cluster.send(follower, 1, increment("n"));
         run_without_entries_for(&mut cluster, follower, 3 * TIMEOUT_MS);
@@ -214,13 +212,13 @@ fn a_follower_without_the_entry_waits_as_long_as_the_leader_says_that_it_is_comm
             cluster.cut(follower, third);
         }
         cluster.stuck_workers = false;
-        assert_eq!(told(&mut cluster, write), outcome, "{format}");
+        assert_eq!(told(&mut cluster, write), outcome);
     }
 }
 
 #[test]
 fn a_write_that_waits_too_long_gets_busy_on_every_node_and_has_no_effect() {
-    let (mut cluster, nodes) = three(Format::V3);
+    let (mut cluster, nodes) = three();
     let writes = behind_script(&mut cluster, |it, node| it.send(node, 1, increment("n")));
     cluster.run_ms(TIMEOUT_MS * 4 / 5);
     for write in writes {
@@ -234,7 +232,7 @@ fn a_write_that_waits_too_long_gets_busy_on_every_node_and_has_no_effect() {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_write_is_refused_or_done_whenever_the_leader_becomes_free() {
     for free_at_ms in (2200..2350).step_by(20).chain([2900, 2950, 2990]) {
-        let (mut cluster, nodes) = three(Format::NEWEST);
+        let (mut cluster, nodes) = three();
         cluster.fsync_ms = 70;
         let writes = behind_script(&mut cluster, |it, node| it.send(node, 1, increment("n")));
         cluster.run_ms(free_at_ms);
@@ -249,7 +247,7 @@ fn a_write_is_refused_or_done_whenever_the_leader_becomes_free() {
 
 #[test]
 fn the_time_without_a_leader_does_not_count_against_a_write() {
-    let (mut cluster, [leader, one, another]) = three(Format::NEWEST);
+    let (mut cluster, [leader, one, another]) = three();
     cluster.kill(leader);
     cluster.cut(one, another);
     cluster.run_ms(1000);
@@ -266,7 +264,7 @@ fn the_time_without_a_leader_does_not_count_against_a_write() {
 fn a_blocked_client_outwaits_a_busy_leader_and_never_guesses_nil() {
     let cases = [("BLPOP jobs 1", "jobs x"), ("BLPOP jobs 0", "jobs x"), ("BLPOP none 1", "nil")];
     for (line, outcome) in cases {
-        let (mut cluster, [leader, ..]) = three(Format::NEWEST);
+        let (mut cluster, [leader, ..]) = three();
         cluster.call(leader, 1, call("RPUSH jobs x x x"));
         let pops = behind_script(&mut cluster, |it, node| send_blocking(it, node, line));
         cluster.run_ms(2 * TIMEOUT_MS);
@@ -278,7 +276,7 @@ fn a_blocked_client_outwaits_a_busy_leader_and_never_guesses_nil() {
 
 #[test]
 fn a_read_gets_busy_only_from_a_leader_with_a_majority() {
-    let (mut cluster, [leader, one, another]) = three(Format::NEWEST);
+    let (mut cluster, [leader, one, another]) = three();
     stall_applying(&mut cluster);
     assert_eq!(error(&cluster.call(leader, 1, get("n"))).0, ErrorKind::Busy);
     cluster.send(one, 1, increment("n"));
@@ -292,7 +290,7 @@ fn a_read_gets_busy_only_from_a_leader_with_a_majority() {
 /// The leader doesn't see the client hang up, so the attempt must not wait in its queue for long.
 #[test]
 fn a_client_that_hangs_up_at_a_follower_of_a_busy_leader_takes_no_job() {
-    let (mut cluster, [leader, follower, _]) = three(Format::NEWEST);
+    let (mut cluster, [leader, follower, _]) = three();
     cluster.call(leader, 1, call("RPUSH jobs first"));
     stall_applying(&mut cluster);
     cluster.run_ms(1000);
@@ -308,7 +306,7 @@ fn a_client_that_hangs_up_at_a_follower_of_a_busy_leader_takes_no_job() {
 
 #[test]
 fn a_pop_behind_a_write_that_exceeds_the_timeout_gets_its_element() {
-    let (mut cluster, [leader, ..]) = three(Format::NEWEST);
+    let (mut cluster, [leader, ..]) = three();
     cluster.stuck_workers = true;
     cluster.send(leader, 100, call(&format!("RPUSH jobs{}", " x".repeat(500))));
     let ticket = Ticket { connection: 100, number: 1 << 32 };
@@ -320,7 +318,7 @@ fn a_pop_behind_a_write_that_exceeds_the_timeout_gets_its_element() {
 
 #[test]
 fn a_waiting_write_ends_with_its_connection_on_every_node() {
-    let (mut cluster, nodes) = three(Format::NEWEST);
+    let (mut cluster, nodes) = three();
     let kept = behind_script(&mut cluster, |cluster, node| {
         cluster.send(node, 1, increment("dropped"));
         cluster.send(node, 2, increment("kept"))

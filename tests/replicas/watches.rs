@@ -9,6 +9,7 @@ use raftcache::request::{
 };
 
 use crate::cluster::Cluster;
+use crate::members::settled;
 use crate::{all_agree, set, together, with_small_journals};
 
 /// The connection that watches.
@@ -78,7 +79,7 @@ fn a_snapshot_that_hides_the_life_of_a_key_makes_exec_fail() {
 
 #[test]
 fn entries_from_before_watch_do_not_count_at_a_follower_that_applies_them_later() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, behind, _] = cluster.roles();
     cluster.cut(behind, leader);
     cluster.call(leader, 1, set("lock", "taken"));
@@ -94,7 +95,7 @@ fn entries_from_before_watch_do_not_count_at_a_follower_that_applies_them_later(
 #[test]
 fn a_forwarded_watch_counts_the_entries_after_the_leaders_reply() {
     for is_created_later in [false, true] {
-        let mut cluster = Cluster::upgraded(3);
+        let mut cluster = settled(3);
         let [leader, follower, _] = cluster.roles();
         cluster.send(follower, WATCHER, set("lock", "own"));
         cluster.send(follower, WATCHER, delete("lock"));
@@ -110,7 +111,7 @@ fn a_forwarded_watch_counts_the_entries_after_the_leaders_reply() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_removal_of_a_key_that_had_expired_before_watch_is_no_change() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let leader = cluster.leader().unwrap();
     let expiring = |name: &str, after_ms| Command::Set {
         key: key(name),
@@ -137,7 +138,7 @@ fn the_removal_of_a_key_that_had_expired_before_watch_is_no_change() {
 
 #[test]
 fn a_node_that_has_not_served_the_watch_makes_exec_fail() {
-    let mut cluster = Cluster::upgraded(3);
+    let mut cluster = settled(3);
     let [leader, follower, _] = cluster.roles();
     watch(&mut cluster, leader, "lock");
     assert!(!executes(&mut cluster, follower, "lock"));

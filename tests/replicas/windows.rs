@@ -3,7 +3,6 @@
 use raftcache::raft::NodeId;
 use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{Call, Command, ErrorKind, Expiry, Key, Reply, Request};
-use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::{error, get, increment, set, together, value};
@@ -21,7 +20,7 @@ fn call(line: &str) -> Command {
 
 /// Starts a cluster with a large string, and a hash with a large and a small field.
 fn start() -> Cluster {
-    let mut cluster = Cluster::with(3, |it| it.format = Format::NEWEST);
+    let mut cluster = Cluster::new(3);
     cluster.run_ms(200);
     let (leader, large) = (cluster.leader().unwrap(), "x".repeat(VALUE_BYTES));
     cluster.call(leader, 0, set("string", &large));

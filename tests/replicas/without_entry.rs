@@ -5,7 +5,6 @@ use raftcache::request::call::pubsub::{TopicKind, request_for};
 use raftcache::request::{
     Answer, Call, Command, Condition, ErrorKind, Expiry, Key, Reply, Request, Value,
 };
-use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::{error, get, is_stored, set, set_for, value};
@@ -15,8 +14,7 @@ const MODES: [ReadMode; 2] = [ReadMode::Lease, ReadMode::ReadIndex];
 const READ: &str = "return redis.call('GET', 'k')";
 
 fn start(read_mode: ReadMode) -> Cluster {
-    let mut cluster =
-        Cluster::with(3, |it| (it.format, it.read_mode) = (Format::NEWEST, read_mode));
+    let mut cluster = Cluster::with(3, |it| it.read_mode = read_mode);
     cluster.run_ms(200);
     let leader = cluster.leader().unwrap();
     cluster.call(leader, 1, set("k", "old"));
@@ -244,7 +242,7 @@ fn whatever_sees_an_expiry_or_reads_the_time_waits_for_an_entry() {
 
 #[test]
 fn a_full_cache_refuses_a_lock_that_is_taken_as_redis_does() {
-    let mut cluster = Cluster::with(3, |it| (it.format, it.memory.bytes) = (Format::NEWEST, 100));
+    let mut cluster = Cluster::with(3, |it| it.memory.bytes = 100);
     cluster.run_ms(200);
     let leader = cluster.leader().unwrap();
     assert!(is_stored(&cluster.call(leader, 1, lock("k"))));

@@ -5,10 +5,9 @@ use raftcache::replica::group::{
     AcknowledgedIndexes, Input, PeerMessage, Report, Run, RunEvent, RunVerdict,
 };
 use raftcache::request::{Reply, Request};
-use raftcache::util::format::Format;
 
 use crate::cluster::{Cluster, id, remaining_node};
-use crate::members::{leave, with_format};
+use crate::members::{leave, settled};
 use crate::{get, is_stored, set, value};
 
 const CLONE: Run = Run(1);
@@ -39,7 +38,7 @@ fn verdict(cluster: &Cluster, node: NodeId, on: NodeId, run: Run) -> RunVerdict 
 /// Without the rule, the copy and the node that has missed the write would elect a leader.
 #[test]
 fn an_old_copy_does_not_help_to_elect_a_leader_that_lacks_a_write() {
-    let mut cluster = with_format(Format::V2, 3);
+    let mut cluster = settled(3);
     let (leader, copied) = (cluster.leader().unwrap(), cluster.follower());
     let lagging = remaining_node(leader, copied);
     write(&mut cluster, "old");
@@ -67,7 +66,7 @@ fn an_old_copy_does_not_help_to_elect_a_leader_that_lacks_a_write() {
 /// After all nodes have moved, each may know only the address of the one that `--join` names.
 #[test]
 fn a_node_votes_once_a_majority_has_told_what_it_knows_even_through_another_node() {
-    let mut cluster = with_format(Format::V2, 5);
+    let mut cluster = settled(5);
     let [first, second, third, ..] = [1, 2, 3, 4, 5].map(|number| cluster.kill(id(number)));
     cluster.cut_links.extend([(id(2), id(3)), (id(3), id(2))]);
     cluster.start(1, first);
@@ -80,7 +79,7 @@ fn a_node_votes_once_a_majority_has_told_what_it_knows_even_through_another_node
 
 #[test]
 fn a_node_with_a_shorter_log_does_not_lower_the_majority() {
-    let mut cluster = with_format(Format::V2, 5);
+    let mut cluster = settled(5);
     let [disk, ..] = [1, 2, 3, 4, 5].map(|number| cluster.kill(id(number)));
     cluster.start(1, disk);
     let runs = vec![(id(1), cluster.nodes[&id(1)].run)];
@@ -92,7 +91,7 @@ fn a_node_with_a_shorter_log_does_not_lower_the_majority() {
 
 #[test]
 fn what_a_stale_disk_has_acknowledged_no_longer_counts_for_a_commit() {
-    let mut cluster = with_format(Format::V2, 5);
+    let mut cluster = settled(5);
     let (leader, copied) = (cluster.leader().unwrap(), cluster.follower());
     let copy = cluster.nodes[&copied].journal.clone();
     cluster.stuck_disks.extend((1..=5).map(id).filter(|it| ![leader, copied].contains(it)));
@@ -111,7 +110,7 @@ fn what_a_stale_disk_has_acknowledged_no_longer_counts_for_a_commit() {
 /// The node can't ask the voters that it knows, because they have all been replaced.
 #[test]
 fn a_node_with_an_outdated_configuration_still_gets_to_vote() {
-    let mut cluster = with_format(Format::V2, 3);
+    let mut cluster = settled(3);
     let (leader, away) = (cluster.leader().unwrap(), cluster.follower());
     let disk = cluster.kill(away);
     for (new, old) in [(4, remaining_node(leader, away)), (5, leader)] {
@@ -130,7 +129,7 @@ fn a_node_with_an_outdated_configuration_still_gets_to_vote() {
 
 #[test]
 fn two_old_copies_of_three_leave_no_majority_and_all_say_so() {
-    let mut cluster = with_format(Format::V2, 3);
+    let mut cluster = settled(3);
     let copies = [1, 2].map(|number| cluster.nodes[&id(number)].journal.clone());
     write(&mut cluster, "new");
     for (number, copy) in (1..).zip(copies) {
@@ -147,7 +146,6 @@ fn two_old_copies_of_three_leave_no_majority_and_all_say_so() {
 #[test]
 fn an_old_copy_and_a_diverged_log_add_up_to_no_majority() {
     let mut cluster = Cluster::new(3);
-    cluster.call(id(1), 1, Request::Upgrade { check: false });
     cluster.run_ms(1000);
     let (complete, copied) = (cluster.leader().unwrap(), cluster.follower());
     let lagging = remaining_node(complete, copied);
@@ -171,7 +169,7 @@ fn an_old_copy_and_a_diverged_log_add_up_to_no_majority() {
 
 #[test]
 fn a_tail_that_the_next_leader_has_replaced_is_no_loss() {
-    let mut cluster = with_format(Format::V2, 5);
+    let mut cluster = settled(5);
     let (old, follower) = (cluster.leader().unwrap(), cluster.follower());
     let others: Vec<_> = (1..=5).map(id).filter(|it| ![old, follower].contains(it)).collect();
     let apart = |a, b| [(a, b), (b, a)];
@@ -202,7 +200,7 @@ fn a_tail_that_the_next_leader_has_replaced_is_no_loss() {
 /// If a machine is restored with its memory, its process instance has the same id as before.
 #[test]
 fn an_instance_that_has_forgotten_its_own_acknowledgements_is_told() {
-    let mut cluster = with_format(Format::V2, 3);
+    let mut cluster = settled(3);
     let (leader, node) = (cluster.leader().unwrap(), cluster.follower());
     let copy = cluster.nodes[&node].journal.clone();
     write(&mut cluster, "new");
@@ -215,7 +213,7 @@ fn an_instance_that_has_forgotten_its_own_acknowledgements_is_told() {
 
 #[test]
 fn the_loss_of_a_clone_is_not_held_against_its_original() {
-    let mut cluster = with_format(Format::V2, 3);
+    let mut cluster = settled(3);
     let (leader, node) = (cluster.leader().unwrap(), cluster.follower());
     write(&mut cluster, "old");
     cluster.paused.insert(node);
@@ -235,7 +233,7 @@ fn the_loss_of_a_clone_is_not_held_against_its_original() {
 
 #[test]
 fn a_second_instance_is_refused_as_long_as_the_first_one_answers() {
-    let mut cluster = with_format(Format::V2, 3);
+    let mut cluster = settled(3);
     let (leader, node) = (cluster.leader().unwrap(), cluster.follower());
     let (third, first) = (remaining_node(leader, node), cluster.nodes[&node].run);
     cluster.input(leader, Input::Run(node, RunEvent::Appeared(CLONE)));
@@ -265,7 +263,7 @@ fn a_second_instance_is_refused_as_long_as_the_first_one_answers() {
 /// them.
 #[test]
 fn an_instance_that_one_node_refuses_does_not_vote_at_another() {
-    let mut cluster = with_format(Format::V2, 3);
+    let mut cluster = settled(3);
     let (leader, node) = (cluster.leader().unwrap(), cluster.follower());
     cluster.kill(leader);
     cluster.run_ms(10);
