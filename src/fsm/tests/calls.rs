@@ -12,9 +12,7 @@ use crate::templates;
 use crate::types::tests::show;
 
 pub fn node() -> Node {
-    let mut node = Node::new();
-    node.fsm.apply_format(1, Format::NEWEST, Some(Secret(7)));
-    node
+    Node { fsm: bootstrapped(Limits::default()), log: Vec::new() }
 }
 
 pub fn call(line: &str) -> Command {

@@ -80,7 +80,7 @@ fn values_are_appended_to_and_overwritten() {
 #[test]
 fn a_small_edit_of_a_large_string_takes_little_work_from_format_4_on() {
     for (format, is_cheap) in [(Format::V3, false), (Format::V4, true)] {
-        let mut node = Node::new();
+        let mut node = Node::before_first_entry();
         node.fsm.apply_format(1, format, Some(Secret(7)));
         let mut expected = "a".repeat(1_000_000);
         node.run(1, set("k", &expected, Expiry::AtMs(50)));

@@ -6,7 +6,7 @@ use super::*;
 use crate::request::shards::{Change, Map, Shard};
 
 fn node_of(format: Format, secret: Option<u128>) -> Node {
-    let mut node = Node::new();
+    let mut node = Node::before_first_entry();
     node.fsm.apply_format(1, format, secret.map(Secret));
     node
 }
@@ -47,7 +47,7 @@ fn format_and_secret_are_in_the_state_hash_and_in_snapshots() {
 
 #[test]
 fn a_secret_that_comes_too_late_hides_no_key() {
-    let mut node = Node::new();
+    let mut node = Node::before_first_entry();
     node.run(1, set("a", "1", Expiry::Never));
     node.fsm.apply_format(2, Format::V2, Some(Secret(1)));
     assert_eq!(node.value("a").unwrap(), "1");

@@ -100,7 +100,7 @@ fn a_read_only_import_keeps_out_every_write_but_its_own() {
 #[test]
 fn from_format_4_on_a_write_beside_a_followed_import_is_counted_if_it_changes_a_key() {
     for (format, counted) in [(Format::V3, 0), (Format::V4, 2)] {
-        let mut node = Node::new();
+        let mut node = Node::before_first_entry();
         node.fsm.apply_format(1, format, Some(Secret(7)));
         node.run(NOW, step("", "follow 1"));
         run_all(&mut node, vec![step("follow 1", "follow 2"), call("RPUSH jobs a b")]);

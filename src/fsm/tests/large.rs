@@ -14,16 +14,10 @@ fn many(verb: Verb, args: &[String]) -> Many {
     Many::new(verb, 0, args.iter().map(String::as_bytes)).unwrap()
 }
 
-fn node_of_format_2() -> Node {
-    let mut node = Node::new();
-    node.fsm.apply_format(1, Format::V2, None);
-    node
-}
-
 #[test]
 fn a_command_on_many_keys_does_what_the_single_commands_do() {
-    let mut packed = node_of_format_2().fsm;
-    let mut single = node_of_format_2().fsm;
+    let mut packed = calls::node().fsm;
+    let mut single = calls::node().fsm;
     let mut rng = SmallRng::seed_from_u64(1);
     let mut pauses = 0;
     for round in 0..400 {
@@ -87,8 +81,8 @@ fn a_command_on_many_keys_is_limited_and_not_nested() {
 
 #[test]
 fn lists_in_a_transaction_do_what_they_do_one_after_the_other() {
-    let mut together = node_of_format_2().fsm;
-    let mut apart = node_of_format_2().fsm;
+    let mut together = calls::node().fsm;
+    let mut apart = calls::node().fsm;
     let mut rng = SmallRng::seed_from_u64(2);
     // Versions differ between one entry and several.
     let without_versions = |answers: &[Answer]| {
@@ -121,8 +115,9 @@ fn lists_in_a_transaction_do_what_they_do_one_after_the_other() {
 /// The values that the batch takes out would be lost with its reply.
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
-fn a_batch_whose_reply_is_too_large_changes_nothing() {
-    let mut node = node_of_format_2();
+fn a_stored_batch_of_format_2_whose_reply_is_too_large_changes_nothing() {
+    let mut node = Node::before_first_entry();
+    node.fsm.apply_format(1, Format::V2, None);
     let value = "v".repeat(10 << 20);
     node.run(1, set("large", &value, Expiry::Never));
     let mut run = |first: Vec<Command>, name: &str, reads: usize| {
@@ -155,7 +150,7 @@ fn a_batch_whose_reply_is_too_large_changes_nothing() {
 /// The names that a scan finds depend on a node's history, so they must not decide what an entry does.
 #[test]
 fn a_scan_counts_the_same_whatever_it_finds() {
-    let mut node = node_of_format_2();
+    let mut node = calls::node();
     let scan = Command::Scan { db: 0, cursor: 0, count: 100, pattern: None };
     let batch = Batch::all(vec![scan, increment("a", 1)]);
     for _ in 0..2 {
@@ -171,8 +166,8 @@ fn answers_are_never_larger_than_was_foreseen() {
     let sizes: Vec<usize> = (0..1 << 22).collect();
     for seed in 0..20 {
         let mut generator = Generator::new(seed);
-        let mut fsm = Fsm::new(Limits::default());
-        for index in 1..=1000 {
+        let mut fsm = bootstrapped(Limits::default());
+        for index in 2..=1000 {
             let proposal = generator.proposal();
             let Action::Run { batch, session: None } = &proposal.action else {
                 fsm.apply(index, &proposal);

@@ -62,8 +62,8 @@ fn only_writes_that_need_memory_are_refused() {
 #[test]
 fn a_command_needs_no_more_memory_than_estimated() {
     let mut generator = Generator::new(1);
-    let mut fsm = Fsm::new(Limits::default());
-    for index in 1..=20_000 {
+    let mut fsm = bootstrapped(Limits::default());
+    for index in 2..=20_000 {
         let mut proposal = generator.proposal();
         if let Action::Run { session, .. } = &mut proposal.action {
             *session = None;
@@ -110,16 +110,19 @@ fn may_exceed_limit(node: &Node, batch: &Batch) -> bool {
     cost.may_exceed_limit
 }
 
-/// Without this limit, a small batch that appends to a large value ten thousand times would take
+/// Without this limit, a small batch that copies a large value ten thousand times would take
 /// minutes.
 #[test]
 fn a_batch_may_change_a_limited_number_of_bytes() {
     let mut node = Node::new();
     node.run(1, set("a", &"v".repeat(1 << 20), Expiry::Never));
-    let append = || Command::Append { key: key("a"), value: "w".into() };
-    let batch = |count| Batch::all(vec![append(); count]);
+    let copy = Command::Copy { from: key("a"), to: key("b"), replace: true };
+    let batch = |count| Batch::all(vec![copy.clone(); count]);
     assert!(!may_exceed_limit(&node, &batch(60)));
     assert!(may_exceed_limit(&node, &batch(70)));
+
+    let append = Command::Append { key: key("a"), value: "w".into() };
+    assert!(!may_exceed_limit(&node, &Batch::all(vec![append; 70])), "it changes one chunk");
 }
 
 /// Without this limit, a batch that hashes 16 MiB ten thousand times would take every node half a
@@ -158,8 +161,15 @@ fn a_batch_may_hash_a_limited_number_of_bytes() {
 /// memory of every node.
 #[test]
 fn the_answers_of_an_entry_have_a_maximum_size() {
-    let mut node = Node::new();
-    node.run(1, set("a", &"v".repeat(1 << 20), Expiry::Never));
+    check_size_of_answers(Format::NEWEST, 2 << 20);
+    check_size_of_answers(Format::V1, 1 << 20);
+}
+
+/// Checks that the answers of an entry have room for fewer than 64 values of this size.
+fn check_size_of_answers(format: Format, value_bytes: usize) {
+    let mut node = Node::before_first_entry();
+    node.fsm.apply_format(1, format, None);
+    node.run(1, set("a", &"v".repeat(value_bytes), Expiry::Never));
     let pair = |i: u64| [Command::Get(key("a")), expire("a", Expiry::AfterMs(1000 + i))];
     let pairs = |count| (0..count).flat_map(pair).collect::<Vec<_>>();
     let mut run = |commands| {
@@ -216,17 +226,17 @@ fn the_estimate_covers_copies_of_copies() {
     assert!(!may_exceed_limit(&node, &batch(20)) && may_exceed_limit(&node, &batch(70)));
 
     let rename = Command::Rename { from: key("0"), to: key("a"), replace: true };
-    let append = || Command::Append { key: key("a"), value: "w".into() };
-    let commands: Vec<_> = std::iter::once(rename).chain((0..70).map(|_| append())).collect();
+    let copy = || Command::Copy { from: key("a"), to: key("b"), replace: true };
+    let commands: Vec<_> = std::iter::once(rename).chain((0..70).map(|_| copy())).collect();
     assert!(may_exceed_limit(&node, &Batch::all(commands)), "a renamed value counts as well");
 }
 
-/// This limit also applies to what a leader of an older version has proposed. Without the limit,
-/// every node could need minutes for an entry, and again at each start.
+/// This limit also applies to stored entries of format 1, whose appends copy the whole value. Without
+/// the limit, every node could need minutes for an entry, and again at each start.
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn an_entry_may_do_a_limited_amount_of_work() {
-    let mut node = Node::new();
+    let mut node = Node::before_first_entry();
     node.run(1, set("a", &"v".repeat(1 << 20), Expiry::Never));
     let append = || Command::Append { key: key("a"), value: "w".into() };
     let commands = (0..100).map(|_| append()).collect();

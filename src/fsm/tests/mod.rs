@@ -42,8 +42,18 @@ impl Node {
         Self::with(Limits::default())
     }
 
+    /// A node in the newest format whose cluster was first written in format 1. So the versions of
+    /// its keys and the ids of its sessions are the indexes of their entries.
     fn with(limits: Limits) -> Self {
-        Self { fsm: Fsm::new(limits), log: Vec::new() }
+        let mut fsm = Fsm::new(limits);
+        fsm.format = Format::NEWEST;
+        fsm.log_time_ms = 1;
+        Self { fsm, log: Vec::new() }
+    }
+
+    /// A node that has applied nothing, and so has format 1.
+    fn before_first_entry() -> Self {
+        Self { fsm: Fsm::new(Limits::default()), log: Vec::new() }
     }
 
     fn apply(&mut self, stamp_ms: u64, action: Action) -> Reply {
@@ -83,6 +93,13 @@ impl Node {
             answer => panic!("{answer:?}"),
         }
     }
+}
+
+/// The state of a new cluster, whose first entry has set the newest format and a secret.
+fn bootstrapped(limits: Limits) -> Fsm {
+    let mut fsm = Fsm::new(limits);
+    fsm.apply_format(1, Format::NEWEST, Some(Secret(7)));
+    fsm
 }
 
 fn one(reply: Reply) -> Answer {

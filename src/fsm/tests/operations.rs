@@ -22,8 +22,8 @@ fn increx_limits_a_rate_by_log_time() {
     let mut node = Node::new();
     let mut hit = |at_ms| node.run(at_ms, parse("INCREX k UBOUND 2 PX 100 ENX"));
     let expected = [counted(1, 1), counted(2, 1), counted(2, 0), counted(1, 1)];
-    assert_eq!([hit(0), hit(50), hit(99), hit(100)], expected);
-    assert_eq!(node.ask(0, Command::Deadline(key("k"))), Answer::Ttl(Ttl::Ms(200)));
+    assert_eq!([hit(100), hit(150), hit(199), hit(200)], expected);
+    assert_eq!(node.ask(0, Command::Deadline(key("k"))), Answer::Ttl(Ttl::Ms(300)));
 }
 
 #[test]

@@ -18,7 +18,8 @@ struct Stored {
 #[derive(Debug, Clone, Default)]
 pub struct Oracle {
     now: u64,
-    index: u64,
+    /// The serial number of the last entry. The first entry of the log has set the format.
+    serial: u64,
     items: BTreeMap<(u8, Vec<u8>), Stored>,
     /// For each session, its highest sequence number and all its replies.
     sessions: BTreeMap<u64, (u64, BTreeMap<u64, Reply>)>,
@@ -31,11 +32,15 @@ fn path(key: &Key) -> (u8, Vec<u8>) {
 
 impl Oracle {
     pub fn new(window: u64) -> Self {
-        Self { window, ..Self::default() }
+        Self { window, serial: 1, ..Self::default() }
     }
 
     pub fn apply(&mut self, proposal: &Proposal) -> Reply {
-        self.index += 1;
+        // A new cluster skips 2^20 numbers for each second before its first write.
+        if self.now == 0 {
+            self.serial += (proposal.stamp_ms << 20) / 1000;
+        }
+        self.serial += 1;
         self.now = self.now.max(proposal.stamp_ms);
         let now = self.now;
         self.items.retain(|_, item| item.expiry_ms.is_none_or(|expiry_ms| expiry_ms > now));
@@ -45,8 +50,8 @@ impl Oracle {
             Action::Secure { .. } => unreachable!("the oracle has no users"),
             Action::Scripted { .. } | Action::Shard(_) => unreachable!("the oracle has no scripts"),
             Action::OpenSession(_) => {
-                self.sessions.insert(self.index, Default::default());
-                Reply::SessionOpened { session: self.index }
+                self.sessions.insert(self.serial, Default::default());
+                Reply::SessionOpened { session: self.serial }
             }
             Action::Run { batch, session: None } => self.run(batch),
             Action::Run { batch, session: Some(stamp) } => self.run_once(batch, *stamp),
@@ -195,7 +200,7 @@ impl Oracle {
             Command::Rename { from, to, replace } => self.copy(from, to, *replace, true),
             Command::Copy { from, to, replace } => self.copy(from, to, *replace, false),
             Command::Operation(_) | Command::Many(_) => {
-                unreachable!("the random logs have only commands of format 1")
+                unreachable!("`operations.rs` and `large.rs` test these")
             }
             Command::When { tests, then } | Command::Chain { tests, then } => {
                 if !tests.iter().all(|test| self.holds(&test.key, &test.condition)) {
@@ -244,7 +249,7 @@ impl Oracle {
         if !self.holds(key, condition) {
             return Answer::NotStored { version: self.version(key) };
         }
-        let version = self.index;
+        let version = self.serial;
         self.items.insert(path(key), Stored { value: value.to_vec(), expiry_ms, version });
         self.drop_if_past(key);
         Answer::Stored { version }
@@ -266,7 +271,7 @@ impl Oracle {
             return 0;
         }
         item.expiry_ms = expiry_ms;
-        item.version = self.index;
+        item.version = self.serial;
         self.drop_if_past(key);
         1
     }
@@ -283,7 +288,7 @@ impl Oracle {
             return Answer::Failed(Failure::Overflow);
         };
         let value = new.to_string().into_bytes();
-        self.items.insert(path(key), Stored { value, version: self.index, ..old });
+        self.items.insert(path(key), Stored { value, version: self.serial, ..old });
         Answer::Integer(new)
     }
 
@@ -300,7 +305,7 @@ impl Oracle {
             }
             item.value[at] = *byte;
         }
-        item.version = self.index;
+        item.version = self.serial;
         Answer::Integer(item.value.len() as i64)
     }
 
@@ -312,7 +317,7 @@ impl Oracle {
             return Answer::Failed(Failure::NotAFloat);
         };
         let value = format_fractions(sum).into_bytes();
-        let version = self.index;
+        let version = self.serial;
         let answer = Item { value: value.clone().into(), version };
         self.items.insert(path(key), Stored { value, version, ..old });
         Answer::Item(Some(answer))
@@ -341,7 +346,7 @@ impl Oracle {
             return Answer::Integer(0);
         }
         if from != to {
-            self.items.insert(path(to), Stored { version: self.index, ..item });
+            self.items.insert(path(to), Stored { version: self.serial, ..item });
             if moves {
                 self.items.remove(&path(from));
             }

@@ -36,10 +36,10 @@ pub fn proposal(batch: Batch) -> Proposal {
 fn pauses_change_neither_replies_nor_the_state() {
     for seed in 0..few_or_all(6, 40) {
         let mut generator = Generator::new(seed);
-        let mut whole = Fsm::new(small_window());
-        let mut paused = Fsm::new(small_window());
+        let mut whole = bootstrapped(small_window());
+        let mut paused = bootstrapped(small_window());
         let mut all_pauses = 0;
-        for index in 1..=1000 {
+        for index in 2..=1000 {
             let proposal = generator.proposal();
             let max_bytes = generator.rng.random_range(0..800);
             let (reply, pauses) = apply_in_parts(&mut paused, &proposal, max_bytes);
@@ -66,10 +66,18 @@ fn guards_and_tests_are_not_checked_again_after_a_pause() {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_limits_of_an_entry_count_over_all_its_parts() {
     let append = Command::Append { key: key("a"), value: "x".into() };
-    for command in [append.clone(), Command::Get(key("a"))] {
+    let copy = Command::Copy { from: key("a"), to: key("b"), replace: true };
+    let cases = [
+        (Format::NEWEST, copy),
+        // In stored entries of format 1, an append copies the value, and the reply has a limit.
+        (Format::V1, append.clone()),
+        (Format::V1, Command::Get(key("a"))),
+    ];
+    for (format, command) in cases {
         let entry = proposal(Batch::all([vec![command; 9], vec![append.clone()]].concat()));
         let [paused, whole] = [0, usize::MAX].map(|max_bytes| {
-            let mut node = Node::new();
+            let mut node = Node::before_first_entry();
+            node.fsm.apply_format(1, format, None);
             node.run(1, set("a", &"v".repeat(8 << 20), Expiry::Never));
             apply_in_parts(&mut node.fsm, &entry, max_bytes).0
         });
@@ -102,7 +110,7 @@ fn clearing_pauses_between_keys_and_a_snapshot_goes_on_meanwhile() {
 
 #[test]
 fn the_compaction_that_deletes_cause_counts_as_work() {
-    let mut fsm = Fsm::new(Limits::default());
+    let mut fsm = Node::new().fsm;
     let value = "v".repeat(1000);
     let names = || (0..20_000).map(|n| n.to_string());
     let sets = names().map(|name| set(&name, &value, Expiry::Never));

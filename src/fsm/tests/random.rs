@@ -13,13 +13,16 @@ pub struct Generator {
     pub rng: SmallRng,
     pub now: u64,
     sessions: Vec<u64>,
+    /// The index of the last entry. The first entry of the log has set the format.
     index: u64,
+    /// What the first proposal has added to the serial numbers of all entries.
+    serial_base: u64,
 }
 
 impl Generator {
     pub fn new(seed: u64) -> Self {
         let rng = SmallRng::seed_from_u64(seed);
-        Self { rng, now: 1000, sessions: Vec::new(), index: 0 }
+        Self { rng, now: 1000, sessions: Vec::new(), index: 1, serial_base: 0 }
     }
 
     pub fn proposal(&mut self) -> Proposal {
@@ -33,11 +36,20 @@ impl Generator {
             2..6 => Action::Run { batch: self.batch(), session: self.stamp() },
             _ => Action::Run { batch: self.batch(), session: None },
         };
+        let stamp_ms = self.now - back;
+        if self.index == 1 {
+            self.serial_base = serial::most_entries_in(stamp_ms);
+        }
         self.index += 1;
         if action == Action::OpenSession(0) {
-            self.sessions.push(self.index);
+            self.sessions.push(self.serial_base + self.index);
         }
-        Proposal { stamp_ms: self.now - back, action }
+        Proposal { stamp_ms, action }
+    }
+
+    /// The version that the entry with this index gives its keys; 0, as for an absent key, at index 0.
+    fn version_at(&self, index: u64) -> u64 {
+        if index == 0 { 0 } else { self.serial_base + index }
     }
 
     fn stamp(&mut self) -> Option<SessionStamp> {
@@ -48,7 +60,8 @@ impl Generator {
 
     fn batch(&mut self) -> Batch {
         let guards = if self.rng.random_bool(0.1) {
-            let version = self.rng.random_range(0..3) * self.index / 2;
+            let index = self.rng.random_range(0..3) * self.index / 2;
+            let version = self.version_at(index);
             vec![Guard { key: self.key(), version }]
         } else {
             Vec::new()
@@ -98,7 +111,10 @@ impl Generator {
             0 => Condition::IfAbsent,
             1 => Condition::IfPresent,
             2 => Condition::IfValue(self.value()),
-            3 => Condition::IfVersion(self.rng.random_range(0..2) * self.index),
+            3 => {
+                let index = self.rng.random_range(0..2) * self.index;
+                Condition::IfVersion(self.version_at(index))
+            }
             _ => Condition::Always,
         }
     }
@@ -263,9 +279,9 @@ pub fn small_window() -> Limits {
 fn every_reply_equals_that_of_the_oracle() {
     for seed in 0..few_or_all(3, 60) {
         let mut generator = Generator::new(seed);
-        let mut fsm = Fsm::new(small_window());
+        let mut fsm = bootstrapped(small_window());
         let mut oracle = Oracle::new(16);
-        for index in 1..=1500 {
+        for index in 2..=1500 {
             let context = format!("seed {seed} index {index}");
             let proposal = generator.proposal();
             let proposal = Proposal::decode(proposal.encode()).unwrap();
@@ -307,9 +323,9 @@ fn snapshots_and_freeing_memory_do_not_change_the_state() {
     for seed in 0..few_or_all(2, 40) {
         let mut generator = Generator::new(seed);
         let limits = small_window();
-        let mut plain = Fsm::new(limits.clone());
-        let mut busy = Fsm::new(limits);
-        for index in 1..=1000 {
+        let mut plain = bootstrapped(limits.clone());
+        let mut busy = bootstrapped(limits);
+        for index in 2..=1000 {
             let proposal = generator.proposal();
             match generator.rng.random_range(0..20) {
                 0 => drop(busy.begin_snapshot()),

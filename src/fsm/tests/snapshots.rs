@@ -20,7 +20,7 @@ fn retained_bytes(fsm: &Fsm) -> u64 {
 fn a_snapshot_during_writes_has_the_state_at_its_beginning() {
     for seed in 0..few_or_all(4, 60) {
         let mut generator = Generator::new(seed);
-        let mut node = Node::with(small_window());
+        let mut node = Node { fsm: bootstrapped(small_window()), log: Vec::new() };
         let mut oracle = Oracle::new(16);
         for _ in 0..generator.rng.random_range(0..800) {
             let proposal = generator.proposal();
@@ -52,7 +52,7 @@ fn a_snapshot_during_writes_has_the_state_at_its_beginning() {
         }
 
         for index in restored.applied() + 1..=node.fsm.applied() {
-            let proposal = &node.log[index as usize - 1];
+            let proposal = &node.log[index as usize - 2];
             assert_same(
                 &restored.apply(index, proposal),
                 &oracle.apply(proposal),
@@ -212,7 +212,7 @@ fn a_damaged_snapshot_is_refused() {
 /// Snapshot files contain these bytes.
 #[test]
 fn the_encoding_of_a_piece_does_not_change() {
-    let mut node = Node::new();
+    let mut node = Node::before_first_entry();
     node.run(1, set("key", "v", Expiry::AtMs(0x0203)));
     let head = node.fsm.begin_snapshot();
     let pieces = rest_of_snapshot(&mut node.fsm, 1);

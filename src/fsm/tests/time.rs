@@ -291,7 +291,7 @@ fn applying_an_entry_twice_panics() {
 /// version.
 #[test]
 fn the_state_hash_does_not_change() {
-    let mut node = Node::new();
+    let mut node = Node::before_first_entry();
     assert_eq!(node.fsm.state_hash(0), 0xf5cc_c8e4_b8f6_85b0);
     node.run(100, set("a", "1", Expiry::AfterMs(50)));
     node.run(100, set("b", &"v".repeat(5000), Expiry::Never));

@@ -62,6 +62,16 @@ fn item(value: &str, version: u64) -> Answer {
     Answer::Item(Some(Item { value: value.to_owned().into(), version }))
 }
 
+/// The command that reads a part of the key `k`.
+fn peek(from: i64, to: i64) -> Command {
+    Command::Peek { key: key("k"), from, to }
+}
+
+/// The answer to such a command, for a string of this length.
+fn peeked(part: Answer, length: i64) -> Answer {
+    Answer::Nested(Some(vec![part, Answer::Integer(length)]))
+}
+
 fn key(name: &str) -> Key {
     Key::new(name.to_owned())
 }
@@ -219,10 +229,15 @@ fn exchanges() -> Vec<Exchange> {
             vec![Integer(-5)],
             ":-5\r\n",
         ),
-        (&["STRLEN", "k"], vec![get("k")], vec![item("four", 1)], ":4\r\n"),
-        (&["GETRANGE", "k", "-2", "-1"], vec![get("k")], vec![item("four", 1)], "$2\r\nur\r\n"),
-        (&["TYPE", "k"], vec![get("k")], vec![Answer::Item(None)], "+none\r\n"),
-        (&["TYPE", "k"], vec![get("k")], vec![item("v", 1)], "+string\r\n"),
+        (&["STRLEN", "k"], vec![peek(1, 0)], vec![peeked(item("", 1), 4)], ":4\r\n"),
+        (
+            &["GETRANGE", "k", "-2", "-1"],
+            vec![peek(-2, -1)],
+            vec![peeked(item("ur", 1), 4)],
+            "$2\r\nur\r\n",
+        ),
+        (&["TYPE", "k"], vec![peek(1, 0)], vec![peeked(Answer::Item(None), 0)], "+none\r\n"),
+        (&["TYPE", "k"], vec![peek(1, 0)], vec![peeked(item("", 1), 1)], "+string\r\n"),
         (&["TTL", "k"], vec![Command::Ttl(key("k"))], vec![Answer::Ttl(Ttl::Ms(1500))], ":2\r\n"),
         (
             &["EXPIRE", "k", "-1"],
@@ -381,7 +396,7 @@ fn a_watched_key_guards_the_transaction() {
     assert!(codec.awaits_reply(), "EXEC needs the versions that WATCH reads");
     encode(&mut codec, &answers(vec![Answer::Item(None)]));
     assert!(codec.awaits_reply(), "only GET is answered");
-    encode(&mut codec, &answers(vec![item("v", 5), Answer::Item(None)]));
+    encode(&mut codec, &answers(vec![peeked(item("", 5), 1), peeked(Answer::Item(None), 0)]));
     assert!(!codec.awaits_reply());
 
     let rest: Vec<_> = std::iter::from_fn(|| codec.decode(&mut input).unwrap()).collect();
@@ -617,7 +632,7 @@ fn large_values_can_be_watched() {
 #[test]
 fn commands_with_much_work_per_argument_accept_few_arguments() {
     let mut codec = codec();
-    for args in [["CLIENT", "KILL"], ["CONFIG", "GET"], ["CONFIG", "SET"], ["SCRIPT", "EXISTS"]] {
+    for args in [["CLIENT", "KILL"], ["CONFIG", "GET"], ["CONFIG", "SET"]] {
         let args = [&args[..], &["LADDR"; 128]].concat();
         assert_eq!(reply_of(&mut codec, &args), "-ERR syntax error\r\n");
     }

@@ -337,7 +337,7 @@ fn the_messages_of_format_6_keep_their_bytes() {
 }
 
 #[test]
-fn the_second_version_of_the_handshake_ends_with_the_version_the_instance_and_the_limit() {
+fn the_handshake_ends_with_the_version_the_instance_and_the_limit() {
     let with_version = |version: &str| {
         let mut hello = hello(Some(TO));
         hello.sender.program = Program { version: version.to_owned(), reads: Format(7) };
@@ -347,14 +347,10 @@ fn the_second_version_of_the_handshake_ends_with_the_version_the_instance_and_th
     };
     let decode = |hello: &Hello| Hello::decode(&mut BytesMut::from(&hello.encode()[..]));
 
-    let old = hello(Some(TO));
     let new = with_version("1.5");
     assert_eq!(new.encode()[8..10], [2, 0]);
-    assert_eq!(
-        new.encode()[16..],
-        [&old.encode()[16..], b"\x07\x03\0\0\x001.5\x09\0\0\0\0\0\0\0\x01\x06\0\0\0\0\0\0\0"]
-            .concat()
-    );
+    let end = b"a:4001\x07\x03\0\0\x001.5\x09\0\0\0\0\0\0\0\x01\x06\0\0\0\0\0\0\0";
+    assert!(new.encode().ends_with(end), "{:?}", new.encode());
     assert_eq!(decode(&new), Ok(Some(new.clone())), "a later format uses the same handshake");
 
     let welcome = Welcome::Accepted(new.sender);
@@ -402,6 +398,7 @@ fn other_protocols_and_versions_are_recognised() {
         bytes[at] = byte;
         decode(&bytes)
     };
+    assert_eq!(with(8, 1), Err(PeerError::OtherVersion(1)), "only version 0.1 sends this");
     assert_eq!(with(8, 3), Err(PeerError::OtherVersion(3)));
     assert!(matches!(with(11, 0xff), Err(PeerError::OverLimit { .. })));
     for (at, byte) in good.iter().enumerate().skip(12) {

@@ -232,7 +232,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::acl::AuthContext;
+    use crate::acl::{AuthContext, Calls};
     use crate::request::shards::{Node, Shard, ShardState};
     use crate::request::{Command, Key, Request};
 
@@ -306,7 +306,9 @@ mod tests {
             sender.now = Time::from_millis(millis);
             of_receiver.now = sender.now;
             if receiver.serves && sender.can_send(SHARD, &request) {
-                sender.send(1, SHARD, request.clone(), AuthContext::default());
+                // A node's own write needs no deduplication table.
+                let auth = AuthContext { calls: Calls::Exempt, ..AuthContext::default() };
+                sender.send(1, SHARD, request.clone(), auth);
                 receiver.serves = false;
             }
 

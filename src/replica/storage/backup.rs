@@ -281,7 +281,12 @@ mod tests {
             name: "old".to_owned(),
             format: Format::V1,
         };
-        let founding = || Founding { member: member("old"), format, secret: Secret(5), users };
+        let founding = || Founding {
+            member: member("old"),
+            format: format.max(Format::V2),
+            secret: Secret(5),
+            users,
+        };
         let mut wal = storage::open(&disk, &mut identity, journal(1), founding).unwrap().wal;
 
         let ttls = [Expiry::Never, Expiry::AfterMs(DAY_MS), Expiry::AfterMs(3 * DAY_MS)];
@@ -294,13 +299,15 @@ mod tests {
             });
             Action::Run { batch, session: None }
         });
-        let entries = sets.chain([Action::OpenSession(0)]).zip(wal.last().index.0 + 1..);
+        // A log of format 1 has no entry that names the format, so the writes replace that entry.
+        let first_index = if format == Format::V1 { 2 } else { wal.last().index.0 + 1 };
+        let entries = sets.chain([Action::OpenSession(0)]).zip(first_index..);
         let entries = entries.map(|(action, index)| {
             let payload = Payload::Command(Proposal { stamp_ms: THEN_MS, action }.encode());
-            Entry { id: EntryId::new(1, index), payload }
+            Entry { id: EntryId::new(2, index), payload }
         });
 
-        let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
+        let hard_state = HardState { term: Term(2), vote: None, commit: Index(0) };
         let write =
             DiskWrite { seq: WriteSeq(1), hard_state, base: None, entries: entries.collect() };
         wal.write_and_sync(&[write]).unwrap();

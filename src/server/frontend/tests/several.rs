@@ -45,9 +45,9 @@ fn a_pause_and_changed_settings_hold_everywhere() {
     assert!(was_woken(&b));
     assert_eq!(b.read_all(&client), "+OK\r\n");
 
-    a.ask(&admin, "CONFIG SET slowlog-log-slower-than 0 timeout 7 notify-keyspace-events K");
+    a.ask(&admin, "CONFIG SET slowlog-log-slower-than 0 timeout 7 hz 20");
     assert!(b.ask(&client, "CONFIG GET timeout").ends_with("\r\n7\r\n"));
-    assert!(b.ask(&client, "CONFIG GET notify-keyspace-events").ends_with("\r\nK\r\n"));
+    assert!(b.ask(&client, "CONFIG GET hz").ends_with("\r\n20\r\n"));
     b.ask(&client, "GET slow");
     assert!(a.ask(&admin, "SLOWLOG GET").contains("\r\nslow\r\n"));
     assert!(a.ask(&admin, "CONFIG GET io-threads").ends_with("\r\n2\r\n"));

@@ -4,6 +4,7 @@ mod hit_ratios;
 
 use super::*;
 use crate::fsm::{Action, Limits, Proposal};
+use crate::util::format::Format;
 
 /// The memory of a key with a name of eight bytes.
 const KEY_BYTES: u64 = 72 + 8 + 100;
@@ -15,7 +16,9 @@ struct Node {
 
 impl Node {
     fn new(policy: EvictionPolicy) -> Self {
-        Self { fsm: Fsm::new(Limits::default()), evictions: Evictions::new(policy, 1) }
+        let mut fsm = Fsm::new(Limits::default());
+        fsm.apply_format(1, Format::NEWEST, None);
+        Self { fsm, evictions: Evictions::new(policy, 1) }
     }
 
     fn apply(&mut self, batch: &Batch, now: Time) -> (EntryId, Reply) {
