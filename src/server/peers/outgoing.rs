@@ -159,7 +159,9 @@ impl Link {
             LinkClass::Urgent => limits.urgent_queue_bytes,
             LinkClass::Entries | LinkClass::Snapshot => limits.entries_queue_bytes,
         };
-        let is_full = queued > 0 && queued + size > queue_bytes;
+        // The proofs of a key are sent only once, and the connection ends without them.
+        let is_proof = matches!(message, PeerMessage::KeyProofs(_));
+        let is_full = queued > 0 && queued + size > queue_bytes && !is_proof;
         if !is_full && size <= limits.frame_bytes {
             if let Some(frame) = large {
                 state.output.push_large(frame);
