@@ -17,15 +17,15 @@ use raftcache::replica::group::{
     Input, KeyRing, LeaderReply, NodeKey, Peer, PeerMessage, Probe, Run, RunVerdict,
 };
 use raftcache::replica::peer::{
-    Endpoints, Hello, Intent, LinkClass, Refusal, Welcome, decode_frame, encode_frame,
+    Endpoints, Hello, Intent, LinkClass, Refusal, Side, Step, Welcome, decode_frame, encode_frame,
 };
 use raftcache::request::{Answer, ErrorKind, Item, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 use raftcache::server::config::PeerLimits;
 use raftcache::server::disk::journal::{Journal, Unjoined};
 use raftcache::server::frontend::Durations;
 use raftcache::server::peers::auth::access::Access;
-use raftcache::server::peers::auth::handshake::Stream;
-use raftcache::server::peers::dial::open;
+use raftcache::server::peers::auth::handshake::{Conversation, Stream};
+use raftcache::server::peers::dial::{self, open};
 use raftcache::server::peers::sockets::Sockets;
 use raftcache::server::peers::{Peers, incoming};
 use raftcache::server::queues::inbox::Inbox;
@@ -40,6 +40,9 @@ const CLUSTER: ClusterId = ClusterId(77);
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The byte that fills the node key with which each member starts.
+const KEY: u8 = 1;
 
 fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -85,15 +88,12 @@ impl Node {
         let sync_duration = Durations::default().sync;
         let journal = Rc::new(Journal::new(unjoined, Default::default(), sync_duration));
         let own = peer(id, cluster);
-        let mut peers = Peers::new(
-            own,
-            address.clone(),
-            limits,
-            Rc::clone(&inbox),
-            journal,
-            Rc::default(),
-            |_| None,
-        );
+        let access = match cluster {
+            Some(cluster) => access_with(ring(cluster, &[KEY])).await,
+            None => Rc::default(),
+        };
+        let mut peers =
+            Peers::new(own, address.clone(), limits, Rc::clone(&inbox), journal, access, |_| None);
         let verdict = Rc::new(Cell::new(RunVerdict::Admitted));
         let shared = Rc::clone(&verdict);
         peers.run_verdict = Box::new(move |_, _| shared.get());
@@ -233,10 +233,27 @@ fn append(index: u64, size: usize) -> Message {
     Message::Append(Append { prev: EntryId::new(1, index), entries, commit: Index(0) })
 }
 
-/// Connects as a node without a key and without a certificate.
+/// A ring with a key for each byte.
+fn ring(cluster: ClusterId, keys: &[u8]) -> KeyRing {
+    let keys = keys.iter().map(|&byte| NodeKey([byte; 32])).collect();
+    KeyRing { cluster: cluster.0, keys, is_demanded: true, ..KeyRing::default() }
+}
+
+async fn access_with(ring: KeyRing) -> Rc<Access> {
+    let access = Rc::new(Access::default());
+    access.update(|file| file.ring = ring).await.unwrap();
+    access
+}
+
+/// The version of a node that reads no later format than this one.
+fn reader_of(format: Format) -> Program {
+    Program { version: format!("0.{}.0", format.0), reads: format }
+}
+
+/// Connects as a node with the first key of [`CLUSTER`], and without a certificate.
 async fn dial(address: &str, hello: &Hello, time: Duration) -> Result<(TcpStream, Peer), String> {
-    let (opened, peer) =
-        raftcache::server::peers::dial::dial(address, hello, &Access::default(), time).await?;
+    let access = access_with(ring(CLUSTER, &[KEY])).await;
+    let (opened, peer) = dial::dial(address, hello, &access, time).await?;
     let Stream::Left(socket) = opened.talk.stream else { panic!("the connection has TLS") };
     Ok((socket, peer))
 }
@@ -282,23 +299,21 @@ fn small_messages_do_not_show_that_large_packets_arrive() {
 }
 
 /// Gives a node these keys, as a leader would.
-async fn give_keys(node: &Node, keys: &[u8], is_demanded: bool) {
-    let keys = keys.iter().map(|&byte| NodeKey([byte; 32])).collect();
-    let ring = KeyRing { cluster: CLUSTER.0, keys, is_demanded, ..KeyRing::default() };
-    node.peers.access.update(|file| file.ring = ring).await.unwrap();
+async fn give_keys(node: &Node, keys: &[u8]) {
+    node.peers.access.update(|file| file.ring = ring(CLUSTER, keys)).await.unwrap();
 }
 
 #[test]
-fn a_link_survives_an_upgrade_and_new_keys_only_if_it_proves_them() {
+fn a_link_survives_new_keys_only_if_it_proves_them() {
     run(async {
         let (a, b) = (Node::start(A, CLUSTER).await, Node::start(B, CLUSTER).await);
         a.set_peers(&[&b]);
         let greeting = hello(NodeId(9), CLUSTER, Some(B));
         let (mut stranger, _) = dial(&b.address, &greeting, TIMEOUT).await.unwrap();
-        let stages: [&[u8]; 5] = [&[], &[1], &[1], &[1, 2], &[2]];
-        for (stage, keys) in stages.into_iter().enumerate() {
+        let stages: [&[u8]; 3] = [&[KEY], &[KEY, 2], &[2]];
+        for keys in stages {
             for node in [&b, &a] {
-                give_keys(node, keys, stage >= 2).await;
+                give_keys(node, keys).await;
             }
             // The new proofs arrive before the second message.
             for _ in 0..2 {
@@ -309,7 +324,7 @@ fn a_link_survives_an_upgrade_and_new_keys_only_if_it_proves_them() {
         assert!(a.take_inputs().is_empty(), "the link was never lost");
         assert!(is_closed(&mut stranger).await);
         assert!(dial(&b.address, &greeting, TIMEOUT).await.unwrap_err().contains("node key"));
-        give_keys(&b, &[3], true).await;
+        give_keys(&b, &[3]).await;
         a.send(B, Message::TimeoutNow);
         assert!(matches!(a.next_input().await, Input::LinkLost(B)));
         assert!(b.take_inputs().is_empty());
@@ -320,7 +335,7 @@ fn a_link_survives_an_upgrade_and_new_keys_only_if_it_proves_them() {
 fn a_member_sends_nothing_to_a_node_without_the_key() {
     run(async {
         let (a, b) = (Node::start(A, CLUSTER).await, Node::start(B, CLUSTER).await);
-        give_keys(&a, &[1], true).await;
+        give_keys(&b, &[]).await;
         a.set_peers(&[&b]);
         a.send(B, Message::TimeoutNow);
         assert!(matches!(a.next_input().await, Input::LinkLost(B)));
@@ -334,15 +349,14 @@ fn a_delivery_for_another_node_blames_the_key_only_if_the_sender_lacks_it() {
     run(async {
         let leader = Node::start(A, CLUSTER).await;
         let repaired = Node::start(B, CLUSTER).await;
-        give_keys(&repaired, &[1], true).await;
 
         let for_predecessor = hello(A, CLUSTER, Some(NodeId(9)));
         for (key, is_member, expected) in [
-            (1, false, "a new node has the address of a member"),
-            (1, true, "it is another node"),
+            (KEY, false, "a new node has the address of a member"),
+            (KEY, true, "it is another node"),
             (2, true, "no node key in common"),
         ] {
-            give_keys(&leader, &[key], true).await;
+            give_keys(&leader, &[key]).await;
             repaired.peers.set_member(is_member);
 
             let access = &leader.peers.access;
@@ -424,16 +438,80 @@ fn a_hello_for_another_node_is_refused() {
                 dial(&b.address, &hello(from, CLUSTER, Some(to)), TIMEOUT).await.unwrap_err();
             assert!(error.contains("has a new disk; its incarnation is n2"), "{error}");
         }
-        let mut other = hello(A, CLUSTER, Some(B)).encode();
-        other[8] = 9;
-        let mut stream = TcpStream::connect(&b.address).await.unwrap();
-        stream.write_all(&other).await.unwrap();
-        let mut answer = BytesMut::new();
-        while Welcome::decode(&mut answer.clone()).unwrap().is_none() {
-            assert_ne!(stream.read_buf(&mut answer).await.unwrap(), 0);
+    });
+}
+
+#[test]
+fn a_hello_of_another_version_is_refused() {
+    run(async {
+        let b = Node::start(B, CLUSTER).await;
+        for version in [1, 9] {
+            let mut other = hello(A, CLUSTER, Some(B)).encode();
+            other[8] = version;
+            let mut stream = TcpStream::connect(&b.address).await.unwrap();
+            stream.write_all(&other).await.unwrap();
+
+            let mut answer = Vec::new();
+            stream.read_to_end(&mut answer).await.unwrap();
+            assert_eq!(answer, Welcome::Refused(Refusal::UnknownVersion).encode());
+            assert_eq!(answer[8], 1, "a node of version 1 can read the refusal");
         }
-        let answer = Welcome::decode(&mut answer).unwrap();
-        assert!(format!("{answer:?}").contains("UnknownVersion"), "{answer:?}");
+        b.collect_inputs();
+        assert!(b.versions.borrow().is_empty());
+    });
+}
+
+#[test]
+fn no_connection_leads_to_or_from_a_node_that_does_not_read_the_floor() {
+    run(async {
+        const REASON: &str = "runs 0.5.0, which can't read format 6: start it with 0.6 or later";
+        let old = Peer { program: reader_of(Format::V5), ..peer(B, Some(CLUSTER)) };
+        let a = Node::start(A, CLUSTER).await;
+
+        for to in [Some(A), None] {
+            let greeting = Hello { sender: old.clone(), ..hello(B, CLUSTER, to) };
+            let refusal = dial(&a.address, &greeting, TIMEOUT).await.unwrap_err();
+            assert_eq!(refusal, format!("{}: node2 {REASON}", a.address));
+        }
+
+        let (_accepting, address) = start_unreading_peer(old.clone()).await;
+        let probe = Probe { id: 1, address: address.to_string(), invites: None };
+        a.peers.dispatch(None, Vec::new(), vec![probe]);
+        let Input::Probed { found: Err(reason), .. } = a.next_input().await else { panic!() };
+        assert_eq!(reason, format!("the node at {address} {REASON}"));
+
+        let (accepting, address) = start_unreading_peer(old).await;
+        a.peers.dispatch(Some(vec![(B, address.to_string())]), Vec::new(), Vec::new());
+        a.send(B, Message::TimeoutNow);
+        let mut stream = accepting.await.unwrap();
+        assert!(matches!(a.next_input().await, Input::LinkLost(B)));
+        assert_eq!(stream.read(&mut [0]).await.unwrap(), 0, "no message was sent");
+        assert!(a.versions.borrow().is_empty());
+    });
+}
+
+/// Otherwise any caller could make a waiting node a member of its own cluster.
+#[test]
+fn a_link_without_a_proof_is_refused_also_by_a_node_without_a_cluster() {
+    run(async {
+        let without_key = Access::default();
+        for cluster in [Some(CLUSTER), None] {
+            let b = Node::start_at(B, "127.0.0.1:0", cluster, None, PeerLimits::default()).await;
+            let link = hello(A, CLUSTER, Some(B));
+            let dialled = dial::dial(&b.address, &link, &without_key, TIMEOUT).await;
+            let refusal = dialled.err().unwrap().to_string();
+            assert!(refusal.contains("no node key in common"), "{refusal}");
+
+            // The node has refused the link itself, and hasn't left that to the caller.
+            let opened = open(&b.address, &link, Intent::Link, &without_key, TIMEOUT).await;
+            assert!(opened.is_err());
+            assert_eq!(b.peers.access.cluster(), cluster);
+            assert!(b.take_inputs().is_empty());
+
+            let probe = hello(A, CLUSTER, None);
+            let probed = dial::dial(&b.address, &probe, &without_key, TIMEOUT).await;
+            assert_eq!(probed.is_ok(), cluster.is_none(), "only a waiting node answers a probe");
+        }
     });
 }
 
@@ -547,7 +625,7 @@ fn incomplete_frames_have_a_common_limit() {
 #[test]
 fn a_probe_finds_the_node_at_an_address() {
     run(async {
-        let (a, b) = (Node::start(A, ClusterId(5)).await, Node::start(B, CLUSTER).await);
+        let (a, b) = (Node::start(A, CLUSTER).await, Node::start(B, CLUSTER).await);
         let ask = |id, address: &str| {
             let probe = Probe { id, address: address.to_owned(), invites: None };
             a.peers.dispatch(None, Vec::new(), vec![probe]);
@@ -596,6 +674,7 @@ fn a_new_member_joins_the_cluster_and_can_reply() {
         assert_eq!(found.cluster, None);
         assert_eq!(Identity::load(&disk).unwrap().unwrap().cluster, None);
 
+        give_keys(&b, &[KEY]).await;
         a.set_peers(&[&b]);
         a.send(B, Message::Outdated);
         assert!(
@@ -621,16 +700,25 @@ fn a_new_member_joins_the_cluster_and_can_reply() {
 
 /// Starts a node that accepts a connection and then doesn't read.
 async fn start_unreading_node(id: NodeId) -> (JoinHandle<TcpStream>, SocketAddr) {
+    start_unreading_peer(peer(id, Some(CLUSTER))).await
+}
+
+/// Like [`start_unreading_node`], for a node that describes itself as `own`.
+async fn start_unreading_peer(own: Peer) -> (JoinHandle<TcpStream>, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let accepting = spawn_local(async move {
-        let (mut stream, _) = listener.accept().await.unwrap();
-        let mut input = BytesMut::new();
-        while Hello::decode(&mut input).unwrap().is_none() {
-            stream.read_buf(&mut input).await.unwrap();
-        }
-        let welcome = Welcome::Accepted(peer(id, Some(CLUSTER)));
-        stream.write_all(&welcome.encode()).await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let mut talk = Conversation::new(Stream::Left(stream), TIMEOUT);
+        let hello = talk.read(Hello::decode).await.unwrap();
+        let received_challenge = None;
+        let binding = talk.exchange_keys(&hello, received_challenge).await.unwrap();
+        assert!(matches!(talk.receive().await.unwrap(), Step::Open(Intent::Link, _)));
+
+        let proofs = binding.prove(Side::Acceptor, &ring(CLUSTER, &[KEY]));
+        talk.send(Step::Proofs(proofs)).await.unwrap();
+        talk.send(Step::Welcome(Welcome::Accepted(own).encode().into())).await.unwrap();
+        let Stream::Left(stream) = talk.stream else { panic!("the connection has TLS") };
         stream
     });
     (accepting, address)
@@ -673,6 +761,10 @@ fn a_full_queue_drops_messages_and_reports_it_once() {
         let endpoints = Endpoints::new(CLUSTER, A, B);
         while arrived < last {
             while let Some(message) = decode_frame(&endpoints, 2 << 20, &mut input).unwrap() {
+                // Each new connection proves the node key once more.
+                if matches!(message, PeerMessage::KeyProofs(_)) {
+                    continue;
+                }
                 let size = if arrived == 0 { 1 } else { 1 << 20 };
                 assert_eq!(
                     message,
@@ -936,16 +1028,17 @@ fn a_link_uses_the_address_that_a_probe_has_found() {
                 Vec::new(),
                 vec![Probe { id: 1, address: address.to_owned(), invites: None }],
             );
-            assert!(matches!(a.next_input().await, Input::Probed { found: Ok(_), .. }));
+            let Input::Probed { found, .. } = a.next_input().await else { panic!() };
+            found
         };
         // A node of another cluster isn't the member, even if it has the same identity.
         let foreign = Node::start(B, ClusterId(5)).await;
-        look(&foreign.address).await;
+        look(&foreign.address).await.unwrap_err();
         a.send(B, Message::Outdated);
         assert_eq!(b.next_message().await, (A, Message::Outdated));
 
         let moved = Node::start(B, CLUSTER).await;
-        look(&moved.address).await;
+        look(&moved.address).await.unwrap();
         assert!(matches!(a.next_input().await, Input::LinkLost(B)));
         a.send(B, Message::TimeoutNow);
         assert_eq!(moved.next_message().await, (A, Message::TimeoutNow));
@@ -960,7 +1053,7 @@ fn a_link_uses_the_address_that_a_probe_has_found() {
 
         // An address that the log learns later is newer than the one that the probe has found.
         let found = Node::start(B, CLUSTER).await;
-        look(&found.address).await;
+        look(&found.address).await.unwrap();
         assert!(matches!(a.next_input().await, Input::LinkLost(B)));
         a.send(B, Message::Outdated);
         assert_eq!(found.next_message().await, (A, Message::Outdated));
@@ -976,41 +1069,14 @@ fn a_link_uses_the_address_that_a_probe_has_found() {
 fn the_version_of_a_node_is_known_while_it_is_connected() {
     run(async {
         let b = Node::start(B, CLUSTER).await;
-        for program in [Program::current(), Program::first()] {
+        for program in [Program::current(), reader_of(Format::FLOOR)] {
             let mut hello = hello(A, CLUSTER, Some(B));
             hello.sender.program = program.clone();
             let (stream, found) = dial(&b.address, &hello, TIMEOUT).await.unwrap();
-            assert_eq!(found.program, program, "a welcome has the form of its hello");
+            assert_eq!(found.program, Program::current());
             b.wait_for_version(A, Some(&program)).await;
             drop(stream);
             b.wait_for_version(A, None).await;
-        }
-    });
-}
-
-/// Otherwise a node that is replaced during the handshake would take this one for an old node.
-#[test]
-fn the_old_hello_is_used_only_for_a_node_that_is_still_old() {
-    run(async {
-        for (old_attempts, expected) in [(u32::MAX, Program::first()), (1, Program::current())] {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let address = listener.local_addr().unwrap().to_string();
-            spawn_local(async move {
-                for attempt in 1.. {
-                    let (mut stream, mut input) =
-                        (listener.accept().await.unwrap().0, bytes::BytesMut::with_capacity(1024));
-                    stream.read_buf(&mut input).await.unwrap();
-                    let program = Hello::decode(&mut input).unwrap().unwrap().sender.program;
-                    let welcome = if program != Program::first() && attempt <= old_attempts {
-                        Welcome::Refused(Refusal::UnknownVersion)
-                    } else {
-                        Welcome::Accepted(Peer { program, ..peer(B, Some(CLUSTER)) })
-                    };
-                    stream.write_all(&welcome.encode()).await.unwrap();
-                }
-            });
-            let (_, found) = dial(&address, &hello(A, CLUSTER, Some(B)), TIMEOUT).await.unwrap();
-            assert_eq!(found.program, expected);
         }
     });
 }
@@ -1023,7 +1089,7 @@ fn connections_of_a_node_that_have_named_another_version_are_closed() {
         let b = Node::start(B, CLUSTER).await;
         let mut hello = hello(A, CLUSTER, Some(B));
         let (mut first, _) = dial(&b.address, &hello, TIMEOUT).await.unwrap();
-        (hello.class, hello.sender.program) = (LinkClass::Entries, Program::first());
+        (hello.class, hello.sender.program) = (LinkClass::Entries, reader_of(Format::FLOOR));
         let _second = dial(&b.address, &hello, TIMEOUT).await.unwrap();
         assert!(is_closed(&mut first).await);
     });

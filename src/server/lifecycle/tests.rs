@@ -112,10 +112,10 @@ fn a_bootstrapping_node_that_is_killed_before_its_journal_exists_asks_again() {
     voters.insert(again.own.node, Member::test("a", true));
     voters.insert(NodeId(2), Member::test("b", true));
     let settings = config(&dir, &["--segment-bytes", "64kb"]);
-    found(&settings, again.unjoined.unwrap(), ClusterId(8), &voters, Format::V2).unwrap();
+    found(&settings, again.unjoined.unwrap(), ClusterId(8), &voters, Format::FLOOR).unwrap();
     drop(again.disk);
     assert_eq!(*start(&dir, &args).unwrap().group.raft().membership(), voters);
-    assert_eq!(stored_identity(&dir).unwrap().format, Format::V2);
+    assert_eq!(stored_identity(&dir).unwrap().format, Format::FLOOR);
 }
 
 #[test]

@@ -10,7 +10,6 @@ use tokio::task::{spawn_blocking, spawn_local};
 use crate::acl::Users;
 use crate::raft::{ClusterId, EntryId};
 use crate::replica::group::{Group, Input, KeyReport, KeyRing};
-
 use crate::request::security::PasswordHash;
 use crate::server::config::Settings;
 use crate::server::config::credentials::Credentials;
