@@ -47,14 +47,13 @@ HOOKED    = $(abspath $(TARGET))/mutants
 VALGRIND  = valgrind --quiet --error-exitcode=1 --exit-on-first-error=yes --leak-check=full \
             --show-leak-kinds=definite --errors-for-leak-kinds=definite --suppressions=tools/valgrind.supp
 MEMCHECK  = $(OPTIMIZED) --config "target.'cfg(all())'.runner = '$(VALGRIND)'"
-# The release that this version has to run beside, by its version or its commit. The benchmark also
-# takes a commit that is no release.
-RELEASE   = $(shell awk 'END { print $$1 }' tools/releases.txt)
-RELEASE_ROW     = $(shell awk -v name='$(RELEASE)' \
-    '$$1 ".0" == name || $$1 "" == name || (length(name) >= 7 && index($$2, name) == 1)' tools/releases.txt)
-RELEASE_VERSION = $(word 1,$(RELEASE_ROW))
-RELEASE_COMMIT  = $(or $(word 2,$(RELEASE_ROW)),$(RELEASE))
-RELEASED  = $(abspath $(TARGET))/released/$(or $(RELEASE_VERSION),$(RELEASE))
+# The last release, which this version has to run beside.
+LAST_RELEASE = $(shell awk 'END { print $$1 }' tools/releases.txt)
+LAST_COMMIT  = $(shell awk 'END { print $$2 }' tools/releases.txt)
+RELEASED  = $(abspath $(TARGET))/released/$(LAST_RELEASE)
+# What the benchmarks compare with: a version of tools/releases.txt, or any commit.
+RELEASE   = $(LAST_RELEASE)
+RELEASE_COMMIT = $(or $(shell awk '$$1 "" == "$(RELEASE)" { print $$2 }' tools/releases.txt),$(RELEASE))
 # .ci/install puts Redis, Valkey, Helm and Traefik here.
 SERVERS   = $(abspath $(TARGET))/servers
 # Any build of cachecli serves `runset` and `runget`. Unless PROFILE is given, they take the newest.
@@ -234,20 +233,15 @@ clients: build ## run the installed Redis and HTTP clients against a cluster
 	@$(SETTINGS) ENVIRONMENTS='$(TARGET)/clients' PATH="$$PATH:$(SERVERS)/traefik/bin" bash tests/compatibility/third_party/run.sh $(ONLY)
 
 upgrades-build:
-	$(if $(RELEASE_VERSION),,$(error RELEASE=$(RELEASE) is no version or commit of tools/releases.txt))
-	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE_COMMIT) '$(RELEASED)' '$(abspath $(TARGET))'
+	@CARGO='$(CARGO)' bash tools/build-release.sh $(LAST_COMMIT) '$(RELEASED)' '$(abspath $(TARGET))'
 
 upgrades: upgrades-build ## run this version beside the last release
-## RELEASE=0.5 selects another one of tools/releases.txt
-	RELEASED='$(RELEASED)' $(OPTIMIZED) --test end_to_end upgrades::from_$(subst .,_,$(RELEASE_VERSION)):: \
+	RELEASED='$(RELEASED)' $(OPTIMIZED) --test end_to_end upgrades:: \
 		-- --ignored --nocapture --test-threads=1
-ifeq ($(RELEASE_VERSION),0.4)
-	RELEASED='$(RELEASED)' $(OPTIMIZED) --test compatibility import::backlogs -- --ignored
-endif
 
 hosts: upgrades-build dist ## run the package, the image and the chart in virtual machines
 ## ONLY=systemd, docker or kubernetes selects one
-	RELEASE_COMMIT=$(RELEASE_COMMIT) RELEASED='$(RELEASED)' \
+	RELEASE_COMMIT=$(LAST_COMMIT) RELEASED='$(RELEASED)' \
 		tests/packages/hosts/run.sh $(or $(ONLY),systemd docker kubernetes)
 
 platforms: ## run clippy for macOS, and test emulated builds for Windows and arm64
@@ -262,7 +256,7 @@ bench-build:
 	$(CARGO) build --locked --release $(COMPARISON) $(if $(PROTOBUF),--features etcd)
 
 # The build of `make upgrades` is hardly optimized and checks assertions, so it can't be compared.
-bench bench-release: RELEASED = $(abspath $(TARGET))/released/$(or $(RELEASE_VERSION),$(RELEASE))-optimized
+bench bench-release: RELEASED = $(abspath $(TARGET))/released/$(RELEASE)-optimized
 
 bench: bench-build ## compare with Redis, Valkey, memcached and etcd, if they are installed
 ## QUICK=1 is a short try; ROUNDS=8 runs more rounds
@@ -284,7 +278,7 @@ bench-release: ## build the last release for speed, so that `make bench` measure
 	cp '$(RELEASED)/build/release/cached' '$(RELEASED)/build/release/cachecli' '$(RELEASED)'
 	rm -rf '$(RELEASED)/source' '$(RELEASED)/build'
 
-instructions: RELEASED = $(abspath $(TARGET))/released/$(or $(RELEASE_VERSION),$(RELEASE))-release
+instructions: RELEASED = $(abspath $(TARGET))/released/$(RELEASE)-release
 instructions: BIN = $(or $(PROGRAMS),$(TARGET)/release)
 instructions: ## count the CPU instructions per request, beside the last release and Valkey
 ## PROGRAMS=folder measures another build

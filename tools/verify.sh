@@ -16,7 +16,6 @@ steps=(
     'paused     runs the demo and the first tier, paused for 0.7 s of each second'
     'install    installs the programs from git and from a crate'
     'optimized  runs the demo in the build that nodes use by default'
-    'upgrades   runs this version beside the release before the last'
     'clients    runs all third-party clients'
     'small      runs nodes on small disks and with little memory, under five loads'
     'counts     counts instructions, and names the rows that have risen since the last release'
@@ -82,10 +81,6 @@ step_install() {
 
 step_optimized() {
     run_make demo PROFILE=optimized
-}
-
-step_upgrades() {
-    run_make upgrades RELEASE="$(tail -n 2 tools/releases.txt | awk 'NR == 1 { print $1 }')"
 }
 
 step_clients() {

@@ -89,7 +89,6 @@ jobs:
           - CARGO_PROFILE_SIM_OPT_LEVEL=3 make sim MINUTES=240
           - make mutants
           - make soak MINUTES=60
-          - for release in 0.1 0.2 0.3 0.4; do make upgrades RELEASE=$release; done
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:

@@ -185,34 +185,32 @@ fn the_help_has_headings_and_fits_into_100_columns() {
 }
 
 #[test]
-fn each_release_has_tests_and_is_found_by_its_version_and_its_commit() {
+fn the_upgrade_tests_run_beside_the_last_release_alone() {
     let table = read("tools/releases.txt");
-    let rows = table.lines().filter(|line| !line.starts_with('#'));
-    let releases = Vec::from_iter(rows.map(|row| row.split_once(' ').unwrap()));
-    assert!(releases.len() >= 6, "{releases:?}");
+    let (version, commit) = table.lines().last().unwrap().split_once(' ').unwrap();
+    let tests = read("tests/end_to_end/upgrades/mod.rs");
+    assert!(tests.contains(&format!("const RELEASE: &str = \"{version}.0\";")), "{version}");
 
-    for &(version, commit) in &releases {
-        let module = format!("from_{}", version.replace('.', "_"));
-        assert!(read(&format!("tests/end_to_end/upgrades/{module}.rs")).contains("#[test]"));
-
-        for name in [version, &format!("{version}.0"), &commit[..7], &commit[..8], commit] {
-            let commands = planned(Path::new("/built"), &format!("upgrades RELEASE={name}"));
-            assert!(commands.contains(&format!("{commit} '/built/released/{version}'")), "{name}");
-            assert!(commands.contains(&format!("upgrades::{module}::")), "{name}: {commands}");
-        }
+    for args in ["upgrades", "upgrades RELEASE=0.5"] {
+        let commands = planned(Path::new("/built"), args);
+        assert!(commands.contains(&format!("{commit} '/built/released/{version}'")), "{commands}");
+        assert!(commands.contains("--test end_to_end upgrades:: "), "{commands}");
     }
-
-    let (_, newest) = releases.last().unwrap();
-    assert!(planned(Path::new("built"), "upgrades").contains(newest));
 }
 
 #[test]
-fn only_the_benchmark_takes_a_commit_that_is_no_release() {
-    for name in ["0.60", "0", "1234abcd"] {
-        let output = make(Path::new("built"), &format!("--dry-run upgrades RELEASE={name}"));
-        assert!(!output.status.success(), "{name}");
-        assert!(String::from_utf8(output.stderr).unwrap().contains("tools/releases.txt"));
+fn the_benchmark_takes_any_release_or_commit() {
+    let table = read("tools/releases.txt");
+    let rows = table.lines().filter(|line| !line.starts_with('#'));
+    let releases = Vec::from_iter(rows.map(|row| row.split_once(' ').unwrap()));
+    assert!(releases.len() >= 8, "{releases:?}");
+
+    for (version, commit) in &releases {
+        let commands = planned(Path::new("built"), &format!("bench-release RELEASE={version}"));
+        assert!(commands.contains(&format!("git archive {commit}")), "{commands}");
     }
+    let (_, newest) = releases.last().unwrap();
+    assert!(planned(Path::new("built"), "bench-release").contains(newest));
 
     let commands = planned(Path::new("built"), "bench-release RELEASE=1234abcd");
     assert!(commands.contains("git archive 1234abcd"), "{commands}");

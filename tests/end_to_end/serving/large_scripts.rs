@@ -5,7 +5,7 @@ use crate::support::processes::Cluster;
 use crate::support::resp_client::{Reply, RespClient, command};
 
 /// With this flag, the speed of the machine plays no part.
-pub const PATIENT: &str = "--request-timeout-ms=60000";
+const PATIENT: &str = "--request-timeout-ms=60000";
 
 /// Moves all due jobs, notes each in a second list, and returns them, as Laravel's queue does.
 const MOVE_DUE: &str = "local due = redis.call('zrangebyscore', 'later', '-inf', '+inf') \
@@ -17,7 +17,7 @@ const MOVE_DUE: &str = "local due = redis.call('zrangebyscore', 'later', '-inf',
 
 /// Runs a transaction of `count` commands that each append `element` to the key `list`. Returns the
 /// reply to EXEC.
-pub fn push_in_transaction(client: &mut RespClient, element: &str, count: usize) -> Reply {
+fn push_in_transaction(client: &mut RespClient, element: &str, count: usize) -> Reply {
     const PIPELINE: usize = 1000;
 
     assert_eq!(client.ask(&["MULTI"]).text(), "+OK");
@@ -32,7 +32,7 @@ pub fn push_in_transaction(client: &mut RespClient, element: &str, count: usize)
 }
 
 #[track_caller]
-pub fn elements(reply: Reply) -> Vec<Reply> {
+fn elements(reply: Reply) -> Vec<Reply> {
     let Reply::Many(_, elements) = reply else { panic!("{reply:?}") };
     elements
 }

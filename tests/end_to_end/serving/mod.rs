@@ -10,7 +10,7 @@ mod failover;
 mod io_threads;
 pub mod large_replies;
 mod large_requests;
-pub mod large_scripts;
+mod large_scripts;
 pub mod many_nodes;
 mod memory;
 mod monitor;

@@ -3,10 +3,10 @@
 use crate::support::processes::{Node, eventually};
 use crate::support::resp_client::RespClient;
 
-/// The script with which many libraries release a lock. It also works without Lua, in format 2.
+/// The script with which many libraries release a lock.
 const UNLOCK: &str = r#"if redis.call("get",KEYS[1]) == ARGV[1] then return redis.call("del",KEYS[1]) else return 0 end"#;
 
-/// A script that no release knows by itself, so its digest only works if its source is stored.
+/// Clients call this script only by its digest, which works only if its source is stored.
 const ENQUEUE: &str =
     "redis.call('del', KEYS[1]) return redis.call('rpush', KEYS[1], unpack(ARGV))";
 
@@ -35,12 +35,8 @@ fn expect_replies(node: &Node, steps: &[(&[&str], &str)]) {
     });
 }
 
-pub fn load_lock_script(node: &Node) {
-    expect_replies(node, &[(&["SCRIPT", "LOAD", UNLOCK], &format!("${}", digest(UNLOCK)))]);
-}
-
 /// Takes a lock, which only its owner can release. The client knows only the script's digest.
-pub fn assert_lock_works(node: &Node) {
+fn assert_lock_works(node: &Node) {
     let unlock = &digest(UNLOCK);
     expect_replies(
         node,
@@ -54,12 +50,12 @@ pub fn assert_lock_works(node: &Node) {
     );
 }
 
-/// Stores scripts, a library, a user and collections. This needs format 3.
+/// Stores scripts, a library, a user and collections.
 pub fn install(node: &Node) {
-    load_lock_script(node);
     expect_replies(
         node,
         &[
+            (&["SCRIPT", "LOAD", UNLOCK], &format!("${}", digest(UNLOCK))),
             (&["SCRIPT", "LOAD", ENQUEUE], "$"),
             (&["FUNCTION", "LOAD", "REPLACE", LIBRARY], "$shop"),
             (&["ACL", "SETUSER", "shop", "on", ">sesame", "~shop:*", "+@all", "-@admin"], "+OK"),
@@ -72,6 +68,7 @@ pub fn install(node: &Node) {
 /// Uses all that [`install`] has stored. With two shards, the tags `a` and `b` lie in different ones.
 pub fn assert_works(node: &Node) {
     assert_lock_works(node);
+    assert_types_work(node);
     let enqueue = &digest(ENQUEUE);
     expect_replies(
         node,
@@ -89,10 +86,9 @@ pub fn assert_works(node: &Node) {
     );
 }
 
-/// Like [`assert_works`], and uses what format 4 has added to the log. Both versions have to apply
-/// these entries alike, or their state hashes differ.
-pub fn assert_works_in_format_4(node: &Node) {
-    assert_works(node);
+/// Writes entries that earlier formats apply by other rules. Both versions have to apply them alike,
+/// or their state hashes differ.
+fn assert_types_work(node: &Node) {
     let page = &"x".repeat(10_000);
     let pop_at_random = "return #redis.call('spop', KEYS[1], 2)";
     for tag in ["{a}", "{b}"] {

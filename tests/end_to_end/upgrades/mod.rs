@@ -1,22 +1,16 @@
-//! Runs this version beside a release, which `make upgrades` builds from the history of the
-//! repository. Without that binary, these tests are ignored. Each release has a module that is
-//! named after its version. The releases since 0.3 share the scenarios in `one_cluster`, `shards`
-//! and `verdicts`.
+//! Runs this version beside the previous release, which `make upgrades` builds from the history of
+//! the repository. Without that binary, these tests are ignored.
+//!
+//! The tests of `previous` start in the release's newest format, and have their longer scenarios in
+//! `one_cluster`, `shards` and `verdicts`. Those of `never_raised` start in older formats.
 
 mod application;
-mod from_0_1;
-mod from_0_2;
-mod from_0_3;
-mod from_0_4;
-mod from_0_5;
-mod from_0_6;
-mod from_0_7;
+mod never_raised;
 mod one_cluster;
+mod previous;
 mod shards;
 mod verdicts;
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -28,9 +22,7 @@ use serde_json::Value;
 
 use crate::support::processes::churn::COMPACTING;
 use crate::support::processes::load::{Load, Written};
-use crate::support::processes::{
-    CACHED, Cluster, Node, PATIENCE, cached, command_for, contents, eventually,
-};
+use crate::support::processes::{CACHED, Cluster, Node, cached, command_for, contents, eventually};
 use crate::support::resp_client::RespClient;
 
 const CACHECLI: &str = env!("CARGO_BIN_EXE_cachecli");
@@ -38,28 +30,12 @@ const CACHECLI: &str = env!("CARGO_BIN_EXE_cachecli");
 /// The default of `--request-timeout-ms`. A write that has timed out has waited at least this long.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The text that a leader logs when it steps down, in the first release and in this version.
-const STEPPED_DOWN: [&str; 2] = ["leader -> follower", "no longer leads"];
+/// The version of the previous release. Its newest format is [`Format::FLOOR`].
+const RELEASE: &str = "0.8.0";
 
-/// A release that has shards.
-struct Release {
-    version: &'static str,
-    /// The format of the clusters that it creates.
-    format: Format,
-    /// Checks that a node serves an application which uses the features of that format.
-    assert_works: fn(&Node),
-}
-
-impl Release {
-    /// Whether this version has a later format, so that there is something to upgrade.
-    fn has_older_format(&self) -> bool {
-        self.format < Format::NEWEST
-    }
-}
-
-/// The text that describes a node of an earlier version as too old for the newest format.
-fn too_old(version: &str) -> String {
-    format!("runs {version}, which can't read {}", Format::NEWEST)
+/// The text that describes a node of the release as too old for the newest format.
+fn too_old() -> String {
+    format!("runs {RELEASE}, which can't read {}", Format::NEWEST)
 }
 
 /// The text with which `cachecli upgrade` reports its success.
@@ -84,49 +60,30 @@ fn cli(binary: impl AsRef<Path>, node: &Node, args: &str, code: i32) -> String {
     text
 }
 
-/// Sends requests in RESP on a new connection, and returns a reader of the replies.
-fn send(node: &Node, requests: &[u8]) -> BufReader<TcpStream> {
-    let mut stream = TcpStream::connect(&node.address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream.write_all(requests).unwrap();
-    BufReader::new(stream)
-}
-
-/// Waits until a node has ended LOADING, which it has to do under a leader of either version.
-fn wait_for_pong(node: &Node) {
+/// Waits until a node serves and has ended LOADING, which it has to do under a leader of either
+/// version.
+fn wait_ready(cluster: &Cluster, number: usize) {
+    cluster.wait_serving(number);
+    let node = &cluster.nodes[number];
     eventually(&format!("{} says PONG", node.name), || {
-        let mut reply = String::new();
-        send(node, b"*1\r\n$4\r\nPING\r\n").read_line(&mut reply).unwrap();
-        if reply == "+PONG\r\n" { Ok(()) } else { Err(reply) }
+        let reply = RespClient::to(&node.address).ask(&["PING"]).text();
+        if reply == "+PONG" { Ok(()) } else { Err(reply) }
     });
 }
 
-/// Deletes the key `k`, sends `INCREX k` by RESP, and returns the reply to that command of format 2.
-fn increx(node: &Node) -> Result<String, String> {
-    let replies = send(node, b"*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n*2\r\n$6\r\nINCREX\r\n$1\r\nk\r\n");
-    let mut lines = replies.lines().map(Result::unwrap);
-    let (deleted, first) = (lines.next().unwrap(), lines.next().unwrap());
-    let elements = first.strip_prefix('*').map_or(0, |count| count.parse().unwrap());
-    let reply: Vec<_> = [first].into_iter().chain(lines.take(elements)).collect();
-    if deleted.starts_with(':') { Ok(reply.join(" ")) } else { Err(deleted) }
+/// The format that a node has applied.
+fn format_of(node: &Node) -> Result<Format, String> {
+    let version = node.user().ask(async |client| client.version().await);
+    version.map(|version| version.format).map_err(|error| error.to_string())
 }
 
-/// Other errors are retried, because an election can cause them at any time.
-fn assert_refuses_new_command(node: &Node) {
-    eventually(&format!("{} refuses INCREX", node.name), || {
-        let reply = increx(node)?;
-        assert!(reply.starts_with('-'), "{} has executed INCREX in format 1: {reply}", node.name);
-        if reply.contains("cachecli upgrade") { Ok(()) } else { Err(reply) }
-    });
-}
-
-fn assert_executes_new_command(node: &Node) {
-    let reply = eventually(&format!("{} executes INCREX", node.name), || {
-        let reply = increx(node)?;
-        assert!(!reply.contains("cachecli upgrade"), "{}: {reply}", node.name);
-        if reply.starts_with('-') { Err(reply) } else { Ok(reply) }
-    });
-    assert_eq!(reply, "*2 :1 :1", "{}", node.name);
+fn wait_for_format(nodes: &[Node], format: Format) {
+    for node in nodes {
+        eventually(&format!("{} has {format}", node.name), || {
+            let found = format_of(node)?;
+            if found == format { Ok(()) } else { Err(found.to_string()) }
+        });
+    }
 }
 
 /// Checks that the release, when started on a node's directory, logs one line, exits, and changes
@@ -179,18 +136,6 @@ fn bootstrap_together(bootstrapper: usize) {
     cluster.nodes.iter().for_each(write_at);
 }
 
-/// Checks that a node of the release can join a new cluster only with this version.
-fn assert_new_cluster_refuses(version: &str) {
-    let mut cluster = Cluster::one(&[]);
-    let node = cluster.add_joining();
-    cluster.nodes[node].program = released("cached");
-    cluster.nodes[node].start();
-    cluster.nodes[node].wait_log(&format!("node2 {}", too_old(version)));
-    cluster.nodes[node].program = CACHED.into();
-    cluster.nodes[node].restart();
-    cluster.wait_voter(node);
-}
-
 /// What a step of a rollout has cost the clients.
 #[derive(Debug, Default)]
 struct Cost {
@@ -215,21 +160,20 @@ fn assert_cost_no_more(restart: &Cost, steps: &[(&str, Cost)]) {
 struct Rollout {
     cluster: Cluster,
     written: Vec<Written>,
-    /// The check that each node of this version has to pass until the cluster is upgraded.
-    check_new_node: fn(&Node),
 }
 
 impl Rollout {
-    /// Starts three nodes of the release, which take snapshots often.
-    fn start(check_new_node: fn(&Node)) -> Self {
-        let mut cluster = Cluster::empty(&COMPACTING);
-        for _ in 0..3 {
-            let node = cluster.add_joining();
+    /// Adds nodes until the cluster has three, and starts all of them with the release.
+    fn start_from(mut cluster: Cluster) -> Self {
+        while cluster.nodes.len() < 3 {
+            cluster.add_joining();
+        }
+        for node in 0..3 {
             cluster.nodes[node].program = released("cached");
             cluster.nodes[node].start();
             cluster.wait_voter(node);
         }
-        Self { cluster, written: Vec::new(), check_new_node }
+        Self { cluster, written: Vec::new() }
     }
 
     fn term(&self) -> u64 {
@@ -249,7 +193,8 @@ impl Rollout {
         Cost { extra_terms: self.term() - term, longest_wait }
     }
 
-    /// Restarts each node in turn with this binary, as the manual says.
+    /// Restarts each node in turn with this binary, as the manual says. The nodes of this version
+    /// have to serve the [`application`] after each restart.
     fn roll(&mut self, binary: &Path) -> Cost {
         let mut total = Cost::default();
         for node in 0..3 {
@@ -258,35 +203,19 @@ impl Rollout {
                 let logged = cluster.nodes[node].log().len();
                 assert!(cluster.nodes[node].sigterm().success());
                 let said = cluster.nodes[node].log().split_off(logged);
-                has_handed_over = STEPPED_DOWN.iter().any(|words| said.contains(words));
+                has_handed_over = said.contains("no longer leads");
                 load.wait_for(200);
                 cluster.nodes[node].program = binary.to_owned();
                 cluster.nodes[node].start();
-                cluster.wait_serving(node);
-                wait_for_pong(&cluster.nodes[node]);
+                wait_ready(cluster, node);
             });
             total.extra_terms += cost.extra_terms.saturating_sub(has_handed_over.into());
             total.longest_wait = total.longest_wait.max(cost.longest_wait);
             let new = self.cluster.nodes.iter().filter(|node| node.program == Path::new(CACHED));
-            new.for_each(self.check_new_node);
+            new.for_each(application::assert_works);
         }
         self.verify();
         total
-    }
-
-    /// Like [`Rollout::upgrade`], for a cluster whose format has no collections yet.
-    fn upgrade_to_collections(&mut self) -> Cost {
-        let expect_reply = |node: &Node, part: &str| {
-            eventually(part, || {
-                let reply = RespClient::to(&node.address).ask(&["HSET", "hash", "f", "v"]).text();
-                if reply.contains(part) { Ok(()) } else { Err(reply) }
-            });
-        };
-        self.cluster.nodes.iter().for_each(|node| expect_reply(node, "cachecli upgrade"));
-        let upgrade = self.upgrade();
-        // The reply is 0 once the field exists.
-        self.cluster.nodes.iter().for_each(|node| expect_reply(node, ":0"));
-        upgrade
     }
 
     /// Raises the format under load. Then the old `cached` must not start, but its `cachecli` works.
@@ -295,9 +224,9 @@ impl Rollout {
             let follower = &cluster.nodes[(cluster.wait_leader() + 1) % 3];
             assert!(cli(CACHECLI, follower, "upgrade", 0).contains(&upgraded()));
         });
+        self.expect([VERSION; 3], Format::NEWEST);
+        self.cluster.nodes.iter().for_each(application::assert_works);
         let Format(newest) = Format::NEWEST;
-        self.expect([VERSION; 3], newest);
-        self.cluster.nodes.iter().for_each(assert_executes_new_command);
         for (path, expected) in [
             ("/status", format!(r#""cluster_format":{newest}"#)),
             ("/metrics", format!("raftcache_cluster_format {newest}")),
@@ -341,7 +270,7 @@ impl Rollout {
     }
 
     /// Waits until `status` and `members` show these versions and this format.
-    fn expect(&self, versions: [&str; 3], format: u8) {
+    fn expect(&self, versions: [&str; 3], Format(format): Format) {
         for args in ["status --output json", "members --output json"] {
             eventually(args, || {
                 let text = cli(CACHECLI, &self.cluster.nodes[0], args, 0);

@@ -1,23 +1,25 @@
 //! One cluster whose nodes run different versions.
 
+use raftcache::request::{Reply, Request};
+
 use super::*;
-use crate::support::processes::churn::SMALL_FILES;
+use crate::support::processes::churn::{Data, SMALL_FILES};
 
 /// Starts three nodes of the release, with the application's data.
-fn start(release: &Release) -> Rollout {
-    let rollout = Rollout::start(release.assert_works);
+fn start() -> Rollout {
+    let rollout = Rollout::start_from(Cluster::empty(&COMPACTING));
     application::install(&rollout.cluster.nodes[0]);
-    rollout.cluster.nodes.iter().for_each(release.assert_works);
+    rollout.cluster.nodes.iter().for_each(application::assert_works);
     rollout
 }
 
 /// Replaces the binaries under load, in both directions, and then raises the format.
-pub(super) fn go_forward_and_back(release: &Release) {
-    let mut rollout = start(release);
+pub(super) fn go_forward_and_back() {
+    let mut rollout = start();
     let (old, new) = (released("cached"), Path::new(CACHED));
     let restart = rollout.roll(&old);
     let forward = rollout.roll(new);
-    rollout.expect([VERSION; 3], release.format.0);
+    rollout.expect([VERSION; 3], Format::FLOOR);
     // Until the upgrade, the release can read the backups of this version.
     let backup = rollout.cluster.dir.path().join("backup");
     let [take, check] = ["backup", "backup --check"].map(|it| format!("{it} {}", backup.display()));
@@ -27,53 +29,129 @@ pub(super) fn go_forward_and_back(release: &Release) {
         cli(released("cachecli"), &rollout.cluster.nodes[0], args, 0);
     }
     let back = rollout.roll(&old);
-    rollout.expect([release.version; 3], release.format.0);
-    rollout.cluster.nodes.iter().for_each(release.assert_works);
+    rollout.expect([RELEASE; 3], Format::FLOOR);
+    rollout.cluster.nodes.iter().for_each(application::assert_works);
 
-    let mut steps =
-        vec![("forward", forward), ("back", back), ("forward again", rollout.roll(new))];
-    if release.has_older_format() {
-        steps.push(("upgrade", rollout.upgrade()));
-    }
-    rollout.cluster.nodes.iter().for_each(release.assert_works);
+    let again = rollout.roll(new);
+    let upgrade = rollout.upgrade();
+    let steps =
+        [("forward", forward), ("back", back), ("forward again", again), ("upgrade", upgrade)];
+    rollout.cluster.nodes.iter().for_each(application::assert_works);
     rollout.cluster.nodes.iter().for_each(Node::wait_clean_status);
     assert_cost_no_more(&restart, &steps);
 }
 
-/// Lets each version send its snapshot to the other, and checks that the upgrade is refused.
-pub(super) fn rebuild_each_other(release: &Release) {
-    let mut rollout = start(release);
+/// Lets each version send its snapshot to the other.
+pub(super) fn rebuild_each_other() {
+    let mut rollout = start();
     for (leader, rebuilt, binary) in [(0, 1, CACHED.into()), (1, 2, released("cached"))] {
         rollout.rebuild_from_snapshot(leader, rebuilt, binary);
         // Only the leader runs scripts, and it runs them from its own copy of their sources.
         cli(CACHECLI, &rollout.cluster.nodes[0], &format!("transfer node{}", rebuilt + 1), 0);
-        for node in &rollout.cluster.nodes {
-            (release.assert_works)(node);
-            if release.has_older_format() {
-                let refusal = cli(CACHECLI, node, "upgrade", 4);
-                assert!(refusal.contains(&too_old(release.version)), "{refusal}");
-            }
-        }
+        rollout.cluster.nodes.iter().for_each(application::assert_works);
     }
-    rollout.expect([release.version, VERSION, release.version], release.format.0);
+    rollout.expect([RELEASE, VERSION, RELEASE], Format::FLOOR);
     rollout.verify();
 }
 
-/// Checks that a new cluster admits a node of the release only if that reads its format.
-pub(super) fn join_a_new_cluster(release: &Release) {
-    if release.has_older_format() {
-        return assert_new_cluster_refuses(release.version);
-    }
+/// Asks each node of a mixed cluster for the upgrade, under a leader of each version.
+pub(super) fn refuse_the_upgrade() {
+    let mut rollout = start();
+    rollout.under_load(|cluster, _| {
+        cluster.nodes[1].program = CACHED.into();
+        cluster.nodes[1].restart();
+        wait_ready(cluster, 1);
 
+        let older =
+            format!("node1 {0}: start it with {1}; node3 {0}", too_old(), Format::NEWEST.readers());
+        cli(CACHECLI, &cluster.nodes[0], "transfer node2", 0);
+        for node in &cluster.nodes {
+            for args in ["upgrade", "upgrade --check"] {
+                let refusal = cli(CACHECLI, node, args, 4);
+                assert!(refusal.contains(&older), "{refusal}");
+            }
+        }
+
+        // The release can't name the versions that read the newest format.
+        cli(CACHECLI, &cluster.nodes[0], "transfer node1", 0);
+        for args in ["upgrade", "upgrade --check"] {
+            let refusal = cli(CACHECLI, &cluster.nodes[1], args, 4);
+            for name in ["node1", "node3"] {
+                assert!(refusal.contains(&format!("{name} {}", too_old())), "{refusal}");
+            }
+        }
+    });
+    rollout.expect([RELEASE, VERSION, RELEASE], Format::FLOOR);
+    rollout.verify();
+}
+
+/// Adds nodes of the release to a cluster of this version, while clients write at them. Such a node
+/// sends the messages of format 1 until it has applied the cluster's format. It holds back writes
+/// until it knows the users, but it forwards the request for a session at once.
+pub(super) fn join_a_newer_leader() {
+    let mut rollout = start();
+    for node in 0..3 {
+        rollout.cluster.nodes[node].program = CACHED.into();
+        rollout.cluster.nodes[node].restart();
+        wait_ready(&rollout.cluster, node);
+    }
+    let leader = rollout.cluster.hold_leader();
+    join_under_load(&mut rollout);
+
+    // A newcomer stays in format 1 for as long as it receives the snapshot with this data.
+    let data = Data { name: "ballast", keys: 200, value_bytes: 100_000 };
+    data.write(&mut rollout.cluster.user(), 0);
+    rollout.cluster.outrun_absent_nodes();
+
+    let has_forwarded_in_format_1 = (0..4).any(|_| join_under_load(&mut rollout));
+    assert!(has_forwarded_in_format_1, "no newcomer has opened a session before its snapshot");
+    assert_eq!(rollout.cluster.wait_leader(), leader);
+    rollout.verify();
+    rollout.cluster.nodes.iter().for_each(application::assert_works);
+    rollout.cluster.assert_equal_state_hashes();
+}
+
+/// Adds a node of the release, whose clients write from its first moment. Returns whether the leader
+/// has opened a session for it before it has applied the cluster's format.
+fn join_under_load(rollout: &mut Rollout) -> bool {
+    let cluster = &mut rollout.cluster;
+    let number = cluster.add_joining();
+    let node = &mut cluster.nodes[number];
+    let load = Load::start_at(node, &node.name, 4);
+    node.program = released("cached");
+    node.start();
+
+    let mut user = node.user();
+    eventually("the newcomer opens a session", || {
+        match user.ask(async |client| client.call(Request::OpenSession).await) {
+            Ok(Reply::SessionOpened { .. }) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
+    let has_forwarded_in_format_1 = format_of(node).unwrap() == Format::V1;
+    cluster.wait_voter(number);
+
+    // Nodes compare their state hashes every 1,024 entries.
+    load.wait_for(1100);
+    rollout.written.push(load.stop());
+    has_forwarded_in_format_1
+}
+
+/// Checks that a node of the release can join a new cluster only with this version.
+pub(super) fn join_a_new_cluster() {
     let mut cluster = Cluster::one(&[]);
     let node = cluster.add_joining();
     cluster.nodes[node].program = released("cached");
     cluster.nodes[node].start();
+    cluster.nodes[node].wait_log(&format!("node2 {}", too_old()));
+
+    cluster.nodes[node].program = CACHED.into();
+    cluster.nodes[node].restart();
     cluster.wait_voter(node);
 }
 
 /// Lets a read replica of each version follow a leader of the other, and promotes it.
-pub(super) fn follow_and_promote_read_replicas(release: &Release) {
+pub(super) fn follow_and_promote_read_replicas() {
     let (old, new) = (released("cached"), PathBuf::from(CACHED));
     for (of_leader, of_replica) in [(&old, &new), (&new, &old)] {
         // The release bootstraps the cluster, so that both versions read its format.
@@ -96,7 +174,7 @@ pub(super) fn follow_and_promote_read_replicas(release: &Release) {
         // Nodes compare their state hashes every 1,024 entries.
         let load = Load::start(&cluster, "load", 4);
         load.wait_for(1100);
-        (release.assert_works)(&cluster.nodes[replica]);
+        application::assert_works(&cluster.nodes[replica]);
         let listed = cluster.user().ask(async |client| client.read_replicas().await);
         assert_eq!(listed.unwrap().len(), 1);
 

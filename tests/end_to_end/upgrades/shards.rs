@@ -19,27 +19,26 @@ fn start(size: usize) -> Shards {
 }
 
 /// Restarts these nodes in turn with this binary, as the manual says.
-fn roll(release: &Release, shards: &mut Shards, numbers: Range<usize>, binary: &Path, load: &Load) {
+fn roll(shards: &mut Shards, numbers: Range<usize>, binary: &Path, load: &Load) {
     for number in numbers {
         let node = &mut shards.all.nodes[number];
         cli(CACHECLI, node, &format!("can-stop {} --wait 60s", node.name), 0);
         assert!(node.sigterm().success());
         node.program = binary.to_owned();
         node.start();
-        shards.all.wait_serving(number);
-        wait_for_pong(&shards.all.nodes[number]);
+        wait_ready(&shards.all, number);
         load.wait_for(100);
     }
-    shards.all.nodes[..SECOND.end].iter().for_each(release.assert_works);
+    shards.all.nodes[..SECOND.end].iter().for_each(application::assert_works);
 }
 
 /// Adds the node `c` as a shard and removes it again, so that both shards give and take slots.
-fn move_slots_to_and_from(release: &Release, shards: &Shards, c: &Node) {
+fn move_slots_to_and_from(shards: &Shards, c: &Node) {
     shards.cli(0, &format!("shards add --yes {}", c.address));
     assert!(c.user().status().unwrap().keys > 0);
-    shards.all.nodes.iter().for_each(release.assert_works);
+    shards.all.nodes.iter().for_each(application::assert_works);
     shards.cli(0, "shards remove c");
-    shards.all.nodes[..SECOND.end].iter().for_each(release.assert_works);
+    shards.all.nodes[..SECOND.end].iter().for_each(application::assert_works);
 }
 
 /// Starts a cluster of one node that waits to become the shard `c`, and returns the node's number.
@@ -53,20 +52,10 @@ fn start_third(shards: &mut Shards, binary: &Path) -> usize {
     number
 }
 
-fn wait_for_format(nodes: &[Node], format: Format) {
-    for node in nodes {
-        eventually(&format!("{} has {format}", node.name), || {
-            let version = node.user().ask(async |client| client.version().await);
-            let found = version.map_err(|error| error.to_string())?.format;
-            if found == format { Ok(()) } else { Err(found.to_string()) }
-        });
-    }
-}
-
-fn verify(release: &Release, shards: &Shards, written: &Written) {
+fn verify(shards: &Shards, written: &Written) {
     for node in &shards.all.nodes[..SECOND.end] {
         written.verify_across_slots(&mut node.user());
-        (release.assert_works)(node);
+        application::assert_works(node);
     }
     for node in &shards.all.nodes {
         assert!(!node.log().contains(" ERROR"), "{} has logged an error", node.name);
@@ -74,31 +63,29 @@ fn verify(release: &Release, shards: &Shards, written: &Written) {
 }
 
 /// Moves all slots between two shards of different versions under load, and then upgrades both.
-pub(super) fn move_slots_between_versions(release: &Release) {
+pub(super) fn move_slots_between_versions() {
     let (mut shards, old, new) = (start(3), released("cached"), Path::new(CACHED));
     let load = Load::start(&shards.all, "load", 6);
     let move_all_slots_and_back = |shards: &Shards| {
         shards.cli(0, "shards remove b");
         shards.add(1);
-        shards.all.nodes.iter().for_each(release.assert_works);
+        shards.all.nodes.iter().for_each(application::assert_works);
     };
     // The first shard coordinates the moves, so each version gets that part once.
-    roll(release, &mut shards, SECOND, new, &load);
+    roll(&mut shards, SECOND, new, &load);
     move_all_slots_and_back(&shards);
-    roll(release, &mut shards, SECOND, &old, &load);
-    roll(release, &mut shards, FIRST, new, &load);
+    roll(&mut shards, SECOND, &old, &load);
+    roll(&mut shards, FIRST, new, &load);
     move_all_slots_and_back(&shards);
-    if release.has_older_format() {
-        let refusal = shards.cli(4, "upgrade");
-        assert!(refusal.contains(&format!("shard b reads {}", release.format)), "{refusal}");
-    }
-    wait_for_format(&shards.all.nodes, release.format);
+    let refusal = shards.cli(4, "upgrade");
+    assert!(refusal.contains(&format!("shard b reads {}", Format::FLOOR)), "{refusal}");
+    wait_for_format(&shards.all.nodes, Format::FLOOR);
 
-    roll(release, &mut shards, SECOND, new, &load);
-    assert_eq!(shards.cli(0, "upgrade").contains(&upgraded()), release.has_older_format());
+    roll(&mut shards, SECOND, new, &load);
+    assert!(shards.cli(0, "upgrade").contains(&upgraded()));
     wait_for_format(&shards.all.nodes, Format::NEWEST);
     load.wait_for(1100);
-    verify(release, &shards, &load.stop());
+    verify(&shards, &load.stop());
     for args in ["status", "shards", "mset a 1 b 2", "mget a b"] {
         cli(released("cachecli"), &shards.all.nodes[0], args, 0);
     }
@@ -106,53 +93,51 @@ pub(super) fn move_slots_between_versions(release: &Release) {
 
 /// Moves slots between a shard in the newest format and shards of the release. This is the state
 /// after an upgrade that was interrupted, if the first shard then goes back.
-pub(super) fn move_slots_between_formats(release: &Release) {
+pub(super) fn move_slots_between_formats() {
     let (mut shards, new) = (start(3), Path::new(CACHED));
     let load = Load::start(&shards.all, "load", 6);
-    roll(release, &mut shards, SECOND, new, &load);
+    roll(&mut shards, SECOND, new, &load);
     eventually("shard b is upgraded", || {
         let mut user = shards.all.nodes[SECOND.start].user();
         user.ask(async |client| client.upgrade().await).map_err(|error| error.to_string())
     });
     wait_for_format(&shards.all.nodes[SECOND], Format::NEWEST);
-    wait_for_format(&shards.all.nodes[FIRST], release.format);
+    wait_for_format(&shards.all.nodes[FIRST], Format::FLOOR);
     let third = start_third(&mut shards, &released("cached"));
-    move_slots_to_and_from(release, &shards, &shards.all.nodes[third]);
+    move_slots_to_and_from(&shards, &shards.all.nodes[third]);
 
-    roll(release, &mut shards, FIRST, new, &load);
-    assert_eq!(shards.cli(0, "upgrade").contains(&upgraded()), release.has_older_format());
+    roll(&mut shards, FIRST, new, &load);
+    assert!(shards.cli(0, "upgrade").contains(&upgraded()));
     wait_for_format(&shards.all.nodes[..third], Format::NEWEST);
-    verify(release, &shards, &load.stop());
+    verify(&shards, &load.stop());
 }
 
 /// Tries to add a shard that this version has bootstrapped, before and after the upgrade.
-pub(super) fn add_a_new_shard(release: &Release) {
+pub(super) fn add_a_new_shard() {
     let mut shards = start(1);
     let third = start_third(&mut shards, Path::new(CACHED));
     let add = format!("shards add --yes {}", shards.all.nodes[third].address);
-    if release.has_older_format() {
-        let refusal = shards.cli(4, &add);
-        assert!(refusal.contains(&format!("it has {}", Format::NEWEST)), "{refusal}");
-        assert!(refusal.contains(&format!("the cluster has {}", release.format)), "{refusal}");
-        for node in &mut shards.all.nodes[..third] {
-            node.program = CACHED.into();
-            node.restart();
-        }
-        (0..third).for_each(|node| shards.all.wait_serving(node));
-        shards.cli(0, "upgrade");
+    let refusal = shards.cli(4, &add);
+    assert!(refusal.contains(&format!("it has {}", Format::NEWEST)), "{refusal}");
+    assert!(refusal.contains(&format!("the cluster has {}", Format::FLOOR)), "{refusal}");
+    for node in &mut shards.all.nodes[..third] {
+        node.program = CACHED.into();
+        node.restart();
     }
+    (0..third).for_each(|node| shards.all.wait_serving(node));
+    shards.cli(0, "upgrade");
     shards.cli(0, &add);
-    shards.all.nodes.iter().for_each(release.assert_works);
+    shards.all.nodes.iter().for_each(application::assert_works);
 }
 
 /// Restores one shard after the other. A restored shard has the newest format, so in between it works
 /// with a shard of the release in an older one.
-pub(super) fn restore_each_shard(release: &Release) {
+pub(super) fn restore_each_shard() {
     for order in [[(1, "b"), (0, "first")], [(0, "first"), (1, "b")]] {
         let mut shards = start(1);
         shards.cli(0, "seed --keys 1000");
         // Each shard stores the scripts that it has run.
-        shards.all.nodes.iter().for_each(release.assert_works);
+        shards.all.nodes.iter().for_each(application::assert_works);
         let backups = shards.all.dir.path().join("backups");
         let backup = format!("backup {}", backups.display());
         cli(released("cachecli"), &shards.all.nodes[0], &backup, 0);
@@ -170,7 +155,7 @@ pub(super) fn restore_each_shard(release: &Release) {
             node.wait_warning("shards relink");
             shards.cli(0, &format!("shards relink {} {}", shards.address(0), shards.address(1)));
             shards.cli(0, "read --keys 1000");
-            shards.all.nodes.iter().for_each(release.assert_works);
+            shards.all.nodes.iter().for_each(application::assert_works);
         }
         wait_for_format(&shards.all.nodes, Format::NEWEST);
     }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use raftcache::client::Error;
 use raftcache::request::{Answer, Command, Consistency, Item, Key, Reply, Request};
 
-use super::{Cluster, User, eventually};
+use super::{Cluster, Node, User, eventually};
 
 /// Number of writes to a key, before the writer continues with the next one.
 const WRITES_PER_KEY: u64 = 8;
@@ -67,9 +67,18 @@ impl Load {
     /// Starts writers that begin at different nodes. The name keeps the keys of several loads
     /// apart.
     pub fn start(cluster: &Cluster, name: &str, writers: usize) -> Self {
+        Self::start_with(name, writers, |number| cluster.user_from(number))
+    }
+
+    /// Starts writers that use only this node, which needn't run yet.
+    pub fn start_at(node: &Node, name: &str, writers: usize) -> Self {
+        Self::start_with(name, writers, |_| node.user())
+    }
+
+    fn start_with(name: &str, writers: usize, user_of: impl Fn(usize) -> User) -> Self {
         let shared = Arc::new(Shared::default());
         let start = |number| {
-            let user = cluster.user_from(number);
+            let user = user_of(number);
             let shared = Arc::clone(&shared);
             let prefix = format!("{name}:{number}");
             std::thread::spawn(move || write(user, &prefix, &shared))

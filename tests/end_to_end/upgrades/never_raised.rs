@@ -1,0 +1,269 @@
+//! Clusters that the previous release runs in a format below the floor, because their operator has
+//! never run `cachecli upgrade`.
+
+use raftcache::raft::{
+    ClusterId, DiskWrite, Entry, EntryId, HardState, Index, Member, Membership, Payload, Term,
+    WriteSeq,
+};
+use raftcache::replica::group::{KeyRing, NodeKey};
+use raftcache::server::disk::key_file::KeyFile;
+use raftcache::util::format::{Secret, Stored};
+use raftcache::wal::{self, Wal};
+
+use super::*;
+
+const CLUSTER: ClusterId = ClusterId(1);
+
+/// Fills the directory of a node as the release with this format would have bootstrapped it.
+fn write_first_entries(node: &Node, format: Format) {
+    let id = NodeId(1);
+    let member = Member {
+        name: node.name.clone(),
+        peer_address: node.peer_address.clone(),
+        client_address: node.address.clone(),
+        voter: true,
+    };
+    let mut members = Membership::default();
+    members.insert(id, member);
+
+    let mut entries = vec![Entry { id: EntryId::new(1, 1), payload: Payload::Membership(members) }];
+    if format.has(Stored::FormatEntries) {
+        let payload = Payload::Format { format, secret: Some(Secret(5)) };
+        entries.push(Entry { id: EntryId::new(1, 2), payload });
+    }
+
+    let disk = StdDisk::open(&node.data_dir).unwrap();
+    let config =
+        wal::Config { create: true, segment_bytes: 1 << 20, ..wal::Config::new(id, CLUSTER) };
+    let (mut wal, _) = Wal::open(disk.clone(), config).unwrap();
+    let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
+    wal.write_and_sync(&[DiskWrite { seq: WriteSeq(0), hard_state, base: None, entries }]).unwrap();
+
+    let identity = Identity {
+        node: id,
+        cluster: Some(CLUSTER),
+        founder: true,
+        has_journal: true,
+        name: node.name.clone(),
+        format,
+    };
+    identity.save(&disk).unwrap();
+}
+
+/// Starts three nodes of the release in this format.
+fn start(format: Format) -> Rollout {
+    let mut cluster = Cluster::empty(&COMPACTING);
+    cluster.add();
+    write_first_entries(&cluster.nodes[0], format);
+
+    let rollout = Rollout::start_from(cluster);
+    rollout.expect([RELEASE; 3], format);
+    rollout
+}
+
+/// The key that this version derives for a cluster of format 1.
+fn provisional_key() -> NodeKey {
+    let mut ring = KeyRing::without_keys(CLUSTER.0, Format::V1);
+    assert!(ring.add_provisional_key(Format::V1));
+    ring.keys.remove(0)
+}
+
+fn keys(node: &Node) -> Vec<NodeKey> {
+    KeyFile::load(&node.data_dir).unwrap().unwrap_or_default().ring.keys
+}
+
+fn wait_until_provisional_key_is_replaced(cluster: &Cluster) {
+    eventually("all nodes have one key, which isn't the provisional one", || {
+        let rings = Vec::from_iter(cluster.nodes.iter().map(keys));
+        let is_shared = rings.iter().all(|ring| ring.len() == 1 && *ring == rings[0]);
+        if is_shared && rings[0] != [provisional_key()] {
+            return Ok(());
+        }
+        let has_it = Vec::from_iter(rings.iter().map(|ring| ring.contains(&provisional_key())));
+        Err(format!("which nodes have the provisional key: {has_it:?}"))
+    });
+}
+
+fn is_ready(node: &Node) -> bool {
+    let response = node.http_get("/ready");
+    match response.split(' ').nth(1) {
+        Some("200") => true,
+        Some("503") => false,
+        _ => panic!("{response}"),
+    }
+}
+
+/// Stops a node as the manual says, and starts it with this binary.
+fn replace(node: &mut Node, binary: &Path) {
+    assert!(node.sigterm().success());
+    node.program = binary.to_owned();
+    node.start();
+}
+
+/// Takes the changelog's first step: `cachecli upgrade` while all nodes run the release.
+fn raise_with_the_release(rollout: &mut Rollout) -> Cost {
+    let cost = rollout.under_load(|cluster, _| {
+        let said = cli(released("cachecli"), &cluster.nodes[0], "upgrade", 0);
+        assert!(said.contains(&format!("has {} now", Format::FLOOR)), "{said}");
+    });
+    rollout.expect([RELEASE; 3], Format::FLOOR);
+    application::install(&rollout.cluster.nodes[0]);
+    cost
+}
+
+fn follow_the_changelog(format: Format) {
+    let mut rollout = start(format);
+    let restart = rollout.roll(&released("cached"));
+
+    let raise = raise_with_the_release(&mut rollout);
+    let forward = rollout.roll(Path::new(CACHED));
+    let upgrade = rollout.upgrade();
+    rollout.cluster.nodes.iter().for_each(Node::wait_clean_status);
+    assert_cost_no_more(&restart, &[("raise", raise), ("forward", forward), ("upgrade", upgrade)]);
+}
+
+#[test]
+#[ignore = "needs the previous release: run `make upgrades`"]
+fn a_cluster_in_format_1_follows_the_changelog_without_an_outage() {
+    follow_the_changelog(Format::V1);
+}
+
+#[test]
+#[ignore = "needs the previous release: run `make upgrades`"]
+fn a_cluster_in_format_4_follows_the_changelog_without_an_outage() {
+    follow_the_changelog(Format::V4);
+}
+
+/// Checks that a node does all but take writes, and advises the transfer.
+fn assert_waits_for_transfer(node: &Node, cluster: &Cluster, written: &Written) {
+    let advice = format!("`cachecli transfer {}`", node.name);
+    node.wait_warning(&advice);
+    assert!(!is_ready(node));
+
+    let refusal = node.user().set("refused", "v").unwrap_err().to_string();
+    assert!(refusal.contains(&advice), "{refusal}");
+    let mut client = RespClient::to(&node.address);
+    let refusal = client.ask(&["SET", "refused", "v"]).text();
+    assert!(refusal.starts_with('-') && refusal.contains(&advice), "{refusal}");
+
+    cluster.nodes[0].user().set_patiently("replicated", "v");
+    cluster.wait_caught_up();
+    assert_eq!(client.ask(&["MGET", "replicated", "refused"]).text(), "*[$v $-1]");
+    written.verify(&mut node.user(), Consistency::Linearizable);
+
+    let backup = cluster.dir.path().join("backup");
+    cli(CACHECLI, node, &format!("backup {}", backup.display()), 0);
+    cli(CACHECLI, node, &format!("backup --check {}", backup.display()), 0);
+}
+
+#[test]
+#[ignore = "needs the previous release: run `make upgrades`"]
+fn without_the_first_step_a_transfer_raises_the_formats_2_to_5_and_the_rollout_goes_on() {
+    for format in (2..Format::FLOOR.0).map(Format) {
+        let mut rollout = start(format);
+        let load = Load::start(&rollout.cluster, "earlier", 6);
+        load.wait_for(200);
+        let earlier = load.stop();
+
+        rollout.under_load(|cluster, load| {
+            replace(&mut cluster.nodes[2], Path::new(CACHED));
+            assert_waits_for_transfer(&cluster.nodes[2], cluster, &earlier);
+            load.wait_for(200);
+            wait_for_format(&cluster.nodes, format);
+
+            cli(CACHECLI, &cluster.nodes[2], "transfer node3", 0);
+            wait_for_format(&cluster.nodes, Format::FLOOR);
+            cluster.nodes[2].wait_log(&format!("raises the cluster from {format}"));
+            wait_ready(cluster, 2);
+            assert!(is_ready(&cluster.nodes[2]));
+            application::install(&cluster.nodes[2]);
+            cluster.nodes.iter().for_each(application::assert_works);
+
+            for node in 0..2 {
+                replace(&mut cluster.nodes[node], Path::new(CACHED));
+                wait_ready(cluster, node);
+                load.wait_for(200);
+            }
+        });
+
+        rollout.written.push(earlier);
+        rollout.expect([VERSION; 3], Format::FLOOR);
+        rollout.verify();
+        rollout.cluster.nodes.iter().for_each(application::assert_works);
+        rollout.cluster.nodes.iter().for_each(Node::wait_clean_status);
+    }
+}
+
+#[test]
+#[ignore = "needs the previous release: run `make upgrades`"]
+fn without_the_first_step_a_node_in_format_1_has_no_peers_and_can_go_back() {
+    // The node that has gone back keeps its provisional key, as a follower or as the leader.
+    for leader in ["node1", "node3"] {
+        let mut rollout = start(Format::V1);
+        rollout.under_load(|cluster, load| {
+            let node = &mut cluster.nodes[2];
+            replace(node, Path::new(CACHED));
+            let before =
+                node.wait_warning("with their version again, and run `cachecli upgrade` first");
+            node.wait_log("run `cachecli upgrade` while all its nodes run version 0.8");
+
+            load.wait_for(200);
+            let after = node.user().status().unwrap();
+            assert_eq!((after.leader, after.last), (None, before.last));
+            assert!(!is_ready(node));
+            assert_eq!(keys(node), [provisional_key()]);
+
+            replace(node, &released("cached"));
+            wait_ready(cluster, 2);
+            cli(released("cachecli"), &cluster.nodes[2], &format!("transfer {leader}"), 0);
+        });
+        rollout.expect([RELEASE; 3], Format::V1);
+        rollout.verify();
+
+        raise_with_the_release(&mut rollout);
+        wait_until_provisional_key_is_replaced(&rollout.cluster);
+        rollout.roll(Path::new(CACHED));
+        rollout.expect([VERSION; 3], Format::FLOOR);
+        rollout.cluster.nodes.iter().for_each(Node::wait_clean_status);
+    }
+}
+
+#[test]
+#[ignore = "needs the previous release: run `make upgrades`"]
+fn a_stopped_cluster_in_format_1_starts_without_one_member_which_returns_later() {
+    for needs_snapshot in [false, true] {
+        let mut rollout = start(Format::V1);
+        rollout.under_load(|cluster, load| {
+            for node in &mut cluster.nodes {
+                node.kill9();
+                node.program = CACHED.into();
+            }
+            let present = &mut cluster.nodes[..2];
+            present.iter_mut().for_each(Node::start);
+            wait_for_format(present, Format::FLOOR);
+            load.wait_for(200);
+
+            // The absent member will connect with the provisional key.
+            assert!(present.iter().all(|node| keys(node).contains(&provisional_key())));
+            cluster.nodes[cluster.wait_leader()].wait_warning("the old node key stays valid");
+            if needs_snapshot {
+                cluster.outrun_absent_nodes();
+            }
+
+            cluster.nodes[2].start();
+            wait_ready(cluster, 2);
+            if needs_snapshot {
+                cluster.wait_restored(2);
+            }
+            wait_until_provisional_key_is_replaced(cluster);
+        });
+        rollout.expect([VERSION; 3], Format::FLOOR);
+        rollout.verify();
+
+        // No node derives the key again at its next start.
+        application::install(&rollout.cluster.nodes[0]);
+        rollout.roll(Path::new(CACHED));
+        wait_until_provisional_key_is_replaced(&rollout.cluster);
+        rollout.cluster.nodes.iter().for_each(Node::wait_clean_status);
+    }
+}
