@@ -6,7 +6,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Output;
 
-use raftcache::util::format::Format;
 use serde_json::Value;
 
 use crate::differential::{REDIS_8, Redis, Release, VALKEY_9, ask, elements, follower};
@@ -166,16 +165,12 @@ fn expiry_times_of_fields_need_the_name_of_a_server() {
 }
 
 #[test]
-fn an_old_format_is_exported_to_standard_output() {
-    for format in [Format::V1, Format::V2] {
-        let cluster = Cluster::in_format(format, 1, &[]);
-        let (address, file) = (&cluster.nodes[0].address, cluster.dir.path().join("piped.rdb"));
-        run(&mut RespClient::to(address), "SET a 1; SET b 2 EX 5000");
-        let output = export(address, Path::new("-"), &["--output", "table"]);
-        assert!(String::from_utf8_lossy(&output.stderr).contains("complete: 2 keys"), "{output:?}");
-        fs::write(&file, output.stdout).unwrap();
-        let mut expected = contents(address);
-        expected.insert("libraries".into(), "*[]".into());
-        assert_loads(REDIS_8, &file, &expected);
-    }
+fn an_export_goes_to_standard_output() {
+    let cluster = Cluster::one(&[]);
+    let (address, file) = (&cluster.nodes[0].address, cluster.dir.path().join("piped.rdb"));
+    run(&mut RespClient::to(address), "SET a 1; SET b 2 EX 5000");
+    let output = export(address, Path::new("-"), &["--output", "table"]);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("complete: 2 keys"), "{output:?}");
+    fs::write(&file, output.stdout).unwrap();
+    assert_loads(REDIS_8, &file, &contents(address));
 }

@@ -13,8 +13,6 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use raftcache::util::format::Format;
-
 use crate::differential::{REDIS_8, Redis, VALKEY_9, ask, elements};
 use crate::support::processes::{Cluster, cachecli_command, cached, eventually};
 use crate::support::resp_client::{Reply, RespClient};
@@ -300,15 +298,6 @@ fn a_node_with_a_requirepass_admits_only_a_newcomer_with_its_password() {
     cluster.nodes[0].wait_log("admitted the newcomer \"node3\"");
     cluster.wait_serving(newcomer);
     assert_eq!(cluster.nodes[newcomer].user().get("key").unwrap().unwrap(), "value");
-}
-
-#[test]
-fn a_node_with_a_requirepass_takes_no_unproved_link_in_format_1() {
-    let mut cluster = Cluster::in_format(Format::V1, 2, &[]);
-    cluster.nodes[1].kill9();
-    cluster.nodes[1].flags.extend(["--requirepass".to_owned(), "secret".to_owned()]);
-    cluster.nodes[1].start();
-    cluster.nodes[1].wait_log("start it without the password, and run `cachecli upgrade`");
 }
 
 /// Returns the command in a refusal that begins with this word.

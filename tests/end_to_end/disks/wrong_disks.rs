@@ -4,7 +4,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use raftcache::server::disk::acknowledged_file;
-use raftcache::util::format::Format;
 
 use super::disasters::shell;
 use crate::support::processes::{Cluster, Node, contents, eventually};
@@ -137,15 +136,7 @@ fn a_clone_of_the_leader_is_refused_too() {
 
 #[test]
 fn all_nodes_vote_after_each_of_twenty_power_cuts() {
-    cut_power_twenty_times(Cluster::of(3, &SMALL));
-}
-
-#[test]
-fn all_nodes_vote_after_each_of_twenty_power_cuts_in_format_2() {
-    cut_power_twenty_times(Cluster::in_format(Format::V2, 3, &SMALL));
-}
-
-fn cut_power_twenty_times(mut cluster: Cluster) {
+    let mut cluster = Cluster::of(3, &SMALL);
     for round in 0..20 {
         let value = round.to_string();
         cluster.user().set("k", value.clone()).unwrap();

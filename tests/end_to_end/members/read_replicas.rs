@@ -2,8 +2,6 @@
 
 use std::fs;
 
-use raftcache::util::format::Format;
-
 use crate::disks::disasters::shell;
 use crate::support::processes::{Cluster, Node, cached, disk, eventually};
 use crate::support::resp_client::RespClient;
@@ -144,18 +142,10 @@ fn a_small_one_keeps_no_large_snapshot_and_serves_again_after_the_data_has_shrun
 }
 
 #[test]
-fn it_needs_join_and_format_5() {
+fn it_needs_join() {
     let alone = cached().arg(FLAG).output().unwrap();
     assert!(!alone.status.success());
     assert!(String::from_utf8_lossy(&alone.stderr).contains("--read-replica also needs --join"));
-
-    let mut cluster = Cluster::in_format(Format::V4, 1, &SMALL);
-    let replica = cluster.add_joining();
-    cluster.nodes[replica].flags.push(FLAG.to_owned());
-    cluster.nodes[replica].start();
-    cluster.nodes[replica].wait_log("a read replica needs format 5");
-    shell(&cluster, "cachecli upgrade", 0);
-    wait_roles(&cluster, "voter replica");
 }
 
 #[test]

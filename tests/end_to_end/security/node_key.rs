@@ -155,16 +155,11 @@ fn a_stranger_gets_nothing_even_with_the_hash_of_the_password() {
     assert!(response.contains("\"this is not the port for clients\""), "{response}");
     node.user().ask(async |_| {
         let access = Access::default();
-        for program in [Program::current(), Program::first()] {
-            let mut refusals = Vec::new();
-            for mut hello in
-                [hello(status.cluster, Some(status.node)), hello(5, Some(5)), hello(5, None)]
-            {
-                hello.sender.program = program.clone();
-                refusals.push(dial(&address, &hello, &access, PATIENCE).await.err().unwrap());
-            }
-            assert!(refusals.iter().all(|it| *it == refusals[0]), "{refusals:?}");
+        let mut refusals = Vec::new();
+        for hello in [hello(status.cluster, Some(status.node)), hello(5, Some(5)), hello(5, None)] {
+            refusals.push(dial(&address, &hello, &access, PATIENCE).await.err().unwrap());
         }
+        assert!(refusals.iter().all(|it| *it == refusals[0]), "{refusals:?}");
         let mut talk =
             open(&address, &hello(5, None), Intent::Join, &access, PATIENCE).await.unwrap().talk;
         let hash = PasswordHash::of(PASSWORD.as_bytes()).0;
@@ -199,7 +194,7 @@ fn an_administrator_adds_a_waiting_node_that_a_stranger_cannot_take() {
             node.user().ask(async |_| {
                 let access = Access::default();
                 let error = dial(&peer_address, &hello, &access, PATIENCE).await.err().unwrap();
-                assert!(error.to_string().contains("a member's address in --join"), "{error}");
+                assert!(error.to_string().contains("no node key in common"), "{error}");
                 let opened = open(&peer_address, &hello, Intent::Deliver, &access, PATIENCE).await;
                 let mut talk = opened.unwrap().talk;
                 talk.receive().await.unwrap();

@@ -1,7 +1,5 @@
 //! The setting for keyspace notifications, and the events that no command causes.
 
-use raftcache::util::format::Format;
-
 use crate::support::processes::Cluster;
 use crate::support::resp_client::RespClient;
 
@@ -66,16 +64,4 @@ fn every_node_announces_expired_and_evicted_keys() {
     cluster.nodes[2].restart();
     cluster.wait_serving(2);
     check(&mut connect(&cluster, [2]), "0 DBSIZE => :0\n0 CONFIG GET notify-keyspace-* => $hxeE]");
-}
-
-#[test]
-fn before_format_3_the_setting_only_causes_a_warning() {
-    let cluster = Cluster::in_format(Format::V2, 1, &[]);
-    check(
-        &mut connect(&cluster, [0]),
-        "0 CONFIG SET notify-keyspace-events Ex => +OK
-         0 CONFIG GET notify-keyspace-events => $Ex]",
-    );
-    cluster.nodes[0].wait_warning("sends no events");
-    cluster.nodes[0].wait_log("sends no events");
 }

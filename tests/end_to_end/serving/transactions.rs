@@ -1,7 +1,5 @@
 //! Transactions of Redis' clients: their limits, and the commands that need more than their batch.
 
-use raftcache::util::format::Format;
-
 use crate::support::processes::{Cluster, eventually};
 use crate::support::resp_client::{Reply, RespClient};
 
@@ -79,20 +77,6 @@ fn keys_in_a_transaction_lists_a_large_database_as_of_its_place() {
     client.ask(&["ACL", "SETUSER", "app", "on", ">secret", "~lock:*", "+keys", "+multi", "+exec"]);
     assert_eq!(client.ask(&["AUTH", "app", "secret"]).text(), "+OK");
     assert_eq!(transaction(&mut client, &[&["KEYS", "sw*"]]).text(), "*[*[$sweeps]]");
-}
-
-/// A leader of version 0.5 wouldn't know the call that stands for KEYS.
-#[test]
-fn keys_in_a_transaction_is_one_scan_in_format_5() {
-    let cluster = Cluster::in_format(Format::V5, 1, &["--request-timeout-ms=60000"]);
-    let mut client = RespClient::to(&cluster.nodes[0].address);
-    let commands: &[&[&str]] = &[&["INCR", "sweeps"], &["KEYS", "sw*"]];
-    assert_eq!(transaction(&mut client, commands).text(), "*[:1 *[$sweeps]]");
-
-    fill(&mut client);
-    let reply = transaction(&mut client, commands).text();
-    assert!(reply.starts_with("-ERR too many keys for KEYS"), "{reply}");
-    assert_eq!(client.ask(&["GET", "sweeps"]).text(), "$1");
 }
 
 #[test]

@@ -28,11 +28,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raftcache::client::{Client, Error};
 use raftcache::os;
-use raftcache::raft::{ClusterId, Member, NodeId};
-use raftcache::replica::storage::{self, Founding};
 use raftcache::request::{Key, MemberInfo, RoleName, Status};
-use raftcache::util::format::{Format, Secret};
-use raftcache::wal::{self, Identity, StdDisk};
 use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -182,33 +178,6 @@ impl Node {
         let test = thread::current().name().unwrap_or_default().to_owned();
         let sum: u32 = test.bytes().chain(self.name.bytes()).map(u32::from).sum();
         std::env::var("IO_THREADS").unwrap_or_else(|_| (1 + sum % 2).to_string())
-    }
-
-    /// Fills the directory as if an earlier release had bootstrapped a cluster without
-    /// authentication there.
-    fn write_first_entries(&self, format: Format) {
-        let node = NodeId(1);
-        let cluster = ClusterId(1);
-        let member = Member {
-            name: self.name.clone(),
-            peer_address: self.peer_address.clone(),
-            client_address: self.address.clone(),
-            voter: true,
-        };
-        let initial_state = || Founding { member, format, secret: Secret(5), users: Vec::new() };
-
-        let config = wal::Config { segment_bytes: 1 << 20, ..wal::Config::new(node, cluster) };
-        let mut identity = Identity {
-            node,
-            cluster: Some(cluster),
-            founder: true,
-            has_journal: false,
-            name: self.name.clone(),
-            format,
-        };
-
-        let disk = StdDisk::open(&self.data_dir).expect("a data directory");
-        storage::open(&disk, &mut identity, config, initial_state).expect("a write-ahead log");
     }
 
     pub fn start(&mut self) {
@@ -469,19 +438,7 @@ impl Cluster {
 
     /// Starts this many nodes, and waits until all of them are voters.
     pub fn of(count: usize, flags: &[&str]) -> Self {
-        Self::in_format(Format::NEWEST, count, flags)
-    }
-
-    /// Like [`Cluster::of`], in any format.
-    pub fn in_format(format: Format, count: usize, flags: &[&str]) -> Self {
-        let mut cluster = Self::empty(flags);
-        cluster.add();
-        if format < Format::NEWEST {
-            cluster.nodes[0].write_first_entries(format);
-        }
-        cluster.nodes[0].start_afresh();
-        cluster.wait_serving(0);
-
+        let mut cluster = Self::one(flags);
         for _ in 1..count {
             let node = cluster.add_joining();
             cluster.nodes[node].start();

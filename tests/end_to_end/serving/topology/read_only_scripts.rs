@@ -1,7 +1,5 @@
 //! Scripts and functions with `no-writes` count as reads after READONLY, and during a pause of writes.
 
-use raftcache::util::format::Format;
-
 use super::{Nodes, plain, say};
 use crate::support::processes::{Cluster, eventually};
 use crate::support::resp_client::{RespClient, command};
@@ -97,21 +95,19 @@ fn encode(args: &[&str]) -> Vec<u8> {
 /// A node decodes a short pipeline at once, so it takes the call for a read by the old flags.
 #[test]
 fn a_function_that_is_replaced_meanwhile_may_not_write() {
-    for format in [Format::V5, Format::NEWEST] {
-        let cluster = Cluster::in_format(format, 2, &[]);
-        let follower = &cluster.nodes[(cluster.hold_leader() + 1) % 2];
-        prepare(&cluster);
-        let client = &mut RespClient::to(&follower.address);
-        say(client, "READONLY");
+    let cluster = Cluster::of(2, &[]);
+    let follower = &cluster.nodes[(cluster.hold_leader() + 1) % 2];
+    prepare(&cluster);
+    let client = &mut RespClient::to(&follower.address);
+    say(client, "READONLY");
 
-        let replace = encode(&["FUNCTION", "LOAD", "REPLACE", WRITING_LIBRARY]);
-        client.send(&[replace, encode(&["FCALL", "Look", "1", "colour"])].concat());
-        assert_eq!(client.receive().text(), "$shop");
-        let refusal = client.receive().text();
-        assert!(refusal.starts_with("-ERR Can not execute a script with write flag"), "{refusal}");
-        assert_eq!(say(client, "GET colour").text(), "$green");
+    let replace = encode(&["FUNCTION", "LOAD", "REPLACE", WRITING_LIBRARY]);
+    client.send(&[replace, encode(&["FCALL", "Look", "1", "colour"])].concat());
+    assert_eq!(client.receive().text(), "$shop");
+    let refusal = client.receive().text();
+    assert!(refusal.starts_with("-ERR Can not execute a script with write flag"), "{refusal}");
+    assert_eq!(say(client, "GET colour").text(), "$green");
 
-        cluster.wait_caught_up();
-        assert_eq!(say(client, "FCALL Look 1 colour").text(), "+OK");
-    }
+    cluster.wait_caught_up();
+    assert_eq!(say(client, "FCALL Look 1 colour").text(), "+OK");
 }
