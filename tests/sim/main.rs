@@ -68,6 +68,7 @@ mod plan;
 mod queues;
 mod rates;
 mod read_replicas;
+mod recorder;
 mod regressions;
 mod scenarios;
 mod shards;
