@@ -68,7 +68,6 @@ mod plan;
 mod queues;
 mod rates;
 mod read_replicas;
-mod recorder;
 mod regressions;
 mod scenarios;
 mod shards;

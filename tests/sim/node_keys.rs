@@ -50,7 +50,7 @@ const STEP_US: (u64, u64) = (MS, 100 * MS);
 #[derive(Default)]
 pub struct NodeKeys {
     /// The ring on the disk of each node that has ever run.
-    pub files: BTreeMap<NodeId, KeyRing>,
+    files: BTreeMap<NodeId, KeyRing>,
     /// The highest index that any node has applied, and the members at that index.
     applied: Index,
     members: Vec<NodeId>,
@@ -102,9 +102,7 @@ impl World {
         }
 
         let ring = keys.files.entry(process.node()).or_default();
-        if self.plan.start.format == Format::V1 {
-            ring.cluster = process.identity.cluster.unwrap().0;
-        } else if machine.bootstraps && ring.keys.is_empty() {
+        if machine.bootstraps && ring.keys.is_empty() {
             ring.cluster = process.identity.cluster.unwrap().0;
             ring.is_demanded = true;
             ring.change(KeyChange::Draw(0), 0, self.rng.random());
@@ -227,9 +225,6 @@ impl World {
 
     /// Two members without a common key could never connect again.
     fn check_common_keys(&self) {
-        if self.plan.start.format == Format::V1 {
-            return;
-        }
         for ring in self.rings_of_members() {
             for other in self.rings_of_members() {
                 assert!(share_a_key(ring, other), "two members share no key: {ring:?}, {other:?}");

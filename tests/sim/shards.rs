@@ -48,7 +48,7 @@ pub struct Shards {
     /// The newest shard state that any node of each shard has applied, after its index.
     committed: BTreeMap<usize, (u64, Arc<ShardState>)>,
     /// The shards that the operator wants besides the first.
-    pub wanted: BTreeSet<usize>,
+    wanted: BTreeSet<usize>,
     /// The last reply of each shard that the operator hasn't used yet.
     replies: BTreeMap<usize, Reply>,
     /// The replies that the operator waits for.
