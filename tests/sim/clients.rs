@@ -150,7 +150,7 @@ impl Client {
             resting: false,
             acts_at: 0,
             padding_bytes: plan.padding_bytes,
-            has_collections: plan.has_collections(),
+            has_collections: plan.has_collections,
         }
     }
 

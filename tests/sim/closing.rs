@@ -17,7 +17,6 @@ use raftcache::server::frontend::{
     ClientLimits, Frontend, Host, LISTENERS, NumberedSocket, Output, Readiness, Socket, Sockets,
     Wake,
 };
-use raftcache::util::format::Format;
 use rand::RngExt;
 
 use super::plan::{MS, SECOND};
@@ -83,7 +82,6 @@ impl Sockets for OneClient {
 /// The node as its front end sees it.
 struct Node {
     now: Instant,
-    format: Format,
 }
 
 impl Host for Node {
@@ -153,7 +151,7 @@ impl World {
         let sockets = OneClient { waiting: Some(Closed(pipeline.as_str().into())), id: LISTENERS };
         let mut frontend = Frontend::for_each(vec![sockets], &ClientLimits::default(), 1).remove(0);
         frontend.set_request_timeout(Duration::from_micros(TIMEOUT_US));
-        let mut node = Node { now: Instant::now(), format: self.plan.first_format() };
+        let mut node = Node { now: Instant::now() };
         for _ in 0..2 {
             frontend.poll(&mut node).unwrap();
         }
@@ -208,7 +206,7 @@ impl World {
         }
 
         let now = client.closed_at + Duration::from_micros(self.now - client.closed_us);
-        let mut node = Node { now, format: self.plan.first_format() };
+        let mut node = Node { now };
         let mut inputs = Vec::new();
         loop {
             client.frontend.renew_budget();

@@ -13,11 +13,6 @@ use super::world::{Event, World};
 /// How long a real node needs to notice that the other end of an idle connection is gone.
 const KEEPALIVE_US: u64 = 8 * SECOND;
 
-/// The id of the process instance that a process sends in its handshake. Version 0.1 sends none.
-pub fn instance_of(epoch: u64, reads: Format) -> Run {
-    Run(if reads == Format::V1 { 0 } else { epoch })
-}
-
 impl Process {
     /// Tells the router about a process when its first message arrives. The messages of one that
     /// has exited may arrive after those of its successor.
@@ -26,7 +21,7 @@ impl Process {
         if self.connected.get(&node).is_none_or(is_new) {
             self.connected.insert(node, (epoch, reads));
             self.inbox.push(Input::PeerConnected(node, Program { reads, ..Program::current() }));
-            self.inbox.push(Input::Run(node, RunEvent::Connected(instance_of(epoch, reads))));
+            self.inbox.push(Input::Run(node, RunEvent::Connected(Run(epoch))));
         }
     }
 
@@ -42,11 +37,11 @@ impl Process {
     }
 
     /// Whether a frame of a process that has exited can still arrive.
-    pub fn can_receive_from_exited(&self, node: NodeId, epoch: u64, reads: Format) -> bool {
+    pub fn can_receive_from_exited(&self, node: NodeId, epoch: u64) -> bool {
         let is_replaced =
             self.connected.get(&node).is_some_and(|&(known, _)| known > epoch || known == 0);
-        let verdict = self.router.group().run_verdict(node, instance_of(epoch, reads));
-        reads == Format::V1 || (!is_replaced && verdict == RunVerdict::Admitted)
+        let verdict = self.router.group().run_verdict(node, Run(epoch));
+        !is_replaced && verdict == RunVerdict::Admitted
     }
 }
 

@@ -271,7 +271,7 @@ impl Invariants {
         // Nothing slows down a leader for a node that applies entries more slowly than they arrive,
         // as one does that waits for the worker of long calls.
         // A node on an old copy applies nothing, so it keeps what it has read from its journal.
-        let is_slow = plan.applies_slowly || plan.has_collections() || plan.load.is_some();
+        let is_slow = plan.applies_slowly || plan.has_collections || plan.load.is_some();
         // After a start, a node may need several turns to apply its journal, and takes entries meanwhile.
         let may_wait = |entry: &&Entry| {
             is_slow

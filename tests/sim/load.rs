@@ -11,7 +11,6 @@ use raftcache::replica::group::{Config, Ticket};
 use raftcache::request::{
     Batch, Command, Condition, ErrorKind, EvictionPolicy, Expiry, Key, MemoryLimit, Reply,
 };
-use raftcache::util::format::Format;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, seq::IndexedRandom};
 
@@ -67,12 +66,6 @@ impl Load {
             backlog_bytes: rng.random_range(200_000..500_000),
             nanos_per_byte: if is_full { 50 } else { rng.random_range(500..=1000) },
         }
-    }
-
-    /// The oldest format for this load. A cache is filled with collections, and only from format 4 on
-    /// is every outcome known during an overload.
-    pub fn oldest_format(&self) -> Format {
-        if self.memory.is_some() { Format::V3 } else { Format::V4 }
     }
 
     /// The time for a byte of work on a machine. With faults, some machines are slower.

@@ -14,14 +14,15 @@
 //!  faults     single faults                   operator    adds, removes and moves nodes
 //!  scenarios  faults in several steps         mutants     shows that broken rules are noticed
 //!  damage     damaged files                   trace       the events, as text and as a hash
-//!  versions   old and new binaries, upgrades  old_version what old versions can't decode
+//!  versions   old and new binaries, upgrades  old_version what the previous release can't decode
 //!  mistakes   what operators get wrong        wrong_disks copied, cloned and missing disks
 //!  handshakes which processes are connected   subscribers publishers and their messages
 //!  queues     jobs, and workers that wait for them
 //!  shards     adds and removes shards         tunnels     the connections between shards
 //!  pipelines  the order within a slot         load        overload and full caches
 //!  costs      the time that applying takes    trackers    clients that cache a key
-//!  splits     commands on several slots       starts      the format of a new cluster
+//!  splits     commands on several slots       starts      the format in which a seed begins
+//!  recordings directories of old formats      migration   a crash at each write of their raise
 //!  closing    clients that close early        unknown     clients that look after UNKNOWN
 //!  rates      finite links and disks          capacity    catching up under load, without copies
 //!  transactions  those near a limit, which have to be applied whole or not at all
@@ -54,6 +55,7 @@ mod invariants;
 mod late_log;
 mod load;
 mod logs;
+mod migration;
 mod mistakes;
 #[cfg(feature = "mutants")]
 mod mutants;
@@ -68,6 +70,7 @@ mod plan;
 mod queues;
 mod rates;
 mod read_replicas;
+mod recordings;
 mod regressions;
 mod scenarios;
 mod shards;
@@ -250,6 +253,13 @@ impl World {
         }
     }
 
+    /// Waits until a new cluster has its members. A recorded one meets the faults from its start on.
+    fn form_new_cluster(&mut self) {
+        if !self.is_recorded() {
+            self.wait_until_formed();
+        }
+    }
+
     fn wait_until_formed(&mut self) {
         if self.run_until(TIMEOUT_US, Self::is_formed) {
             return;
@@ -321,7 +331,7 @@ impl World {
             return self.run_full_cache();
         }
 
-        self.wait_until_formed();
+        self.form_new_cluster();
         self.begin_faults();
         self.use_channel();
         self.start_workers();
@@ -342,6 +352,7 @@ impl World {
         self.wait_until_healthy();
 
         self.finish_upgrade();
+        self.check_recorded_data();
         self.check_load();
         self.check_unknown_writes();
         self.check_queues();

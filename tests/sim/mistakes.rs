@@ -2,7 +2,6 @@
 
 use raftcache::raft::NodeId;
 use raftcache::request::Request;
-use raftcache::util::format::Format;
 use rand::RngExt;
 
 use super::plan::{MS, SECOND};
@@ -87,7 +86,7 @@ impl World {
         // An outdated leader may not have applied the entry that added the first one.
         let is_removed = leading.is_some_and(|leader| leader.raft().has_removed(node))
             || self.machines[first].retired;
-        let format = leading.map(|leader| leader.router.group().fsm().format());
+        let has_leader = leading.is_some();
 
         if is_removed || self.machines[second].retired {
             let (loser, event) = match is_removed {
@@ -101,22 +100,17 @@ impl World {
             return self.operator.delay_removals(self.now);
         }
 
-        let can_replace = format >= Some(Format::V2);
-        let tries_rebuild = !(uses_request && can_replace);
-        if tries_rebuild && self.now >= insists_from && format.is_some() {
+        let tries_rebuild = !uses_request;
+        if tries_rebuild && self.now >= insists_from && has_leader {
             self.machines[second].rebuild = true;
         }
 
         let asks_from = insists_from + if tries_rebuild { REBUILD_PATIENCE } else { 0 };
-        if self.now >= asks_from && format.is_some() {
+        if self.now >= asks_from && has_leader {
             let machine = self.rng.random_range(0..self.machines.len());
-            let request = if can_replace {
-                let old = self.machines[first].name.clone();
-                Request::Replace { old, peer_address: self.machines[second].peer_address() }
-            } else {
-                Request::Leave { name: format!("{:032x}", node.0) }
-            };
-            self.send_as_operator_after(MS, machine, request);
+            let old = self.machines[first].name.clone();
+            let peer_address = self.machines[second].peer_address();
+            self.send_as_operator_after(MS, machine, Request::Replace { old, peer_address });
         }
         self.after(300 * MS, Event::SettleNames);
     }

@@ -81,7 +81,7 @@ const NOTICED: &[(Mutant, u64, u64)] = &[
     (Mutant::ForwardRetriesUnknown, UNLISTED_SEEDS + 2, 200),
     (Mutant::WaiterOnlyPeeks, UNLISTED_SEEDS + 2, 200),
     (Mutant::TimeoutIgnoresAttempt, UNLISTED_SEEDS + 2, 400),
-    (Mutant::NewRecordTooEarly, 22, 200),
+    (Mutant::NewRecordTooEarly, UNLISTED_SEEDS + 4, 200),
     (Mutant::NewSnapshotTooEarly, UNLISTED_SEEDS + 1, 200),
     (Mutant::EntryBeforeFormatMark, UNLISTED_SEEDS + 2, 200),
     (Mutant::SnapshotBeforeFormatMark, UNLISTED_SEEDS + 2, 200),

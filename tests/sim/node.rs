@@ -19,7 +19,6 @@ use raftcache::wal::{self, Identity, Wal, WalError};
 use super::clock::Clock;
 use super::costs::Costs;
 use super::faulty_disk::FaultyDisk;
-use super::handshakes::instance_of;
 use super::passwords::RedisFiles;
 use super::plan::Plan;
 
@@ -56,6 +55,8 @@ pub struct Machine {
     pub rebuild: bool,
     /// Whether its node was removed, and must not be started again.
     pub retired: bool,
+    /// The time before which its node isn't started.
+    pub off_until: u64,
     /// The factor by which its disk is slower than planned.
     pub disk_slowdown: u64,
     /// The bytes that its disk had read and written when it last took time for them.
@@ -100,6 +101,7 @@ impl Machine {
             bootstraps: false,
             rebuild: false,
             retired: false,
+            off_until: 0,
             disk_slowdown: 1,
             disk_stalled_until: 0,
             crashes_after_stall: false,
@@ -263,11 +265,7 @@ pub fn boot(
             let member = machine.as_voter();
             let initial_state = || Founding {
                 member,
-                format: if plan.start.is_upgraded {
-                    machine.program.reads
-                } else {
-                    plan.first_format()
-                },
+                format: plan.first_format(),
                 secret: Secret(seed.into()),
                 users: machine.redis.iter().flat_map(RedisFiles::first_users).collect(),
             };
@@ -286,7 +284,7 @@ pub fn boot(
         }
     };
 
-    let raft_config = raft_config(plan, &machine.program, identity.node, seed);
+    let raft_config = raft_config(plan, identity.node, seed);
     let raft = Raft::new(raft_config, recovered.clone(), machine.clock.read(now_us).time);
     let entries = wal.iter().flat_map(Wal::tail).collect::<Result<_, _>>()?;
     let recovered = Recovered { on_disk: None, entries, ..recovered };
@@ -350,7 +348,7 @@ fn group_config(
     let clock_note = machine.clock_note.filter(|(node, _)| *node == identity.node);
 
     let mut config = group::Config {
-        run: instance_of(machine.epoch, machine.program.reads),
+        run: Run(machine.epoch),
         evidence: stored.map(|(_, acknowledged)| acknowledged).unwrap_or_default(),
         cluster: identity.cluster,
         shard: (shard > 0).then(|| format!("s{shard}")),
@@ -378,20 +376,20 @@ fn group_config(
         // A turn has to stay well below the interval of heartbeats.
         config.applied_bytes_per_turn = [3000, 10_000][(seed % 2) as usize];
         load.configure(&mut config);
-    } else if plan.has_collections() {
+    } else if plan.has_collections {
         // Nodes differ in which calls they take for long.
         config.applied_bytes_per_turn = [3000, 10_000, 1 << 20][(seed % 3) as usize];
     }
     config
 }
 
-fn raft_config(plan: &Plan, program: &Program, node: NodeId, seed: u64) -> raft::Config {
+fn raft_config(plan: &Plan, node: NodeId, seed: u64) -> raft::Config {
     let ms = std::time::Duration::from_millis;
     raft::Config {
         heartbeat_interval: ms(plan.heartbeat_ms),
         election_timeout_min: ms(plan.promise_ms()),
         election_timeout_max: ms(2 * plan.promise_ms()),
-        promise: ms(plan.promise_ms() / if program.reads == Format::V1 { 1 } else { 2 }),
+        promise: ms(plan.promise_ms() / 2),
         longest_promise: ms(plan.promise_ms()),
         read_mode: plan.read_mode,
         append_bytes: plan.append_bytes,
@@ -411,7 +409,7 @@ impl Process {
         self.journal = Some(Thread::new(journal));
 
         // Queues and scripts make the state several times as large, and each chunk takes a round trip.
-        let chunk_bytes = plan.chunk_bytes * if plan.has_queues() { 4 } else { 1 };
+        let chunk_bytes = plan.chunk_bytes * if plan.has_queues { 4 } else { 1 };
         let config = SnapshotConfig { chunk_bytes, ..SnapshotConfig::default() };
         let snapshots = SnapshotWorker::with_config(disk, cluster, config);
         self.snapshots = Some(Thread::new(snapshots));

@@ -1,12 +1,13 @@
 //! Runs in which nodes have node keys. Amid faults and changes of the members, the operator asks for
 //! new keys. Any two members must share a key at all times, and in the end only the newest may be left.
+//! Every fourth seed starts from a recording of format 1, and so with the provisional key.
 //!
 //! The group makes all decisions. This file does what the server would: it writes the key files, and
 //! carries out the visits.
 //!
 //! `make sim` runs a tenth as many of these seeds as plain ones. `KEY_SEED=7 VERBOSE=1` repeats one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
@@ -16,11 +17,12 @@ use raftcache::replica::group::{
     Effects, Input, KeyChange, KeyFileUpdate, KeyReport, KeyRing, Recipient, Stamp, Visit,
 };
 use raftcache::request::{Request, SecurityChange};
-use raftcache::util::format::Format;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
+use super::faulty_disk::Crash;
 use super::plan::{Fault, MS, Plan, SECOND};
+use super::recordings::{self, OF_EACH_FORMAT, WITH_KEYS};
 use super::starts::Start;
 use super::sweep::on_all_cores;
 use super::tiers::few_or_all;
@@ -51,11 +53,26 @@ const STEP_US: (u64, u64) = (MS, 100 * MS);
 pub struct NodeKeys {
     /// The ring on the disk of each node that has ever run.
     files: BTreeMap<NodeId, KeyRing>,
+    /// The recorded members that this version hasn't started yet.
+    unstarted: BTreeSet<NodeId>,
+    /// The number of writes of each machine's key file.
+    writes: BTreeMap<usize, usize>,
+    crash: Option<KeyCrash>,
     /// The highest index that any node has applied, and the members at that index.
     applied: Index,
     members: Vec<NodeId>,
     /// The I/O in flight, by the time at which it is due and a unique number.
     steps: BTreeMap<(u64, u64), Step>,
+}
+
+/// A power cut during a write of a machine's key file. The file is replaced atomically.
+#[derive(Debug, Clone, Copy)]
+pub struct KeyCrash {
+    pub machine: usize,
+    /// The number of the write, from 1 on.
+    pub write: usize,
+    /// Whether the new file has replaced the old one.
+    pub is_durable: bool,
 }
 
 /// A step of the I/O that a process does for its node keys.
@@ -79,6 +96,31 @@ fn share_a_key(ring: &KeyRing, other: &KeyRing) -> bool {
 }
 
 impl World {
+    /// Gives the nodes key files, before the first one starts. Recorded nodes get their own.
+    pub fn use_node_keys(&mut self) {
+        let mut keys = NodeKeys::default();
+        if let Some(recording) = self.plan.start.recording() {
+            for machine in &self.machines[..recordings::NODES] {
+                let identity = recordings::identity_of(machine);
+                let empty = KeyRing::without_keys(identity.cluster.unwrap().0, identity.format);
+                keys.files
+                    .insert(identity.node, recording.ring(self.shard, machine).unwrap_or(empty));
+                keys.unstarted.insert(identity.node);
+                keys.members.push(identity.node);
+            }
+        }
+        self.node_keys = Some(keys);
+    }
+
+    pub fn plan_key_crash(&mut self, crash: KeyCrash) {
+        self.node_keys.as_mut().unwrap().crash = Some(crash);
+    }
+
+    /// The number of writes of a machine's key file so far.
+    pub fn key_writes_of(&self, machine: usize) -> usize {
+        self.node_keys.as_ref().unwrap().writes.get(&machine).copied().unwrap_or(0)
+    }
+
     /// Completes the I/O for node keys that is due, before a turn of any node.
     pub fn complete_key_work(&mut self, machine: usize) {
         self.load_node_keys(machine);
@@ -92,7 +134,8 @@ impl World {
         }
     }
 
-    /// Tells a process its ring before its first turn. A node that bootstraps generates the first key.
+    /// Tells a process its ring before its first turn. A node that bootstraps generates the first key,
+    /// and a member of format 1 derives the provisional one.
     fn load_node_keys(&mut self, number: usize) {
         let Some(keys) = &mut self.node_keys else { return };
         let machine = &mut self.machines[number];
@@ -107,14 +150,28 @@ impl World {
             ring.is_demanded = true;
             ring.change(KeyChange::Draw(0), 0, self.rng.random());
         }
-        process.inbox.push(Input::NodeKey(Box::new(KeyReport::Stored(ring.clone()))));
+
+        let node = process.node();
+        let mut ring = ring.clone();
+        let has_cluster = process.identity.cluster.is_some();
+        if has_cluster && ring.add_provisional_key(process.router.group().latest_format()) {
+            self.trace.count("provisional keys");
+            if !self.write_ring(number, ring) {
+                return;
+            }
+        }
+        self.node_keys.as_mut().unwrap().unstarted.remove(&node);
+        self.check_common_keys();
+
+        let report = KeyReport::Stored(self.ring_in_memory(number));
+        let process = self.machines[number].process.as_mut().unwrap();
+        process.inbox.push(Input::NodeKey(Box::new(report)));
     }
 
     /// Begins the I/O for node keys that a turn asks for, and follows the members.
     pub fn begin_key_work(&mut self, machine: usize, epoch: u64, effects: &mut Effects) {
         let Some(keys) = &mut self.node_keys else { return };
         let process = self.machines[machine].process.as_ref().unwrap();
-        let own = process.node();
         let raft = process.raft();
         if raft.applied().index > keys.applied {
             keys.applied = raft.applied().index;
@@ -127,7 +184,7 @@ impl World {
             self.after_key_step(stall_us, machine, epoch, KeyEvent::Write(update));
         }
         for (node, recipient) in take(&mut effects.key_visits) {
-            let offer = KeyEvent::Offer(node, recipient, self.ring_of(own).clone());
+            let offer = KeyEvent::Offer(node, recipient, self.ring_in_memory(machine));
             self.after_key_step(0, machine, epoch, offer);
         }
     }
@@ -158,8 +215,7 @@ impl World {
     }
 
     fn write_key_file(&mut self, machine: usize, update: &KeyFileUpdate) {
-        let node = self.machines[machine].process.as_ref().unwrap().node();
-        let mut ring = self.ring_of(node).clone();
+        let mut ring = self.ring_in_memory(machine);
         match update.apply_to(&mut ring, || self.rng.random()) {
             Some(KeyChange::Draw(_)) => self.trace.count("node keys generated"),
             Some(KeyChange::Restamp) => self.trace.count("rotations taken over"),
@@ -186,7 +242,7 @@ impl World {
         }
 
         // A newcomer is admitted by a password, whatever keys it has.
-        let mut ring = self.ring_of(node).clone();
+        let mut ring = self.ring_in_memory(to);
         if recipient.newcomer.is_none() {
             let first_refused_term = KeyRing::first_refused_term(process.raft());
             let checked = ring.check_delivery(&offered, first_refused_term);
@@ -195,6 +251,9 @@ impl World {
         ring.adopt(offered);
         let stamp = ring.stamp;
         self.store_ring(to, ring);
+        if self.machines[to].process.is_none() {
+            return Err("the node has crashed".to_owned());
+        }
 
         if self.blocked.contains(&(to, from)) {
             self.trace.count("confirmations of node keys lost");
@@ -203,33 +262,71 @@ impl World {
         Ok(stamp)
     }
 
+    /// Writes a ring if it has changed, and reports that to the process.
     fn store_ring(&mut self, machine: usize, ring: KeyRing) {
-        let node = self.machines[machine].process.as_ref().unwrap().node();
-        if *self.ring_of(node) == ring {
-            return;
+        if self.ring_in_memory(machine) != ring && self.write_ring(machine, ring.clone()) {
+            self.input(machine, Input::NodeKey(Box::new(KeyReport::Stored(ring))));
         }
+    }
 
-        self.trace.log(self.now, || format!("n{} stores {ring:?}", machine + 1));
-        self.node_keys.as_mut().unwrap().files.insert(node, ring.clone());
-        self.check_common_keys();
-        self.input(machine, Input::NodeKey(Box::new(KeyReport::Stored(ring))));
+    /// Replaces a machine's key file, and returns whether its process has survived that.
+    fn write_ring(&mut self, machine: usize, ring: KeyRing) -> bool {
+        let node = self.machines[machine].process.as_ref().unwrap().node();
+        let keys = self.node_keys.as_mut().unwrap();
+        let writes = keys.writes.entry(machine).or_default();
+        *writes += 1;
+        let crash = keys.crash.take_if(|crash| crash.machine == machine && crash.write == *writes);
+
+        if crash.is_none_or(|crash| crash.is_durable) {
+            self.trace.log(self.now, || format!("n{} stores {ring:?}", machine + 1));
+            keys.files.insert(node, ring);
+            self.check_common_keys();
+        }
+        if crash.is_some() {
+            self.crash(machine, Crash::Lost);
+            self.start_soon(machine);
+        }
+        crash.is_none()
+    }
+
+    /// The ring of a machine's process. A member demands a key, whatever its file says.
+    fn ring_in_memory(&self, machine: usize) -> KeyRing {
+        let process = self.machines[machine].process.as_ref().unwrap();
+        let mut ring = self.ring_of(process.node()).clone();
+        ring.is_demanded |= process.identity.cluster.is_some();
+        ring
     }
 
     fn ring_of(&self, node: NodeId) -> &KeyRing {
         &self.node_keys.as_ref().unwrap().files[&node]
     }
 
-    fn rings_of_members(&self) -> impl Iterator<Item = &KeyRing> {
-        self.node_keys.iter().flat_map(|keys| &keys.members).map(|&node| self.ring_of(node))
+    /// The rings in the members' files. A recorded member that hasn't started yet counts with the
+    /// ring that it will store then.
+    fn rings_of_members(&self) -> impl Iterator<Item = KeyRing> {
+        let keys = self.node_keys.as_ref().unwrap();
+        keys.members.iter().map(|node| {
+            let mut ring = keys.files[node].clone();
+            if keys.unstarted.contains(node) {
+                ring.add_provisional_key(self.plan.start.recording().unwrap().format);
+            }
+            ring
+        })
     }
 
     /// Two members without a common key could never connect again.
     fn check_common_keys(&self) {
-        for ring in self.rings_of_members() {
-            for other in self.rings_of_members() {
+        let rings = Vec::from_iter(self.rings_of_members());
+        for ring in &rings {
+            for other in &rings {
                 assert!(share_a_key(ring, other), "two members share no key: {ring:?}, {other:?}");
             }
         }
+    }
+
+    /// Whether each member has a single key, which isn't the provisional one.
+    pub fn has_one_secret_key(&self) -> bool {
+        self.rings_of_members().all(|ring| !ring.is_changing() && !ring.has_provisional_key())
     }
 
     fn with_node_keys(seed: u64) -> Self {
@@ -237,17 +334,22 @@ impl World {
         let shards = 1;
         let mut plan = Plan::calm(&mut rng, shards);
         plan.nodes = rng.random_range(3..=5);
-        plan.start = Start::staying_in(Format::NEWEST);
         plan.faults = FAULTS.to_vec();
         plan.fault_every_ms = rng.random_range(500..3000);
+        if seed % 4 == 3 {
+            let turn = (seed / 4) as usize;
+            let recording = [OF_EACH_FORMAT[0], WITH_KEYS][turn % 2];
+            let late_member = [None, Some(0), None, Some(1), Some(2)][turn % 5];
+            plan.start = Start::Recorded { recording, late_member, is_upgraded: false };
+        }
 
         let mut world = Self::with_plan(plan, rng, setting("VERBOSE").is_some());
-        world.node_keys = Some(NodeKeys::default());
+        world.use_node_keys();
         world
     }
 
     fn rotate_keys_amid_faults(&mut self) {
-        self.wait_until_formed();
+        self.form_new_cluster();
         self.has_faults = true;
         self.after(MS, Event::Fault);
         self.after(1, Event::Heal);
@@ -263,12 +365,12 @@ impl World {
         self.pass(4 * SECOND);
         self.wait_until_healthy();
 
-        let old_rings = Vec::from_iter(self.rings_of_members().cloned());
+        let old_rings = Vec::from_iter(self.rings_of_members());
         assert!(old_rings.len() >= 3, "the members are unknown");
         self.send_as_operator(self.leader().unwrap(), Request::Secure(SecurityChange::NewNodeKey));
         self.wait_for("the end of the old node keys", TIMEOUT_US, |world| {
-            let has_old_key = |ring| old_rings.iter().any(|old| share_a_key(old, ring));
-            world.rings_of_members().all(|ring| !ring.is_changing() && !has_old_key(ring))
+            let has_old_key = |ring: &KeyRing| old_rings.iter().any(|old| share_a_key(old, ring));
+            world.rings_of_members().all(|ring| !ring.is_changing() && !has_old_key(&ring))
         });
     }
 }
@@ -276,13 +378,14 @@ impl World {
 #[test]
 fn members_share_a_key_while_it_rotates_in_all_seeds() {
     const FIXED_SEEDS: u64 = 40;
-    const EVENT_KINDS: [&str; 7] = [
+    const EVENT_KINDS: [&str; 8] = [
         "confirmations of node keys lost",
         "node keys generated",
         "node keys refused",
         "node keys retired",
         "nodes added",
         "nodes that left",
+        "provisional keys",
         "rotations taken over",
     ];
     // That variable asks for one seed of another kind.

@@ -15,14 +15,12 @@ use raftcache::acl::{AuthContext, Login, Users};
 use raftcache::replica::group::{self, Requirepass};
 use raftcache::request::Request;
 use raftcache::request::security::{DEFAULT_USER, LoginMode, PasswordHash, Rule, SecurityChange};
-use raftcache::util::format::Format;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::faulty_disk::Crash;
 use super::plan::{Fault, MS, Plan, SECOND};
-use super::starts::Start;
 use super::sweep::on_all_cores;
 use super::tiers::few_or_all;
 use super::world::{Event, World};
@@ -121,7 +119,6 @@ impl World {
         let is_single = seed.is_multiple_of(4);
         let mut plan = Plan::calm(&mut rng, shards);
         plan.nodes = if is_single { 1 } else { 3 };
-        plan.start = Start::staying_in(Format::NEWEST);
         plan.faults = if is_single { vec![Fault::Crash] } else { FAULTS.to_vec() };
         plan.fault_every_ms = rng.random_range(2000..8000);
         plan.snapshot_log_bytes = if rng.random_bool(0.5) { 40_000 } else { 1 << 20 };

@@ -228,8 +228,10 @@ pub struct Plan {
     pub volume: Option<Volume>,
     pub faults: Vec<Fault>,
     pub load: Option<Load>,
-    wants_collections: bool,
-    wants_queues: bool,
+    /// Whether clients use collections.
+    pub has_collections: bool,
+    /// Whether workers use queues.
+    pub has_queues: bool,
     /// The number of SETs at the end of each pipeline. If it is odd, a transaction follows them. Only
     /// seeds with shards have pipelines.
     pub pipelined_sets: u64,
@@ -249,7 +251,7 @@ pub struct Plan {
 }
 
 /// The number of read replicas in a cluster of this seed.
-fn read_replicas(seed: u64, start: Start) -> usize {
+fn read_replicas(seed: u64) -> usize {
     let is_listed = seed % SLOW_APPLY_SEEDS < UNLISTED_SEEDS;
     let has_some = !is_listed && seed % 3 == 1;
     if has_some { 1 + (seed / 3 % 2) as usize } else { 0 }
@@ -280,19 +282,9 @@ impl Plan {
         if self.has_shards() { 4 } else { 1 }
     }
 
-    /// Whether clients use collections. Every seventh seed does, if its format allows that.
-    pub fn has_collections(&self) -> bool {
-        self.wants_collections && self.first_format() >= Format::V3
-    }
-
-    /// Whether workers use queues. Two of seven seeds have them, if their format allows that.
-    pub fn has_queues(&self) -> bool {
-        self.wants_queues && self.first_format() >= Format::V3
-    }
-
-    /// The format in which the cluster is bootstrapped. It stays unless the cluster is upgraded.
+    /// The format in which the cluster takes its first write. It stays unless the cluster is upgraded.
     pub fn first_format(&self) -> Format {
-        self.start.format
+        self.start.format()
     }
 
     /// How far TTLs may differ from real time. `None` if they can't be checked against it, because
@@ -309,7 +301,8 @@ impl Plan {
         }
 
         // When all nodes have restarted, they only know the time from their wall clocks.
-        if self.has_restarts() && self.wall_off_ms >= 100 {
+        let all_restart = self.has_restarts() || self.start.recording().is_some();
+        if all_restart && self.wall_off_ms >= 100 {
             return None;
         }
 
@@ -325,7 +318,7 @@ impl Plan {
         self.faults.iter().any(|fault| !NO_RESTARTS.contains(fault))
     }
 
-    /// The shortest election timeout, and the longest promise. Only version 0.1 asks for all of it.
+    /// The shortest election timeout, and the longest promise. A leader asks for half of it.
     pub fn promise_ms(&self) -> u64 {
         self.heartbeat_ms * 6
     }
@@ -422,8 +415,8 @@ impl Plan {
             fault_every_ms: rng.random_range(800..5_000),
             heal_every_ms: rng.random_range(300..4_000),
             rest_ms: rng.random_range(500..4_000),
-            wants_collections: seed % 7 == 3,
-            wants_queues: matches!(seed % 7, 0 | 3),
+            has_collections: seed % 7 == 3,
+            has_queues: matches!(seed % 7, 0 | 3),
             pipelined_sets: if seed >= SHARD_SEEDS + UNLISTED_SEEDS { seed % 4 } else { 0 },
             checks_order: (UNLISTED_SEEDS..LOAD_SEEDS).contains(&seed) && seed % 4 == 1,
             checks_outcomes: seed.is_multiple_of(2)
@@ -436,10 +429,11 @@ impl Plan {
     /// Generates a plan.
     pub fn generate(rng: &mut Xoshiro256PlusPlus, seed: u64) -> Self {
         let mut plan = Self::generate_common(rng, seed);
-        let has_restarts = plan.has_restarts();
-        // All seeds generate this value, because some tests name high seeds, whose later random
+        // This value is unused, but the list of mutants and some tests name seeds whose later random
         // numbers must not change.
-        let upgrades_if_listed = has_restarts && rng.random_bool(0.35);
+        if plan.has_restarts() {
+            rng.random_bool(0.35);
+        }
 
         if seed % SLOW_APPLY_SEEDS >= UNLISTED_SEEDS {
             plan.rates = Some(Rates { link: 1 << (20 + seed % 5), disk: 1 << (24 + seed / 5 % 4) });
@@ -448,14 +442,7 @@ impl Plan {
             }
         }
         if (LOAD_SEEDS..SLOW_APPLY_SEEDS).contains(&seed) {
-            return plan.with_load(Load::generate(rng, seed));
-        }
-
-        if seed < UNLISTED_SEEDS {
-            plan.start = Start::of_listed_cluster(seed, upgrades_if_listed);
-        } else if !has_restarts {
-            // An upgrade would restart the nodes. Format 1 is simulated only with an upgrade.
-            plan.start = Start::staying_in(plan.start.format.max(Format::V2));
+            return plan.with_load(Load::generate(rng, seed), seed);
         }
 
         if (VOLUME_SEEDS..BULK_SEEDS).contains(&seed) {
@@ -464,9 +451,10 @@ impl Plan {
         if (BULK_SEEDS..LOAD_SEEDS).contains(&seed) {
             let link = rng.random_range(80_000..300_000);
             plan = plan.with_bulk_load(Rates { link, disk: rng.random_range(700_000..3_000_000) });
+            plan.start = Start::of_new_cluster(seed);
         }
         if seed < SHARD_SEEDS {
-            return Self { read_replicas: read_replicas(seed, plan.start), ..plan };
+            return Self { read_replicas: read_replicas(seed), ..plan };
         }
         plan.with_shards(rng, seed)
     }
@@ -476,7 +464,7 @@ impl Plan {
         Self {
             shards: [2, 2, 3, 3, 4][rng.random_range(0..5)],
             nodes: 3,
-            read_replicas: read_replicas(seed, Start::of_shards(seed)).min(1),
+            read_replicas: read_replicas(seed).min(1),
             slots_per_move: rng.random_range(SLOTS / 8..=SLOTS / 2),
             // A move needs up to three shards at once, and each has faults of its own.
             fault_every_ms: 2 * self.fault_every_ms,
@@ -484,8 +472,8 @@ impl Plan {
             // target's leader would hand over at each attempt.
             disk_lag_bytes: if seed.is_multiple_of(3) { 200_000 } else { self.disk_lag_bytes },
             applies_slowly: seed % 10 == 9,
-            wants_collections: seed.is_multiple_of(3),
-            wants_queues: seed.is_multiple_of(2),
+            has_collections: seed.is_multiple_of(3),
+            has_queues: seed.is_multiple_of(2),
             start: Start::of_shards(seed),
             disaster: match seed % 10 {
                 1 | 4 => Some(Disaster::Restored),
@@ -513,13 +501,13 @@ impl Plan {
             append_bytes: 64 << 10,
             disk_lag_bytes: 4 << 20,
             reorder: false,
-            wants_queues: false,
+            has_queues: false,
             ..self
         }
     }
 
     /// Adapts a plan to a load, whose data set and bursts are larger than those of other seeds.
-    fn with_load(self, load: Load) -> Self {
+    fn with_load(self, load: Load, seed: u64) -> Self {
         let plan = Self {
             load: Some(load),
             clients: if load.memory.is_some() { 0 } else { self.clients },
@@ -528,8 +516,8 @@ impl Plan {
             chunk_bytes: 20 * self.chunk_bytes,
             append_bytes: self.append_bytes.max(4_000),
             disk_lag_bytes: 5 * self.disk_lag_bytes,
-            wants_queues: true,
-            start: Start::staying_in(self.start.format.max(load.oldest_format())),
+            has_queues: true,
+            start: Start::StayingIn(Start::of_new_cluster(seed).format()),
             ..self
         };
         if load.has_faults {
@@ -568,6 +556,7 @@ impl Plan {
             corrupt_ppm: 0,
             reorder: false,
             sync_us: (80, 800),
+            start: Start::NEWEST,
             ..Self::generate(rng, SHARD_SEEDS)
         }
     }

@@ -114,7 +114,7 @@ pub fn job_in(value: &Value) -> Option<u64> {
 
 impl World {
     pub fn start_workers(&mut self) {
-        if self.plan.has_queues() {
+        if self.plan.has_queues {
             for worker in 0..WORKERS {
                 self.after(1, Event::Worker(worker));
             }
@@ -233,7 +233,7 @@ impl World {
 
     /// Empties the queues of a healthy cluster, and checks what became of each job.
     pub fn check_queues(&mut self) {
-        if self.plan.has_queues() {
+        if self.plan.has_queues {
             // The attempts from the time of the faults end by then.
             self.pass(5 * SECOND);
         }

@@ -4,7 +4,9 @@
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 
+use super::plan::Plan;
 use super::run;
+use super::starts::Start;
 use super::world::World;
 
 /// Checks that runs with many new nodes, tiny messages and a slow disk pass, up to one whose cluster
@@ -46,13 +48,15 @@ fn many_new_nodes_catch_up_once_their_connections_keep_the_order() {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn no_key_expires_early_if_nodes_with_wrong_clocks_restart_during_an_election() {
     let seed = 2_001_798_923_502_521;
-    let plan = World::new(seed, false).plan;
+    let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
+    let mut plan = Plan::generate(&mut rng, seed);
+    plan.start = Start::Upgraded;
     assert!(plan.wall_off_ms >= 10_000, "the wall clocks are right");
     assert!(plan.ttl_tolerance_us().is_some(), "TTLs aren't checked");
 
-    let outcome = run(seed, false);
-    assert!(!outcome.failed);
-    assert!(outcome.counts.contains_key("crashes with an old clock note"));
+    let mut world = World::with_plan(plan, rng, false);
+    world.run();
+    assert!(world.trace.count_of("crashes with an old clock note") > 0);
 }
 
 /// The snapshot comes in tiny chunks, and each lost one costs a second.

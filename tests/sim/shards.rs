@@ -91,7 +91,7 @@ impl Shards {
 impl World {
     /// Runs one seed from the start of the clusters to the last check.
     pub fn run_shards(&mut self) {
-        self.in_each_shard(Self::wait_until_formed);
+        self.in_each_shard(Self::form_new_cluster);
 
         self.has_faults = true;
         self.in_each_shard(|world| {
@@ -133,9 +133,8 @@ impl World {
             assert!(!world.invariants.logs.is_fenced, "a node that lags has raised a false alarm");
         });
 
-        if self.plan.start.is_upgraded {
-            self.in_each_shard(Self::finish_upgrade);
-        }
+        self.in_each_shard(Self::finish_upgrade);
+        self.check_recorded_data();
         if let Some(disaster) = self.plan.disaster {
             self.have_disaster(disaster);
         }

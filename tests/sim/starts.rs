@@ -1,90 +1,101 @@
-//! The format in which a seed's cluster starts, and whether it is upgraded.
+//! The way in which a seed's cluster starts, and whether it is upgraded.
 //!
-//! Four seeds in five start in the newest format, as new clusters do. Every fifth one takes the next
-//! of the older starts. None of this uses random numbers, so a new format changes no other part of a
-//! plan.
+//! Every fifth seed starts from the recorded directories of an old format. A third of the others
+//! begin in the previous release's format, and half of those stay there. None of this uses random
+//! numbers, so a new format changes no other part of a plan.
 
 use raftcache::util::format::Format;
 
-use super::plan::{SHARD_SEEDS, UNLISTED_SEEDS};
+use super::recordings::{self, Recording};
 
 /// The way in which a cluster starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Start {
-    pub format: Format,
-    /// Whether its nodes run the release of that format at first, and are upgraded while faults
-    /// happen. Otherwise they run this version, and the format stays.
-    pub is_upgraded: bool,
+pub enum Start {
+    /// This version bootstraps the cluster in this format, which stays.
+    StayingIn(Format),
+    /// The previous release bootstraps the cluster, which is upgraded while faults happen.
+    Upgraded,
+    /// This version starts on recorded directories, and has to raise them to the floor by itself.
+    Recorded {
+        recording: Recording,
+        /// The machine that starts only some seconds after the others.
+        late_member: Option<usize>,
+        /// Whether the operator asks for the newest format.
+        is_upgraded: bool,
+    },
 }
 
-/// The older starts of a single cluster. The last release has two upgrades, because most users come
-/// from it. The length shares no factor with 4 and 7, by which a plan chooses its clients.
-const OLDER: [Start; 11] = [
-    Start::upgraded_from(Format::V5),
-    Start::upgraded_from(Format::V1),
-    Start::staying_in(Format::V4),
-    Start::upgraded_from(Format::V2),
-    Start::staying_in(Format::V3),
-    Start::upgraded_from(Format::V4),
-    Start::upgraded_from(Format::V1),
-    Start::staying_in(Format::V2),
-    Start::upgraded_from(Format::V3),
-    Start::upgraded_from(Format::V5),
-    Start::staying_in(Format::V5),
+/// The starts of new clusters, which the seeds take in turn.
+const NEW_CLUSTERS: [Start; 6] = [
+    Start::NEWEST,
+    Start::Upgraded,
+    Start::NEWEST,
+    Start::NEWEST,
+    Start::StayingIn(Format::FLOOR),
+    Start::NEWEST,
 ];
 
-/// The older starts of shards, which came with format 3. Each shard is upgraded for itself, so their
-/// formats differ for a while.
-const OLDER_WITH_SHARDS: [Start; 6] = [
-    Start::upgraded_from(Format::V5),
-    Start::staying_in(Format::V5),
-    Start::upgraded_from(Format::V4),
-    Start::staying_in(Format::V3),
-    Start::upgraded_from(Format::V3),
-    Start::staying_in(Format::V4),
-];
+/// The recordings for seeds with shards. A recording of a single cluster becomes the first shard.
+const WITH_SHARDS: [Recording; 3] =
+    [recordings::IN_A_MOVE, recordings::OF_EACH_FORMAT[3], recordings::OF_EACH_FORMAT[4]];
 
 impl Start {
-    pub const fn staying_in(format: Format) -> Self {
-        Self { format, is_upgraded: false }
-    }
+    /// The start of a cluster that a user creates today.
+    pub const NEWEST: Self = Self::StayingIn(Format::NEWEST);
 
-    pub const fn upgraded_from(format: Format) -> Self {
-        Self { format, is_upgraded: true }
-    }
-
-    /// The start of a seed with one cluster, if its plan allows restarts.
+    /// The start of a seed with one cluster.
     pub fn of_cluster(seed: u64) -> Self {
-        Self::in_turn(seed, &OLDER)
+        Self::recorded_or_new(seed, &recordings::OF_EACH_FORMAT)
     }
 
     /// The start of a seed with shards.
     pub fn of_shards(seed: u64) -> Self {
-        let start = Self::in_turn(seed, &OLDER_WITH_SHARDS);
-        let is_listed = seed - SHARD_SEEDS < UNLISTED_SEEDS;
-        if is_listed && start.format < Format::NEWEST {
-            // The list of mutants was made with these runs.
-            return Self { format: Format::V3, ..start };
-        }
-        start
+        Self::recorded_or_new(seed, &WITH_SHARDS)
     }
 
-    /// The start of a seed that the list of mutants may name. Some mutants show in only one run of a
-    /// thousand, so these seeds keep the starts with which the list was made.
-    pub fn of_listed_cluster(seed: u64, is_upgraded: bool) -> Self {
-        match seed % 5 {
-            0 => Self { format: Format::V2, is_upgraded },
-            _ if is_upgraded => Self::upgraded_from(Format::V1),
-            1 => Self::staying_in(Format::V3),
-            _ => Self::staying_in(Format::NEWEST),
-        }
+    /// The start of a seed whose clients need an empty cluster.
+    pub fn of_new_cluster(seed: u64) -> Self {
+        // The turn moves on after each round, because a plan chooses its clients by the seed's
+        // remainders of 2 and 3.
+        let count = NEW_CLUSTERS.len() as u64;
+        let turn = (seed + seed / count) % count;
+        NEW_CLUSTERS[turn as usize]
     }
 
-    fn in_turn(seed: u64, older: &[Self]) -> Self {
+    fn recorded_or_new(seed: u64, recordings: &[Recording]) -> Self {
         if seed % 5 != 1 {
-            return Self::staying_in(Format::NEWEST);
+            return Self::of_new_cluster(seed);
         }
-        older[(seed / 5 % older.len() as u64) as usize]
+
+        // The divisors share no factor, so all combinations occur.
+        let turn = (seed / 5) as usize;
+        let outage = turn % 11;
+        Self::Recorded {
+            recording: recordings[turn % recordings.len()],
+            late_member: (outage < 2 * recordings::NODES).then_some(outage % recordings::NODES),
+            is_upgraded: turn % 13 < 6,
+        }
+    }
+
+    /// The format in which the first write is applied.
+    pub fn format(self) -> Format {
+        match self {
+            Self::StayingIn(format) => format,
+            Self::Upgraded | Self::Recorded { .. } => Format::FLOOR,
+        }
+    }
+
+    /// Whether the operator asks for the newest format.
+    pub fn is_upgraded(self) -> bool {
+        matches!(self, Self::Upgraded | Self::Recorded { is_upgraded: true, .. })
+    }
+
+    /// The recording from which the run starts; `None` for a new cluster.
+    pub fn recording(self) -> Option<Recording> {
+        match self {
+            Self::Recorded { recording, .. } => Some(recording),
+            Self::StayingIn(_) | Self::Upgraded => None,
+        }
     }
 }
 
@@ -94,35 +105,47 @@ mod tests {
     use rand::rngs::Xoshiro256PlusPlus;
 
     use super::*;
-    use crate::plan::{LOAD_SEEDS, Plan, SLOW_APPLY_SEEDS};
+    use crate::plan::{
+        BULK_SEEDS, LOAD_SEEDS, Plan, SHARD_SEEDS, SLOW_APPLY_SEEDS, UNLISTED_SEEDS,
+    };
 
-    /// Checks the share of the newest format in a kind of seeds, and returns their starts.
+    /// The starts of 900 seeds of a kind, which are whole rounds of recordings and of new clusters.
     fn starts_from(kind: u64) -> Vec<Start> {
         let generate =
             |seed| Plan::generate(&mut Xoshiro256PlusPlus::seed_from_u64(seed), seed).start;
-        let starts = Vec::from_iter((kind + UNLISTED_SEEDS..).take(500).map(generate));
-        let newest = starts.iter().filter(|start| start.format == Format::NEWEST);
-        assert_eq!(newest.count(), 400, "seeds from {kind} on");
-        starts
+        (kind + UNLISTED_SEEDS..).take(900).map(generate).collect()
     }
 
-    /// After a new format is added, this fails until the tables have the one before it.
     #[test]
-    fn four_plans_in_five_have_the_newest_format_and_the_others_cover_all_older_ones() {
-        let older_from = |first: Format| (first.0..Format::NEWEST.0).map(Format);
-        for (kind, oldest) in
-            [(0, Format::V1), (SLOW_APPLY_SEEDS, Format::V1), (SHARD_SEEDS, Format::V3)]
-        {
-            let starts = starts_from(kind);
-            for format in older_from(oldest) {
-                assert!(starts.contains(&Start::upgraded_from(format)), "{kind}: {format}");
-            }
-            for format in older_from(oldest.max(Format::V2)) {
-                assert!(starts.contains(&Start::staying_in(format)), "{kind}: {format}");
-            }
+    fn a_third_of_the_new_clusters_begin_in_the_previous_format_and_half_of_those_stay() {
+        let count =
+            |starts: &[Start], wanted| starts.iter().filter(|&&start| start == wanted).count();
+        for kind in [0, BULK_SEEDS, SLOW_APPLY_SEEDS, SHARD_SEEDS] {
+            let mut starts = starts_from(kind);
+            starts.retain(|start| start.recording().is_none());
+            assert_eq!(6 * count(&starts, Start::Upgraded), starts.len(), "{kind}");
+            assert_eq!(6 * count(&starts, Start::StayingIn(Format::FLOOR)), starts.len(), "{kind}");
         }
 
+        // An upgrade would restart nodes, which a load without faults doesn't expect.
         let starts = starts_from(LOAD_SEEDS);
-        assert!(older_from(Format::V3).all(|format| starts.contains(&Start::staying_in(format))));
+        assert_eq!(3 * count(&starts, Start::StayingIn(Format::FLOOR)), starts.len());
+    }
+
+    /// After the floor is raised, this fails until the format below it has a recording.
+    #[test]
+    fn each_format_below_the_floor_starts_with_all_members_and_with_one_down() {
+        for kind in [0, SLOW_APPLY_SEEDS] {
+            let starts = starts_from(kind);
+            for format in (1..Format::FLOOR.0).map(Format) {
+                for late in [None, Some(0), Some(1), Some(2)] {
+                    let is_wanted = |start: &Start| {
+                        matches!(*start, Start::Recorded { recording, late_member, .. }
+                            if recording.format == format && late_member == late)
+                    };
+                    assert!(starts.iter().any(is_wanted), "{kind}: {format}, {late:?}");
+                }
+            }
+        }
     }
 }

@@ -55,7 +55,7 @@ pub struct Subscribers {
 impl World {
     /// Publishes at some node, and sometimes subscribes or disconnects there, while faults happen.
     pub fn use_channel(&mut self) {
-        if !self.has_faults || !self.plan.has_collections() {
+        if !self.has_faults || !self.plan.has_collections {
             return;
         }
 
@@ -246,7 +246,7 @@ impl World {
 
     /// Checks all that subscribers have got. The cluster has to be healthy.
     pub fn check_subscribers(&mut self) {
-        if !self.plan.has_collections() {
+        if !self.plan.has_collections {
             return;
         }
         let is_settled = (0..15).any(|_| self.reaches_all());

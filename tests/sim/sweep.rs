@@ -14,7 +14,7 @@ use super::{Outcome, load, run, setting, shards};
 const FIRST_FIXED_SEED: u64 = UNLISTED_SEEDS + 1;
 
 /// The kinds of events that have to happen in plain seeds.
-const EVENT_KINDS: [&str; 82] = [
+const EVENT_KINDS: [&str; 84] = [
     "address changes",
     "answered retries",
     "blocked classes of links",
@@ -71,6 +71,8 @@ const EVENT_KINDS: [&str; 82] = [
     "read replicas promoted",
     "reads by read index",
     "rebuilds",
+    "recorded members that start late",
+    "recordings found whole",
     "refused requests",
     "refused starts",
     "removals",

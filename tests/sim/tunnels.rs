@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use bytes::BytesMut;
 use raftcache::replica::group::{Input, Tunnel, TunnelEnd};
 use raftcache::replica::peer::{decode_tunnel, encode_tunnel};
+use raftcache::request::Request;
 use raftcache::request::shards::{Change, Order, ShardId};
-use raftcache::request::{Command, Request};
 use raftcache::util::format::Format;
 use rand::RngExt;
 
@@ -65,10 +65,6 @@ impl Tunnels {
     }
 }
 
-fn is_single_eval(commands: &[Command]) -> bool {
-    matches!(commands, [Command::Call(call)] if call.declaration().name == "eval")
-}
-
 impl World {
     pub fn disturb_tunnels(&mut self) {
         let (trouble, name) = match self.rng.random_range(0..3) {
@@ -99,9 +95,6 @@ impl World {
             _ => {
                 if matches!(event, Tunnel::Request(_, Request::Run { .. }, _)) {
                     self.trace.count("batches in tunnels");
-                }
-                if self.plan.first_format() < Format::V6 {
-                    self.unknown.note_tunnel(&event);
                 }
                 self.check_format(from, &event);
 
@@ -138,8 +131,7 @@ impl World {
             return self.deliver(from, Tunnel::Closed, 0);
         };
         if shard_state.map.get(own.0).is_none() {
-            let are_current = reads.min(self.reads_at(to)) >= Format::V4;
-            if are_current && shard_state.id == cluster && shard_state.is_listed() {
+            if shard_state.id == cluster && shard_state.is_listed() {
                 self.trace.count("tunnels refused with a shard's view");
                 self.deliver(from, Tunnel::Dismissed(shard_state.view_of(own.0)), 0);
             }
@@ -152,26 +144,13 @@ impl World {
         self.transmit(from, open);
     }
 
-    fn reads_at(&self, end: End) -> Format {
-        self.machines_of(end.shard)[end.machine].program.reads
-    }
-
     /// Checks that the version at the other end can decode an event.
     fn check_format(&self, from: End, event: &Tunnel) {
         let Some(&to) = self.tunnels.peers.get(&from) else { return };
-        let needed = match event {
-            Tunnel::Reads(_) | Tunnel::Paused(_) | Tunnel::Resume(_) => Format::V4,
-            Tunnel::Request(_, Request::Run { batch, session: Some(_), .. }, _)
-                if is_single_eval(&batch.commands[..]) =>
-            {
-                Format::V6
-            }
-            Tunnel::Request(_, _, auth) if auth.dedup_table.is_some() => Format::V6,
-            Tunnel::Request(_, request, _) => request.format(),
-            _ => Format::V3,
-        };
+        let Tunnel::Request(_, request, _) = event else { return };
 
-        let is_read = needed <= self.reads_at(to) || !self.runs(to.shard, (to.machine, to.epoch));
+        let reads = self.machines_of(to.shard)[to.machine].program.reads;
+        let is_read = request.format() <= reads || !self.runs(to.shard, (to.machine, to.epoch));
         assert!(is_read, "{to:?} can't read {event:?}");
     }
 

@@ -3,9 +3,9 @@
 //! Each write creates a key of its own. If its client is told that the key is absent, the write must
 //! never take effect. Writes and looks are plain commands or scripts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use raftcache::replica::group::{Ticket, Tunnel};
+use raftcache::replica::group::Ticket;
 use raftcache::request::{Answer, Batch, Call, Command, ErrorKind, Key, Reply, Request, Value};
 use rand::RngExt;
 
@@ -34,19 +34,8 @@ pub struct Client {
 #[derive(Default)]
 pub struct Unknown {
     waiting: BTreeMap<Ticket, Client>,
-    /// The writes that have gone to an older shard without a write id, so that nothing can settle them.
-    exempt: BTreeSet<u64>,
     /// The writes whose clients have found no key.
     absent: Vec<u64>,
-}
-
-impl Unknown {
-    /// Looks at an event that a node sends to another shard.
-    pub fn note_tunnel(&mut self, event: &Tunnel) {
-        if let Tunnel::Request(ticket, Request::Run { session: None, .. }, _) = event {
-            self.exempt.insert(ticket.connection);
-        }
-    }
 }
 
 fn key_of(id: u64) -> String {
@@ -101,7 +90,7 @@ impl World {
 
         let is_unknown = matches!(reply, Reply::Error(ErrorKind::Unknown, _));
         if ticket.connection == client.id {
-            if is_unknown && !self.unknown.exempt.contains(&client.id) {
+            if is_unknown {
                 self.after(1, Event::LookAfterUnknown(client));
             }
             return;

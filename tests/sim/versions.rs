@@ -1,11 +1,11 @@
 //! Clusters of two versions. While faults happen, the operator replaces binaries in both directions
 //! and asks for the upgrade, whether or not the cluster is ready for it.
 //!
-//! An old node runs today's code and names an earlier release. The checks here make sure that it
+//! An old node runs today's code and names the previous release. The checks here make sure that it
 //! never finds anything on its disk that the real one couldn't read;
 //! `tests/end_to_end/upgrades/mod.rs` runs that one.
 
-use raftcache::raft::Payload;
+use raftcache::raft::{Entry, Payload};
 use raftcache::replica::group::{Effects, SnapshotJob};
 use raftcache::request::Request;
 use raftcache::util::format::{Format, Program};
@@ -14,26 +14,43 @@ use rand::RngExt;
 
 use super::TIMEOUT_US;
 use super::faulty_disk::Crash;
+use super::node::Process;
 use super::old_version::release;
 use super::plan::{MS, SECOND};
+use super::starts::Start;
 use super::world::{Event, World};
 
 /// The progress of an upgrade.
 #[derive(Default)]
 pub struct Rollout {
-    /// Whether a leader has written the entry that raises the format.
-    is_proposed: bool,
+    /// Whether a leader has written the entry that raises the format above the floor.
+    pub is_proposed: bool,
+}
+
+/// The release that bootstraps a cluster of two versions.
+pub fn old_version() -> Program {
+    release(Format::FLOOR)
+}
+
+/// Checks that a leader appends nothing but its no-op to a log that lacks the raise to the floor.
+fn check_raise_is_first(process: &Process, written: &[Entry]) {
+    let is_raise = |entry: &Entry| entry.payload.format() == Some(Format::FLOOR);
+    let before_raise = match written.iter().position(is_raise) {
+        Some(raise) => &written[..raise],
+        None if process.router.group().latest_format() < Format::FLOOR => written,
+        None => return,
+    };
+
+    let is_own = |entry: &&Entry| entry.id.term == process.raft().term();
+    for entry in before_raise.iter().filter(is_own) {
+        assert_eq!(entry.payload, Payload::Noop, "{:?} precedes the raise", entry.id);
+    }
 }
 
 impl World {
-    /// The release that bootstraps a cluster of two versions.
-    pub fn old_version(&self) -> Program {
-        release(self.plan.first_format())
-    }
-
     /// Takes the operator's next step.
     pub fn roll_out(&mut self) {
-        if !self.plan.start.is_upgraded || !self.has_faults {
+        if !self.plan.start.is_upgraded() || !self.has_faults {
             return;
         }
 
@@ -42,13 +59,18 @@ impl World {
         self.after(next, Event::RollOut);
 
         let machine = self.rng.random_range(0..self.machines.len());
-        let old = self.machines.iter().position(|machine| machine.program == self.old_version());
+        let old = self.machines.iter().position(|machine| machine.program == old_version());
         if self.rng.random_bool(0.5) {
             self.ask_for_upgrade();
         }
+
+        // A simulated old node would raise a recording, as no real one does.
+        if self.plan.start != Start::Upgraded {
+            return;
+        }
         if self.rng.random_bool(0.2) {
             self.trace.count("downgrades");
-            self.install(machine, self.old_version());
+            self.install(machine, old_version());
         } else if let Some(old) = old {
             self.install(old, Program::current());
         }
@@ -85,11 +107,12 @@ impl World {
         }
     }
 
-    /// Upgrades a healthy cluster of two versions, which has to succeed.
+    /// Upgrades a healthy cluster if the plan says so, and checks that all nodes have the final
+    /// format. Otherwise the operator does nothing, so a recording has to reach the floor by itself.
     pub fn finish_upgrade(&mut self) {
         self.install_everywhere();
         let goal =
-            if self.plan.start.is_upgraded { Format::NEWEST } else { self.plan.first_format() };
+            if self.plan.start.is_upgraded() { Format::NEWEST } else { self.plan.first_format() };
         let is_upgraded = |world: &Self| {
             let mut processes =
                 world.machines.iter().filter_map(|machine| machine.process.as_ref());
@@ -99,8 +122,10 @@ impl World {
 
         let until = self.now + TIMEOUT_US;
         while !self.run_until(self.now + SECOND / 4, is_upgraded) {
-            assert!(self.now < until, "the upgrade doesn't succeed:\n{}", self.states());
-            self.ask_for_upgrade();
+            assert!(self.now < until, "the cluster doesn't reach {goal}:\n{}", self.states());
+            if self.plan.start.is_upgraded() {
+                self.ask_for_upgrade();
+            }
         }
     }
 
@@ -125,7 +150,7 @@ impl World {
         assert!(stored <= *format, "{name} has stored {stored}, but is marked with {format}");
     }
 
-    /// Checks that a node writes nothing of the new format too early.
+    /// Checks that a node writes nothing of the new format too early, and nothing of an old one.
     pub fn check_formats(&mut self, machine: usize, effects: &Effects) {
         let Some(process) = &self.machines[machine].process else { return };
         let first = self.plan.first_format();
@@ -134,12 +159,11 @@ impl World {
             assert!(!is_new || self.rollout.is_proposed, "a new snapshot is written too early");
         }
 
-        let entries = effects.write.iter().flat_map(|write| &write.entries);
-        let mut formats = entries.filter_map(|entry| entry.payload.format());
+        let Some(write) = effects.write.as_ref().filter(|_| process.leads()) else { return };
+        check_raise_is_first(process, &write.entries);
+
+        let mut formats = write.entries.iter().filter_map(|entry| entry.payload.format());
         let Some(format) = formats.find(|&format| format > first) else { return };
-        if !process.leads() {
-            return;
-        }
 
         // The last committed change of the members may not be applied yet.
         let mut members = process.raft().applied_membership();

@@ -31,18 +31,20 @@ use super::operator::Operator;
 use super::order::Order;
 use super::passwords::Passwords;
 use super::pipelines::Pipelines;
-use super::plan::{Plan, SECOND};
+use super::plan::{MS, Plan, SECOND};
 use super::queues::Queues;
 use super::rates::Pipes;
+use super::recordings;
 use super::scenarios::Scenarios;
 use super::shards::Shards;
 use super::splits::Splits;
+use super::starts::Start;
 use super::subscribers::Subscribers;
 use super::trace::Trace;
 use super::trackers::Trackers;
 use super::tunnels::Tunnels;
 use super::unknown::Unknown;
-use super::versions::Rollout;
+use super::versions::{Rollout, old_version};
 use events::Scheduled;
 
 pub use events::Event;
@@ -166,19 +168,22 @@ impl World {
             for number in 0..world.plan.nodes {
                 world.add_machine();
                 world.machines[number].bootstraps = number == 0;
-                if world.plan.start.is_upgraded {
-                    world.machines[number].program = world.old_version();
+                if world.plan.start == Start::Upgraded {
+                    world.machines[number].program = old_version();
                 }
             }
+            world.install_recording();
             for _ in 0..world.plan.read_replicas {
                 world.add_read_replica();
             }
         });
 
+        // The clients of a recorded cluster already wait when its first leader is elected.
+        let first_request_us = if world.is_recorded() { MS } else { SECOND };
         for number in 0..world.plan.clients {
             let client = Client::new(&mut world.rng, &world.plan);
             world.clients.push(client);
-            world.client_later(number, SECOND + number as u64);
+            world.client_later(number, first_request_us + number as u64);
         }
         world
     }
@@ -238,7 +243,10 @@ impl World {
         let drift_ppm = self.rng.random_range(-max_drift_ppm..=max_drift_ppm);
         let began_us = self.rng.random_range(1..1000 * SECOND);
         let wall_offset_ms = self.rng.random_range(-max_offset_ms..=max_offset_ms);
-        let clock = Clock::new(drift_ppm, began_us, wall_offset_ms);
+        let mut clock = Clock::new(drift_ppm, began_us, wall_offset_ms);
+        if self.plan.start.recording().is_some() {
+            clock.jump(recordings::AGE_MS);
+        }
 
         let number = self.machines.len();
         self.machines.push(Machine::new(format!("n{}", number + 1), clock));

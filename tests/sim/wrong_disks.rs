@@ -7,7 +7,6 @@
 
 use raftcache::raft::{EntryId, NodeId, Term};
 use raftcache::replica::group::{AcknowledgedIndexes, PeerMessage};
-use raftcache::util::format::Format;
 
 use super::faulty_disk::{Crash, FaultyDisk};
 use super::node::Machine;
@@ -87,9 +86,8 @@ impl World {
             Stage::Unmounted(Volume { disk, acknowledged })
         } else {
             let machine = &self.machines[number];
-            let group = machine.process.as_ref().expect("the voter runs").router.group();
-            let raft = group.raft();
-            if group.fsm().format() < Format::V2 || raft.durable_index() < raft.last().index {
+            let raft = machine.process.as_ref().expect("the voter runs").raft();
+            if raft.durable_index() < raft.last().index {
                 return;
             }
 

@@ -2,7 +2,6 @@
 
 use raftcache::replica::peer::LinkClass;
 use raftcache::request::Request;
-use raftcache::util::format::Format;
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 
@@ -10,7 +9,6 @@ use super::*;
 use crate::faulty_disk::Crash;
 use crate::plan::Plan;
 use crate::rates::Rates;
-use crate::starts::Start;
 
 const SLOW_LINKS: Rates = Rates { link: 100_000, disk: 100_000_000 };
 const FAST: Rates = Rates { link: 10_000_000, disk: 100_000_000 };
@@ -20,7 +18,6 @@ fn three(rates: Rates, change: impl FnOnce(&mut Plan)) -> (World, [usize; 3]) {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
     let mut plan = Plan::calm(&mut rng, 1).with_bulk_load(rates);
     plan.heartbeat_ms = 50;
-    plan.start = Start::staying_in(Format::NEWEST);
     change(&mut plan);
 
     let mut world = World::with_plan(plan, rng, false);
@@ -88,32 +85,27 @@ fn a_value_of_16_mib_at_16_mbit_causes_no_election_and_no_copy() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn followers_that_drop_whole_windows_get_them_again_and_keep_their_leader() {
-    for start in [Start::staying_in(Format::NEWEST), Start::upgraded_from(Format::V5)] {
-        let (mut world, [leader, one, another]) = three(FAST, |plan| {
-            plan.start = start;
-            plan.disk_lag_bytes = 30_000;
-        });
-        let term = world.term();
-        for follower in [one, another] {
-            world.machines[follower].disk_stalled_until = world.now + 12 * SECOND;
-        }
-        for _ in 0..40 {
-            world.burst(1, VALUE_BYTES);
-            world.pass(20 * MS);
-        }
-
-        world.pass(10 * SECOND);
-        let last = |machine: usize| world.machines[machine].process.as_ref().unwrap().raft().last();
-        assert!(last(one).index.0 + 30 < last(leader).index.0, "it drops entries");
-        let now = world.machines[leader].clock.read(world.now).time;
-        let pinned = world.machines[leader].process.as_ref().unwrap().raft().pinned(now);
-        assert!(pinned.is_some() != start.is_upgraded);
-        let problems = world.problems();
-        assert!(problems.contains("check its disk") && !problems.contains("network"), "{problems}");
-
-        world.wait_for("the dropped entries", 6 * SECOND, World::has_whole_log);
-        assert_eq!(world.term(), term);
+    let (mut world, [leader, one, another]) = three(FAST, |plan| plan.disk_lag_bytes = 30_000);
+    let term = world.term();
+    for follower in [one, another] {
+        world.machines[follower].disk_stalled_until = world.now + 12 * SECOND;
     }
+    for _ in 0..40 {
+        world.burst(1, VALUE_BYTES);
+        world.pass(20 * MS);
+    }
+
+    world.pass(10 * SECOND);
+    let last = |machine: usize| world.machines[machine].process.as_ref().unwrap().raft().last();
+    assert!(last(one).index.0 + 30 < last(leader).index.0, "it drops entries");
+    let now = world.machines[leader].clock.read(world.now).time;
+    let pinned = world.machines[leader].process.as_ref().unwrap().raft().pinned(now);
+    assert!(pinned.is_some());
+    let problems = world.problems();
+    assert!(problems.contains("check its disk") && !problems.contains("network"), "{problems}");
+
+    world.wait_for("the dropped entries", 6 * SECOND, World::has_whole_log);
+    assert_eq!(world.term(), term);
 }
 
 /// Each turn compares the disk with the manual's formula.

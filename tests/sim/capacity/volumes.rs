@@ -21,7 +21,6 @@
 mod foreign_files;
 
 use raftcache::request::{Command, Key};
-use raftcache::util::format::Format;
 use raftcache::wal::{Disk, DiskFile};
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
@@ -141,7 +140,7 @@ impl Plan {
         plan.faults = faults;
         plan.segment_bytes = SEGMENT_BYTES;
         plan.snapshot_log_bytes = if has_default_flags { DEFAULT_LOG_BYTES } else { SEGMENT_BYTES };
-        plan.start = Start::staying_in(Format::NEWEST);
+        plan.start = Start::NEWEST;
 
         // No write may fail before the faults begin.
         plan.delay_us = (50, 2 * MS);

@@ -250,6 +250,8 @@ impl World {
 
     fn restore(&mut self, copy: &Copy) {
         self.begin_anew();
+        // A restored cluster has the newest format.
+        self.rollout.is_proposed = true;
         let (source, _) = &copy.volumes[copy.leader];
         let old = Identity::load(source).unwrap().unwrap();
         backup::plant_journal(source, wal_config(&self.plan, &old, old.cluster.unwrap())).unwrap();

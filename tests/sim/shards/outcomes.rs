@@ -4,11 +4,11 @@
 use raftcache::request::{
     Answer, Batch, Call, Command, Consistency, ErrorKind, Key, Request, SessionStamp, Value,
 };
-use raftcache::util::format::Format;
 
 use super::tests::key_in_last_slot;
 use super::*;
 use crate::collections::{call, script};
+use crate::recordings::OF_EACH_FORMAT;
 use crate::starts::Start;
 
 const PUSH: &str = "return redis.call('RPUSH', KEYS[1], 1)";
@@ -157,12 +157,15 @@ fn counted(value: i64) -> Reply {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_session_survives_an_upgrade_and_follows_its_slot() {
-    for start in [Start::staying_in(Format::NEWEST), Start::upgraded_from(Format::V5)] {
+    // The session ids of a cluster from before format 6 count from 0.
+    let recording = OF_EACH_FORMAT[4];
+    let recorded = Start::Recorded { recording, late_member: None, is_upgraded: true };
+    for start in [Start::NEWEST, Start::Upgraded, recorded] {
         let mut world = World::unlinked_from(start, 2);
         let session = world.open_session();
-        assert_eq!(session > 1 << 40, !start.is_upgraded);
+        assert_eq!(session > 1 << 40, start != recorded);
         assert_eq!(world.count(session, 1), counted(1));
-        if start.is_upgraded {
+        if start.is_upgraded() {
             world.in_each_shard(World::finish_upgrade);
         }
 

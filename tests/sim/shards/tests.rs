@@ -4,7 +4,6 @@ use raftcache::acl::AuthContext;
 use raftcache::request::shards::{HOLD_MS, Move, SLOTS, slot_of};
 use raftcache::request::{Answer, Command, Condition, ErrorKind, Expiry, Key, Request};
 use raftcache::util::encoding::Wire;
-use raftcache::util::format::Format;
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 
@@ -28,7 +27,7 @@ impl World {
 
     /// Returns clusters that know nothing of each other yet.
     fn unlinked(clusters: usize) -> Self {
-        Self::unlinked_from(Start::staying_in(Format::NEWEST), clusters)
+        Self::unlinked_from(Start::NEWEST, clusters)
     }
 
     pub(super) fn unlinked_from(start: Start, clusters: usize) -> Self {
@@ -73,30 +72,6 @@ impl World {
     fn increment(&mut self, connection: u64, by: By) {
         self.pipe(self.leader().unwrap(), connection, 0, increment(&self.own_key(), by));
         self.pass(10 * MS);
-    }
-}
-
-/// Otherwise a shard would refuse a command that it can execute in its older form.
-#[test]
-#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
-fn commands_are_planned_for_the_oldest_format_among_the_shards() {
-    for oldest in [Format::V3, Format::V4, Format::V5] {
-        let mut world = World::unlinked_from(Start::upgraded_from(oldest), 2);
-        world.shards.wanted.insert(1);
-        world.reshard();
-        world.wait_for_balance();
-
-        for (upgraded, usable) in [(1, oldest), (0, Format::NEWEST)] {
-            world.in_shard(upgraded, World::finish_upgrade);
-            // In this time, each node probes the other shard again.
-            world.pass(5 * SECOND);
-            world.in_each_shard(|world| {
-                for process in world.machines.iter().filter_map(|machine| machine.process.as_ref())
-                {
-                    assert_eq!(process.router.counts().format, usable, "from {oldest}");
-                }
-            });
-        }
     }
 }
 

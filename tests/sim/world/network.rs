@@ -152,7 +152,7 @@ impl World {
             return self.lose(from, epoch, addressee);
         }
         let process = self.machines[to].process.as_mut().expect("the receiver still runs");
-        if !is_live && !process.can_receive_from_exited(sender, epoch, reads) {
+        if !is_live && !process.can_receive_from_exited(sender, epoch) {
             return;
         }
 

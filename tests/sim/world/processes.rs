@@ -20,7 +20,8 @@ impl World {
         let node = NodeId(self.rng.random());
         let cluster = ClusterId(self.rng.random());
         let seed = self.rng.random();
-        if self.machines[number].process.is_some() || self.machines[number].retired {
+        let machine = &self.machines[number];
+        if machine.process.is_some() || machine.retired || self.now < machine.off_until {
             return;
         }
 
@@ -103,19 +104,8 @@ impl World {
 
     /// Crashes a process. `crash` says what happens to writes that were not synced.
     pub fn crash(&mut self, number: usize, crash: Crash) -> bool {
-        let machine = &mut self.machines[number];
-        let Some(process) = machine.process.take() else { return false };
-
-        // A node that isn't up to date writes no note about its clocks, but keeps an earlier one.
-        if let Some(note) = process.router.group().clock_note(machine.clock.read(self.now)) {
-            machine.clock_note = Some((process.node(), note));
-        } else if let Some(note) = process.first_clock_note {
-            machine.clock_note = Some((process.node(), note));
-            self.trace.count("crashes with an old clock note");
-        }
-        if crash != Crash::Killed {
-            machine.boot += 1;
-        }
+        let machine = &self.machines[number];
+        let Some(process) = &machine.process else { return false };
 
         // The crash can undo only those disk operations whose results weren't reported yet.
         let operations = machine.disk.operations();
@@ -131,6 +121,27 @@ impl World {
             }
         }
 
+        self.crash_after(number, at, crash);
+        true
+    }
+
+    /// Crashes a running process, whose disk has done only its first `at` operations.
+    pub fn crash_after(&mut self, number: usize, at: usize, crash: Crash) {
+        let machine = &mut self.machines[number];
+        let process = machine.process.take().expect("the process runs");
+
+        // A node that isn't up to date writes no note about its clocks, but keeps an earlier one.
+        if let Some(note) = process.router.group().clock_note(machine.clock.read(self.now)) {
+            machine.clock_note = Some((process.node(), note));
+        } else if let Some(note) = process.first_clock_note {
+            machine.clock_note = Some((process.node(), note));
+            self.trace.count("crashes with an old clock note");
+        }
+        if crash != Crash::Killed {
+            machine.boot += 1;
+        }
+
+        let operations = machine.disk.operations();
         self.trace.log(self.now, || {
             let last = (at.saturating_sub(5)..=at).map(|at| machine.disk.operation(at));
             format!(
@@ -160,7 +171,6 @@ impl World {
                 self.after(delay, Event::ConnectionBroken { client, ticket });
             }
         }
-        true
     }
 
     pub fn crash_randomly(&mut self, number: usize) {
