@@ -14,18 +14,26 @@ use super::*;
 
 const CLUSTER: ClusterId = ClusterId(1);
 
-/// Fills the directory of a node as the release with this format would have bootstrapped it.
-fn write_first_entries(node: &Node, format: Format) {
-    let id = NodeId(1);
-    let member = Member {
-        name: node.name.clone(),
-        peer_address: node.peer_address.clone(),
-        client_address: node.address.clone(),
-        voter: true,
-    };
+/// Fills the directories of nodes as the release with this format would have bootstrapped them.
+fn bootstrap(nodes: &[Node], format: Format) {
+    let ids = || (1..).map(NodeId);
     let mut members = Membership::default();
-    members.insert(id, member);
+    for (id, node) in ids().zip(nodes) {
+        let member = Member {
+            name: node.name.clone(),
+            peer_address: node.peer_address.clone(),
+            client_address: node.address.clone(),
+            voter: true,
+        };
+        members.insert(id, member);
+    }
 
+    for (id, node) in ids().zip(nodes) {
+        write_first_entries(node, id, members.clone(), format);
+    }
+}
+
+fn write_first_entries(node: &Node, id: NodeId, members: Membership, format: Format) {
     let mut entries = vec![Entry { id: EntryId::new(1, 1), payload: Payload::Membership(members) }];
     if format.has(Stored::FormatEntries) {
         let payload = Payload::Format { format, secret: Some(Secret(5)) };
@@ -54,7 +62,7 @@ fn write_first_entries(node: &Node, format: Format) {
 fn start(format: Format) -> Rollout {
     let mut cluster = Cluster::empty(&COMPACTING);
     cluster.add();
-    write_first_entries(&cluster.nodes[0], format);
+    bootstrap(&cluster.nodes, format);
 
     let rollout = Rollout::start_from(cluster);
     rollout.expect([RELEASE; 3], format);
@@ -266,4 +274,28 @@ fn a_stopped_cluster_in_format_1_starts_without_one_member_which_returns_later()
         wait_until_provisional_key_is_replaced(&rollout.cluster);
         rollout.cluster.nodes.iter().for_each(Node::wait_clean_status);
     }
+}
+
+/// Any caller that knows the cluster's id could prove that key, and get past the password.
+#[test]
+fn a_cluster_takes_no_password_until_the_provisional_key_is_replaced() {
+    let mut cluster = Cluster::empty(&[]);
+    (0..3).for_each(|_| _ = cluster.add());
+    bootstrap(&cluster.nodes, Format::V1);
+    cluster.nodes[..2].iter_mut().for_each(Node::start);
+    wait_for_format(&cluster.nodes[..2], Format::FLOOR);
+    let mut client = RespClient::to(&cluster.nodes[0].address);
+    let mut add_user = || client.ask(&["ACL", "SETUSER", "shop", "on", ">secret"]).text();
+    eventually("the change is refused for the missing member", || {
+        let reply = add_user();
+        assert!(reply.starts_with('-'), "{reply}");
+        if reply.contains("remove these members first: node3") { Ok(()) } else { Err(reply) }
+    });
+
+    cluster.nodes[2].start();
+    wait_until_provisional_key_is_replaced(&cluster);
+    eventually("the change is made", || {
+        let reply = add_user();
+        if reply == "+OK" { Ok(()) } else { Err(reply) }
+    });
 }

@@ -233,12 +233,24 @@ mod tests {
     use crate::server::peers::auth::enrol;
     use crate::server::peers::{Peers, dial, incoming};
     use crate::tiers::few_or_all;
-    use crate::util::format::Program;
+    use crate::util::format::{Format, Program};
 
     fn ring(byte: u8) -> KeyRing {
         let keys = vec![NodeKey([byte; 32])];
         let stamp = (byte.into(), 0);
         KeyRing { cluster: 9, keys, stamp, is_demanded: true, ..KeyRing::default() }
+    }
+
+    #[test]
+    fn the_provisional_key_does_not_stand_in_for_a_client_certificate() {
+        let mut ring = KeyRing::without_keys(9, Format::V1);
+        assert!(ring.add_provisional_key(Format::V1));
+        let access = Access { demands_client_certificates: true, ..Access::default() };
+        access.publish(ring.clone());
+
+        for (has_tls, accepted) in [(true, ring.keys), (false, Vec::new())] {
+            assert_eq!(access.ring_for_caller(has_tls).keys, accepted);
+        }
     }
 
     fn member_with_auth() -> Rc<Peers> {
