@@ -11,7 +11,7 @@ const VERSION_MARGIN: u64 = 1 << 40;
 #[derive(Debug, Clone, Default)]
 pub struct Candidate {
     report: Report,
-    details: Option<Details>,
+    details: Details,
 }
 
 /// Whether two clusters have a common origin.
@@ -26,8 +26,8 @@ pub enum Kinship {
 }
 
 impl Candidate {
-    /// Takes the answers of a cluster. A node of version 0.3 gives no details.
-    pub fn new(report: Report, details: Option<Details>) -> Self {
+    /// Takes the answers of a cluster.
+    pub fn new(report: Report, details: Details) -> Self {
         Self { report, details }
     }
 
@@ -36,9 +36,9 @@ impl Candidate {
         &self.report
     }
 
-    /// Its details, unless it runs version 0.3.
-    pub fn details(&self) -> Option<&Details> {
-        self.details.as_ref()
+    /// Its details.
+    pub fn details(&self) -> &Details {
+        &self.details
     }
 
     /// The present id of its cluster.
@@ -94,14 +94,7 @@ impl Candidate {
         if own.id != self.id() {
             return own.slots;
         }
-
-        if let Some(details) = &self.details {
-            return details.received.clone();
-        }
-        match own.map.open_move().filter(|open| open.target == own.id) {
-            Some(arriving) => own.slots.with(&arriving.slots),
-            None => own.slots,
-        }
+        self.details.received.clone()
     }
 
     /// The slots whose keys it would delete if it got this map.
@@ -135,9 +128,8 @@ impl Candidate {
             return Kinship::Related;
         }
 
-        let lineage = |candidate: &Self| candidate.details.as_ref().map(|details| details.lineage);
-        match (lineage(self), lineage(other)) {
-            (None, _) | (_, None) | (Some(0), Some(0)) => Kinship::Unknown,
+        match (self.details.lineage, other.details.lineage) {
+            (0, 0) => Kinship::Unknown,
             (own, theirs) if own == theirs => Kinship::Related,
             _ => Kinship::Foreign,
         }
@@ -280,14 +272,14 @@ pub fn newest_map(current: &Map, all: &[Candidate]) -> Map {
 mod tests {
     use super::*;
 
-    /// A cluster with keys, whose map lists these ids. Without a lineage, it runs version 0.3.
-    fn candidate(id: ShardId, listed: &[ShardId], lineage: Option<u64>) -> Candidate {
+    /// A cluster with keys, whose map lists these ids.
+    fn candidate(id: ShardId, listed: &[ShardId], lineage: u64) -> Candidate {
         let shards = listed.iter().map(|&id| Shard { id, ..Shard::default() }).collect();
         let map = Map { revision: listed.len() as u64, shards, ..Map::default() };
         let shard_state = listed.last().map(|&id| ShardState { id, map, ..ShardState::default() });
         let shard = Shard { id, ..Shard::default() };
         let report = Report { shard, standing: shard_state, keys: 1, ..Report::default() };
-        Candidate::new(report, lineage.map(|lineage| Details { lineage, ..Details::default() }))
+        Candidate::new(report, Details { lineage, ..Details::default() })
     }
 
     fn verdict(all: &[Candidate]) -> Kinship {
@@ -296,19 +288,18 @@ mod tests {
 
     #[test]
     fn stored_ids_or_the_lineage_show_a_common_origin() {
-        let first = candidate(1, &[2, 1], Some(7));
+        let first = candidate(1, &[2, 1], 7);
         for (other, expected) in [
-            (candidate(9, &[1, 2], None), Kinship::Related),
-            (candidate(9, &[], Some(7)), Kinship::Related),
-            (candidate(9, &[], None), Kinship::Unknown),
-            (candidate(9, &[], Some(8)), Kinship::Foreign),
-            (candidate(9, &[8, 9], Some(0)), Kinship::Foreign),
+            (candidate(9, &[1, 2], 0), Kinship::Related),
+            (candidate(9, &[], 7), Kinship::Related),
+            (candidate(9, &[], 8), Kinship::Foreign),
+            (candidate(9, &[8, 9], 0), Kinship::Foreign),
         ] {
             assert_eq!(verdict(&[first.clone(), other.clone()]), expected, "{other:?}");
             assert_eq!(verdict(&[other, first.clone()]), expected);
         }
 
-        let without_secret = [candidate(1, &[2, 1], Some(0)), candidate(9, &[], Some(0))];
+        let without_secret = [candidate(1, &[2, 1], 0), candidate(9, &[], 0)];
         assert_eq!(verdict(&without_secret), Kinship::Unknown);
     }
 
@@ -324,7 +315,7 @@ mod tests {
         let map = Map { revision, shards: listed.iter().map(entry).collect(), ..Map::default() };
         let standing = Some(ShardState { id: stored, map, ..ShardState::default() });
         let shard = Shard { id, ..Shard::default() };
-        Candidate::new(Report { shard, standing, ..Report::default() }, None)
+        Candidate::new(Report { shard, standing, ..Report::default() }, Details::default())
     }
 
     #[test]
@@ -357,11 +348,11 @@ mod tests {
 
     #[test]
     fn a_blank_cluster_fits_anywhere_and_an_unknown_one_hides_no_foreign_one() {
-        let mut blank = candidate(9, &[], Some(8));
+        let mut blank = candidate(9, &[], 8);
         blank.report.keys = 0;
-        let first = candidate(1, &[2, 1], Some(7));
+        let first = candidate(1, &[2, 1], 7);
         assert_eq!(verdict(&[first.clone(), blank]), Kinship::Related);
-        let all = [first, candidate(9, &[], Some(8)), candidate(5, &[], None)];
+        let all = [first, candidate(9, &[], 8), candidate(5, &[], 0)];
         assert_ne!(verdict(&all), Kinship::Related);
     }
 }

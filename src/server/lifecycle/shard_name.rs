@@ -71,5 +71,5 @@ fn name_in(report: Report) -> String {
     if report.standing.is_none() && report.keys > 0 {
         return FIRST_NAME.to_owned();
     }
-    Candidate::new(report, None).name().to_owned()
+    Candidate::new(report, Default::default()).name().to_owned()
 }

@@ -311,8 +311,8 @@ fn an_interrupted_relink_is_repeated_once_the_writes_to_the_empty_first_shard_ar
     // These are the first steps of a relink: the empty cluster is linked, and then the other.
     let first = shards.report(0);
     for shard in 0..2 {
-        let candidate = Candidate::new(shards.report(shard), None);
-        let named = Candidate::new(first.clone(), None).shard();
+        let candidate = Candidate::new(shards.report(shard), Default::default());
+        let named = Candidate::new(first.clone(), Default::default()).shard();
         let order = Order::Change(candidate.link(named, first.index, shard == 0)).encoded();
         let words = [&b"SHARDS"[..], b"ORDER", &order];
         let mut user = shards.all.nodes[shard].user();

@@ -213,9 +213,9 @@ fn an_empty_first_shard_inherits_wherever_relink_is_interrupted() {
 fn relink_asks_if_an_interruption_has_left_no_sign_of_the_newest_survivor() {
     let shards = with_blank_first(Loss::Replaced);
     let first = shards.report(0);
-    let named = Candidate::new(first.clone(), None).shard();
+    let named = Candidate::new(first.clone(), Default::default()).shard();
     for shard in 0..3 {
-        let candidate = Candidate::new(shards.report(shard), None);
+        let candidate = Candidate::new(shards.report(shard), Default::default());
         shards.change(shard, candidate.link(named.clone(), first.index, shard == 0));
     }
 

@@ -295,7 +295,7 @@ impl World {
 
     fn describe(&mut self, shard: usize) -> Candidate {
         let report: Report = result_of(&self.insist(shard, Order::Report)).unwrap();
-        let details: Option<Details> = result_of(&self.insist(shard, Order::Details));
+        let details: Details = result_of(&self.insist(shard, Order::Details)).unwrap();
         Candidate::new(report, details)
     }
 

@@ -68,7 +68,7 @@ impl Contact {
 
         let others = report.shard.nodes.iter().map(|node| node.client_address.as_str());
         let client = options.client(&Vec::from_iter([client.address()].into_iter().chain(others)));
-        Ok(Self { client, candidate: Candidate::new(report, Some(details)) })
+        Ok(Self { client, candidate: Candidate::new(report, details) })
     }
 
     /// Asks the node at an address that the operator has typed.
@@ -126,7 +126,7 @@ impl Contact {
         if found.was_restored() && found.map().shards.len() > 1 {
             return Err(refused("the first shard was restored: run `cachecli shards relink`"));
         }
-        if found.details().is_some_and(|details| details.is_in_doubt) {
+        if found.details().is_in_doubt {
             return Err(refused("the first shard was rolled back: run `cachecli shards relink`"));
         }
         Ok(found)
@@ -181,7 +181,7 @@ impl Contact {
     /// Asks for a new report, and returns its map.
     pub async fn refresh(&mut self) -> Result<Map, Error> {
         let report = order(&mut self.client, Order::Report).await?;
-        self.candidate = Candidate::new(report, self.details().cloned());
+        self.candidate = Candidate::new(report, self.details().clone());
         Ok(self.map())
     }
 
@@ -189,7 +189,7 @@ impl Contact {
     pub async fn refresh_all(&mut self) -> Result<(), Error> {
         let report = order(&mut self.client, Order::Report).await?;
         let details = order(&mut self.client, Order::Details).await?;
-        self.candidate = Candidate::new(report, Some(details));
+        self.candidate = Candidate::new(report, details);
         Ok(())
     }
 

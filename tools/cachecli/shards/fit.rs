@@ -14,7 +14,7 @@ use crate::output::size;
 /// lose or gain slots.
 pub fn check(shards: &Touched, map: &Map) -> Result<(), Failure> {
     for source in map.shards.iter().filter(|shard| shard.stage == Stage::Leaving) {
-        let sizes = shards.get(&source.id).and_then(Candidate::details);
+        let sizes = shards.get(&source.id).map(Candidate::details);
         let mut sizes = sizes.iter().flat_map(|details| &details.sizes);
         if let Some(slot) = sizes.position(|size| size.memory_bytes > MAX_SLOT_BYTES) {
             return Err(refused(format!(
@@ -46,7 +46,7 @@ pub fn check(shards: &Touched, map: &Map) -> Result<(), Failure> {
 }
 
 fn slot_bytes(source: &Candidate, slot: usize) -> u64 {
-    let size = source.details().and_then(|details| details.sizes.get(slot));
+    let size = source.details().sizes.get(slot);
     size.map_or(0, |size| size.memory_bytes)
 }
 

@@ -115,8 +115,7 @@ async fn link(first: &mut Contact, named: &mut [Contact]) -> Result<(), Failure>
 
 /// Warns if most keys of the first shard are in the databases that no resize moves.
 fn warn_of_other_databases(first: &Contact) {
-    let Some(details) = first.details() else { return };
-    let movable = details.size_of(&Slots::all()).keys;
+    let movable = first.details().size_of(&Slots::all()).keys;
     let all = first.report().keys;
     let staying = all.saturating_sub(movable);
     if staying > movable {
@@ -280,7 +279,7 @@ async fn watch(options: &Options, first: &mut Contact) -> Result<Map, Failure> {
         }
         if waits_since.elapsed() > PATIENCE && map.open_move().is_none() {
             first.refresh_all().await?;
-            if !first.details().is_some_and(|details| details.is_held) {
+            if !first.details().is_held {
                 return Err(refused(format!(
                     "no slot has moved for a minute, and {left} are left. The cluster keeps trying: \
                      `cachecli shards` says why it waits"

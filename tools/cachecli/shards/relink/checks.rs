@@ -27,9 +27,9 @@ const CALLS_WITHIN: Duration = Duration::from_millis(1500);
 /// a client has written, the cluster would pass for one that has the keys of all these slots.
 pub fn check_first_is_unwritten(all: &[Contact]) -> Result<(), Failure> {
     let first = &all[place_of_first(all)?];
-    let lineage = |contact: &Contact| contact.details().map(|details| details.lineage);
+    let lineage = |contact: &Contact| contact.details().lineage;
     let was_linked_with_it = |other: &Contact| {
-        let has_other_origin = lineage(other).zip(lineage(first)).is_some_and(|(a, b)| a != b);
+        let has_other_origin = lineage(other) != lineage(first);
         has_other_origin && other.map().revision > 0 && other.shard_state().first == first.id()
     };
 
@@ -84,7 +84,7 @@ pub fn check_descent(all: &[Contact]) -> Result<Option<String>, Failure> {
 /// present one. It has then kept its id, but has that cluster's lineage.
 pub fn doubt_renamed(all: &[Contact], map: &Map) -> Result<Option<String>, Failure> {
     let first = &all[place_of_first(all)?];
-    let lineage = |contact: &Contact| contact.details().map(|details| details.lineage);
+    let lineage = |contact: &Contact| contact.details().lineage;
     let stranger = all.iter().find(|contact| {
         let is_renamed = !contact.is_blank() && name_in(map, contact) != contact.name();
         is_renamed && lineage(contact) != lineage(first)

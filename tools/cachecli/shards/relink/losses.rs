@@ -35,8 +35,8 @@ fn of_keys(shard: &Candidate, map: &Map) -> Vec<String> {
     let name = name_in(map, shard);
     let mut losses = Vec::new();
     let surplus = shard.surplus(map);
-    let deleted = shard.details().map(|details| details.size_of(&surplus));
-    if let Some(deleted) = deleted.filter(|deleted| deleted.keys > 0) {
+    let deleted = shard.details().size_of(&surplus);
+    if deleted.keys > 0 {
         let keys = format!("{} keys ({})", deleted.keys, size(deleted.memory_bytes));
         let count = surplus.count();
         losses.push(format!("Shard {name} deletes {keys} of {count} slots that other shards own."));
@@ -51,7 +51,7 @@ fn of_keys(shard: &Candidate, map: &Map) -> Vec<String> {
 
 /// Whether a shard was neither restored nor rolled back.
 pub fn is_current(shard: &Candidate) -> bool {
-    let is_fenced = shard.details().is_some_and(|details| details.is_in_doubt);
+    let is_fenced = shard.details().is_in_doubt;
     shard.map().get(shard.id()).is_some() && !is_fenced
 }
 
