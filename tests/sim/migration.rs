@@ -91,11 +91,14 @@ impl Migration {
         if let Some(DiskCrash { machine, operations, kind }) = self.disk_crash {
             let is_due = |world: &World| world.machines[machine].disk.operations() >= operations;
             self.world.wait_for(what, TIMEOUT_US, |world| is_due(world) || holds(world));
-            if is_due(&self.world) {
-                self.disk_crash = None;
-                self.world.crash_after(machine, operations, kind);
-                self.world.start_soon(machine);
+
+            // A second wait would run one more event, so the run would differ from the counted one.
+            if !is_due(&self.world) {
+                return;
             }
+            self.disk_crash = None;
+            self.world.crash_after(machine, operations, kind);
+            self.world.start_soon(machine);
         }
         self.world.wait_for(what, TIMEOUT_US, holds);
     }
