@@ -242,33 +242,33 @@ impl Fake {
             | (Request::Replace { .. } | Request::Promote { .. } | Request::Found { .. }, _) => {
                 Reply::Done
             }
+            (request, _) => unreachable!("the fake node doesn't know {request:?}"),
         }
     }
 
     fn status(&self, state: &State) -> Status {
         let leads = self.name == "n1";
         let cluster = *self.cluster.lock().unwrap();
-        Status {
-            name: self.name.clone(),
-            node: self.name[1..].parse().unwrap(),
-            cluster,
-            role: if leads { RoleName::Leader } else { RoleName::Follower },
-            leader: Some("n1".to_owned()),
-            term: 3,
-            last: 100,
-            durable: 100,
-            commit: if cluster == 1 { 100 } else { 900 },
-            applied: if leads { 100 } else { 97 },
-            log_bytes: 3 << 20,
-            keys: state.data.keys(),
-            memory_bytes: 2048,
-            memory_limit_bytes: 1 << 30,
-            state_hash: 0,
-            log_time_ms: 0,
-            clock_offset_ms: 0,
-            members: state.members.clone(),
-            warnings: Vec::new(),
-        }
+
+        let mut status = Status::default();
+        status.name = self.name.clone();
+        status.node = self.name[1..].parse().unwrap();
+        status.cluster = cluster;
+        status.role = if leads { RoleName::Leader } else { RoleName::Follower };
+        status.leader = Some("n1".to_owned());
+
+        status.term = 3;
+        status.last = 100;
+        status.durable = 100;
+        status.commit = if cluster == 1 { 100 } else { 900 };
+        status.applied = if leads { 100 } else { 97 };
+
+        status.log_bytes = 3 << 20;
+        status.keys = state.data.keys();
+        status.memory_bytes = 2048;
+        status.memory_limit_bytes = 1 << 30;
+        status.members = state.members.clone();
+        status
     }
 }
 
