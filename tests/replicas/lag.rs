@@ -190,6 +190,7 @@ fn a_leader_that_stops_hands_over_to_the_follower_that_does_not_lag() {
     for place in 0..2 {
         let mut cluster = with_set(3, |_| {});
         let (leader, followers) = (cluster.leader().unwrap(), followers(&cluster));
+        await_reports(&mut cluster);
         fall_behind(&mut cluster, followers[place], 40);
         cluster.run_ms(1800);
         cluster.input(leader, Input::Stop);

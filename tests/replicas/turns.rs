@@ -84,11 +84,16 @@ fn large_replies_are_made_in_several_turns() {
 fn expensive_entries_are_applied_in_several_turns() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader().expect("a leader");
-    cluster.call(leader, 1, set("large", &"x".repeat(1 << 20)));
+    for number in 0..20 {
+        cluster.call(leader, 1, set(&number.to_string(), &"x".repeat(1 << 20)));
+    }
     cluster.run_ms(100);
-    let byte = || Command::Append { key: Key::new("large"), value: "y".into() };
+
+    // The first APPEND to a long string copies it into chunks.
+    let byte =
+        |number: u32| Command::Append { key: Key::new(number.to_string()), value: "y".into() };
     let asked: Vec<Asked> =
-        (0..20).map(|_| cluster.send(leader, 1, Request::run(byte()))).collect();
+        (0..20).map(|number| cluster.send(leader, 1, Request::run(byte(number)))).collect();
     let applied = |cluster: &Cluster| -> Vec<u64> {
         cluster.nodes.values().map(|node| node.router.group().fsm().applied()).collect()
     };
@@ -101,7 +106,7 @@ fn expensive_entries_are_applied_in_several_turns() {
         before = now;
     }
     let Reply::Answers(answers) = cluster.wait_for(asked[19]) else { panic!("no answers") };
-    assert_eq!(answers, [Answer::Integer((1 << 20) + 20)]);
+    assert_eq!(answers, [Answer::Integer((1 << 20) + 1)]);
 }
 
 /// A follower's disk may be faster than its CPU. If the follower never applied more per turn, it

@@ -173,14 +173,12 @@ fn a_newcomer_serves_no_key_until_it_knows_the_users() {
 
 /// Opens sessions for a user, each with a reply that holds the key `k`. Returns their ids.
 fn open_sessions(fsm: &mut Fsm, user: u64, count: usize, value_bytes: usize) -> Vec<u64> {
-    let mut apply = |action| {
-        fsm.apply(fsm.applied() + 1, &Proposal { stamp_ms: 1, action });
-        fsm.applied()
-    };
+    let mut apply = |action| fsm.apply(fsm.applied() + 1, &Proposal { stamp_ms: 1, action });
     let batch = Batch::of(Command::set(Key::new("k"), vec![0; value_bytes]));
     apply(Action::Run { batch, session: None });
     let open = |_| {
-        let id = apply(Action::OpenSession(user));
+        let opened = apply(Action::OpenSession(user));
+        let Reply::SessionOpened { session: id } = opened else { panic!("{opened:?}") };
         let session = Some(SessionStamp { session: id, sequence: 1 });
         apply(Action::Run { batch: Batch::of(Command::Get(Key::new("k"))), session });
         id
