@@ -31,7 +31,9 @@ impl Availability {
     pub fn error(self) -> Option<&'static str> {
         match self {
             Self::Serving | Self::Interrupted => None,
-            Self::Loading => Some("LOADING this node hasn't caught up with a leader yet"),
+            Self::Loading => Some(
+                "LOADING this node hasn't caught up with a leader yet, or waits for a raise of the format: see its status",
+            ),
             Self::Unlisted => {
                 Some("LOADING this node's shard isn't a part of the cluster: see its status")
             }

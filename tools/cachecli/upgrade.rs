@@ -37,7 +37,7 @@ pub async fn check_floor(client: &mut Client) -> Result<(), Error> {
         return Ok(());
     }
     let reason = format!(
-        "the node at {} has {format}, and this command needs {}: run `cachecli upgrade`",
+        "the node at {} has {format}, and this command needs {}: run `cachecli upgrade` or, if only some nodes run this version, let one of those lead with `cachecli transfer`",
         client.address(),
         Format::FLOOR
     );

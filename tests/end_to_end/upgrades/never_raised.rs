@@ -220,6 +220,7 @@ fn without_the_first_step_a_node_in_format_1_has_no_peers_and_can_go_back() {
             assert_eq!((after.leader, after.last), (None, before.last));
             assert!(!is_ready(node));
             assert_eq!(keys(node), [provisional_key()]);
+            assert!(!node.log().contains("empty data directory"), "{}", node.log());
 
             replace(node, &released("cached"));
             wait_ready(cluster, 2);

@@ -14,6 +14,9 @@ use super::{fit, refused, relink, touched};
 use crate::args::Options;
 use crate::commands::{Failure, Outcome, Session, done};
 
+const RAISE_FORMAT: &str =
+    "; to raise the older format, start its nodes with this version, and run `cachecli upgrade`";
+
 const RESTRICTIONS: &str = "While the cluster has more than one shard:
 - In database 0, a transaction, a script, or a command such as RENAME or BRPOP needs all its keys in
   one slot, as {user1}:a and {user1}:b are. Otherwise it gets CROSSSLOT.
@@ -167,9 +170,10 @@ fn obstacle(first: &Contact, new: &Contact, new_count: usize) -> Option<String> 
     inherited.policy = own.policy;
     inherited.requires_tls = own.requires_tls;
     if inherited != own || (theirs.requires_tls && !own.requires_tls) {
+        let advice = if own.format == theirs.format { "" } else { RAISE_FORMAT };
         let theirs = &new.report().settings;
         let own = &first.report().settings;
-        return Some(format!("it has {theirs}; the cluster has {own}"));
+        return Some(format!("it has {theirs}; the cluster has {own}{advice}"));
     }
     None
 }

@@ -9,7 +9,7 @@ use tokio::task::{spawn_blocking, spawn_local};
 
 use crate::acl::Users;
 use crate::raft::{ClusterId, EntryId};
-use crate::replica::group::{Group, Input, KeyReport, KeyRing};
+use crate::replica::group::{Group, Input, KeyReport, KeyRing, Peer};
 use crate::request::security::PasswordHash;
 use crate::server::config::Settings;
 use crate::server::config::credentials::Credentials;
@@ -17,6 +17,7 @@ use crate::server::disk::key_file::KeyFile;
 use crate::server::queues::inbox::Inbox;
 use crate::server::queues::own_requests::OwnRequests;
 use crate::tls::Tls;
+use crate::util::format::Format;
 use crate::wal::StdDisk;
 
 /// The secrets of a node. The default has none, and keeps any that it gets only in memory.
@@ -81,6 +82,14 @@ impl Access {
     /// so it counts only if the caller would need none.
     pub(in crate::server) fn ring_for_caller(&self, has_tls: bool) -> KeyRing {
         if self.may_skip_proof(has_tls) { self.ring() } else { self.ring().only_secret() }
+    }
+
+    /// Whether another member lacks the key only because its older version derives no provisional
+    /// one.
+    pub(in crate::server) fn is_cut_off_by_format_1(&self, peer: &Peer) -> bool {
+        let ring = self.ring();
+        let is_older_member = peer.cluster == self.cluster() && peer.program.reads < Format::NEWEST;
+        is_older_member && !ring.is_demanded && ring.has_provisional_key()
     }
 
     /// The node keys, as a member hands them to another node.
@@ -219,7 +228,7 @@ mod tests {
 
     use super::*;
     use crate::raft::NodeId;
-    use crate::replica::group::{NodeKey, Peer, Ticket};
+    use crate::replica::group::{NodeKey, Ticket};
     use crate::replica::lifecycle::machine::Beginning;
     use crate::replica::lifecycle::plan::Way;
     use crate::replica::peer::{Intent, LinkClass, Step};
@@ -233,7 +242,7 @@ mod tests {
     use crate::server::peers::auth::enrol;
     use crate::server::peers::{Peers, dial, incoming};
     use crate::tiers::few_or_all;
-    use crate::util::format::{Format, Program};
+    use crate::util::format::Program;
 
     fn ring(byte: u8) -> KeyRing {
         let keys = vec![NodeKey([byte; 32])];

@@ -13,6 +13,7 @@ use spake2::{Ed25519Group, Identity, Password, Spake2};
 use subtle::ConstantTimeEq;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::accept::NEEDS_UPGRADE;
 use super::access::Access;
 use super::handshake::{Conversation, aside, denied, out_of_turn};
 use crate::replica::peer::{Binding, Proof, Step};
@@ -73,9 +74,6 @@ async fn in_fixed_time<T: Send + 'static>(
     sleep_until(began_at + STEP_TIME * missed.saturating_add(1)).await;
     result
 }
-
-const NEEDS_UPGRADE: &str = "the cluster has no node key, as in format 1: run `cachecli upgrade` \
-                             while all its nodes run version 0.8, and then start this version";
 
 /// The newcomer's side: gets the ring and stores it. With `accepts_no_auth`, it also takes the ring
 /// from a cluster that proves nothing.
