@@ -255,7 +255,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::BacklogNeverSkipped, "replicas", "lag::"),
     (Mutant::SharedBacklogSkipped, "replicas", "lag::"),
     (Mutant::WorkStartsNoSnapshot, "replicas", "lag::"),
-    (Mutant::OldNodeAdmitted, "replicas", "upgrade"),
+    (Mutant::OldNodeAdmitted, "replicas", "upgrade::"),
     (Mutant::OldFormatNotRaised, "replicas", "floor::"),
     (Mutant::WriteBeforeRaise, "replicas", "floor::"),
     (Mutant::ProvisionalKeyNotStored, "lib", "provisional_key"),
