@@ -40,7 +40,7 @@ fn many_new_nodes_may_share_a_slow_disk_past_the_timeout() {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn many_new_nodes_catch_up_once_their_connections_keep_the_order() {
     let reorder = true;
-    assert_recovers_late(reorder, 2);
+    assert_recovers_late(reorder, 13);
 }
 
 /// An upgrade restarts all nodes of a shard before any of them has received log time again.
