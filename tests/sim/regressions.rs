@@ -85,3 +85,14 @@ fn seeds_with_shards_that_have_failed_before_pass() {
         assert!(!run(seed, false).failed, "repeat it: make sim SEED={seed} VERBOSE=1");
     }
 }
+
+/// Only recorded shards have users. With them, a tunnel delivers the first messages before the task
+/// that carries the SUBSCRIBE has its reply. The front end keeps them behind that reply.
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_subscription_in_another_shard_is_confirmed_although_the_cluster_has_users() {
+    let mut world = World::new(2_001_799_187_271_006, false);
+    assert!(world.plan.has_shards() && matches!(world.plan.start, Start::Recorded { .. }));
+    world.run();
+    assert!(world.trace.count_of("pushes to subscribers") > 0);
+}

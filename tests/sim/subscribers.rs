@@ -188,7 +188,12 @@ impl World {
     fn deliver_pushes(&mut self, machine: usize, effects: &Effects) {
         let Subscribers { all, published, .. } = &mut self.subscribers;
         for push in effects.pushes.iter().filter(|push| push.lost_slots.is_empty()) {
-            if push.confirms.is_some() {
+            let is_resp3 = true;
+            let bytes = push.joined(is_resp3);
+
+            // If there are users, a task carries the SUBSCRIBE, and the confirmation names no request.
+            let is_confirmation = push.confirms.is_some() || bytes.is_empty();
+            if is_confirmation {
                 // In a tunnel, this confirmation and the first messages are ahead of the reply.
                 if let Some(subscriber) = all.get_mut(&push.to[0])
                     && self.shard > 0
@@ -198,8 +203,6 @@ impl World {
                 continue;
             }
 
-            let is_resp3 = true;
-            let bytes = push.joined(is_resp3);
             let lines = str::from_utf8(&bytes).unwrap().lines();
             let marked = |mark: char| {
                 lines.clone().filter_map(move |line| line.strip_prefix(mark)?.parse::<u64>().ok())
