@@ -1,38 +1,50 @@
 #!/usr/bin/env bash
-# Counts the CPU instructions that a single server needs per request: this version, the last release,
-# and a Valkey that syncs each write. It names each row that has risen by more than 3 % since the release.
+# Counts the CPU instructions that a server needs per request: this version, the last release, and
+# a lone Valkey that syncs each write. It names each row that has risen by more than 3 % since the release.
 # Counts vary less than times do, but on a busy machine those without a pipeline can be a quarter higher.
-# This needs valgrind, which slows everything down fifty times, and redis-benchmark.
+# This needs valgrind, which slows everything down fifty times, faketime and redis-benchmark.
 #
 #   RELEASED  the folder with the last release, built with the same settings as CACHED
+#   ONLY      counts only the rows whose title contains this text; `|` separates several texts
 set -euo pipefail
 
-NODES=1
+NODES=3
 work=$(mktemp -d "${TMPDIR:-/tmp}/raftcache-bench.XXXXXX")
 DATA=$work
+# shellcheck source=tools/nodes.sh
 source "$(dirname "$0")/../nodes.sh"
 trap 'stop_everything; rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
 
-for tool in valgrind redis-benchmark redis-cli; do
+for tool in valgrind faketime redis-benchmark redis-cli; do
     command -v "$tool" >/dev/null || { echo "$tool is not installed"; exit 1; }
 done
 
 value=$(printf '%0100d' 0)
 script="redis.call('get',KEYS[1])return(redis.call('set',KEYS[1],ARGV[1]))"
 
-# Each row has its title, its requests, its clients, its pipeline and its command. redis-benchmark
-# sends only one kind of command, so cachecli sends the mix, for a fixed time.
-rows=(
-    "SET, 1 client|1000|1|1|SET key:__rand_int__ $value"
-    "SET, pipeline of 16|16000|50|16|SET key:__rand_int__ $value"
-    "HSET, pipeline of 16|16000|50|16|HSET hash:__rand_int__ field $value"
-    "GET|8000|50|1|GET key:__rand_int__"
-    "GET, pipeline of 16|16000|50|16|GET key:__rand_int__"
-    "HGET, pipeline of 16|16000|50|16|HGET hash:__rand_int__ field"
-    "EVAL, pipeline of 16|4000|50|16|EVAL $script 1 key:__rand_int__ $value"
-    "9 GETs to 1 SET, of 16||50|16|mix"
+# Each row has its title, its requests, its clients, its pipeline and its command. The title begins
+# with the place of the node that is counted: one that is alone, or the leader or a follower of three.
+# redis-benchmark sends only one kind of command, so cachecli sends the mix, for a fixed time.
+all_rows=(
+    "alone: SET, 1 client|1000|1|1|SET key:__rand_int__ $value"
+    "alone: SET, pipeline of 16|16000|50|16|SET key:__rand_int__ $value"
+    "alone: HSET, pipeline of 16|16000|50|16|HSET hash:__rand_int__ field $value"
+    "alone: GET|8000|50|1|GET key:__rand_int__"
+    "alone: GET, pipeline of 16|16000|50|16|GET key:__rand_int__"
+    "alone: HGET, pipeline of 16|16000|50|16|HGET hash:__rand_int__ field"
+    "alone: EVAL, pipeline of 16|4000|50|16|EVAL $script 1 key:__rand_int__ $value"
+    "alone: 9 GETs to 1 SET, of 16||50|16|mix"
+    "leader: GET|8000|50|1|GET key:__rand_int__"
+    "leader: GET, pipeline of 16|16000|50|16|GET key:__rand_int__"
+    "leader: HGET, pipeline of 16|16000|50|16|HGET hash:__rand_int__ field"
+    "leader: RPOP of an empty list|8000|50|1|RPOP list:__rand_int__"
+    "follower: GET, pipeline of 16|16000|50|16|GET key:__rand_int__"
 )
+mapfile -t rows < <(printf '%s\n' "${all_rows[@]}" | awk -F '|' -v only="${ONLY:-}" '
+    BEGIN { count = split(only "|", texts, "|") - 1 }
+    { for (i = 1; i <= count; i++) if (texts[i] == "" || index($1, texts[i])) { print; next } }')
+((${#rows[@]} > 0)) || { echo "ONLY=$ONLY: no row has this text in its title" >&2; exit 2; }
 
 ask() { redis-cli -h "$HOST" -p "$PORT_BASE" "$@" 2>/dev/null; }
 takes_writes() { [[ $(ask set ready yes) == OK ]]; }
@@ -54,23 +66,36 @@ send_mix() {
 
 count_commands() { ask info stats | tr -d '\r' | sed -n 's/^total_commands_processed://p'; }
 
-# measure NAME COMMAND…: runs a server, and writes its count for each row to the file NAME.
-measure() {
-    local name=$1 row requests clients pipeline command before total dumps=0
-    shift
-    valgrind --tool=callgrind --callgrind-out-file="$work/$name.counts" --instr-atstart=no "$@" \
-        >"$work/$name.log" 2>&1 </dev/null &
-    pids[1]=$!
-    wait_for "$name" takes_writes
+# Prints the selected rows whose place matches this pattern. Fails if there are none.
+rows_at() { printf '%s\n' "${rows[@]}" | grep -E "^($1):"; }
 
-    # Under valgrind every request is slow. Writing them all to the slow log would be counted, too.
-    [[ $(ask config set slowlog-log-slower-than -1) == OK ]]
+# All servers get this environment, and the first one runs under this command.
+environment=()
+counter=(valgrind --tool=callgrind --callgrind-out-file="$work/counts" --instr-atstart=no)
+
+# start NUMBER COMMAND…
+start() {
+    local command=("${@:2}")
+    if (($1 == 1)); then command=("${counter[@]}" "${command[@]}"); fi
+    env "${environment[@]}" "${command[@]}" >>"$work/log$1" 2>&1 </dev/null &
+    pids[$1]=$!
+}
+
+# Stores the keys in the first server.
+fill() {
+    wait_for "the server" takes_writes
     send 16000 50 16 "SET key:__rand_int__ $value"
     send 16000 50 16 "HSET hash:__rand_int__ field $value"
     send_mix 100ms 50 16
+}
 
-    for row in "${rows[@]}"; do
-        IFS='|' read -r _ requests clients pipeline command <<<"$row"
+# measure NAME PLACE: appends the first server's count for each row at that place to the file NAME.
+measure() {
+    local requests clients pipeline command before total
+    # Under valgrind every request is slow. Writing them all to the slow log would be counted, too.
+    [[ $(ask config set slowlog-log-slower-than -1) == OK ]]
+
+    while IFS='|' read -r -u 3 _ requests clients pipeline command; do
         before=$(count_commands)
         control --instr=on
         if [[ $command == mix ]]; then
@@ -81,40 +106,97 @@ measure() {
         control --instr=off
         requests=${requests:-$(($(count_commands) - before))}
         control --dump
-        dumps=$((dumps + 1))
 
         # The sum in the file itself is 0 once counting is off.
-        total=$(callgrind_annotate "$work/$name.counts.$dumps" 2>/dev/null |
-            awk '/PROGRAM TOTALS/ { print $1 }' | tr -d ,)
-        ((total > 0)) || { echo "$name: nothing was counted" >&2; return 1; }
-        echo $((total / requests)) >>"$work/$name"
+        total=$(callgrind_annotate "$work"/counts.* 2>/dev/null | awk '/PROGRAM TOTALS/ { print $1 }' | tr -d ,)
+        rm "$work"/counts.*
+        ((total > 0)) || { echo "$1: nothing was counted" >&2; return 1; }
+        echo $((total / requests)) >>"$work/$1"
+    done 3< <(rows_at "$2")
+}
+
+# start_nodes PROGRAM: starts all nodes. Releases up to 0.8 have another default read mode.
+start_nodes() {
+    local number flags
+    for number in $(members); do
+        flags_of "$number"
+        start "$number" "$1" "${flags[@]}" --io-threads 1 --request-timeout-ms 600000 --read-mode read-index
     done
+    wait_for "the nodes" all_ready
+}
+
+# measure_alone NAME PROGRAM
+measure_alone() {
+    local NODES=1 DATA=$work/$1.alone
+    rows_at alone >/dev/null || return 0
+    find_ports
+    start_nodes "$2"
+    fill
+    measure "$1" alone
     stop_everything
 }
 
-# measure_node NAME PROGRAM
-measure_node() {
-    find_ports
-    measure "$1" "$2" --listen "$(client_address 1)" --peer-listen "$(peer_address 1)" \
-        --data-dir "$work/$1.data" --io-threads 1 --request-timeout-ms 600000
+# bootstrap PROGRAM: creates a cluster with the keys, and stops it. No node could join under
+# faketime, where a thread's wait for a timeout never ends.
+bootstrap() {
+    local counter=()
+    start_nodes "$1"
+    fill
+    stop_everything
 }
 
-measure_node ours "$CACHED"
-measure_node release "${RELEASED:?}/cached"
+# lead NUMBER: makes this node the leader.
+lead() { [[ $(nodes_with_role leader) == "node$1" ]] || cli transfer "node$1" >/dev/null; }
+
+# measure_three NAME PROGRAM: counts with clocks that are slowed 400 times. Otherwise the timers
+# would fire fifty times as often per request as they do without valgrind.
+measure_three() {
+    local DATA=$work/$1.three environment=()
+    rows_at 'leader|follower' >/dev/null || return 0
+    find_ports
+    bootstrap "$2"
+
+    # The binary `faketime` would remain the parent process of a node, so only its library is used.
+    environment=("LD_PRELOAD=$(faketime now printenv LD_PRELOAD)" "FAKETIME_TIMESTAMP_FILE=$work/clock")
+    environment+=(FAKETIME_CACHE_DURATION=1 FAKETIME_XRESET=1 NO_FAKE_STAT=1)
+    echo '+0 x1' >"$work/clock"
+    start_nodes "$2"
+
+    # Each node reads the file once a second, so for that long their clocks have different speeds.
+    [[ $(ask config set election-timeout-ms 10000) == OK ]]
+    wait_for "the nodes" all_ready
+    echo '+0 x0.0025' >"$work/clock.new"
+    mv "$work/clock.new" "$work/clock"
+    sleep 2
+
+    lead 1
+    measure "$1" leader
+    lead 2
+    measure "$1" follower
+    # An orderly stop would wait for the slow clocks.
+    { kill -KILL "${pids[@]}" && stop_everything; } 2>/dev/null
+}
+
+measure_alone ours "$CACHED"
+measure_three ours "$CACHED"
+measure_alone release "${RELEASED:?}/cached"
+measure_three release "$RELEASED/cached"
 if command -v valkey-server >/dev/null; then
     find_ports
     # Its title would overwrite the environment, from which valgrind makes the names of its pipes.
-    measure valkey valkey-server --bind "$HOST" --port "$PORT_BASE" --dir "$work" --save '' \
+    start 1 valkey-server --bind "$HOST" --port "$PORT_BASE" --dir "$work" --save '' \
         --appendonly yes --appendfsync always --set-proc-title no
+    fill
+    measure valkey '.*'
 else
     [[ ${CI:-} != true ]] || { echo "valkey-server is not installed, and CI=true" >&2; exit 1; }
     touch "$work/valkey"
 fi
 
 printf '%s\n' "${rows[@]%%|*}" | paste - "$work/ours" "$work/release" "$work/valkey" | awk -F '\t' '
-    BEGIN { printf "%-22s %9s %9s %6s %9s %6s\n", "", "now", "release", "ratio", "Valkey", "ratio" }
+    BEGIN { printf "%-30s %9s %9s %6s %9s %6s\n", "", "now", "release", "ratio", "Valkey", "ratio" }
     {
-        printf "%-22s %9d %9d %6.2f", $1, $2, $3, $2 / $3
+        printf "%-30s %9d %9d %6.2f", $1, $2, $3, $2 / $3
         if ($4) printf " %9d %6.2f", $4, $2 / $4
         print ""
         if ($2 > 1.03 * $3) risen = risen sprintf("%s has risen by %.0f %%.\n", $1, 100 * $2 / $3 - 100)
