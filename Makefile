@@ -261,7 +261,7 @@ bench bench-release: RELEASED = $(abspath $(TARGET))/released/$(RELEASE)-optimiz
 bench: bench-build ## compare with Redis, Valkey, memcached and etcd, if they are installed
 ## QUICK=1 is a short try; ROUNDS=8 runs more rounds
 ## ONLY=commands measures one table, to which TLS=1 adds TLS
-## ONLY=zones, links, replicas, scale, growth or stability gives further ones
+## ONLY=zones, links, replicas, scale, large-failover, growth or stability gives further ones
 ## PROFILE=release or PROGRAMS=folder measures another than the packaged build
 	@CACHED='$(UNDER_TEST)/cached' CACHECLI='$(UNDER_TEST)/cachecli' QUICK='$(QUICK)' ONLY='$(ONLY)' \
 		TLS='$(TLS)' ROUNDS='$(ROUNDS)' \
@@ -281,8 +281,8 @@ bench-release: ## build the last release for speed, so that `make bench` measure
 instructions: RELEASED = $(abspath $(TARGET))/released/$(RELEASE)-release
 instructions: BIN = $(or $(PROGRAMS),$(TARGET)/release)
 instructions: ## count the CPU instructions per request, beside the last release and Valkey
-## PROGRAMS=folder measures another build
+## ONLY=leader selects rows; PROGRAMS=folder measures another build
 	@$(if $(PROGRAMS),:,$(MAKE) --no-print-directory build PROFILE=release)
 	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE_COMMIT) '$(RELEASED)' '$(abspath $(TARGET))' release
-	@$(SETTINGS) RELEASED='$(RELEASED)' PATH="$(SERVERS)/redis/bin:$(SERVERS)/valkey/bin:$$PATH" \
+	@$(SETTINGS) ONLY='$(ONLY)' RELEASED='$(RELEASED)' PATH="$(SERVERS)/redis/bin:$(SERVERS)/valkey/bin:$$PATH" \
 		bash tools/bench/instructions.sh

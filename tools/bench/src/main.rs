@@ -31,6 +31,7 @@
 //! zones              puts a round trip of 1 ms between the nodes
 //! links              measures catching up, joining and a backup at 200 Mbit/s and 80 ms
 //! scale              compares twenty million keys with two million
+//! large-failover     kills leaders that hold twenty million keys
 //! ```
 
 mod applications;
@@ -155,6 +156,8 @@ impl Settings {
             cached: dir.join("cached"),
             cachecli: dir.join("cachecli"),
             launcher: Vec::new(),
+            // Releases up to 0.8 have another default.
+            flags: &["--read-mode", "read-index"],
         });
         let node_packages = env::var_os("NODE_PACKAGES").map(PathBuf::from);
         Ok(Self {
@@ -164,6 +167,7 @@ impl Settings {
                 cached: variable("CACHED")?.into(),
                 cachecli: variable("CACHECLI")?.into(),
                 launcher: Vec::new(),
+                flags: &[],
             },
             build_name: optional("BUILD_NAME").unwrap_or_else(|| "unknown".to_owned()),
             dir: variable("WORK")?.into(),
@@ -258,6 +262,9 @@ fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     }
     if settings.wants_long("scale") {
         rows.extend(scale::measure(settings)?);
+    }
+    if settings.wants_long("large-failover") {
+        rows.push(failover::measure_large_kills(settings)?);
     }
     rows.push(durability::check(settings)?);
     Ok(rows)

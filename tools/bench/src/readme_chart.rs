@@ -11,7 +11,7 @@ const SERVERS: [Who; 4] = [Who::Ours, Who::Etcd, Who::ValkeyWaitAof, Who::Valkey
 const LEGEND: &str = "All have three nodes on one machine, and sync every write. \
                       Only those marked with * don't wait for a second disk.";
 
-const READ_MODE: &str = "raftcache has its default read mode, lease.";
+const READ_MODE: &str = "raftcache has its default read mode, read-index.";
 
 const LEFT: usize = 20;
 const P99_LEFT: usize = WIDTH - 90;

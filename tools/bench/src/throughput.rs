@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::load::Work;
 use crate::rows::{Cell, Floor, Row, Unit};
-use crate::servers::ours::{Cluster, READ_INDEX, READ_INDEX_NAME, RELEASE_NAME, note_new_leader};
+use crate::servers::ours::{Cluster, LEASE, LEASE_NAME, RELEASE_NAME, note_new_leader};
 use crate::servers::redis::{Links, REDIS, VALKEY};
 use crate::servers::{Promise, Server, etcd, filling, memcached, reading_back, writing};
 use crate::{Outcome, Settings, too_many};
@@ -32,7 +32,7 @@ pub enum Who {
     OurFollower,
     OursInACrowd,
     OursAlone,
-    OursWithReadIndex,
+    OursWithLease,
     Released,
     ValkeyReplicated,
     ValkeyWaitAof,
@@ -50,7 +50,7 @@ impl Who {
             Self::OurFollower => "raftcache, a follower",
             Self::OursInACrowd => "raftcache, beside 9,900 idle clients",
             Self::OursAlone => "raftcache, one node",
-            Self::OursWithReadIndex => READ_INDEX_NAME,
+            Self::OursWithLease => LEASE_NAME,
             Self::Released => RELEASE_NAME,
             Self::ValkeyReplicated => "valkey with two replicas",
             Self::ValkeyWaitAof => "valkey with WAITAOF",
@@ -70,8 +70,9 @@ impl Who {
             }
             Self::OursAlone => Cluster::start(&settings.binaries, dir, 1, &[])
                 .map(|cluster| Server { promise, ..cluster.server }),
-            Self::OursWithReadIndex => Cluster::start(&settings.binaries, dir, 3, &READ_INDEX)
-                .map(|cluster| cluster.server),
+            Self::OursWithLease => {
+                Cluster::start(&settings.binaries, dir, 3, &LEASE).map(|cluster| cluster.server)
+            }
             Self::Released => settings
                 .release()
                 .and_then(|binaries| Ok(Cluster::start(binaries, dir, 3, &[])?.server)),
@@ -97,8 +98,8 @@ struct Spec {
 
 fn specs(settings: &Settings) -> Vec<Spec> {
     use Who::{
-        Etcd, Memcached, OurFollower, OursAlone, OursInACrowd, OursInBinary, OursWithReadIndex,
-        Redis, ValkeyWaitAof,
+        Etcd, Memcached, OurFollower, OursAlone, OursInACrowd, OursInBinary, OursWithLease, Redis,
+        ValkeyWaitAof,
     };
     let spec = |verb, (bytes, size), clients, pipeline, goals, further: &[Who]| {
         let keys = settings.keys.min(settings.keys * BYTES_PER_KEY / bytes as u64);
@@ -133,9 +134,9 @@ fn specs(settings: &Settings) -> Vec<Spec> {
             50,
             1,
             [1.0, 1.0],
-            &[Redis, Etcd, Memcached, OurFollower, OursInACrowd, OursWithReadIndex],
+            &[Redis, Etcd, Memcached, OurFollower, OursInACrowd, OursWithLease],
         ),
-        spec("GET", small, 50, 16, [1.2, 0.8], &[]),
+        spec("GET", small, 50, 16, [1.0, 0.8], &[]),
         spec("SET", page, 20, 1, [1.1, 1.2], &[]),
         spec("GET", page, 20, 1, [1.0, 1.0], &[]),
         spec("SET", large, 8, 1, [1.1, 1.5], &[]),
@@ -204,7 +205,7 @@ impl Field {
             [by_all, by_one].map(|it| it.as_secs_f64() * 1e6 / tally.done().max(1) as f64);
         rate.cpu_us.push(by_all);
         time.rounds.push(by_one);
-        if matches!(who, Who::Released | Who::OursWithReadIndex) {
+        if matches!(who, Who::Released | Who::OursWithLease) {
             note_new_leader(server, rate)?;
         }
         // Replicas that catch up, or a snapshot, would slow down the next server.

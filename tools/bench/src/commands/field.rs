@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::contestant::{Contestant, Tls};
 use super::loads::Load;
 use crate::servers::Server;
-use crate::servers::ours::{Binaries, Cluster, READ_INDEX, READ_INDEX_NAME, RELEASE_NAME};
+use crate::servers::ours::{Binaries, Cluster, LEASE, LEASE_NAME, RELEASE_NAME};
 use crate::servers::redis::{Links, VALKEY, tls_address};
 use crate::slow_disk::{check_delay, launcher};
 use crate::tls::Certificate;
@@ -18,7 +18,7 @@ pub enum Role {
     Ours,
     Peer,
     Released,
-    OursWithReadIndex,
+    OursWithLease,
     OursWithTls,
     PeerWithTls,
 }
@@ -30,7 +30,7 @@ impl Role {
             Self::Ours => "raftcache",
             Self::Peer => "valkey with two replicas",
             Self::Released => RELEASE_NAME,
-            Self::OursWithReadIndex => READ_INDEX_NAME,
+            Self::OursWithLease => LEASE_NAME,
             Self::OursWithTls => "raftcache, TLS",
             Self::PeerWithTls => "valkey with two replicas, TLS",
         }
@@ -39,7 +39,7 @@ impl Role {
     /// Returns the server by whose figures this server's figures are divided, if there is one.
     pub fn peer(self) -> Option<Self> {
         match self {
-            Self::Ours | Self::Released | Self::OursWithReadIndex => Some(Self::Peer),
+            Self::Ours | Self::Released | Self::OursWithLease => Some(Self::Peer),
             Self::OursWithTls => Some(Self::PeerWithTls),
             Self::Peer | Self::PeerWithTls => None,
         }
@@ -93,8 +93,8 @@ pub fn start<'a>(
         Entrant::without_tls(Role::Released, released),
     ];
     if load.has_reads() {
-        let with_read_index = cluster(&settings.binaries, "read-index", &READ_INDEX)?;
-        field.push(Entrant::without_tls(Role::OursWithReadIndex, Ok(with_read_index)));
+        let with_lease = cluster(&settings.binaries, "lease", &LEASE)?;
+        field.push(Entrant::without_tls(Role::OursWithLease, Ok(with_lease)));
     }
 
     if let Some(Hardship::SlowDisk(delay)) = hardship {

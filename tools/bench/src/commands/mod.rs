@@ -1,5 +1,5 @@
 //! Measures the commands that applications send, on three nodes beside a Valkey with two replicas.
-//! The last release is measured too. So is the read mode `read-index` if a load has reads, and on
+//! The last release is measured too. So is the read mode `lease` if a load has reads, and on
 //! request so are both servers with TLS.
 //!
 //! The servers take turns, and each rate is divided by Valkey's of the same round. So a machine

@@ -123,7 +123,7 @@ impl Life {
         let mut bulk = Bulk::open(cluster.server.addresses[cluster.server.leader], keys)?;
         bulk.fill()?;
         let mut life = Self { cluster, keys, bulk, most_disk_bytes: 0 };
-        life.settle()?;
+        life.cluster.settle()?;
         Ok(life)
     }
 
@@ -139,7 +139,7 @@ impl Life {
             })?;
             Ok(begun.elapsed())
         })?;
-        self.settle()?;
+        self.cluster.settle()?;
         Ok(result)
     }
 
@@ -147,7 +147,7 @@ impl Life {
     fn restart_after_snapshot(&mut self) -> Outcome<Restart> {
         let follower = self.follower(1);
         self.overwrite_until_snapshot(follower)?;
-        self.settle()?;
+        self.cluster.settle()?;
 
         let log_bytes = self.log_bytes(follower)?;
         Ok(Restart { time: self.restart(follower)?, log_bytes })
@@ -165,7 +165,7 @@ impl Life {
 
     fn restart(&mut self, node: usize) -> Outcome<Duration> {
         let time = time_restart(&mut self.cluster.server, node)?;
-        self.settle()?;
+        self.cluster.settle()?;
         Ok(time)
     }
 
@@ -207,13 +207,6 @@ impl Life {
     /// Returns the position of the node that comes this many places after the leader.
     fn follower(&self, places: usize) -> usize {
         (self.cluster.server.leader + places) % self.cluster.server.nodes.len()
-    }
-
-    fn settle(&mut self) -> Outcome<()> {
-        self.cluster.server.settle()?;
-        // A node that waits for the sync of a snapshot looks idle.
-        wait_for("the snapshots", || (!self.cluster.is_any_snapshot_unfinished()).then_some(()))?;
-        self.cluster.wait_until_ready()
     }
 
     fn note_disk(&mut self) {

@@ -22,9 +22,9 @@ const NAME: &str = "raftcache";
 /// The name of the last release in the table.
 pub const RELEASE_NAME: &str = "raftcache, the last release";
 
-/// The flags for the read mode that relies on no clock, and the name of such nodes in the table.
-pub const READ_INDEX: [&str; 2] = ["--read-mode", "read-index"];
-pub const READ_INDEX_NAME: &str = "raftcache, read-index";
+/// The flags for the read mode that relies on clocks, and the name of such nodes in the table.
+pub const LEASE: [&str; 2] = ["--read-mode", "lease"];
+pub const LEASE_NAME: &str = "raftcache, lease";
 
 /// The maximum number of nodes.
 const MOST: usize = 8;
@@ -36,6 +36,8 @@ pub struct Binaries {
     pub cachecli: PathBuf,
     /// The arguments before `cached` in the command that starts a node.
     pub launcher: Vec<String>,
+    /// The flags that every node gets.
+    pub flags: &'static [&'static str],
 }
 
 impl Binaries {
@@ -83,7 +85,7 @@ impl Cluster {
             server,
             binaries: binaries.clone(),
             dir: dir.to_owned(),
-            flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
+            flags: binaries.flags.iter().chain(flags).map(|&flag| flag.to_owned()).collect(),
             addresses: std::array::from_fn(|node| addresses.as_chunks().0[node]),
             delay,
         };
@@ -226,6 +228,14 @@ impl Cluster {
             format!("{error}\n{}", outputs.join("\n"))
         })?;
         Ok(())
+    }
+
+    /// Waits until all nodes are ready and nearly idle, and none writes a snapshot.
+    pub fn settle(&mut self) -> Outcome<()> {
+        self.server.settle()?;
+        // A node that waits for the sync of a snapshot looks idle.
+        wait_for("the snapshots", || (!self.is_any_snapshot_unfinished()).then_some(()))?;
+        self.wait_until_ready()
     }
 
     /// Selects the protocol of the requests that follow: binary, or Redis'.

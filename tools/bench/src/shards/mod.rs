@@ -26,6 +26,9 @@ const ERRORS: &str = "shards: a rebalance under load, errors at clients";
 const TAIL: &str = "shards: a rebalance under load, p99.9";
 const LONGEST: &str = "shards: a rebalance under load, longest wait";
 
+/// The goal for the p99.9 of requests during a rebalance.
+const TAIL_GOAL_MS: f64 = 260.0;
+
 const SLOTS: usize = 16_384;
 
 /// The checksum that determines a key's slot.
@@ -274,7 +277,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     rows.push(four_to_one(BUSIEST, Unit::Microseconds, Floor::Maximum(0.3), busiest));
     let kinds = [
         (ERRORS, Unit::Requests, Some(0.0)),
-        (TAIL, Unit::Milliseconds, Some(2.0 * crate::failover::GOAL_MS)),
+        (TAIL, Unit::Milliseconds, Some(TAIL_GOAL_MS)),
         (LONGEST, Unit::Milliseconds, None),
     ];
     for (at, (title, unit, limit)) in kinds.into_iter().enumerate() {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::commands::{self, Hardship};
 use crate::load::Work;
 use crate::rows::{Cell, Floor, Row, Unit};
-use crate::servers::ours::{Cluster, READ_INDEX, READ_INDEX_NAME, note_new_leader};
+use crate::servers::ours::{Cluster, LEASE, LEASE_NAME, note_new_leader};
 use crate::servers::redis::{Links, VALKEY};
 use crate::servers::{Promise, Server, etcd, filling, run, writing};
 use crate::{Outcome, Settings, facts};
@@ -29,8 +29,14 @@ struct Load {
     clients: usize,
 }
 
-/// The load whose latency has a goal of its own.
+/// The load whose latency is compared with a round trip plus a sync.
 const ONE_WRITER: Load = Load { is_write: true, is_at_leader: true, clients: 1 };
+
+/// The reads whose median latency has a goal, and that goal in microseconds.
+const READ_GOALS_US: [(Load, f64); 2] = [
+    (Load { is_write: false, is_at_leader: true, clients: 50 }, 1300.0),
+    (Load { is_write: false, is_at_leader: false, clients: 1 }, 1100.0),
+];
 
 impl Load {
     fn title(self) -> String {
@@ -69,7 +75,9 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
                 let load = Load { is_write, is_at_leader, clients };
                 let row = measure_load(settings, &field, load)?;
                 let ours = row.cells[0].clone();
+                let read_latency = read_latency_row(&row, load);
                 rows.push(row);
+                rows.extend(read_latency);
                 if load == ONE_WRITER {
                     // The disk's speed varies, so it is measured right after these writes.
                     let sync_us = facts::sync_us(&settings.dir)?;
@@ -92,8 +100,8 @@ fn start(settings: &Settings, delay: Duration) -> Outcome<[Contestant; 4]> {
     };
     let valkey = VALKEY.start_with_wait_aof(&dir.join("valkey"), Links::Delayed(delay));
     let field = [
-        Contestant { name: "raftcache", server: Ok(ours("lease", &[])?) },
-        Contestant { name: READ_INDEX_NAME, server: Ok(ours("read-index", &READ_INDEX)?) },
+        Contestant { name: "raftcache", server: Ok(ours("ours", &[])?) },
+        Contestant { name: LEASE_NAME, server: Ok(ours("lease", &LEASE)?) },
         Contestant { name: "etcd", server: etcd::start_apart(&dir.join("etcd"), delay) },
         Contestant { name: VALKEY_NAME, server: valkey },
     ];
@@ -140,14 +148,14 @@ fn measure_load(settings: &Settings, field: &[Contestant; 4], load: Load) -> Out
             }
         }
     }
-    let [mut lease, mut read_index, mut faster, mut slower] = cells;
+    let [mut ours, mut lease, mut faster, mut slower] = cells;
     if slower.median() > faster.median() {
         std::mem::swap(&mut faster, &mut slower);
     }
+    ours.ratios = ours.ratios_to(&faster);
     lease.ratios = lease.ratios_to(&faster);
-    read_index.ratios = read_index.ratios_to(&faster);
     let floor = load.is_write.then_some(Floor::Minimum(1.0));
-    let cells = vec![lease, faster, slower, read_index];
+    let cells = vec![ours, faster, slower, lease];
     Ok(Row { title: load.title(), unit: Unit::PerSecond, floor, cells })
 }
 
@@ -188,6 +196,22 @@ fn latency_row(ours: &Cell, round_trip_us: f64, sync_us: f64) -> Row {
         floor: Some(Floor::Maximum(1.3)),
         cells: vec![latency, Cell { note, ..least }],
     }
+}
+
+/// Returns a row with each server's median latency, if the load has a goal for it.
+fn read_latency_row(rate: &Row, load: Load) -> Option<Row> {
+    let (_, goal_us) = READ_GOALS_US.into_iter().find(|&(with_goal, _)| with_goal == load)?;
+    let latency = |cell: &Cell| Cell {
+        rounds: cell.p50_us.clone(),
+        note: cell.note.clone(),
+        ..Cell::new(&cell.name, cell.promise)
+    };
+    Some(Row {
+        title: format!("{}: median latency", rate.title),
+        unit: Unit::Microseconds,
+        floor: Some(Floor::Limit(goal_us)),
+        cells: rate.cells.iter().map(latency).collect(),
+    })
 }
 
 fn microseconds(time: Duration) -> f64 {
