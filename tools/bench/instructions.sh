@@ -13,7 +13,13 @@ work=$(mktemp -d "${TMPDIR:-/tmp}/raftcache-bench.XXXXXX")
 DATA=$work
 # shellcheck source=tools/nodes.sh
 source "$(dirname "$0")/../nodes.sh"
-trap 'stop_everything; rm -rf "$work"' EXIT
+
+# An orderly stop would take minutes if the nodes' clocks are slowed.
+kill_everything() {
+    kill -KILL "${pids[@]}" || true
+    stop_everything
+} 2>/dev/null
+trap 'kill_everything; rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
 
 for tool in valgrind faketime redis-benchmark redis-cli; do
@@ -173,8 +179,7 @@ measure_three() {
     measure "$1" leader
     lead 2
     measure "$1" follower
-    # An orderly stop would wait for the slow clocks.
-    { kill -KILL "${pids[@]}" && stop_everything; } 2>/dev/null
+    kill_everything
 }
 
 measure_alone ours "$CACHED"
