@@ -240,6 +240,13 @@ impl Codec for BinaryCodec {
         Expected::new(decode::keys_of_gets(input))
     }
 
+    fn measure_plain_reads(&self, input: &[u8]) -> Option<usize> {
+        let gets = decode::keys_of_gets(input);
+        let length = gets.map(|(_, name)| decode::GET_HEADER_BYTES + name.len()).sum();
+        // A further GET is incomplete.
+        input.get(length).is_none_or(|&opcode| opcode == op::GET).then_some(length)
+    }
+
     fn encode_with(
         &mut self,
         reply: &Reply,

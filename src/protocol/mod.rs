@@ -146,6 +146,12 @@ pub trait Codec {
         Expected::default()
     }
 
+    /// The length of the complete requests in `input`, if all of them are plain reads. `None` if there
+    /// may be another kind of request. `input` begins with a request.
+    fn measure_plain_reads(&self, input: &[u8]) -> Option<usize> {
+        input.is_empty().then_some(0)
+    }
+
     /// Appends the reply to the oldest request without one. A codec whose
     /// [`awaits_reply`](Codec::awaits_reply) is true may instead return another request, and append
     /// nothing: the next call then brings the reply to that request.

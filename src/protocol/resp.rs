@@ -19,15 +19,25 @@ use crate::acl::{Calls, User};
 use crate::commands::reply::writer::{Dialect, ReplyWriter};
 use crate::commands::{CommandSession, table};
 use crate::request::shards::Slots;
-use crate::request::{Declaration, Expected, Reply, Request};
+use crate::request::{Category, Declaration, Expected, Reply, Request};
 pub use crate::types::hidden::scripts::REDIS_VERSION;
 pub(super) use parse::check_limits;
 pub(crate) use parse::split_args;
-use parse::{Parser, second_args};
+use parse::{Parser, peek_commands};
+
+/// A longer beginning of a command is taken for that of a write.
+const LONGEST_UNFINISHED_READ_BYTES: usize = 1 << 10;
 
 /// Finds the declaration of a command, or of a subcommand such as `client|id`.
 pub fn find_declaration(name: &[u8]) -> Option<&'static Declaration> {
     table::find(name).map(|spec| &spec.facts.declaration)
+}
+
+/// Whether a command only reads keys, and never blocks.
+fn is_plain_read(name: &[u8]) -> bool {
+    let is_plain =
+        |command: &Declaration| command.is_in(Category::Read) && !command.is_in(Category::Blocking);
+    find_declaration(name).is_some_and(is_plain)
 }
 
 /// The server's side of a RESP connection.
@@ -84,7 +94,25 @@ impl Codec for RespCodec {
     }
 
     fn peek_keys<'a>(&self, input: &'a [u8]) -> Expected<'a> {
-        Expected::new(second_args(input).map(|name| (self.session.state.settings.db, name)))
+        let names = peek_commands(input).map_while(|command| command.second);
+        Expected::new(names.map(|name| (self.session.state.settings.db, name)))
+    }
+
+    fn measure_plain_reads(&self, input: &[u8]) -> Option<usize> {
+        let mut last_name = None;
+        let mut rest = input;
+        for command in peek_commands(input) {
+            // Most pipelines repeat one command, which needs only one search.
+            if last_name != Some(command.name) && !is_plain_read(command.name) {
+                return None;
+            }
+            last_name = Some(command.name);
+            rest = command.rest;
+        }
+
+        // What is left may also be an inline command, or an array with a huge argument.
+        let is_incomplete = rest.starts_with(b"*") && rest.len() < LONGEST_UNFINISHED_READ_BYTES;
+        (rest.is_empty() || is_incomplete).then_some(input.len() - rest.len())
     }
 
     fn encode_with(

@@ -10,9 +10,9 @@ pub enum ReadMode {
     /// It relies on the promises of its voters, which costs no message per read. This assumes that
     /// the clocks of all nodes run within 10 % of each other and keep counting while a machine is
     /// paused.
-    #[default]
     Lease,
     /// It asks a majority for each batch of reads. This assumes nothing about clocks.
+    #[default]
     ReadIndex,
 }
 
@@ -33,10 +33,11 @@ pub struct Config {
     /// The longest election timeout. Each timeout is chosen at random between the two.
     pub election_timeout_max: Duration,
     /// How long this node, as a leader, asks its voters to vote for no other node after a
-    /// heartbeat. Its lease is nine tenths of this.
+    /// heartbeat. Its lease is nine tenths of this. As a follower, it also waits this long for a
+    /// closed link to the leader to come back.
     pub promise: Duration,
     /// The longest promise that this node gives or asks for. It keeps one of this length after each
-    /// start, so no promise has to be written to the disk. Version 0.1 asks for all of it.
+    /// start, so no promise has to be written to the disk.
     pub longest_promise: Duration,
     /// How a leader makes sure that it still leads before it serves a read.
     pub read_mode: ReadMode,

@@ -38,6 +38,8 @@ pub struct RaftCore {
     pub(super) configurations: Configurations,
     /// This node's promise to a leader not to vote for another node.
     pub(super) promise: Promise,
+    /// Whether this node's heartbeats ask for promises when it leads.
+    pub(super) asks_for_promises: bool,
     /// The reads that this node's clients wait for.
     pub(super) reads: Reads,
     /// The time at which the election timeout expires. A promise can delay the election further.
@@ -97,6 +99,7 @@ impl RaftCore {
             reads: Reads::starting_at(rng.random()),
             // The node may have promised a leader not to vote just before it restarted.
             promise: Promise::at_start(config.longest_promise, now, false),
+            asks_for_promises: true,
             was_member: membership.contains(config.id),
             configurations: Configurations::new(base.index, membership),
             log: Log::new(base),
@@ -206,7 +209,8 @@ impl RaftCore {
         self.name_of(self.config.id)
     }
 
-    fn is_only_voter(&self) -> bool {
+    /// Whether this node is the only voter, so that no other can be elected.
+    pub(super) fn is_only_voter(&self) -> bool {
         self.membership().is_voter(self.config.id) && self.voters().nth(1).is_none()
     }
 
@@ -375,7 +379,7 @@ impl RaftCore {
 
     /// Whether the state machine can apply entries now. It first has to take over the state of an
     /// installed snapshot.
-    fn can_apply(&self) -> bool {
+    pub(super) fn can_apply(&self) -> bool {
         !self.suspended && !self.is_loading && self.restore.is_none()
     }
 

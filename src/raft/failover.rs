@@ -1,9 +1,17 @@
 //! A failover: the early elections after the connection to the leader has closed.
 //!
-//! If a leader's process exits or crashes, its connections close at once. Its followers then need
-//! not wait for an election timeout. They still keep their promises, because a firewall can close a
-//! connection while the leader lives and serves reads by its lease. Voters that still receive its
-//! heartbeats refuse the pre-vote, so it stays leader as long as it is connected to a majority.
+//! If a leader's process exits or crashes, its connections close. Its followers then need not wait
+//! for an election timeout. But a firewall can also close a connection while the leader lives, so a
+//! follower neither campaigns nor grants a pre-vote during these two times:
+//!
+//! | time | length, from the leader's last message | purpose | ends early |
+//! |---|---|---|---|
+//! | its *promise* | as the leader asks | The leader may serve reads by its [lease](super::lease). | never |
+//! | its *patience* | its own [`Config::promise`](super::Config::promise) | A broken link comes back within that time, and no election is needed. | if the leader's port refuses a connection |
+//!
+//! A leader without a lease asks for no promise, so a refusal starts the election at once. A wrong
+//! refusal costs an election, and no data. Voters that still receive the leader's heartbeats refuse
+//! the pre-vote, so it stays leader as long as it is connected to a majority.
 //!
 //! The voters campaign one after the other, so that they seldom split the votes. A node that
 //! doesn't win tries again after a random wait, which doubles until it is an ordinary election
@@ -15,7 +23,7 @@
 //! timeouts.
 //!
 //! A link that has been up for a while reconnects at once. So the heartbeats of a living leader
-//! arrive before the promises end.
+//! arrive before the patience ends.
 
 use std::time::Duration;
 
@@ -33,6 +41,10 @@ const LONGEST_WAIT: u32 = 8;
 /// leader since.
 #[derive(Debug, Clone, Copy)]
 pub struct Failover {
+    /// The leader whose connection has closed.
+    leader: NodeId,
+    /// The time until which the node waits for that connection to come back.
+    patient_until: Time,
     /// Number of times that the node has asked for pre-votes.
     attempts: u32,
     /// The time of the next attempt.
@@ -42,6 +54,38 @@ pub struct Failover {
 }
 
 impl RaftCore {
+    /// Whether this node waits for a closed connection to its leader to come back.
+    pub(super) fn is_patient(&self, now: Time) -> bool {
+        self.failover.is_some_and(|failover| now < failover.patient_until)
+    }
+
+    /// Begins a failover, or begins it again with a shorter patience.
+    fn await_leader(&mut self, leader: NodeId, patient_until: Time, now: Time) {
+        // The other voters may have to wait a little longer than this node.
+        let margin = self.config.election_timeout_min / 100;
+        let first_at = now.max(patient_until).max(self.promise.until()) + margin;
+
+        let next_at = first_at + self.time_of_earlier_voters(&[leader]);
+        let failover =
+            Failover { leader, patient_until, attempts: 0, next_at, unsynced_since: None };
+        self.failover = Some(failover);
+    }
+
+    /// The time that this node leaves to the voters with lower ids, apart from those that are out.
+    fn time_of_earlier_voters(&self, out: &[NodeId]) -> Duration {
+        let goes_before = |voter: &NodeId| *voter < self.config.id && !out.contains(voter);
+        let place = self.voters().filter(goes_before).count() as u32;
+        self.config.election_timeout_min / 25 * place
+    }
+
+    /// Campaigns earlier, because this node refuses a pre-candidate whose log is shorter. The voters
+    /// that do so keep their order, or they would split the votes.
+    pub(super) fn take_place_of(&mut self, refused: NodeId, now: Time) {
+        let Some(failover) = self.failover else { return };
+        let next_at = now + self.time_of_earlier_voters(&[failover.leader, refused]);
+        self.failover = Some(Failover { next_at: next_at.min(failover.next_at), ..failover });
+    }
+
     /// Counts an attempt to be elected, and chooses a random time for the next one.
     pub(super) fn count_attempt(&mut self, now: Time) {
         if let Some(failover) = &mut self.failover {
@@ -78,8 +122,8 @@ impl RaftCore {
 }
 
 impl Raft {
-    /// Notes that a connection from or to a node has closed, was refused or has lost messages. If
-    /// that node is the leader, this one campaigns as soon as its promise has ended.
+    /// Notes that a connection from or to a node has closed, has failed or has lost messages. If
+    /// that node is the leader, this one campaigns as soon as its promise and its patience have ended.
     pub fn connection_closed(&mut self, now: Time, node: NodeId) {
         let core = &mut self.core;
         let follows =
@@ -88,13 +132,26 @@ impl Raft {
             return;
         }
 
-        // The remaining voters campaign in the order of their ids.
-        let goes_before = |voter: &NodeId| *voter != node && *voter < core.config.id;
-        let place = core.voters().filter(goes_before).count() as u32;
-        // The promises of the other voters may end a little later than this node's.
-        let delay = core.config.election_timeout_min / 100 * (1 + 4 * place);
-        let next_at = now.max(core.promise.until()) + delay;
-        core.failover = Some(Failover { attempts: 0, next_at, unsynced_since: None });
+        let patient_until = core.leader_contact_at.map_or(now, |at| at + core.config.promise);
+        core.await_leader(node, patient_until, now);
+    }
+
+    /// Notes that no process listens at a node's address, and that its own connections have closed.
+    /// If that node is the leader, this ends the patience, but not the promise.
+    pub fn connection_refused(&mut self, now: Time, node: NodeId) {
+        let core = &mut self.core;
+        if core.is_patient(now) && core.failover.is_some_and(|failover| failover.leader == node) {
+            let patient_until = now;
+            core.await_leader(node, patient_until, now);
+        }
+    }
+
+    /// The leader, if a refusal by its port would bring the election forward.
+    pub fn suspected_leader(&self, now: Time) -> Option<NodeId> {
+        let failover = self.core.failover?;
+        let can_gain = now.max(self.core.promise.until()) < failover.patient_until;
+        let is_voter = self.core.membership().is_voter(self.id());
+        (can_gain && is_voter).then_some(failover.leader)
     }
 
     /// Whether the connection to the leader has closed, and no leader's message has arrived since.

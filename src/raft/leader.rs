@@ -1,6 +1,7 @@
-//! The leader: it commits entries that a majority has, confirms reads, and sends heartbeats.
+//! The leader: it commits entries that a majority has, and sends heartbeats.
 //!
 //! [`replication`](super::replication) sends entries to the followers,
+//! [`read_index`](super::read_index) confirms reads,
 //! [`membership_change`](super::membership_change) changes the members, and
 //! [`leadership_transfer`](super::leadership_transfer) hands leadership to another node.
 //!
@@ -15,17 +16,16 @@
 //! log is committed. Other followers get no additional message.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use super::config::ReadMode;
 use super::core::RaftCore;
 use super::entry::{Index, NodeId, Payload};
 use super::leadership_transfer::Transfer;
-use super::lease::lease_holds;
-use super::message::{Heartbeat, Message, ReadId, ReadIndex, ReadIndexResponse};
+use super::message::{Heartbeat, Message, ReadId, ReadIndexResponse};
 use super::progress::Progress;
 use super::quorum::reached_by_majority;
-use super::reads::{ReadRequest, Rounds};
 use super::ready::{ProposeError, Ready};
+use super::rounds::Rounds;
 use super::time::Time;
 
 /// The state of a leader during its term.
@@ -152,17 +152,6 @@ impl Leader {
         core.commit() >= self.noop
     }
 
-    fn has_lease(&self, core: &RaftCore, now: Time) -> bool {
-        let promised_at = reached_by_majority(
-            self.voter_values(core, Some(now), |progress| progress.promised_at),
-        );
-        core.config.read_mode == ReadMode::Lease
-            && !self.lease_given_up
-            && promised_at
-                .flatten()
-                .is_some_and(|promised_at| lease_holds(promised_at, core.config.promise, now))
-    }
-
     /// Makes the lease rely only on heartbeats that are sent from now on.
     pub(super) fn forget_promises(&mut self, now: Time) {
         self.rounds.forget_times();
@@ -179,12 +168,6 @@ impl Leader {
             |voter| self.progress.get(&voter).is_none_or(|progress| !progress.is_link_lost);
         let is_reached = |voter| is_linked(voter) && self.heard_lately(core, voter, now);
         reached_by_majority(core.voters().map(is_reached)) == Some(true)
-    }
-
-    /// Whether reads can be served at once. That is so while this leader knows the commit index and
-    /// has a lease, because no other node can then have committed anything that this one lacks.
-    pub fn can_serve_reads(&self, core: &RaftCore, now: Time) -> bool {
-        self.has_committed_in_term(core) && self.has_lease(core, now)
     }
 
     /// Whether a member has responded within the longest election timeout. It is always true for
@@ -248,45 +231,6 @@ impl Leader {
         }
         self.step_aside_if_needed(core, now);
         true
-    }
-
-    /// Confirms the reads that waited for a heartbeat round, if a majority has responded to it.
-    pub(super) fn confirm_waiting_reads(&mut self, core: &mut RaftCore) {
-        let own = self.rounds.latest();
-        let round =
-            reached_by_majority(self.voter_values(core, own, |progress| progress.confirmed));
-        for (request, index) in self.rounds.confirm(round.unwrap_or(0)) {
-            self.confirm_read(core, request, index);
-        }
-    }
-
-    /// Answers a request for a read index: the requesting node may serve its reads once it has
-    /// applied the log up to `index`.
-    fn confirm_read(
-        &mut self,
-        core: &mut RaftCore,
-        ReadRequest { node, id }: ReadRequest,
-        index: Index,
-    ) {
-        if node == core.config.id {
-            core.reads.confirm(id, index);
-            return;
-        }
-
-        if let Some(progress) = self.progress.get_mut(&node) {
-            progress.read_index = progress.read_index.max(index);
-        }
-        core.send(node, Message::ReadIndexResponse(ReadIndexResponse { id, index }));
-    }
-
-    /// Notes that a follower needs a read index, or watches commits.
-    pub fn on_read_index(&mut self, now: Time, from: NodeId, request: ReadIndex) {
-        let Some(progress) = self.progress.get_mut(&from) else { return };
-        if request.id == ReadId::WATCH {
-            progress.watched_at = Some(now);
-        } else {
-            self.rounds.add(ReadRequest { node: from, id: request.id });
-        }
     }
 
     /// Commits what a majority has, confirms reads, and sends heartbeats and entries.
@@ -364,41 +308,35 @@ impl Leader {
         self.promote_learner(core, now);
     }
 
-    /// Confirms new reads: at once with a lease, otherwise after a round of heartbeats.
-    fn serve_reads(&mut self, core: &mut RaftCore, now: Time) {
-        if let Some(id) = core.reads.outstanding()
-            && id > self.last_own_read
-        {
-            self.last_own_read = id;
-            self.rounds.add(ReadRequest { node: core.config.id, id });
-        }
-
-        if !self.rounds.has_new() || !self.has_committed_in_term(core) {
-            return;
-        }
-        if self.has_lease(core, now) {
-            for request in self.rounds.take_new() {
-                self.confirm_read(core, request, core.commit());
-            }
-        } else if !self.rounds.is_waiting() {
-            // There is one round at a time. Reads that arrive meanwhile share the next one.
-            self.send_heartbeats(core, now);
-            // A single voter needs no responses.
-            self.confirm_waiting_reads(core);
-        }
+    /// Sends the regular heartbeats, which go to all members.
+    fn send_heartbeats(&mut self, core: &mut RaftCore, now: Time) {
+        let members = Vec::from_iter(self.progress.keys().copied());
+        let overdue_at = None;
+        self.start_round(core, now, &members, overdue_at);
+        self.heartbeat_due = now + core.config.heartbeat_interval;
     }
 
-    /// Starts a heartbeat round.
-    fn send_heartbeats(&mut self, core: &mut RaftCore, now: Time) {
+    /// Starts a heartbeat round. `overdue_at` is `None` if all voters are among the receivers.
+    pub(super) fn start_round(
+        &mut self,
+        core: &mut RaftCore,
+        now: Time,
+        receivers: &[NodeId],
+        overdue_at: Option<Time>,
+    ) {
         let commit = self.has_committed_in_term(core).then_some(core.commit());
-        let round = self.rounds.start(now, core.config.election_timeout_max, commit);
+        let round = self.rounds.start(now, core.config.election_timeout_max, commit, overdue_at);
 
-        let promise = core.config.promise;
-        for &node in self.progress.keys() {
+        let promise = if core.asks_for_promises { core.config.promise } else { Duration::ZERO };
+        for &node in receivers {
             let heartbeat = Heartbeat { round, commit: core.commit(), promise };
             core.send(node, Message::Heartbeat(heartbeat));
         }
-        self.heartbeat_due = now + core.config.heartbeat_interval;
+
+        // The other voters may have been removed while reads waited for them.
+        if core.is_only_voter() {
+            self.confirm_waiting_reads(core, now);
+        }
     }
 
     /// The time of the next deadline, at which the leader has to run even if no message has
@@ -407,7 +345,8 @@ impl Leader {
         let quorum_check = self.quorum_checked_at + core.config.election_timeout_max;
         let transfer = self.transfer.map_or(Time::MAX, |transfer| transfer.deadline);
         let batches = self.progress.values().filter_map(|progress| progress.batch_until);
-        batches.fold(self.heartbeat_due.min(quorum_check).min(transfer), Time::min)
+        let timers = batches.chain(self.read_round_at(core));
+        timers.fold(self.heartbeat_due.min(quorum_check).min(transfer), Time::min)
     }
 
     /// The state of each follower.

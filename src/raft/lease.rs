@@ -1,8 +1,9 @@
 //! Leases, by which a leader serves reads without asking the other nodes.
 //!
-//! A voter that receives a heartbeat promises to vote for no other node for a while. If a majority
-//! has promised that, no other leader can exist during that time. The leader then has a lease, and
-//! serves reads from its own state.
+//! Only a leader with [`ReadMode::Lease`](super::ReadMode::Lease) uses one. Its heartbeats ask the
+//! voters to promise that they vote for no other node for a while. They do so whatever their own
+//! mode is. If a majority has promised that, no other leader can exist during that time. The leader
+//! then has a lease, and serves reads from its own state.
 //!
 //! ```text
 //! leader   --send---------------------- 0.9 promise --|  the lease starts when it sends
@@ -28,7 +29,7 @@
 //!
 //! No node ever gives a promise of more than 300 ms, whatever the election timeout is, so none has
 //! to be stored. Nothing protects a lease from clocks whose rates differ by more than 10 %, or that
-//! don't count pauses. Such machines need `--read-mode read-index`.
+//! don't count pauses, as on a virtual machine. That is why it isn't the default.
 
 use std::time::Duration;
 

@@ -18,8 +18,8 @@
 //! does it know the commit index.
 //!
 //! **A read.** A read needs no log entry. The leader tells which index is committed, after it has
-//! made sure that it still leads: by its lease, or by a round of heartbeats. The node that received
-//! the read, leader or follower, serves it once it has applied that index ([`Raft::read`]).
+//! made sure that it still leads, usually by a round of heartbeats. The node that received the read,
+//! leader or follower, serves it once it has applied that index ([`Raft::read`]).
 //!
 //! # How to use it
 //!
@@ -78,7 +78,7 @@
 //! | [`failover`] | early elections, after the connection to the leader has closed |
 //! | [`candidate`] | pre-candidate and candidate: requesting and counting votes |
 //! | [`follower`] | appending the leader's entries and acknowledging them |
-//! | [`leader`] | committing entries, confirming reads, heartbeats |
+//! | [`leader`] | committing entries, heartbeats |
 //! | [`replication`] [`progress`] | what the leader sends to each follower, and what it knows of it |
 //! | [`membership_change`] | adding, promoting and removing members |
 //! | [`leadership_transfer`] | handing leadership to another node |
@@ -87,7 +87,7 @@
 //! | [`log`](mod@log) [`durability`] | the log in memory, and how much of it is durable |
 //! | `replay` | applying the committed entries that a start has left on the disk |
 //! | `room` | whether more commands fit on the disk and into memory |
-//! | [`reads`] [`lease`] | reads without log entries |
+//! | [`reads`] [`read_index`] [`rounds`] [`lease`] | reads without log entries |
 //! | [`quorum`] | what a majority has reached or decided |
 //! | [`entry`] [`message`] [`membership`] [`config`] [`time`] | the data types |
 //! | [`invariants`] | what must always hold |
@@ -128,11 +128,13 @@ pub mod progress;
 pub mod quorum;
 #[expect(clippy::module_inception, reason = "the module is named after its type `Raft`")]
 pub mod raft;
+pub mod read_index;
 pub mod reads;
 pub mod ready;
 mod replay;
 pub mod replication;
 mod room;
+pub mod rounds;
 pub mod snapshots;
 pub mod status;
 pub mod time;

@@ -42,6 +42,8 @@ pub struct Progress {
     pub confirmed: u64,
     /// The time at which that round was sent. The follower's promise started no earlier.
     pub promised_at: Option<Time>,
+    /// How long that response took. `None` if it may not respond to the next round.
+    pub(super) round_trip: Option<Duration>,
     /// The time of its last response in this term. Its vote for this leader counts as one.
     pub heard_at: Option<Time>,
     /// The time at which it last asked to watch commits, unless that is long ago.
@@ -157,6 +159,7 @@ impl Progress {
             state: State::Probe { is_waiting: false, is_checked: false },
             confirmed: 0,
             promised_at: None,
+            round_trip: None,
             heard_at: None,
             watched_at: None,
             announced: Index(0),
@@ -257,6 +260,7 @@ impl Progress {
 
     /// Notes that one of the links has lost messages. A check will show whether entries are among them.
     pub fn on_link_lost(&mut self) {
+        self.round_trip = None;
         self.is_fetching = false;
         self.is_paused = true;
         self.quiet_since = None;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::candidate::{Candidate, PreCandidate};
-use super::config::Config;
+use super::config::{Config, ReadMode};
 use super::core::RaftCore;
 use super::durability::{Recovered, WriteSeq};
 use super::entry::{Entry, EntryId, Index, NodeId, Payload, Term};
@@ -250,6 +250,11 @@ impl Raft {
         self.core.reads.next()
     }
 
+    /// Whether [`Raft::read`] has returned this id, so that its read index will come.
+    pub(crate) fn has_requested_read(&self, id: ReadId) -> bool {
+        self.core.reads.is_requested(id)
+    }
+
     /// Whether a read was added since the last [`Raft::ready`], and waits for the next.
     pub(crate) fn has_new_reads(&self) -> bool {
         self.core.reads.has_new()
@@ -261,12 +266,18 @@ impl Raft {
     }
 
     /// Whether a read that has arrived by `now` can be served at once from the applied state. That
-    /// is so if this node has a lease and has applied all committed entries.
+    /// is so if this node is sure that it leads, and has applied all committed entries.
     pub fn can_serve_reads(&self, now: Time) -> bool {
         self.core.has_applied_all() && self.has_read_lease(now)
     }
 
+    /// Whether the state machine is whole, so that it can serve the reads that are released.
+    pub(crate) fn can_apply(&self) -> bool {
+        self.fault.is_none() && self.core.can_apply()
+    }
+
     /// Whether this node is sure that it leads at `now`, so that its log has all committed entries.
+    /// It has a lease then, or is the only voter.
     pub(crate) fn has_read_lease(&self, now: Time) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.can_serve_reads(&self.core, now))
     }
@@ -387,6 +398,12 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role {
             leader.forget_promises(now);
         }
+    }
+
+    /// Notes that all members wait for a closed link by themselves; see
+    /// [`failover`](super::failover). From now on, only a leader with a lease asks for promises.
+    pub fn rely_on_patience(&mut self) {
+        self.core.asks_for_promises = self.core.config.read_mode == ReadMode::Lease;
     }
 
     /// Notes that no snapshot is in flight to a node any more. The node's next response shows

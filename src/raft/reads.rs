@@ -2,8 +2,7 @@
 //!
 //! A node can serve a read once it has applied all entries that were committed when the read
 //! arrived. The index of the last of them is the *read index*. Only a leader knows it, and only if
-//! no other node leads by then. It proves that by its lease, or by a round of heartbeats that it
-//! sends after the read has arrived.
+//! no other node leads by then; [`read_index`](super::read_index) says how it makes sure of that.
 //!
 //! All reads that arrive in one turn share a [`ReadId`]. Ids increase, and a read index is valid
 //! for all earlier reads, too. So the memory that this takes doesn't grow with the number of reads.
@@ -73,6 +72,11 @@ impl Reads {
         self.requested == self.next
     }
 
+    /// Whether a read has received this id, so that its read index will come.
+    pub fn is_requested(&self, id: ReadId) -> bool {
+        id <= self.requested
+    }
+
     /// Ends a turn. The next read gets a new id.
     pub fn end_turn(&mut self) {
         if self.has_new() {
@@ -133,101 +137,6 @@ impl Reads {
     }
 }
 
-/// A request for a read index.
-#[derive(Debug, Clone, Copy)]
-pub struct ReadRequest {
-    /// The node that needs it: the leader itself, or one of its followers.
-    pub node: NodeId,
-    /// The last read that it is for.
-    pub id: ReadId,
-}
-
-/// The leader's heartbeat rounds, and the reads that wait for the responses to one.
-///
-/// Rounds are numbered within a term, and a node leads a term only once. So a response with the
-/// right term and number belongs to that very round.
-#[derive(Debug, Clone, Default)]
-pub struct Rounds {
-    latest: u64,
-    /// The latest rounds and when they were sent.
-    sent: VecDeque<(u64, Time)>,
-    /// Requests for which no round was sent yet.
-    new_requests: Vec<ReadRequest>,
-    /// Requests that wait for the responses to a round, with their read index.
-    waiting: VecDeque<(u64, Index, ReadRequest)>,
-}
-
-impl Rounds {
-    /// The number of the latest round.
-    pub fn latest(&self) -> u64 {
-        self.latest
-    }
-
-    /// Adds a request for a read index. It replaces an earlier one of the same node for which no
-    /// round was sent yet, because the new read index is valid for both.
-    pub fn add(&mut self, request: ReadRequest) {
-        self.new_requests.retain(|earlier| earlier.node != request.node);
-        self.new_requests.push(request);
-    }
-
-    /// Whether there are requests for which no round was sent yet.
-    pub fn has_new(&self) -> bool {
-        !self.new_requests.is_empty()
-    }
-
-    /// Whether there are requests that wait for the responses to a round.
-    pub fn is_waiting(&self) -> bool {
-        !self.waiting.is_empty()
-    }
-
-    /// Removes and returns the requests for which no round was sent yet, because they need none.
-    pub fn take_new(&mut self) -> Vec<ReadRequest> {
-        std::mem::take(&mut self.new_requests)
-    }
-
-    /// Starts a round at `now` and returns its number. Its time is kept for `keep`. The new
-    /// requests wait for this round, unless the leader doesn't know the commit index yet (`None`).
-    pub fn start(&mut self, now: Time, keep: Duration, commit: Option<Index>) -> u64 {
-        self.latest += 1;
-        while self.sent.front().is_some_and(|&(_, at)| now.since(at) > keep) {
-            self.sent.pop_front();
-        }
-        self.sent.push_back((self.latest, now));
-
-        if let Some(commit) = commit {
-            let latest = self.latest;
-            self.waiting
-                .extend(self.new_requests.drain(..).map(|request| (latest, commit, request)));
-        }
-        self.latest
-    }
-
-    /// Forgets when the rounds were sent, so that responses to them give no lease.
-    pub fn forget_times(&mut self) {
-        self.sent.clear();
-    }
-
-    /// The time at which a round was sent. `None` if it is no longer kept.
-    pub fn sent_at(&self, round: u64) -> Option<Time> {
-        let place = self.sent.binary_search_by_key(&round, |&(round, _)| round).ok()?;
-        let (_, sent_at) = self.sent[place];
-        Some(sent_at)
-    }
-
-    /// Notes that a majority has responded to `round`. Returns the requests that waited for it or
-    /// an earlier one, each with its read index.
-    pub fn confirm(&mut self, round: u64) -> Vec<(ReadRequest, Index)> {
-        let mut confirmed = Vec::new();
-        while let Some(&(waits_for, index, request)) = self.waiting.front()
-            && waits_for <= round
-        {
-            confirmed.push((request, index));
-            self.waiting.pop_front();
-        }
-        confirmed
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -257,18 +166,5 @@ mod tests {
         assert_eq!(reads.release(Index(9)), None);
         reads.confirm(id, Index(1));
         assert_eq!(reads.release(Index(9)), Some(id));
-    }
-
-    #[test]
-    fn a_read_waits_for_a_round_that_starts_after_it() {
-        let keep = Duration::from_secs(1);
-        let mut rounds = Rounds::default();
-        let early = rounds.start(Time::ZERO, keep, Some(Index(1)));
-        rounds.add(ReadRequest { node: NodeId(1), id: ReadId(1) });
-        assert!(rounds.confirm(early).is_empty(), "that round started before the read arrived");
-        let round = rounds.start(Time::ZERO, keep, Some(Index(7)));
-        let confirmed = rounds.confirm(round);
-        assert_eq!(confirmed.len(), 1);
-        assert_eq!(confirmed[0].1, Index(7));
     }
 }

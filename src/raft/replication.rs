@@ -87,7 +87,10 @@ impl Leader {
             progress.is_serving = is_serving;
             progress.received_when_asked = received;
             progress.confirmed = round;
-            progress.promised_at = self.rounds.sent_at(round).or(progress.promised_at);
+
+            let sent_at = self.rounds.sent_at(round);
+            progress.promised_at = sent_at.or(progress.promised_at);
+            progress.round_trip = sent_at.map(|sent_at| now.since(sent_at));
         }
 
         // The response is compared with what the follower has acknowledged before. If its round began
@@ -121,7 +124,7 @@ impl Leader {
         if progress.is_stalled(core.config.election_timeout_min, now) {
             Self::send_check(core, from, progress, now);
         }
-        self.confirm_waiting_reads(core);
+        self.confirm_waiting_reads(core, now);
     }
 
     /// Sends an empty append behind those in flight.

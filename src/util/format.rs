@@ -150,7 +150,11 @@ macro_rules! features {
     };
 }
 
-features! {}
+features! {
+    /// A follower waits for a closed link by itself, so only a leader with a lease asks for promises.
+    /// Without those, followers of 0.8 would depose a leader whose links were only reset.
+    PatientFollowers = V7,
+}
 
 table! {
     /// Something that decides how stored data is read, or what a stored entry does. Logs of every

@@ -331,6 +331,32 @@ fn a_link_survives_new_keys_only_if_it_proves_them() {
     });
 }
 
+/// A dying process accepts connections for a moment after it has closed its other ones.
+#[test]
+fn a_suspect_is_dialled_again_until_its_port_refuses() {
+    run(async {
+        // The usual pause would outlast the test.
+        let long = Duration::from_secs(600);
+        let limits = PeerLimits { backoff_min: long, backoff_max: long, ..PeerLimits::default() };
+        let a = Node::start_with(A, limits).await;
+        let dying = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addresses = vec![(B, dying.local_addr().unwrap().to_string())];
+        a.peers.dispatch(Some(addresses), Vec::new(), Vec::new());
+
+        a.send(B, Message::Outdated);
+        drop(dying.accept().await.unwrap());
+        assert!(matches!(a.next_input().await, Input::LinkLost(B)));
+
+        a.peers.set_suspect(Some(B));
+        for _ in 0..3 {
+            drop(dying.accept().await.unwrap());
+            assert!(matches!(a.next_input().await, Input::LinkLost(B)));
+        }
+        drop(dying);
+        while !matches!(a.next_input().await, Input::DialRefused(B)) {}
+    });
+}
+
 #[test]
 fn a_member_sends_nothing_to_a_node_without_the_key() {
     run(async {

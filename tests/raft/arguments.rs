@@ -69,8 +69,8 @@ pub fn settings(id: NodeId, args: &Args) -> Outcome<Config> {
         config.promise = Duration::from_millis(length);
         config.longest_promise = config.longest_promise.max(config.promise);
     }
-    if args.key("reads") == Some("index") {
-        config.read_mode = ReadMode::ReadIndex;
+    if args.key("reads") == Some("lease") {
+        config.read_mode = ReadMode::Lease;
     }
     Ok(config)
 }

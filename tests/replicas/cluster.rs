@@ -67,7 +67,12 @@ pub struct Cluster {
     pub nodes_by_address: BTreeMap<String, Peer>,
     pub network: VecDeque<(NodeId, NodeId, PeerMessage)>,
     pub now_ms: u64,
+    /// The read mode of the nodes that start from now on.
     pub read_mode: ReadMode,
+    /// The nodes whose ports refuse a connection. The others accept it, or don't answer.
+    pub refusing: BTreeSet<NodeId>,
+    /// For how long all clocks of each node have stood still.
+    pub stood_still_ms: BTreeMap<NodeId, u64>,
     pub memory: MemoryLimit,
     /// Whether that limit is the default one, which no operator has chosen.
     pub is_memory_default: bool,
@@ -197,7 +202,9 @@ impl Cluster {
             nodes_by_address: BTreeMap::new(),
             network: VecDeque::new(),
             now_ms: 1000,
-            read_mode: ReadMode::Lease,
+            read_mode: ReadMode::default(),
+            refusing: BTreeSet::new(),
+            stood_still_ms: BTreeMap::new(),
             memory: MemoryLimit { bytes: 1 << 30, ..MemoryLimit::default() },
             is_memory_default: false,
             machine_limit_bytes: 1 << 30,
@@ -305,6 +312,7 @@ impl Cluster {
             room_bytes: u64::MAX,
         };
         self.nodes.insert(id(number), node);
+        self.refusing.remove(&id(number));
         let others: Vec<_> = self.nodes.keys().copied().filter(|&it| it != id(number)).collect();
         for other in others {
             self.input(other, Input::PeerConnected(id(number), self.program_of(id(number))));
@@ -372,9 +380,10 @@ impl Cluster {
     }
 
     /// Like [`Cluster::kill`], but only the process crashes. The machine stays up, so the other
-    /// nodes see the connections close.
+    /// nodes see the connections close, and its port refuses new ones.
     pub fn crash_process(&mut self, node: NodeId) -> Recovered {
         let journal = self.kill(node);
+        self.refusing.insert(node);
         self.nodes.values_mut().for_each(|it| it.inbox.push(Input::PeerDisconnected(node)));
         journal
     }
@@ -405,10 +414,11 @@ impl Cluster {
     }
 
     /// The clocks of a node.
-    fn now_at(&self, node: NodeId) -> Now {
+    pub fn now_at(&self, node: NodeId) -> Now {
         let ahead_ms = self.wall_ahead_ms.get(&node).copied().unwrap_or(0);
-        let Now { time, wall_ms } = self.now();
-        Now { time, wall_ms: wall_ms.saturating_add_signed(ahead_ms) }
+        let now_ms = self.now_ms - self.stood_still_ms.get(&node).copied().unwrap_or(0);
+        let wall_ms = (WALL_MS + now_ms).saturating_add_signed(ahead_ms);
+        Now { time: Time::from_millis(now_ms), wall_ms }
     }
 
     pub fn leader(&self) -> Option<NodeId> {
@@ -443,6 +453,11 @@ impl Cluster {
 
     pub fn input(&mut self, node: NodeId, input: Input) {
         self.nodes.get_mut(&node).expect("the node runs").inbox.push(input);
+    }
+
+    /// Lets a node take a turn in the next millisecond, even without an input.
+    pub fn request_turn(&mut self, node: NodeId) {
+        self.nodes.get_mut(&node).expect("the node runs").wake_at = Some(Time::ZERO);
     }
 
     /// Changes the cluster's memory settings, as CONFIG SET does.
@@ -571,6 +586,9 @@ impl Cluster {
             self.network.push_back((id, to, message));
         }
         self.closed_runs.extend(effects.closed_runs.into_iter().map(|(node, run)| (id, node, run)));
+        if let Some(suspect) = effects.suspect.filter(|node| self.refusing.contains(node)) {
+            self.input(id, Input::DialRefused(suspect));
+        }
         for Probe { id: probe, address, .. } in effects.probes {
             let found = self.nodes_by_address.get(&address).cloned();
             let found = found.ok_or_else(|| format!("cannot reach {address}"));

@@ -339,7 +339,7 @@ fn a_read_after_readonly_sees_every_acknowledged_write() {
 }
 
 #[test]
-fn a_read_after_readonly_waits_for_an_election_and_is_stale_only_without_any_leader() {
+fn a_read_after_readonly_waits_for_an_election_and_fails_without_any_leader() {
     let (mut cluster, [leader, follower, third]) = start();
     cluster.call(leader, CLIENT, set("k", "old"));
     cluster.run_ms(100);
@@ -357,8 +357,11 @@ fn a_read_after_readonly_waits_for_an_election_and_is_stale_only_without_any_lea
     let asked = cluster.send(follower, CLIENT, info);
     cluster.run_ms(2);
     assert!(matches!(cluster.reply(asked), Some(Reply::Answers(_))), "INFO needs no leader");
+
+    // The client's library has sent READONLY, and its user hasn't asked for stale data.
     cluster.run_ms(2000);
-    assert_eq!(read_after_readonly(&mut cluster, follower, "k").as_deref(), Some("new"));
+    let asked = send_after_readonly(&mut cluster, follower, "k");
+    assert_eq!(error(&cluster.wait_for(asked)).0, ErrorKind::NoLeader);
 }
 
 #[test]

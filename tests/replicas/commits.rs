@@ -289,7 +289,8 @@ fn reads_wait_behind_many_small_additions_and_behind_a_script_without_keys() {
     let additions = vec![format!("APPEND new {}", "x".repeat(100)); 500];
     let script = vec!["EVAL redis.call('SET','new',string.rep('x',50000)) 0".to_owned()];
 
-    for (writes, most) in [(additions, 45), (script, 256)] {
+    // The socket takes 1 MiB. The node makes a further window of 1 MiB while less than that is unread.
+    for (writes, most) in [(additions, 3 * 21), (script, 256)] {
         let client = &mut connect(Place::Follower, ReadMode::Lease, Vec::new());
         client.send(&writes);
         client.send(&vec!["GET new".to_owned(); 500]);

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raftcache::raft::{Message, NodeId};
+use raftcache::raft::{Message, NodeId, ReadMode};
 use raftcache::replica::group::{Input, PeerMessage};
 use raftcache::request::{ElectionTimeout, Reply, Request, SettingsChange};
+use raftcache::util::format::{Format, Program};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
 use crate::cluster::{Cluster, id};
-use crate::lease_reads::read_without_turn;
 use crate::members::settled;
+use crate::read_permits::read_without_turn;
 use crate::{is_stored, set, with_small_journals};
 
 fn set_election_timeout(millis: u32) -> Request {
@@ -32,11 +33,50 @@ fn replace_leader(cluster: &mut Cluster) -> (u64, u64) {
     took
 }
 
+/// Starts voters with these settings, and waits until the promises of their start have ended.
+fn settled_with(voters: u128, set: impl FnOnce(&mut Cluster)) -> Cluster {
+    let mut cluster = Cluster::with(voters, set);
+    cluster.run_ms(1000);
+    cluster
+}
+
+fn with_leases() -> Cluster {
+    settled_with(3, |cluster| cluster.read_mode = ReadMode::Lease)
+}
+
+/// Closes the connections from the leader to its followers, which get no message from it any more.
+fn close_links(cluster: &mut Cluster) {
+    let [leader, one, another] = cluster.roles();
+    for follower in [one, another] {
+        cluster.cut(leader, follower);
+        cluster.input(follower, Input::PeerDisconnected(leader));
+    }
+}
+
+fn reopen_links(cluster: &mut Cluster, leader: NodeId) {
+    cluster.cut_links.clear();
+    for follower in (1..=3).map(id).filter(|&node| node != leader) {
+        cluster.input(follower, Input::PeerConnected(leader, Program::current()));
+    }
+}
+
+#[test]
+fn a_leader_whose_process_crashes_is_replaced_at_once() {
+    for mut cluster in [settled(3), settled(5)] {
+        for _ in 0..4 {
+            // Each message and each sync takes a millisecond.
+            let (took_ms, terms) = replace_leader(&mut cluster);
+            assert!(took_ms <= 12 && terms == 1, "{took_ms} ms, {terms} terms");
+        }
+    }
+}
+
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
-fn a_leader_whose_process_crashes_is_replaced_when_the_promises_have_expired() {
-    for mut cluster in [settled(3), settled(3), settled(5)] {
-        cluster.run_ms(500);
+fn a_leader_that_has_asked_for_promises_is_replaced_when_they_have_expired() {
+    let in_old_format = settled_with(3, |cluster| cluster.format = Format::FLOOR);
+    let five_with_leases = settled_with(5, |cluster| cluster.read_mode = ReadMode::Lease);
+    for mut cluster in [with_leases(), five_with_leases, in_old_format] {
         for _ in 0..20 {
             let (took_ms, terms) = replace_leader(&mut cluster);
             // The last heartbeat was sent up to 25 ms before the crash.
@@ -45,15 +85,120 @@ fn a_leader_whose_process_crashes_is_replaced_when_the_promises_have_expired() {
     }
 }
 
+/// A proxy accepts connections for a process that has exited.
 #[test]
-fn the_next_voter_campaigns_soon_if_the_first_lacks_entries() {
+fn without_a_refusal_the_election_follows_the_patience() {
+    let mut cluster = settled(3);
+    let [leader, ..] = cluster.roles();
+    let closed_at = cluster.now_ms;
+    close_links(&mut cluster);
+    cluster.run_until("another leader", |cluster| cluster.leader() != Some(leader));
+    let took_ms = cluster.now_ms - closed_at;
+    assert!((75..=115).contains(&took_ms), "{took_ms} ms");
+}
+
+#[test]
+fn links_that_are_reset_and_come_back_cause_no_election() {
+    let mut cluster = settled(3);
+    let [leader, ..] = cluster.roles();
+    let term = cluster.raft(leader).term();
+    for reset in 0..20 {
+        close_links(&mut cluster);
+        cluster.run_ms(50);
+        reopen_links(&mut cluster, leader);
+        cluster.run_ms(100 + reset);
+    }
+    assert!((1..=3).all(|number| cluster.raft(id(number)).term() == term));
+}
+
+/// A firewall makes one follower believe that the leader has exited, while the other one only waits
+/// for its link.
+#[test]
+fn a_patient_follower_grants_no_pre_vote() {
+    let mut cluster = settled(3);
+    let [leader, first, _] = cluster.roles();
+    let term = cluster.raft(leader).term();
+    close_links(&mut cluster);
+    cluster.input(first, Input::DialRefused(leader));
+    cluster.run_until("a pre-vote", |cluster| cluster.raft(first).leader().is_none());
+    cluster.run_ms(40);
+
+    reopen_links(&mut cluster, leader);
+    cluster.run_ms(500);
+    assert_eq!((cluster.leader(), cluster.raft(first).term()), (Some(leader), term));
+}
+
+#[test]
+fn a_refusal_counts_only_if_the_leaders_own_connections_have_closed() {
+    let mut cluster = settled(3);
+    let [leader, one, another] = cluster.roles();
+    let term = cluster.raft(leader).term();
+    for _ in 0..25 {
+        for follower in [one, another] {
+            cluster.input(follower, Input::LinkLost(leader));
+            cluster.input(follower, Input::DialRefused(leader));
+        }
+        cluster.run_ms(21);
+    }
+    assert_eq!((cluster.leader(), cluster.raft(one).term()), (Some(leader), term));
+}
+
+/// Such followers would depose a leader without promises as soon as its links are reset.
+#[test]
+fn a_leader_asks_for_promises_while_a_follower_may_run_the_previous_release() {
+    for (format, promise_ms) in [(Format::FLOOR, 100), (Format::NEWEST, 0)] {
+        let mut cluster = settled_with(3, |cluster| cluster.format = format);
+        let promise = |cluster: &Cluster| {
+            cluster.network.iter().find_map(|(_, _, message)| match message {
+                PeerMessage::Raft { envelope, .. } => match envelope.message {
+                    Message::Heartbeat(heartbeat) => Some(heartbeat.promise),
+                    _ => None,
+                },
+                _ => None,
+            })
+        };
+        cluster.run_until("a heartbeat", |cluster| promise(cluster).is_some());
+        assert_eq!(promise(&cluster), Some(Duration::from_millis(promise_ms)));
+    }
+}
+
+#[test]
+fn a_voter_with_a_longer_log_campaigns_as_soon_as_it_refuses_the_first() {
     let mut cluster = settled(3);
     let [leader, first, second] = cluster.roles();
     cluster.cut(leader, first);
     cluster.call(leader, 1, set("k", "v"));
     let (took_ms, terms) = replace_leader(&mut cluster);
     assert_eq!((cluster.leader(), terms), (Some(second), 1));
-    assert!(took_ms < 130, "{took_ms} ms");
+    assert!(took_ms <= 14, "{took_ms} ms");
+}
+
+/// The second voter gets no refusal, so it rejects the first attempts of the only possible leader.
+#[test]
+fn a_voter_with_a_longer_log_tries_again_when_the_patience_of_the_other_ends() {
+    for offset_ms in 0..10 {
+        let mut cluster = settled(3);
+        let [leader, first, second] = cluster.roles();
+        cluster.run_ms(offset_ms * 7);
+        cluster.cut(leader, second);
+        cluster.call(leader, 1, set("k", "v"));
+
+        let closed_at = cluster.now_ms;
+        close_links(&mut cluster);
+        cluster.input(first, Input::DialRefused(leader));
+        cluster.run_until("another leader", |cluster| cluster.leader() == Some(first));
+        assert!(cluster.now_ms - closed_at <= 130, "{} ms", cluster.now_ms - closed_at);
+    }
+}
+
+#[test]
+fn several_voters_with_longer_logs_do_not_split_the_votes() {
+    let mut cluster = settled(5);
+    let leader = cluster.leader().unwrap();
+    cluster.cut(leader, cluster.follower());
+    cluster.call(leader, 1, set("k", "v"));
+    let (took_ms, terms) = replace_leader(&mut cluster);
+    assert!(took_ms <= 14 && terms == 1, "{took_ms} ms, {terms} terms");
 }
 
 /// A candidate that tried again before the votes for it were durable would never be elected.
@@ -65,9 +210,9 @@ fn slow_disks_cost_a_failover_no_further_term() {
         cluster.fsync_ms = fsync_ms;
         for _ in 0..5 {
             // The candidate's vote just misses a sync, so it needs as long as the other one.
-            cluster.run_until("the moment", |it| (it.now_ms + 70).is_multiple_of(fsync_ms));
+            cluster.run_until("the moment", |it| (it.now_ms + 2).is_multiple_of(fsync_ms));
             let (took_ms, terms) = replace_leader(&mut cluster);
-            let is_in_time = took_ms <= 130 + 2 * fsync_ms;
+            let is_in_time = took_ms <= 12 + 2 * fsync_ms;
             assert!(
                 is_in_time && terms == 1,
                 "syncs of {fsync_ms} ms: {took_ms} ms, {terms} terms"
@@ -119,14 +264,21 @@ fn a_follower_that_cannot_win_tries_again_after_growing_random_waits() {
     assert!(one.len() == 4 && one != another, "{one:?}, {another:?}");
 }
 
-/// A firewall closes the connections while the leader lives.
+/// A firewall closes and refuses the connections while the leader lives. The followers' own read mode
+/// doesn't shorten their promises.
 #[test]
 fn no_other_node_leads_while_the_lease_holds_although_the_connections_are_closed() {
-    let mut cluster = settled(3);
+    let mut cluster = with_leases();
     let [leader, one, another] = cluster.roles();
+    cluster.read_mode = ReadMode::ReadIndex;
     for follower in [one, another] {
-        cluster.cut(leader, follower);
-        cluster.input(follower, Input::PeerDisconnected(leader));
+        cluster.restart(follower);
+        cluster.run_ms(500);
+    }
+
+    close_links(&mut cluster);
+    for follower in [one, another] {
+        cluster.input(follower, Input::DialRefused(leader));
     }
     assert!(read_without_turn(&mut cluster, leader, 1, "k").is_some());
     cluster.run_until("another leader", |cluster| cluster.leader() != Some(leader));
@@ -216,7 +368,7 @@ fn the_election_timeout_is_one_setting_of_the_cluster() {
 /// The followers have promised 100 ms. They never get a heartbeat that asks for more.
 #[test]
 fn a_longer_election_timeout_does_not_lengthen_the_present_lease() {
-    let mut cluster = settled(3);
+    let mut cluster = with_leases();
     let [leader, one, another]: [NodeId; 3] = cluster.roles();
     let change = cluster.send(leader, 1, set_election_timeout(3000));
     cluster.wait_for(change);

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use raftcache::acl::AuthContext;
-use raftcache::raft::NodeId;
-use raftcache::replica::group::{Counts, Now, PeerMessage, ReadPermit};
+use raftcache::raft::{NodeId, ReadId};
+use raftcache::replica::group::{Config, Counts, Input, Now, PeerMessage, ReadPermit};
 use raftcache::replica::router::Router;
 use raftcache::request::{Reply, Request};
 use raftcache::server::frontend::{
@@ -20,7 +20,7 @@ use raftcache::server::frontend::{
 use crate::cluster::Cluster;
 
 /// The time that a message takes from one node to another. The turns of a node take little beside it.
-const ONE_WAY_MS: u64 = 40;
+pub const ONE_WAY_MS: u64 = 40;
 
 /// The size of the replies that the socket holds for its client.
 const SOCKET_BYTES: usize = 1 << 20;
@@ -115,6 +115,19 @@ impl Host for SimulatedHost<'_> {
     ) -> Option<Reply> {
         self.router.try_serve_read(permit, id, request, auth, || self.now)
     }
+
+    fn request_read_index(
+        &mut self,
+        id: u64,
+        request: &Request,
+        auth: &AuthContext,
+    ) -> Option<ReadId> {
+        self.router.request_read_index(id, request, auth)
+    }
+
+    fn confirmed_read(&self) -> Option<ReadId> {
+        self.router.group().confirmed_read()
+    }
 }
 
 struct DelayedMessage {
@@ -127,11 +140,14 @@ pub struct Client {
     pub cluster: Cluster,
     node: NodeId,
     frontend: Frontend<OneSocket>,
-    instant: Instant,
+    /// The clock of the front end, which only a test advances.
+    pub instant: Instant,
     wire: Arc<Mutex<Wire>>,
     delayed: VecDeque<DelayedMessage>,
     /// The size of all replies that the router has handed to the front end.
     pub reply_bytes: usize,
+    /// The number of requests that the front end has handed to the router.
+    pub passed_on: usize,
 }
 
 impl Client {
@@ -139,7 +155,8 @@ impl Client {
     pub fn connect(cluster: Cluster, node: NodeId) -> Self {
         let wire = Arc::<Mutex<Wire>>::default();
         let sockets = OneSocket { unaccepted: Some(FakeSocket(Arc::clone(&wire))), id: LISTENERS };
-        let frontend = Frontend::for_each(vec![sockets], &ClientLimits::default(), 1).remove(0);
+        let mut frontend = Frontend::for_each(vec![sockets], &ClientLimits::default(), 1).remove(0);
+        frontend.set_request_timeout(Config::new("", 0).request_timeout);
         let mut client = Self {
             cluster,
             node,
@@ -148,6 +165,7 @@ impl Client {
             wire,
             delayed: VecDeque::new(),
             reply_bytes: 0,
+            passed_on: 0,
         };
 
         // The nodes get used to their slow links.
@@ -166,6 +184,11 @@ impl Client {
         }
     }
 
+    /// Takes the replies that have arrived so far.
+    pub fn take_replies(&mut self) -> String {
+        String::from_utf8(std::mem::take(&mut self.wire.lock().unwrap().replies)).unwrap()
+    }
+
     /// Takes the replies to all that was sent, of which none may be an error. Returns their size.
     pub fn read_all(&mut self) -> usize {
         const LAST_REPLY: &[u8] = b"$8\r\nthe-last\r\n";
@@ -176,8 +199,7 @@ impl Client {
         loop {
             assert!(self.cluster.now_ms < give_up_at, "the replies end after {bytes} bytes");
             self.run_ms(1);
-            let replies = std::mem::take(&mut self.wire.lock().unwrap().replies);
-            let replies = String::from_utf8(replies).unwrap();
+            let replies = self.take_replies();
             assert!(!replies.starts_with('-') && !replies.contains("\r\n-"), "{replies}");
 
             bytes += replies.len();
@@ -223,7 +245,15 @@ impl Client {
         while self.frontend.needs_round() {
             self.frontend.deliver([], host);
         }
-        self.frontend.take_inputs(&mut node.inbox);
+
+        let needs_turn = self.frontend.needs_turn();
+        let mut inputs = Vec::new();
+        self.frontend.take_inputs(&mut inputs);
+        self.passed_on += inputs.iter().filter(|it| matches!(it, Input::Request { .. })).count();
+        node.inbox.extend(inputs);
+        if needs_turn {
+            cluster.request_turn(self.node);
+        }
     }
 
     fn delay_messages(&mut self) {

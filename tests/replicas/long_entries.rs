@@ -2,14 +2,14 @@
 
 use raftcache::fsm::Fsm;
 use raftcache::raft::{Index, NodeId};
-use raftcache::replica::group::{Input, PeerMessage, StateMessage};
+use raftcache::replica::group::{Input, PeerMessage, ReadPermit, StateMessage};
 use raftcache::request::{
     Answer, Command, Condition, ErrorKind, EvictionPolicy, Expiry, Key, Many, MemoryLimit, Reply,
     Request, Verb,
 };
 
 use crate::cluster::{Cluster, id};
-use crate::lease_reads::read_without_turn;
+use crate::read_permits::{confirmed_read, read_with};
 use crate::{error, get, increment, set, stale, together, value};
 
 fn slow_cluster(snapshot_log_bytes: u64) -> (Cluster, NodeId) {
@@ -72,8 +72,9 @@ fn a_write_gets_its_reply_even_if_applying_it_exceeds_the_request_timeout() {
 #[test]
 fn no_read_sees_a_part_of_an_entry() {
     let (mut cluster, leader) = slow_cluster(u64::MAX);
+    let earlier = confirmed_read(&mut cluster, leader, 2);
     begin(&mut cluster, [count_up(500), vec![Command::Delete(Key::new("n"))]].concat());
-    assert_eq!(read_without_turn(&mut cluster, leader, 2, "n"), None);
+    assert_eq!(read_with(ReadPermit::After(earlier), &mut cluster, leader, 2, "n"), None);
     let mut asked = Vec::new();
     for (connection, read) in (2..).zip([get("n"), stale("n"), Request::Usage(Key::new("n"))]) {
         asked.extend((1..=3).map(|n| cluster.send(id(n), connection, read.clone())));

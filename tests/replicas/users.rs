@@ -14,8 +14,8 @@ use raftcache::wal::snapshot_file::{SnapshotReader, SnapshotWriter};
 
 use crate::cluster::{CLUSTER, Cluster, id, remaining_node};
 use crate::collections::call;
-use crate::lease_reads::read_without_turn;
 use crate::members::{is_voter, join};
+use crate::read_permits::read_without_turn;
 use crate::{error, get, increment, is_stored, set, stale, value};
 
 fn set_user(name: &str, rules: &str) -> Request {

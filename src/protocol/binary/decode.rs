@@ -140,14 +140,16 @@ pub(super) fn decode(opcode: u8, input: &mut BytesMut, limits: &Limits) -> Frame
     Ok(Some(decoded))
 }
 
+/// The length of a GET request without the name of its key.
+pub(super) const GET_HEADER_BYTES: usize = 11;
+
 /// The keys of the GET requests at the front of `input`, each with its database.
 pub(super) fn keys_of_gets(input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     let mut rest = input;
     std::iter::from_fn(move || {
         // The first five `_` are the length of the frame and the consistency.
-        let (&[op::GET, _, _, _, _, _, db, a, b, c, d], behind) = rest.split_first_chunk()? else {
-            return None;
-        };
+        let (header, behind) = rest.split_first_chunk::<GET_HEADER_BYTES>()?;
+        let &[op::GET, _, _, _, _, _, db, a, b, c, d] = header else { return None };
         let name_length = u32::from_le_bytes([a, b, c, d]) as usize;
         let (name, next_request) = behind.split_at_checked(name_length)?;
         rest = next_request;

@@ -229,24 +229,36 @@ impl Parser {
     }
 }
 
-/// Returns the second argument of each command at the start of `input`, which is usually its key.
-/// It stops at the first command that isn't a complete array of two or more bulk strings.
-pub(super) fn second_args(input: &[u8]) -> impl Iterator<Item = &[u8]> {
+/// The beginning of a command that is still in the input.
+pub(super) struct Peeked<'a> {
+    pub name: &'a [u8],
+    /// The second argument, which is usually a key.
+    pub second: Option<&'a [u8]>,
+    /// The input behind the command.
+    pub rest: &'a [u8],
+}
+
+/// Looks at the commands at the start of `input`, without taking them off. It stops at the first
+/// command that isn't a complete array of bulk strings.
+#[inline]
+pub(super) fn peek_commands(input: &[u8]) -> impl Iterator<Item = Peeked<'_>> {
     let mut rest = input;
     std::iter::from_fn(move || {
         let (count, start) = short_number(rest, 0).filter(|_| rest.starts_with(b"*"))?;
         rest = &rest[start..];
 
-        let mut second = None;
-        for position in 0..count {
+        let mut first_args = [None; 2];
+        for position in 0..count as usize {
             let (length, start) = short_number(rest, 0)?;
             let end = start + length as usize;
-            if position == 1 {
-                second = rest.get(start..end);
+            if let Some(arg) = first_args.get_mut(position) {
+                *arg = rest.get(start..end);
             }
             rest = rest.get(end + 2..)?;
         }
-        second
+
+        let [name, second] = first_args;
+        Some(Peeked { name: name?, second, rest })
     })
 }
 

@@ -802,10 +802,29 @@ fn a_queued_or_blocked_command_does_not_keep_its_input_buffer() {
 }
 
 #[test]
+fn plain_reads_are_told_from_other_requests() {
+    let codec = RespCodec::new(Limits::default(), 1, 1);
+    let measure = |input: &str| codec.measure_plain_reads(input.as_bytes());
+    let get = "*2\r\n$3\r\nget\r\n$1\r\na\r\n";
+    let hget = "*3\r\n$4\r\nHGET\r\n$1\r\nb\r\n$1\r\nf\r\n";
+    for end in 0..hget.len() {
+        assert_eq!(measure(&format!("{get}{}", &hget[..end])), Some(get.len()), "{end}");
+    }
+    assert_eq!(measure(&format!("{get}{hget}")), Some(get.len() + hget.len()));
+
+    let long_write = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$2000000\r\n{}", "v".repeat(2000));
+    let names = ["del", "subscribe", "xread", "evalsha_ro", "watch", "unknown"];
+    let others = names.map(|name| format!("*2\r\n${}\r\n{name}\r\n$1\r\na\r\n", name.len()));
+    for other in others.iter().chain([&long_write, &"SET a b\r\n".to_owned()]) {
+        assert_eq!(measure(&format!("{get}{other}{get}")), None, "{other}");
+    }
+}
+
+#[test]
 fn the_keys_of_pending_reads_are_found() {
     let keys = |input: &str| -> Vec<String> {
-        let keys = parse::second_args(input.as_bytes());
-        keys.map(|key| String::from_utf8_lossy(key).into_owned()).collect()
+        let keys = RespCodec::new(Limits::default(), 1, 1).peek_keys(input.as_bytes()).names;
+        keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect()
     };
     let get = |key: &str| format!("*2\r\n$3\r\nget\r\n${}\r\n{key}\r\n", key.len());
     let hget = "*3\r\n$4\r\nHGET\r\n$1\r\nb\r\n$1\r\nf\r\n";

@@ -18,7 +18,9 @@ use super::tunnels::Tunnel;
 use crate::acl::AuthContext;
 use crate::acl::requirepass::SeenPasswords;
 use crate::raft::message::{AppendResponse, Message};
-use crate::raft::{ClusterId, DiskWrite, Entry, EntryId, Fetch, Index, NodeId, Time, WriteSeq};
+use crate::raft::{
+    ClusterId, DiskWrite, Entry, EntryId, Fetch, Index, NodeId, ReadId, Time, WriteSeq,
+};
 use crate::request::client_list::ClientList;
 use crate::request::tracking::Note;
 use crate::request::{Batch, Problem, Reply, Request};
@@ -26,6 +28,17 @@ use crate::util::format::Program;
 
 /// The bytes that show that a connection carries large packets. A jumbo frame has about half as many.
 pub const ARRIVAL_BYTES: usize = 16 << 10;
+
+/// What a read keeps of its wait outside of the router.
+#[derive(Debug, Clone, Copy)]
+pub struct WaitedRead {
+    /// The read.
+    pub ticket: Ticket,
+    /// The read index that was requested after the read had arrived.
+    pub read_id: ReadId,
+    /// The part of its timeout that is over.
+    pub waited: Duration,
+}
 
 /// An event that the router has to handle, or to pass on to its group.
 #[derive(Debug)]
@@ -66,6 +79,8 @@ pub enum Input {
         /// The number of the earlier request, which belongs to the same connection.
         failed: u64,
     },
+    /// The request that follows is a read that has waited outside of the router.
+    Waited(WaitedRead),
     /// The blocking command of the connection with this number has to end, if it has one.
     Unblock(u64, crate::types::Unblock),
     /// The connection with this number has news for CLIENT TRACKING.
@@ -91,6 +106,8 @@ pub enum Input {
     Run(NodeId, RunEvent),
     /// Messages to this node were lost, because it can't be reached or takes too long.
     LinkLost(NodeId),
+    /// The address of this node has refused a connection, so its process has probably exited.
+    DialRefused(NodeId),
     /// At least [`ARRIVAL_BYTES`] more have arrived on this node's present connection for entries.
     BytesArrived(NodeId),
     /// The buffers of this node's clients take this much memory.
@@ -177,6 +194,7 @@ pub(crate) enum GroupInput {
     PeerDisconnected(NodeId),
     Run(NodeId, RunEvent),
     LinkLost(NodeId),
+    DialRefused(NodeId),
     BytesArrived(NodeId),
     Probed { id: u64, found: Result<Peer, String> },
     JoinedCluster(ClusterId),
@@ -288,6 +306,9 @@ pub struct Effects {
     /// The process instances whose connections have to be closed, before any more of their messages
     /// arrive.
     pub closed_runs: Vec<(NodeId, Run)>,
+    /// The leader whose process may have exited. For as long as the turns name it, the caller dials
+    /// it with hardly any pause, and reports each [`Input::DialRefused`].
+    pub suspect: Option<NodeId>,
     /// Addresses of nodes to ask for their identity.
     pub probes: Vec<Probe>,
     /// The nodes to which this leader hands its node keys. Each visit has to end with a

@@ -34,6 +34,7 @@ use crate::raft::{EntryId, Message, NodeId, Raft, Ready, Role, Term, Time};
 use crate::request::event::Event;
 use crate::request::shards::FIRST_NAME;
 use crate::request::{ErrorKind, Reply};
+use crate::util::format::Feature;
 
 /// After FLUSHALL or FLUSHDB, a turn frees the memory of this many deleted keys.
 const RECLAIM_KEYS_PER_TURN: usize = 256;
@@ -150,6 +151,9 @@ impl Group {
                 core.raft.link_lost(node);
                 core.raft.connection_closed(now.time, node);
             }
+            // The node lives, and a firewall has refused the connection.
+            GroupInput::DialRefused(node) if core.programs.contains_key(&node) => {}
+            GroupInput::DialRefused(node) => core.raft.connection_refused(now.time, node),
             GroupInput::BytesArrived(node) => core.raft.bytes_arrived(node),
             GroupInput::FreeMemory(bytes) => {
                 core.capacity.copy_on_write.follow_free_memory(&core.fsm, bytes)
@@ -416,6 +420,9 @@ impl Group {
         if let Some(timeout) = core.fsm.election_timeout() {
             core.raft.set_election_timeout(now, timeout.duration());
         }
+        if core.fsm.format().has(Feature::PatientFollowers) {
+            core.raft.rely_on_patience();
+        }
     }
 
     /// Finds out which snapshots the backups, the followers and this node need, and works on them.
@@ -488,7 +495,9 @@ impl Group {
 
         let core = &mut self.core;
         let has_stopped = self.stopping.is_some_and(|stopping| stopping.is_done(core, now.time));
+        let is_disconnected = |leader: &NodeId| !core.programs.contains_key(leader);
         Effects {
+            suspect: core.raft.suspected_leader(now.time).filter(is_disconnected),
             truncated: ready.truncated,
             write: ready.write,
             fetch: ready.fetch,

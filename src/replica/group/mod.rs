@@ -67,7 +67,7 @@ pub use auth::key_holders::{KeyReport, Recipient, Visit};
 pub use auth::key_ring::{KeyChange, KeyRing, NodeKey, Stamp};
 pub use config::{Config, Requirepass};
 pub use counts::Counts;
-pub use effects::{ARRIVAL_BYTES, CanWait, DiskUsage, Effects, Input, RunEvent};
+pub use effects::{ARRIVAL_BYTES, CanWait, DiskUsage, Effects, Input, RunEvent, WaitedRead};
 pub(crate) use effects::{GroupInput, GroupOutput, RequestOutcome};
 pub use group::Group;
 pub(crate) use group::Turn;
@@ -81,9 +81,9 @@ pub use messages::{
 };
 pub use pushes::SharedPush;
 pub use requests::buffers::ClientBuffers;
-pub use requests::lease_reads::ReadPermit;
 pub use requests::long_calls::READ_REPLY_BYTES_PER_TURN;
 pub use requests::long_calls::Work;
+pub use requests::read_permit::ReadPermit;
 pub(crate) use requests::ticket::RequestSource;
 pub use requests::ticket::Ticket;
 pub use snapshots::jobs::{

@@ -63,8 +63,8 @@
 //! executes it. If the key's TTL has just ended, the read may also have to wait for
 //! [log time](crate::replica::group::time::log_clock).
 //!
-//! A leader with a valid lease needs none of this: `group/requests/lease_reads` replies as soon as the
-//! request arrives.
+//! If a connection has sent nothing but reads, the front end keeps them during that wait. They are
+//! then served between two turns; see `group/requests/read_permit`.
 //!
 //! # A failover
 //!

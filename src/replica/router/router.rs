@@ -17,14 +17,16 @@ use super::requests::replies::Clients;
 use super::requests::timeouts::Timeouts;
 use super::tracking::watches::Watches;
 use crate::acl::AuthContext;
-use crate::raft::Time;
-use crate::replica::group::requests::pending::reads_of;
-use crate::replica::group::{Counts, DefragCursor, Group, Input, Now, PeerMessage, ReadPermit};
+use crate::raft::{ReadId, Time};
+use crate::replica::group::requests::pending::{linearizable_reads_of, reads_of};
+use crate::replica::group::{
+    Counts, DefragCursor, Group, Input, Now, PeerMessage, ReadPermit, WaitedRead,
+};
 use crate::replica::shards::{self, Shards};
 use crate::request::client_list::ClientList;
 use crate::request::directory::Directory;
 use crate::request::shards::SLOTS;
-use crate::request::{Availability, Health, Problem, Reply, Request, Status};
+use crate::request::{Availability, Batch, Health, Problem, Reply, Request, Status};
 
 /// A node without its disk, its sockets and its clocks. See the [module](super).
 pub struct Router {
@@ -35,6 +37,8 @@ pub struct Router {
     pub(super) timeouts: Timeouts,
     pub(super) sentinel: Sentinel,
     pub(super) inbox: Vec<Input>,
+    /// The last [`Input::Waited`], until its read arrives.
+    pub(super) waited: Option<WaitedRead>,
     pub(super) monitor: Monitor,
     pub(super) subscribers: Subscribers,
     pub(super) shards: Shards,
@@ -60,6 +64,7 @@ impl Router {
             timeouts: Timeouts::default(),
             sentinel: Sentinel::default(),
             inbox: Vec::new(),
+            waited: None,
             monitor: Monitor::default(),
             subscribers: Subscribers::default(),
             shards: Shards::default(),
@@ -163,8 +168,7 @@ impl Router {
     }
 
     /// Replies to a read that has arrived, if it need not wait for a turn. No earlier request of
-    /// its connection may be queued for a turn. A `permit` is valid for the requests that had
-    /// arrived when the clock was read for it, and only until the next turn.
+    /// its connection may be queued for a turn. [`ReadPermit`] says which requests may share a `permit`.
     pub fn try_serve_read(
         &mut self,
         permit: &mut ReadPermit,
@@ -178,29 +182,59 @@ impl Router {
             return None;
         }
 
-        if matches!(permit, ReadPermit::NotChecked) {
-            *permit = self.group.read_permit(read_clock());
+        match *permit {
+            ReadPermit::NotChecked => *permit = self.group.read_permit(read_clock(), None),
+            ReadPermit::After(id) => *permit = self.group.read_permit(read_clock(), Some(id)),
+            ReadPermit::NeedsReadIndex | ReadPermit::Denied | ReadPermit::Granted(_) => {}
         }
         let ReadPermit::Granted(view) = *permit else { return None };
 
-        let Clients { connections, indeterminate, .. } = &mut self.clients;
-        // In each of these cases, a turn would make the read wait or would have to note it.
-        let needs_turn = connections.has_queued(connection)
+        if self.read_needs_turn(connection, request, batch, auth) {
+            return None;
+        }
+        self.group.try_serve_read(view, connection, batch, auth)
+    }
+
+    /// Requests a read index for a read, and for all that its connection has sent so far. The caller
+    /// keeps them, and [serves](Self::try_serve_read) them once the group has confirmed that id. A turn
+    /// has to follow. `None` means that the read has to take a turn anyway.
+    pub fn request_read_index(
+        &mut self,
+        connection: u64,
+        request: &Request,
+        auth: &AuthContext,
+    ) -> Option<ReadId> {
+        let batch = linearizable_reads_of(request)?;
+        // No read index arrives by way of a relay.
+        let has_direct_path = self.path().is_some_and(|path| path.relay.is_none());
+        if !has_direct_path || self.read_needs_turn(connection, request, batch, auth) {
+            return None;
+        }
+        self.group.request_read_index(connection)
+    }
+
+    /// Whether a turn would make a read wait, redirect it, or have to note it.
+    #[inline]
+    fn read_needs_turn(
+        &mut self,
+        connection: u64,
+        request: &Request,
+        batch: &Batch,
+        auth: &AuthContext,
+    ) -> bool {
+        let Clients { connections, indeterminate, cluster_clients, .. } = &mut self.clients;
+        connections.has_queued(connection)
             || self.forwarding.of(connections, connection).count > 0
             || self.hold.is_some()
             || !connections.bursts.lets_reads_skip_turn(&connections.totals)
             || indeterminate.holds_back(request)
             || Watches::concern(auth, batch)
-            || !self.shards.lets_pass(connection, batch);
-        if needs_turn {
-            return None;
-        }
-
-        self.group.try_serve_read(view, connection, batch, auth)
+            || cluster_clients.may_redirect(self.group.raft(), connections.now, connection, auth)
+            || !self.shards.lets_pass(connection, batch)
     }
 
     /// Whether this node is sure, without asking another, that it has applied all committed entries.
     pub fn has_read_lease(&self, now: Now) -> bool {
-        matches!(self.group.read_permit(now), ReadPermit::Granted(_))
+        matches!(self.group.read_permit(now, None), ReadPermit::Granted(_))
     }
 }

@@ -146,6 +146,7 @@ impl Router {
             Input::Resume(ticket) => self.clients.connections.resume(ticket),
             // This request was received but not yet decoded when an earlier one failed.
             Input::Held { ticket, failed } => self.clients.connections.note_held(ticket, failed),
+            Input::Waited(read) => self.waited = Some(read),
             Input::HungUp { connection } => self.clients.connections.note_hang_up(connection),
             Input::Buffers(buffers) => self.set_buffers(buffers),
             Input::Unblock(connection, how) => self.unblock(connection, how),
@@ -186,6 +187,7 @@ impl Router {
             Input::PeerConnected(node, program) => {
                 self.group.step(now, GroupInput::PeerConnected(node, program))
             }
+            Input::DialRefused(node) => self.group.step(now, GroupInput::DialRefused(node)),
             Input::Run(node, event) => self.group.step(now, GroupInput::Run(node, event)),
             Input::BytesArrived(node) => self.group.step(now, GroupInput::BytesArrived(node)),
             Input::Probed { id, found } => self.group.step(now, GroupInput::Probed { id, found }),

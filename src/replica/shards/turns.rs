@@ -257,6 +257,7 @@ impl Shards {
                 self.is_routed(*connection)
             }
             Input::Resume(ticket) | Input::Held { ticket, .. } => self.is_routed(ticket.connection),
+            Input::Waited(read) => self.is_routed(read.ticket.connection),
             Input::Stop => self.has_routed,
             Input::ConnectionClosed { connection } => self.connections.contains_key(connection),
             Input::Tunnel(..) => true,
@@ -293,6 +294,8 @@ impl Shards {
                     connection.extend_cutoffs(ticket, failed);
                 }
             }
+            // The read may go to another shard, and reaches the router under another number.
+            Input::Waited(_) => {}
             Input::HungUp { connection } => {
                 self.connections.entry(connection).or_default().has_hung_up = true;
                 self.net.borrow_mut().local.push(Input::HungUp { connection });

@@ -5,7 +5,7 @@
 //!
 //! Only the ordering thread reads the data, because items move in place. It reads the clock after
 //! it has taken the mailboxes, so that no read is checked against a time before its arrival. It serves
-//! their reads at once if its lease allows that, and keeps all other inputs for the next turn.
+//! their reads at once if they need no read index, and keeps all other inputs for the next turn.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -144,7 +144,7 @@ impl IoThreads {
         let mut replies = Vec::new();
         let mut large_replies = HashMap::default();
         for chunk in inputs.chunks(expected::MOST) {
-            if !matches!(permit, ReadPermit::Denied) {
+            if matches!(permit, ReadPermit::NotChecked | ReadPermit::Granted(_)) {
                 router.group().fsm().prefetch(&Expected::new(chunk.iter().filter_map(key_of_read)));
             }
             for input in chunk {

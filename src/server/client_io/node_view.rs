@@ -10,6 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::acl::AuthContext;
 use crate::os;
 use crate::protocol::node_context::ProcessUsage;
+use crate::raft::ReadId;
 use crate::replica::group::{Counts, ReadPermit};
 use crate::replica::router::Router;
 use crate::request::directory::Directory;
@@ -67,6 +68,19 @@ impl Host for Router {
         auth: &AuthContext,
     ) -> Option<Reply> {
         self.try_serve_read(permit, id, request, auth, platform::now)
+    }
+
+    fn request_read_index(
+        &mut self,
+        id: u64,
+        request: &Request,
+        auth: &AuthContext,
+    ) -> Option<ReadId> {
+        self.request_read_index(id, request, auth)
+    }
+
+    fn confirmed_read(&self) -> Option<ReadId> {
+        self.group().confirmed_read()
     }
 
     fn is_caught_up(&self) -> bool {

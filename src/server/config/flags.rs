@@ -230,10 +230,9 @@ pub struct Flags {
 
     /// How the leader makes reads linearizable.
     ///
-    /// `lease` needs no message, but relies on clocks that run within 10 % of each other and don't
-    /// stop while a machine is suspended. `read-index` asks a majority for each read and relies on
-    /// no clock, if all nodes use it.
-    #[arg(long, env = "CACHED_READ_MODE", value_name = "MODE", default_value = "lease")]
+    /// `read-index` asks a majority, and relies on no clock. `lease` saves that round trip. But it
+    /// serves old values if a clock stops, as on a paused virtual machine, and a failover takes longer.
+    #[arg(long, env = "CACHED_READ_MODE", value_name = "MODE", default_value = "read-index")]
     #[arg(help_heading = "Cluster")]
     pub(super) read_mode: ReadModeFlag,
 
@@ -342,10 +341,10 @@ fn size(
 /// How reads are made linearizable; see [`ReadMode`](crate::raft::ReadMode).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ReadModeFlag {
-    /// The leader relies on the lease that a majority has granted it.
-    Lease,
     /// The leader asks a majority for each read.
     ReadIndex,
+    /// The leader relies on the lease that a majority has granted it.
+    Lease,
 }
 
 /// The format of the lines of the log.

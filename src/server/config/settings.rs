@@ -218,7 +218,7 @@ mod tests {
         "--join=127.0.0.1:1 --rebuild",
         "--join=127.0.0.1:1 --read-replica",
         "--repair=never",
-        "--read-mode=read-index",
+        "--read-mode=lease",
         "--request-timeout-ms=1",
         "--max-connections=1",
         "--idle-timeout-s=1",

@@ -40,9 +40,9 @@
 //! 2. `server/frontend/net/connection.rs` reads from the socket. In
 //!    `server/frontend/pipeline/pipeline.rs`, the codec of the client's protocol decodes a
 //!    [`Request`](crate::request::Request).
-//! 3. If this node leads, its lease is valid, and no earlier request of the client is pending, it
-//!    answers a read at once. Any other request goes into the front end's queue of inputs, with a
-//!    ticket: the numbers of the connection and of the request.
+//! 3. If no earlier request of the client is pending, a read waits in its pipeline until this node
+//!    has applied its read index, and is then answered. Any other request goes into the front end's
+//!    queue of inputs, with a ticket: the numbers of the connection and of the request.
 //! 4. The next turn gives the request to the router. A follower forwards it to the leader. The
 //!    leader appends a write to its log, and sends it to the disk thread and to the followers.
 //! 5. The disk thread and the followers report that they have fsynced the entry. Once a majority
@@ -362,6 +362,7 @@ impl EventLoop {
             std::mem::take(&mut effects.messages),
             std::mem::take(&mut effects.probes),
         );
+        self.peers.set_suspect(effects.suspect);
     }
 
     fn submit_disk_jobs(&mut self, effects: &mut Effects) {

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use crate::acl::AuthContext;
 use crate::protocol::node_context::ProcessUsage;
+use crate::raft::ReadId;
 use crate::replica::group::{Counts, Input, ReadPermit};
 use crate::request::directory::Directory;
 use crate::request::{Availability, Expected, Health, MemoryLimit, Reply, Request};
@@ -61,8 +62,8 @@ pub trait Host {
     }
 
     /// Serves a read of a connection without a turn, or returns `None` if it has to wait for
-    /// one. No other request of the connection is pending. A `permit` is shared only by requests
-    /// that had arrived before its first use, and never lasts until a turn.
+    /// one, or for a read index. No other request of the connection is pending. [`ReadPermit`] says
+    /// which requests may share a `permit`.
     fn read(
         &mut self,
         _permit: &mut ReadPermit,
@@ -70,6 +71,22 @@ pub trait Host {
         _request: &Request,
         _auth: &AuthContext,
     ) -> Option<Reply> {
+        None
+    }
+
+    /// Requests a read index for a read whose permit needs one, and for all that its connection has
+    /// sent so far. A turn has to follow. `None` means that the read has to take a turn anyway.
+    fn request_read_index(
+        &mut self,
+        _id: u64,
+        _request: &Request,
+        _auth: &AuthContext,
+    ) -> Option<ReadId> {
+        None
+    }
+
+    /// The last read whose read index the node has applied.
+    fn confirmed_read(&self) -> Option<ReadId> {
         None
     }
 

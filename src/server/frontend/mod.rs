@@ -10,7 +10,7 @@
 //! ```
 //!
 //! If a node has one front end, it runs on the ordering thread itself. So its [`Host`] can answer
-//! a read at once while the node leads and its lease is valid. If there are several
+//! reads between two turns, as soon as the node has their read index. If there are several
 //! (`--io-threads`), each has a thread of its own, and a connection stays with one of them.
 //!
 //! # Rounds
@@ -272,9 +272,12 @@ impl<S: Sockets> Frontend<S> {
         if let Some(buffers) = self.shared.changed_buffers() {
             queue.push(Input::Buffers(buffers));
         }
+
+        let Common { inputs, read_waiters, .. } = &mut *self.common();
+        read_waiters.needs_turn = false;
         match queue.is_empty() {
-            true => std::mem::swap(queue, &mut self.common().inputs),
-            false => queue.append(&mut self.common().inputs),
+            true => std::mem::swap(queue, inputs),
+            false => queue.append(inputs),
         }
     }
 
@@ -351,6 +354,9 @@ impl<S: Sockets> Frontend<S> {
 
         cx.common.woken.append(&mut self.ready);
         let now = cx.read_clock();
+        let Common { read_waiters, woken, .. } = &mut *cx.common;
+        read_waiters.wake(cx.host.confirmed_read(), now, woken);
+
         self.connections.serve(&mut cx);
         cx.common.sample_rate(now);
 
@@ -362,14 +368,15 @@ impl<S: Sockets> Frontend<S> {
 
     /// Whether inputs or connections wait for a turn.
     pub fn needs_turn(&self) -> bool {
-        let Common { inputs, woken, is_stopping, .. } = &*self.common();
+        let Common { inputs, read_waiters, woken, is_stopping, .. } = &*self.common();
         // The notice of a closed connection can wait for the next turn, unless there are many.
         let can_wait = |input| matches!(input, &Input::ConnectionClosed { .. }) && !is_stopping;
         let has_inputs = inputs.len() > CLOSES_PER_ROUND || !inputs.iter().all(can_wait);
 
         // A turn renews the budget.
         let has_budget = true;
-        has_inputs || !woken.is_empty() || self.connections.have_work(has_budget)
+        let has_work = !woken.is_empty() || self.connections.have_work(has_budget);
+        has_inputs || read_waiters.needs_turn || has_work
     }
 
     /// Whether a round would make progress now, without a new budget.
@@ -380,7 +387,8 @@ impl<S: Sockets> Frontend<S> {
 
     /// The time at which a round is needed even if nothing happens.
     pub fn wake_at(&self) -> Option<Instant> {
-        earlier(earlier(self.connections.wake_at(), self.excess.wake_at()), self.accept_at)
+        let of_clients = earlier(self.connections.wake_at(), self.common().read_waiters.wake_at());
+        earlier(of_clients, earlier(self.excess.wake_at(), self.accept_at))
     }
 
     /// Accepts waiting clients. Returns when to continue, or `None` if no client is left.

@@ -13,6 +13,7 @@ use super::client::Client;
 use super::limits::ClientLimits;
 use super::logins::gate::Logins;
 use super::pipeline::client_pause::ClientPause;
+use super::pipeline::read_waiters::ReadWaiters;
 use super::reports::metrics::Metrics;
 use super::reports::statistics::Statistics;
 use crate::acl::DisabledCommands;
@@ -35,6 +36,8 @@ pub struct Common {
     pub limits: ClientLimits,
     /// The queue to the ordering thread.
     pub inputs: Vec<Input>,
+    /// The connections whose reads wait in their input.
+    pub read_waiters: ReadWaiters,
     /// Work that clients may still cause before the next turn, in commands.
     pub budget: usize,
     /// The memory of all its connections.

@@ -66,6 +66,9 @@ pub enum DialError {
     /// The nodes have no node key in common, so the other one may belong to another cluster.
     #[error("{0}")]
     NoCommonKey(String),
+    /// No process listens at the address, or a firewall says so.
+    #[error("{0}")]
+    Refused(String),
     /// Any other reason, as a sentence for the operator.
     #[error("{0}")]
     Failed(String),
@@ -87,6 +90,9 @@ pub async fn dial(
     let opened = open(address, hello, Intent::Link, access, patience).await;
     let opened = opened.map_err(|error| {
         let explanation = explain_failure(address, &error);
+        if error.kind() == io::ErrorKind::ConnectionRefused {
+            return DialError::Refused(explanation);
+        }
         // The other node tells its refusal only as a sentence.
         match released::reason(&error.to_string()) {
             Some(Reason::NoCommonKey) => DialError::NoCommonKey(explanation),

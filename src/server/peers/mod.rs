@@ -117,6 +117,8 @@ pub struct Peers {
     pub partial_frame_bytes: Cell<usize>,
     /// The cluster's election timeout, as far as this node knows it.
     pub(crate) election_timeout: Cell<Duration>,
+    /// The leader whose process may have exited, as the last turn has named it.
+    suspect: Cell<Option<NodeId>>,
     probe_permits: Semaphore,
     recent_warnings: RefCell<BTreeMap<String, Instant>>,
 }
@@ -155,6 +157,7 @@ impl Peers {
             incoming: RefCell::default(),
             partial_frame_bytes: Cell::new(0),
             election_timeout: Cell::default(),
+            suspect: Cell::default(),
             probe_permits: Semaphore::new(MAX_PROBES),
             recent_warnings: RefCell::default(),
         }
@@ -187,6 +190,22 @@ impl Peers {
         for probe in probes {
             tokio::task::spawn_local(Rc::clone(self).probe(probe));
         }
+    }
+
+    /// Sets the node that is dialled with hardly any pause, to find out whether its port refuses.
+    pub fn set_suspect(self: &Rc<Self>, suspect: Option<NodeId>) {
+        let is_new = self.suspect.replace(suspect) != suspect;
+        if let Some(node) = suspect
+            && is_new
+            && let Some(link) = self.link_to(node, LinkClass::Urgent)
+        {
+            link.dial_suspect();
+        }
+    }
+
+    /// Whether this link is the one that dials the suspect.
+    fn is_link_to_suspect(&self, link: &Link) -> bool {
+        link.class == LinkClass::Urgent && self.suspect.get() == Some(link.to)
     }
 
     fn send(self: &Rc<Self>, messages: Vec<(NodeId, PeerMessage)>) {
@@ -325,13 +344,17 @@ impl Peers {
                 self.inbox.submit(Input::Run(link.to, RunEvent::Refuses));
                 Err(reason)
             }
-            Err(DialError::NoCommonKey(reason) | DialError::Failed(reason)) => {
+            Err(error) => {
+                if matches!(error, DialError::Refused(_)) && self.is_link_to_suspect(link) {
+                    self.inbox.submit(Input::DialRefused(link.to));
+                }
+
                 // The node may have moved since a probe found it there.
                 let mut probed = self.probed_addresses.borrow_mut();
                 if probed.get(&link.to) == Some(&address) {
                     probed.remove(&link.to);
                 }
-                Err(reason)
+                Err(error.into())
             }
         }
     }

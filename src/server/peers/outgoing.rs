@@ -21,6 +21,7 @@
 use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
+use std::time::Duration;
 
 use tokio::io::Interest;
 use tokio::net::TcpStream;
@@ -35,6 +36,13 @@ use crate::raft::NodeId;
 use crate::replica::group::{Input, NodeKey, PeerMessage, Run};
 use crate::replica::peer::{Binding, Endpoints, LargeFrame, LinkClass, Side, encode_frame};
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND};
+
+/// The pause between two attempts to connect to a leader that may have exited. One attempt isn't
+/// enough, because a dying process still accepts connections after it has closed its other ones.
+const SUSPECT_PAUSE: Duration = Duration::from_millis(2);
+
+/// A connection that ends sooner counts as a failed attempt to connect.
+const SHORTEST_CONNECTION: Duration = Duration::from_millis(200);
 
 /// The link to one node for one class of frames.
 pub struct Link {
@@ -52,6 +60,8 @@ pub struct Link {
     idle: Notify,
     /// Ends the pause between two attempts to connect.
     retry: Notify,
+    /// Ends even the shortest such pause, because the node has become the suspect.
+    suspected: Notify,
 }
 
 struct LinkState {
@@ -120,6 +130,7 @@ impl Link {
             wake: Notify::new(),
             idle: Notify::new(),
             retry: Notify::new(),
+            suspected: Notify::new(),
         }
     }
 
@@ -130,6 +141,12 @@ impl Link {
             state.is_wanted = true;
             self.wake.notify_one();
         }
+    }
+
+    /// Connects at once, unless the link is connected, because its node has become the suspect.
+    pub(super) fn dial_suspect(&self) {
+        self.open();
+        self.suspected.notify_waiters();
     }
 
     /// Queues a frame. [`Link::flush_queue`] writes it. If the frame is too large or the queue is
@@ -272,8 +289,9 @@ impl Link {
         let limits = &peers.limits;
         let mut backoff = limits.backoff_min;
         while self.wait_until_needed().await {
-            let started_at = Instant::now();
-            let reason = match peers.dial(&self).await {
+            let dialled = peers.dial(&self).await;
+            let dialled_at = Instant::now();
+            let reason = match dialled {
                 Ok((talk, address, run)) => self.use_connection(talk, address, run).await,
                 Err(reason) => reason,
             };
@@ -285,14 +303,26 @@ impl Link {
             let subject = format!("no connection to {}", peers.describe(self.to));
             peers.log_rate_limited(subject, log::Level::Info, &reason);
 
-            // A connection that lasted this long didn't fail to connect, so the next frame
-            // opens a new one. A pause could cause an election although the leader lives.
-            if started_at.elapsed() > limits.backoff_max + limits.dial_timeout {
+            if peers.is_link_to_suspect(&self) {
+                sleep(SUSPECT_PAUSE).await;
+                self.open();
+                continue;
+            }
+
+            // The next frame opens a new connection. A pause could cause an election although the
+            // leader lives.
+            if dialled_at.elapsed() >= SHORTEST_CONNECTION {
                 backoff = limits.backoff_min;
                 continue;
             }
-            sleep(limits.backoff_min).await;
-            timeout(backoff - limits.backoff_min, self.retry.notified()).await.ok();
+            let pause = async {
+                sleep(limits.backoff_min).await;
+                timeout(backoff - limits.backoff_min, self.retry.notified()).await.ok();
+            };
+            tokio::select! {
+                () = pause => {}
+                () = self.suspected.notified() => {}
+            }
             backoff = (backoff * 2).min(limits.backoff_max);
         }
     }

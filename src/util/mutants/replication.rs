@@ -179,6 +179,46 @@ macro_rules! mutants_of_replication_and {
         LeaseAfterTimeoutNow,
         /// A leader serves reads without a lease, even if no node has answered it for a while.
         LeaseFromNobody,
+        /// A learner or a read replica that asks for a read index counts as a response.
+        AskingLearnerCounts,
+        /// A voter that asks for a read index is enough, however many voters there are.
+        AskingVoterSuffices,
+        /// A voter that asks for a read index counts although its disk was rolled back.
+        AskingStaleDiskCounts,
+        /// A request for a read index also confirms the reads of other nodes.
+        RequestConfirmsOthers,
+        /// A request for a read index renews the lease, as a promise does.
+        RequestRenewsLease,
+        /// A round for reads postpones the regular heartbeats.
+        ReadRoundDelaysHeartbeats,
+        /// The other voters aren't asked if the chosen one doesn't respond to a round for reads.
+        ReadRoundNeverWidened,
+        /// Reads get no round while entries are in flight, and so wait for disks.
+        AppendsReplaceRounds,
+        /// A read that waits outside of the router is executed before its read index is applied.
+        PermitBeforeReadIndex,
+        /// A read that has waited outside of the router sees a part of an entry.
+        PermitWithinEntry,
+        /// A follower serves a read at its cluster port that has to get MOVED.
+        PermitIgnoresRedirection,
+        /// A read index also covers the bytes that a connection has received after requesting it.
+        ReadIndexCoversLaterBytes,
+        /// A write or a SUBSCRIBE waits in the input behind reads.
+        RequestHeldBehindReads,
+        /// A node that has applied a read index acts as if it had a lease.
+        ReadIndexTakenForLease,
+        /// A follower campaigns as soon as its link to the leader closes.
+        NoPatience,
+        /// A follower grants pre-votes while it waits for its link to come back.
+        PatientFollowerGrants,
+        /// A refused connection ends the patience although the leader's own connections are open.
+        RefusalDespiteOpenLinks,
+        /// A follower without a lease of its own shortens its promise to the leader.
+        OwnModeShortensPromise,
+        /// A leader with a lease asks for no promises.
+        LeaseWithoutPromises,
+        /// A leader asks for no promises although its followers may run the previous release.
+        NoPromisesInOldFormat,
         /// A node handles requests with the time of the previous turn, as if it had read the clock
         /// before they arrived.
         StaleClock,

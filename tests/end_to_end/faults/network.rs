@@ -41,15 +41,19 @@ pub enum Cut {
 type Direction = (String, String);
 
 #[derive(Debug, Clone, Default)]
-struct Cuts(BTreeMap<Direction, Cut>);
+struct Cuts {
+    by_direction: BTreeMap<Direction, Cut>,
+    /// How often the connections that each node has opened were reset.
+    resets: BTreeMap<String, u32>,
+}
 
 impl Cuts {
     fn are_closed(&self, direction: &Direction) -> bool {
-        self.0.get(direction) == Some(&Cut::Close)
+        self.by_direction.get(direction) == Some(&Cut::Close)
     }
 
     fn let_through(&self, direction: &Direction, class: LinkClass, carried: usize) -> bool {
-        match self.0.get(direction) {
+        match self.by_direction.get(direction) {
             None | Some(Cut::LateHello(_)) => true,
             Some(Cut::Stall | Cut::Close) => false,
             Some(Cut::Entries) => class != LinkClass::Entries,
@@ -112,12 +116,18 @@ impl Network {
     /// Cuts one direction between two nodes.
     pub fn cut(&self, from: usize, to: usize, cut: Cut) {
         let direction = (self.names[from].clone(), self.names[to].clone());
-        self.table().send_modify(|cuts| _ = cuts.0.insert(direction, cut));
+        self.table().send_modify(|cuts| _ = cuts.by_direction.insert(direction, cut));
     }
 
     /// Cuts everything that this node sends.
     pub fn cut_outgoing(&self, node: usize, cut: Cut) {
         self.others(node).for_each(|other| self.cut(node, other, cut));
+    }
+
+    /// Closes the connections that this node has opened. New ones work.
+    pub fn reset_outgoing(&self, node: usize) {
+        let name = self.names[node].clone();
+        self.table().send_modify(|cuts| *cuts.resets.entry(name).or_default() += 1);
     }
 
     /// Cuts everything that is sent to this node.
@@ -137,7 +147,7 @@ impl Network {
 
     /// Removes all cuts.
     pub fn heal(&self) {
-        self.table().send_modify(|cuts| cuts.0.clear());
+        self.table().send_modify(|cuts| cuts.by_direction.clear());
     }
 }
 
@@ -178,10 +188,16 @@ async fn connect(
     let (hello, opening) = hello(&mut dialler).await?;
     let there = (hello.sender.name, to);
     let back = (there.1.clone(), there.0.clone());
-    let cut = cuts.borrow().0.get(&there).copied();
+    let cut = cuts.borrow().by_direction.get(&there).copied();
     if let Some(Cut::LateHello(delay)) = cut {
         tokio::time::sleep(delay).await;
     }
+
+    let resets = |cuts: &Cuts| cuts.resets.get(&there.0).copied();
+    let resets_before = resets(&cuts.borrow());
+    let has_ended = |cuts: &Cuts| {
+        cuts.are_closed(&there) || cuts.are_closed(&back) || resets(cuts) != resets_before
+    };
 
     let (class, carried) = (hello.class, 0);
     let direction = |direction: &Direction| {
@@ -191,7 +207,7 @@ async fn connect(
     let both = carry_both(dialler, opening, target, direction(&there), direction(&back));
     tokio::select! {
         done = both => done,
-        _ = cuts.wait_for(|cuts| cuts.are_closed(&there) || cuts.are_closed(&back)) => None,
+        _ = cuts.wait_for(has_ended) => None,
     }
 }
 

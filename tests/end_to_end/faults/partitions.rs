@@ -65,6 +65,28 @@ fn a_leader_is_cut_off(cut_off: impl Fn(&Network, usize)) {
     finish_and_check(&cluster, clients);
 }
 
+/// The leader's own connections are reset, so no follower's new connection ends its pause.
+#[test]
+fn twenty_resets_of_a_healthy_leaders_links_cause_no_election() {
+    let (cluster, network) = Network::around(3, &[]);
+    let leader = cluster.hold_leader();
+    let node = &cluster.nodes[leader];
+    let before = term(node);
+    let connections = || node.log().matches("connected to node").count();
+
+    for reset in 0..20 {
+        let expected = connections() + 2;
+        network.reset_outgoing(leader);
+        eventually("the leader has connected again", || {
+            (connections() >= expected).then_some(()).ok_or(format!("reset {reset}"))
+        });
+        // The next reset meets connections that have worked.
+        std::thread::sleep(Duration::from_millis(250));
+        node.user().set("a", "v").expect("the write succeeds");
+    }
+    assert!(cluster.nodes.iter().all(|node| term(node) == before));
+}
+
 #[test]
 fn a_leader_with_stalled_links_is_replaced() {
     a_leader_is_cut_off(|network, leader| network.isolate(leader, Cut::Stall));

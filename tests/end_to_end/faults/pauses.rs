@@ -13,8 +13,17 @@ use crate::support::processes::Cluster;
 /// other round, it receives no message from its successor when it resumes. Then only the clock
 /// tells it that its lease has expired.
 #[test]
+fn a_resumed_leader_with_a_lease_serves_no_stale_reads() {
+    resume_leaders(&[&PATIENT[..], &["--read-mode", "lease"]].concat());
+}
+
+#[test]
 fn a_resumed_leader_serves_no_stale_reads() {
-    let (cluster, network) = Network::around(3, &PATIENT);
+    resume_leaders(&PATIENT);
+}
+
+fn resume_leaders(flags: &[&str]) {
+    let (cluster, network) = Network::around(3, flags);
     let clients = Clients::start(&cluster, seed());
     for round in 0..6 {
         let leader = cluster.wait_leader();

@@ -74,8 +74,7 @@ fn kill_9_of_leaders_loses_nothing_acknowledged() {
 
 /// The leader is suspended until another one is elected and has acknowledged a write. When it
 /// resumes, it finds a read on its socket, and may not have received any message from its
-/// successor. It must not answer that read from its old data, because its lease has expired by a
-/// clock that runs while it is suspended.
+/// successor. It must not answer that read from its old data.
 #[test]
 fn a_resumed_leader_serves_no_stale_reads() {
     let cluster = Cluster::of(3, &[]);

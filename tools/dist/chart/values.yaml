@@ -32,8 +32,7 @@ tls:
 # none.
 sentinelPort: 0
 
-# Further variables of cached, such as CACHED_MAX_MEMORY_POLICY: allkeys-lru. Unless it is set here,
-# CACHED_READ_MODE is read-index.
+# Further variables of cached, such as CACHED_MAX_MEMORY_POLICY: allkeys-lru.
 settings: {}
 
 # The data set may take half of the limit on memory.

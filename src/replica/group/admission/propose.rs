@@ -108,26 +108,19 @@ impl Group {
 
     /// Checks a request. Returns its action if it needs an entry, and otherwise starts or ends it.
     fn start_unless_write(&mut self, now: Now, pending: PendingRequest) -> Option<Action> {
-        let PendingRequest { ticket, deadline, .. } = pending;
+        let ticket = pending.ticket;
         let user = pending.auth.login.user;
         // The permissions for a read are checked when it is served.
-        let is_read = reads_of(&pending.request).is_some();
-        if !is_read && let Err(denial) = pending.auth.check(self.core.users(), &pending.request) {
+        if reads_of(&pending.request).is_some() {
+            self.queues.start_read(&mut self.core.raft, pending);
+            return None;
+        }
+        if let Err(denial) = pending.auth.check(self.core.users(), &pending.request) {
             self.core.reply(ticket, denial.into());
             return None;
         }
 
         match pending.request {
-            Request::Run { batch, consistency, .. } if is_read => {
-                self.queues.start_read(
-                    &mut self.core.raft,
-                    ticket,
-                    batch,
-                    pending.auth,
-                    consistency,
-                    deadline,
-                );
-            }
             // Once the cluster has users, only the user who has opened a session may write in it.
             // A stamp with a `WriteId` is exempt: a node has added it on behalf of any of its users,
             // and no client knows its random id.

@@ -2,9 +2,8 @@
 //!
 //! A lock that is taken, a pop of an empty list and a script that only reads would otherwise cost a
 //! sync on every node. Such a write waits in the router's queue until its *read index* is applied,
-//! as a read does, so the later requests of its connection stay behind it. With a lease it needn't
-//! wait. Then it is checked against the applied state. If it would change something by then, it is
-//! appended to the log.
+//! as a read does, so the later requests of its connection stay behind it. Then it is checked against
+//! the applied state. If it would change something by then, it is appended to the log.
 //!
 //! A client may release a lock on one connection while its attempt to take the lock is in flight on
 //! another. So such a write also waits until the writes that this node had appended or forwarded
@@ -65,6 +64,7 @@ impl Group {
 
         Some(Box::new(FastPath {
             read_id: self.core.raft.next_read(),
+            term: self.core.raft.term(),
             last_appended: self.queues.last_appended,
             last_forward,
             until: now + LONGEST_WAIT,
@@ -80,6 +80,15 @@ impl Group {
         };
         // Only running a script shows whether it changes anything.
         follows_read || !(batch.has_script() || self.core.fsm.seems_without_effect(batch))
+    }
+
+    /// Whether a write still waits for its read index, so that it need not be offered again yet.
+    pub(crate) fn waits_for_round(&self, now: Time, pending: &PendingRequest) -> bool {
+        let Some(fast_path) = &pending.fast_path else { return false };
+        self.core.raft.has_requested_read(fast_path.read_id)
+            && !self.is_confirmed(fast_path.read_id)
+            && self.core.raft.term() == fast_path.term
+            && now < fast_path.until
     }
 
     /// Decides on a write that is next in its connection, and that this node could propose or forward.
@@ -235,11 +244,6 @@ impl Group {
 
     fn is_next_in_queue(&self, pending: &PendingRequest) -> bool {
         self.queues.is_idle(pending.ticket.connection, self.core.applied)
-    }
-
-    /// Whether this node has applied the read index of the reads with this id.
-    fn is_confirmed(&self, read_id: ReadId) -> bool {
-        self.queues.confirmed >= Some(read_id)
     }
 
     fn ask_for_read_index(&mut self, read_id: ReadId) {

@@ -114,9 +114,7 @@ impl Cutoff {
 
     /// The error for a write or a read that is about to begin, if it must not.
     pub fn refusal_at_start(&self, pending: &PendingRequest, has_leader: bool) -> Option<Reply> {
-        // After READONLY, a read may be served even without a leader.
-        let needs_leader =
-            linearizable_reads_of(&pending.request).is_some() && !pending.auth.follows_readonly;
+        let needs_leader = linearizable_reads_of(&pending.request).is_some();
         if !needs_leader || self.is_redirection() {
             return self.refusal_of(pending);
         }

@@ -7,7 +7,7 @@ use super::ticket::Ticket;
 use crate::acl::AuthContext;
 use crate::raft::{EntryId, Time};
 use crate::replica::group::group::Group;
-use crate::request::{Batch, Consistency};
+use crate::request::{Batch, Consistency, Request};
 
 impl Group {
     /// Whether a connection's last write is in the log, but has no reply yet.
@@ -79,14 +79,8 @@ impl Group {
     /// Starts an empty linearizable read, which is never forwarded. It ends with an output.
     pub(crate) fn catch_up(&mut self, ticket: Ticket, deadline: Time) {
         let batch = Batch::default();
-        let level = Consistency::Linearizable;
-        self.queues.start_read(
-            &mut self.core.raft,
-            ticket,
-            batch,
-            AuthContext::OF_NODE,
-            level,
-            deadline,
-        );
+        let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
+        let pending = PendingRequest::new(ticket, request, AuthContext::OF_NODE, deadline);
+        self.queues.start_read(&mut self.core.raft, pending);
     }
 }

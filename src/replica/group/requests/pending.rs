@@ -71,6 +71,8 @@ pub struct PendingRequest {
     /// When its timeout began, which is usually when it reached this node. A busy leader refuses it
     /// some time before its deadline, unless this time is not before the deadline.
     pub(crate) arrived_at: Time,
+    /// The read index that was requested for this read before it reached the router, if any.
+    pub(crate) read_id: Option<ReadId>,
     /// The cost for which the leader last made this write wait, if it has.
     pub(crate) cost: Option<Box<Cost>>,
     /// Present while this write may be answered without an entry.
@@ -105,6 +107,7 @@ impl PendingRequest {
             deadline,
             not_before: Time::ZERO,
             arrived_at: deadline,
+            read_id: None,
             cost: None,
             fast_path: None,
             has_come_back: false,
@@ -132,11 +135,12 @@ impl PendingRequest {
         }
     }
 
-    /// Moves the request out. What stays behind has only the ticket and the times.
+    /// Moves the request out. What stays behind has only the ticket, the times and the read id.
     pub fn take(&mut self) -> Self {
         let request = std::mem::replace(&mut self.request, Request::Ping);
         let auth = std::mem::take(&mut self.auth);
-        Self { arrived_at: self.arrived_at, ..Self::new(self.ticket, request, auth, self.deadline) }
+        let Self { ticket, deadline, arrived_at, read_id, .. } = *self;
+        Self { arrived_at, read_id, ..Self::new(ticket, request, auth, deadline) }
     }
 }
 
@@ -145,6 +149,8 @@ impl PendingRequest {
 pub(crate) struct FastPath {
     /// The id of the reads that have arrived with it.
     pub read_id: ReadId,
+    /// The term in which it has arrived.
+    pub term: Term,
     /// The last write that this node had appended when it arrived.
     pub last_appended: EntryId,
     /// The id of the last request that this node had forwarded by then.

@@ -81,15 +81,13 @@ impl ConnectionQueues {
 
     /// Queues a read until the last write of its connection is applied and, if the read is
     /// linearizable, until its read index is applied.
-    pub fn start_read(
-        &mut self,
-        raft: &mut Raft,
-        ticket: Ticket,
-        batch: Batch,
-        auth: AuthContext,
-        level: Consistency,
-        deadline: Time,
-    ) {
+    #[inline]
+    pub fn start_read(&mut self, raft: &mut Raft, pending: PendingRequest) {
+        let PendingRequest { ticket, request, auth, deadline, read_id, .. } = pending;
+        let Request::Run { batch, consistency: level, .. } = request else {
+            unreachable!("the caller has found a read")
+        };
+
         // A stale read behind a linearizable one gets a read index as well. So the reads of a
         // connection can be forwarded together, or wait for log time together.
         let follows_linearizable = || {
@@ -97,7 +95,7 @@ impl ConnectionQueues {
             last.is_some_and(|read| read.read_id.is_some())
         };
         let uses_read_index = level == Consistency::Linearizable || follows_linearizable();
-        let read_id = if uses_read_index { Some(raft.read()) } else { None };
+        let read_id = uses_read_index.then(|| read_id.unwrap_or_else(|| raft.read()));
 
         let after = self.last_write_of(ticket.connection);
         let bytes = batch.size_bytes();
@@ -351,14 +349,19 @@ impl ConnectionQueues {
     }
 }
 
-/// The log time as of which a read is executed. It is the leader's, so that no two nodes
+/// The log time as of which a linearizable read is executed. It is the leader's, so that no two nodes
 /// disagree on whether a key has expired.
+pub(super) fn linearizable_time_ms(core: &Core, now: Now) -> u64 {
+    if core.leads { core.log_time_ms(now) } else { core.clock.leader_time_ms() }
+}
+
+/// The log time as of which a read is executed.
 fn read_time_ms(core: &Core, now: Now, read: &Read) -> u64 {
     match read.read_id {
-        Some(_) if !core.leads => core.clock.leader_time_ms(),
+        Some(_) => linearizable_time_ms(core, now),
         // After a restart, this node has no estimate until a leader has sent it log time. By the
         // stamps in its log, keys would still be there that expired while it was down.
         None if core.clock.estimate_ms(now).is_none() => core.clock_reading(now).wall_ms,
-        _ => core.log_time_ms(now),
+        None => core.log_time_ms(now),
     }
 }

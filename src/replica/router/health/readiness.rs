@@ -129,7 +129,7 @@ impl Monitor {
     }
 
     /// Whether this node has been without a leader for longer than a slow election takes.
-    pub fn has_given_up(&self, now: Time) -> bool {
+    fn has_given_up(&self, now: Time) -> bool {
         self.leaderless_since.is_some_and(|since| now.since(since) >= ELECTION_GRACE)
     }
 

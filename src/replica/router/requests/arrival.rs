@@ -32,6 +32,11 @@ impl Router {
 
         let timeout = self.group.config().request_timeout;
         let mut pending = PendingRequest::arriving(ticket, request, auth, now.time, timeout);
+        if let Some(read) = self.waited.take_if(|read| read.ticket == ticket) {
+            pending.read_id = Some(read.read_id);
+            pending.deadline = now.time + timeout.saturating_sub(read.waited);
+        }
+
         if connections.admit(&mut self.group, &mut pending) {
             self.begin(now, pending);
         } else {

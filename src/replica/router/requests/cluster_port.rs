@@ -11,15 +11,15 @@
 //! behind it are [cut off](crate::replica::group::requests::cutoff).
 //!
 //! Clients send READONLY by themselves in order to read from a replica, so their users haven't asked
-//! for stale data. Here it only exempts reads from MOVED. They stay linearizable until the node has
-//! given up on finding a leader, and at a read replica they always do.
+//! for stale data. Here it only exempts reads from MOVED. They stay linearizable, and so fail at a node
+//! that is cut off.
 
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-use crate::acl::Calls;
+use crate::acl::{AuthContext, Calls};
 use crate::raft::{NodeId, Raft, Time};
 use crate::replica::group::Group;
 use crate::replica::group::requests::pending::PendingRequest;
@@ -64,6 +64,22 @@ impl ClusterClients {
     /// Notes that a connection is redirected to the leader.
     pub fn note_redirection(&mut self, now: Time, connection: u64, address: String) {
         self.0.insert(connection, Some(Redirection { address, until: now + REDIRECTION_SPAN }));
+    }
+
+    /// Whether a read of this connection might be answered with MOVED.
+    #[inline]
+    pub fn may_redirect(
+        &self,
+        raft: &Raft,
+        now: Time,
+        connection: u64,
+        auth: &AuthContext,
+    ) -> bool {
+        if !self.has(connection) {
+            return false;
+        }
+        let serves_reads = auth.follows_readonly || raft.leader() == Some(raft.id());
+        !serves_reads || self.redirection_at(now, connection).is_some()
     }
 
     /// The last redirection of a connection, if that still held at this time.

@@ -313,6 +313,13 @@ impl Router {
             return false;
         }
 
+        // Admission costs as much as the request itself, and many turns can pass during a round.
+        if connection.waits_for == Wait::ReadIndex
+            && connection.first().is_some_and(|first| self.group.waits_for_round(now.time, first))
+        {
+            return false;
+        }
+
         let mut has_moved = false;
         while self.dispatch_first(now, id, path) {
             has_moved = true;

@@ -19,10 +19,9 @@ use crate::replica::router::blocking::waiters::Waiters;
 use crate::replica::router::forwarding::forward::Forwarding;
 use crate::replica::router::forwarding::ids::ReceivedForwards;
 use crate::replica::router::forwarding::relay::Path;
-use crate::replica::router::health::readiness::Monitor;
 use crate::replica::router::router::Router;
 use crate::request::shards::moved::Moved;
-use crate::request::{Batch, Consistency, Reply, Request};
+use crate::request::{Batch, Reply};
 
 /// Offers the next request of a connection to the group, unless the router holds it back.
 #[inline]
@@ -39,7 +38,6 @@ pub fn try_request(
     }
     if view.cluster_clients.has(pending.ticket.connection) {
         redirect(group, now.time, pending, &mut view)?;
-        fall_back_to_stale(group, now.time, pending, &view);
     }
     // Without this pause, a request would circle until the next leader is known.
     if now.time < pending.not_before {
@@ -124,23 +122,6 @@ fn redirect(
     Err(Moved { slot, address }.reply().into())
 }
 
-/// Lets a read after READONLY accept stale data, once the node has given up on finding a leader.
-fn fall_back_to_stale(group: &Group, now: Time, pending: &mut PendingRequest, view: &RouterView) {
-    // A request that has to wait anyway may find a leader afterwards.
-    if view.forwarded.count > 0 || now < pending.not_before {
-        return;
-    }
-
-    // A read replica is often cut off while the cluster continues. Errors make its clients move.
-    let accepts_stale = pending.auth.follows_readonly
-        && view.path.is_none()
-        && view.monitor.has_given_up(now)
-        && !group.raft().membership().is_read_replica(group.raft().id());
-    if accepts_stale && let Request::Run { consistency, .. } = &mut pending.request {
-        *consistency = Consistency::Stale;
-    }
-}
-
 /// The state of the router, as far as it concerns one request.
 pub struct RouterView<'a> {
     is_held: bool,
@@ -153,7 +134,6 @@ pub struct RouterView<'a> {
     indeterminate: &'a mut Indeterminate,
     cluster_clients: &'a mut ClusterClients,
     waiters: &'a Waiters,
-    monitor: &'a Monitor,
     bundles: &'a Bundles,
 }
 
@@ -210,7 +190,6 @@ impl Router {
             indeterminate: &mut clients.indeterminate,
             cluster_clients: &mut clients.cluster_clients,
             waiters: &clients.waiters,
-            monitor: &self.monitor,
             bundles: &self.bundles,
         };
         (&mut self.group, &mut clients.connections, view)

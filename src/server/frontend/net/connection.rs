@@ -339,6 +339,7 @@ impl Connection {
         (self.ready.is_writable && self.has_unsent())
             || self.pipeline.can_encode(&cx.common.limits)
             || (self.pipeline.has_requests && self.can_decode(cx))
+            || (self.pipeline.is_read_due(cx) && !cx.is_paused())
             || (self.ready.is_readable && self.wants_input(cx))
     }
 
@@ -350,7 +351,8 @@ impl Connection {
         // A client that doesn't read its replies may be waiting to send the rest of its pipeline.
         let is_stuck = || !self.ready.is_writable && self.has_unsent();
         let can_take_more = || self.pipeline.is_closing || self.may_read_ahead(cx);
-        let has_room = || self.can_decode(cx) || (is_stuck() && can_take_more());
+        let reads_ahead = || is_stuck() || self.pipeline.looks_behind_read();
+        let has_room = || self.can_decode(cx) || (reads_ahead() && can_take_more());
         self.lingering.is_some() || (self.can_receive() && has_room())
     }
 

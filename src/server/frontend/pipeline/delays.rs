@@ -16,6 +16,8 @@ use crate::server::frontend::logins::gate::Wait;
 pub(super) enum Delayed {
     /// A request that waits for the end of a CLIENT PAUSE.
     Request(Request, AuthContext),
+    /// A read that [waits for its read index](super::waiting_reads).
+    Read(Request, AuthContext),
     /// A request whose authorisation is pending. It has no slot yet.
     Verdict,
     /// The reply to DEBUG SLEEP, which is sent at this time.
@@ -28,6 +30,8 @@ impl Pipeline {
     pub fn release_delayed(&mut self, cx: &mut ConnectionContext) -> Option<Instant> {
         let until = match self.delayed.as_ref()? {
             Delayed::Verdict => return self.await_verdict(cx),
+            // The front end has one timer for all such reads, and decoding resumes them.
+            Delayed::Read(..) => return None,
             Delayed::Request(request, _) => cx.common.pause.holds_until(request, cx.now),
             // If the node stops, the reply is due at once.
             Delayed::Reply(_, at) => (cx.now < *at && !self.is_closing).then_some(*at),
@@ -38,7 +42,7 @@ impl Pipeline {
 
         let ticket = Ticket { connection: cx.id, number: self.replies.last_number() };
         match self.delayed.take()? {
-            Delayed::Verdict => {}
+            Delayed::Verdict | Delayed::Read(..) => {}
             Delayed::Request(request, auth) => {
                 if !matches!(request, Request::AwaitDurable { .. }) {
                     cx.common.blocked.remove(&cx.id);

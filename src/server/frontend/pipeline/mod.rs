@@ -20,6 +20,7 @@
 //! | [`delays`] | the check of a password, or the time at which a request or reply is due |
 //! | [`pauses`] | its client, which has to read earlier replies before the router continues |
 //! | [`client_pause`] | the end of CLIENT PAUSE |
+//! | [`waiting_reads`] | the read index of its reads; [`read_waiters`] lists such connections |
 
 mod blocking;
 pub mod client_pause;
@@ -31,5 +32,7 @@ mod pauses;
 #[expect(clippy::module_inception, reason = "the module is named after its type `Pipeline`")]
 pub mod pipeline;
 mod read_only_scripts;
+pub mod read_waiters;
 mod recognition;
 pub mod replies;
+mod waiting_reads;

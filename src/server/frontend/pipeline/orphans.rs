@@ -22,7 +22,7 @@ impl Pipeline {
     /// Tells the router that a client with requests there may be gone. Its socket fails only after the
     /// first reply, which is too late if that is an error.
     pub fn report_hang_up(&mut self, cx: &mut ConnectionContext) {
-        if self.replies.unanswered > 0 && !self.is_hang_up_reported {
+        if self.replies.unanswered > 0 && !self.has_waiting_read() && !self.is_hang_up_reported {
             self.is_hang_up_reported = true;
             cx.common.inputs.push(Input::HungUp { connection: cx.id });
         }

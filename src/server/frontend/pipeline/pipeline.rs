@@ -1,7 +1,7 @@
 //! The requests and replies of one client, from the bytes that it sent to the bytes that it gets.
 //!
 //! A pipeline recognises the protocol, decodes requests, and queues them for the ordering thread.
-//! It answers a read at once if the host permits it. It encodes replies in the order of the
+//! It answers a read itself if the host permits it. It encodes replies in the order of the
 //! requests, and only as fast as the client reads them. It knows nothing of sockets.
 
 use std::task::Poll;
@@ -13,6 +13,7 @@ use super::codecs::{authorize_request, check_text_set};
 use super::delays::Delayed;
 use super::failures::LastFailure;
 use super::replies::{Label, ReplyQueue, SlotReply, Unforeseen};
+use super::waiting_reads::Arrivals;
 use super::{pauses, read_only_scripts};
 use crate::acl::{AuthContext, Calls};
 use crate::commands::native;
@@ -69,6 +70,7 @@ pub struct Pipeline {
     pub(super) lines: Option<LineScanner>,
     pub(super) replies: ReplyQueue,
     pub(super) delayed: Option<Delayed>,
+    pub(super) arrivals: Arrivals,
     pub(super) pauses: Vec<pauses::Pause>,
     /// The last request that timed out, and the requests that were held behind it.
     pub failure: LastFailure,
@@ -95,7 +97,7 @@ impl Pipeline {
     /// Whether [`Self::decode`] may have anything to do.
     #[inline]
     pub fn has_work(&self) -> bool {
-        self.has_requests || !self.lost_slots.is_empty()
+        self.has_requests || self.has_waiting_read() || !self.lost_slots.is_empty()
     }
 
     /// Decodes and handles requests, as far as the limits and the budget allow. Returns whether
@@ -109,8 +111,10 @@ impl Pipeline {
         }
 
         let was_large = self.input.len() > BUFFER_BYTES;
-        // Nothing arrives and no turn is taken during this call, so its reads can share a permit.
-        let mut permit = ReadPermit::NotChecked;
+        // Nothing arrives and no turn is taken during this call, so the reads of one arrival can share a permit.
+        let mut permit = self.arrivals.permit();
+        self.resume_read(&mut permit, cx);
+
         let mut count = 0;
         while self.has_requests && self.has_room(&cx.common.limits) && cx.has_budget() {
             // The first plain lines wait until it is clear which protocol they belong to.
@@ -118,10 +122,11 @@ impl Pipeline {
                 break;
             }
             // The keys of the next requests are prefetched in groups, unless those requests will
-            // probably wait for a turn, as the last one did.
+            // probably wait, as the last one did.
             if count % expected::MOST == 0
                 && self.input.len() >= PREFETCH_FROM_BYTES
                 && !self.was_passed_on
+                && !self.arrivals.are_used_up()
                 && let Some((_, codec)) = &self.codec
             {
                 cx.host.prefetch(&|| codec.peek_keys(&self.input));
@@ -129,7 +134,12 @@ impl Pipeline {
 
             let bytes_before = self.input.len();
             let decoded = self.decode_one(cx);
-            self.failure.note_decoded(bytes_before.saturating_sub(self.input.len()));
+            let decoded_bytes = bytes_before.saturating_sub(self.input.len());
+            self.failure.note_decoded(decoded_bytes);
+            if self.arrivals.note_decoded(decoded_bytes) {
+                permit = self.arrivals.permit();
+            }
+
             // A stalled codec decodes nothing even if the input has a complete request.
             self.has_requests =
                 if decoded.is_some() { !self.input.is_empty() } else { self.is_stalled() };
@@ -153,10 +163,24 @@ impl Pipeline {
         count > 0
     }
 
+    /// Tries the read again that waits for its read index, if there is one.
+    #[inline]
+    fn resume_read(&mut self, permit: &mut ReadPermit, cx: &mut ConnectionContext) {
+        if !self.is_read_due(cx) || !cx.has_budget() {
+            return;
+        }
+        let Some(Delayed::Read(request, auth)) = self.delayed.take() else { return };
+
+        self.serve_read(request, auth, permit, cx);
+        if !self.has_begun_request() {
+            self.failure.end_request();
+        }
+    }
+
     /// Whether the last decoded command belongs to a request that the router doesn't have yet.
     #[inline]
     fn has_begun_request(&self) -> bool {
-        matches!(self.delayed, Some(Delayed::Request(..)))
+        matches!(self.delayed, Some(Delayed::Request(..) | Delayed::Read(..)))
             || self.codec.as_ref().is_some_and(|(_, codec)| codec.is_in_transaction())
     }
 
@@ -267,7 +291,7 @@ impl Pipeline {
     }
 
     /// Queues a request for the ordering thread, unless CLIENT PAUSE holds it back, or it is a read
-    /// that can be answered at once. In each case, it gets its slot in the order of replies.
+    /// that needs no turn. In each case, it gets its slot in the order of replies.
     fn submit(
         &mut self,
         mut request: Request,
@@ -308,40 +332,65 @@ impl Pipeline {
             cx.common.blocked.remove(&cx.id);
         }
 
+        // A read may skip the turn only if no earlier request of the connection is unanswered.
         let may_skip_turn = self.replies.unanswered == 0 && reads_of(&request).is_some();
         let is_timed = !is_blocked && request.blocking_call().is_none();
         let requested_at = is_timed.then_some(last_active_at);
         let unforeseen = Unforeseen::of(&request, || cx.host.has_shards());
-        let number = self.replies.add_slot(unforeseen, label, requested_at);
+        self.replies.add_slot(unforeseen, label, requested_at);
+
         if is_paused {
             self.delayed = Some(Delayed::Request(request, auth));
-            return;
+        } else if may_skip_turn {
+            self.serve_read(request, auth, permit, cx);
+        } else {
+            self.queue_for_turn(request, auth, cx);
         }
+    }
 
-        // A read may skip the turn only if no earlier request of the connection is unanswered.
+    /// Answers the last decoded read, lets it wait for its read index, or queues it for a turn.
+    #[inline(always)]
+    fn serve_read(
+        &mut self,
+        request: Request,
+        auth: AuthContext,
+        permit: &mut ReadPermit,
+        cx: &mut ConnectionContext,
+    ) {
         let follows_read = matches!(permit, ReadPermit::Granted(_));
-        if may_skip_turn && let Some(reply) = cx.host.read(permit, cx.id, &request, &auth) {
-            self.was_passed_on = false;
-            cx.common.count_reply(&reply);
-            self.replies.set(number, SlotReply::Reply(reply));
-            // A read such as GET takes hardly longer than reading the clock, so several such reads
-            // share one reading.
-            if !(follows_read && is_one_quick_read(&request)) {
-                cx.read_clock();
+        let Some(reply) = cx.host.read(permit, cx.id, &request, &auth) else {
+            let needs_read_index = matches!(permit, ReadPermit::NeedsReadIndex);
+            if needs_read_index && self.await_read_index(&request, &auth, cx) {
+                self.delayed = Some(Delayed::Read(request, auth));
+                return;
             }
-            spare::keep_request(request);
-            // Encoding the reply now frees its memory for the next one.
-            self.encode_since_reading(cx);
-            return;
-        }
+            return self.queue_for_turn(request, auth, cx);
+        };
 
+        self.was_passed_on = false;
+        cx.common.count_reply(&reply);
+        self.replies.set(self.replies.last_number(), SlotReply::Reply(reply));
+        // A read such as GET takes hardly longer than reading the clock, so several such reads
+        // share one reading.
+        if !(follows_read && is_one_quick_read(&request)) {
+            cx.read_clock();
+        }
+        spare::keep_request(request);
+        // Encoding the reply now frees its memory for the next one.
+        self.encode_since_reading(cx);
+    }
+
+    /// Queues the last decoded request for the ordering thread.
+    #[inline]
+    fn queue_for_turn(&mut self, request: Request, auth: AuthContext, cx: &mut ConnectionContext) {
         self.was_passed_on = true;
         if self.replies.unanswered == 1 {
             self.passed_on_bytes = 0;
         }
         self.passed_on_bytes += self.failure.taken_bytes();
 
-        let ticket = Ticket { connection: cx.id, number };
+        let ticket = Ticket { connection: cx.id, number: self.replies.last_number() };
+        self.report_wait(ticket, &request, cx);
         self.pass_on(ticket, request, auth, cx);
     }
 
@@ -464,6 +513,7 @@ impl Pipeline {
             // Each step waits in the queue again. KEYS may need thousands, and other clients
             // and nodes would have to wait for all of them.
             Some((label, request)) => {
+                self.arrivals.forget();
                 self.replies.postpone_pushed();
                 self.submit(request, label, &mut ReadPermit::Denied, cx);
             }
@@ -547,7 +597,7 @@ impl Pipeline {
     pub fn waiting_bytes(&self) -> usize {
         let delayed = self.delayed.as_ref().map_or(0, |delayed| match delayed {
             Delayed::Verdict => self.held.as_ref().map_or(0, |request| request.size_bytes()),
-            Delayed::Request(request, _) => request.size_bytes(),
+            Delayed::Request(request, _) | Delayed::Read(request, _) => request.size_bytes(),
             Delayed::Reply(bytes, _) => bytes.len(),
         });
         self.input.len() + self.unsent_bytes() + delayed

@@ -90,8 +90,7 @@ env:
   - {name: CACHECLI_TLS_CERT, value: /secrets/client/tls.crt}
   - {name: CACHECLI_TLS_KEY, value: /secrets/client/tls.key}
   {{- end }}
-  {{- /* Most pods run on virtual machines, whose clocks may stop while they are moved. */}}
-  {{- $defaults := dict "CACHED_READ_MODE" "read-index" }}
+  {{- $defaults := dict }}
   {{- if eq (toString .Values.tls.peers) "only" }}
   {{- $_ := set $defaults "CACHED_PEER_TLS" "only" }}
   {{- end }}

@@ -1,0 +1,131 @@
+//! Reads that wait for their read index in the input of their connection, with a real front end.
+
+use std::time::Duration;
+
+use raftcache::raft::NodeId;
+
+use crate::cluster::Cluster;
+use crate::front_end::{Client, ONE_WAY_MS};
+use crate::members::settled;
+use crate::{is_stored, set};
+
+const ROUND_TRIP_MS: u64 = 2 * ONE_WAY_MS;
+
+/// The time that turns and the front end may add to a round trip.
+const SLACK_MS: u64 = 8;
+
+const OLD: &str = "$3\r\nold\r\n";
+const NEW: &str = "$3\r\nnew\r\n";
+
+fn commands(text: &str, count: usize) -> Vec<String> {
+    vec![text.to_owned(); count]
+}
+
+/// Connects to the leader (0) or a follower (1) of a cluster in which `k` is `old`. Also returns the
+/// leader and the followers.
+fn connect(role: usize) -> (Client, [NodeId; 3]) {
+    let mut cluster: Cluster = settled(3);
+    let roles = cluster.roles();
+    assert!(is_stored(&cluster.call(roles[0], 2, set("k", "old"))));
+    (Client::connect(cluster, roles[role]), roles)
+}
+
+#[test]
+fn a_pipeline_of_reads_takes_one_round_trip_and_enters_no_queue() {
+    for role in [0, 1] {
+        for count in [1, 16, 2000] {
+            let (mut client, _) = connect(role);
+            client.send(&commands("GET k", count));
+            client.run_ms(ROUND_TRIP_MS - 1);
+            assert_eq!(client.take_replies(), "", "no majority has confirmed the leader yet");
+
+            client.run_ms(SLACK_MS);
+            assert_eq!(client.take_replies(), OLD.repeat(count), "role {role}");
+            assert_eq!(client.passed_on, 0, "role {role}, {count} reads");
+        }
+    }
+}
+
+/// The second read arrives after a write is acknowledged, and before the read index of the first.
+#[test]
+fn a_read_index_covers_no_bytes_that_arrive_after_it_was_requested() {
+    let (mut client, [leader, follower, _]) = connect(1);
+    client.cluster.send(leader, 2, set("k", "new"));
+    client.run_ms(ONE_WAY_MS / 2);
+    client.send(&commands("GET k", 1));
+
+    client.run_ms(ROUND_TRIP_MS - ONE_WAY_MS / 4);
+    let written = client.cluster.raft(leader).last();
+    assert_eq!(client.cluster.raft(leader).applied(), written, "the write is acknowledged");
+    client.send(&commands("GET k", 1));
+
+    client.run_ms(ONE_WAY_MS / 4 + SLACK_MS);
+    assert!(client.cluster.raft(follower).applied() < written);
+    assert_eq!(client.take_replies(), OLD);
+
+    client.run_ms(ROUND_TRIP_MS - ONE_WAY_MS / 4);
+    assert_eq!(client.take_replies(), NEW, "the two rounds overlap");
+    assert_eq!(client.passed_on, 0);
+}
+
+#[test]
+fn no_other_request_is_held_behind_waiting_reads() {
+    for other in ["SET k new", "SUBSCRIBE news", "BLPOP list 0", "EVAL return(1) 0"] {
+        for arrives_later in [false, true] {
+            let (mut client, _) = connect(0);
+            client.send(&commands("GET k", 2));
+            if arrives_later {
+                client.run_ms(5);
+                assert_eq!(client.passed_on, 0, "the reads wait in the input");
+            }
+
+            client.send(&commands(other, 1));
+            client.run_ms(2);
+            assert_eq!(client.passed_on, 3, "{other}");
+            client.run_ms(3 * ROUND_TRIP_MS);
+            assert!(client.take_replies().starts_with(&OLD.repeat(2)), "{other}");
+        }
+    }
+}
+
+/// At a distant read replica, every read waits for longer than it may stay in the input.
+#[test]
+fn reads_that_are_passed_on_keep_their_read_index() {
+    let (mut client, _) = connect(1);
+    client.send(&commands("GET k", 3));
+    client.run_ms(ROUND_TRIP_MS - 10);
+    client.instant += Duration::from_millis(100);
+    client.run_ms(10 + SLACK_MS);
+    assert_eq!((client.passed_on, client.take_replies()), (3, OLD.repeat(3)));
+}
+
+#[test]
+fn a_stale_read_waits_for_no_read_index() {
+    let (mut client, _) = connect(1);
+    client.send(&["READONLY".to_owned(), "GET k".to_owned()]);
+    client.run_ms(SLACK_MS);
+    assert_eq!(client.take_replies(), format!("+OK\r\n{OLD}"));
+}
+
+#[test]
+fn the_reads_of_a_node_that_is_cut_off_are_passed_on_and_fail() {
+    for role in [0, 1] {
+        let (mut client, roles) = connect(role);
+        for other in roles.into_iter().filter(|&other| other != roles[role]) {
+            client.cluster.cut(roles[role], other);
+        }
+        client.send(&commands("GET k", 3));
+        client.run_ms(99);
+        assert_eq!(client.passed_on, 0);
+
+        client.instant += Duration::from_millis(100);
+        client.run_ms(1);
+        assert_eq!(client.passed_on, 3);
+
+        // The request timeout is three seconds from the arrival.
+        client.run_ms(2890);
+        assert_eq!(client.take_replies(), "", "role {role}");
+        client.run_ms(20);
+        assert_eq!(client.take_replies().matches("-CLUSTERDOWN").count(), 3, "role {role}");
+    }
+}
