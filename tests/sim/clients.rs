@@ -641,8 +641,8 @@ impl World {
         let at = self.clients[client].at;
         if let Some((machine, epoch)) = at {
             let is_read = matches!(waiting.act, Act::Get(_) | Act::ReadPair | Act::GetMortal);
-            let lease = self.plan.read_mode == raftcache::raft::ReadMode::Lease;
-            if is_read && self.process(machine, epoch).is_some_and(|process| process.leads()) {
+            if is_read && let Some(leader) = self.process(machine, epoch).filter(|it| it.leads()) {
+                let lease = leader.read_mode == raftcache::raft::ReadMode::Lease;
                 self.trace.count(if lease { "lease reads" } else { "reads by read index" });
             }
         }

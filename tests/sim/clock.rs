@@ -1,5 +1,7 @@
 //! The clocks of a machine. They drift, jump and stop within the limits of the plan.
 
+use std::ops::Range;
+
 use raftcache::raft::Time;
 use raftcache::replica::group::Now;
 use raftcache::util::mutants::{self, Mutant};
@@ -26,23 +28,35 @@ pub struct Clock {
     wall_offset_ms: i64,
     /// What the wall clock shows while it is stopped.
     stuck_ms: Option<u64>,
+    /// The last time during which both clocks stood still, or still do.
+    stop_us: Range<u64>,
+    /// For how long they stood still before that.
+    lost_us: u64,
 }
 
 impl Clock {
     /// Creates the clocks of a machine that was started `began_us` ago.
     pub fn new(drift_ppm: i64, began_us: u64, wall_offset_ms: i64) -> Self {
-        Self { drift_ppm, began_us, wall_offset_ms, stuck_ms: None }
+        Self { drift_ppm, began_us, wall_offset_ms, stuck_ms: None, stop_us: 0..0, lost_us: 0 }
+    }
+
+    /// For how long the clocks have run until `now_us`.
+    fn running_us(&self, now_us: u64) -> u64 {
+        let Range { start, end } = self.stop_us;
+        now_us - self.lost_us - (now_us.clamp(start, end) - start)
     }
 
     fn wall_ms(&self, now_us: u64) -> u64 {
-        let wall_ms = (WALL_MS + now_us / 1000).saturating_add_signed(self.wall_offset_ms);
+        let running_ms = self.running_us(now_us) / 1000;
+        let wall_ms = (WALL_MS + running_ms).saturating_add_signed(self.wall_offset_ms);
         self.stuck_ms.unwrap_or(wall_ms)
     }
 
     /// Reads both clocks at the time `now_us`.
     pub fn read(&self, now_us: u64) -> Now {
-        let drift = i128::from(now_us) * i128::from(self.drift_ppm) / i128::from(PPM);
-        let micros = self.began_us + (i128::from(now_us) + drift) as u64;
+        let running_us = i128::from(self.running_us(now_us));
+        let drift = running_us * i128::from(self.drift_ppm) / i128::from(PPM);
+        let micros = self.began_us + (running_us + drift) as u64;
         Now { time: Time::from_micros(micros), wall_ms: self.wall_ms(now_us) }
     }
 
@@ -51,7 +65,19 @@ impl Clock {
         let since = i128::from(time.micros().saturating_sub(self.began_us));
         let rate = i128::from(PPM + self.drift_ppm);
         let moment = (since * i128::from(PPM) + rate - 1) / rate;
-        u64::try_from(moment).unwrap_or(u64::MAX).saturating_add(1)
+        let stopped_us = self.lost_us + self.stop_us.end - self.stop_us.start;
+        u64::try_from(moment).unwrap_or(u64::MAX).saturating_add(stopped_us + 1)
+    }
+
+    /// Lets both clocks stand still during this time, in which the process takes no turn.
+    pub fn stop(&mut self, time_us: Range<u64>) {
+        self.lost_us += self.stop_us.end - self.stop_us.start;
+        self.stop_us = time_us;
+    }
+
+    /// Lets the clocks run from now on, if they stand still.
+    pub fn resume(&mut self, now_us: u64) {
+        self.stop_us.end = self.stop_us.end.min(now_us);
     }
 
     /// Sets the wall clock forward or back.

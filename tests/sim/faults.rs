@@ -1,5 +1,6 @@
 //! Single faults, and how they are healed.
 
+use raftcache::raft::ReadMode;
 use raftcache::replica::group::Ticket;
 use raftcache::replica::peer::LinkClass;
 use raftcache::request::{ElectionTimeout, Request, SettingsChange};
@@ -8,7 +9,7 @@ use rand::RngExt;
 use super::faulty_disk::Crash;
 use super::node::{CrashPoint, Machine};
 use super::operator::OPERATOR;
-use super::plan::{Fault, MS, SECOND, SLOWEST};
+use super::plan::{Fault, MS, SECOND, SLOWEST, StoppedClocks};
 use super::world::{Event, World};
 
 /// Whether two machines are on different sides of a partition. `sides` has a bit for each machine.
@@ -189,6 +190,9 @@ impl World {
         }
         self.trace.count("isolations");
         self.cut_off(victim);
+        if self.plan.has_firewalls {
+            self.reset_connections(victim);
+        }
     }
 
     fn transfer_or_change_timeout(&mut self, victim: usize) {
@@ -357,6 +361,17 @@ impl World {
         }
 
         process.paused = Some((self.now, until));
+
+        let stops_clocks = match self.plan.stopped_clocks {
+            StoppedClocks::None => false,
+            StoppedClocks::WithoutLease => process.read_mode != ReadMode::Lease,
+            StoppedClocks::All => true,
+        };
+        if stops_clocks {
+            self.machines[victim].clock.stop(self.now..until);
+            self.trace.count("pauses with stopped clocks");
+        }
+
         self.invariants.note_pause(victim, until + 200 * MS);
         self.trace.count("pauses");
 

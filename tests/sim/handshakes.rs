@@ -76,6 +76,17 @@ impl World {
         self.after(KEEPALIVE_US, Event::KeepAliveFailed { node, epoch });
     }
 
+    /// Resets the connections from a running process, as a firewall does.
+    pub fn reset_connections(&mut self, machine: usize) {
+        let Some(process) = &self.machines[machine].process else { return };
+        let (node, run) = (process.node(), process.run);
+        for number in 0..self.machines.len() {
+            let Some(other) = &mut self.machines[number].process else { continue };
+            other.close_run(node, run);
+            self.wake(number, self.now + 1);
+        }
+    }
+
     /// Tells the nodes to which this process was connected that it no longer is.
     pub fn disconnect(&mut self, node: NodeId, epoch: u64) {
         for number in 0..self.machines.len() {

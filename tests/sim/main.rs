@@ -76,6 +76,7 @@ mod scenarios;
 mod shards;
 mod splits;
 mod starts;
+mod stopped_clocks;
 mod subscribers;
 mod sweep;
 #[expect(dead_code, reason = "other suites use the rest")]

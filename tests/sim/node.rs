@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use raftcache::fsm::{Fsm, Limits};
-use raftcache::raft::{self, ClusterId, Member, NodeId, Raft, Recovered};
+use raftcache::raft::{self, ClusterId, Member, NodeId, Raft, ReadMode, Recovered};
 use raftcache::replica::group::{
     self, AcknowledgedIndexes, CanWait, ClockNote, Group, Input, Now, Peer, Run, SnapshotJob,
 };
@@ -21,6 +21,7 @@ use super::costs::Costs;
 use super::faulty_disk::FaultyDisk;
 use super::passwords::RedisFiles;
 use super::plan::Plan;
+use super::world::reads::WaitingRead;
 
 /// Whether the state of a node was replaced by a wrong one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -176,6 +177,9 @@ pub enum CrashPoint {
 pub struct Process {
     pub epoch: u64,
     pub run: Run,
+    pub read_mode: ReadMode,
+    /// The reads that wait outside of the router.
+    pub waiting_reads: Vec<WaitingRead>,
     /// The last entry that its journal had at the start.
     pub replays_until: raftcache::raft::Index,
     /// The time at which it next stores the acknowledged indexes.
@@ -285,6 +289,7 @@ pub fn boot(
     };
 
     let raft_config = raft_config(plan, identity.node, seed);
+    let read_mode = raft_config.read_mode;
     let raft = Raft::new(raft_config, recovered.clone(), machine.clock.read(now_us).time);
     let entries = wal.iter().flat_map(Wal::tail).collect::<Result<_, _>>()?;
     let recovered = Recovered { on_disk: None, entries, ..recovered };
@@ -298,6 +303,8 @@ pub fn boot(
     let mut process = Process {
         epoch: machine.epoch,
         run,
+        read_mode,
+        waiting_reads: Vec::new(),
         acknowledged_due_us: now_us,
         first_clock_note: None,
         replays_until: router.group().raft().last().index,
@@ -391,7 +398,7 @@ fn raft_config(plan: &Plan, node: NodeId, seed: u64) -> raft::Config {
         election_timeout_max: ms(2 * plan.promise_ms()),
         promise: ms(plan.promise_ms() / 2),
         longest_promise: ms(plan.promise_ms()),
-        read_mode: plan.read_mode,
+        read_mode: plan.read_modes[seed as usize % plan.read_modes.len()],
         append_bytes: plan.append_bytes,
         inflight_bytes: plan.inflight_bytes(),
         log_tail_bytes: plan.log_tail_bytes,

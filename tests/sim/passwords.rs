@@ -271,7 +271,9 @@ impl World {
 
         if self.rng.random_bool(0.3) {
             let files = self.machines[machine].redis.as_mut().unwrap();
-            *files = RedisFiles { user: files.user, in_file: files.in_file, ..Default::default() };
+            let RedisFiles { user, in_file, witness, .. } = std::mem::take(files);
+            let witness = witness.after_lost_disk();
+            *files = RedisFiles { user, in_file, witness, ..Default::default() };
         }
     }
 

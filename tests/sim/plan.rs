@@ -183,6 +183,15 @@ pub const VOLUME_SEEDS: u64 = BULK_SEEDS / 2;
 /// time. The list of mutants names some of those seeds, so their plans stay as they are.
 pub const UNLISTED_SEEDS: u64 = 1_000_000;
 
+/// The nodes whose clocks stand still while they are paused, as those of a virtual machine may.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StoppedClocks {
+    None,
+    WithoutLease,
+    /// Reads aren't linearizable then, if a node has a lease.
+    All,
+}
+
 /// The plan of one seed.
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -193,7 +202,11 @@ pub struct Plan {
     pub read_replicas: usize,
     pub slots_per_move: usize,
     pub clients: usize,
-    pub read_mode: ReadMode,
+    /// Each process gets one of these.
+    pub read_modes: &'static [ReadMode],
+    pub stopped_clocks: StoppedClocks,
+    /// Whether the connections of an isolated node are reset, and new ones refused.
+    pub has_firewalls: bool,
     /// The largest drift of a monotonic clock, in parts per million.
     pub drift_ppm: i64,
     /// The largest initial error of a wall clock.
@@ -250,10 +263,27 @@ pub struct Plan {
     pub rest_ms: u64,
 }
 
+/// The largest drift of clocks at which leases are safe. Two may differ by ten percent.
+const LEASE_DRIFT_PPM: i64 = 45_000;
+
+fn is_listed(seed: u64) -> bool {
+    seed % SLOW_APPLY_SEEDS < UNLISTED_SEEDS
+}
+
+/// The read modes of a seed. Two thirds of the unlisted ones have only the default.
+fn read_modes(seed: u64, drift_ppm: i64) -> &'static [ReadMode] {
+    match seed / 11 % 4 {
+        _ if drift_ppm > LEASE_DRIFT_PPM => &[ReadMode::ReadIndex],
+        _ if is_listed(seed) => &[ReadMode::Lease],
+        0 => &[ReadMode::Lease],
+        1 => &[ReadMode::Lease, ReadMode::ReadIndex],
+        _ => &[ReadMode::ReadIndex],
+    }
+}
+
 /// The number of read replicas in a cluster of this seed.
 fn read_replicas(seed: u64) -> usize {
-    let is_listed = seed % SLOW_APPLY_SEEDS < UNLISTED_SEEDS;
-    let has_some = !is_listed && seed % 3 == 1;
+    let has_some = !is_listed(seed) && seed % 3 == 1;
     if has_some { 1 + (seed / 3 % 2) as usize } else { 0 }
 }
 
@@ -296,7 +326,7 @@ impl Plan {
         let has = |fault| self.faults.contains(&fault);
         let clock_faults =
             [Fault::WallJump, Fault::WallStuck, Fault::CrashWithWrongClocks, Fault::Pause];
-        if self.read_mode != ReadMode::Lease || clock_faults.into_iter().any(has) {
+        if self.drift_ppm > LEASE_DRIFT_PPM || clock_faults.into_iter().any(has) {
             return None;
         }
 
@@ -351,12 +381,12 @@ impl Plan {
 
     /// Generates the choices that all kinds of seeds have.
     fn generate_common(rng: &mut Xoshiro256PlusPlus, seed: u64) -> Self {
-        let read_mode = if rng.random_bool(0.35) { ReadMode::ReadIndex } else { ReadMode::Lease };
-        let drift_ppm = match read_mode {
-            // The lease allows for a difference of ten percent between two clocks.
-            ReadMode::Lease if rng.random_bool(0.5) => rng.random_range(0..1_000),
-            ReadMode::Lease => 45_000,
-            ReadMode::ReadIndex => 300_000,
+        let drift_ppm = if rng.random_bool(0.35) {
+            300_000
+        } else if rng.random_bool(0.5) {
+            rng.random_range(0..1_000)
+        } else {
+            LEASE_DRIFT_PPM
         };
         let rate = |rng: &mut Xoshiro256PlusPlus, most: u32| {
             if rng.random_bool(0.5) { 0 } else { rng.random_range(0..=most) }
@@ -381,7 +411,12 @@ impl Plan {
             nodes: rng.random_range(3..=5),
             read_replicas: 0,
             clients: rng.random_range(5..=10),
-            read_mode,
+            read_modes: read_modes(seed, drift_ppm),
+            stopped_clocks: match is_listed(seed) || (seed / 13).is_multiple_of(3) {
+                true => StoppedClocks::None,
+                false => StoppedClocks::WithoutLease,
+            },
+            has_firewalls: !is_listed(seed) && (seed / 17).is_multiple_of(2),
             drift_ppm,
             wall_off_ms: if has_no_restarts || rng.random_bool(0.5) { 20_000 } else { 50 },
             heartbeat_ms: rng.random_range(50..=120),
@@ -435,7 +470,7 @@ impl Plan {
             rng.random_bool(0.35);
         }
 
-        if seed % SLOW_APPLY_SEEDS >= UNLISTED_SEEDS {
+        if !is_listed(seed) {
             plan.rates = Some(Rates { link: 1 << (20 + seed % 5), disk: 1 << (24 + seed / 5 % 4) });
             if seed % 5 < 2 {
                 plan.faults.push(Fault::BlockedClass);
@@ -543,7 +578,7 @@ impl Plan {
         Self {
             shards,
             clients: 0,
-            read_mode: ReadMode::Lease,
+            read_modes: &[ReadMode::ReadIndex],
             drift_ppm: 0,
             heartbeat_ms: 100,
             snapshot_log_bytes: 1 << 20,

@@ -14,7 +14,7 @@ use super::{Outcome, load, run, setting, shards};
 const FIRST_FIXED_SEED: u64 = UNLISTED_SEEDS + 1;
 
 /// The kinds of events that have to happen in plain seeds.
-const EVENT_KINDS: [&str; 84] = [
+const EVENT_KINDS: [&str; 88] = [
     "address changes",
     "answered retries",
     "blocked classes of links",
@@ -35,6 +35,8 @@ const EVENT_KINDS: [&str; 84] = [
     "delayed answers",
     "deletes behind a write in flight",
     "writes refused behind a failed one",
+    "dials that a firewall refused",
+    "dials that an exited leader refused",
     "disks damaged",
     "disks lost",
     "downgrades",
@@ -66,10 +68,12 @@ const EVENT_KINDS: [&str; 84] = [
     "old versions refused",
     "one-way cuts",
     "pauses",
+    "pauses with stopped clocks",
     "promotions",
     "read replicas added",
     "read replicas promoted",
     "reads by read index",
+    "reads that waited outside of the router",
     "rebuilds",
     "recorded members that start late",
     "recordings found whole",

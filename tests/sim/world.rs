@@ -7,6 +7,7 @@ mod disk_threads;
 mod events;
 mod network;
 mod processes;
+pub mod reads;
 mod requests;
 mod turns;
 

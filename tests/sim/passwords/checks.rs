@@ -55,6 +55,11 @@ impl Witness {
         self.checked = None;
     }
 
+    /// Forgets what the disk knew. The last tag of the former node still counts at the leader.
+    pub fn after_lost_disk(self) -> Self {
+        Self { ran_with: self.ran_with, ..Self::default() }
+    }
+
     /// Notes the passwords that the user of a serving node has.
     fn note_valid(&mut self, own: Option<Password>, valid: BTreeSet<Password>) {
         if let Some(before) = &self.last_valid {

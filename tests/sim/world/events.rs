@@ -37,6 +37,12 @@ pub enum Event {
         epoch: u64,
         to: NodeId,
     },
+    /// A node's attempt to connect to a leader that it suspects has ended.
+    Dialled {
+        machine: usize,
+        epoch: u64,
+        to: NodeId,
+    },
     JournalDone {
         machine: usize,
         epoch: u64,
@@ -243,6 +249,7 @@ impl World {
                     self.input(machine, Input::LinkLost(to));
                 }
             }
+            Event::Dialled { machine, epoch, to } => self.dialled(machine, epoch, to),
             Event::JournalDone { machine, epoch } => self.journal_done(machine, epoch),
             Event::MeasureDisk { machine, epoch } => self.measure_disk(machine, epoch),
             Event::JournalIdle { machine, epoch } => self.journal_idle(machine, epoch),

@@ -178,6 +178,25 @@ impl World {
         }
     }
 
+    /// Tells a node if its attempt to connect was refused: by a machine without a process, or by a
+    /// firewall.
+    pub(super) fn dialled(&mut self, number: usize, epoch: u64, to: NodeId) {
+        let address = self.process(number, epoch).and_then(|it| it.address_of(to).cloned());
+        let Some(target) = address.and_then(|address| self.machine_at(&address)) else { return };
+
+        let machine = &self.machines[target];
+        let has_exited = machine.process.is_none() && machine.silent_up_to < machine.epoch;
+        let is_blocked = self.blocked.contains(&(number, target));
+        if is_blocked && self.plan.has_firewalls {
+            self.trace.count("dials that a firewall refused");
+        } else if has_exited && !is_blocked {
+            self.trace.count("dials that an exited leader refused");
+        } else {
+            return;
+        }
+        self.input(number, Input::DialRefused(to));
+    }
+
     pub(super) fn probed(&mut self, number: usize, epoch: u64, probe: Probe) {
         let Probe { id, address, .. } = probe;
         let reachable = self.machine_at(&address).filter(|&target| {

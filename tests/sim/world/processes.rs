@@ -129,6 +129,7 @@ impl World {
     pub fn crash_after(&mut self, number: usize, at: usize, crash: Crash) {
         let machine = &mut self.machines[number];
         let process = machine.process.take().expect("the process runs");
+        machine.clock.resume(self.now);
 
         // A node that isn't up to date writes no note about its clocks, but keeps an earlier one.
         if let Some(note) = process.router.group().clock_note(machine.clock.read(self.now)) {

@@ -1,12 +1,12 @@
 //! Takes a request to its node, and the reply back to the client that waits for it.
 
-use raftcache::replica::group::{Input, ReadPermit, Ticket};
+use raftcache::replica::group::Ticket;
 use raftcache::request::{Reply, Request};
 use rand::RngExt;
 
 use super::World;
 use super::events::Event;
-use crate::clock;
+use super::reads::Arrived;
 use crate::plan::MS;
 
 impl World {
@@ -45,46 +45,8 @@ impl World {
         }
 
         self.client_delivered(ticket);
-        if let Some(reply) = self.try_serve_read(machine, ticket, &request) {
-            return self.reply(ticket, reply);
-        }
         let auth = self.claim_of(ticket);
-        self.input(machine, Input::Request { ticket, request, auth });
-    }
-
-    /// Tries to serve a read without a turn. Sometimes it doesn't try, because otherwise some nodes
-    /// might never take a turn.
-    fn try_serve_read(
-        &mut self,
-        machine: usize,
-        ticket: Ticket,
-        request: &Request,
-    ) -> Option<Reply> {
-        if self.rng.random_bool(0.3) {
-            return None;
-        }
-
-        let machine = &mut self.machines[machine];
-        let now = machine.clock.read(self.now);
-        let process = machine.process.as_mut()?;
-        if process.paused.is_some() || process.costs.busy_until > self.now {
-            return None;
-        }
-
-        let mut permit = ReadPermit::default();
-        let read_clock = || clock::read_by_node(&mut process.last_reading, now);
-        let reply = process.router.try_serve_read(
-            &mut permit,
-            ticket.connection,
-            request,
-            &Default::default(),
-            read_clock,
-        )?;
-
-        let applied = process.router.group().fsm().applied();
-        self.client_is_told(ticket, &reply, applied);
-        self.trace.count("reads between turns");
-        Some(reply)
+        self.take_request(machine, Arrived { ticket, request, auth });
     }
 
     pub(super) fn reply(&mut self, ticket: Ticket, reply: Reply) {

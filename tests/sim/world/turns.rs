@@ -99,7 +99,7 @@ impl World {
         }
     }
 
-    pub(super) fn wake(&mut self, machine: usize, at: u64) {
+    pub fn wake(&mut self, machine: usize, at: u64) {
         let Some(process) = &mut self.machines[machine].process else { return };
         if at < process.turn_at && at < NEVER_US {
             process.turn_at = at;
@@ -172,6 +172,7 @@ impl World {
         if let Some(at) = wake_at {
             self.wake(number, at);
         }
+        self.resume_reads(number, epoch);
 
         let machine = &self.machines[number];
         self.invariants.check_turn(number, machine, &self.plan, now, &mut self.trace);
@@ -236,6 +237,11 @@ impl World {
         for probe in effects.probes {
             let delay = self.within((MS, 20 * MS));
             self.after(delay, Event::Probed { machine: number, epoch, probe });
+        }
+
+        if let Some(to) = effects.suspect {
+            let delay = 2 * self.within(self.plan.delay_us);
+            self.after(delay, Event::Dialled { machine: number, epoch, to });
         }
 
         self.send_replies(effects.replies, applied);
