@@ -61,6 +61,11 @@ impl Session {
         self.record.arrived > 0
     }
 
+    /// The received bytes of an incomplete record. A later call of [`Self::decrypt`] returns its data.
+    pub(crate) fn partial_record_bytes(&self) -> usize {
+        self.record.arrived
+    }
+
     /// Follows the boundaries of the records, because rustls doesn't report them.
     fn count_records(&mut self, mut received: &[u8]) {
         let PartialRecord { arrived, length } = &mut self.record;
@@ -104,11 +109,27 @@ impl Session {
     /// Takes all of `plain`, which may be empty, and appends what has to be sent to `output`. That
     /// includes alerts and messages of the handshake. Data waits for the end of the handshake.
     pub fn encrypt(&mut self, plain: &[u8], output: &mut impl BufMut) -> io::Result<()> {
-        self.connection.writer().write_all(plain)?;
-        while self.connection.wants_write() {
-            self.connection.write_tls(&mut (&mut *output).writer())?;
+        self.queue(plain)?;
+        while self.has_queued() {
+            self.write_queued(&mut (&mut *output).writer())?;
         }
         Ok(())
+    }
+
+    /// Takes all of `plain`, and keeps its records for [`Self::write_queued`]. The caller has to
+    /// limit this memory.
+    pub(crate) fn queue(&mut self, plain: &[u8]) -> io::Result<()> {
+        self.connection.writer().write_all(plain)
+    }
+
+    /// Whether records wait to be written.
+    pub(crate) fn has_queued(&self) -> bool {
+        self.connection.wants_write()
+    }
+
+    /// Offers the waiting records to `output` in one vectored write, without a copy.
+    pub(crate) fn write_queued(&mut self, output: &mut impl Write) -> io::Result<()> {
+        self.connection.write_tls(output).map(drop)
     }
 
     /// Appends the notice that no more data follows, or the alert for an earlier error.

@@ -19,7 +19,7 @@
 //! snapshots.
 
 use std::cell::RefCell;
-use std::io;
+use std::io::{self, IoSlice, Write};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -111,9 +111,26 @@ impl LinkState {
         if waiting.is_empty() && !has_unsent {
             return Ok(false);
         }
-        let count = self.encryption.send(waiting, |bytes| stream.try_write(bytes))?;
+        let count = self.encryption.send(waiting, &mut NonBlocking(stream))?;
         self.output.advance(count);
         Ok(true)
+    }
+}
+
+/// Writes to a socket without waiting for room.
+struct NonBlocking<'a>(&'a TcpStream);
+
+impl Write for NonBlocking<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.try_write(bytes)
+    }
+
+    fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.0.try_write_vectored(parts)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::rc::Rc;
 
-use bytes::{Buf, BufMut, BytesMut};
+use bytes::{BufMut, BytesMut};
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use tokio::sync::{Notify, oneshot};
@@ -21,15 +21,16 @@ use crate::server::frontend::{
 };
 use crate::tls::Session;
 
-/// Bytes that are encrypted or decrypted at a time.
-const TLS_CHUNK_BYTES: usize = 64 << 10;
+/// Bytes that are encrypted for one write. That makes few system calls, and the records still stay
+/// in the CPU's cache until they are written.
+const TLS_CHUNK_BYTES: usize = 256 << 10;
 
 /// The encryption of a connection, if it has one.
 #[derive(Default)]
 pub(super) struct Encryption {
     session: Option<Session>,
-    /// Encrypted bytes that aren't written yet.
-    unsent: BytesMut,
+    /// The size of the last chunk, until all its records are written.
+    unsent_bytes: usize,
 }
 
 impl Encryption {
@@ -53,29 +54,30 @@ impl Encryption {
         // The read ends with `WouldBlock`. The next read of the socket notices any other end.
         let _ = connection.reader().read_to_end(&mut decrypted);
         input.put_slice(&decrypted);
-        (socket, Self { session: Some(Session::new(connection)), unsent: BytesMut::new() })
+        (socket, Self { session: Some(Session::new(connection)), unsent_bytes: 0 })
     }
 
-    /// The number of encrypted bytes that aren't written yet.
+    /// The number of bytes that are taken, and whose records aren't all written yet.
     pub fn unsent_bytes(&self) -> usize {
-        self.unsent.len()
+        self.unsent_bytes
     }
 
     /// Takes one step towards sending `plain`, and returns the number of its bytes that are taken.
     /// That is 0 while earlier bytes are written.
-    pub fn send(
-        &mut self,
-        plain: &[u8],
-        write: impl FnOnce(&[u8]) -> io::Result<usize>,
-    ) -> io::Result<usize> {
-        let Some(session) = &mut self.session else { return write(plain) };
-        if !self.unsent.is_empty() {
-            self.unsent.advance(write(&self.unsent)?);
+    pub fn send(&mut self, plain: &[u8], socket: &mut impl Write) -> io::Result<usize> {
+        let Some(session) = &mut self.session else { return socket.write(plain) };
+        if self.unsent_bytes > 0 {
+            session.write_queued(socket)?;
+            if !session.has_queued() {
+                self.unsent_bytes = 0;
+            }
             return Ok(0);
         }
 
         let count = plain.len().min(TLS_CHUNK_BYTES);
-        session.encrypt(&plain[..count], &mut self.unsent).map(|()| count)
+        session.queue(&plain[..count])?;
+        self.unsent_bytes = count;
+        Ok(count)
     }
 }
 
@@ -115,20 +117,25 @@ impl Socket {
         self.is_readable
     }
 
-    /// Reads once, at most `most` bytes, and appends the data to `input`, which has room for a byte.
+    /// Reads once, at most `most` bytes, and appends the data to `input`.
     pub fn read(&mut self, input: &mut BytesMut, most: usize) -> io::Result<Received> {
         if !self.is_readable {
             return Ok(Received::Nothing);
         }
 
+        // If `input` had to grow for decrypted data, all of its content would be copied. So the
+        // record that has begun to arrive counts against its room.
+        let held = self.encryption.session.as_ref().map_or(0, Session::partial_record_bytes);
+        input.reserve(held + 1);
+        let room = most.min(input.capacity() - input.len() - held);
+
         let target = if self.encryption.session.is_some() {
             self.received.clear();
-            self.received.reserve(TLS_CHUNK_BYTES);
+            self.received.reserve(room);
             &mut self.received
         } else {
             &mut *input
         };
-        let room = most.min(target.capacity() - target.len());
         let count = unless_blocked(receive(&self.stream, target, room))?;
         self.is_readable = is_still_readable(count, room, self.has_hung_up);
 
@@ -146,7 +153,7 @@ impl Socket {
     pub fn write(&mut self, plain: &[u8]) -> io::Result<usize> {
         let mut taken = 0;
         while taken < plain.len() || self.encryption.unsent_bytes() > 0 {
-            let sent = self.encryption.send(&plain[taken..], |bytes| self.stream.write(bytes));
+            let sent = self.encryption.send(&plain[taken..], &mut self.stream);
             let Some(count) = unless_blocked(sent)? else { break };
             taken += count;
         }
