@@ -35,7 +35,8 @@
 //!
 //! A hello is first answered with a challenge. The nodes then prove knowledge of the
 //! node key in encrypted [`Step`]s, which `peer/channel.rs` lists, and one of these has the
-//! welcome. Nodes with certificates do all of this inside TLS.
+//! welcome. Nodes with certificates do all of this inside TLS. Other nodes *seal* the connection
+//! before the welcome: they begin TLS with keys that follow from the challenge and its response.
 //!
 //! After a welcome, only frames follow:
 //!

@@ -35,7 +35,7 @@ pub const NOT_A_MEMBER: &str = "it is not a member of the cluster";
 pub const NO_COMMON_KEY: &str = "the nodes have no node key in common; if one belongs to another \
                                  cluster, start it with an empty data directory and --join";
 
-/// The beginning of the reason for an unencrypted link, if a node has refused a certificate.
+/// The beginning of the reason for a link without certificates, if a node has refused a certificate.
 pub const TLS_FAILED: &str = "TLS failed";
 
 /// The reason for an error, where its kind doesn't tell enough.

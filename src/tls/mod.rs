@@ -6,6 +6,7 @@
 //! | `verify` | checks the certificate of a server or a node, and explains refusals |
 //! | `clients`, `key_check` | check that of a client: its chain, and in the handshake its key |
 //! | `session` | encrypts and decrypts the bytes of one connection |
+//! | `seal` | has the settings for a connection between nodes without certificates |
 //! | `trust` | holds the CAs that a client trusts |
 //! | `credentials` | turns the files of a node into settings for rustls |
 //! | `ca` | issues certificates, for `cachecli cert` |
@@ -19,6 +20,8 @@ mod clients;
 mod credentials;
 mod key_check;
 mod pem;
+#[cfg(feature = "server")]
+mod seal;
 mod session;
 #[cfg(test)]
 mod tests;
@@ -40,6 +43,8 @@ pub(crate) use clients::ClientRefusal;
 use clients::{ClientCa, IrregularCa};
 use credentials::{Credentials, Files};
 use pem::PemFile;
+#[cfg(feature = "server")]
+pub(crate) use seal::SealKeys;
 pub use session::Session;
 pub use trust::Trust;
 pub use verify::{NODE_MARK, explain};

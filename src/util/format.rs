@@ -154,6 +154,9 @@ features! {
     /// A follower waits for a closed link by itself, so only a leader with a lease asks for promises.
     /// Without those, followers of 0.8 would depose a leader whose links were only reset.
     PatientFollowers = V7,
+    /// A link or a tunnel without certificates is encrypted too. This depends only on the format that
+    /// the dialling node reads, and not on its cluster's format.
+    SealedLinks = V7,
 }
 
 table! {

@@ -4,6 +4,8 @@
 //! Each node uses the server's own code between its sockets and its router, and the test takes the
 //! place of the router. All nodes run on one thread, as the parts of a server do.
 
+mod sealing;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -31,7 +33,7 @@ use raftcache::server::peers::{Peers, incoming};
 use raftcache::server::queues::inbox::Inbox;
 use raftcache::util::format::{Format, Program};
 use raftcache::wal::{Identity, StdDisk};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::{JoinHandle, LocalSet, spawn_local};
 use tokio::time::{sleep, timeout};
@@ -251,14 +253,19 @@ fn reader_of(format: Format) -> Program {
 }
 
 /// Connects as a node with the first key of [`CLUSTER`], and without a certificate.
-async fn dial(address: &str, hello: &Hello, time: Duration) -> Result<(TcpStream, Peer), String> {
+async fn dial(address: &str, hello: &Hello, time: Duration) -> Result<(Stream, Peer), String> {
     let access = access_with(ring(CLUSTER, &[KEY])).await;
     let (opened, peer) = dial::dial(address, hello, &access, time).await?;
-    let Stream::Left(socket) = opened.talk.stream else { panic!("the connection has TLS") };
-    Ok((socket, peer))
+    Ok((opened.talk.stream, peer))
 }
 
-async fn is_closed(stream: &mut TcpStream) -> bool {
+/// Writes bytes, of which TLS would otherwise keep the last ones if the socket is full.
+async fn write(stream: &mut Stream, bytes: &[u8]) -> std::io::Result<()> {
+    stream.write_all(bytes).await?;
+    stream.flush().await
+}
+
+async fn is_closed(stream: &mut (impl AsyncRead + Unpin)) -> bool {
     let mut rest = Vec::new();
     timeout(TIMEOUT, stream.read_to_end(&mut rest)).await.is_ok()
 }
@@ -627,12 +634,12 @@ fn incomplete_frames_have_a_common_limit() {
             }
         };
         let (mut first, _) = dial(&b.address, &hello(A, CLUSTER, Some(B)), TIMEOUT).await.unwrap();
-        first.write_all(&half(A).0).await.unwrap();
+        write(&mut first, &half(A).0).await.unwrap();
         holds(2 << 20).await;
         let other = NodeId(3);
         let (mut second, _) =
             dial(&b.address, &hello(other, CLUSTER, Some(B)), TIMEOUT).await.unwrap();
-        let _ = second.write_all(&half(other).0).await;
+        let _ = write(&mut second, &half(other).0).await;
         assert!(is_closed(&mut second).await, "both together exceed the limit");
         first.write_all(&half(A).1[..64]).await.unwrap();
         assert!(b.take_inputs().is_empty());
@@ -643,7 +650,7 @@ fn incomplete_frames_have_a_common_limit() {
         // The closed connections have freed their share.
         let (mut third, _) =
             dial(&b.address, &hello(other, CLUSTER, Some(B)), TIMEOUT).await.unwrap();
-        third.write_all(&half(other).0).await.unwrap();
+        write(&mut third, &half(other).0).await.unwrap();
         holds(2 << 20).await;
     });
 }
@@ -725,12 +732,12 @@ fn a_new_member_joins_the_cluster_and_can_reply() {
 }
 
 /// Starts a node that accepts a connection and then doesn't read.
-async fn start_unreading_node(id: NodeId) -> (JoinHandle<TcpStream>, SocketAddr) {
+async fn start_unreading_node(id: NodeId) -> (JoinHandle<Stream>, SocketAddr) {
     start_unreading_peer(peer(id, Some(CLUSTER))).await
 }
 
 /// Like [`start_unreading_node`], for a node that describes itself as `own`.
-async fn start_unreading_peer(own: Peer) -> (JoinHandle<TcpStream>, SocketAddr) {
+async fn start_unreading_peer(own: Peer) -> (JoinHandle<Stream>, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let accepting = spawn_local(async move {
@@ -743,9 +750,11 @@ async fn start_unreading_peer(own: Peer) -> (JoinHandle<TcpStream>, SocketAddr) 
 
         let proofs = binding.prove(Side::Acceptor, &ring(CLUSTER, &[KEY]));
         talk.send(Step::Proofs(proofs)).await.unwrap();
+        if own.program == Program::current() {
+            talk = talk.seal(&hello).await.unwrap();
+        }
         talk.send(Step::Welcome(Welcome::Accepted(own).encode().into())).await.unwrap();
-        let Stream::Left(stream) = talk.stream else { panic!("the connection has TLS") };
-        stream
+        talk.stream
     });
     (accepting, address)
 }

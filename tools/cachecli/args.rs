@@ -404,9 +404,9 @@ pub enum Command {
     Passwd(Passwd),
     /// Make or renew TLS certificates for nodes and clients, and their CA
     Cert(Cert),
-    /// Set whether nodes must use TLS with each other
+    /// Set whether nodes must show each other certificates
     Tls {
-        /// Whether nodes refuse peers without TLS
+        /// Whether nodes refuse peers without a certificate
         policy: TlsPolicy,
     },
     /// Rotate the key by which the members recognise each other
@@ -425,9 +425,9 @@ pub enum Command {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum TlsPolicy {
-    /// Refuse nodes without TLS. All members need a certificate first
+    /// Refuse nodes without a certificate. All members need one first
     Require,
-    /// Accept nodes with and without TLS
+    /// Accept nodes with and without a certificate
     Allow,
 }
 

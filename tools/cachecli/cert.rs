@@ -127,7 +127,7 @@ pub fn run(plan @ Cert { nodes, clients, dir, days }: &Cert) -> Outcome {
     }
     if !nodes.is_empty() {
         text += &format!(
-            "\nWithout {ONLY}, passwords and data can still travel unencrypted. In a\n\
+            "\nWithout {ONLY}, clients may omit TLS, and nodes need no certificate. In a\n\
              running cluster, add these two flags once all clients and nodes use TLS.\n"
         );
     }

@@ -8,7 +8,7 @@
 //!  message  length u32 | step, encrypted with ChaCha20-Poly1305; the nonce counts the messages
 //!
 //!  always     -> Open        <- Proofs
-//!  link       <- Welcome     then frames follow, unless the hello was a probe
+//!  link       a seal      <- Welcome     then frames follow, unless the hello was a probe
 //!  join       an admission and -> Done, unless a key was proved     <- Done
 //!  delivery   <- Done, or an admission      -> Ring        <- Stored
 //!  rebuild    without a key, an admission that ends with <- Done     -> Rebuild
@@ -17,13 +17,18 @@
 //!  question   a login, unless a key was proved      <- JoinState
 //!  bootstrap  a login      <- Done      -> Offer    <- Done
 //!  invitation a login      <- Done      -> Invitation     <- Done; nothing if a key was proved
-//!  tunnel     -> Signatures      <- Signatures, or Dismissal
+//!  tunnel     -> Signatures      a seal and <- Signatures, or <- Dismissal
+//!  seal       <- Seal and a TLS handshake, within which all else follows; nothing for a probe,
+//!             a connection with certificates, or a hello that doesn't read format 7
 //!  login      an admission without its last step
 //!  admission  newcomer: Apply   member: Answers   newcomer: Chosen, Password   member: Ring
 //!             A cluster without authentication answers Apply with Ring.
 //! ```
 //!
 //! `Failed` can take the place of any step, and ends the connection.
+//!
+//! An attacker can't prevent a seal: a changed hello gives another binding, and a dropped step
+//! leaves the next one with the wrong nonce.
 
 use bytes::{Buf, Bytes, BytesMut};
 use ring::{aead, hmac};
@@ -122,6 +127,8 @@ pub enum Step {
     Dismissal(Bytes, Vec<Bytes>),
     /// Whether the member that asks for a rebuild is a read replica.
     Role(bool),
+    /// Both nodes now begin TLS on this connection, with the keys of [`Binding::seal_seed`].
+    Seal,
 }
 
 wire_enum! { Step, "unknown step of a handshake";
@@ -144,6 +151,7 @@ wire_enum! { Step, "unknown step of a handshake";
     16 (Step::Signatures(all)) all;
     17 (Step::Dismissal(view, signatures)) view, signatures;
     18 (Step::Role(is_read_replica)) is_read_replica;
+    19 (Step::Seal);
 }
 
 /// An end of a connection.
@@ -187,6 +195,11 @@ impl Binding {
         let is_given =
             |expected: &Proof| proofs.iter().take(2).any(|proof| proof.ct_eq(expected).into());
         self.prove(side, ring).iter().any(is_given)
+    }
+
+    /// The seed of the key with which a side identifies itself in the TLS of a sealed connection.
+    pub fn seal_seed(&self, side: Side) -> [u8; 32] {
+        mac(&self.0, &[b"seal", &[side as u8]])
     }
 
     /// Proves a key that SPAKE2 has agreed on.

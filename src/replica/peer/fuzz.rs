@@ -105,6 +105,7 @@ mod tests {
             Step::Ring(ring.clone()),
             Step::Stored((1, 2)),
             Step::Done,
+            Step::Seal,
             Step::Invitation("name".to_owned()),
             Step::Failed("reason".to_owned()),
             join_state(JoinStage::Unwilling),

@@ -249,12 +249,6 @@ catalogue! {
         ", at {addresses}: enable authentication with `cachecli passwd`, or listen only on loopback"
         => "Enable authentication with `cachecli passwd`, unless only trusted machines can \
             connect. At the peer port, anyone can get all data by joining.";
-    PeerLinksPlain = peer_links_plain(), Notice:
-        "this node replicates in plain text"
-        ", although it has a TLS certificate for clients: give all nodes --tls-ca and certificates \
-         from `cachecli cert`"
-        => "Give all nodes --tls-ca and certificates from `cachecli cert`, unless you trust their \
-            network. The TLS settings of a redis.conf concern only clients.";
     OldPasswordValid = old_password_valid(user, count, place), Warning:
         "several passwords are valid"
         " for the user {user}, who has {count}: log in with the one that your clients use, and run \
@@ -448,7 +442,7 @@ catalogue! {
         "{name} can't resolve" " {address}, the address of {peer}: {reason}"
         => "Correct the name in DNS, or that member's --peer-advertise.";
     LinkUnencrypted = link_unencrypted(name, peer, reason), Warning:
-        "{name} reaches" " {peer} unencrypted: {reason}"
+        "{name} reaches" " {peer} without certificates: {reason}"
         => "Check the certificates and the TLS flags of both members.";
 
     // The rest

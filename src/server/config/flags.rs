@@ -155,10 +155,10 @@ pub struct Flags {
     #[arg(help_heading = "Security")]
     pub(super) http_host: Vec<String>,
 
-    /// Whether other nodes have to use TLS.
+    /// Whether other nodes need a certificate.
     ///
-    /// With `only`, this node uses TLS on all its links, from its first start on. A cluster that it
-    /// bootstraps requires TLS of all nodes, as after `cachecli tls require`.
+    /// Links are encrypted either way. With `only`, all links of this node need certificates, from
+    /// its first start on. A cluster that it bootstraps requires them, as after `cachecli tls require`.
     #[arg(long, env = "CACHED_PEER_TLS", value_name = "MODE", default_value = "optional")]
     #[arg(help_heading = "Security", requires_if("only", "tls_ca"), hide_possible_values = true)]
     pub(super) peer_tls: TlsMode,

@@ -1,6 +1,6 @@
 //! Finds the risks that no request reveals.
 //!
-//! They are open ports, unencrypted links, a certificate that expires, and an import without its tool.
+//! They are open ports, a certificate that expires, and an import without its tool.
 //! Each node checks only itself, so members exchange nothing about them.
 
 use std::net::SocketAddr;
@@ -64,7 +64,7 @@ impl Risks {
         let mut found = self.of_logins.clone();
         found.extend(self.import.look(steps_at_leader(group), Instant::now()));
         if let Some(tls) = &settings.tls {
-            found.extend(about_tls(tls, group));
+            found.extend(about_tls(tls));
         }
 
         log_new_warnings(&found, &self.shown);
@@ -113,11 +113,8 @@ fn about_logins(settings: &Settings, exposure: &Exposure, group: &Group) -> Vec<
     notices
 }
 
-fn about_tls(tls: &Tls, group: &Group) -> Vec<Warning> {
+fn about_tls(tls: &Tls) -> Vec<Warning> {
     let mut found = Vec::new();
-    if !tls.serves_nodes() && (has_other_members(group) || group.fsm().is_sharded()) {
-        found.push(warnings::peer_links_plain());
-    }
     found.extend(about_expiry(tls.remaining()));
     found.extend(tls.expired_client_ca().map(warnings::client_ca_expired));
     for issuer in tls.irregular_client_cas() {

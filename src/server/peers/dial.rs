@@ -35,13 +35,13 @@ pub struct Opened {
     pub talk: Conversation,
     /// Whether the other node has proved knowledge of a node key.
     pub is_proved: bool,
-    /// Why the connection has no TLS; `None` if it has.
+    /// Why the connection has no certificates; `None` if it has.
     pub tls_problem: Option<TlsProblem>,
     /// The last answer to the hello.
     welcome: Welcome,
 }
 
-/// Why a connection between two nodes has no TLS.
+/// Why a connection between two nodes has no certificates.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsProblem {
@@ -188,7 +188,9 @@ pub async fn open(
     opened.is_proved = binding.verify(Side::Acceptor, &access.ring(), &proofs);
 
     if intent == Intent::Link {
-        let Step::Welcome(bytes) = talk.receive().await? else { return Err(out_of_turn()) };
+        let (talk, last) = opened.talk.receive_last().await?;
+        opened.talk = talk;
+        let Step::Welcome(bytes) = last else { return Err(out_of_turn()) };
         let welcome = Welcome::decode(&mut bytes.into()).map_err(io::Error::other)?;
         opened.welcome = welcome.ok_or_else(out_of_turn)?;
     }

@@ -184,8 +184,8 @@ async fn exchange(
     // A node of another shard has no node key of this cluster. It proves its shard's key instead.
     if opening.intent == Intent::Tunnel {
         tunnels::note_call(peers, &hello, source);
-        let admission = tunnels::admit(&mut talk, &hello, peers);
-        let sender = quotas.unproved.run(limit, source, admission).await??;
+        let admission = tunnels::admit(talk, &hello, peers);
+        let (talk, sender) = quotas.unproved.run(limit, source, admission).await??;
         return Ok(tunnels::serve(talk, sender, &hello, peers).await?);
     }
 
@@ -194,6 +194,11 @@ async fn exchange(
         let Some(proofs) = accept::check(&mut talk, &hello, opening, source, peers).await? else {
             return Ok::<_, LinkError>(None);
         };
+        // A probe carries no frames. The seal comes before the welcome's checks, because another
+        // process of the sender could be admitted while the seal waits for the network.
+        if hello.to.is_some() {
+            talk = talk.seal(&hello).await?;
+        }
         let link = welcome(&mut talk, &hello, source, peers, quotas).await?;
         Ok(link.map(|link| (talk, hello, proofs, link)))
     };

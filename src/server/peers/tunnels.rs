@@ -185,7 +185,8 @@ async fn connect(
     talk.send(Step::Signatures(sign(peers, &binding.to_sign(Side::Dialer, shards)))).await?;
 
     let text = binding.to_sign(Side::Acceptor, shards);
-    match talk.receive().await? {
+    let (mut talk, last) = talk.receive_last().await?;
+    match last {
         Step::Signatures(signatures) => {
             let keys = verify(peers, shard, text, signatures).await?;
             if keys.is_empty() {
@@ -208,14 +209,14 @@ async fn connect(
     }
 }
 
-/// Ends the handshake with a sending node. Returns its shard, and the keys that it has proved. A
-/// shard that isn't in the map gets a dismissal without any check, because the map has no keys for
-/// it.
+/// Ends the handshake with a sending node. Returns the connection with the sender's shard, and the
+/// keys that it has proved. A shard that isn't in the map gets a dismissal without any check,
+/// because the map has no keys for it.
 pub async fn admit(
-    talk: &mut Conversation,
+    mut talk: Conversation,
     hello: &Hello,
     peers: &Peers,
-) -> io::Result<(ShardId, Vec<Bytes>)> {
+) -> io::Result<(Conversation, (ShardId, Vec<Bytes>))> {
     let sender = hello.sender.cluster.map_or(0, |cluster| cluster.0);
     let binding = talk.binding()?;
     let shards = [sender, peers.access.ring().cluster];
@@ -233,12 +234,14 @@ pub async fn admit(
     if keys.is_empty() {
         return talk.fail(UNKNOWN_SHARD).await;
     }
+
+    let mut talk = talk.seal(hello).await?;
     if peers.tunnels.outputs.borrow().len() >= MAX_TUNNELS {
         return talk.fail("it has too many tunnels").await;
     }
 
     talk.send(Step::Signatures(sign(peers, &own_text))).await?;
-    Ok((sender, keys))
+    Ok((talk, (sender, keys)))
 }
 
 /// Returns this shard's view of a sending shard that isn't in the map. A restored copy reports

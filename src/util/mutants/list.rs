@@ -424,6 +424,16 @@ mutants_of_replication_and! {
     HandshakesQueueTwice,
     /// A handshake between nodes ignores the election timeout.
     HandshakeTimeoutFixed,
+    /// A link between nodes without certificates stays plain.
+    LinkNotSealed,
+    /// A tunnel between nodes without certificates stays plain.
+    TunnelNotSealed,
+    /// The TLS of a seal accepts any key of the other end.
+    SealAcceptsAnyKey,
+    /// Plain bytes that have arrived before a seal pass for decrypted ones.
+    BytesBeforeSealKept,
+    /// A sealed connection counts as one with certificates.
+    SealPassesForCertificates,
     /// The journal keeps no entries for a follower that has dropped them.
     DroppedEntriesCompacted,
     /// The handshake of a client that has given up stays in the queue.

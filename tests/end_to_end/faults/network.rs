@@ -10,11 +10,13 @@
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use raftcache::replica::peer::{Hello, LinkClass};
+use raftcache::tls::FIRST_BYTE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -62,11 +64,15 @@ impl Cuts {
     }
 }
 
+/// The bytes that have passed since [`Network::record`]; `None` before it.
+type Recording = Arc<Mutex<Option<Vec<u8>>>>;
+
 /// The proxies of all nodes. They stop when this is dropped.
 pub struct Network {
     cuts: Option<watch::Sender<Cuts>>,
     names: Vec<String>,
     proxies: Vec<JoinHandle<()>>,
+    recording: Recording,
 }
 
 impl Network {
@@ -92,9 +98,10 @@ impl Network {
         network
     }
 
-    fn empty() -> Self {
+    /// A network that has no proxy yet.
+    pub fn empty() -> Self {
         let cuts = Some(watch::Sender::new(Cuts::default()));
-        Self { cuts, names: Vec::new(), proxies: Vec::new() }
+        Self { cuts, names: Vec::new(), proxies: Vec::new(), recording: Recording::default() }
     }
 
     /// Starts a proxy for a node. The node must not be running yet.
@@ -106,7 +113,15 @@ impl Network {
         let (name, target) = (node.name.clone(), node.peer_address.clone());
         let cuts = self.table().subscribe();
         self.names.push(name.clone());
-        self.proxies.push(thread::spawn(move || serve(listener, name, target, cuts)));
+        let recording = Arc::clone(&self.recording);
+        self.proxies.push(thread::spawn(move || serve(listener, name, target, cuts, recording)));
+    }
+
+    /// Returns all bytes that pass during `action`, in any direction.
+    pub fn record(&self, action: impl FnOnce()) -> Vec<u8> {
+        *self.recording.lock().unwrap() = Some(Vec::new());
+        action();
+        self.recording.lock().unwrap().take().unwrap()
     }
 
     fn table(&self) -> &watch::Sender<Cuts> {
@@ -162,7 +177,13 @@ impl Drop for Network {
 }
 
 /// Accepts connections to a node until the network is dropped.
-fn serve(listener: TcpListener, to: String, target: String, mut cuts: watch::Receiver<Cuts>) {
+fn serve(
+    listener: TcpListener,
+    to: String,
+    target: String,
+    mut cuts: watch::Receiver<Cuts>,
+    recording: Recording,
+) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(async {
         let listener = tokio::net::TcpListener::from_std(listener).expect("a socket");
@@ -170,7 +191,7 @@ fn serve(listener: TcpListener, to: String, target: String, mut cuts: watch::Rec
             tokio::select! {
                 accepted = listener.accept() => {
                     let (dialler, _) = accepted.expect("a connection");
-                    tokio::spawn(connect(dialler, to.clone(), target.clone(), cuts.clone()));
+                    tokio::spawn(connect(dialler, to.clone(), target.clone(), cuts.clone(), Arc::clone(&recording)));
                 }
                 changed = cuts.changed() => if changed.is_err() { return },
             }
@@ -184,9 +205,10 @@ async fn connect(
     to: String,
     target: String,
     mut cuts: watch::Receiver<Cuts>,
+    recording: Recording,
 ) -> Option<()> {
-    let (hello, opening) = hello(&mut dialler).await?;
-    let there = (hello.sender.name, to);
+    let (from, class, opening) = hello(&mut dialler).await?;
+    let there = (from, to);
     let back = (there.1.clone(), there.0.clone());
     let cut = cuts.borrow().by_direction.get(&there).copied();
     if let Some(Cut::LateHello(delay)) = cut {
@@ -199,10 +221,9 @@ async fn connect(
         cuts.are_closed(&there) || cuts.are_closed(&back) || resets(cuts) != resets_before
     };
 
-    let (class, carried) = (hello.class, 0);
     let direction = |direction: &Direction| {
         let (direction, cuts) = (direction.clone(), cuts.clone());
-        Way { direction, class, carried, cuts }
+        Way { direction, class, carried: 0, cuts, recording: Arc::clone(&recording) }
     };
     let both = carry_both(dialler, opening, target, direction(&there), direction(&back));
     tokio::select! {
@@ -232,12 +253,16 @@ async fn carry_both(
     }
 }
 
-/// Reads the hello, which says which node has opened the connection. Also returns its bytes.
-async fn hello(dialler: &mut TcpStream) -> Option<(Hello, BytesMut)> {
+/// Reads the hello, and returns the sender's name, the class and the bytes. A connection that begins
+/// with TLS hides its sender, so no cut applies to it.
+async fn hello(dialler: &mut TcpStream) -> Option<(String, LinkClass, BytesMut)> {
     let mut opening = BytesMut::new();
     loop {
+        if opening.starts_with(&[FIRST_BYTE]) {
+            return Some((String::new(), LinkClass::Urgent, opening));
+        }
         if let Some(hello) = Hello::decode(&mut opening.clone()).ok()? {
-            return Some((hello, opening));
+            return Some((hello.sender.name, hello.class, opening));
         }
         if dialler.read_buf(&mut opening).await.ok()? == 0 {
             return None;
@@ -251,6 +276,7 @@ struct Way {
     class: LinkClass,
     carried: usize,
     cuts: watch::Receiver<Cuts>,
+    recording: Recording,
 }
 
 impl Way {
@@ -269,6 +295,9 @@ impl Way {
             self.open().await?;
             if count == 0 {
                 return None;
+            }
+            if let Some(recorded) = &mut *self.recording.lock().unwrap() {
+                recorded.extend_from_slice(&buffer[..count]);
             }
             to.write_all(&buffer[..count]).await.ok()?;
             self.carried += count;

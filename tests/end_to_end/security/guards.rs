@@ -58,20 +58,6 @@ fn a_member_that_lacks_a_guard_is_named_and_fires_no_alert() {
 }
 
 #[test]
-fn nodes_that_encrypt_only_for_clients_have_a_notice() {
-    let mut cluster = prepare(2, &[]);
-    for node in &mut cluster.nodes {
-        node.flags.retain(|flag| !flag.starts_with("--tls-ca"));
-    }
-    start_all(&mut cluster);
-    for name in ["node1", "node2"] {
-        wait_for(&format!("notice: {name}: this node replicates in plain text"), || {
-            status(&cluster)
-        });
-    }
-}
-
-#[test]
 fn a_certificate_that_expires_soon_has_a_notice_until_it_is_renewed() {
     let mut cluster = prepare(1, &["--peer-tls=only"]);
     cachecli(&cluster, "cert node --days 20 --dir nodes", 0);

@@ -9,6 +9,7 @@ pub mod node_key;
 mod permissions;
 mod renewals;
 pub mod requirepass;
+pub mod sealing;
 mod strangers;
 mod tls;
 

@@ -3,7 +3,8 @@
 use raftcache::request::warnings::Kind;
 
 use super::*;
-use crate::security::requirepass;
+use crate::faults::network::Network;
+use crate::security::{requirepass, sealing};
 use crate::support::processes::churn::noise;
 use crate::support::processes::disk::is_permitted;
 
@@ -23,6 +24,33 @@ fn each_version_rebuilds_a_node_of_the_other() {
 #[ignore = "needs the previous release: run `make upgrades`"]
 fn both_versions_bootstrap_a_cluster_with_a_password_together_and_change_its_node_key() {
     (0..2).for_each(bootstrap_together);
+}
+
+#[test]
+#[ignore = "needs the previous release: run `make upgrades`"]
+fn links_are_encrypted_as_soon_as_both_ends_run_this_version() {
+    let mut cluster = Cluster::empty(&[]);
+    let mut network = Network::empty();
+    for _ in 0..2 {
+        let number = cluster.add_joining();
+        cluster.nodes[number].program = released("cached");
+        network.put_before(&mut cluster.nodes[number]);
+        cluster.nodes[number].start();
+        cluster.wait_voter(number);
+    }
+
+    for (upgraded, is_readable) in [(0, true), (1, false)] {
+        cluster.nodes[upgraded].program = CACHED.into();
+        cluster.nodes[upgraded].restart();
+        wait_ready(&cluster, upgraded);
+        // Each version dials the link that carries the value, and each accepts it.
+        for leader in &cluster.nodes {
+            cli(CACHECLI, leader, &format!("transfer {}", leader.name), 0);
+            let write = |value| _ = leader.user().set_patiently("k", value);
+            assert_eq!(sealing::shows_value(&network, write), is_readable);
+        }
+    }
+    wait_for_format(&cluster.nodes, Format::FLOOR);
 }
 
 #[test]

@@ -123,7 +123,7 @@ pub const TABLE: &[SettingGroup] = &[
     row(
         "tls-replication tls-cluster",
         Refused(&["no"]),
-        "remove it, and encrypt the links between nodes with `--tls-ca` and `--peer-tls only`",
+        "remove it: links between nodes are always encrypted, and `--tls-ca` with `--peer-tls only` adds certificates",
     ),
     row(
         "tls-protocols",

@@ -1,5 +1,9 @@
 //! A connection between nodes during its handshake: TLS, the key exchange, and encrypted steps.
 //!
+//! A connection begins with TLS if both nodes have certificates. Otherwise a link or a tunnel is
+//! *sealed* before its last step: it continues in TLS, with keys that follow from the key exchange.
+//! The proofs of the node key, or the signatures of the shards, authenticate that exchange.
+//!
 //! Any unauthenticated connection can cause the costly cryptography of a handshake, so it runs on
 //! its own thread.
 
@@ -15,11 +19,13 @@ use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tokio_rustls::TlsStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
 use crate::replica::peer::{Binding, Channel, Hello, PeerError, Side, Step, Welcome};
+use crate::tls::{self, SealKeys};
 use crate::util::encoding::Wire;
+use crate::util::format::Feature;
 
 /// The longest reason of another node that is shown.
 const REASON_CHARS: usize = 600;
@@ -60,6 +66,18 @@ pub fn out_of_turn() -> io::Error {
     denied("it doesn't follow the handshake: run the same version on all nodes")
 }
 
+/// Both nodes have derived the keys of a seal from one secret, so only changed bytes make TLS fail.
+fn explain_failed_seal(error: io::Error) -> io::Error {
+    if error.kind() != io::ErrorKind::InvalidData {
+        return error;
+    }
+    denied(format!(
+        "the connection can't be encrypted ({}): check that nothing between the nodes changes \
+         their traffic",
+        tls::explain(&error)
+    ))
+}
+
 /// One end of a handshake.
 pub struct Conversation {
     /// The connection.
@@ -70,17 +88,21 @@ pub struct Conversation {
     pub channel: Option<Channel>,
     /// Maximum time to wait for one message.
     pub patience: Duration,
+    /// Whether the connection has begun with TLS.
+    has_certificates: bool,
 }
 
 impl Conversation {
     /// Begins on a connection that has carried no message yet.
     pub fn new(stream: Stream, patience: Duration) -> Self {
-        Self { stream, input: BytesMut::new(), channel: None, patience }
+        let has_certificates = matches!(stream, Either::Right(_));
+        Self { stream, input: BytesMut::new(), channel: None, patience, has_certificates }
     }
 
-    /// Whether both nodes have shown valid certificates.
+    /// Whether both nodes have shown valid certificates. A seal doesn't count, because any caller
+    /// could then pass `tls require`.
     pub fn has_tls(&self) -> bool {
-        matches!(self.stream, Either::Right(_))
+        self.has_certificates
     }
 
     /// The secret of the connection. It is an error if the keys aren't exchanged yet.
@@ -170,6 +192,52 @@ impl Conversation {
         let Step::Failed(reason) = step else { return Ok(step) };
         let shown = reason.chars().filter(|character| !character.is_control()).take(REASON_CHARS);
         Err(denied(shown.collect::<String>()))
+    }
+
+    /// Seals an accepted link or tunnel, unless it has TLS already or the sender of the hello is too
+    /// old for that.
+    pub async fn seal(mut self, hello: &Hello) -> io::Result<Self> {
+        if self.has_tls() || !hello.sender.program.reads.has(Feature::SealedLinks) {
+            return Ok(self);
+        }
+        self.send(Step::Seal).await?;
+        self.begin_tls(Side::Acceptor).await
+    }
+
+    /// Receives the last step of a dialled link or tunnel. If the other node seals the connection
+    /// before that step, this takes part.
+    pub async fn receive_last(mut self) -> io::Result<(Self, Step)> {
+        let mut step = self.receive().await?;
+        if step == Step::Seal {
+            self = self.begin_tls(Side::Dialer).await?;
+            step = self.receive().await?;
+        }
+        Ok((self, step))
+    }
+
+    /// Runs the TLS handshake of a seal. The binding stays, because later proofs of keys need it.
+    async fn begin_tls(self, side: Side) -> io::Result<Self> {
+        // Anyone could have inserted such bytes, and they would pass for decrypted ones.
+        if !self.input.is_empty() {
+            return Err(out_of_turn());
+        }
+        let binding = self.binding()?;
+        let Either::Left(socket) = self.stream else { return Err(out_of_turn()) };
+
+        let own = binding.seal_seed(side);
+        let shake_hands = async move {
+            if side == Side::Dialer {
+                let keys = SealKeys { own, peer: binding.seal_seed(Side::Acceptor) };
+                let (config, name) = keys.dial();
+                TlsConnector::from(config).connect(name, socket).await.map(TlsStream::from)
+            } else {
+                let keys = SealKeys { own, peer: binding.seal_seed(Side::Dialer) };
+                TlsAcceptor::from(keys.accept()).accept(socket).await.map(TlsStream::from)
+            }
+        };
+        let sealed =
+            within(self.patience, aside(shake_hands)).await.map_err(explain_failed_seal)?;
+        Ok(Self { stream: Either::Right(Box::new(sealed)), ..self })
     }
 
     /// Tells the other node why the handshake ends, and returns that as an error.
