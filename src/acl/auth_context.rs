@@ -222,6 +222,12 @@ impl User {
         self.is_on && self.may_run(JOIN)
     }
 
+    /// Whether a client can log in as this user, and then change all users.
+    pub(super) fn is_administrator(&self) -> bool {
+        let can_log_in = self.is_on && (self.needs_no_password || !self.passwords.is_empty());
+        can_log_in && self.may_run(SETUSER)
+    }
+
     /// Whether the user can read, write or administer, and not only find a node and check its health.
     pub(super) fn has_access(&self) -> bool {
         const HARMLESS: &str = "acl|cat acl|genpass acl|whoami auth client|getname client|id \

@@ -265,6 +265,11 @@ impl Users {
         self.user_of(Login::ANONYMOUS).is_ok_and(User::may_add_nodes)
     }
 
+    /// Whether any client could still change these users.
+    pub(crate) fn has_administrator(&self) -> bool {
+        self.iter().any(User::is_administrator)
+    }
+
     /// Whether clients have to log in.
     pub fn login_mode(&self) -> LoginMode {
         match self.anonymous_user().is_some_and(User::has_access) {

@@ -1,6 +1,6 @@
 //! A request is authorised against the users in the state from which it is answered.
 
-use raftcache::acl::{AuthContext, Login};
+use raftcache::acl::{AuthContext, Login, Users};
 use raftcache::fsm::{Action, Fsm, Limits, Proposal};
 use raftcache::raft::{EntryId, Membership, NodeId, ReadMode, SnapshotMeta};
 use raftcache::replica::group::{Input, Ticket};
@@ -76,6 +76,62 @@ fn a_new_leader_applies_the_last_change_before_it_authorises_a_write() {
         assert!(is_denied(cluster.wait_for(write)));
     }
     assert_eq!(value(&cluster.call(one, 1, get("k"))).unwrap(), "v");
+}
+
+fn keeps_administrator(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(ErrorKind::Refused, why) if why.contains("last administrator"))
+}
+
+#[test]
+fn the_last_administrator_loses_neither_its_login_nor_its_permission() {
+    let (mut cluster, [leader, follower, _]) = three(|_| {});
+    // None of these users can take the place of `default`.
+    for (name, rules) in [
+        ("is_off", "off >pw +@all"),
+        ("lacks_password", "on +@all"),
+        ("lacks_permission", "on >pw +@all -acl|setuser"),
+    ] {
+        cluster.call(leader, 1, set_user(name, rules));
+    }
+    let before = users_hash(&cluster, leader);
+    for rules in ["off", "reset", "resetpass", "-@all", "-@admin", "-acl", "-acl|setuser"] {
+        let reply = cluster.call(follower, 1, set_user("default", rules));
+        assert!(keeps_administrator(&reply), "{rules}: {reply:?}");
+    }
+    assert_eq!(users_hash(&cluster, leader), before);
+
+    change(&mut cluster, "reset on nopass +acl|setuser");
+    cluster.call(leader, 1, set_user("admin", "on >pw +acl|setuser"));
+    change(&mut cluster, "off");
+}
+
+#[test]
+fn of_two_administrators_who_remove_each_other_at_once_one_remains() {
+    let (mut cluster, [leader, one, another]) = three(|_| {});
+    for name in ["a", "b"] {
+        cluster.call(leader, 1, set_user(name, "on nopass +@all"));
+    }
+    change(&mut cluster, "off");
+
+    let users = cluster.nodes[&leader].router.group().users().clone();
+    for (node, name, other) in [(one, "a", "b"), (another, "b", "a")] {
+        let login = Login::lasting(users.find(name.as_bytes()).unwrap());
+        let auth = AuthContext { login, ..AuthContext::default() };
+        let request = Request::Secure(SecurityChange::DeleteUsers(vec![other.to_owned()]));
+        let ticket = Ticket { connection: 7, number: 0 };
+        cluster.input(node, Input::Request { ticket, request, auth });
+    }
+    cluster.run_ms(200);
+
+    let users = cluster.nodes[&leader].router.group().users();
+    assert_eq!(users.iter().filter(|user| user.is_on).count(), 1);
+}
+
+#[test]
+fn a_stored_change_that_removes_the_last_administrator_is_still_applied() {
+    let Request::Secure(change) = set_user("default", "off") else { unreachable!() };
+    let users = Users::default().changed_in(Format::FLOOR, 1, &change).unwrap();
+    assert!(!users.default_user().is_on);
 }
 
 #[test]

@@ -42,6 +42,8 @@ mutants_of_replication_and! {
     SessionsOfOthersEvicted,
     /// A login is valid again when its user is turned on again.
     EndedLoginReturns,
+    /// The leader looks for a remaining administrator without waiting for earlier changes of users.
+    AdministratorsRemoveEachOther,
     /// A newcomer serves keys before it knows the cluster's users.
     KeysBeforeUsers,
     /// A leader drops the old node key before all members have stored the new one.

@@ -181,7 +181,8 @@ fn errors_begin_with_the_words_of_redis() {
         let lines = format!(
             "AUTH x, AUTH default x, AUTH none x, AUTH a b c, ACL DELUSER default, ACL CAT none,
              ACL GENPASS 0, ACL DRYRUN none ping, ACL DRYRUN default none, ACL DRYRUN default get,
-             ACL SETUSER app on #{hash} ~app:* +get +set +@transaction, ACL SETUSER default off"
+             ACL SETUSER app on #{hash} ~app:* +get +set +@transaction,
+             ACL SETUSER admin on >other +@all, ACL SETUSER default off"
         );
         admin.compare(&lines, first_word);
         let lines = "RESET, PING, HELLO 3, NONE, GET, AUTH default x, HELLO 3 AUTH app x,

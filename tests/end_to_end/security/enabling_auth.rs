@@ -92,7 +92,10 @@ fn a_password_changes_without_downtime_and_only_the_state_counts() {
 #[test]
 fn a_lost_password_is_reset_once_through_a_follower() {
     let mut cluster = cluster_with_auth(&[]);
-    admin(&cluster.nodes[0]).expect("SET k v => +OK; ACL SETUSER default reset => +OK");
+    admin(&cluster.nodes[0]).expect(
+        "SET k v => +OK; ACL SETUSER default reset => -ERR this would remove the last administrator;
+         ACL SETUSER forgotten on >lost +@all => +OK; ACL SETUSER default reset => +OK",
+    );
     let dir = cluster.nodes[1].data_dir.clone();
     let reset = |user, password| {
         let mut command = cached();

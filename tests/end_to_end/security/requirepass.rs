@@ -149,6 +149,7 @@ fn an_edited_password_works_in_all_protocols_at_its_own_node_and_at_no_other() {
     local.ask(&["AUTH", "new"]);
     cli(&cluster.nodes[0], "old", &["acl", "setuser", "default", "-del"], 0);
     assert!(local.ask(&["DEL", "k"]).text().starts_with("-NOPERM"));
+    cli(&cluster.nodes[0], "old", &["acl", "setuser", "admin", "on", ">other", "+@all"], 0);
     cli(&cluster.nodes[0], "old", &["acl", "setuser", "default", "off"], 0);
     assert!(local.ask(&["SET", "k", "c"]).text().starts_with("-NOAUTH"));
     assert!(!admits(&cluster.nodes[2], "new"));

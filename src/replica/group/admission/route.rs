@@ -1,8 +1,9 @@
 //! Finds the node that executes a request: a read stays on the node that has received it, and all
 //! other requests go to the leader.
 
+use crate::acl::Calls;
 use crate::raft::NodeId;
-use crate::replica::group::auth::key_rotation;
+use crate::replica::group::auth::{administrators, key_rotation};
 use crate::replica::group::group::Group;
 use crate::replica::group::members::upgrade;
 use crate::replica::group::requests::pending::{PendingRequest, StageResult, Wait};
@@ -99,6 +100,9 @@ impl Group {
         let Request::Secure(change) = &pending.request else { return Ok(()) };
         if pending.auth.check(core.users(), &pending.request).is_err() {
             return Ok(());
+        }
+        if pending.auth.calls != Calls::Exempt {
+            administrators::check_one_remains(core, change)?;
         }
         match change {
             SecurityChange::RequireTls(true) => key_rotation::check_certificates(core),

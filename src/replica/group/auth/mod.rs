@@ -4,6 +4,7 @@
 //! clients. The server generates, stores and sends the keys. [`crate::acl`] has the permissions of
 //! users.
 
+pub(super) mod administrators;
 pub(super) mod early_users;
 pub(super) mod key_file_update;
 pub(super) mod key_holders;

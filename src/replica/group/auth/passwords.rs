@@ -263,7 +263,7 @@ fn place_of_passwd(config: &Config, fsm: &Fsm) -> &'static str {
     if own.is_first() { "" } else { " at the first shard" }
 }
 
-fn changes_users(entry: &Entry) -> bool {
+pub(super) fn changes_users(entry: &Entry) -> bool {
     let Payload::Command(command) = &entry.payload else { return false };
     Proposal::security_change(command).is_some()
 }

@@ -236,6 +236,8 @@ pub enum Wait {
     /// A change of security needs the result of the leader's visit to a member: its certificate, or
     /// that it has a secret node key.
     Visits,
+    /// It changes the users, and an earlier change isn't applied yet.
+    ChangeOfUsers,
     /// Earlier requests of the connection were forwarded, and may have to be sent again.
     OwnForwards,
     /// An earlier write of the connection is in the log of a former term, and may be replaced.

@@ -7,7 +7,7 @@ use crate::commands::is_name_in_redis;
 use crate::request::security::{DEFAULT_USER, Password, PasswordHash, Rule};
 
 const USERS: &str = "users are replicated; remove it, start with a `requirepass`, and create each \
-                     user once with `ACL SETUSER`";
+                     user once with `ACL SETUSER`, `default` last";
 
 /// Returns the commands that `rename-command` disables. Refuses a line that gives one another name.
 pub fn disabled_commands(directives: &Directives) -> Result<DisabledCommands, String> {
