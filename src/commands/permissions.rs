@@ -46,6 +46,9 @@ pub fn authorize(call: &mut Invocation<'_>) -> Verdict {
     if spec.has(Flags::NO_LOGIN) {
         return Poll::Ready(Ok(()));
     }
+    if spec.has(Flags::FOR_GUESTS) && call.node.is_sentinel_guest() {
+        return Poll::Ready(Ok(()));
+    }
 
     let mut judgement = judgement_of(spec, call.state.is_in_transaction());
     if spec.has(Flags::SUBSCRIBES) && subscriptions::is_confirmed_by_log(call) {

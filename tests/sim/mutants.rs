@@ -391,6 +391,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::HandshakesQueueTwice, "lib", "begun_work"),
     (Mutant::HandshakeTimeoutFixed, "end_to_end", "may_take_an_election_timeout"),
     (Mutant::AdministratorsRemoveEachOther, "replicas", "who_remove_each_other_at_once"),
+    (Mutant::GuestRunsAnyCommand, "end_to_end", "a_guest_runs_only"),
     (Mutant::LinkNotSealed, "protocols", "a_relay_reads_no_frame"),
     (Mutant::TunnelNotSealed, "end_to_end", "a_tunnel_between_shards_is_unreadable"),
     (Mutant::SealAcceptsAnyKey, "lib", "accepts_only_the_key_of_the_other"),

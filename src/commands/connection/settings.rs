@@ -1,5 +1,7 @@
 //! The commands that log a connection in, and that change its own settings.
 
+use std::task::Poll;
+
 use bytes::Bytes;
 
 use super::{subscriptions, tracking};
@@ -61,7 +63,7 @@ commands! {
     };
     /// Sets the name or version of the client's library.
     "CLIENT SETINFO <LIB-NAME libname | LIB-VER libver>"
-    "client|setinfo" 4 [LOCAL AT_EXEC NO_SCRIPT] [Connection] => |call| {
+    "client|setinfo" 4 [LOCAL AT_EXEC NO_SCRIPT FOR_GUESTS] [Connection] => |call| {
         for (i, attribute) in ["lib-name", "lib-ver"].into_iter().enumerate() {
             if call.is(2, attribute) {
                 check_name(&call[3], attribute)?;
@@ -73,7 +75,7 @@ commands! {
     }, check_limits: |call| check_name_length(&call[3]);
     /// Names the connection.
     "CLIENT SETNAME connection-name"
-    "client|setname" 3 [LOCAL NO_SCRIPT] [Connection] => |call| {
+    "client|setname" 3 [LOCAL NO_SCRIPT FOR_GUESTS] [Connection] => |call| {
         check_name(&call[2], "Client names")?;
         call.state.settings.name = Bytes::copy_from_slice(&call[2]);
         call.ok()
@@ -87,7 +89,7 @@ commands! {
         shown_args: Some(args_before_login) => hello;
     /// Returns PONG if the node can serve clients.
     "PING [message]"
-    "ping" -1 [LOCAL FOR_SUBSCRIBERS] [Fast Connection] => |call| {
+    "ping" -1 [LOCAL FOR_SUBSCRIBERS FOR_GUESTS] [Fast Connection] => |call| {
         match (call.len(), call.node.availability().error()) {
             (3.., _) => Err(wrong_arity("ping")),
             (count, _) if call.state.only_listens() => {
@@ -228,6 +230,7 @@ fn hello(call: &mut Invocation<'_>) -> PlanResult {
     // The settings change only if the login succeeds.
     let verdict = match credentials {
         Some((user, password)) => call.node.log_in(user, password, LoginScope::Connection)?,
+        None if call.node.is_sentinel_guest() => Poll::Ready(()),
         None => call.node.check_login().map_err(|_| {
             "NOAUTH HELLO must be called with the client already authenticated, or with the \
              option AUTH <user> <password>"

@@ -24,12 +24,12 @@ commands! {
     group "pubsub"
     /// Subscribes to the channels that match patterns.
     "PSUBSCRIBE pattern [pattern ...]"
-    "psubscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS] [PubSub] =>
+    "psubscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS FOR_GUESTS] [PubSub] =>
         |call| subscribe(call, TopicKind::Pattern),
         check_limits: |call| check_limits(call, TopicKind::Pattern);
     /// Unsubscribes from some patterns, or from all.
     "PUNSUBSCRIBE [pattern ...]"
-    "punsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS] [PubSub] =>
+    "punsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS FOR_GUESTS] [PubSub] =>
         |call| change(call, TopicKind::Pattern, SubscriptionVerb::Unsubscribe);
     /// Subscribes to shard channels.
     "SSUBSCRIBE shardchannel [shardchannel ...]"
@@ -39,7 +39,7 @@ commands! {
         check_limits: |call| check_limits(call, TopicKind::Shard);
     /// Subscribes to channels.
     "SUBSCRIBE channel [channel ...]"
-    "subscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS] [PubSub] =>
+    "subscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS FOR_GUESTS] [PubSub] =>
         |call| subscribe(call, TopicKind::Channel),
         check_limits: |call| check_limits(call, TopicKind::Channel);
     /// Unsubscribes from some shard channels, or from all.
@@ -49,7 +49,7 @@ commands! {
         |call| change(call, TopicKind::Shard, SubscriptionVerb::Unsubscribe);
     /// Unsubscribes from some channels, or from all.
     "UNSUBSCRIBE [channel ...]"
-    "unsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS] [PubSub] =>
+    "unsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS FOR_GUESTS] [PubSub] =>
         |call| change(call, TopicKind::Channel, SubscriptionVerb::Unsubscribe);
 }
 
@@ -75,7 +75,8 @@ fn check_limits(call: &Invocation<'_>, kind: TopicKind) -> Result<(), CommandErr
 
 fn subscribe(call: &mut Invocation<'_>, kind: TopicKind) -> PlanResult {
     // In a transaction, the user may have lost a permission since the command was authorised.
-    if let Some(client) = call.node.own_client()
+    if !call.node.is_sentinel_guest()
+        && let Some(client) = call.node.own_client()
         && let Some(user) = call.node.users().find(client.user.as_bytes())
     {
         let is_pattern = kind == TopicKind::Pattern;
@@ -211,6 +212,9 @@ pub fn is_confirmed_by_log(call: &mut Invocation<'_>) -> bool {
 /// Checks the user's permissions for the topics whose subscriptions the log has just confirmed. If
 /// a permission is missing, the change that revoked it has also closed the connection.
 pub fn check_confirmed(changes: &Changes, node: &dyn NodeContext) -> Result<(), Denial> {
+    if node.is_sentinel_guest() {
+        return Ok(());
+    }
     let Some(client) = node.own_client() else { return Ok(()) };
     let users = node.users();
     let user = users.find(client.user.as_bytes());

@@ -321,6 +321,11 @@ pub trait NodeContext {
         true
     }
 
+    /// Whether this connection is a *guest*: it has no login, at the port of `--sentinel-access open`.
+    fn is_sentinel_guest(&self) -> bool {
+        false
+    }
+
     /// Refuses the request unless [`has_login`](Self::has_login) is true.
     fn check_login(&mut self) -> Verdict {
         Poll::Ready(self.has_login().then_some(()).ok_or(Denial::NoLogin))

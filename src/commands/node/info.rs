@@ -4,6 +4,7 @@ use std::fmt::{self, Display, Write as _};
 
 use super::role::{Endpoint, MasterLink, Role};
 use super::sentinel::{named_master, other_sentinels};
+use crate::acl::Login;
 use crate::commands::context::node_context::{ClientCounts, NodeInfo};
 use crate::commands::context::statistics::{CommandStatistics, PERCENTILES};
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, ShownToScript, Spec};
@@ -23,7 +24,7 @@ commands! {
     group "server"
     /// Describes the node.
     "INFO [section ...]"
-    "info" -1 [LOCAL AT_EXEC FOR_SENTINELS] [Dangerous] => info, at_exec: |_| count_keys(),
+    "info" -1 [LOCAL AT_EXEC FOR_SENTINELS FOR_GUESTS] [Dangerous] => info, at_exec: |_| count_keys(),
         in_script: Some(info_in_script);
 }
 
@@ -76,6 +77,9 @@ const SENTINEL_SECTIONS: [Section; 5] = [
     ("Sentinel", sentinel),
 ];
 
+/// The sections for a client that only `--sentinel-access open` lets run INFO.
+const GUEST_SECTIONS: [Section; 1] = [("Sentinel", sentinel)];
+
 /// The sections with a line for each command. INFO has them only on request.
 const ABOUT_COMMANDS: [&str; 2] = ["Commandstats", "Latencystats"];
 
@@ -91,8 +95,7 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
         is_named(title) || is_named("all") || is_named("everything") || (is_default && is_usual)
     };
     let port = call.state.port;
-    let offered = if port == Port::Sentinel { &SENTINEL_SECTIONS[..] } else { &SECTIONS };
-    let sections: Vec<Section> = offered.iter().copied().filter(is_wanted).collect();
+    let sections: Vec<Section> = offered_sections(call).iter().copied().filter(is_wanted).collect();
 
     let node = call.node.node_info();
     let availability = call.node.availability();
@@ -128,6 +131,15 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
         out.verbatim(&text);
     };
     Ok(Plan::Request((Request::Status, Continuation::Info(Box::new(write), None))))
+}
+
+fn offered_sections(call: &Invocation<'_>) -> &'static [Section] {
+    if call.state.port != Port::Sentinel {
+        return &SECTIONS;
+    }
+    let users = call.node.users();
+    let needs_login = !users.user_of(Login::ANONYMOUS).is_ok_and(|user| user.may_run(call.spec));
+    if needs_login && call.node.is_sentinel_guest() { &GUEST_SECTIONS } else { &SENTINEL_SECTIONS }
 }
 
 /// A script learns the few fields that libraries test. Its `run_id` changes with the leader's process.

@@ -26,47 +26,49 @@ commands! {
     group "sentinel"
     /// Checks that enough voters serve to elect a leader.
     "SENTINEL CKQUORUM master-name"
-    "sentinel|ckquorum" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
+    "sentinel|ckquorum" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS FOR_GUESTS] [Dangerous] =>
         |call| answer(call, SentinelView::check_quorum);
     /// Moves the clients of Sentinel to another voter. It also needs the permission for TRANSFER.
     "SENTINEL FAILOVER master-name"
     "sentinel|failover" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => fail_over;
     /// Returns the address of a node that serves.
     "SENTINEL GET-MASTER-ADDR-BY-NAME master-name"
-    "sentinel|get-master-addr-by-name" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => address;
+    "sentinel|get-master-addr-by-name" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS FOR_GUESTS]
+        [Dangerous] => address;
     /// Is Valkey's name of SENTINEL GET-MASTER-ADDR-BY-NAME.
     "SENTINEL GET-PRIMARY-ADDR-BY-NAME master-name"
-    "sentinel|get-primary-addr-by-name" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => address;
+    "sentinel|get-primary-addr-by-name" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS FOR_GUESTS]
+        [Dangerous] => address;
     /// Describes the node that clients should use as their master.
     "SENTINEL MASTER master-name"
-    "sentinel|master" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
+    "sentinel|master" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS FOR_GUESTS] [Dangerous] =>
         |call| answer_with_master(call, SentinelView::master);
     /// Returns a list whose only element is the reply to SENTINEL MASTER.
     "SENTINEL MASTERS"
-    "sentinel|masters" 2 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
+    "sentinel|masters" 2 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS FOR_GUESTS] [Dangerous] =>
         |call| answer(call, SentinelView::masters);
     /// Returns the id of this node.
     "SENTINEL MYID"
-    "sentinel|myid" 2 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => own_id;
+    "sentinel|myid" 2 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS FOR_GUESTS] [Dangerous] => own_id;
     /// Is Valkey's name of SENTINEL MASTERS.
     "SENTINEL PRIMARIES"
-    "sentinel|primaries" 2 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
+    "sentinel|primaries" 2 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS FOR_GUESTS] [Dangerous] =>
         |call| answer(call, SentinelView::masters);
     /// Is Valkey's name of SENTINEL MASTER.
     "SENTINEL PRIMARY master-name"
-    "sentinel|primary" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
+    "sentinel|primary" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS FOR_GUESTS] [Dangerous] =>
         |call| answer_with_master(call, SentinelView::master);
     /// Describes the read replicas.
     "SENTINEL REPLICAS master-name"
-    "sentinel|replicas" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
+    "sentinel|replicas" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS FOR_GUESTS] [Dangerous] =>
         |call| answer(call, SentinelView::replicas);
     /// Describes all voters but the one that answers.
     "SENTINEL SENTINELS master-name"
-    "sentinel|sentinels" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
+    "sentinel|sentinels" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS FOR_GUESTS] [Dangerous] =>
         |call| answer(call, SentinelView::sentinels);
     /// Describes the read replicas. It is the older name of SENTINEL REPLICAS.
     "SENTINEL SLAVES master-name"
-    "sentinel|slaves" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
+    "sentinel|slaves" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS FOR_GUESTS] [Dangerous] =>
         |call| answer(call, SentinelView::replicas);
 }
 

@@ -68,7 +68,7 @@ commands! {
     "module|list" 2 [LOCAL NO_SCRIPT] [Admin] => |call| call.reply(|out| out.array(0));
     /// Returns the node's role, and the other nodes that work.
     "ROLE"
-    "role" 1 [LOCAL AT_EXEC NO_SCRIPT FOR_SENTINELS] [Admin Fast] =>
+    "role" 1 [LOCAL AT_EXEC NO_SCRIPT FOR_SENTINELS FOR_GUESTS] [Admin Fast] =>
         |call| about_node(role::writer_for(call.state.port));
     /// Has no effect, because every acknowledged write is saved already.
     "SAVE"

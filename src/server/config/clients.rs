@@ -68,6 +68,14 @@ pub struct ClientFlags {
           value_parser = |text: &str| parse_address("--listen-sentinel", text))]
     pub(super) listen_sentinel: Option<String>,
 
+    /// Whether the sentinel port needs a login.
+    ///
+    /// With `open`, a client without one can find the master there, and subscribe to the events of
+    /// Sentinel. It can do nothing else.
+    #[arg(long, env = "CACHED_SENTINEL_ACCESS", value_name = "ACCESS", default_value = "closed",
+          value_parser = ["open", "closed"], requires_if("open", "listen_sentinel"))]
+    sentinel_access: String,
+
     /// An address for Redis Cluster clients.
     ///
     /// They are sent to this port at the host of --advertise. Give every node one.
@@ -129,6 +137,7 @@ impl ClientFlags {
                 Some(_) => PlainLines::ChosenText,
                 None => PlainLines::Text,
             },
+            is_sentinel_open: self.sentinel_access == "open",
             ..ClientLimits::default()
         }
     }

@@ -227,6 +227,7 @@ mod tests {
         "--io-threads=64",
         "--sentinel-name=other",
         "--listen-sentinel=127.0.0.1:1",
+        "--listen-sentinel=127.0.0.1:1 --sentinel-access=open",
         "--listen-cluster=127.0.0.1:1",
         "--listen-sentinel=127.0.0.1:1 --advertise-sentinel=:2",
         "--listen-cluster=127.0.0.1:1 --advertise-cluster=:2",

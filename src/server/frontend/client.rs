@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::logins::gate::Gate;
 use super::net::sockets::Socket;
-use crate::acl::Users;
+use crate::acl::{Login, Users};
 use crate::protocol::node_context::{Buffers, ClientDescription, ClientInfo, Traffic};
 
 /// A connected client.
@@ -41,6 +41,8 @@ pub struct Client {
     pub awaits_catch_up: bool,
     /// The login of the client.
     pub gate: Gate,
+    /// Whether it has begun to speak RESP at a sentinel port that needs no login.
+    pub is_at_open_sentinel: bool,
     /// Whether CLIENT KILL has named the client, so that the next round closes its connection.
     pub is_killed: bool,
 }
@@ -67,8 +69,15 @@ impl Client {
             is_monitor: false,
             awaits_catch_up: false,
             gate: Gate::default(),
+            is_at_open_sentinel: false,
             is_killed: false,
         }
+    }
+
+    /// Whether it has no login, at a sentinel port that needs none.
+    #[inline]
+    pub fn is_sentinel_guest(&self) -> bool {
+        self.is_at_open_sentinel && self.gate.login == Login::ANONYMOUS
     }
 
     /// The client as CLIENT LIST shows it.

@@ -340,6 +340,10 @@ impl NodeContext for ConnectionContext<'_> {
         self.common.logins.users().user_of(login).is_ok()
     }
 
+    fn is_sentinel_guest(&self) -> bool {
+        self.common.clients[&self.id].is_sentinel_guest()
+    }
+
     fn check_login(&mut self) -> Verdict {
         if self.has_login() {
             return Poll::Ready(Ok(()));

@@ -46,6 +46,8 @@ pub struct ClientLimits {
     pub plain_lines: PlainLines,
     /// For how long such a connection has to be silent before its first write is executed.
     pub plain_lines_wait: Duration,
+    /// Whether the sentinel port serves clients without a login.
+    pub is_sentinel_open: bool,
 }
 
 impl ClientLimits {
@@ -90,6 +92,7 @@ impl Default for ClientLimits {
             keepalive: Duration::from_secs(300),
             plain_lines: PlainLines::default(),
             plain_lines_wait: Duration::from_millis(10),
+            is_sentinel_open: false,
         }
     }
 }

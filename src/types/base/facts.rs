@@ -99,6 +99,8 @@ bitflags::bitflags! {
         const WRITES_HIT = 1 << 19;
         /// Its options may name further keys by patterns, so COMMAND calls its keys movable.
         const KEY_PATTERNS = 1 << 20;
+        /// With `--sentinel-access open`, it needs no login at the sentinel port.
+        const FOR_GUESTS = 1 << 21;
     }
 }
 

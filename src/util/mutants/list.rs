@@ -44,6 +44,8 @@ mutants_of_replication_and! {
     EndedLoginReturns,
     /// The leader looks for a remaining administrator without waiting for earlier changes of users.
     AdministratorsRemoveEachOther,
+    /// A client without a login may run every command of an open sentinel port.
+    GuestRunsAnyCommand,
     /// A newcomer serves keys before it knows the cluster's users.
     KeysBeforeUsers,
     /// A leader drops the old node key before all members have stored the new one.

@@ -10,6 +10,7 @@ mod permissions;
 mod renewals;
 pub mod requirepass;
 pub mod sealing;
+mod sentinel_guests;
 mod strangers;
 mod tls;
 

@@ -30,9 +30,9 @@ impl<'a> UsersUpdate<'a> {
     pub fn revokes(self, client: &Client, codec: &dyn Codec) -> bool {
         let user = self.user_of(client);
         let may_monitor = || user.is_some_and(|user| may_run(user, "monitor"));
-        !codec.may_listen(user)
-            || (client.is_monitor && !may_monitor())
-            || self.revokes_tracking(client)
+        // The sentinel port has only the events of Sentinel, which a guest gets whatever the users are.
+        let may_listen = client.is_sentinel_guest() || codec.may_listen(user);
+        !may_listen || (client.is_monitor && !may_monitor()) || self.revokes_tracking(client)
     }
 
     /// Whether a client tracks keys, and has lost the permission to do so. Only the router knows

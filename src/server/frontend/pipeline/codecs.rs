@@ -66,6 +66,8 @@ pub fn new_codec(protocol: Protocol, cx: &mut ConnectionContext) -> Box<dyn Code
             if port == Port::Cluster {
                 cx.common.inputs.push(Input::ClusterClient(cx.id));
             }
+            cx.client().is_at_open_sentinel =
+                port == Port::Sentinel && cx.common.limits.is_sentinel_open;
             Box::new(RespCodec::new(limits, cx.id, seed).at_port(port))
         }
         Protocol::Http => Box::new(http_codec(cx).with_caller(caller)),

@@ -10,7 +10,7 @@ use crate::server::frontend::net::connection::{
     FAREWELL_TIMEOUT, FIRST_LINE_TIMEOUT, LOGIN_TIMEOUT,
 };
 use crate::server::frontend::net::rounds::OVERFLOW_TIMEOUT;
-use crate::server::frontend::{CLOSES_PER_ROUND, ClientLimits, Output};
+use crate::server::frontend::{CLOSES_PER_ROUND, ClientLimits, Output, Socket};
 
 /// A PING of the binary protocol, which is the shortest request.
 const PING: [u8; 5] = [0x10, 0, 0, 0, 0];
@@ -246,6 +246,24 @@ fn a_request_that_was_completed_during_a_long_turn_does_not_time_out() {
     server.host.now = server.host.now.map(|now| now + timeout);
     server.deliver(Output::Replies(Vec::new()));
     assert_eq!(server.read_all(&client), "\x01\0\0\0\0");
+}
+
+#[test]
+fn a_client_of_an_open_sentinel_port_needs_no_login_to_stay_connected() {
+    for is_sentinel_open in [false, true] {
+        let mut server = Server::with(ClientLimits { is_sentinel_open, ..ClientLimits::default() });
+        let (_, local_address) = server.connect("").addresses();
+        server.frontend.set_sentinel_addresses(vec![local_address]);
+        let rules = vec![Rule::AddPassword(PasswordHash::of(b"right"))];
+        let change = SecurityChange::SetUser { name: "default".to_owned(), rules };
+        server.deliver(Output::Users(Users::default().changed(1, &change).unwrap().into()));
+
+        let [silent, guest] = ["", "CLIENT SETNAME a\r\n"].map(|bytes| server.connect(bytes));
+        server.settle();
+        server.wait(2 * LOGIN_TIMEOUT);
+        assert!(silent.is_closed());
+        assert_eq!(guest.is_closed(), !is_sentinel_open);
+    }
 }
 
 #[test]

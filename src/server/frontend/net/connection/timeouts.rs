@@ -65,7 +65,8 @@ impl Connection {
         update_wait(&mut self.waits.output, has_unsent);
         update_wait(&mut self.waits.stalled, is_abandoned);
         update_wait(&mut self.waits.idle, is_idle);
-        let needs_login = !cx.has_login() && !cx.common.clients[&cx.id].gate.had_login;
+        let needs_login =
+            !cx.has_login() && !cx.common.clients[&cx.id].gate.had_login && !cx.is_sentinel_guest();
         self.waits.login = needs_login.then(|| self.waits.login.unwrap_or(cx.now));
 
         let deadlines = [
