@@ -1,6 +1,6 @@
 //! Continues a command once its request has a reply.
 
-use super::connection::subscriptions;
+use super::connection::{clients, subscriptions};
 use super::context::limits::Limits;
 use super::context::node_context::NodeContext;
 use super::node::info;
@@ -77,6 +77,7 @@ pub fn write(
         (Continuation::Info(write, Some(status)), Reply::Error(..)) => write(&status, &[], out),
         (Continuation::Status(write), Reply::Status(status)) => write(status, node, out),
 
+        (Continuation::OtherNodes(executed), _) => clients::write_total(&executed, reply, out),
         (Continuation::Configure(apply), Reply::Done) => {
             apply(node);
             out.ok();

@@ -153,6 +153,11 @@ fn run_at_exec(
                 out.ok();
             }
         },
+        // The reply to EXEC doesn't wait for the other nodes, so it counts only this one.
+        Continuation::OtherNodes(executed) => {
+            (executed.write)(executed.count, out);
+            call.node.send_to_other_nodes(executed.command);
+        }
         Continuation::Confirm(confirmation) => {
             out.bytes.extend_from_slice(&confirmation.reply);
             changes.extend(confirmation.changes);

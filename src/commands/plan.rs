@@ -12,6 +12,7 @@ use super::reply::writer::{Dialect, ReplyWriter};
 use super::state::{BeforeExec, ClientState, Exec};
 use crate::acl::Denial;
 use crate::request::call::pubsub::{Changes, request_for};
+use crate::request::client_command::ClientCommand;
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::{
     Answer, Batch, Call, Category, Command, Consistency, DATABASES, Key, Many, Request, Status,
@@ -109,6 +110,17 @@ pub enum Continuation {
     Status(WriteStatus),
     /// The router changes the connection's subscriptions.
     Confirm(Box<Confirmation>),
+    /// The other nodes execute a command about clients.
+    OtherNodes(Box<ExecutedHere>),
+}
+
+/// A command about clients that this node has executed, and the other nodes haven't yet.
+pub struct ExecutedHere {
+    pub command: ClientCommand,
+    /// The number of clients that this node has closed or unblocked.
+    pub count: u64,
+    /// Writes the reply, given that number for all nodes.
+    pub write: fn(u64, &mut ReplyWriter<'_>),
 }
 
 /// What a script learns about the time and about the leader that runs it.

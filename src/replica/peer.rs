@@ -92,6 +92,9 @@
 //!        53 applied             index u64
 //!        54 clients             valid for ms u32, count u32, (id u64, is subscriber u8, line) …
 //!        55 sentinel            port u32, then 0 | 1, term u64, number u64, master u128
+//!        56 client command      number u64, then 0 kill, filter | 1 unblock, id u64, as error u8
+//!                               | 2 pause, ms u64, writes only u8 | 3 unpause
+//!        57 answer to 56        number u64, front ends u32, count u64, is found u8
 //!        64 ask for state hash  index u64, 0
 //!        65 state hash          index u64, 0 | 1, hash u64
 //!        66 hash of majority    index u64, 0 | 1, hash u64
@@ -185,6 +188,8 @@ impl LinkClass {
             | PeerMessage::Problems(_)
             | PeerMessage::Applied(_)
             | PeerMessage::Sentinel(_)
+            | PeerMessage::ClientCommand(..)
+            | PeerMessage::ClientAnswer(_)
             | PeerMessage::RunQuestion(_)
             | PeerMessage::RunAnswer(_)
             | PeerMessage::RelayQuestion

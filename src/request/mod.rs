@@ -48,6 +48,8 @@ pub mod bytes;
 #[doc(hidden)]
 pub mod call;
 #[doc(hidden)]
+pub mod client_command;
+#[doc(hidden)]
 pub mod client_list;
 #[doc(hidden)]
 pub mod command;
@@ -333,6 +335,7 @@ impl Request {
     pub fn format(&self) -> Format {
         match self {
             Self::Run { batch, .. } => batch.format(),
+            Self::Shards(order) => order.format(),
             _ => Format::OLDEST,
         }
     }

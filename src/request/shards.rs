@@ -13,12 +13,14 @@ pub use facts::{Details, Health, Overview, Settings, SlotSize, Survey};
 #[cfg(feature = "server")]
 pub(crate) use place::Place;
 
+use super::client_command::ClientCommand;
 use super::{Answer, ErrorKind, Reply, Request, Value};
 pub use crate::types::slots::{
     Fence, Hold, MAX_SHARDS, Map, Marks, Move, Node, SLOTS, Shard, ShardId, ShardState, Slots,
     Stage, WitnessView, slot_of,
 };
 use crate::util::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
+use crate::util::format::{Feature, Format, Gated};
 
 /// The name of the first shard.
 pub const FIRST_NAME: &str = "first";
@@ -84,6 +86,11 @@ pub enum Order {
     OverviewWithReplicas,
     /// Returns what [`Order::Survey`] does, all read replicas, and the states of the members.
     SurveyWithStates(ShardId),
+    /// Has all other nodes execute a command that this node has executed, and returns their
+    /// [`Tally`](super::client_command::Tally).
+    ForClientsElsewhere(ClientCommand),
+    /// Has all nodes of this shard execute a command, and returns their tally.
+    ForClientsOfShard(ClientCommand),
 }
 
 /// An entry of the log that concerns shards.
@@ -164,6 +171,16 @@ impl Order {
         }
     }
 
+    /// The lowest format whose nodes know it.
+    pub fn format(&self) -> Format {
+        match self {
+            Self::ForClientsElsewhere(_) | Self::ForClientsOfShard(_) => {
+                Feature::ClientCommandsEverywhere.first_format()
+            }
+            _ => Format::OLDEST,
+        }
+    }
+
     /// Whether an administrator may give it. The others are for nodes.
     pub fn is_for_operators(&self) -> bool {
         matches!(
@@ -218,6 +235,8 @@ wire_enum! { Order, "unknown order";
     15 (Order::SurveyWithReplicas(asker)) asker;
     16 (Order::OverviewWithReplicas);
     17 (Order::SurveyWithStates(asker)) asker;
+    18 (Order::ForClientsElsewhere(command)) command;
+    19 (Order::ForClientsOfShard(command)) command;
 }
 
 wire_enum! { Change, "unknown change of a shard";

@@ -157,6 +157,8 @@ features! {
     /// A link or a tunnel without certificates is encrypted too. This depends only on the format that
     /// the dialling node reads, and not on its cluster's format.
     SealedLinks = V7,
+    /// CLIENT KILL, UNBLOCK, PAUSE and UNPAUSE reach the clients of all nodes and shards.
+    ClientCommandsEverywhere = V7,
 }
 
 table! {

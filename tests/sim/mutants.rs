@@ -392,6 +392,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::HandshakeTimeoutFixed, "end_to_end", "may_take_an_election_timeout"),
     (Mutant::AdministratorsRemoveEachOther, "replicas", "who_remove_each_other_at_once"),
     (Mutant::GuestRunsAnyCommand, "end_to_end", "a_guest_runs_only"),
+    (Mutant::PauseSkipsEarlierWrites, "lib", "answered_once_the_earlier_writes_have_ended"),
     (Mutant::LinkNotSealed, "protocols", "a_relay_reads_no_frame"),
     (Mutant::TunnelNotSealed, "end_to_end", "a_tunnel_between_shards_is_unreadable"),
     (Mutant::SealAcceptsAnyKey, "lib", "accepts_only_the_key_of_the_other"),

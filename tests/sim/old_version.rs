@@ -3,7 +3,7 @@
 
 use raftcache::raft::{Envelope, Message};
 use raftcache::replica::group::PeerMessage;
-use raftcache::util::format::{Format, Program};
+use raftcache::util::format::{Feature, Format, Program};
 
 /// The last release that reads no more than this format.
 pub fn release(reads: Format) -> Program {
@@ -18,6 +18,9 @@ pub fn is_too_new(reads: Format, message: &PeerMessage) -> bool {
             envelope: Envelope { message: Message::Append(append), .. }, ..
         } => append.entries.iter().any(|entry| entry.payload.format() > Some(reads)),
         PeerMessage::Forward(forward) => forward.request.format() > reads,
+        PeerMessage::ClientCommand(..) | PeerMessage::ClientAnswer(_) => {
+            !reads.has(Feature::ClientCommandsEverywhere)
+        }
         _ => false,
     }
 }

@@ -1,16 +1,29 @@
-//! QUIT, and CLIENT LIST, INFO, KILL, UNBLOCK and PAUSE: commands about the clients of this node.
+//! QUIT, and CLIENT LIST, INFO, KILL, UNBLOCK and PAUSE: commands about clients.
+//!
+//! A node executes the last three itself, and then has the other nodes execute them; see
+//! `replica/shards/client_commands.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use crate::commands::context::node_context::{
     Buffers, ClientDescription, ClientInfo, Pause, Traffic,
 };
-use crate::commands::plan::{Invocation, PlanResult, Spec};
+use crate::commands::plan::{Continuation, ExecutedHere, Invocation, Plan, PlanResult, Spec};
+use crate::commands::reply::writer::ReplyWriter;
+use crate::request::Reply;
+use crate::request::client_command::{ClientCommand, KillFilter, Tally};
+use crate::request::shards::{Order, result_of};
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::types::Unblock;
 use crate::types::commands;
 use crate::util::encoding::parse_i64;
+use crate::util::format::Feature;
+
+/// CLIENT KILL keeps this much of an address. No client's address is as long, so none matches a longer one.
+const ADDRESS_BYTES: usize = 128;
 
 commands! {
     static COMMANDS: [Spec];
@@ -37,7 +50,7 @@ commands! {
      | LADDR ip:port | SKIPME <YES | NO> | MAXAGE maxage> ...>"
     "client|kill" -3 [LOCAL AT_EXEC NO_SCRIPT] [Admin Connection] => client_kill,
         check_limits: |call| call.check_arg_limit();
-    /// Delays the commands of the node's clients.
+    /// Delays the commands of all clients.
     "CLIENT PAUSE timeout [WRITE | ALL]"
     "client|pause" -3 [LOCAL AT_EXEC NO_SCRIPT] [Admin Connection] => |call| {
         let writes_only = match call.len() {
@@ -48,7 +61,8 @@ commands! {
         };
         let length = parse_timeout(call, 2)?;
         call.node.pause(Some(Pause { length, writes_only }));
-        call.ok()
+        let command = ClientCommand::Pause { length_ms: length.as_millis() as u64, writes_only };
+        continue_elsewhere(call, ExecutedHere { command, count: 0, write: write_ok })
     };
     /// Unblocks a client that waits in a blocking command.
     "CLIENT UNBLOCK client-id [TIMEOUT | ERROR]"
@@ -60,15 +74,20 @@ commands! {
             4 => return Err("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR".into()),
             _ => return Err(call.bad_options()),
         };
-        let client = call.integer(2)?.cast_unsigned();
-        let was_blocked = call.node.unblock(client, how);
-        call.reply(|out| out.integer(was_blocked.into()))
+        let id = call.integer(2)?.cast_unsigned();
+        let was_blocked = call.node.unblock(id, how);
+        if was_blocked || exists(call, id) {
+            return call.reply(|out| out.integer(was_blocked.into()));
+        }
+        let command = ClientCommand::Unblock { id, as_error: how == Unblock::Error };
+        continue_elsewhere(call, ExecutedHere { command, count: 0, write: write_count })
     };
     /// Ends CLIENT PAUSE.
     "CLIENT UNPAUSE"
     "client|unpause" 2 [LOCAL AT_EXEC NO_SCRIPT] [Admin Connection] => |call| {
         call.node.pause(None);
-        call.ok()
+        let command = ClientCommand::Unpause;
+        continue_elsewhere(call, ExecutedHere { command, count: 0, write: write_ok })
     };
 }
 
@@ -151,84 +170,117 @@ fn has_type(call: &Invocation<'_>, i: usize) -> Result<fn(bool) -> bool, Command
     }
 }
 
-/// The options of CLIENT KILL. Of an option that is repeated, the last value counts, as in Redis.
-#[derive(Default)]
-struct KillFilter<'a> {
-    id: Option<u64>,
-    has_type: Option<fn(bool) -> bool>,
-    address: Option<&'a [u8]>,
-    local_address: Option<&'a [u8]>,
-    user: Option<&'a [u8]>,
-    min_age_s: u64,
-    /// The client that has sent the command, unless it may be disconnected too.
-    spared: Option<u64>,
+/// Parses the options of CLIENT KILL. Of an option that is repeated, the last value counts, as in
+/// Redis. Also returns whether the client that has sent the command is spared.
+fn parse_filter(call: &Invocation<'_>) -> Result<(KillFilter, bool), CommandError> {
+    let mut filter = KillFilter::default();
+    let mut spares_sender = true;
+    for i in (2..call.len()).step_by(2) {
+        if i + 1 == call.len() {
+            return Err(SYNTAX);
+        }
+        let value = &call[i + 1];
+        match &call[i].to_ascii_uppercase()[..] {
+            b"ID" => {
+                let id = parse_i64(value).filter(|&id| id > 0);
+                let id = id.ok_or("ERR client-id should be greater than 0")?;
+                filter.id = Some(id.cast_unsigned());
+            }
+            b"TYPE" => {
+                let has_type = has_type(call, i + 1)?;
+                filter.spares_normal = !has_type(false);
+                filter.spares_subscribers = !has_type(true);
+            }
+            b"ADDR" => filter.address = Some(address_of(value)),
+            b"LADDR" => filter.local_address = Some(address_of(value)),
+            b"USER" if call.node.users().find(value).is_some() => {
+                filter.user = Some(Bytes::copy_from_slice(value));
+            }
+            b"USER" => return Err(format!("ERR No such user '{}'", call.text(i + 1)).into()),
+            b"MAXAGE" => {
+                let age_s =
+                    parse_i64(value).ok_or("ERR maxage is not an integer or out of range")?;
+                if age_s <= 0 {
+                    return Err("ERR maxage should be greater than 0".into());
+                }
+                filter.min_age_s = age_s.cast_unsigned();
+            }
+            b"SKIPME" if call.is(i + 1, "yes") => spares_sender = true,
+            b"SKIPME" if call.is(i + 1, "no") => spares_sender = false,
+            _ => return Err(SYNTAX),
+        }
+    }
+    Ok((filter, spares_sender))
 }
 
-impl<'a> KillFilter<'a> {
-    fn parse(call: &'a Invocation<'_>) -> Result<Self, CommandError> {
-        let mut filter = Self { spared: Some(call.state.id), ..Self::default() };
-        for i in (2..call.len()).step_by(2) {
-            if i + 1 == call.len() {
-                return Err(SYNTAX);
-            }
-            let value = &call[i + 1];
-            match &call[i].to_ascii_uppercase()[..] {
-                b"ID" => {
-                    let id = parse_i64(value).filter(|&id| id > 0);
-                    let id = id.ok_or("ERR client-id should be greater than 0")?;
-                    filter.id = Some(id.cast_unsigned());
-                }
-                b"TYPE" => filter.has_type = Some(has_type(call, i + 1)?),
-                b"ADDR" => filter.address = Some(value),
-                b"LADDR" => filter.local_address = Some(value),
-                b"USER" if call.node.users().find(value).is_some() => filter.user = Some(value),
-                b"USER" => return Err(format!("ERR No such user '{}'", call.text(i + 1)).into()),
-                b"MAXAGE" => {
-                    let age_s =
-                        parse_i64(value).ok_or("ERR maxage is not an integer or out of range")?;
-                    if age_s <= 0 {
-                        return Err("ERR maxage should be greater than 0".into());
-                    }
-                    filter.min_age_s = age_s.cast_unsigned();
-                }
-                b"SKIPME" if call.is(i + 1, "yes") => filter.spared = Some(call.state.id),
-                b"SKIPME" if call.is(i + 1, "no") => filter.spared = None,
-                _ => return Err(SYNTAX),
-            }
-        }
-        Ok(filter)
-    }
-
-    fn matches(&self, client: &ClientInfo) -> bool {
-        self.id.is_none_or(|id| id == client.id)
-            && self.has_type.is_none_or(|has_type| has_type(client.description.is_subscriber()))
-            && self.address.is_none_or(|address| address == client.address.as_bytes())
-            && self.local_address.is_none_or(|address| address == client.local_address.as_bytes())
-            && self.user.is_none_or(|user| user == client.user.as_bytes())
-            && client.age_s >= self.min_age_s
-            && self.spared != Some(client.id)
-    }
+fn address_of(argument: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(&argument[..argument.len().min(ADDRESS_BYTES)])
 }
 
 /// CLIENT KILL disconnects the clients that match all of its options.
 fn client_kill(call: &mut Invocation<'_>) -> PlanResult {
     call.check_arg_limit()?;
-    let mut clients = call.node.clients();
-
     // The old form of the command takes only an address.
-    if call.len() == 3 {
-        clients.retain(|client| client.address.as_bytes() == &call[2]);
-        if clients.is_empty() {
-            return Err("ERR No such client".into());
-        }
-        disconnect(call, &clients);
-        return call.ok();
-    }
+    let is_old_form = call.len() == 3;
+    let (filter, spares_sender) = if is_old_form {
+        (KillFilter { address: Some(address_of(&call[2])), ..KillFilter::default() }, false)
+    } else {
+        parse_filter(call)?
+    };
 
-    let filter = KillFilter::parse(call)?;
-    clients.retain(|client| filter.matches(client));
+    let mut clients = call.node.clients();
+    let is_found = clients.iter().any(|client| client.is_named_by(&filter));
+    clients.retain(|client| client.matches(&filter));
+    clients.retain(|client| !spares_sender || client.id != call.state.id);
     disconnect(call, &clients);
-    call.reply(|out| out.integer(clients.len() as i64))
+
+    let count = clients.len() as u64;
+    let write = if is_old_form { write_ok_if_any } else { write_count };
+    if is_found {
+        return call.reply(|out| write(count, out));
+    }
+    continue_elsewhere(call, ExecutedHere { command: ClientCommand::Kill(filter), count, write })
+}
+
+/// Plans the rest of a command that this node has executed: the other nodes execute it too.
+fn continue_elsewhere(call: &Invocation<'_>, executed: ExecutedHere) -> PlanResult {
+    if !call.node.node_settings().format.has(Feature::ClientCommandsEverywhere) {
+        return call.reply(|out| (executed.write)(executed.count, out));
+    }
+    let request = Order::ForClientsElsewhere(executed.command.clone()).into();
+    Ok(Plan::Request((request, Continuation::OtherNodes(Box::new(executed)))))
+}
+
+/// Writes the reply to such a command, given the router's `reply` with the answers of the other nodes.
+pub fn write_total(executed: &ExecutedHere, reply: &Reply, out: &mut ReplyWriter<'_>) {
+    let tally =
+        if let Reply::Answers(answers) = reply { result_of::<Tally>(answers) } else { None };
+    let Some(Tally { count, is_found, silent }) = tally else {
+        return out.error(
+            "UNKNOWN this node has executed the command, but can't pass it on now: repeat it at \
+             another node",
+        );
+    };
+
+    if is_found || silent.is_empty() {
+        return (executed.write)(executed.count.saturating_add(count), out);
+    }
+    out.error(&format!(
+        "UNKNOWN no answer from {}; all other nodes have executed the command: see `cachecli status`",
+        silent.join(", ")
+    ));
+}
+
+fn write_ok(_count: u64, out: &mut ReplyWriter<'_>) {
+    out.ok();
+}
+
+fn write_ok_if_any(count: u64, out: &mut ReplyWriter<'_>) {
+    if count > 0 { out.ok() } else { out.error("ERR No such client") }
+}
+
+fn write_count(count: u64, out: &mut ReplyWriter<'_>) {
+    out.integer(count.cast_signed());
 }
 
 /// Disconnects these clients. The client that sent the command gets its reply first.

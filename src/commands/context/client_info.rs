@@ -1,5 +1,9 @@
 //! The description of a client, for CLIENT LIST and ACL LOG.
 
+use bytes::Bytes;
+
+use crate::request::client_command::KillFilter;
+
 /// The memory that a connection takes, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Buffers {
@@ -89,5 +93,29 @@ impl ClientDescription {
     /// Whether the client has any subscription.
     pub fn is_subscriber(&self) -> bool {
         self.subscriptions != [0; 3]
+    }
+}
+
+impl ClientInfo {
+    /// Whether the client matches all options of a CLIENT KILL.
+    pub fn matches(&self, filter: &KillFilter) -> bool {
+        let is = |wanted: &Option<Bytes>, own: &str| wanted.as_ref().is_none_or(|text| text == own);
+        let is_subscriber = self.description.is_subscriber();
+        let is_spared =
+            if is_subscriber { filter.spares_subscribers } else { filter.spares_normal };
+        filter.id.is_none_or(|id| id == self.id)
+            && is(&filter.address, &self.address)
+            && is(&filter.local_address, &self.local_address)
+            && is(&filter.user, &self.user)
+            && self.age_s >= filter.min_age_s
+            && !is_spared
+    }
+
+    /// Whether a CLIENT KILL has the client's id, or else its address, and so means no other client.
+    pub fn is_named_by(&self, filter: &KillFilter) -> bool {
+        match filter.id {
+            Some(id) => id == self.id,
+            None => filter.address.as_ref().is_some_and(|address| *address == self.address),
+        }
     }
 }

@@ -17,6 +17,7 @@ use super::slow_log::{LatencySettings, SlowLog};
 pub use super::statistics::{CommandEvent, CommandStatistics, PERCENTILES};
 use crate::acl::{Denial, User, Users};
 use crate::request::Declaration;
+use crate::request::client_command::ClientCommand;
 use crate::request::client_list::ClientList;
 use crate::request::directory::Directory;
 use crate::request::event::SubscriberCounts;
@@ -378,6 +379,9 @@ pub trait NodeContext {
 
     /// Begins a CLIENT PAUSE, or ends it with `None`.
     fn pause(&mut self, _pause: Option<Pause>) {}
+
+    /// Has the other nodes execute a command about their clients, without waiting for them.
+    fn send_to_other_nodes(&mut self, _command: ClientCommand) {}
 
     /// The slow requests and other long delays of the node.
     fn slow_log(&self) -> MutexGuard<'_, SlowLog>;

@@ -21,6 +21,7 @@ use crate::raft::message::{AppendResponse, Message};
 use crate::raft::{
     ClusterId, DiskWrite, Entry, EntryId, Fetch, Index, NodeId, ReadId, Time, WriteSeq,
 };
+use crate::request::client_command::{ClientAnswer, ClientCommand};
 use crate::request::client_list::ClientList;
 use crate::request::tracking::Note;
 use crate::request::{Batch, Problem, Reply, Request};
@@ -83,6 +84,10 @@ pub enum Input {
     Waited(WaitedRead),
     /// The blocking command of the connection with this number has to end, if it has one.
     Unblock(u64, crate::types::Unblock),
+    /// A transaction has executed this command, which the other nodes have to execute too.
+    ClientCommand(Box<ClientCommand>),
+    /// A front end answers one of the [`Effects::client_commands`], which this node has asked for.
+    ClientAnswer(NodeId, Box<ClientAnswer>),
     /// The connection with this number has news for CLIENT TRACKING.
     Track(u64, Note),
     /// SENTINEL FAILOVER wants the leader as the master, in place of this node.
@@ -244,6 +249,17 @@ pub struct DiskUsage {
     pub newest_snapshot: Option<EntryId>,
 }
 
+/// A command about clients that each front end has to execute.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AskedCommand {
+    /// The member that waits for the answers, which may be this node.
+    pub asker: NodeId,
+    /// The number by which that member knows the command.
+    pub number: u64,
+    /// The command.
+    pub command: ClientCommand,
+}
+
 /// What a handshake with another node has shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunEvent {
@@ -294,6 +310,8 @@ pub struct Effects {
     pub paused: Vec<Ticket>,
     /// The named connections that other members have reported.
     pub client_lists: Vec<(NodeId, Arc<ClientList>)>,
+    /// The commands about clients. Each front end answers each with an [`Input::ClientAnswer`].
+    pub client_commands: Vec<AskedCommand>,
     /// Replies to clients.
     pub replies: Vec<(Ticket, Reply)>,
     /// Messages to other nodes. Those to the same node are sent in this order. If one can't be

@@ -8,6 +8,7 @@ use super::snapshots::jobs::SnapshotMessage;
 use super::time::log_clock::{ClockReading, WallReading};
 use crate::acl::AuthContext;
 use crate::raft::{ClusterId, EntryId, Envelope, Index, NodeId, Term};
+use crate::request::client_command::{ClientAnswer, ClientCommand};
 use crate::request::client_list::ClientList;
 use crate::request::{MemoryValues, Problem, Reply, Request};
 use crate::util::format::Program;
@@ -34,6 +35,10 @@ pub enum PeerMessage {
     Applied(Index),
     /// The sender's named connections, in place of those it has sent before.
     Clients(Arc<ClientList>),
+    /// A command for the receiver's clients, with the number that its answers repeat.
+    ClientCommand(u64, Box<ClientCommand>),
+    /// The answer of one of the sender's front ends to such a command.
+    ClientAnswer(ClientAnswer),
     /// What the sender knows as a sentinel, twice a second.
     Sentinel(SentinelReport),
     /// A message of a state check.

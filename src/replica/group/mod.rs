@@ -67,7 +67,9 @@ pub use auth::key_holders::{KeyReport, Recipient, Visit};
 pub use auth::key_ring::{KeyChange, KeyRing, NodeKey, Stamp};
 pub use config::{Config, Requirepass};
 pub use counts::Counts;
-pub use effects::{ARRIVAL_BYTES, CanWait, DiskUsage, Effects, Input, RunEvent, WaitedRead};
+pub use effects::{
+    ARRIVAL_BYTES, AskedCommand, CanWait, DiskUsage, Effects, Input, RunEvent, WaitedRead,
+};
 pub(crate) use effects::{GroupInput, GroupOutput, RequestOutcome};
 pub use group::Group;
 pub(crate) use group::Turn;

@@ -51,6 +51,8 @@ const PROBLEMS: u8 = 52;
 const APPLIED: u8 = 53;
 const CLIENTS: u8 = 54;
 const SENTINEL: u8 = 55;
+const CLIENT_COMMAND: u8 = 56;
+const CLIENT_ANSWER: u8 = 57;
 const STATE_ASK: u8 = 64;
 const STATE_ANSWER: u8 = 65;
 const STATE_VERDICT: u8 = 66;
@@ -213,6 +215,11 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
             buffer.put_u8(CLIENTS);
             list.as_ref().encode(buffer);
         }
+        PeerMessage::ClientCommand(number, command) => {
+            (CLIENT_COMMAND, *number).encode(buffer);
+            command.as_ref().encode(buffer);
+        }
+        PeerMessage::ClientAnswer(answer) => (CLIENT_ANSWER, *answer).encode(buffer),
         PeerMessage::Sentinel(SentinelReport { choice, port }) => {
             (SENTINEL, u32::from(*port), *choice).encode(buffer);
         }
@@ -357,6 +364,10 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
         PROBLEMS => PeerMessage::Problems(decode_list(reader, 2 * AcknowledgedIndexes::LIMIT)?),
         APPLIED => PeerMessage::Applied(Wire::decode(reader)?),
         CLIENTS => PeerMessage::Clients(ClientList::decode(reader)?.into()),
+        CLIENT_COMMAND => {
+            PeerMessage::ClientCommand(reader.u64()?, Box::new(Wire::decode(reader)?))
+        }
+        CLIENT_ANSWER => PeerMessage::ClientAnswer(Wire::decode(reader)?),
         SENTINEL => {
             let port = u16::try_from(reader.u32()?).or(Err(Malformed("a port is too high")))?;
             let choice = Wire::decode(reader)?;

@@ -233,6 +233,38 @@ fn the_bytes_of_format_4_do_not_change() {
 }
 
 #[test]
+fn commands_about_clients_and_their_answers_have_the_bytes_of_the_diagram() {
+    use crate::request::client_command::{ClientAnswer, ClientCommand, KillFilter};
+    let filter = KillFilter {
+        id: Some(2),
+        user: Some("a".into()),
+        min_age_s: 3,
+        spares_subscribers: true,
+        ..KillFilter::default()
+    };
+    let command = |command| PeerMessage::ClientCommand(7, Box::new(command));
+    let answer = ClientAnswer { number: 7, front_ends: 2, count: 3, is_found: true };
+    let [two, three, seven] = [2, 3, 7].map(u64::to_le_bytes);
+
+    let kill: &[&[u8]] = &[&[0, 1], &two, &[0, 0, 1, 1, 0, 0, 0, b'a'], &three, &[0, 1]];
+    for (message, kind, rest) in [
+        (command(ClientCommand::Kill(filter)), 56, kill),
+        (command(ClientCommand::Unblock { id: 2, as_error: true }), 56, &[&[1], &two, &[1]]),
+        (
+            command(ClientCommand::Pause { length_ms: 3, writes_only: false }),
+            56,
+            &[&[2], &three, &[0]],
+        ),
+        (command(ClientCommand::Unpause), 56, &[&[3]]),
+        (PeerMessage::ClientAnswer(answer), 57, &[&[2, 0, 0, 0], &three, &[1]]),
+    ] {
+        let frame = encoded(&message);
+        assert_eq!(frame[FRAME_HEAD_BYTES..], [&[kind][..], &seven, &rest.concat()].concat());
+        assert_eq!(decoded(&frame), Ok(Some(message)));
+    }
+}
+
+#[test]
 fn the_bytes_of_format_5_do_not_change() {
     use crate::replica::group::{MasterChoice, SentinelReport};
     let choice = MasterChoice { term: Term(3), number: 2, master: NodeId(9) };

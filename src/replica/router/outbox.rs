@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::raft::NodeId;
-use crate::replica::group::{Effects, PeerMessage, SharedPush, Ticket};
+use crate::replica::group::{AskedCommand, Effects, PeerMessage, SharedPush, Ticket};
 use crate::request::Reply;
 use crate::request::client_list::ClientList;
 
@@ -17,6 +17,8 @@ pub struct Outbox {
     pub messages: Vec<(NodeId, PeerMessage)>,
     /// The named connections that other members have reported.
     pub lists: Vec<(NodeId, Arc<ClientList>)>,
+    /// The commands of other members for this node's clients.
+    pub client_commands: Vec<AskedCommand>,
 }
 
 impl Outbox {
@@ -25,6 +27,7 @@ impl Outbox {
         effects.pushes = std::mem::take(&mut self.pushes);
         effects.closed = std::mem::take(&mut self.closed);
         effects.client_lists = std::mem::take(&mut self.lists);
+        effects.client_commands = std::mem::take(&mut self.client_commands);
         effects.messages = std::mem::take(&mut self.messages);
 
         // The next turn will probably have about as many replies.

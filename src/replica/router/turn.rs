@@ -10,7 +10,7 @@ use super::router::Router;
 use crate::acl::AuthContext;
 use crate::raft::Time;
 use crate::replica::group::requests::pending::EarliestDeadline;
-use crate::replica::group::{Effects, GroupInput, Input, Now, Ticket, Turn};
+use crate::replica::group::{Effects, GroupInput, Input, Now, PeerMessage, Ticket, Turn};
 use crate::request::event::Event;
 
 /// How long a new connection waits for its node to catch up with the leader, so that the node's ACL
@@ -150,6 +150,13 @@ impl Router {
             Input::HungUp { connection } => self.clients.connections.note_hang_up(connection),
             Input::Buffers(buffers) => self.set_buffers(buffers),
             Input::Unblock(connection, how) => self.unblock(connection, how),
+            Input::ClientCommand(command) => self.shards.send_client_command(*command),
+            Input::ClientAnswer(asker, answer) if asker == self.group.raft().id() => {
+                self.shards.on_client_answer(asker, *answer)
+            }
+            Input::ClientAnswer(asker, answer) => {
+                self.clients.outbox.messages.push((asker, PeerMessage::ClientAnswer(*answer)))
+            }
             Input::ClusterClient(connection) => self.add_cluster_client(connection),
             Input::Failover(master) => self.sentinel.fail_over(&self.group, now.time, master),
             Input::Track(connection, note) => self.clients.trackers.on_note(connection, note),
@@ -176,6 +183,7 @@ impl Router {
             Input::LinkLost(node) => {
                 self.clients.remote.peers.set_reachable(self.group.raft(), node, false);
                 self.pathfinder.note_link_failure(&self.group, node);
+                self.shards.on_link_lost(node);
                 self.group.step(now, GroupInput::LinkLost(node));
             }
             Input::PeerDisconnected(node) => {

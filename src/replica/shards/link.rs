@@ -361,7 +361,9 @@ impl Link {
 /// Whether a request can be sent twice without harm.
 fn is_harmless(request: &Request) -> bool {
     match request {
-        Request::Shards(order) => !matches!(**order, Order::Change(_) | Order::Copy(..)),
+        Request::Shards(order) => {
+            !matches!(**order, Order::Change(_) | Order::Copy(..) | Order::ForClientsOfShard(_))
+        }
         // A session that no client knows only expires.
         Request::OpenSession => true,
         _ => is_retryable(request),

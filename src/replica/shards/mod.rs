@@ -54,6 +54,7 @@
 //! | `task` | what a task can wait for |
 //! | `compound` | the requests of clients that take several steps or shards |
 //! | `client_lists` | the connections of other shards that have a name, for CLIENT LIST |
+//! | `client_commands`, `client_answers` | CLIENT KILL, UNBLOCK and PAUSE for all nodes, also without shards |
 //! | `route` | the route of a request |
 //! | `ledger`, `connection` | keeping a client's requests in order, and retrying them |
 //! | `orders` | the answers to *orders*, which are the control requests of other shards and of `cachecli` |
@@ -68,6 +69,8 @@
 #![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/operate/shards.md"))]
 
 mod background;
+mod client_answers;
+mod client_commands;
 mod client_lists;
 mod compound;
 mod connection;

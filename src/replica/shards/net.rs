@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::client_answers::ClientAnswers;
 use super::client_lists::ClientLists;
 use super::errors::{is_undecided, unknown};
 use super::health::Probes;
@@ -80,6 +81,7 @@ pub struct Net {
     /// The other shards' views of this shard that aren't examined yet, by the shard that sent each.
     pub shard_views: BTreeMap<ShardId, WitnessView>,
     pub client_lists: ClientLists,
+    pub client_answers: ClientAnswers,
     last_number: u64,
 
     /// The inputs for this node's router.
@@ -313,6 +315,7 @@ impl Net {
         let ticket = |number| Ticket { connection: connection_id, number };
         self.mail.extract_if(ticket(0)..=ticket(u64::MAX), |_, _| true).for_each(drop);
         self.watchers.remove(&connection_id);
+        self.client_answers.awaited.remove(&connection_id);
         self.written.remove(&connection_id);
         self.published.remove(&connection_id);
         self.local.push(Input::ConnectionClosed { connection: connection_id });

@@ -235,7 +235,8 @@ impl TaskContext {
         }
     }
 
-    async fn send_once(&self, to: ShardId, request: Request) -> Reply {
+    /// Sends a request to a shard that [`Self::reach`] has reached, and never repeats it.
+    pub async fn send_once(&self, to: ShardId, request: Request) -> Reply {
         let ticket = self.net().send(self.connection_id, to, request, self.auth.clone());
         self.net().mail.insert(ticket, None);
 

@@ -20,6 +20,7 @@ use crate::replica::group::{
     ClientBuffers, Counts, Effects, Group, Input, Now, RequestSource, SharedPush, Ticket, TunnelEnd,
 };
 use crate::request::call::pubsub::changes_of;
+use crate::request::client_command::{ClientAnswer, ClientCommand};
 use crate::request::client_list::ClientList;
 use crate::request::directory::Directory;
 use crate::request::shards::{Order, Place, ShardId, Slots};
@@ -99,6 +100,30 @@ impl Shards {
     pub fn hold_clients(&mut self, node: NodeId, list: Arc<ClientList>) {
         let net = &mut *self.net.borrow_mut();
         net.client_lists.hold(node, list, net.now);
+    }
+
+    /// Sends a command about clients to all other nodes, and ignores their answers.
+    pub fn send_client_command(&mut self, command: ClientCommand) {
+        self.is_active = true;
+        self.background.send_client_command(&self.net, command);
+    }
+
+    /// Takes the answer of a member's front end to a command about clients.
+    pub fn on_client_answer(&mut self, from: NodeId, answer: ClientAnswer) {
+        let Net { client_answers, woken, .. } = &mut *self.net.borrow_mut();
+        for (&task, awaited) in &mut client_answers.awaited {
+            awaited.add(from, answer);
+            woken.insert(task);
+        }
+    }
+
+    /// Stops waiting for the answers of a member to which messages were lost.
+    pub fn on_link_lost(&mut self, node: NodeId) {
+        let Net { client_answers, woken, .. } = &mut *self.net.borrow_mut();
+        for (&task, awaited) in &mut client_answers.awaited {
+            awaited.note_unreachable(node);
+            woken.insert(task);
+        }
     }
 
     /// Takes the members of this shard with their states, for CLUSTER and for other shards.
@@ -517,6 +542,8 @@ impl Shards {
         effects.replies.append(&mut self.ledger.replies);
         effects.closed.append(&mut net.traffic.closed);
         effects.client_lists.append(&mut net.client_lists.fetched);
+        effects.client_commands.append(&mut net.client_answers.for_front_ends);
+        effects.messages.append(&mut net.client_answers.messages);
         effects.tunnels = std::mem::take(&mut net.traffic.events);
 
         effects.drained &= self.receiver.is_empty() && self.ledger.bytes == 0;

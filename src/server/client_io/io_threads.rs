@@ -244,6 +244,7 @@ impl IoThreads {
 
         match output {
             Output::Users(users) => add_to_all(&|| Output::Users(Arc::clone(&users))),
+            Output::Command(asked) => add_to_all(&|| Output::Command(asked.clone())),
             Output::Promoted => add_to_all(&|| Output::Promoted),
             Output::Close => add_to_all(&|| Output::Close),
             Output::Kill(connection)

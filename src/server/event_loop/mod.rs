@@ -402,6 +402,7 @@ impl EventLoop {
         self.own_requests.take_replies(&mut effects.replies);
 
         self.outputs.extend(effects.closed.drain(..).map(Output::Kill));
+        self.outputs.extend(effects.client_commands.drain(..).map(Box::new).map(Output::Command));
         self.outputs.extend(effects.pushes.drain(..).map(Output::Push));
         self.outputs.extend(effects.paused.drain(..).map(Output::Paused));
         self.outputs.extend(self.router.served_at_once().map(Output::ServedAtOnce));

@@ -27,6 +27,7 @@ use crate::protocol::node_context::{
 };
 use crate::protocol::slow_log::{LatencySettings, SlowLog};
 use crate::replica::group::Counts;
+use crate::request::client_command::ClientCommand;
 use crate::request::client_list::ClientList;
 use crate::request::directory::Directory;
 use crate::request::guards::Guards;
@@ -449,10 +450,11 @@ impl NodeContext for ConnectionContext<'_> {
 
     fn pause(&mut self, pause: Option<Pause>) {
         let now = self.host.now();
-        self.visit_all(|common| {
-            common.is_unpaused |= pause.is_none();
-            common.pause.set(pause.filter(|_| !common.is_stopping), now);
-        });
+        self.visit_all(|common| common.set_pause(pause, now));
+    }
+
+    fn send_to_other_nodes(&mut self, command: ClientCommand) {
+        self.common.inputs.push(crate::replica::group::Input::ClientCommand(Box::new(command)));
     }
 
     fn slow_log(&self) -> MutexGuard<'_, SlowLog> {

@@ -40,6 +40,7 @@
 //! | `thread_state` | holds what the connections of one front end have in common |
 //! | `node_state` | holds what all front ends of a node share |
 //! | `context` | gives a connection and its codec access to these three |
+//! | `client_commands` | executes CLIENT KILL, UNBLOCK and PAUSE for other nodes |
 //! | `buffers` | counts the memory that the buffers of all clients take |
 //! | `limits` | lists what one client, and all of them together, may demand |
 //! | `host` | says what the front end needs from its thread |
@@ -49,6 +50,7 @@
 
 mod buffers;
 mod client;
+mod client_commands;
 mod context;
 mod host;
 mod limits;
@@ -86,10 +88,11 @@ pub use crate::os::DiskSpace;
 use crate::acl::{DisabledCommands, Users};
 use crate::protocol::http::HttpSettings;
 use crate::protocol::slow_log::LatencySettings;
-use crate::replica::group::{Input, SharedPush, Ticket};
+use crate::replica::group::{AskedCommand, Input, SharedPush, Ticket};
 use crate::request::Reply;
 use crate::tls::Tls;
 use client::Client;
+use client_commands::ClientCommands;
 use context::ConnectionContext;
 use net::connection::{Connection, earlier};
 use net::encryption::{Acceptor, Encryption};
@@ -117,6 +120,8 @@ pub enum Output {
     ServedAtOnce(u64),
     /// The order to close the connection with this number at once, as CLIENT KILL does.
     Kill(u64),
+    /// A command about all clients, which the front end answers with [`Input::ClientAnswer`].
+    Command(Box<AskedCommand>),
     /// The users have changed.
     Users(Arc<Users>),
     /// This node has become the leader, so it is the master at its cluster port now.
@@ -134,6 +139,7 @@ pub struct Frontend<S = TcpSockets> {
     /// Connections whose sockets have become ready since the last round.
     ready: Vec<u64>,
     connections: Connections,
+    client_commands: ClientCommands,
     excess: ExcessClients,
     /// The time of the next attempt to accept clients. `None` if no client waits.
     accept_at: Option<Instant>,
@@ -156,6 +162,7 @@ impl<S: Sockets> Frontend<S> {
             position,
             ready: Vec::new(),
             connections: Connections::default(),
+            client_commands: ClientCommands::default(),
             excess: ExcessClients::default(),
             accept_at: None,
             acceptor: None,
@@ -336,6 +343,9 @@ impl<S: Sockets> Frontend<S> {
                 Output::Paused(ticket) => self.connections.pause(ticket, &mut cx.common),
                 Output::ServedAtOnce(id) => cx.common.note_served_at_once(id),
                 Output::Kill(id) => cx.common.kill(id),
+                Output::Command(asked) => {
+                    self.client_commands.execute(*asked, &self.connections, &mut cx)
+                }
                 Output::Promoted => self.connections.end_with_outdated_role(&mut cx),
                 Output::Close => {
                     self.sockets.stop_listening();
@@ -358,6 +368,7 @@ impl<S: Sockets> Frontend<S> {
         read_waiters.wake(cx.host.confirmed_read(), now, woken);
 
         self.connections.serve(&mut cx);
+        self.client_commands.answer(&self.connections, &mut cx);
         cx.common.sample_rate(now);
 
         // Another front end may wait for this lock in `visit_all`. Without a fair unlock, a busy

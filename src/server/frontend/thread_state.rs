@@ -18,7 +18,7 @@ use super::reports::metrics::Metrics;
 use super::reports::statistics::Statistics;
 use crate::acl::DisabledCommands;
 use crate::protocol::http::HttpSettings;
-use crate::protocol::node_context::ClientCounts;
+use crate::protocol::node_context::{ClientCounts, Pause};
 use crate::protocol::slow_log::LatencySettings;
 use crate::replica::group::{Counts, Input, SharedPush};
 use crate::request::Reply;
@@ -150,6 +150,12 @@ impl Common {
             ..SharedPush::default()
         });
         self.woken.push(id);
+    }
+
+    /// Begins a CLIENT PAUSE, or ends it with `None`.
+    pub fn set_pause(&mut self, pause: Option<Pause>, now: Instant) {
+        self.is_unpaused |= pause.is_none();
+        self.pause.set(pause.filter(|_| !self.is_stopping), now);
     }
 
     /// Has the router end the blocking command of a client. Returns whether there is one.

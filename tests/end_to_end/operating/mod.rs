@@ -2,6 +2,7 @@
 
 mod advice;
 mod builds;
+mod client_commands;
 mod demo;
 mod hosts;
 mod logs;

@@ -85,6 +85,28 @@ fn slots_move_between_both_versions_under_load_until_all_shards_are_upgraded() {
 
 #[test]
 #[ignore = "needs the previous release: run `make upgrades`"]
+fn client_kill_reaches_other_nodes_only_after_the_format_is_raised() {
+    let mut rollout = Rollout::start_from(Cluster::empty(&[]));
+    let kill_at_first = |nodes: &[Node]| {
+        let mut victim = RespClient::to(&nodes[1].address);
+        let id = victim.ask(&["CLIENT", "ID"]).integer().unwrap().to_string();
+        RespClient::to(&nodes[0].address).ask(&["CLIENT", "KILL", "ID", &id]).text()
+    };
+
+    for node in 0..3 {
+        rollout.cluster.nodes[node].program = CACHED.into();
+        rollout.cluster.nodes[node].restart();
+        wait_ready(&rollout.cluster, node);
+        assert_eq!(kill_at_first(&rollout.cluster.nodes), ":0");
+    }
+
+    cli(CACHECLI, &rollout.cluster.nodes[0], "upgrade", 0);
+    wait_for_format(&rollout.cluster.nodes, Format::NEWEST);
+    assert_eq!(kill_at_first(&rollout.cluster.nodes), ":1");
+}
+
+#[test]
+#[ignore = "needs the previous release: run `make upgrades`"]
 fn a_shard_in_the_newest_format_exchanges_slots_with_shards_of_the_release() {
     shards::move_slots_between_formats();
 }

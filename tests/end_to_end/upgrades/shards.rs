@@ -106,7 +106,11 @@ pub(super) fn move_slots_between_formats() {
     let third = start_third(&mut shards, &released("cached"));
     move_slots_to_and_from(&shards, &shards.all.nodes[third]);
 
+    // A shard in the older format gets no command about its clients, whatever its version is.
+    let not_reached = "CLIENT UNPAUSE => -UNKNOWN no answer from shard first;";
+    crate::shards::check(&mut shards.client(1), not_reached);
     roll(&mut shards, FIRST, new, &load);
+    crate::shards::check(&mut shards.client(1), not_reached);
     assert!(shards.cli(0, "upgrade").contains(&upgraded()));
     wait_for_format(&shards.all.nodes[..third], Format::NEWEST);
     verify(&shards, &load.stop());

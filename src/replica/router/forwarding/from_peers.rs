@@ -6,7 +6,9 @@ use super::ids::{Sender, connection_of_peer};
 use crate::raft::NodeId;
 use crate::replica::group::requests::deadlines::leader_busy;
 use crate::replica::group::requests::pending::{PendingRequest, no_leader};
-use crate::replica::group::{Forward, GroupMessage, Inquiry, LeaderReply, Now, PeerMessage};
+use crate::replica::group::{
+    AskedCommand, Forward, GroupMessage, Inquiry, LeaderReply, Now, PeerMessage,
+};
 use crate::replica::router::router::Router;
 use crate::request::{ErrorKind, Reply, Request};
 
@@ -40,6 +42,13 @@ impl Router {
                     clients.outbox.lists.push((from, list));
                 }
             }
+            PeerMessage::ClientCommand(number, command) => {
+                if group.raft().membership().contains(from) {
+                    let asked = AskedCommand { asker: from, number, command: *command };
+                    clients.outbox.client_commands.push(asked);
+                }
+            }
+            PeerMessage::ClientAnswer(answer) => shards.on_client_answer(from, answer),
             PeerMessage::Sentinel(report) => self.sentinel.on_report(group.raft(), from, report),
             PeerMessage::RelayQuestion => {
                 if let Some(offer) = pathfinder.offer(group, now.time, from) {

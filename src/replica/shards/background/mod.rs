@@ -19,11 +19,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::client_commands;
 use super::net::Net;
 use super::orders::{self, facts};
 use super::task::{Principal, Task, TaskContext, poll};
 use crate::acl::AuthContext;
 use crate::replica::group::{Group, Ticket};
+use crate::request::client_command::ClientCommand;
 use crate::request::shards::{Order, ShardId, ShardState, Stage};
 use reports::Reports;
 
@@ -39,6 +41,7 @@ enum Purpose {
     Relay,
     NamePort,
     Execute(Ticket),
+    SendClientCommand(u64),
 }
 
 /// The tasks of this node.
@@ -114,6 +117,12 @@ impl BackgroundTasks {
             let (Ok(reply) | Err(reply)) = orders::execute(cx, order).await;
             cx.net().traffic.replies.push((ticket, reply));
         });
+    }
+
+    /// Starts to send a command about clients to the other nodes. No client waits for their answers.
+    pub fn send_client_command(&mut self, net: &Rc<RefCell<Net>>, command: ClientCommand) {
+        let purpose = Purpose::SendClientCommand(net.borrow_mut().next_number());
+        self.start(net, purpose, async |cx| drop(client_commands::send_to_all(cx, command).await));
     }
 
     /// Starts and ends the tasks that depend on the node's role and on the map. `is_ready` says that

@@ -10,6 +10,7 @@ mod slots;
 
 use std::time::Duration;
 
+use super::client_commands;
 use super::errors::{ShardResult, unreachable};
 use super::health::Members;
 use super::task::TaskContext;
@@ -35,7 +36,11 @@ pub async fn execute(cx: &TaskContext, order: Order) -> ShardResult {
     );
     let is_overview =
         matches!(order, Order::Layout | Order::Overview | Order::OverviewWithReplicas);
-    if !is_survey && !is_overview && !matches!(order, Order::Clients(_)) {
+    let is_about_clients = matches!(
+        order,
+        Order::Clients(_) | Order::ForClientsElsewhere(_) | Order::ForClientsOfShard(_)
+    );
+    if !is_survey && !is_overview && !is_about_clients {
         cx.catch_up().await?;
     }
 
@@ -58,6 +63,12 @@ pub async fn execute(cx: &TaskContext, order: Order) -> ShardResult {
         Order::Clients(node) => {
             let now = cx.now();
             answer(&cx.net().client_lists.list_of(NodeId(node), now))
+        }
+        Order::ForClientsElsewhere(command) => {
+            answer(&client_commands::send_to_all(cx, command).await)
+        }
+        Order::ForClientsOfShard(command) => {
+            answer(&client_commands::send_to_own_shard(cx, command).await?)
         }
         Order::Report => answer(&cx.look(facts::report).await),
         Order::Details => answer(&cx.look(facts::details).await),

@@ -39,12 +39,19 @@ impl Pipeline {
             }
         } else if changes_of(&request).is_some_and(|changes| changes.values().all(|is_on| !is_on)) {
             self.replies.removals.push_back(ticket.number);
+        } else if matches!(&request, Request::Run { batch, .. } if batch.is_write()) {
+            self.last_write = Some(ticket.number);
         }
 
         if let Some(held) = self.failure.input_before(ticket) {
             cx.common.inputs.push(held);
         }
         cx.common.inputs.push(Input::Request { ticket, request, auth });
+    }
+
+    /// Whether the request with this number, or an earlier one, has no reply yet.
+    pub fn awaits_reply_up_to(&self, number: u64) -> bool {
+        self.replies.first_unanswered().is_some_and(|first| first <= number)
     }
 
     /// Ends the wait of a client that may be gone, or whose connection has to end.

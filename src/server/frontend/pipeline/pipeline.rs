@@ -76,6 +76,8 @@ pub struct Pipeline {
     pub failure: LastFailure,
     /// The number of the blocking command that the router has.
     pub(super) blocking: Option<u64>,
+    /// The number of the last write that the router has got, unless it was a blocking command.
+    pub last_write: Option<u64>,
     /// The request whose authorisation is pending, unless the codec keeps it.
     pub(super) held: Option<Box<Request>>,
     /// The slots that have left this shard, and whose shard channels the client may still have.

@@ -155,6 +155,12 @@ impl ReplyQueue {
         self.slots.get(index as usize).is_none_or(|slot| slot.reply.is_some())
     }
 
+    /// The number of the oldest request that has no reply yet.
+    pub fn first_unanswered(&self) -> Option<u64> {
+        let index = self.slots.iter().position(|slot| slot.reply.is_none())?;
+        Some(self.first_number + index as u64)
+    }
+
     /// Adds a slot and returns its number. The slot reserves the guessed size of the reply, which
     /// limits how many further requests are decoded.
     pub fn add_slot(

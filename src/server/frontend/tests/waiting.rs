@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use super::fake::Server;
-use crate::server::frontend::ClientLimits;
+use crate::raft::NodeId;
+use crate::replica::group::{AskedCommand, Input};
+use crate::request::client_command::ClientCommand;
 use crate::server::frontend::net::connection::HANG_UP_TIMEOUT;
+use crate::server::frontend::{ClientLimits, Output};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -118,4 +121,34 @@ fn no_blocking_command_is_passed_on_for_a_client_that_has_hung_up() {
     server.wait(SECOND);
     assert_eq!((server.read_to_close(&client).as_str(), server.executed), ("+OK\r\n", 0));
     server.assert_all_closed();
+}
+
+#[test]
+fn a_pause_of_another_node_is_answered_once_the_earlier_writes_have_ended() {
+    let mut server = Server::start();
+    let [writer, reader, worker] = [(); 3].map(|()| server.connect_resp());
+    writer.write("SET a 1\r\nSET b 2\r\n");
+    reader.write("GET a\r\n");
+    worker.write("BLPOP queue 0\r\n");
+    server.poll();
+    let mut writes = server.take_requests();
+    writes.retain(|(ticket, _)| ticket.connection == 1);
+
+    let command = ClientCommand::Pause { length_ms: 1000, writes_only: true };
+    server.deliver(Output::Command(Box::new(AskedCommand {
+        asker: NodeId(2),
+        number: 7,
+        command,
+    })));
+    writer.write("SET c 3\r\n");
+    server.poll();
+
+    // The replies of several shards may come in any order.
+    assert_eq!(writes.len(), 2);
+    while let Some(write) = writes.pop() {
+        assert!(server.frontend.common().inputs.is_empty());
+        server.reply_to(vec![write]);
+    }
+    let inputs = &server.frontend.common().inputs;
+    assert!(matches!(&inputs[..], [Input::ClientAnswer(NodeId(2), answer)] if answer.number == 7));
 }
