@@ -1,4 +1,7 @@
-//! Decides what the `requirepass` of a node means, given the users of its cluster.
+//! Decides what the password of a node means, given the users of its cluster.
+//!
+//! A node with a password serves no client without one, however it was started. But only a node that is
+//! started like Redis can have an *edited* password.
 //!
 //! Redis takes the password of its file at each start. Here the users are replicated, so a password that
 //! differs may be an edit, but also the outdated file of one member. The rule is that one node's file
@@ -71,18 +74,27 @@ impl SeenPasswords {
     }
 }
 
-/// The facts about a node with a `requirepass`.
+/// The facts about a node with a password.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RequirepassFacts<'a> {
     /// The user to whom the password belongs.
     pub user: &'a str,
     pub password: PasswordHash,
-    pub record: &'a SeenPasswords,
+    /// `None` unless the node is started like Redis. Without a record, a node can't tell an edit from
+    /// an outdated file or secret, so it never replaces a password or adds a second one.
+    pub record: Option<&'a SeenPasswords>,
     /// Whether the password comes from a variable, and the file has another one.
     pub is_contradicted: bool,
 }
 
-/// How the `requirepass` of a node relates to its cluster.
+impl RequirepassFacts<'_> {
+    /// The last password of the node that its user has had.
+    fn recorded(self) -> Option<SaltedPassword> {
+        self.record?.own
+    }
+}
+
+/// How the password of a node relates to its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PasswordRelation {
     /// The cluster requires no login. The node admits its password and the cluster's, but no client
@@ -106,7 +118,8 @@ pub(crate) fn decide(users: &Users, start: RequirepassFacts<'_>) -> PasswordRela
         return PasswordRelation::Shared;
     }
 
-    let is_edited = !start.is_contradicted && !start.record.knows(start.password);
+    let Some(record) = start.record else { return PasswordRelation::Shared };
+    let is_edited = !start.is_contradicted && !record.knows(start.password);
     if is_edited { PasswordRelation::Edited } else { PasswordRelation::Shared }
 }
 
@@ -147,7 +160,13 @@ pub(crate) fn edits(
             if !is_alone || start.is_contradicted || start.user != DEFAULT_USER {
                 return Vec::new();
             }
-            vec![Edit::new(DEFAULT_USER, users.default_user().passwords.clone(), start)]
+
+            // Clients may use the cluster's optional password, and the node's may be outdated.
+            let edit = Edit::new(DEFAULT_USER, users.default_user().passwords.clone(), start);
+            if start.record.is_none() && !edit.removed.is_empty() {
+                return Vec::new();
+            }
+            vec![edit]
         }
         PasswordRelation::Edited if is_alone => replacements(users, start),
         PasswordRelation::Edited => additions(users, start),
@@ -159,7 +178,7 @@ pub(crate) fn edits(
 /// A new cluster gives the password of a named user to `default` too, so an edit changes both. `default`
 /// comes first, because the change of the node's own user ends the edit.
 fn additions(users: &Users, start: RequirepassFacts<'_>) -> Vec<Edit> {
-    let is_recorded = |password| start.record.own.is_some_and(|own| own.is(password));
+    let is_recorded = |password| start.recorded().is_some_and(|own| own.is(password));
     let is_of_node = |&password: &PasswordHash| {
         is_recorded(password) || users.has_password(start.user, password)
     };
@@ -178,7 +197,7 @@ fn additions(users: &Users, start: RequirepassFacts<'_>) -> Vec<Edit> {
 
 /// Returns the edits that replace the recorded password, or else its successors.
 fn replacements(users: &Users, start: RequirepassFacts<'_>) -> Vec<Edit> {
-    let Some(recorded) = start.record.own else { return additions(users, start) };
+    let Some(recorded) = start.recorded() else { return additions(users, start) };
     let of_default = recorded.of_user(users, DEFAULT_USER).filter(|_| start.user != DEFAULT_USER);
 
     match (of_default, recorded.of_user(users, start.user)) {
@@ -234,6 +253,7 @@ mod tests {
 
     /// A node with the password `new`.
     fn start<'a>(user: &'a str, record: &'a SeenPasswords) -> RequirepassFacts<'a> {
+        let record = Some(record);
         RequirepassFacts { user, password: hash("new"), record, is_contradicted: false }
     }
 
@@ -289,6 +309,32 @@ mod tests {
             let after = |is_alone| passwords(&settle(users(lines), start, is_alone), DEFAULT_USER);
             assert_eq!(decide(&users(lines), start), verdict, "{lines:?} {recorded:?}");
             assert_eq!([after(true), after(false)], [when_alone, among_others], "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_without_a_record_stores_only_the_first_password_of_a_single_node() {
+        use PasswordRelation::{Shared, Unrequired};
+
+        let unused = SeenPasswords::default();
+        let start = RequirepassFacts { record: None, ..start(DEFAULT_USER, &unused) };
+        for (lines, verdict, is_stored) in [
+            (&[][..], Unrequired, true),
+            (&["default >old", "default nopass"], Unrequired, true),
+            (&["offer new"], Unrequired, true),
+            (&["offer other"], Unrequired, false),
+            (&["default >old"], Shared, false),
+        ] {
+            assert_eq!(decide(&users(lines), start), verdict, "{lines:?}");
+            assert_eq!(settle(users(lines), start, false), users(lines), "{lines:?}");
+
+            let when_alone = settle(users(lines), start, true);
+            if is_stored {
+                assert_eq!(passwords(&when_alone, DEFAULT_USER), ["new"], "{lines:?}");
+                assert_eq!(when_alone.login_mode(), LoginMode::Required, "{lines:?}");
+            } else {
+                assert_eq!(when_alone, users(lines), "{lines:?}");
+            }
         }
     }
 

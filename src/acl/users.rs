@@ -251,6 +251,21 @@ impl Users {
         Err(Denial::WrongPassword)
     }
 
+    /// Like [`Users::log_in`], but refuses a wrong password also while the right one is optional.
+    #[cfg(feature = "server")]
+    pub(crate) fn log_in_strictly(
+        &self,
+        name: &[u8],
+        password: PasswordHash,
+    ) -> Result<Login, Denial> {
+        let login = self.log_in(name, password)?;
+        let user = self.user_of(login)?;
+        let is_right = user.needs_no_password
+            || login.is_proved_for(user)
+            || self.demanded_password() == Some(password);
+        if is_right { Ok(login) } else { Err(Denial::WrongPassword) }
+    }
+
     /// The user of a login that is still valid.
     pub fn user_of(&self, login: Login) -> Result<&User, Denial> {
         let accepts = |user: &User| {

@@ -114,10 +114,10 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     disk::volume::fit_settings(&mut settings);
     let started = lifecycle::rebuild::open_or_rebuild(&settings)?;
 
-    // A `requirepass` guards the client ports even in a cluster without authentication, so only the
+    // A password guards the client ports even in a cluster without authentication, so only the
     // peer port gets a warning then.
     let of_clients = clients.usual.iter().chain(&clients.cashe);
-    let unguarded = of_clients.filter(|_| !settings.demands_password()).chain(&nodes);
+    let unguarded = of_clients.filter(|_| settings.credentials.is_none()).chain(&nodes);
     for address in unguarded.flat_map(TcpListener::local_addr) {
         if let Some(warning) = system::listen::exposure(address, started.requires_login()) {
             log::warn!("{warning}");

@@ -287,7 +287,7 @@ fn a_node_with_a_requirepass_admits_only_a_newcomer_with_its_password() {
     let newcomer = cluster.add();
     cluster.nodes[newcomer].join = vec![cluster.nodes[0].address.clone()];
     cluster.nodes[newcomer].start();
-    cluster.nodes[newcomer].wait_log("give it the same requirepass");
+    cluster.nodes[newcomer].wait_log("the member was started with a password");
     cluster.nodes[newcomer].kill9();
     cluster.nodes[newcomer].start_with_variables(&[("CACHED_PASSWORD", "guess")]);
     cluster.nodes[newcomer].wait_log("the node's password is wrong");
@@ -296,8 +296,11 @@ fn a_node_with_a_requirepass_admits_only_a_newcomer_with_its_password() {
     cluster.nodes[newcomer].kill9();
     cluster.nodes[newcomer].start_with_variables(&[("CACHED_PASSWORD", "secret")]);
     cluster.nodes[0].wait_log("admitted the newcomer \"node3\"");
-    cluster.wait_serving(newcomer);
-    assert_eq!(cluster.nodes[newcomer].user().get("key").unwrap().unwrap(), "value");
+    let mut user = cluster.nodes[newcomer].user();
+    user.client = user.client.with_login("default", "secret");
+    let value =
+        eventually("the newcomer serves", || user.get("key").map_err(|why| why.to_string()));
+    assert_eq!(value.unwrap(), "value");
 }
 
 /// Returns the command in a refusal that begins with this word.

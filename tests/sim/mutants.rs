@@ -180,6 +180,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::ExposedNodeKeyKept, "end_to_end", "does_not_bypass_a_requirepass"),
     (Mutant::OwnRemovalsIgnored, "replicas", "an_earlier_one_of_its_pipeline_frees"),
     (Mutant::RequirepassIgnored, "sim", "passwords::"),
+    (Mutant::OutdatedSecretIsEdit, "end_to_end", "a_retired_password_stays_retired"),
     (Mutant::RetiredPasswordStaysLocal, "sim", "passwords::"),
     (Mutant::EditedPasswordRefused, "sim", "passwords::"),
     (Mutant::OutdatedFileIsEdit, "sim", "passwords::"),

@@ -169,7 +169,7 @@ async fn name_local_passwords(session: &mut Session) -> String {
         return String::new();
     }
     format!(
-        "\nThese members also accept the password of their own requirepass, which the cluster doesn't \
+        "\nThese members also accept the password that they were started with, which the cluster doesn't \
          have: {}. Give every member the password that your clients should use, and restart those \
          that you change.",
         names.join(", ")
@@ -222,8 +222,8 @@ async fn show_clients(session: &mut Session, plan: &Passwd, effect: Effect) -> O
     let json = json!({ "login": "optional", "changed": is_changed, "nodes": nodes });
     let state = if is_changed { "is set" } else { "was set before, and is unchanged" };
     let note = format!(
-        "The password {state}. Only nodes with a requirepass refuse clients without it.\n\
-         Give it to all clients and nodes, then run `cachecli passwd --require`.\n"
+        "The password {state}. Give it to all clients, then run `cachecli passwd --require`.\n\
+         Give it to the nodes last, because a node with a password refuses clients without one.\n"
     );
     Ok(Shown::rows(&["id", "clients without the password", &requests], &rows, json)
         .with_note(&note))

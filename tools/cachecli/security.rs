@@ -73,14 +73,14 @@ pub async fn watch(mut client: Client, time: Duration) -> Result<Anonymous, Erro
 pub fn summary(
     nodes: &[(String, Security)],
     latest: Option<Security>,
-    has_requirepass: bool,
+    has_own_password: bool,
 ) -> String {
     let all = || nodes.iter().map(|(_, security)| security);
     let any_is = |mode| all().any(|security| security.login == mode);
     let clients = all().map(|security| security.anonymous_clients).fold(0, u64::saturating_add);
     let clients = format!("clients without a valid password: {clients}");
-    let access = if has_requirepass {
-        "only nodes with a requirepass keep them out"
+    let access = if has_own_password {
+        "only nodes that were started with a password keep them out"
     } else {
         "they can reach keys"
     };

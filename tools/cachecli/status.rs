@@ -367,8 +367,8 @@ pub async fn show(session: &mut Session) -> Outcome {
 
     let warnings = nodes.iter().flat_map(Node::warnings);
     let kinds: Vec<_> = warnings.map(|warning| warning.row().kind).collect();
-    let has_requirepass = kinds.contains(&Kind::PasswordOnlyHere);
-    let note = security::summary(&table.security, table.latest_security, has_requirepass)
+    let has_own_password = kinds.contains(&Kind::PasswordOnlyHere);
+    let note = security::summary(&table.security, table.latest_security, has_own_password)
         + &optional_tls(&nodes)
         + &loading(&nodes)
         + &disks(&nodes)

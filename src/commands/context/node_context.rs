@@ -221,6 +221,8 @@ pub enum LoginScope {
     Connection,
     /// For one request, as in HTTP.
     Request,
+    /// For one request of a login form, which has to show whether the password is right.
+    Form,
 }
 
 /// The node that serves a connection, as its codec sees it. Most methods do nothing by default.

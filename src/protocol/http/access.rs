@@ -90,11 +90,11 @@ pub(super) fn log_in(head: &Head, node: &mut dyn NodeContext) -> Verdict {
         None
     };
 
+    let has_password = !node.users().default_user().needs_no_password;
+    let scope = if has_password && has_form(head) { LoginScope::Form } else { LoginScope::Request };
     match credentials {
-        Some((b"", password)) => {
-            node.log_in(DEFAULT_USER.as_bytes(), password, LoginScope::Request)
-        }
-        Some((user, password)) => node.log_in(user, password, LoginScope::Request),
+        Some((b"", password)) => node.log_in(DEFAULT_USER.as_bytes(), password, scope),
+        Some((user, password)) => node.log_in(user, password, scope),
         None => {
             node.log_out();
             node.check_login()
@@ -102,12 +102,16 @@ pub(super) fn log_in(head: &Head, node: &mut dyn NodeContext) -> Verdict {
     }
 }
 
-/// The response to a failed login. A script that has its own form sends `X-Requested-With`. It is
-/// asked for Bearer, because Basic would make the browser open a dialog on top of that form.
+/// Whether a request comes from a script that has its own login form.
+fn has_form(head: &Head) -> bool {
+    head.list_elements("X-Requested-With").next().is_some()
+}
+
+/// The response to a failed login. A script that has its own form is asked for Bearer, because Basic
+/// would make the browser open a dialog on top of that form.
 pub(super) fn refusal(head: &Head, kind: ErrorKind, why: &str) -> Response {
     let response = error_response(kind, why);
-    let has_form = head.list_elements("X-Requested-With").next().is_some();
-    if has_form && matches!(kind, ErrorKind::NoAuth | ErrorKind::WrongPassword) {
+    if has_form(head) && matches!(kind, ErrorKind::NoAuth | ErrorKind::WrongPassword) {
         return response.with_header("WWW-Authenticate", "Bearer realm=\"raftcache\"");
     }
     response

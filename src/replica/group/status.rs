@@ -127,7 +127,7 @@ impl Group {
         self.core.latest_format()
     }
 
-    /// The last step of a turn: decides what the node's `requirepass` means for the present users.
+    /// The last step of a turn: decides what the node's password means for the present users.
     pub(crate) fn follow_users(&mut self, is_caught_up: bool, effects: &mut Effects) {
         effects.password_record = self.passwords.end_turn(&self.core, is_caught_up);
 

@@ -223,9 +223,6 @@ catalogue! {
         => "Restart the node without --read-replica.";
 
     // Security
-    AuthenticationOff = authentication_off(reason), Warning:
-        "authentication stays off" ", because {reason}"
-        => "Start all members with the same password.";
     PasswordUnknown = password_unknown(user, place), Warning:
         "this node was started with a password"
         " that the cluster's user {user} doesn't have, and only the cluster's passwords are \
@@ -239,11 +236,6 @@ catalogue! {
             change. If the warning stays, add that password with `cachecli passwd \
             --new-password-file FILE`. In a cluster without authentication, follow that with `cachecli \
             passwd --require`.";
-    PasswordNotRequired = password_not_required(), Notice:
-        "this node has a password that its cluster doesn't require"
-        ", so clients without it are served: run `cachecli passwd`, and then the same with `--require`"
-        => "Run `cachecli passwd`, and then the same with `--require`, or take the password out of \
-            the node's settings. A restored cluster has the users of its backup.";
     PortOpen = port_open(addresses), Notice:
         "other machines reach the keys without a login"
         ", at {addresses}: enable authentication with `cachecli passwd`, or listen only on loopback"

@@ -108,11 +108,6 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Whether the node admits no client without a password, whatever its cluster does.
-    pub(in crate::server) fn demands_password(&self) -> bool {
-        self.like_redis.is_some() && self.credentials.is_some()
-    }
-
     /// Whether the node's password comes from a variable, while a file has another `requirepass`. A
     /// shell may have exported that variable for `cachecli`, so its password is no edit.
     pub(in crate::server) fn is_password_contradicted(&self) -> bool {

@@ -92,9 +92,6 @@ fn about_logins(settings: &Settings, exposure: &Exposure, group: &Group) -> Vec<
     let users = group.users();
     let admits_any_client = users.login_mode() != LoginMode::Required;
     let mut notices = Vec::new();
-    if admits_any_client && settings.credentials.is_some() {
-        notices.push(warnings::password_not_required());
-    }
 
     // A certificate takes the place of a login, at the peer port too.
     if settings.tls.as_deref().is_some_and(Tls::demands_client_certificates) {

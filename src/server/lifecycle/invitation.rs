@@ -28,7 +28,7 @@ use crate::server::config::addresses::parse_join_address;
 use crate::server::peers::Peers;
 use crate::server::peers::auth::accept::NO_COMMON_KEY;
 use crate::server::peers::auth::access::Access;
-use crate::server::peers::auth::enrol::{check_caller, log_in, wait_for_turn};
+use crate::server::peers::auth::enrol::{Passwords, check_caller, log_in, wait_for_turn};
 use crate::server::peers::auth::handshake::{Conversation, denied, out_of_turn};
 use crate::server::peers::dial::{DialError, Opened, explain_failure, open};
 use crate::util::address;
@@ -158,7 +158,7 @@ pub async fn answer(
 
     // With authentication, a caller that passes the check has proved a password.
     let is_proved = !access.users().admits_any_node();
-    check_caller(talk, access).await?;
+    check_caller(talk, access, Passwords::OfCluster).await?;
     talk.send(Step::Done).await?;
     let Step::Invitation(name) = talk.receive().await? else { return Err(out_of_turn()) };
 

@@ -18,7 +18,7 @@ use crate::server::disk::rebuilt;
 use crate::server::disk::set_aside::ROLE;
 use crate::server::peers::Peers;
 use crate::server::peers::auth::access::Access;
-use crate::server::peers::auth::enrol::{check_caller, log_in};
+use crate::server::peers::auth::enrol::{Passwords, check_caller, log_in};
 use crate::server::peers::auth::handshake::{Conversation, denied, out_of_turn, within};
 use crate::server::peers::dial::{Opened, explain_failure, open};
 use crate::server::peers::names;
@@ -156,7 +156,7 @@ pub async fn answer(
 ) -> io::Result<()> {
     let access = &peers.access;
     if !is_proved {
-        check_caller(talk, access).await?;
+        check_caller(talk, access, Passwords::OfCluster).await?;
         // The check has used this node's users, which may be out of date. It counts only if they
         // are still the same after a catch-up.
         let checked = access.users().hash();

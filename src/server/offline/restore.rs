@@ -336,11 +336,11 @@ fn describe_access(users: &Users) -> &'static str {
     match users.login_mode() {
         LoginMode::Required => "",
         LoginMode::Optional => {
-            " Anonymous clients can reach the keys, because the old cluster's password was optional: \
-             run `cachecli passwd --require` in the new one."
+            " Anonymous clients can reach the keys at a node without a password, because the old \
+             cluster's password was optional: run `cachecli passwd --require` in the new one."
         }
         LoginMode::Open => {
-            " Anonymous clients can reach the keys even if the nodes have a password, because the \
+            " Anonymous clients can reach the keys at a node without a password, because the \
              user \"default\" keeps its rules: run `cachecli passwd`, and then `cachecli passwd \
              --require`."
         }

@@ -288,6 +288,8 @@ macro_rules! mutants_of_replication_and {
         EditedPasswordRefused,
         /// A node takes its recorded password for an edit.
         OutdatedFileIsEdit,
+        /// A node that keeps no record of passwords takes a retired one for an edit.
+        OutdatedSecretIsEdit,
         /// A node forgets the passwords that its user has gained while they weren't its own.
         GainedPasswordsForgotten,
         /// A single node never requires its first password.

@@ -1,4 +1,4 @@
-//! A restored or recovered cluster requires the password of its node, or says that it doesn't.
+//! A restored or recovered cluster requires the password of its node.
 
 use super::disasters::shell;
 use crate::support::processes::Cluster;
@@ -42,13 +42,17 @@ fn the_password_is_required_if_only_other_users_were_changed() {
 }
 
 #[test]
-fn a_changed_default_user_stays_and_anonymous_access_is_reported() {
+fn a_changed_default_user_keeps_its_rules_and_gets_the_password_of_the_node() {
     for (command, rules) in [(RESTORE, "default nopass"), (RECOVER, "default -flushall")] {
         let (cluster, said) = bring_back(rules, command, "default");
-        assert!(said.contains("can reach the keys even if the nodes have a password"), "{said}");
-        cluster.wait_serving(0);
-        assert_eq!(cluster.user().get("k").unwrap().unwrap(), "v");
-        let status = shell(&cluster, "cachecli status || true", 0);
-        assert!(status.contains("they can reach keys"), "{status}");
+        assert!(said.contains("can reach the keys at a node without a password"), "{said}");
+        cluster.nodes[0].wait_log("clients have to log in");
+        let refusal = cluster.user().get("k").unwrap_err().to_string();
+        assert!(refusal.contains("Authentication required"), "{refusal}");
+
+        let cli = "CACHECLI_PASSWORD=the-new-password cachecli";
+        assert_eq!(shell(&cluster, &format!("{cli} get k"), 0), "v\n");
+        let users = shell(&cluster, &format!("{cli} acl list"), 0);
+        assert_eq!(users.contains("-flushall"), rules.contains("-flushall"), "{users}");
     }
 }

@@ -10,6 +10,7 @@ use raftcache::server::peers::dial::dial;
 use crate::security::node_key::{
     PASSWORD, call, hello, start, start_with_auth, wait_status, wait_voter,
 };
+use crate::security::requirepass::add_password;
 use crate::serving::text_and_http::{assert_reply, assert_response};
 use crate::support::processes::{Cluster, Node, PATIENCE, eventually};
 use crate::wire::{self, Wire};
@@ -171,15 +172,16 @@ fn a_node_with_a_password_moves_only_for_a_cluster_that_proves_it() {
     };
     start(other, "other");
     other.wait_log("serving on");
-    // The cluster of this node still has no authentication, although the node now knows the
-    // password.
+    // The cluster of this node still requires no login, although the node now knows the password.
+    // Without another, optional one, the node would store its own.
+    add_password(no_auth, "optional", "optional");
     start(no_auth, PASSWORD);
     wait_voter(no_auth);
-    for refused in [join_as_administrator(member, other), join(no_auth, other)] {
+    for refused in [join_as_administrator(member, other), join_as_administrator(no_auth, other)] {
         let error = refused.unwrap_err();
         assert!(error.contains("has a password") && error.contains("--join"), "{error}");
     }
-    assert!(join(no_auth, same).unwrap_err().contains("has a password"));
+    assert!(join_as_administrator(no_auth, same).unwrap_err().contains("has a password"));
     let link = hello(5, Some(5));
     let access = Access::default();
     let dialed =

@@ -332,15 +332,14 @@ fn bench_with_a_password_ends_if_its_certificate_is_refused() {
     }
 }
 
-/// The password of a node doesn't close a cluster that was bootstrapped without one.
 #[test]
 fn a_cluster_that_requires_no_password_yet_admits_no_node_without_a_proof() {
     let mut cluster = prepare(2, &[]);
     let flags = std::mem::take(&mut cluster.nodes[0].flags);
     cluster.nodes[0].start_afresh();
     cluster.wait_serving(0);
+    cachecli(&cluster, "CACHECLI_PASSWORD=sesame passwd --watch=1ms", 0);
     cluster.nodes[0].flags = flags;
-    give_password(&mut cluster.nodes[0], "sesame");
     cluster.nodes[0].restart();
     wait_voters(&cluster, 0, 1);
     wait_for("login: optional", || cachecli(&cluster, &format!("{APP} status"), 0));

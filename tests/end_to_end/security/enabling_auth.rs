@@ -4,7 +4,8 @@ use raftcache::request::security::PasswordHash;
 use raftcache::request::{Reply, Request, SecurityChange};
 
 use super::connections::{Raw, Resp, basic, codes, http, login};
-use super::{admin, assert_has, cluster_with_auth, give_password, node_with_auth, wait_for};
+use super::requirepass::cli;
+use super::{admin, assert_has, cluster_with_auth, node_with_auth, wait_for};
 use crate::support::processes::{Cluster, Node, cached, contents, eventually};
 
 fn status(node: &Node) -> String {
@@ -58,20 +59,19 @@ fn a_cluster_enables_authentication_in_two_steps_and_counts_the_clients_without_
 }
 
 #[test]
-fn members_with_the_same_password_take_only_the_first_step() {
-    let mut cluster = Cluster::of(3, &[]);
-    for (node, password) in cluster.nodes.iter_mut().zip(["sesame", "sesame", "other"]) {
-        give_password(node, password);
-        node.restart();
+fn the_page_shows_no_wrong_password_as_a_login_while_the_password_is_optional() {
+    let cluster = Cluster::one(&[]);
+    let node = &cluster.nodes[0];
+    let of_page =
+        |login: &str| codes(&http(node, "GET /status", &format!("X-Requested-With: a\r\n{login}")));
+    assert_eq!(of_page(&basic("of-a-proxy:x")), "200");
+
+    cli(node, "sesame", &["passwd", "--watch=1ms"], 0);
+    for (login, code) in [(":sesame", "200"), (":wrong", "401"), ("unknown:sesame", "401")] {
+        assert_eq!(of_page(&basic(login)), code, "{login}");
+        assert_eq!(codes(&http(node, "GET /status", &basic(login))), "200", "{login}");
     }
-    wait_for("the same password: node3", || status(&cluster.nodes[0]));
-    assert_has(&status(&cluster.nodes[0]), r#""login":"open""#);
-    give_password(&mut cluster.nodes[2], "sesame");
-    cluster.nodes[2].restart();
-    for node in &cluster.nodes {
-        wait_for(r#""login":"optional""#, || status(node));
-        Resp::to(node).expect("PING => +PONG");
-    }
+    assert_eq!(of_page(""), "200");
 }
 
 #[test]

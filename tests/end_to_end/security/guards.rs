@@ -5,7 +5,7 @@ use std::fs;
 use super::client_certificates::{APP, cachecli, prepare, wait_voters};
 use super::connections::Resp;
 use super::{assert_has, give_password, node_with_auth, wait_for};
-use crate::support::processes::{Cluster, Node, eventually, run};
+use crate::support::processes::{Cluster, Node, eventually};
 
 fn assert_clean(status: &str) {
     assert!(!status.contains("warning") && !status.contains("notice"), "{status}");
@@ -68,31 +68,6 @@ fn a_certificate_that_expires_soon_has_a_notice_until_it_is_renewed() {
 
     cachecli(&cluster, "cert node --dir nodes", 0);
     wait_without("notice", || status(&cluster));
-}
-
-#[test]
-fn a_restored_cluster_that_does_not_require_the_password_has_a_notice() {
-    let mut cluster = Cluster::one(&[]);
-    Resp::to(&cluster.nodes[0]).expect("ACL SETUSER default -flushall => +OK");
-    cachecli(&cluster, "backup saved", 0);
-    let backup = cluster.dir.path().join("saved");
-    let node = &mut cluster.nodes[0];
-    node.kill9();
-    fs::remove_dir_all(&node.data_dir).unwrap();
-    run(
-        "cached",
-        &["restore", backup.to_str().unwrap(), "--data-dir", node.data_dir.to_str().unwrap()],
-        0,
-    );
-
-    give_password(node, "sesame");
-    node.start();
-    cluster.wait_serving(0);
-    let status = || cachecli(&cluster, "CACHECLI_PASSWORD=sesame status", 0);
-    wait_for("notice: node1: this node has a password that its cluster doesn't require", status);
-
-    Resp::to(&cluster.nodes[0]).expect("ACL SETUSER default resetpass >sesame => +OK");
-    wait_without("notice", status);
 }
 
 #[test]

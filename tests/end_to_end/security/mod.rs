@@ -6,6 +6,7 @@ mod door;
 mod enabling_auth;
 mod guards;
 pub mod node_key;
+mod own_password;
 mod permissions;
 mod renewals;
 pub mod requirepass;

@@ -63,7 +63,7 @@ pub fn cli(node: &Node, password: &str, args: &[&str], code: i32) -> String {
     text
 }
 
-fn add_password(node: &Node, login: &str, new: &str) {
+pub fn add_password(node: &Node, login: &str, new: &str) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, new).unwrap();
     let path = file.path().to_str().unwrap();
@@ -180,6 +180,21 @@ fn an_edited_password_admits_a_newcomer_only_at_its_own_node() {
         joined.map_err(|error| error.to_string())
     });
     wait_served(&cluster.nodes[waiting], "old");
+}
+
+#[test]
+fn a_member_that_loses_its_disk_during_a_rollout_rejoins_with_the_new_password() {
+    let mut cluster = three_with("old");
+    let list = cluster.addresses();
+    roll_out(&mut cluster.nodes[..2], "new");
+
+    let node = &mut cluster.nodes[2];
+    node.kill9();
+    std::fs::remove_dir_all(&node.data_dir).unwrap();
+    node.join = list;
+    node.flags.push("--rebuild".to_owned());
+    roll_out(&mut cluster.nodes[2..], "new");
+    wait_warnings(&cluster.nodes[0], "new", &[Kind::OldPasswordValid]);
 }
 
 #[test]

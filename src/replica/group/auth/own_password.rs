@@ -1,8 +1,8 @@
-//! The password of a node that is started like Redis.
+//! The password that a node is started with.
 //!
 //! This applies the rule of [`requirepass`] to a running node: it says which users the front ends get,
-//! keeps the record of passwords, and names the change that the cluster lacks. The record enters as
-//! configuration, and leaves as an effect.
+//! keeps the record of passwords, and names the change that the cluster lacks. Only a node that is
+//! started like Redis has that record. It enters as configuration, and leaves as an effect.
 //!
 //! A node that replays its log sees users which the cluster has long replaced. So it records nothing,
 //! and its verdict stays open, until it has caught up. From then on, [`PasswordRelation::Shared`] is final.
@@ -30,7 +30,7 @@ struct PasswordFacts {
 #[derive(Debug, Default)]
 pub struct OwnPassword {
     facts: Option<PasswordFacts>,
-    /// The present verdict; `None` unless the node is started like Redis, and has a password.
+    /// The present verdict; `None` if the node has no password.
     verdict: Option<PasswordRelation>,
     /// Whether the node has had the verdict `Shared` while it was caught up.
     is_settled: bool,
@@ -59,7 +59,10 @@ impl OwnPassword {
 
     /// Follows the state in which a turn has left the node. Returns the record if that has to be stored.
     pub fn follow(&mut self, core: &Core, is_caught_up: bool) -> Option<SeenPasswords> {
-        let settings = core.config.requirepass.as_ref()?;
+        if core.config.credentials.is_none() && core.config.requirepass.is_none() {
+            return None;
+        }
+
         let users = core.users();
         let facts = PasswordFacts {
             users_hash: users.hash(),
@@ -71,21 +74,29 @@ impl OwnPassword {
             return None;
         }
 
+        let had_caught_up = self.was_alone.is_some();
+        if facts.is_caught_up && !had_caught_up {
+            self.was_alone = Some(facts.is_only_member);
+        }
+        let Some(settings) = &core.config.requirepass else {
+            self.decide(core, None, facts);
+            return None;
+        };
+
         let mut record = self.record.clone();
         let cluster = facts.cluster.map_or(0, |cluster| cluster.0);
         if record.cluster != cluster {
             record = SeenPasswords { cluster, ..SeenPasswords::default() };
         }
-        let had_caught_up = self.was_alone.is_some();
         if facts.is_caught_up {
             if !had_caught_up {
-                self.on_first_catch_up(core, &record, facts);
+                warn_of_removed_requirepass(core, &record);
             }
             self.update_record(core, settings, &mut record);
         } else if self.known.is_none() && !users.is_provisional() {
             self.known = Some(passwords_of_own_user(core));
         }
-        self.decide(core, settings, &record, facts);
+        self.decide(core, Some(&record), facts);
 
         // The first catch-up always stores the record, because a bootstrap may have moved its file.
         if !facts.is_caught_up || (had_caught_up && record == self.record) {
@@ -93,29 +104,6 @@ impl OwnPassword {
         }
         self.record = record.clone();
         Some(record)
-    }
-
-    /// Notes what only the state at the first catch-up can tell.
-    fn on_first_catch_up(&mut self, core: &Core, record: &SeenPasswords, facts: PasswordFacts) {
-        self.was_alone = Some(facts.is_only_member);
-
-        let users = core.users();
-        let is_kept = record.own.is_some_and(|own| own.of_user(users, DEFAULT_USER).is_some());
-        if core.config.credentials.is_some() || !is_kept {
-            return;
-        }
-
-        if users.login_mode() == LoginMode::Required {
-            log::warn!(
-                "this node has no requirepass any more, but its cluster keeps the password: put the \
-                 line back, or log in and run `ACL SETUSER default nopass`"
-            );
-        } else {
-            log::warn!(
-                "this node has no requirepass any more, and its cluster doesn't require the password, \
-                 so it serves any client: put the line back, or run `cachecli passwd --require`"
-            );
-        }
     }
 
     /// Records the node's password if its user has it, and the others that this user has gained.
@@ -135,16 +123,11 @@ impl OwnPassword {
         self.known = Some(present);
     }
 
-    fn decide(
-        &mut self,
-        core: &Core,
-        settings: &Requirepass,
-        record: &SeenPasswords,
-        facts: PasswordFacts,
-    ) {
+    fn decide(&mut self, core: &Core, record: Option<&SeenPasswords>, facts: PasswordFacts) {
         let Some((user, password)) = &core.config.credentials else { return };
         let users = core.users();
-        let is_contradicted = settings.is_contradicted;
+        let settings = core.config.requirepass.as_ref();
+        let is_contradicted = settings.is_some_and(|settings| settings.is_contradicted);
         let start = RequirepassFacts { user, password: *password, record, is_contradicted };
 
         // Only an operator may open a settled node. A running shard can also get users without a
@@ -195,6 +178,27 @@ impl OwnPassword {
     /// The users for the front ends, if those differ from the cluster's.
     pub fn local_users(&self) -> Option<&Arc<Users>> {
         self.local_users.as_ref()
+    }
+}
+
+/// Warns if the node has no password any more, while its cluster keeps the one that it has recorded.
+fn warn_of_removed_requirepass(core: &Core, record: &SeenPasswords) {
+    let users = core.users();
+    let is_kept = record.own.is_some_and(|own| own.of_user(users, DEFAULT_USER).is_some());
+    if core.config.credentials.is_some() || !is_kept {
+        return;
+    }
+
+    if users.login_mode() == LoginMode::Required {
+        log::warn!(
+            "this node has no requirepass any more, but its cluster keeps the password: put the \
+             line back, or log in and run `ACL SETUSER default nopass`"
+        );
+    } else {
+        log::warn!(
+            "this node has no requirepass any more, and its cluster doesn't require the password, \
+             so it serves clients without one: put the line back, or run `cachecli passwd --require`"
+        );
     }
 }
 

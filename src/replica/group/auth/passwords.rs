@@ -1,16 +1,12 @@
 //! Compares the passwords that the members were started with, and gives the cluster one that all have.
 //!
-//! A node's password becomes that of a cluster which the node bootstraps. Later, a node whose password
-//! the cluster could take sends a *tag* of it to the other members. The leader proposes the password
-//! once all members have sent the tag that it has itself:
-//!
-//! | the cluster | the nodes that send a tag | the leader proposes |
-//! |---|---|---|
-//! | has never had a password | all that have one | to accept the password, without requiring it |
-//! | requires another password | those whose `requirepass` was [edited](super::own_password) | to add it |
+//! A node's password becomes that of a cluster which the node bootstraps. Later, a node whose
+//! `requirepass` was [edited](super::own_password) sends a *tag* of it to the other members. The leader
+//! adds the password once all members have sent the tag that it has itself.
 //!
 //! So one member that knows a password as retired keeps it from coming back. The only member of a
-//! cluster needs no tags, and replaces the password. In all other cases, a difference causes a warning.
+//! cluster needs no tags, and stores a first password too. In all other cases, a difference causes a
+//! warning.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +20,7 @@ use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
 use crate::replica::group::time::log_clock::Now;
-use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash, SecurityChange};
+use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash};
 use crate::request::warnings::{self, Warning};
 
 /// The time between two comparisons of the passwords.
@@ -110,9 +106,8 @@ impl Passwords {
         }
 
         let Some((_, password)) = core.config.credentials else { return };
-        let change = match self.own.next_edit() {
-            Some(edit) => edit.to_change(password),
-            None => SecurityChange::OfferPassword(password),
+        let Some(change) = self.own.next_edit().map(|edit| edit.to_change(password)) else {
+            return;
         };
         // A change that exceeds a limit of the users would be proposed again and again.
         if core.users().changed(core.raft.last().index.next().0, &change).is_ok() {
@@ -122,19 +117,10 @@ impl Passwords {
 
     /// The tag of this node's password, if the cluster could take that.
     fn own_tag(&self, core: &Core) -> Option<u64> {
+        self.own.next_edit()?;
         let (name, password) = core.config.credentials.as_ref()?;
-        let mut salted = [&core.config.cluster?.0.to_le_bytes()[..], &password.0].concat();
-
-        // The name of the user also keeps an edit from counting as an offer.
-        if self.own.next_edit().is_some() {
-            salted.extend(name.as_bytes());
-        } else {
-            let settings = core.config.requirepass.as_ref();
-            let is_contradicted = settings.is_some_and(|settings| settings.is_contradicted);
-            if name != DEFAULT_USER || is_contradicted || !awaits_password(core) {
-                return None;
-            }
-        }
+        let cluster = core.config.cluster?.0.to_le_bytes();
+        let salted = [&cluster[..], &password.0, name.as_bytes()].concat();
         Some(PasswordHash::of(&salted).fingerprint())
     }
 
@@ -177,8 +163,8 @@ impl Passwords {
     /// Says how the node's password differs from the cluster's, and which further passwords work.
     pub fn warnings(&self, core: &Core, now: Time) -> Vec<Warning> {
         let mut warnings = Vec::from_iter(self.about_own_password(core, now));
-        warnings.extend(self.about_offer(core, now));
-        if self.own.verdict().is_some() {
+        // Only an edit adds a password without the operator's command.
+        if self.own.verdict().is_some() && core.config.requirepass.is_some() {
             warnings.extend(about_several_passwords(core));
         }
         warnings
@@ -212,25 +198,10 @@ impl Passwords {
                 )))
             }
             Some(PasswordRelation::Shared) | None => {
-                let is_offered = self.own_tag(core).is_some();
                 let is_unknown = !core.users().has_password(name, *password);
-                (is_unknown && !is_offered)
-                    .then(|| warnings::password_unknown(format!("{name:?}"), place))
+                is_unknown.then(|| warnings::password_unknown(format!("{name:?}"), place))
             }
         }
-    }
-
-    /// Says why a cluster without authentication doesn't take the password of a member, if so.
-    fn about_offer(&self, core: &Core, now: Time) -> Option<Warning> {
-        let of_other = self.tags.values().next().map(|sent| sent.value);
-        let tag = self.own_tag(core).or(of_other).filter(|_| awaits_password(core))?;
-        let names = self.members_without(core, now, tag).join(", ");
-        if names.is_empty() {
-            return None;
-        }
-        Some(warnings::authentication_off(format!(
-            "these members are down or weren't started with the same password: {names}"
-        )))
     }
 }
 
@@ -285,10 +256,4 @@ fn log_login_mode(name: &str, mode: LoginMode) {
 /// Whether this cluster may change its users. The first shard decides those of all.
 fn decides_users(fsm: &Fsm) -> bool {
     fsm.shard_state().is_none_or(|own| own.is_first())
-}
-
-/// Whether the cluster could take its first password.
-fn awaits_password(core: &Core) -> bool {
-    let users = core.users();
-    !users.had_password && users.login_mode() == LoginMode::Open
 }

@@ -258,7 +258,10 @@ impl Authorizer<'_> {
         let (tag, hash) = ready!(self.hash(password));
         let users = Arc::clone(&self.logins.users);
         let user = users.find(name);
-        let result = users.log_in(name, hash);
+        let result = match scope {
+            LoginScope::Form => users.log_in_strictly(name, hash),
+            LoginScope::Connection | LoginScope::Request => users.log_in(name, hash),
+        };
 
         if result == Err(Denial::BeingReplaced) {
             if self.now >= *self.gate.edit_awaited_until.get_or_insert(self.now + EDIT_TIMEOUT) {
@@ -277,8 +280,9 @@ impl Authorizer<'_> {
 
         let was_delayed = std::mem::take(&mut self.gate.was_delayed);
         // A proxy in front of a cluster without authentication may pass on credentials that are
-        // meant for itself.
-        let may_be_for_proxy = scope == LoginScope::Request && user.is_none();
+        // meant for itself. A node with a password of its own admits no such request.
+        let may_be_for_proxy =
+            scope == LoginScope::Request && user.is_none() && users.demanded_password().is_none();
         let login = match result {
             Ok(login) if user.is_some_and(|user| user.passwords.contains(&hash)) => {
                 // The next login with this password needs no worker to hash it.

@@ -17,7 +17,7 @@ use crate::server::lifecycle::handle::Handle;
 use crate::server::lifecycle::join::{PROBE_TIMEOUT, find_peer_address};
 use crate::server::lifecycle::old_members;
 use crate::server::peers::Peers;
-use crate::server::peers::auth::enrol::{check_caller, log_in};
+use crate::server::peers::auth::enrol::{Passwords, check_caller, log_in};
 use crate::server::peers::auth::handshake::{Conversation, denied, out_of_turn, within};
 use crate::server::peers::dial::{Opened, explain_failure, open};
 use crate::server::peers::names;
@@ -175,7 +175,8 @@ pub async fn answer(
         // A refusal's text is written for the caller, as in "the node's password is wrong". The
         // error returned here goes to this node's log, where that would seem to blame this node's
         // password.
-        check_caller(talk, &peers.access).await.map_err(|error| match error.kind() {
+        let checked = check_caller(talk, &peers.access, Passwords::AlsoEdited).await;
+        checked.map_err(|error| match error.kind() {
             io::ErrorKind::PermissionDenied => {
                 denied("it has this node in --join, but has proved no administrator's password")
             }
@@ -234,7 +235,7 @@ pub async fn consider(
     peers: &Peers,
 ) -> io::Result<()> {
     let access = &peers.access;
-    check_caller(talk, access).await?;
+    check_caller(talk, access, Passwords::OfCluster).await?;
     talk.send(Step::Done).await?;
     let Step::Offer(voters, ring) = talk.receive().await? else { return Err(out_of_turn()) };
 

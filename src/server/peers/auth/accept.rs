@@ -37,7 +37,7 @@ pub(in crate::server) const NEEDS_UPGRADE: &str = "the cluster has no node key, 
     `cachecli upgrade` while all its nodes run version 0.8, and then start the new version";
 
 const NEEDS_SECRET_KEY: &str = "the provisional node key of format 1 is no secret, so it doesn't get \
-                                past a requirepass or --tls-client-ca: start the nodes without \
+                                past a password or --tls-client-ca: start the nodes without \
                                 these until all have run with this version";
 
 const IS_RESTORED: &str =

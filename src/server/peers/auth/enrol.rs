@@ -44,8 +44,8 @@ const NO_PROOF: &str = "the member has --tls-client-ca, so it admits a node only
                         --tls-cert, --tls-key and --tls-ca, or run `cachecli passwd` and give it \
                         that password";
 
-const NO_REQUIREPASS: &str = "the member has a requirepass, and the node has no password: give it \
-                              the same requirepass";
+const NO_OWN_PASSWORD: &str = "the member was started with a password, and the node has none: give it \
+                               the same one in CACHED_PASSWORD, --password-file or requirepass";
 
 type Exchange = Spake2<Ed25519Group>;
 type StartExchange = fn(&Password, &Identity, &Identity) -> (Exchange, Vec<u8>);
@@ -172,10 +172,14 @@ pub async fn admit(talk: &mut Conversation, access: &Access, application: Step) 
 }
 
 /// The other side of [`log_in`]. It needs no leader, so it goes by the users that this node has.
-pub async fn check_caller(talk: &mut Conversation, access: &Access) -> io::Result<()> {
+pub async fn check_caller(
+    talk: &mut Conversation,
+    access: &Access,
+    passwords: Passwords,
+) -> io::Result<()> {
     let application = talk.receive().await?;
     wait_for_turn(access).await;
-    check_application(talk, access, application, Passwords::OfCluster).await
+    check_application(talk, access, application, passwords).await
 }
 
 /// Limits the rate at which attackers can guess passwords.
@@ -186,7 +190,7 @@ pub async fn wait_for_turn(access: &Access) {
 
 /// The passwords that a caller may prove in a cluster with authentication.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Passwords {
+pub enum Passwords {
     /// Only the cluster's passwords approve a rebuild or an invitation.
     OfCluster,
     /// A newcomer may also have this node's edited `requirepass`, as a client may.
@@ -217,7 +221,7 @@ async fn check_application(
     // must not get all data by joining.
     if let Some(own_password) = access.demanded_password() {
         if shares.is_empty() {
-            return talk.fail(NO_REQUIREPASS).await;
+            return talk.fail(NO_OWN_PASSWORD).await;
         }
         hashes.push(own_password);
         return check_password(talk, name, hashes, shares).await;
