@@ -4,7 +4,7 @@
 #
 #   NODES      number of nodes in each shard
 #   SHARDS     number of shards; optional
-#   HOST       the address that all nodes listen on
+#   HOST       the address at which all nodes listen for clients
 #   PORT_BASE  node1's port for clients; node2 has the next one, and so on
 #   PEER_BASE  node1's port for the other nodes, and so on
 #   DATA       the directory that holds a data directory for each node
@@ -37,7 +37,13 @@ shard=1
 # The longest time that any step may take, in seconds. A healthy cluster needs far less.
 PATIENCE=${PATIENCE:-60}
 
-is_free() { ! (: <>"/dev/tcp/$HOST/$1") 2>/dev/null; }
+# node1 has no --join, so it starts only with a peer port on loopback.
+case $HOST in
+127.* | localhost | '[::1]') PEER_HOST=$HOST ;;
+*) PEER_HOST=127.0.0.1 ;;
+esac
+
+is_free() { ! (: <>"/dev/tcp/$HOST/$1" || : <>"/dev/tcp/$PEER_HOST/$1") 2>/dev/null; }
 
 # Prints the ports of all nodes.
 all_ports() {
@@ -70,8 +76,8 @@ check_ports() {
 }
 
 client_address() { echo "$HOST:$((PORT_BASE + $1 - 1))"; }
-peer_address() { echo "$HOST:$((PEER_BASE + $1 - 1))"; }
-cluster_address() { peer_address $(($1 + NODES * SHARDS)); }
+peer_address() { echo "$PEER_HOST:$((PEER_BASE + $1 - 1))"; }
+cluster_address() { echo "$HOST:$((PEER_BASE + $1 + NODES * SHARDS - 1))"; }
 
 # Prints the numbers of the shard's nodes.
 members() { seq $(((shard - 1) * NODES + 1)) $((shard * NODES)); }

@@ -19,6 +19,7 @@
 //! | `users` | all users, their changes, and logins |
 //! | `auth_context` | the permissions that a request needs |
 //! | `disabled` | the commands that one node refuses |
+//! | `exposure` | whether other machines reach a node without a login |
 //! | `requirepass` | what the password of a node means for its cluster |
 //!
 //! The rest of this page is the manual for users.
@@ -29,6 +30,8 @@
 
 mod auth_context;
 mod disabled;
+#[cfg(feature = "server")]
+pub(crate) mod exposure;
 #[cfg(feature = "server")]
 pub mod requirepass;
 #[cfg(test)]

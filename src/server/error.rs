@@ -38,6 +38,13 @@ pub enum StartError {
          existing one with --join"
     )]
     Empty(PathBuf),
+    /// The data directory is empty, and the node has a peer address for other machines, but no `--join`.
+    #[error(
+        "{0} is empty, and this node has a peer address for other machines, so a new cluster could \
+         be a second one beside theirs: give it --join with the client addresses of all nodes; for \
+         a single node, use --peer-listen 127.0.0.1:4001, without --peer-advertise"
+    )]
+    ExpectsOtherMachines(PathBuf),
     /// The data directory contains files, but none that says which node they belong to.
     #[error(
         "{0} contains {1:?}, but no identity file of a node: name an empty directory; if a node \

@@ -99,6 +99,8 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     let clients = ClientPorts::bind(&settings)?;
     let nodes = listen_for_nodes(&mut settings)?;
 
+    settings.exposure.of_clients = system::listen::outer_addresses(clients.with_keys());
+    settings.exposure.of_nodes = system::listen::outer_addresses(&nodes);
     settings.advertise = system::listen::fill_in_port(&settings.advertise, &clients.usual)?;
     settings.peer_advertise = system::listen::fill_in_port(&settings.peer_advertise, &nodes)?;
     settings.clients.connections =

@@ -49,6 +49,38 @@ pub fn is_known_as(own: &str, known: &str) -> bool {
     }
 }
 
+/// Returns the host, with the brackets of an IPv6 address.
+#[cfg(feature = "server")]
+pub(crate) fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// Whether the host of an address is `localhost` or a loopback address.
+#[cfg(feature = "server")]
+pub(crate) fn is_loopback(address: &str) -> bool {
+    is_loopback_host(host_of(address))
+}
+
+#[cfg(feature = "server")]
+pub(crate) fn is_loopback_host(host: &str) -> bool {
+    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || ip.is_ok_and(|ip| ip.to_canonical().is_loopback())
+}
+
+/// Whether a connection with these two ends comes from another machine. A process that connects to an
+/// outer address of its own machine has that address as its source too.
+#[cfg(feature = "server")]
+pub(crate) fn is_remote(source: IpAddr, destination: IpAddr) -> bool {
+    let source = source.to_canonical();
+    !source.is_loopback() && source != destination.to_canonical()
+}
+
+/// Whether a node listens on all addresses, but other nodes know it under a loopback address.
+#[cfg(feature = "server")]
+pub(crate) fn is_known_only_locally(own: &str, known: &str) -> bool {
+    names_no_host(host_of(own)) && is_loopback(known)
+}
+
 /// Fills in the port if it is 0.
 pub fn with_port(address: &str, actual: u16) -> String {
     match address.rsplit_once(':') {

@@ -72,7 +72,7 @@ const LAYERS: [(&str, &str); 28] = [
     ("wal", "encoding format raft"),
     ("protocol", "encoding format units collection types request acl commands"),
     ("client", "address format request protocol tls"),
-    ("replica/group", "encoding format types request acl commands lua raft fsm"),
+    ("replica/group", "address encoding format types request acl commands lua raft fsm"),
     ("replica/shards", "encoding format collection types request acl commands raft fsm group"),
     ("replica/router", "format types request acl raft group shards"),
     ("replica/peer", "encoding format types request acl protocol raft group"),

@@ -85,6 +85,8 @@ pub struct Config {
     pub credentials: Option<(String, PasswordHash)>,
     /// The further settings for that password; `None` unless the node is started like Redis.
     pub requirepass: Option<Requirepass>,
+    /// Whether the node's flags make it create a cluster alone whenever its data directory is empty.
+    pub is_self_starting: bool,
     /// The commands that this node refuses in the scripts that it runs.
     pub disabled_commands: DisabledCommands,
     /// The keyspace notifications that this node's subscribers get in addition to the cluster's.
@@ -140,6 +142,7 @@ impl Config {
             cluster: None,
             credentials: None,
             requirepass: None,
+            is_self_starting: false,
             disabled_commands: DisabledCommands::default(),
             own_classes: Classes::default(),
             has_certificate: false,

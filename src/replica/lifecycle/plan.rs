@@ -24,6 +24,10 @@ pub struct StartFlags {
     pub bootstrap: bool,
     pub read_replica: bool,
     pub has_password: bool,
+    /// Whether the node has `bootstrap`, but no `--join` and no `--shard`.
+    pub is_self_starting: bool,
+    /// Whether its peer address is meant for other machines.
+    pub expects_other_machines: bool,
 }
 
 /// The files of a data directory, other than its markers.
@@ -100,6 +104,8 @@ pub enum StartRefusal {
     Unjoined,
     /// The node would create a cluster, and may not.
     Empty,
+    /// The node would create a cluster, although it may have lost the disk of one with other machines.
+    ExpectsOtherMachines,
 }
 
 /// The reason why a directory can't be opened as planned, if other data would mend that.
@@ -213,6 +219,9 @@ fn choose_way(
 
     match dir.contents {
         Contents::Empty if !discovery.is_alone() => Ok(Way::Join),
+        Contents::Empty if flags.is_self_starting && flags.expects_other_machines => {
+            Err(StartRefusal::ExpectsOtherMachines)
+        }
         Contents::Empty if flags.bootstrap => Ok(Way::Create),
         Contents::Empty => Err(StartRefusal::Empty),
         Contents::OfAnotherProgram => Err(StartRefusal::OfAnotherProgram),

@@ -34,9 +34,9 @@ impl ClientPorts {
         Ok(Self { usual, cashe, cluster, sentinel })
     }
 
-    /// The addresses of all ports that serve keys.
-    pub(in crate::server) fn addresses_with_keys(&self) -> Vec<SocketAddr> {
-        [&self.usual, &self.cashe, &self.cluster].map(|ports| addresses_of(ports)).concat()
+    /// The sockets of all ports that serve keys.
+    pub(in crate::server) fn with_keys(&self) -> impl Iterator<Item = &TcpListener> {
+        self.usual.iter().chain(&self.cashe).chain(&self.cluster)
     }
 
     /// Opens the ports and creates the front ends. It starts the threads that accept clients, hash

@@ -30,6 +30,9 @@ BYTES is a number of bytes, or a number with a unit, such as 512mb, 1gb or 4Gi."
 /// The variable that makes the process exit when its standard input is closed; see `main.rs`.
 pub const EXIT_WITH_STDIN: &str = "CACHED_EXIT_WITH_STDIN";
 
+/// The variable in which the image `raftcache` sets another default for `--peer-listen`.
+const IMAGE_PEER_LISTEN: &str = "RAFTCACHE_IMAGE_PEER_LISTEN";
+
 /// Runs one node of a replicated cache that never loses an acknowledged write.
 ///
 /// Without any flag, the node is a cluster of its own and listens on 127.0.0.1. It
@@ -279,9 +282,21 @@ pub struct Flags {
     /// Whether the command line and the variables leave `--data-dir` at its default.
     #[arg(skip)]
     pub(in crate::server) has_default_data_dir: bool,
+
+    /// Whether `--peer-listen` is the default of the image, and not the operator's choice.
+    #[arg(skip)]
+    pub(super) has_peer_port_of_image: bool,
 }
 
 impl Flags {
+    /// Replaces the default of `--peer-listen` by the image's. Returns whether there is one.
+    pub(in crate::server) fn take_peer_port_of_image(&mut self) -> bool {
+        let Some(address) = command_line::variable(IMAGE_PEER_LISTEN) else { return false };
+        self.peer_listen = vec![address.to_string_lossy().into_owned()];
+        self.has_peer_port_of_image = true;
+        true
+    }
+
     /// The value of `--data-dir`.
     #[doc(hidden)]
     pub fn data_dir(&self) -> &Path {

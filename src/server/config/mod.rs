@@ -21,6 +21,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::system::{memory, platform};
+use crate::acl::exposure::Exposure;
 use crate::protocol::http::HttpSettings;
 use crate::raft::{Membership, ReadMode};
 use crate::replica::group::Run;
@@ -50,6 +51,8 @@ impl TryFrom<Flags> for Settings {
             listen_and_advertise("--peer-listen", &flags.peer_listen, &flags.peer_advertise)?;
         flags.clients.check_advertised(&advertise)?;
         let join = join_addresses(&flags)?;
+        let has_peer_advertise =
+            flags.peer_advertise.as_ref().is_some_and(|given| !given.is_empty());
 
         if flags.read_replica && join.is_empty() {
             return Err(
@@ -101,6 +104,13 @@ impl TryFrom<Flags> for Settings {
             listen_cashe: parse_addresses("--listen-cashe", &flags.listen_cashe)?,
             peer_listen,
             peer_advertise,
+            has_peer_advertise,
+            has_peer_port_of_image: flags.has_peer_port_of_image,
+            exposure: Exposure {
+                has_client_ca,
+                requires_peer_tls: flags.peer_tls == TlsMode::Only,
+                ..Exposure::default()
+            },
             join,
             rebuild: flags.rebuild,
             repair: flags.repair == "auto",

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use super::credentials::Credentials;
 use super::redis::{Binding, LikeRedis, data};
-use crate::acl::DisabledCommands;
+use crate::acl::exposure::Exposure;
+use crate::acl::{DisabledCommands, Users};
 use crate::commands::Changeable;
 use crate::protocol::http::HttpSettings;
 use crate::raft::ReadMode;
@@ -46,6 +47,12 @@ pub struct Settings {
     /// The address at which other nodes reach this one. If its host is unspecified, the others fill
     /// in where this node connects from.
     pub(crate) peer_advertise: String,
+    /// Whether `--peer-advertise` gave that address.
+    pub(crate) has_peer_advertise: bool,
+    /// Whether `--peer-listen` is the default of the image, and not the operator's choice.
+    pub(crate) has_peer_port_of_image: bool,
+    /// What other machines can reach. It has its addresses once the ports are bound.
+    pub(crate) exposure: Exposure,
     /// Client addresses of the nodes to join, or to bootstrap a cluster with.
     pub(crate) join: Vec<String>,
     /// Whether the node replaces a lost one of the same name.
@@ -108,6 +115,26 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Whether the node creates a cluster alone whenever its data directory is empty. A further shard
+    /// doesn't count, because it serves no keys until it is added.
+    pub(in crate::server) fn is_self_starting(&self) -> bool {
+        self.bootstrap && self.join.is_empty() && self.shard.is_none()
+    }
+
+    /// Whether the flags suggest that the node is a member of a cluster with other machines.
+    pub(in crate::server) fn expects_other_machines(&self) -> bool {
+        // The command lines of other servers open all ports, and have no password.
+        if self.credentials.is_none() && self.exposure.is_open(&Users::default()) {
+            return false;
+        }
+        if self.has_peer_port_of_image && !self.has_peer_advertise {
+            return false;
+        }
+
+        let is_advertised = self.has_peer_advertise && !address::is_loopback(&self.peer_advertise);
+        is_advertised || !self.exposure.of_nodes.is_empty()
+    }
+
     /// Whether the node's password comes from a variable, while a file has another `requirepass`. A
     /// shell may have exported that variable for `cachecli`, so its password is no edit.
     pub(in crate::server) fn is_password_contradicted(&self) -> bool {

@@ -13,7 +13,7 @@ use super::data_directory::{self, Findings};
 use super::free_memory;
 use super::like_redis::Watch;
 use super::named_clients::NamedClients;
-use super::risks::{Exposure, Risks};
+use super::risks::Risks;
 use super::timers::{Timer, TimerTable};
 use super::unused_memory::UnusedMemory;
 use crate::os;
@@ -59,7 +59,6 @@ impl Periodic {
         peers: Rc<Peers>,
         shared: Arc<Shared>,
         history: Option<Arc<Keeper>>,
-        exposure: Exposure,
         mut like_redis: Option<Watch>,
     ) -> Self {
         if let Some(watch) = &mut like_redis {
@@ -77,7 +76,7 @@ impl Periodic {
             is_clock_synchronised: true,
             inspection: Job::default(),
             directory: Findings::default(),
-            risks: Risks::new(exposure),
+            risks: Risks::default(),
             like_redis,
             unused_memory: UnusedMemory::default(),
         }

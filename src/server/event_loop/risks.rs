@@ -7,7 +7,6 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use crate::replica::group::Group;
-use crate::request::security::LoginMode;
 use crate::request::warnings::{self, Level, Warning};
 use crate::server::config::Settings;
 use crate::server::lifecycle::handle::is_only_member;
@@ -22,46 +21,25 @@ const DAY_S: i64 = 24 * HOUR_S;
 /// A certificate causes a warning only in this many last seconds, however long its lifetime is.
 const MAX_CERTIFICATE_WARNING_S: i64 = 7 * DAY_S;
 
-/// The addresses at which other machines reach this node.
-pub struct Exposure {
-    /// Those that serve keys to clients.
-    of_clients: Vec<SocketAddr>,
-    of_nodes: Vec<SocketAddr>,
-}
-
-impl Exposure {
-    /// Takes all addresses on which the node listens.
-    pub fn new(mut of_clients: Vec<SocketAddr>, mut of_nodes: Vec<SocketAddr>) -> Self {
-        for addresses in [&mut of_clients, &mut of_nodes] {
-            addresses.retain(|address| !address.ip().to_canonical().is_loopback());
-        }
-        Self { of_clients, of_nodes }
-    }
-}
-
 /// What the search for risks remembers.
+#[derive(Default)]
 pub struct Risks {
-    exposure: Exposure,
     import: ImportWatch,
-    /// The notices about logins, from the last time that the node was up to date.
-    of_logins: Vec<Warning>,
+    /// The notice about logins, from the last time that the node was up to date.
+    of_logins: Option<Warning>,
     /// The last result.
     shown: Vec<Warning>,
 }
 
 impl Risks {
-    pub fn new(exposure: Exposure) -> Self {
-        Self { exposure, import: ImportWatch::default(), of_logins: Vec::new(), shown: Vec::new() }
-    }
-
     /// Returns the present risks, and logs the new ones.
     pub fn warnings(&mut self, settings: &Settings, group: &Group) -> Vec<Warning> {
         // A node that replays its log sees users that the cluster has long replaced.
         if group.is_current() {
-            self.of_logins = about_logins(settings, &self.exposure, group);
+            self.of_logins = about_logins(settings, group);
         }
 
-        let mut found = self.of_logins.clone();
+        let mut found = Vec::from_iter(self.of_logins.clone());
         found.extend(self.import.look(steps_at_leader(group), Instant::now()));
         if let Some(tls) = &settings.tls {
             found.extend(about_tls(tls));
@@ -82,32 +60,11 @@ fn log_new_warnings(found: &[Warning], earlier: &[Warning]) {
     }
 }
 
-/// The notices about callers that get keys without a login.
-fn about_logins(settings: &Settings, exposure: &Exposure, group: &Group) -> Vec<Warning> {
-    // Such a node admits no caller without its password, and has a warning of its own.
-    if group.demands_password() {
-        return Vec::new();
-    }
-
-    let users = group.users();
-    let admits_any_client = users.login_mode() != LoginMode::Required;
-    let mut notices = Vec::new();
-
-    // A certificate takes the place of a login, at the peer port too.
-    if settings.tls.as_deref().is_some_and(Tls::demands_client_certificates) {
-        return notices;
-    }
-    let mut open = Vec::new();
-    if admits_any_client {
-        open.extend(exposure.of_clients.iter().map(SocketAddr::to_string));
-    }
-    if users.admits_any_node() && !users.requires_tls && !settings.requires_peer_tls {
-        open.extend(exposure.of_nodes.iter().map(SocketAddr::to_string));
-    }
-    if !open.is_empty() {
-        notices.push(warnings::port_open(open.join(", ")));
-    }
-    notices
+/// The notice about callers that get keys without a login.
+fn about_logins(settings: &Settings, group: &Group) -> Option<Warning> {
+    let open = settings.exposure.open_addresses(group.users_for_clients());
+    let addresses = Vec::from_iter(open.map(SocketAddr::to_string));
+    (!addresses.is_empty()).then(|| warnings::port_open(addresses.join(", ")))
 }
 
 fn about_tls(tls: &Tls) -> Vec<Warning> {

@@ -13,7 +13,6 @@ use tokio::task::spawn_local;
 use super::EventLoop;
 use super::like_redis::Watch;
 use super::periodic::Periodic;
-use super::risks::Exposure;
 use super::small_files::SmallFiles;
 use super::turn_timer::TurnTimer;
 use crate::replica::group::{Group, Input, Peer, Ticket};
@@ -52,10 +51,8 @@ impl EventLoop {
     ) -> Result<Self, StartError> {
         let wal = started.journal.take();
         let watch = Watch::begin(settings, &started);
-        let peer_addresses = nodes.iter().flat_map(StdListener::local_addr).collect();
-        let exposure = Exposure::new(clients.addresses_with_keys(), peer_addresses);
 
-        let event_loop = Self::assemble(settings, started, clients, exposure, watch)?;
+        let event_loop = Self::assemble(settings, started, clients, watch)?;
         if let Some(wal) = wal {
             event_loop.journal.start(wal)?;
         }
@@ -77,7 +74,6 @@ impl EventLoop {
         settings: &Settings,
         started: Started,
         clients: ClientPorts,
-        exposure: Exposure,
         watch: Option<Watch>,
     ) -> Result<Self, StartError> {
         let Started { group, unjoined, own, disk, keys, beginning, history, .. } = started;
@@ -104,14 +100,8 @@ impl EventLoop {
         let record_file = watch.as_ref().map(|watch| Rc::clone(&watch.file));
         let small_files =
             SmallFiles::start(&settings.data_dir, disk, Rc::clone(&peers), record_file);
-        let periodic = Periodic::new(
-            settings,
-            Rc::clone(&peers),
-            Arc::clone(&shared),
-            history,
-            exposure,
-            watch,
-        );
+        let periodic =
+            Periodic::new(settings, Rc::clone(&peers), Arc::clone(&shared), history, watch);
 
         Ok(Self {
             settings: settings.clone(),
@@ -196,6 +186,7 @@ impl<'a> NodeParts<'a> {
     fn start_lifecycle(&self, peers: &Rc<Peers>, remembered: Vec<String>) -> Rc<Driver> {
         let Self { settings, view, journal, lifecycle } = self;
         let observed = Rc::clone(view);
+        let links = Rc::clone(peers);
         let joiner = Joiner {
             join_addresses: lifecycle.machine().addresses().to_vec(),
             is_named: settings.is_named,
@@ -204,7 +195,7 @@ impl<'a> NodeParts<'a> {
             remembered,
             access: Rc::clone(&peers.access),
             peer_address: settings.peer_advertise.clone(),
-            status: Box::new(move || observed.membership_status()),
+            status: Box::new(move || observed.membership_status(links.has_remote_peer())),
             logged: RefCell::default(),
         };
         Driver::start(

@@ -30,7 +30,9 @@ impl EventLoop {
     /// they agree with its role and its members.
     pub(super) fn add_lifecycle_warnings(&self, status: &mut Status, group: &Group) {
         let members = group.raft().membership();
-        status.add_warnings(self.lifecycle.machine().warnings(facts_of(group), members));
+        let has_remote_peer = self.peers.has_remote_peer();
+        let machine = self.lifecycle.machine();
+        status.add_warnings(machine.warnings(facts_of(group), members, has_remote_peer));
 
         // A node that replays its log may not have reached the map with the caller yet.
         if group.is_current() {

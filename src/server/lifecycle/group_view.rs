@@ -78,7 +78,9 @@ impl GroupView {
         Some(self.members.borrow().latest.get(node)?.name.clone())
     }
 
-    pub fn membership_status(&self) -> MembershipStatus {
-        self.members.borrow().status.clone()
+    /// `has_remote_peer` says whether a node of another machine has connected.
+    pub fn membership_status(&self, has_remote_peer: bool) -> MembershipStatus {
+        let status = self.members.borrow().status.clone();
+        if has_remote_peer { status.among_machines() } else { status }
     }
 }

@@ -31,6 +31,7 @@ use crate::server::peers::auth::access::Access;
 use crate::server::peers::auth::enrol::{Passwords, check_caller, log_in, wait_for_turn};
 use crate::server::peers::auth::handshake::{Conversation, denied, out_of_turn};
 use crate::server::peers::dial::{DialError, Opened, explain_failure, open};
+use crate::server::peers::hooks::ProvedCaller;
 use crate::util::address;
 
 /// Maximum time that a leader waits for a node that has agreed. It covers the slowest stop.
@@ -141,10 +142,9 @@ async fn invite(address: &str, name: &str, peers: &Peers) -> io::Result<()> {
 
 /// Answers the invitation of a leader that has no node key in common with this node. If this node
 /// agrees, it restarts as a new node.
-pub async fn answer(
+pub(super) async fn answer(
     talk: &mut Conversation,
-    hello: &Hello,
-    source: IpAddr,
+    ProvedCaller { hello, source, is_remote, .. }: ProvedCaller<'_>,
     lifecycle: &Handle,
     peers: &Peers,
 ) -> io::Result<()> {
@@ -169,7 +169,11 @@ pub async fn answer(
     }
 
     let outcome = match must_move(&peers.own(), &name, &hello.sender) {
-        Ok(true) => consider(hello, source, is_proved, lifecycle, peers),
+        Ok(true) => {
+            let invitation =
+                Invitation { is_proved, adds_machine: is_remote, ..claim(hello, source) };
+            consider(invitation, lifecycle, peers)
+        }
         Ok(false) => Ok(()),
         Err(reason) => Err(reason),
     };
@@ -201,25 +205,22 @@ pub fn note_claim(hello: &Hello, source: IpAddr, lifecycle: &Handle, peers: &Pee
         && theirs != ours
         && hello.to.is_some()
     {
-        let is_proved = false;
         // The log has the reason for a refusal, and the sender expects no answer.
-        let _ = consider(hello, source, is_proved, lifecycle, peers);
+        let _ = consider(claim(hello, source), lifecycle, peers);
     }
 }
 
-/// Lets this node start over for the cluster of a hello, or logs and returns why it stays.
-/// `is_proved` says whether the sender has proved the password of an administrator of this node.
-fn consider(
-    hello: &Hello,
-    source: IpAddr,
-    is_proved: bool,
-    lifecycle: &Handle,
-    peers: &Peers,
-) -> Result<(), String> {
+/// The invitation of a cluster that has a member at this node's address, and has proved nothing.
+fn claim(hello: &Hello, source: IpAddr) -> Invitation {
     let address = parse_join_address(&address::with_host(&hello.sender.client_address, source));
     let address = address.ok().filter(|address| !address.contains(char::is_control));
-    let invitation = Invitation { name: hello.sender.name.clone(), address, is_proved };
-    let outcome = if peers.access.has_only_client_ca() && !is_proved {
+    Invitation { name: hello.sender.name.clone(), address, is_proved: false, adds_machine: false }
+}
+
+/// Lets this node start over for the cluster of an invitation, or logs and returns why it stays.
+fn consider(invitation: Invitation, lifecycle: &Handle, peers: &Peers) -> Result<(), String> {
+    let sender = format!("node {:?} of another cluster", invitation.name);
+    let outcome = if peers.access.has_only_client_ca() && !invitation.is_proved {
         Err("it has --tls-client-ca, and neither a password nor --peer-tls only")
     } else {
         lifecycle.machine().on_invited(lifecycle.facts(), invitation)
@@ -229,7 +230,6 @@ fn consider(
         return Ok(());
     };
 
-    let sender = format!("node {:?} of another cluster", hello.sender.name);
     let problem = format!("expects this node there, but it stays because {reason}");
     peers.log_rate_limited(sender, log::Level::Warn, &problem);
     Err(reason.to_owned())

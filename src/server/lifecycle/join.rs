@@ -63,6 +63,8 @@ pub struct MembershipStatus {
     is_member: bool,
     /// Whether the node is a member, has a leader, and is known under its own addresses.
     is_settled: bool,
+    /// Whether the node listens on all addresses, but is known under a loopback address.
+    is_known_only_locally: bool,
     /// The client addresses of the other members.
     others: Vec<String>,
 }
@@ -70,17 +72,34 @@ pub struct MembershipStatus {
 impl MembershipStatus {
     /// Returns the status of a node that has these addresses.
     pub fn of(raft: &Raft, peer_address: &str, client_address: &str) -> Self {
-        let is_known = raft.applied_membership().get(raft.id()).map(|member| {
+        let own = raft.applied_membership().get(raft.id());
+        let is_known_only_locally = own.is_some_and(|member| {
+            address::is_known_only_locally(peer_address, &member.peer_address)
+        });
+        let is_known = own.map(|member| {
             address::is_known_as(peer_address, &member.peer_address)
                 && address::is_known_as(client_address, &member.client_address)
         });
+
+        // No other node can tell a single one that its address is useless: a shard that can't reach
+        // it opens no tunnel.
         let others = raft.membership().iter().filter(|&(node, _)| node != raft.id());
+        let others: Vec<_> = others.map(|(_, member)| member.client_address.clone()).collect();
+        let has_better_address = is_known_only_locally
+            && others.is_empty()
+            && !address::is_loopback(&address::with_own_host(peer_address));
         Self {
             is_in_log: raft.membership().contains(raft.id()),
             is_member: is_known.is_some(),
-            is_settled: is_known == Some(true) && raft.leader().is_some(),
-            others: others.map(|(_, member)| member.client_address.clone()).collect(),
+            is_settled: is_known == Some(true) && raft.leader().is_some() && !has_better_address,
+            is_known_only_locally,
+            others,
         }
+    }
+
+    /// The status in a cluster with other machines, which would reach themselves at a loopback address.
+    pub(super) fn among_machines(self) -> Self {
+        Self { is_settled: self.is_settled && !self.is_known_only_locally, ..self }
     }
 }
 

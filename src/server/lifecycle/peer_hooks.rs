@@ -60,17 +60,18 @@ impl Lifecycle for PeerHooks {
     fn answer<'a>(
         &'a self,
         talk: &'a mut Conversation,
-        ProvedCaller { hello, source, intent, is_proved }: ProvedCaller<'a>,
+        caller: ProvedCaller<'a>,
         peers: &'a Peers,
     ) -> LocalFuture<'a, io::Result<()>> {
         let Self(lifecycle) = self;
+        let ProvedCaller { hello, intent, is_proved, .. } = caller;
         Box::pin(async move {
             match intent {
                 Intent::Ask => questions::answer(talk, is_proved, lifecycle, peers).await,
                 Intent::Found => questions::consider(talk, hello, lifecycle, peers).await,
                 // A node with the same key is in the same cluster, so there is nothing to move.
                 Intent::Invite if is_proved => Ok(()),
-                Intent::Invite => invitation::answer(talk, hello, source, lifecycle, peers).await,
+                Intent::Invite => invitation::answer(talk, caller, lifecycle, peers).await,
                 Intent::Rebuild => rebuild_approval::answer(talk, hello, is_proved, peers).await,
                 _ => Err(out_of_turn()),
             }

@@ -79,6 +79,8 @@ pub(super) fn start_flags(settings: &Settings) -> StartFlags {
         bootstrap: settings.bootstrap,
         read_replica: settings.read_replica,
         has_password: settings.credentials.is_some(),
+        is_self_starting: settings.is_self_starting(),
+        expects_other_machines: settings.expects_other_machines(),
     }
 }
 
@@ -302,6 +304,7 @@ pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> g
         system_bytes: memory::system_bytes(),
         credentials: settings.credentials.as_ref().map(hashed),
         requirepass: settings.like_redis.as_ref().map(|_| requirepass(settings)),
+        is_self_starting: settings.is_self_starting(),
         disabled_commands: settings.disabled_commands(),
         own_classes: settings.tunables.notified.unwrap_or_default(),
         has_certificate: settings.tls.as_ref().is_some_and(|tls| tls.serves_nodes()),
@@ -465,6 +468,7 @@ fn explain_refusal(settings: &Settings, refusal: StartRefusal) -> StartError {
             StartError::OtherName { dir, theirs, ours: settings.name.clone() }
         }
         StartRefusal::Unjoined => StartError::Unjoined(dir),
+        StartRefusal::ExpectsOtherMachines => StartError::ExpectsOtherMachines(dir),
         StartRefusal::Empty => match settings.check_may_bootstrap() {
             Ok(()) => StartError::Empty(dir),
             Err(missing_password) => missing_password.into(),

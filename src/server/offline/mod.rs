@@ -71,9 +71,16 @@ impl CommandLine {
 
     fn parse_own(command: clap::Command, args: &[OsString]) -> Result<Self, clap::Error> {
         let mut parsed: Self = command_line::parse(command, args)?;
-        let has_flag = args.iter().any(|arg| arg.as_encoded_bytes().starts_with(b"--data-dir"));
-        let has_variable = command_line::variable("CACHED_DATA_DIR").is_some();
-        parsed.flags.has_default_data_dir = !has_flag && !has_variable;
+        let is_given = |flag: &str, variable| {
+            let has_flag =
+                args.iter().any(|arg| arg.as_encoded_bytes().starts_with(flag.as_bytes()));
+            has_flag || command_line::variable(variable).is_some()
+        };
+
+        parsed.flags.has_default_data_dir = !is_given("--data-dir", "CACHED_DATA_DIR");
+        if !is_given("--peer-listen", "CACHED_PEER_LISTEN") {
+            parsed.flags.take_peer_port_of_image();
+        }
         Ok(parsed)
     }
 }

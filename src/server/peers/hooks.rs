@@ -21,6 +21,8 @@ pub(crate) struct ProvedCaller<'a> {
     pub hello: &'a Hello,
     /// The address from which it has connected.
     pub source: IpAddr,
+    /// Whether it is on another machine.
+    pub is_remote: bool,
     /// The purpose of its connection.
     pub intent: Intent,
     /// Whether it has proved knowledge of a node key.

@@ -36,6 +36,7 @@ use crate::replica::peer::{
     Refusal, Side, Step, Welcome,
 };
 use crate::server::system::listen;
+use crate::util::address;
 
 /// Minimum space in the buffer for each read from the socket.
 const READ_BYTES: usize = 64 << 10;
@@ -168,6 +169,7 @@ async fn exchange(
 ) -> Result<(), LinkError> {
     configure_socket(&stream, peers.limits.stall_timeout)?;
     let limit = peers.limits.unidentified_connections;
+    let is_remote = address::is_remote(source, stream.local_addr()?.ip());
 
     // The first byte shows whether the connection uses TLS.
     let mut first = [0];
@@ -186,12 +188,14 @@ async fn exchange(
         tunnels::note_call(peers, &hello, source);
         let admission = tunnels::admit(talk, &hello, peers);
         let (talk, sender) = quotas.unproved.run(limit, source, admission).await??;
+        peers.note_admitted(is_remote);
         return Ok(tunnels::serve(talk, sender, &hello, peers).await?);
     }
 
     let stage = if opening.is_proved { &quotas.proved } else { &quotas.unproved };
     let handshake = async {
-        let Some(proofs) = accept::check(&mut talk, &hello, opening, source, peers).await? else {
+        let checked = accept::check(&mut talk, &hello, opening, source, is_remote, peers);
+        let Some(proofs) = checked.await? else {
             return Ok::<_, LinkError>(None);
         };
         // A probe carries no frames. The seal comes before the welcome's checks, because another
@@ -206,6 +210,7 @@ async fn exchange(
     // Only a link continues. A probe, and a request such as one to join, have been answered by now.
     let Some((talk, hello, proofs, (endpoints, _permit))) = accepted else { return Ok(()) };
 
+    peers.note_admitted(is_remote);
     receive_messages(talk, &hello, proofs, endpoints, source, peers).await
 }
 

@@ -119,6 +119,7 @@ pub struct Peers {
     pub(crate) election_timeout: Cell<Duration>,
     /// The leader whose process may have exited, as the last turn has named it.
     suspect: Cell<Option<NodeId>>,
+    has_remote_peer: Cell<bool>,
     probe_permits: Semaphore,
     recent_warnings: RefCell<BTreeMap<String, Instant>>,
 }
@@ -158,6 +159,7 @@ impl Peers {
             partial_frame_bytes: Cell::new(0),
             election_timeout: Cell::default(),
             suspect: Cell::default(),
+            has_remote_peer: Cell::new(false),
             probe_permits: Semaphore::new(MAX_PROBES),
             recent_warnings: RefCell::default(),
         }
@@ -379,6 +381,16 @@ impl Peers {
         let announced = self.announced.borrow();
         let others = announced.iter().map(|(&node, announcement)| (node, announcement.run));
         others.chain([(own.node, own.run)]).collect()
+    }
+
+    /// Notes a link or a tunnel that this node has admitted.
+    fn note_admitted(&self, is_remote: bool) {
+        self.has_remote_peer.update(|had_one| had_one || is_remote);
+    }
+
+    /// Whether this process has ever admitted a link or a tunnel from another machine.
+    pub(crate) fn has_remote_peer(&self) -> bool {
+        self.has_remote_peer.get()
     }
 
     /// Sets whether a committed entry makes this node a member.

@@ -166,6 +166,14 @@ pub fn keep_alive(listener: &StdListener, silence: Duration) -> io::Result<()> {
     os::keep_alive(&SockRef::from(listener), keepalive, PROBES)
 }
 
+/// Returns the addresses of those listeners that other machines can reach.
+pub(crate) fn outer_addresses<'a>(
+    listeners: impl IntoIterator<Item = &'a StdListener>,
+) -> Vec<SocketAddr> {
+    let addresses = listeners.into_iter().flat_map(StdListener::local_addr);
+    addresses.filter(|address| !address.ip().to_canonical().is_loopback()).collect()
+}
+
 /// The warning for an address at which other machines are served without a login.
 pub fn exposure(address: SocketAddr, requires_login: bool) -> Option<String> {
     (!requires_login && !address.ip().is_loopback()).then(|| {

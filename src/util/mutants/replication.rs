@@ -290,6 +290,12 @@ macro_rules! mutants_of_replication_and {
         OutdatedFileIsEdit,
         /// A node that keeps no record of passwords takes a retired one for an edit.
         OutdatedSecretIsEdit,
+        /// An empty node without a list creates a cluster, although it expects other machines.
+        EmptyFirstNodeBootstraps,
+        /// A single node without a list takes nodes and shards of other machines.
+        SelfStartingNodeGrows,
+        /// A node without a list accepts the invitation of another machine.
+        SelfStartingNodeMoves,
         /// A node forgets the passwords that its user has gained while they weren't its own.
         GainedPasswordsForgotten,
         /// A single node never requires its first password.

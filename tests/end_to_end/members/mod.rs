@@ -4,5 +4,6 @@ mod bootstrap;
 mod invitations;
 pub mod lost_first_node;
 mod membership;
+mod other_machines;
 mod read_replicas;
 mod rebuilds;

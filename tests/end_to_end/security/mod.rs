@@ -20,7 +20,7 @@ use connections::Resp;
 use crate::support::processes::{Cluster, Node, eventually};
 
 /// Gives a node a password for its next start.
-fn give_password(node: &mut Node, password: &str) {
+pub fn give_password(node: &mut Node, password: &str) {
     let file = node.data_dir.with_extension("password");
     std::fs::write(&file, format!("{password}\n")).unwrap();
     node.flags.retain(|flag| !flag.starts_with("--password-file"));

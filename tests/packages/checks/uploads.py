@@ -26,7 +26,7 @@ class Uploads(Network):
 
     def start(self, port: int, *flags: str) -> Path:
         """Starts a cluster of one node, and returns the folder of its sets."""
-        addresses = f"--listen=10.0.0.254:{port}", f"--peer-listen=10.0.0.254:{port + 1000}"
+        addresses = f"--listen=10.0.0.254:{port}", f"--peer-listen=127.0.0.1:{port + 1000}"
         words = ["cached", *addresses, f"--data-dir={port}", "--log-level=off", *flags]
         node = subprocess.Popen(words)
         self.addCleanup(node.wait)

@@ -12,6 +12,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use super::machines::enter;
 use super::{Cluster, Node};
 use crate::support::tools;
 
@@ -89,21 +90,11 @@ impl Disk {
 
     /// Returns a command that does the same as the given one, but sees the disk.
     pub fn inside(&self, command: &Command) -> Command {
-        let mut inside = Command::new("nsenter");
-        inside.args(["--target", &self.keeper.id().to_string()]);
-        inside.arg("--mount");
+        let mut namespaces = vec!["--mount"];
         if self.is_unprivileged {
-            inside.args(["--user", "--preserve-credentials"]);
+            namespaces.extend(["--user", "--preserve-credentials"]);
         }
-
-        inside.arg(command.get_program()).args(command.get_args());
-        for (name, value) in command.get_envs() {
-            match value {
-                Some(value) => inside.env(name, value),
-                None => inside.env_remove(name),
-            };
-        }
-        inside
+        enter(self.keeper.id(), &namespaces, command)
     }
 
     /// The path of a file on the disk, as this process sees it.

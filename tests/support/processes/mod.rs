@@ -39,6 +39,7 @@ use disk::Disk;
 pub mod churn;
 pub mod disk;
 pub mod load;
+pub mod machines;
 
 /// The binary under test.
 pub const CACHED: &str = env!("CARGO_BIN_EXE_cached");
@@ -136,7 +137,7 @@ pub struct Node {
     pub name: String,
     /// The address for clients.
     pub address: String,
-    /// The address for other nodes.
+    /// The address for other nodes; empty for the default.
     pub peer_address: String,
     pub data_dir: PathBuf,
     log: PathBuf,
@@ -148,6 +149,8 @@ pub struct Node {
     pub join: Vec<String>,
     /// The node's own disk, if it has one.
     disk: Option<Disk>,
+    /// The node's machine, unless that is the test's.
+    machine: Option<machines::Machine>,
     process: Option<(Child, Option<ChildStdin>)>,
 }
 
@@ -160,12 +163,17 @@ impl Node {
             command.args(["--id", &self.name]);
         }
         command.args(["--listen", &self.address]);
-        command.args(["--peer-listen", &self.peer_address]);
+        if !self.peer_address.is_empty() {
+            command.args(["--peer-listen", &self.peer_address]);
+        }
         command.arg("--data-dir").arg(&self.data_dir).args(&self.flags);
         if !self.join.is_empty() {
             command.arg("--join").arg(self.join.join(","));
         }
 
+        if let Some(machine) = self.machine {
+            return machine.inside(&command);
+        }
         match &self.disk {
             Some(disk) => disk.inside(&command),
             None => command,
@@ -461,6 +469,7 @@ impl Cluster {
             join: Vec::new(),
             program: tested("cached"),
             disk: None,
+            machine: None,
             process: None,
         });
         number

@@ -5,7 +5,7 @@ use crate::acl::Calls;
 use crate::raft::NodeId;
 use crate::replica::group::auth::{administrators, key_rotation};
 use crate::replica::group::group::Group;
-use crate::replica::group::members::upgrade;
+use crate::replica::group::members::{own_machine, upgrade};
 use crate::replica::group::requests::pending::{PendingRequest, StageResult, Wait};
 use crate::request::{Consistency, Request, SecurityChange};
 
@@ -63,6 +63,7 @@ impl Group {
 
         if leader == raft.id() {
             self.check_at_leader(pending)?;
+            own_machine::check_new_shards(&self.core, &pending.request)?;
         } else {
             self.check_forwarding(pending)?;
         }

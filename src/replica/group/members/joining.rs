@@ -9,6 +9,7 @@
 //! typing error would become a voter that can't be reached.
 
 use super::lookup::{find_member, is_called, member_called};
+use super::own_machine;
 use super::places::check_room;
 use super::removal::{Removal, propose_change, tell_if_removed};
 use crate::raft::{Change, Member, Membership, NodeId, Raft, Replacement, Time};
@@ -20,6 +21,7 @@ use crate::replica::group::effects::GroupOutput;
 use crate::replica::group::messages::Peer;
 use crate::replica::group::requests::pending::{TaskStep, refused};
 use crate::request::Reply;
+use crate::util::address::is_loopback;
 
 /// A request to make the node at an address a member.
 #[derive(Debug, Clone)]
@@ -153,6 +155,12 @@ impl Joining {
 
         if core.raft.membership().contains(peer.node) {
             return None;
+        }
+        // A member that is rebuilt may have left the leader alone only a moment ago.
+        if !peer.rebuild
+            && let Some(reason) = own_machine::refusal(core, address)
+        {
+            return Some(refused(reason));
         }
         // The change in progress may be the removal of this node.
         if core.raft.is_changing() {
@@ -306,10 +314,6 @@ fn update_addresses(raft: &mut Raft, now: Time, node: NodeId, found: Member) -> 
         return finish_when_committed(raft);
     }
     propose_change(raft, now, &Change::UpdateAddresses { node, peer_address, client_address })
-}
-
-fn is_loopback(address: &str) -> bool {
-    address.starts_with("127.") || address.starts_with("[::1]")
 }
 
 /// Refuses a request that names no member.

@@ -9,6 +9,7 @@ pub(super) mod lag;
 pub(super) mod lookup;
 pub(super) mod memory_reports;
 pub(super) mod migrate;
+pub(super) mod own_machine;
 pub(super) mod places;
 pub(super) mod read_replicas;
 pub(super) mod rebuild;

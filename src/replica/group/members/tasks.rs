@@ -12,6 +12,7 @@
 use super::disk_probe::DiskProbe;
 use super::joining::{Joining, finish_when_committed, no_member};
 use super::lookup::{is_called, member_called};
+use super::own_machine;
 use super::read_replicas::promote;
 use super::rebuild::Rebuild;
 use super::removal::{NO_SUCCESSOR, Removal};
@@ -241,6 +242,13 @@ fn take_step(
     match &mut task.goal {
         Goal::Member { joining, found: Some(peer), .. } => joining.try_add_member(core, now, peer),
         Goal::Member { joining, probe, .. } => {
+            // The probe would already make an unused node leave its own cluster.
+            if joining.is_invited
+                && let Some(reason) = own_machine::refusal(core, &joining.address)
+            {
+                return refused(reason);
+            }
+
             if probe.is_none() {
                 let invites = joining.is_invited && joining.replaces.is_none();
                 let invited_name = invites.then(|| joining.name.clone());

@@ -18,6 +18,10 @@ const IN_USE: &str = "it has data or other members: to move it anyway, start it 
 const HAS_FLAGS: &str = "it was started with --join or --rebuild, and moves only if --join leads \
                          to the other cluster";
 
+const SELF_STARTING: &str = "it is on another machine, and would bootstrap a second cluster after the \
+                             loss of its disk: restart it with --join and the client addresses of \
+                             all nodes, or with --bootstrap never";
+
 /// What a stopped node does to its directory before it starts again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Restart {
@@ -39,6 +43,8 @@ pub struct Invitation {
     pub address: Option<String>,
     /// Whether it has proved the password of an administrator of this node.
     pub is_proved: bool,
+    /// Whether it is on another machine, and its cluster has no member at this node's address yet.
+    pub adds_machine: bool,
 }
 
 impl Lifecycle {
@@ -92,7 +98,7 @@ impl Lifecycle {
         facts: LifecycleFacts,
         invitation: Invitation,
     ) -> Result<(), &'static str> {
-        let Invitation { name, address, is_proved } = invitation;
+        let Invitation { name, address, is_proved, adds_machine } = invitation;
         let holdings = facts.holdings.ok_or("it hasn't applied its log yet: retry later")?;
         if holdings != Holdings::UnusedCluster {
             return Err(IN_USE);
@@ -104,6 +110,9 @@ impl Lifecycle {
         let needs_password = self.own.is_closed || facts.has_authentication;
         if needs_password && !is_proved {
             return Err(UNPROVED);
+        }
+        if adds_machine && self.beginning.flags.is_self_starting {
+            return Err(SELF_STARTING);
         }
         let address = address
             .ok_or("the other node has named no valid address for clients: correct --advertise")?;

@@ -12,7 +12,7 @@ use crate::replica::lifecycle::facts::{LifecycleFacts, Restrictions};
 use crate::replica::lifecycle::join_list::Connected;
 use crate::replica::peer::JoinStage;
 use crate::replica::router::Hold;
-use crate::request::warnings::Warning;
+use crate::request::warnings::{self, Warning};
 
 /// The time for which `cachecli bootstrap --without` counts. A permission that stayed could
 /// bootstrap a second cluster long after the operator has forgotten it.
@@ -103,14 +103,25 @@ impl Lifecycle {
         restrictions
     }
 
-    /// The warnings for the status of this node.
-    pub fn warnings(&self, facts: LifecycleFacts, members: &Membership) -> Vec<Warning> {
+    /// The warnings for the status of this node. `has_remote_peer` says whether a node of another
+    /// machine has connected.
+    pub fn warnings(
+        &self,
+        facts: LifecycleFacts,
+        members: &Membership,
+        has_remote_peer: bool,
+    ) -> Vec<Warning> {
         let mut warnings = Vec::from_iter(self.warning.clone());
         warnings.extend(self.calls.warning(self.origin, facts));
 
         let flags = &self.beginning.flags;
         if facts.has_leader && flags.bootstrap && self.list.leads_to(&flags.name) {
             warnings.extend(self.list.warning(members));
+        }
+        if flags.is_self_starting && has_remote_peer && members.is_voter(self.beginning.node) {
+            let voters = members.iter().filter(|(_, member)| member.voter);
+            let addresses = Vec::from_iter(voters.map(|(_, voter)| &voter.client_address[..]));
+            warnings.push(warnings::join_lacks_majority(addresses.join(",")));
         }
         warnings
     }

@@ -7,7 +7,7 @@ use super::own_flags::Translation;
 use crate::server::config::Flags;
 use crate::server::config::addresses::{elements, parse_addresses, parse_join_address};
 use crate::server::system::listen::is_local;
-use crate::util::address::{Url, has_password, port_of, with_brackets};
+use crate::util::address::{Url, has_password, host_of, is_loopback_host, port_of, with_brackets};
 
 const DEFAULT_PORT: u16 = 6379;
 
@@ -78,7 +78,7 @@ pub fn set_addresses(
         binding.is_only_v6 = true;
     }
 
-    if !translation.is_given("peer-listen") {
+    if !translation.is_given("peer-listen") && !flags.take_peer_port_of_image() {
         let has_peers = !flags.join.is_empty();
         flags.peer_listen = peer_addresses(&addresses, port, has_peers)?;
         binding.has_derived_peer_port = true;
@@ -138,7 +138,7 @@ fn hosts_in(bind: &Directive) -> Result<Vec<String>, String> {
     }
 
     // Loopback goes last, because the first address is the one that other machines are told.
-    hosts.sort_by_key(|host| is_loopback(host));
+    hosts.sort_by_key(|host| is_loopback_host(host));
     Ok(hosts)
 }
 
@@ -191,7 +191,7 @@ pub fn protect(flags: &mut Flags) -> Result<Option<String>, String> {
         "set `requirepass`, or `protected-mode no` if only trusted machines can connect";
 
     let joined: Vec<_> = elements(&flags.join).flat_map(parse_join_address).collect();
-    if let Some(remote) = joined.iter().find(|address| !is_loopback(host_of(address))) {
+    if let Some(remote) = joined.iter().find(|address| !is_loopback_host(host_of(address))) {
         return Err(format!(
             "in protected mode, a node without a password listens only on loopback, so it can't form \
              a cluster with {remote}: {ADVICE}"
@@ -224,7 +224,7 @@ pub fn protect(flags: &mut Flags) -> Result<Option<String>, String> {
 /// Returns the addresses that take the place of one in protected mode. There is at least one.
 fn on_loopback(address: &str) -> Vec<String> {
     let host = host_of(address);
-    if is_loopback(host) {
+    if is_loopback_host(host) {
         return vec![address.to_owned()];
     }
 
@@ -244,15 +244,6 @@ fn with_port<'a>(hosts: impl IntoIterator<Item = &'a str>, port: u16) -> Vec<Str
         }
     }
     addresses
-}
-
-fn host_of(address: &str) -> &str {
-    address.rsplit_once(':').map_or(address, |(host, _)| host)
-}
-
-fn is_loopback(host: &str) -> bool {
-    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    host == "localhost" || ip.is_ok_and(|ip| ip.to_canonical().is_loopback())
 }
 
 fn is_available(host: &str) -> bool {

@@ -144,6 +144,7 @@ pub async fn check(
     hello: &Hello,
     Opening { intent, proofs, is_proved }: Opening,
     source: IpAddr,
+    is_remote: bool,
     peers: &Peers,
 ) -> io::Result<Option<Vec<Proof>>> {
     let access = &peers.access;
@@ -179,7 +180,7 @@ pub async fn check(
         }
         Intent::Deliver => take_ring(talk, hello, is_trusted, peers).await.map(|()| None),
         Intent::Ask | Intent::Found | Intent::Invite | Intent::Rebuild => {
-            let caller = ProvedCaller { hello, source, intent, is_proved };
+            let caller = ProvedCaller { hello, source, is_remote, intent, is_proved };
             peers.lifecycle.answer(talk, caller, peers).await.map(|()| None)
         }
         // A tunnel has its own admission, and never gets here.

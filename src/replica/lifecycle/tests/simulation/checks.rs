@@ -93,7 +93,8 @@ impl World {
     fn check_serves(&self, host: usize, hosts: &[usize]) -> Result<(), String> {
         let process = self.reach(host, host).ok_or(format!("h{host} doesn't run"))?;
         let machine = &process.machine;
-        let warnings = machine.warnings(self.facts(host), &Membership::default());
+        let has_remote_peer = false;
+        let warnings = machine.warnings(self.facts(host), &Membership::default(), has_remote_peer);
         let is_leaving = machine.is_ending() || machine.beginning.asks_for_rebuild();
         let is_whole = self.log(host).is_some_and(|log| {
             let is_settled = log.members.values().all(|seat| seat.role != Role::Learner);

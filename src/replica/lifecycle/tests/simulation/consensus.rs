@@ -201,7 +201,12 @@ impl World {
 
     pub fn invite(&mut self, from: usize, to: usize) {
         let name = self.hosts[from].flags.name.clone();
-        let invitation = Invitation { name, address: Some(address(from)), is_proved: false };
+        let invitation = Invitation {
+            name,
+            address: Some(address(from)),
+            is_proved: false,
+            adds_machine: false,
+        };
         self.tell(to, |machine, facts| machine.on_invited(facts, invitation)).ok();
     }
 
