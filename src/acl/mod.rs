@@ -19,7 +19,7 @@
 //! | `users` | all users, their changes, and logins |
 //! | `auth_context` | the permissions that a request needs |
 //! | `disabled` | the commands that one node refuses |
-//! | `exposure` | whether other machines reach a node without a login |
+//! | `exposure` | whether other machines could reach a node without a login; protected mode |
 //! | `requirepass` | what the password of a node means for its cluster |
 //!
 //! The rest of this page is the manual for users.

@@ -140,8 +140,8 @@ pub struct HttpCodec {
     settings: Arc<HttpSettings>,
     /// Whether the client has connected over loopback.
     is_loopback: bool,
-    /// The error for all requests but probes, if the client lacks a certificate that it needs.
-    certificate_refusal: Option<String>,
+    /// The error for all requests but probes, if the node doesn't serve this client.
+    refusal: Option<String>,
     /// Whether the last request needs no login.
     is_public: bool,
     /// How to write the responses that are still missing, the oldest first.
@@ -172,8 +172,8 @@ impl HttpCodec {
     }
 
     /// Makes the codec serve only probes. Any other request gets this error, and ends the connection.
-    pub(crate) fn without_certificate(self, refusal: String) -> Self {
-        Self { certificate_refusal: Some(refusal), ..self }
+    pub(crate) fn only_for_probes(self, refusal: String) -> Self {
+        Self { refusal: Some(refusal), ..self }
     }
 
     /// Decodes the head at the front of `input`. Returns `None` while it is incomplete, or while
@@ -196,7 +196,7 @@ impl HttpCodec {
         head_bytes: usize,
         node: &mut dyn NodeContext,
     ) -> Result<Option<PartialRequest>, Response> {
-        if let Some(why) = &self.certificate_refusal
+        if let Some(why) = &self.refusal
             && !self.settings.is_open_probe(head)
         {
             return Err(Response::error(403, why));

@@ -23,6 +23,8 @@ pub enum Availability {
     Unlisted,
     /// The node is so far behind its leader that its reads may time out.
     Lagging,
+    /// The node's cluster has other machines, whose clients it refuses because it has no password.
+    Protected,
 }
 
 impl Availability {
@@ -38,6 +40,9 @@ impl Availability {
                 Some("LOADING this node's shard isn't a part of the cluster: see its status")
             }
             Self::Lagging => Some("LOADING this node lags behind its leader: use another node"),
+            Self::Protected => Some(
+                "MASTERDOWN this node is in protected mode, and refuses other machines: see its status",
+            ),
             Self::NoLeader => Some("MASTERDOWN this node has no leader: use another node"),
             Self::NotServing => Some("MASTERDOWN this node doesn't trust its data: use another"),
         }

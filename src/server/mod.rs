@@ -99,7 +99,7 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     let clients = ClientPorts::bind(&settings)?;
     let nodes = listen_for_nodes(&mut settings)?;
 
-    settings.exposure.of_clients = system::listen::outer_addresses(clients.with_keys());
+    settings.exposure.of_clients = system::listen::outer_addresses(clients.all());
     settings.exposure.of_nodes = system::listen::outer_addresses(&nodes);
     settings.advertise = system::listen::fill_in_port(&settings.advertise, &clients.usual)?;
     settings.peer_advertise = system::listen::fill_in_port(&settings.peer_advertise, &nodes)?;
@@ -116,15 +116,6 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     disk::volume::fit_settings(&mut settings);
     let started = lifecycle::rebuild::open_or_rebuild(&settings)?;
 
-    // A password guards the client ports even in a cluster without authentication, so only the
-    // peer port gets a warning then.
-    let of_clients = clients.usual.iter().chain(&clients.cashe);
-    let unguarded = of_clients.filter(|_| settings.credentials.is_none()).chain(&nodes);
-    for address in unguarded.flat_map(TcpListener::local_addr) {
-        if let Some(warning) = system::listen::exposure(address, started.requires_login()) {
-            log::warn!("{warning}");
-        }
-    }
     if IS_DEBUG_BUILD {
         log::warn!("this {DEBUG_BUILD_WARNING}");
     }

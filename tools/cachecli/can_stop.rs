@@ -131,7 +131,8 @@ impl Survey {
             let reason = match answers.get(&member.node) {
                 Some(Ok(Answer { status, .. })) => {
                     let unlisted = explain_unlisted(status).filter(|_| has_clients);
-                    explain_unfit(member, status, leader, *commit).or(unlisted)
+                    let protected = find_warning(status, Kind::ProtectedMember);
+                    explain_unfit(member, status, leader, *commit).or(unlisted).or(protected)
                 }
                 Some(Err(error)) => Some(error.to_string()),
                 None => Some("it has only just joined".to_owned()),
@@ -276,8 +277,11 @@ fn explain_unfit(
 /// Returns the warning of a member that serves no keys because of its `--shard`. In an empty cluster,
 /// that warning isn't critical.
 fn explain_unlisted(status: &Status) -> Option<String> {
-    let is_unlisted = |text: &&String| Warning::read(text).row().kind == Kind::ShardNotAdded;
-    status.warnings.iter().find(is_unlisted).cloned()
+    find_warning(status, Kind::ShardNotAdded)
+}
+
+fn find_warning(status: &Status, kind: Kind) -> Option<String> {
+    status.warnings.iter().find(|text| Warning::read(text).row().kind == kind).cloned()
 }
 
 /// `can-stop`

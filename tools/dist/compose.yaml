@@ -3,7 +3,7 @@
 
 x-node: &node
   build: {context: ../.., dockerfile: tools/dist/Containerfile}
-  environment: {CACHED_JOIN: "a:3001,b:3001,c:3001"}
+  environment: {CACHED_JOIN: "a:3001,b:3001,c:3001", CACHED_PROTECTED_MODE: "no"}
   healthcheck: {test: [CMD, cachecli, status], interval: 5s}
   # A removed node exits with 0, and should stay down.
   restart: on-failure

@@ -428,8 +428,8 @@ pub trait NodeContext {
         false
     }
 
-    /// Whether protected mode keeps the node on loopback.
-    fn is_protected(&self) -> bool {
+    /// Whether the operator has left protected mode on.
+    fn has_protected_mode(&self) -> bool {
         false
     }
 

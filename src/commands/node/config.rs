@@ -86,7 +86,9 @@ fn settings(
         ("maxmemory-policy", &|| node_info.memory.eviction.name().to_owned()),
         (ALL_SHARDS, &|| if node_info.notifies_all_shards { "yes" } else { "no" }.to_owned()),
         ("port", &|| node_info.port.to_string()),
-        ("protected-mode", &|| if call.node.is_protected() { "yes" } else { "no" }.to_owned()),
+        ("protected-mode", &|| {
+            if call.node.has_protected_mode() { "yes" } else { "no" }.to_owned()
+        }),
         ("proto-max-bulk-len", &|| call.limits.value_bytes.to_string()),
         ("requirepass", &|| if needs_no_password { "" } else { "(hidden)" }.to_owned()),
         ("slowlog-log-slower-than", &|| slowlog_threshold_us.to_string()),

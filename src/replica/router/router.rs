@@ -46,6 +46,8 @@ pub struct Router {
     pub(super) prefetch: Prefetch,
     pub(super) own_changes: OwnChanges,
     pub(super) hold: Option<Hold>,
+    /// Whether protected mode refuses the clients of the cluster's other machines.
+    is_protected: bool,
     /// See [`Input::HistorySince`].
     pub(super) history_since_ms: u64,
 }
@@ -72,6 +74,7 @@ impl Router {
             prefetch: Prefetch::default(),
             own_changes: OwnChanges::default(),
             hold: None,
+            is_protected: false,
             history_since_ms: 0,
         }
     }
@@ -108,8 +111,17 @@ impl Router {
         if shards::unlisted(&self.group).is_some() {
             return Availability::Unlisted;
         }
+        if self.is_protected {
+            return Availability::Protected;
+        }
         let usual = self.monitor.availability(&self.group, now);
         self.hold.map_or(usual, |hold| hold.availability(usual))
+    }
+
+    /// Sets whether protected mode keeps this node from being ready. It still serves requests, so that
+    /// an operator can set a password.
+    pub(crate) fn set_protected(&mut self, is_protected: bool) {
+        self.is_protected = is_protected;
     }
 
     /// What this node knows about the other members.

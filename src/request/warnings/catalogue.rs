@@ -236,6 +236,19 @@ catalogue! {
             change. If the warning stays, add that password with `cachecli passwd \
             --new-password-file FILE`. In a cluster without authentication, follow that with `cachecli \
             passwd --require`.";
+    ProtectedMode = protected_mode(addresses), Notice:
+        "this node refuses other machines"
+        " at {addresses}, because it has no password: give it one, or set CACHED_PROTECTED_MODE=no \
+         if only trusted machines can connect"
+        => "Nothing, if all clients are on this machine. Otherwise set a password, or \
+            CACHED_PROTECTED_MODE=no if only trusted machines can connect.";
+    ProtectedMember = protected_member(), Warning:
+        "this node is in protected mode"
+        ", so it refuses the clients of other machines and isn't ready: run `cachecli passwd` and \
+         `cachecli passwd --require --force` on its machine, or start all nodes with \
+         CACHED_PROTECTED_MODE=no"
+        => "Run `cachecli passwd` and `cachecli passwd --require --force` on a member's machine, or \
+            start all nodes with CACHED_PROTECTED_MODE=no.";
     PortOpen = port_open(addresses), Notice:
         "other machines reach the keys without a login"
         ", at {addresses}: enable authentication with `cachecli passwd`, or listen only on loopback"

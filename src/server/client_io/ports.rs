@@ -34,22 +34,22 @@ impl ClientPorts {
         Ok(Self { usual, cashe, cluster, sentinel })
     }
 
-    /// The sockets of all ports that serve keys.
-    pub(in crate::server) fn with_keys(&self) -> impl Iterator<Item = &TcpListener> {
-        self.usual.iter().chain(&self.cashe).chain(&self.cluster)
+    /// The sockets of all these ports.
+    pub(in crate::server) fn all(&self) -> impl Iterator<Item = &TcpListener> {
+        self.usual.iter().chain(&self.cashe).chain(&self.cluster).chain(&self.sentinel)
     }
 
     /// Opens the ports and creates the front ends. It starts the threads that accept clients, hash
     /// passwords, run TLS handshakes and reload the certificate.
     pub fn open(self, settings: &Settings) -> Result<Vec<Frontend>, StartError> {
-        let Self { usual, cashe, cluster, sentinel } = self;
         let limits = &settings.clients;
         if !limits.keepalive.is_zero() {
-            for listener in usual.iter().chain(&cashe).chain(&cluster).chain(&sentinel) {
+            for listener in self.all() {
                 listen::keep_alive(listener, limits.keepalive)?;
             }
         }
 
+        let Self { usual, cashe, cluster, sentinel } = self;
         listen::open("--listen", &usual)?;
         listen::open("--listen-cashe", &cashe)?;
         listen::open("--listen-cluster", &cluster)?;

@@ -30,6 +30,10 @@ BYTES is a number of bytes, or a number with a unit, such as 512mb, 1gb or 4Gi."
 /// The variable that makes the process exit when its standard input is closed; see `main.rs`.
 pub const EXIT_WITH_STDIN: &str = "CACHED_EXIT_WITH_STDIN";
 
+/// The variable that turns protected mode off. It has no flag, because `--protected-mode` is Redis'
+/// flag, and so selects Redis' port and data directory.
+pub(super) const PROTECTED_MODE: &str = "CACHED_PROTECTED_MODE";
+
 /// The variable in which the image `raftcache` sets another default for `--peer-listen`.
 const IMAGE_PEER_LISTEN: &str = "RAFTCACHE_IMAGE_PEER_LISTEN";
 
@@ -38,8 +42,8 @@ const IMAGE_PEER_LISTEN: &str = "RAFTCACHE_IMAGE_PEER_LISTEN";
 /// Without any flag, the node is a cluster of its own and listens on 127.0.0.1. It
 /// replies to a write once the write is on disk. Clients can connect to any node.
 ///
-/// By default there is no authentication: every client that reaches the port can read, write
-/// and remove nodes. To require a password, set CACHED_PASSWORD on all nodes of a new cluster.
+/// By default there is no authentication, so the node refuses other machines. To serve them, set
+/// CACHED_PASSWORD on all nodes of a new cluster, or CACHED_PROTECTED_MODE=no in a trusted network.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "cached", version = LONG_VERSION, after_long_help = ENVIRONMENT)]
 #[command(after_help = "--help explains each flag, with its default and its environment variable.")]

@@ -28,12 +28,12 @@ use crate::replica::group::Run;
 use crate::request::MemoryLimit;
 use crate::request::shards::FIRST_NAME;
 use crate::tls::{OtherFiles, Tls, TlsMode};
-use crate::util::address;
+use crate::util::{address, command_line};
 use addresses::{
     elements, listen_and_advertise, parse_addresses, parse_join_address, refuse_password,
 };
 use credentials::Credentials;
-use flags::{BootstrapFlag, ReadModeFlag};
+use flags::{BootstrapFlag, PROTECTED_MODE, ReadModeFlag};
 pub use flags::{EXIT_WITH_STDIN, Flags};
 pub use peer_limits::PeerLimits;
 pub use settings::Settings;
@@ -109,6 +109,7 @@ impl TryFrom<Flags> for Settings {
             exposure: Exposure {
                 has_client_ca,
                 requires_peer_tls: flags.peer_tls == TlsMode::Only,
+                has_protected_mode: has_protected_mode(like_redis)?,
                 ..Exposure::default()
             },
             join,
@@ -171,6 +172,20 @@ impl TryFrom<Flags> for Settings {
             settings.mistakes.push(warning);
         }
         Ok(settings)
+    }
+}
+
+/// Whether protected mode is on, as it is by default.
+fn has_protected_mode(like_redis: Option<&redis::LikeRedis>) -> Result<bool, String> {
+    if let Some(is_on) = like_redis.and_then(|start| start.protected_mode) {
+        return Ok(is_on);
+    }
+
+    match command_line::variable(PROTECTED_MODE) {
+        None => Ok(true),
+        Some(value) if value.eq_ignore_ascii_case("yes") => Ok(true),
+        Some(value) if value.eq_ignore_ascii_case("no") => Ok(false),
+        Some(value) => Err(format!("{PROTECTED_MODE}: {value:?} is neither yes nor no")),
     }
 }
 

@@ -123,8 +123,8 @@ impl Settings {
 
     /// Whether the flags suggest that the node is a member of a cluster with other machines.
     pub(in crate::server) fn expects_other_machines(&self) -> bool {
-        // The command lines of other servers open all ports, and have no password.
-        if self.credentials.is_none() && self.exposure.is_open(&Users::default()) {
+        // A protected node serves no other machine. The command lines of other servers make one.
+        if self.credentials.is_none() && self.exposure.is_protected(&Users::default()) {
             return false;
         }
         if self.has_peer_port_of_image && !self.has_peer_advertise {

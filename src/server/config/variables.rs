@@ -5,6 +5,7 @@
 use clap::{Arg, Command, CommandFactory};
 
 use super::credentials::PASSWORD_VARIABLE;
+use super::flags::PROTECTED_MODE;
 use super::{EXIT_WITH_STDIN, Flags};
 
 const NODE_PREFIX: &str = "CACHED_";
@@ -77,7 +78,7 @@ fn names_of_process() -> Vec<String> {
 }
 
 fn names_of_node() -> Vec<String> {
-    known_names(&Flags::command(), &[PASSWORD_VARIABLE, EXIT_WITH_STDIN])
+    known_names(&Flags::command(), &[PASSWORD_VARIABLE, PROTECTED_MODE, EXIT_WITH_STDIN])
 }
 
 fn known_names(command: &Command, without_flag: &[&str]) -> Vec<String> {

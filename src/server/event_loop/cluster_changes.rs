@@ -17,6 +17,7 @@ impl EventLoop {
         let facts = facts_of(self.router.group());
         let restrictions = self.lifecycle.machine().restrict(facts);
         self.router.set_hold(restrictions.hold);
+        self.router.set_protected(self.peers.is_protected_among_machines());
         if restrictions.awaits_link != facts.awaits_link {
             self.inbox.submit(Input::AwaitLink(restrictions.awaits_link));
         }

@@ -36,7 +36,7 @@ pub(super) struct Periodic {
     timers: TimerTable,
     pub(super) settings: Settings,
     pub(super) shared: Arc<Shared>,
-    peers: Rc<Peers>,
+    pub(super) peers: Rc<Peers>,
     free_memory: Job<()>,
     checks: Checks,
     named_clients: NamedClients,

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use crate::replica::group::Group;
-use crate::request::warnings::{self, Level, Warning};
+use crate::request::warnings::{self, Kind, Level, Warning};
 use crate::server::config::Settings;
 use crate::server::lifecycle::handle::is_only_member;
 use crate::tls::{Remaining, Tls, WARNING_DAYS};
@@ -25,21 +25,20 @@ const MAX_CERTIFICATE_WARNING_S: i64 = 7 * DAY_S;
 #[derive(Default)]
 pub struct Risks {
     import: ImportWatch,
-    /// The notice about logins, from the last time that the node was up to date.
-    of_logins: Option<Warning>,
     /// The last result.
     shown: Vec<Warning>,
 }
 
 impl Risks {
-    /// Returns the present risks, and logs the new ones.
-    pub fn warnings(&mut self, settings: &Settings, group: &Group) -> Vec<Warning> {
-        // A node that replays its log sees users that the cluster has long replaced.
-        if group.is_current() {
-            self.of_logins = about_logins(settings, group);
-        }
-
-        let mut found = Vec::from_iter(self.of_logins.clone());
+    /// Returns the present risks, and logs the new ones. `has_remote_peer` says whether a node of
+    /// another machine has connected.
+    pub fn warnings(
+        &mut self,
+        settings: &Settings,
+        group: &Group,
+        has_remote_peer: bool,
+    ) -> Vec<Warning> {
+        let mut found = Vec::from_iter(about_logins(settings, group, has_remote_peer));
         found.extend(self.import.look(steps_at_leader(group), Instant::now()));
         if let Some(tls) = &settings.tls {
             found.extend(about_tls(tls));
@@ -51,20 +50,34 @@ impl Risks {
     }
 }
 
-/// Notices aren't logged. The start and the daily line about the certificate say the same.
+/// The notices about TLS aren't logged. The start and the daily line about the certificate say the same.
 fn log_new_warnings(found: &[Warning], earlier: &[Warning]) {
-    for warning in found.iter().filter(|warning| warning.row().level != Level::Notice) {
+    let is_logged = |warning: &&Warning| {
+        let row = warning.row();
+        row.level != Level::Notice || matches!(row.kind, Kind::PortOpen | Kind::ProtectedMode)
+    };
+    for warning in found.iter().filter(is_logged) {
         if !earlier.iter().any(|old| old.row().kind == warning.row().kind) {
             log::warn!("{warning}");
         }
     }
 }
 
-/// The notice about callers that get keys without a login.
-fn about_logins(settings: &Settings, group: &Group) -> Option<Warning> {
+/// Says that other machines get keys without a login, or that protected mode refuses them.
+fn about_logins(settings: &Settings, group: &Group, has_remote_peer: bool) -> Option<Warning> {
     let open = settings.exposure.open_addresses(group.users_for_clients());
-    let addresses = Vec::from_iter(open.map(SocketAddr::to_string));
-    (!addresses.is_empty()).then(|| warnings::port_open(addresses.join(", ")))
+    let addresses = Vec::from_iter(open.map(SocketAddr::to_string)).join(", ");
+    if addresses.is_empty() {
+        return None;
+    }
+
+    if !settings.exposure.has_protected_mode {
+        return Some(warnings::port_open(addresses));
+    }
+    if has_remote_peer {
+        return Some(warnings::protected_member());
+    }
+    Some(warnings::protected_mode(addresses))
 }
 
 fn about_tls(tls: &Tls) -> Vec<Warning> {

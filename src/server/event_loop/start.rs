@@ -78,9 +78,8 @@ impl EventLoop {
     ) -> Result<Self, StartError> {
         let Started { group, unjoined, own, disk, keys, beginning, history, .. } = started;
         let mut frontends = clients.open(settings)?;
-        let is_protected = settings.like_redis.as_ref().is_some_and(|start| start.is_protected);
         for frontend in &mut frontends {
-            frontend.set_restrictions(settings.disabled_commands(), is_protected);
+            frontend.set_restrictions(settings.disabled_commands(), settings.exposure.clone());
             frontend.set_latency_settings(settings.tunables.latency);
             frontend.set_subscriber_limit(settings.tunables.clients.subscriber_limit_bytes);
         }

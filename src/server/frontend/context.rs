@@ -517,8 +517,8 @@ impl NodeContext for ConnectionContext<'_> {
         self.common.disabled_commands.has(command)
     }
 
-    fn is_protected(&self) -> bool {
-        self.common.is_protected
+    fn has_protected_mode(&self) -> bool {
+        self.common.exposure.has_protected_mode
     }
 
     fn guards(&self) -> Guards {

@@ -85,6 +85,7 @@ pub use worker::{Job, Worker};
 
 pub use crate::os::DiskSpace;
 
+use crate::acl::exposure::Exposure;
 use crate::acl::{DisabledCommands, Users};
 use crate::protocol::http::HttpSettings;
 use crate::protocol::slow_log::LatencySettings;
@@ -224,10 +225,10 @@ impl<S: Sockets> Frontend<S> {
         self.common().set_subscriber_limit(bytes);
     }
 
-    /// Sets the commands that the node refuses, and whether protected mode keeps it on loopback.
-    pub(crate) fn set_restrictions(&mut self, disabled: DisabledCommands, is_protected: bool) {
+    /// Sets the commands that the node refuses, and the facts by which it refuses other machines.
+    pub(crate) fn set_restrictions(&mut self, disabled: DisabledCommands, exposure: Exposure) {
         self.common().disabled_commands = disabled;
-        self.common().is_protected = is_protected;
+        self.common().exposure = exposure;
     }
 
     /// Makes Redis clients at these addresses of the node speak Redis Cluster.

@@ -17,6 +17,7 @@ use super::pipeline::read_waiters::ReadWaiters;
 use super::reports::metrics::Metrics;
 use super::reports::statistics::Statistics;
 use crate::acl::DisabledCommands;
+use crate::acl::exposure::Exposure;
 use crate::protocol::http::HttpSettings;
 use crate::protocol::node_context::{ClientCounts, Pause};
 use crate::protocol::slow_log::LatencySettings;
@@ -89,8 +90,8 @@ pub struct Common {
     pub logins: Logins,
     /// The commands that the node refuses.
     pub disabled_commands: DisabledCommands,
-    /// Whether protected mode keeps the node on loopback.
-    pub is_protected: bool,
+    /// The facts for protected mode.
+    pub(crate) exposure: Exposure,
     /// The settings for HTTP.
     pub http: Arc<HttpSettings>,
     /// The certificate of the node, if it has one.

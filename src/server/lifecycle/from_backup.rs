@@ -17,7 +17,6 @@ use crate::replica::group::{KeyChange, KeyRing};
 use crate::replica::lifecycle::decision::Restored;
 use crate::replica::storage::backup::{self, InitialMember, SEED};
 use crate::replica::storage::{self, Opened};
-use crate::request::security::LoginMode;
 use crate::server::config::Settings;
 use crate::server::disk::journal::wal_config;
 use crate::server::disk::key_file::KeyFile;
@@ -32,7 +31,6 @@ pub(crate) struct Seed {
     pub restored: Restored,
     /// The members of the old cluster; none for a copy.
     pub old_members: Membership,
-    pub requires_login: bool,
     /// Whether the user `default` was changed. If not, the node's password applies to the new cluster.
     has_changed_default_user: bool,
 }
@@ -64,7 +62,6 @@ impl Seed {
         Ok(Self {
             restored: Restored { backup, index, original, is_copy, is_held },
             old_members: meta.membership.clone(),
-            requires_login: head.users().login_mode() == LoginMode::Required,
             has_changed_default_user: head.has_changed_default_user(),
         })
     }

@@ -18,7 +18,7 @@ use crate::replica::lifecycle::plan::{
 use crate::replica::storage;
 use crate::replica::storage::backup::{SEED, UNFINISHED_SEED};
 use crate::replica::storage::open::open_with_reader;
-use crate::request::security::{LoginMode, PasswordHash};
+use crate::request::security::PasswordHash;
 use crate::server::config::Settings;
 use crate::server::config::credentials::Credentials;
 use crate::server::disk::discard::{await_discarded, discard, free_bytes};
@@ -52,15 +52,6 @@ pub struct Started {
     pub(in crate::server) history: Option<Arc<Keeper>>,
     /// What the state machine of the node's life begins with.
     pub(in crate::server) beginning: Beginning,
-}
-
-impl Started {
-    /// Whether clients have to log in. A rebuilt node knows that only from its keys.
-    pub fn requires_login(&self) -> bool {
-        self.group.users().login_mode() == LoginMode::Required
-            || (self.unjoined.is_some() && self.keys.ring.is_closed)
-            || Seed::read(self.disk.root()).is_ok_and(|seed| seed.requires_login)
-    }
 }
 
 /// Opens the data directory. If it is empty, the node creates a cluster of its own, or becomes a

@@ -286,18 +286,6 @@ fn a_node_that_lacks_its_password_restarts_but_does_not_bootstrap() {
 }
 
 #[test]
-fn each_start_knows_that_the_cluster_has_authentication() {
-    let temp = tempfile::tempdir().unwrap();
-    let file = temp.path().join("password");
-    std::fs::write(&file, "secret").unwrap();
-    let password = ["--password-file", file.to_str().unwrap()];
-    for args in [&password[..], &[], &["--join", "b:1", "--rebuild"]] {
-        assert!(start(&temp.path().join("closed"), args).unwrap().requires_login());
-    }
-    assert!(!start(&temp.path().join("open"), &[]).unwrap().requires_login());
-}
-
-#[test]
 fn the_directory_of_another_program_is_left_alone() {
     let temp = tempfile::tempdir().unwrap();
     std::fs::write(temp.path().join("raft.db"), "").unwrap();

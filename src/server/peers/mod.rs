@@ -393,6 +393,12 @@ impl Peers {
         self.has_remote_peer.get()
     }
 
+    /// Whether the node is protected, although its cluster has other machines. Their clients and load
+    /// balancers must not count on it then.
+    pub(crate) fn is_protected_among_machines(&self) -> bool {
+        self.has_remote_peer() && self.access.is_protected()
+    }
+
     /// Sets whether a committed entry makes this node a member.
     pub fn set_member(&self, member: bool) {
         self.own.borrow_mut().member = member;

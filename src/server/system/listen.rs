@@ -174,17 +174,6 @@ pub(crate) fn outer_addresses<'a>(
     addresses.filter(|address| !address.ip().to_canonical().is_loopback()).collect()
 }
 
-/// The warning for an address at which other machines are served without a login.
-pub fn exposure(address: SocketAddr, requires_login: bool) -> Option<String> {
-    (!requires_login && !address.ip().is_loopback()).then(|| {
-        format!(
-            "{address} can be reached from other machines without a login: bootstrap the cluster \
-             with CACHED_PASSWORD, turn authentication on with `cachecli passwd`, or let only \
-             trusted machines connect"
-        )
-    })
-}
-
 fn explain_lookup(error: &io::Error) -> String {
     format!("the host's name can't be resolved ({error}); name an address of this machine")
 }
@@ -238,13 +227,6 @@ mod tests {
     use std::net::TcpStream;
 
     use super::*;
-
-    #[test]
-    fn only_a_node_without_authentication_on_the_network_is_warned() {
-        let [all, local] = ["0.0.0.0:1", "127.0.0.1:1"].map(|text| text.parse().unwrap());
-        assert!(exposure(all, false).unwrap().contains("CACHED_PASSWORD"));
-        assert_eq!([exposure(all, true), exposure(local, false)], [None, None]);
-    }
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "other systems limit the backlog to 200 or less")]

@@ -296,6 +296,12 @@ macro_rules! mutants_of_replication_and {
         SelfStartingNodeGrows,
         /// A node without a list accepts the invitation of another machine.
         SelfStartingNodeMoves,
+        /// A protected node serves the clients of other machines.
+        ProtectedNodeServesClients,
+        /// A protected node lets a node of another machine join.
+        ProtectedNodeAdmitsNodes,
+        /// A protected node refuses the other members of its cluster.
+        ProtectedNodeRefusesMembers,
         /// A node forgets the passwords that its user has gained while they weren't its own.
         GainedPasswordsForgotten,
         /// A single node never requires its first password.

@@ -8,6 +8,7 @@ mod guards;
 pub mod node_key;
 mod own_password;
 mod permissions;
+mod protected_mode;
 mod renewals;
 pub mod requirepass;
 pub mod sealing;

@@ -75,18 +75,18 @@ class LikeRedis(Network):
         nodes[0].kill()
         self.wait_reply("10.0.0.2", "-a secret get key", "value")
 
-    def test_without_a_password_all_ports_are_on_loopback(self) -> None:
+    def test_without_a_password_other_machines_are_denied(self) -> None:
         machine = self.machines[0]
         os.symlink(str(shutil.which("cached")), "redis-server")
         ports = "--listen-cluster :7000 --listen-sentinel 10.0.0.1:26379"
         node = self.start(machine, f"{self.work}/redis-server {ports}")
         self.wait_reply("127.0.0.1", "ping", "PONG", caller=0)
 
-        on_ipv4 = {f"127.0.0.1:{port}" for port in (6379, 7000, 16379, 26379)}
-        self.assertEqual(self.listening(machine) - {"[::1]:6379"}, on_ipv4)
-        self.assertIn("only on loopback", Path("10.0.0.1/stderr").read_text())
+        for port in 6379, 7000, 26379:
+            self.assertIn("DENIED", self.ask("10.0.0.1", f"-p {port} ping"))
+        self.assertIn("refuses other machines", Path("10.0.0.1/stderr").read_text())
         status = "cachecli --addr 127.0.0.1:6379 status"
-        self.assertNotIn("notice", machine.sh(status))
+        self.assertIn("refuses other machines", machine.sh(status))
 
         node.terminate()
         node.wait()

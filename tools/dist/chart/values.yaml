@@ -13,7 +13,7 @@ replicas: 3
 shards: 1
 
 # The Secret whose key `password` is the password of a new cluster. With an empty name, the cluster
-# has no authentication.
+# has no authentication, and protected mode is off.
 passwordSecret: raftcache-password
 
 tls:

@@ -12,7 +12,7 @@
 //! | `files`, `wildcards` | read the files, and find those that `include` names |
 //! | `own_flags` | turns settings into our flags, and decides which source prevails |
 //! | `password` | decides which source gives the password, and finds one that contradicts the file |
-//! | `ports` | finds the addresses to listen on, and applies protected mode |
+//! | `ports` | finds the addresses to listen on |
 //! | `tunables` | reads the settings that CONFIG SET changes |
 //! | `access` | reads the disabled commands, and refuses users |
 //! | `data` | refuses to hide the data of a Redis or of a node |
@@ -48,6 +48,7 @@ use clap::error::ErrorKind;
 
 use super::Flags;
 use super::credentials::PASSWORD_VARIABLE;
+use super::flags::PROTECTED_MODE;
 use crate::acl::DisabledCommands;
 use crate::commands::Changeable;
 use crate::os;
@@ -79,8 +80,8 @@ pub(crate) struct LikeRedis {
     /// Whether the operator has given these two, even if only their defaults.
     pub has_memory_limit: bool,
     pub has_eviction_policy: bool,
-    /// Whether protected mode keeps the node on loopback.
-    pub is_protected: bool,
+    /// The value of `protected-mode`, unless that is missing or yields to our variable.
+    pub protected_mode: Option<bool>,
     /// The socket of systemd, if the node has to say when it listens.
     pub notify_socket: Option<OsString>,
     /// The error, if this is a first start and a variable of another image demands a login.
@@ -212,6 +213,10 @@ impl LikeRedis {
         self.has_memory_limit = is_given("maxmemory", "max-memory-bytes");
         self.has_eviction_policy = is_given("maxmemory-policy", "max-memory-policy");
 
+        if let Some(directive) = directives.get("protected-mode") {
+            let prevails = directive.is_flag() || command_line::variable(PROTECTED_MODE).is_none();
+            self.protected_mode = Some(directive.is_yes()?).filter(|_| prevails);
+        }
         self.read_password(flags, directives, translation)
     }
 
@@ -249,10 +254,10 @@ impl LikeRedis {
         }
     }
 
-    /// Finds the password, and applies protected mode if there is none.
+    /// Finds the password.
     fn read_password(
         &mut self,
-        flags: &mut Flags,
+        flags: &Flags,
         directives: &Directives,
         translation: &Translation,
     ) -> Result<(), String> {
@@ -272,17 +277,8 @@ impl LikeRedis {
             ));
         }
 
-        let protected_mode = directives.get("protected-mode");
-        let has_protected_mode = protected_mode.map_or(Ok(true), |mode| mode.is_yes())?;
-        if known_password.is_some() || has_password_file {
-            return Ok(());
-        }
-
-        self.unused_password = image::unused_password(directives);
-        if has_protected_mode {
-            self.is_protected = true;
-            ports::check_names(directives)?;
-            self.warnings.extend(ports::protect(flags)?);
+        if known_password.is_none() && !has_password_file {
+            self.unused_password = image::unused_password(directives);
         }
         Ok(())
     }

@@ -1,11 +1,11 @@
 //! Finds the addresses on which a node listens if it is started like Redis.
 
-use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs};
+use std::net::{IpAddr, ToSocketAddrs};
 
 use super::directive::{Directive, Directives, SECRETS, shown};
 use super::own_flags::Translation;
 use crate::server::config::Flags;
-use crate::server::config::addresses::{elements, parse_addresses, parse_join_address};
+use crate::server::config::addresses::{elements, parse_addresses};
 use crate::server::system::listen::is_local;
 use crate::util::address::{Url, has_password, host_of, is_loopback_host, port_of, with_brackets};
 
@@ -150,18 +150,6 @@ fn in_usual_form(host: &str) -> String {
     }
 }
 
-/// Refuses a name in `bind` that has no address, as Redis does. Protected mode would otherwise replace
-/// it by loopback, although it may be a misplaced file or setting.
-pub fn check_names(directives: &Directives) -> Result<(), String> {
-    let Some(bind) = directives.get("bind") else { return Ok(()) };
-    for host in hosts_in(bind)? {
-        if !host.is_empty() && format!("{host}:0").to_socket_addrs().is_err() {
-            return Err(bind.explain(format!("the name {:?} has no address", shown(&host))));
-        }
-    }
-    Ok(())
-}
-
 /// Refuses an address whose host isn't one of this machine.
 pub fn check_available(addresses: &[String]) -> Result<(), String> {
     let mut hosts = addresses.iter().map(|address| host_of(address));
@@ -182,58 +170,6 @@ fn peer_addresses(clients: &[String], port: u16, has_peers: bool) -> Result<Vec<
         return Err(format!("the port {port} plus {PEER_OFFSET} is no port: give --peer-listen"));
     };
     Ok(with_port(clients.iter().map(|address| host_of(address)), peer_port))
-}
-
-/// Moves all ports to loopback, as protected mode demands. Returns a warning if that changes one.
-/// Fails if `--join` names another machine.
-pub fn protect(flags: &mut Flags) -> Result<Option<String>, String> {
-    const ADVICE: &str =
-        "set `requirepass`, or `protected-mode no` if only trusted machines can connect";
-
-    let joined: Vec<_> = elements(&flags.join).flat_map(parse_join_address).collect();
-    if let Some(remote) = joined.iter().find(|address| !is_loopback_host(host_of(address))) {
-        return Err(format!(
-            "in protected mode, a node without a password listens only on loopback, so it can't form \
-             a cluster with {remote}: {ADVICE}"
-        ));
-    }
-
-    let mut has_moved = false;
-    for list in [&mut flags.listen, &mut flags.peer_listen, &mut flags.listen_cashe] {
-        let addresses = parse_addresses("--listen", list)?;
-        *list = Vec::new();
-        for address in addresses.iter().flat_map(|address| on_loopback(address)) {
-            if !list.contains(&address) {
-                list.push(address);
-            }
-        }
-        has_moved |= *list != addresses;
-    }
-    for address in [&mut flags.clients.listen_cluster, &mut flags.clients.listen_sentinel] {
-        let moved = address.as_deref().map(|address| on_loopback(address).remove(0));
-        has_moved |= moved != *address;
-        *address = moved;
-    }
-
-    if !has_moved {
-        return Ok(None);
-    }
-    Ok(Some(format!("this node listens only on loopback, because it has no password: {ADVICE}")))
-}
-
-/// Returns the addresses that take the place of one in protected mode. There is at least one.
-fn on_loopback(address: &str) -> Vec<String> {
-    let host = host_of(address);
-    if is_loopback_host(host) {
-        return vec![address.to_owned()];
-    }
-
-    let mut hosts = vec![LOOPBACK];
-    let has_ipv6 = host.is_empty() || host.starts_with('[');
-    if has_ipv6 && is_local((Ipv6Addr::LOCALHOST, 0).into()) {
-        hosts.push("[::1]");
-    }
-    with_port(hosts, port_of(address))
 }
 
 fn with_port<'a>(hosts: impl IntoIterator<Item = &'a str>, port: u16) -> Vec<String> {

@@ -36,7 +36,7 @@ const fn row(names: &'static str, treatment: Treatment, text: &'static str) -> S
 pub const TABLE: &[SettingGroup] = &[
     row("include", Translated, "reads further files; the path may have wildcards"),
     row("bind port", Translated, "`--listen`, and the default of `--peer-listen`"),
-    row("protected-mode", Translated, "without a password, all ports are on loopback"),
+    row("protected-mode", Translated, "without a password, other machines get `DENIED`"),
     row("requirepass", Translated, "the password of the node, which its cluster has to require"),
     row("dir", Translated, "`--data-dir` is the folder `raftcache` in it"),
     row(

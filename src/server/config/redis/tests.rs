@@ -85,7 +85,7 @@ fn a_file_a_flag_and_the_name_bring_the_defaults_of_redis() {
     let [redis, valkey] =
         ["/usr/bin/redis-server", "valkey-server"].map(|name| read([name]).unwrap().unwrap());
     for flags in [redis, valkey, flags("--appendonly no"), Site::new("").flags("").unwrap()] {
-        assert_eq!(flags.listen[0], "127.0.0.1:6379");
+        assert_eq!(flags.listen, [":6379"]);
         assert_eq!(flags.peer_listen, ["127.0.0.1:16379"]);
         assert_eq!(flags.data_dir, Path::new("raftcache"));
         assert_eq!(flags.clients.limits().plain_lines, PlainLines::Redis);
@@ -164,12 +164,12 @@ fn the_last_value_counts_among_includes_and_flags() {
     site.write("timeout", "timeout 7");
 
     let flags = site.flags("").unwrap();
-    assert_eq!(flags.listen[0], "127.0.0.1:3");
+    assert_eq!(flags.listen, [":3"]);
     assert_eq!(flags.max_memory_bytes, Some(9 << 20));
     assert_eq!(flags.clients.limits().idle_timeout.as_secs(), 7);
 
     let flags = site.flags("--port 4 --maxmemory 0 --idle-timeout-s 8").unwrap();
-    assert_eq!(flags.listen[0], "127.0.0.1:4");
+    assert_eq!(flags.listen[0], ":4");
     assert_eq!(flags.max_memory_bytes, None);
     assert_eq!(flags.clients.limits().idle_timeout.as_secs(), 8);
 }
@@ -288,34 +288,18 @@ fn the_peer_port_is_reachable_only_with_join() {
 }
 
 #[test]
-fn protected_mode_moves_all_ports_to_loopback() {
-    let ports = "--bind 10.0.0.1 127.0.0.2 --peer-listen 0.0.0.0:1 --listen-cashe a:2 \
-                 --listen-cluster :3 --listen-sentinel 10.0.0.1:4";
-    let ports = ports.split_whitespace().collect::<Vec<_>>().join(" ");
-    let all = |flags: &Flags| {
-        let single = [&flags.clients.listen_cluster, &flags.clients.listen_sentinel];
-        let lists = [&flags.listen, &flags.peer_listen, &flags.listen_cashe];
-        Vec::from_iter(lists.into_iter().flatten().chain(single.into_iter().flatten()).cloned())
-            .join(" ")
-    };
-
-    for no_password in ["--protected-mode yes", "--requirepass="] {
-        let protected = flags(&format!("{ports} {no_password}"));
+fn protected_mode_is_on_by_default_and_changes_no_address() {
+    for (setting, is_on) in
+        [("", true), (" --protected-mode yes", true), (" --protected-mode no", false)]
+    {
+        let flags = flags(&format!("--bind 10.0.0.1 --join 10.0.0.2:6379{setting}"));
+        let settings = crate::server::Settings::try_from(flags).unwrap();
+        assert_eq!(settings.exposure.has_protected_mode, is_on, "{setting}");
         assert_eq!(
-            all(&protected),
-            "127.0.0.1:6379 127.0.0.2:6379 127.0.0.1:1 127.0.0.1:2 127.0.0.1:3 127.0.0.1:4"
+            [settings.listen, settings.peer_listen],
+            [["10.0.0.1:6379"], ["10.0.0.1:16379"]]
         );
-        assert!(protected.warnings_about_redis()[0].contains("only on loopback"));
     }
-    for reason in ["--protected-mode no", "--requirepass a", "--password-file a"] {
-        let reachable = flags(&format!("{ports} {reason}"));
-        assert_eq!(all(&reachable), "10.0.0.1:6379 127.0.0.2:6379 0.0.0.0:1 a:2 :3 10.0.0.1:4");
-    }
-
-    assert!(
-        flags("--bind 127.0.0.1 --join :6379,localhost:6380").warnings_about_redis().is_empty()
-    );
-    assert!(error("--bind 10.0.0.1 --join 10.0.0.2:6379").contains("set `requirepass`"));
 }
 
 #[test]

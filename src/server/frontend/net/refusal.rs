@@ -9,6 +9,11 @@ use crate::request::{ErrorKind, Reply, Request};
 /// The error for a client that has begun with these bytes. `status` is the status code for a client
 /// that speaks HTTP.
 pub fn refusal(input: &[u8], status: u16, why: &str) -> BytesMut {
+    refusal_with_line(input, status, why, &format!("ERR {why}"))
+}
+
+/// Like [`refusal`]. `line` is the error for a client of RESP or of plain lines, with its code.
+pub fn refusal_with_line(input: &[u8], status: u16, why: &str, line: &str) -> BytesMut {
     match recognise(input) {
         Recognition::Protocol(Protocol::Binary) => {
             // The client's request may be incomplete, so this replies to a ping in its place.
@@ -23,6 +28,6 @@ pub fn refusal(input: &[u8], status: u16, why: &str) -> BytesMut {
             output
         }
         Recognition::Protocol(Protocol::Http) => http::refusal(status, why).into(),
-        _ => format!("-ERR {why}\r\n").as_str().into(),
+        _ => format!("-{line}\r\n").as_str().into(),
     }
 }

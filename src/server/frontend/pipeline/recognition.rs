@@ -5,13 +5,15 @@ use std::sync::Once;
 use super::codecs::{http_codec, new_codec, port_of};
 use super::pipeline::{BYTES_BEFORE_LOGIN, Pipeline};
 use super::replies::ReplyQueue;
+use crate::acl::exposure::DENIED;
 use crate::commands::state::Port;
 use crate::protocol::node_context::NodeContext;
 use crate::protocol::plain_lines::{Finding, LineScanner};
 use crate::protocol::{Protocol, Recognition, recognise};
 use crate::replica::peer::JOIN_QUESTION;
 use crate::server::frontend::context::ConnectionContext;
-use crate::server::frontend::net::refusal::refusal;
+use crate::server::frontend::net::refusal::refusal_with_line;
+use crate::util::address;
 
 /// This many bytes of plain lines at once are probably the beginning of a file.
 const FILE_FROM_BYTES: usize = 8 << 10;
@@ -21,6 +23,13 @@ const SCANNED_BYTES_PER_COMMAND: usize = 64;
 
 /// The answer of the sentinel port to HTTP and to the binary protocol.
 const ONLY_A_SENTINEL: &str = "-ERR this port is only a sentinel: use the port of --listen\r\n";
+
+/// Whether protected mode keeps this client out. As in Redis, a client that is served stays so.
+fn is_denied(cx: &mut ConnectionContext) -> bool {
+    let client = cx.client();
+    let is_remote = address::is_remote(client.address.ip(), client.local_address.ip());
+    is_remote && cx.common.exposure.is_protected(cx.common.logins.users())
+}
 
 impl Pipeline {
     /// Creates the codec for the client's protocol, if enough bytes have arrived to tell. A client
@@ -44,7 +53,10 @@ impl Pipeline {
             }
         };
         if let Some(why) = self.certificate_refusal.as_ref().map(ToString::to_string) {
-            return self.serve_without_certificate(protocol, why, cx);
+            return self.serve_only_probes(protocol, &why, &format!("ERR {why}"), cx);
+        }
+        if is_denied(cx) {
+            return self.serve_only_probes(protocol, DENIED, DENIED, cx);
         }
 
         let protocol = match (port_of(cx), protocol) {
@@ -64,24 +76,26 @@ impl Pipeline {
         self.replies = ReplyQueue::new(cx.common.limits.of(Protocol::Resp).reply_bytes);
     }
 
-    /// Refuses a client that lacks the demanded certificate. Only HTTP has requests that need none,
-    /// so there the codec refuses all others.
+    /// Refuses a client that lacks the demanded certificate, or that protected mode keeps out. Only HTTP
+    /// has requests that any client may make, so there the codec refuses all others. `line` is the
+    /// error in RESP.
     #[cold]
-    fn serve_without_certificate(
+    fn serve_only_probes(
         &mut self,
         protocol: Protocol,
-        why: String,
+        why: &str,
+        line: &str,
         cx: &mut ConnectionContext,
     ) {
         if protocol == Protocol::Http && port_of(cx) != Port::Sentinel {
-            self.codec = Some((protocol, Box::new(http_codec(cx).without_certificate(why))));
+            self.codec = Some((protocol, Box::new(http_codec(cx).only_for_probes(why.to_owned()))));
             self.replies = ReplyQueue::new(cx.common.limits.of(protocol).reply_bytes);
             return;
         }
 
         log::info!("closing the connection of {cx}: {why}");
         self.is_closing = true;
-        self.output.buffer.extend_from_slice(&refusal(&self.input, 403, &why));
+        self.output.buffer.extend_from_slice(&refusal_with_line(&self.input, 403, why, line));
     }
 
     /// Changes the codec if the plain lines turn out not to be the text protocol's. Returns whether

@@ -12,6 +12,7 @@ use tokio_rustls::TlsAcceptor;
 use super::access::Access;
 use super::enrol;
 use super::handshake::{Conversation, Stream, aside, denied, out_of_turn, within};
+use crate::acl::exposure::DENIED;
 use crate::protocol::{Protocol, Recognition, http, recognise};
 use crate::replica::peer::{
     Hello, Intent, NOT_FOR_CLIENTS, PeerError, Proof, Refusal, Side, Step, Welcome,
@@ -148,6 +149,10 @@ pub async fn check(
     peers: &Peers,
 ) -> io::Result<Option<Vec<Proof>>> {
     let access = &peers.access;
+    if is_remote && !is_proved && intent != Intent::Inspect && access.is_protected() {
+        return deny(talk, intent).await;
+    }
+
     let binding = talk.binding()?;
     let has_tls = talk.has_tls();
     // This is checked anew at each use, because the node keys may change while the handshake waits.
@@ -186,6 +191,16 @@ pub async fn check(
         // A tunnel has its own admission, and never gets here.
         Intent::Tunnel => Err(out_of_turn()),
     }
+}
+
+/// Refuses a caller in protected mode. Unlike another refused link, this one counts as no invitation,
+/// which would move an unused node into the caller's cluster.
+async fn deny<T>(talk: &mut Conversation, intent: Intent) -> io::Result<T> {
+    // These callers speak next. Closing the connection with unread bytes could discard the answer.
+    if !matches!(intent, Intent::Link | Intent::Deliver) {
+        talk.receive().await?;
+    }
+    talk.fail(DENIED).await
 }
 
 /// The reason for refusing the link of a sender that isn't trusted.

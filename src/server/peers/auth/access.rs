@@ -8,6 +8,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::{spawn_blocking, spawn_local};
 
 use crate::acl::Users;
+use crate::acl::exposure::Exposure;
 use crate::raft::{ClusterId, EntryId};
 use crate::replica::group::{Group, Input, KeyReport, KeyRing, Peer};
 use crate::request::security::PasswordHash;
@@ -29,6 +30,7 @@ pub struct Access {
     is_tls_only: bool,
     /// Whether the node has `--tls-client-ca`.
     pub(super) demands_client_certificates: bool,
+    exposure: Exposure,
     /// The users against which the front ends authorise clients, after the last turn.
     users_for_clients: RefCell<Arc<Users>>,
     /// The user and the password that the node was started with.
@@ -62,6 +64,7 @@ impl Access {
                 .tls
                 .as_ref()
                 .is_some_and(|tls| tls.demands_client_certificates()),
+            exposure: settings.exposure.clone(),
             credentials: settings.credentials.clone(),
             requests: Rc::new(OwnRequests::new(Rc::clone(&inbox))),
             inbox,
@@ -110,6 +113,11 @@ impl Access {
     /// The edited `requirepass` that only this node admits for the user with this name, if any.
     pub(super) fn edited_password(&self, name: &str) -> Option<PasswordHash> {
         self.users_for_clients.borrow().edited_password(name)
+    }
+
+    /// Whether protected mode keeps other machines out.
+    pub(in crate::server) fn is_protected(&self) -> bool {
+        self.exposure.is_protected(&self.users_for_clients.borrow())
     }
 
     /// Whether the cluster, or this node's own flag, forbids a link without TLS.
@@ -227,6 +235,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::acl::exposure::DENIED;
     use crate::raft::NodeId;
     use crate::replica::group::{NodeKey, Ticket};
     use crate::replica::lifecycle::machine::Beginning;
@@ -239,7 +248,7 @@ mod tests {
     use crate::server::frontend::Durations;
     use crate::server::lifecycle::handle::Handle;
     use crate::server::lifecycle::peer_hooks::PeerHooks;
-    use crate::server::peers::auth::enrol;
+    use crate::server::peers::auth::{accept, enrol};
     use crate::server::peers::{Peers, dial, incoming};
     use crate::tiers::few_or_all;
     use crate::util::format::Program;
@@ -265,7 +274,10 @@ mod tests {
     fn member_with_auth() -> Rc<Peers> {
         let inbox = Rc::new(Inbox::default());
         let requests = Rc::new(OwnRequests::new(Rc::clone(&inbox)));
-        let access = Rc::new(Access { requests, ..Access::default() });
+        // The users for clients stay open, so the member is also protected.
+        let of_nodes = vec!["192.0.2.1:4001".parse().unwrap()];
+        let exposure = Exposure { of_nodes, has_protected_mode: true, ..Exposure::default() };
+        let access = Rc::new(Access { requests, exposure, ..Access::default() });
         let enable_auth = SecurityChange::administrator("default", PasswordHash::of(b"right"));
         access.users.replace(Arc::new(Users::default().changed(1, &enable_auth).unwrap()));
         access.publish(ring(1));
@@ -346,6 +358,41 @@ mod tests {
             match talk.receive().await {
                 Ok(Step::Answers(_)) => {}
                 last => return last.is_err() && member.access.ring() == ring(1),
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_protected_node_answers_another_machine_without_the_key_only_an_inspection() {
+        use Intent::{Ask, Deliver, Found, Inspect, Invite, Join, Link, Rebuild};
+
+        let member = member_with_auth();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        for intent in [Link, Join, Deliver, Ask, Found, Rebuild, Invite, Inspect] {
+            let serve = async {
+                let (socket, source) = listener.accept().await?;
+                let first_byte = 0;
+                let (mut talk, hello) = accept::greet(socket, first_byte, &member).await?;
+                let opening = accept::open(&mut talk, &hello, source.ip(), &member).await?;
+                let is_remote = true;
+                accept::check(&mut talk, &hello, opening, source.ip(), is_remote, &member).await
+            };
+            let call = async {
+                let hello = member.hello(LinkClass::Urgent, None);
+                let access = Access::default();
+                let opened = dial::open(&address, &hello, intent, &access, Duration::from_secs(60));
+                let mut talk = opened.await?.talk;
+                match intent {
+                    Link | Deliver | Inspect => talk.receive().await.map(drop),
+                    _ => enrol::log_in(&mut talk, &access, true).await.map(drop),
+                }
+            };
+
+            let (_, result) = tokio::join!(serve, call);
+            match result {
+                Ok(()) => assert_eq!(intent, Inspect),
+                Err(error) => assert!(error.to_string().contains(DENIED), "{intent:?}: {error}"),
             }
         }
     }

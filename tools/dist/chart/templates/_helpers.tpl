@@ -91,6 +91,9 @@ env:
   - {name: CACHECLI_TLS_KEY, value: /secrets/client/tls.key}
   {{- end }}
   {{- $defaults := dict }}
+  {{- if not .Values.passwordSecret }}
+  {{- $_ := set $defaults "CACHED_PROTECTED_MODE" "no" }}
+  {{- end }}
   {{- if eq (toString .Values.tls.peers) "only" }}
   {{- $_ := set $defaults "CACHED_PEER_TLS" "only" }}
   {{- end }}
