@@ -31,7 +31,7 @@ fn stopped_clocks_break_a_lease_but_not_the_default() {
     let breaks_lease = |&seed: &u64| {
         let mut world = paused_world(seed, &[ReadMode::Lease]);
         let has_failed = catch_unwind(AssertUnwindSafe(|| world.run())).is_err();
-        let verdict = linearizability::check(&world.told.history);
+        let verdict = linearizability::check_within(&world.told.history, 1_000_000);
         has_failed && matches!(verdict, Err(Failure::NotLinearizable(_)))
     };
     let seed = (0..20).find(breaks_lease).expect("no client has noticed a lease on stopped clocks");
