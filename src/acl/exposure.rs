@@ -14,8 +14,8 @@ use crate::request::security::LoginMode;
 pub(crate) const DENIED: &str = "DENIED the node is in protected mode: it has no password, so it serves \
     only its own machine. Give a single node or all nodes of a new cluster a password in \
     CACHED_PASSWORD or requirepass, or run `cachecli passwd` and `cachecli passwd --require --force` \
-    on a member's machine. If only trusted machines can connect, start all nodes with \
-    CACHED_PROTECTED_MODE=no instead";
+    on a member's machine. A node that is to join needs its cluster's password. If only trusted \
+    machines can connect, start all nodes with CACHED_PROTECTED_MODE=no instead";
 
 /// The addresses at which other machines reach a node, and the flags that guard them.
 #[derive(Debug, Clone, Default)]

@@ -63,7 +63,7 @@ pub enum StartError {
     /// The node has never been a member of a cluster, and there is no `--join`.
     #[error(
         "the node of {0} was started to join a cluster and hasn't joined yet: start it with \
-         --join, or name an empty directory to create a new cluster"
+         --join, or create a new cluster with an empty directory and a loopback peer address"
     )]
     Unjoined(PathBuf),
     /// The file that `cached restore` or `cached recover` has left can't be used.

@@ -229,7 +229,8 @@ fn client_kill(call: &mut Invocation<'_>) -> PlanResult {
     };
 
     let mut clients = call.node.clients();
-    let is_found = clients.iter().any(|client| client.is_named_by(&filter));
+    // Only an id is unique in the cluster: clients of different nodes can have the same address.
+    let is_found = clients.iter().any(|client| filter.id == Some(client.id));
     clients.retain(|client| client.matches(&filter));
     clients.retain(|client| !spares_sender || client.id != call.state.id);
     disconnect(call, &clients);

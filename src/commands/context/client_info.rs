@@ -110,12 +110,4 @@ impl ClientInfo {
             && self.age_s >= filter.min_age_s
             && !is_spared
     }
-
-    /// Whether a CLIENT KILL has the client's id, or else its address, and so means no other client.
-    pub fn is_named_by(&self, filter: &KillFilter) -> bool {
-        match filter.id {
-            Some(id) => id == self.id,
-            None => filter.address.as_ref().is_some_and(|address| *address == self.address),
-        }
-    }
 }

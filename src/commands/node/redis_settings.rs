@@ -45,7 +45,7 @@ const FIXED: &str = "\
 
 /// What to do in place of changing a setting. Redis has further settings that CONFIG GET doesn't show
 /// here. A name that ends with `*` stands for all names that begin like it.
-const ADVICE: [(&str, &str); 24] = [
+const ADVICE: [(&str, &str); 25] = [
     (
         "appendonly appendfsync appendfilename appenddirname rdbchecksum",
         "every write is on the disks of a majority before its reply, and that can't be turned off",
@@ -55,7 +55,8 @@ const ADVICE: [(&str, &str); 24] = [
         "every write is saved already; for a file, use `cachecli backup` or `cachecli export`",
     ),
     ("dir", "start the node with --data-dir"),
-    ("requirepass protected-mode", "use `cachecli passwd` or ACL SETUSER"),
+    ("requirepass", "use `cachecli passwd` or ACL SETUSER"),
+    ("protected-mode", "use `cachecli passwd`, or start the node with CACHED_PROTECTED_MODE=no"),
     ("aclfile acl-pubsub-default", "users are replicated, so use ACL SETUSER"),
     ("masterauth masteruser", "a node that joins takes its password from --password-file"),
     ("replicaof slaveof", "start a node with --join, or follow a Redis with `cachecli import`"),

@@ -293,7 +293,8 @@ fn find_problem(own: Own, answers: &[Answer]) -> Option<String> {
     if answers.len() == 1 {
         return Some(
             "--join names only this node, which may have lost its disk: name the other nodes too, \
-             or start with an empty data directory and without --join to bootstrap a cluster alone"
+             or bootstrap a cluster alone with an empty data directory, a loopback peer address \
+             and no --join"
                 .to_owned(),
         );
     }

@@ -258,7 +258,7 @@ impl Link {
         }
     }
 
-    /// Notes that the tunnel's connection is established, and whether it is encrypted.
+    /// Notes that the tunnel's connection is established, and whether it has certificates.
     pub fn on_connected(&mut self, has_tls: bool) {
         self.has_tls = has_tls;
     }

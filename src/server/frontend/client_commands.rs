@@ -83,7 +83,7 @@ fn kill(filter: &KillFilter, common: &mut Common, now: Instant, answer: &mut Cli
     let mut victims = Vec::new();
     for (&id, client) in common.clients.iter().filter(|(_, client)| !client.is_killed) {
         let info = client.info(id, common.logins.users(), now);
-        answer.is_found |= info.is_named_by(filter);
+        answer.is_found |= filter.id == Some(id);
         if info.matches(filter) {
             victims.push(id);
         }

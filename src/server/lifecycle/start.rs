@@ -239,8 +239,8 @@ fn log_start(Started { group, keys, beginning, .. }: &Started) {
     if keys.ring.is_demanded && keys.ring.keys.is_empty() && !is_only_member(group) {
         log::warn!(
             "{name}: the file node-key is missing, so the members have to admit this node again; if \
-             they have no leader, copy the file from one of them, and if none has it, run \
-             `cached new-node-key` on one"
+             they have no leader or answer DENIED, copy the file from one of them, and if none has \
+             it, run `cached new-node-key` on one"
         );
     }
 }

@@ -136,6 +136,12 @@ fn the_error_names_a_member_that_is_down_or_hangs_unless_the_client_was_found() 
         assert_eq!(ask(operator, &format!("CLIENT UNBLOCK {id}")), ":0");
         assert_eq!(ask(operator, &format!("CLIENT KILL ID {id}")), ":1");
         check(operator, &format!("CLIENT KILL USER app => {error}"));
+
+        // A client of the third node could have the same address.
+        let mut by_address = connect(&cluster.nodes[0]);
+        let address = field_of(&mut by_address, "addr");
+        check(operator, &format!("CLIENT KILL {address} => {error}"));
+        assert!(by_address.is_closed());
         assert!(by_user.is_closed() && by_id.is_closed());
     }
 

@@ -20,7 +20,7 @@ fn assert_refuses_strangers(node: &Node) {
         "GET k => -NOAUTH; ACL SETUSER guest on nopass => -NOAUTH; AUTH default guess => -WRONGPASS",
     );
     for login in [String::new(), basic(":guess"), basic("of-a-proxy:guess")] {
-        for route in ["GET /v1/keys/k", "GET /status", "GET /metrics"] {
+        for route in ["GET /v1/keys/k", "GET /status", "GET /metrics", "GET /"] {
             assert_eq!(codes(&http(node, route, &login)), "401", "{route} {login}");
         }
     }

@@ -109,6 +109,8 @@ class Pod(Container):
         super().__init__(variables, mounts)
         if self.spec["image"] == RELEASED_IMAGE:
             self.path = f"{os.environ['TARGET']}/released/{RELEASE}:{self.path}"
+            # That image opens its peer port with another variable than today's.
+            self.variables["CACHED_PEER_LISTEN"] = ":4001"
 
     def expanded(self, field: str) -> list[str]:
         def value(found: re.Match[str]) -> str:

@@ -68,7 +68,9 @@ pub(in crate::server::frontend) fn describe<'a>(
     for front_end in front_ends {
         let common = front_end.lock();
         for (&id, client) in &common.clients {
-            if client.description.name.is_empty() || client.is_killed {
+            // A client without a login mustn't take the room that the limit leaves for the others.
+            let is_hidden = client.is_killed || client.is_sentinel_guest();
+            if client.description.name.is_empty() || is_hidden {
                 continue;
             }
             let line = client_line(&client.info(id, common.logins.users(), now));
