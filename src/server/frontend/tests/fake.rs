@@ -435,10 +435,11 @@ impl Server {
     /// Checks that all connections get closed, and that nothing is left of them.
     pub fn assert_all_closed(&mut self) {
         self.settle();
+        assert_eq!(self.frontend.wake_at(), None);
+
         let common = self.frontend.common();
         assert_eq!((self.frontend.shared.connection_count(), common.usage.total_bytes()), (0, 0));
         assert!(common.clients.is_empty() && common.blocked.is_empty());
         assert_eq!(self.frontend.shared.shared_parts.usage().total_bytes(), 0);
-        assert_eq!(self.frontend.wake_at(), None);
     }
 }
