@@ -79,7 +79,7 @@ pub unsafe fn push_args(state: *mut lua_State, args: &Args, positions: Range<usi
 
 /// Returns the arguments of the running function as a command. This raises no error.
 pub unsafe fn to_args(state: *mut lua_State) -> Result<Args, &'static str> {
-    let mut args = SmallVec::<[Cow<[u8]>; 8]>::new();
+    let mut args = SmallVec::<Cow<[u8]>, 8>::new();
     // SAFETY: The arguments stay on the stack, and nothing here raises an error while `args`
     // lives.
     unsafe {

@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 /// ```
 pub fn reached_by_majority<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
     // This is on the stack because a leader checks its lease for nearly every read.
-    let mut values: SmallVec<[T; 8]> = values.collect();
+    let mut values: SmallVec<T, 8> = values.collect();
     values.sort_unstable_by(|a, b| b.cmp(a));
     values.get(values.len() / 2).copied()
 }

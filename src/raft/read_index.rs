@@ -36,7 +36,7 @@ use super::time::Time;
 const SHORTEST_WAIT: Duration = Duration::from_millis(1);
 
 /// Voters, each after its last round trip.
-type RoundTrips = SmallVec<[(Duration, NodeId); 8]>;
+type RoundTrips = SmallVec<(Duration, NodeId), 8>;
 
 impl Leader {
     /// Whether reads can be served at once. That is so while this leader knows the commit index and
@@ -125,7 +125,7 @@ impl Leader {
 
         let slowest = quickest.last().map_or(Duration::ZERO, |&(round_trip, _)| round_trip);
         let overdue_at = now + SHORTEST_WAIT.max(2 * slowest);
-        let voters: SmallVec<[NodeId; 8]> = quickest.iter().map(|&(_, voter)| voter).collect();
+        let voters: SmallVec<NodeId, 8> = quickest.iter().map(|&(_, voter)| voter).collect();
         self.start_round(core, now, &voters, Some(overdue_at));
     }
 

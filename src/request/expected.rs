@@ -16,7 +16,7 @@ pub const MOST: usize = 16;
 const LONGEST_NAME_BYTES: usize = 256;
 
 /// One value for each expected key.
-pub type Few<T> = SmallVec<[T; MOST]>;
+pub type Few<T> = SmallVec<T, MOST>;
 
 /// Some keys of one database.
 #[derive(Debug, Default)]

@@ -34,7 +34,7 @@ struct CallParts {
     resp3: bool,
     args: Args,
     /// The keys follow from the declaration, never from the sender.
-    keys: SmallVec<[(Key, Access); 1]>,
+    keys: SmallVec<(Key, Access), 1>,
 }
 
 impl Call {

@@ -418,7 +418,7 @@ fn zadd(args: &Args, data: &mut Data, scores: Scores) -> Outcome {
     }
 
     let entries = args.pairs(first).map(|(score, member)| Some((member, parse_score(score)?)));
-    let entries: Option<SmallVec<[ScoredMember; 4]>> = entries.collect();
+    let entries: Option<SmallVec<ScoredMember, 4>> = entries.collect();
     add.apply(data, &args[1], &entries.ok_or(NOT_A_FLOAT)?)
 }
 

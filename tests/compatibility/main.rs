@@ -4,8 +4,6 @@
 
 // Redis doesn't run on Windows. `make platforms` compares it with a node under Wine.
 #![cfg(unix)]
-#![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
-
 mod commands;
 mod differential;
 mod export;

@@ -6,8 +6,6 @@
 
 // These tests need bash and signals. `tests/platforms` has those that also run on Windows.
 #![cfg(unix)]
-#![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
-
 mod disks;
 mod faults;
 mod members;

@@ -1,7 +1,5 @@
 //! Tests of our own clients: `cachecli`, and the libraries for Rust, Python, Go and JavaScript.
 
-#![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
-
 mod cachecli;
 mod calls;
 mod command_lists;

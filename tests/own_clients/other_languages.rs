@@ -54,8 +54,8 @@ const NODE: Client = Client {
     folder: "node",
     tool: "node",
     version: "--version",
-    probe: &["-e", "process.exit(parseInt(process.versions.node) < 18 ? 1 : 0)"],
-    needs: "Node 18",
+    probe: &["-e", "process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)"],
+    needs: "Node 26",
     test: &["selftest.mjs", "--live"],
     driver: &["../../../tests/own_clients/drivers/driver.mjs"],
 };

@@ -4,8 +4,6 @@
 //! `make platforms` runs them on Linux, with `TESTED_PROGRAMS` set to binaries for Windows under
 //! Wine, or for arm64 under qemu.
 
-#![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
-
 mod same_state;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/mod.rs"]

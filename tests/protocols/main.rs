@@ -10,8 +10,6 @@
 //!
 //! [`client_limits`] and [`peer_links`] test the connections of clients and of nodes.
 
-#![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
-
 mod binary;
 mod client;
 mod client_limits;

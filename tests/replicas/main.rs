@@ -1,8 +1,6 @@
 //! Tests of whole clusters. Network, disks and clocks are simulated: each test lets
 //! time pass by the millisecond, and decides which messages are lost. See [`cluster`].
 
-#![expect(clippy::unwrap_used, reason = "a test fails where a step fails")]
-
 mod agreement;
 mod archives;
 mod await_durable;

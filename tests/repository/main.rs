@@ -2,8 +2,6 @@
 
 // These checks need bash and make, and their result is the same on every system.
 #![cfg(unix)]
-#![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
-
 mod a_write;
 mod compared_texts;
 mod dist;

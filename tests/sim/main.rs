@@ -36,8 +36,6 @@
 //! `make sim SEEDS=1000` or `make sim MINUTES=10` runs new seeds. `make sim SEED=7 VERBOSE=1` repeats
 //! one, and prints all events. `make mutants` checks that the simulator notices broken rules.
 
-#![expect(clippy::unwrap_used, reason = "a test fails at the first unexpected error")]
-
 mod capacity;
 mod checkers;
 mod clients;

@@ -3,8 +3,6 @@
 //! These are the only such tests in the first tier. They need no shell and no other tool, and they
 //! assume nothing about the speed of the machine.
 
-#![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
-
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/mod.rs"]
 mod support;

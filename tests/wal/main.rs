@@ -2,8 +2,6 @@
 //! `small_disk` and `start` run a whole [`node`] on it. Read [`a_write`] first: it takes one SET
 //! through a power cut.
 
-#![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
-
 mod a_write;
 mod compression;
 mod crash;

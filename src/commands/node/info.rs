@@ -423,9 +423,10 @@ fn raftcache(
 }
 
 fn keyspace(facts: &InfoFacts<'_>, text: &mut String) {
-    for (db, pair) in facts.key_counts.chunks_exact(2).enumerate() {
-        let keys = integer(&pair[0]);
-        let expiring = integer(&pair[1]);
+    let (pairs, _) = facts.key_counts.as_chunks();
+    for (db, [keys, expiring]) in pairs.iter().enumerate() {
+        let keys = integer(keys);
+        let expiring = integer(expiring);
         if keys > 0 {
             let hashes = facts.node.expiring_collections[db];
             let _ = write!(

@@ -34,12 +34,11 @@ fn absorb(accumulator: u64, first: u64, second: u64, key: u64) -> u64 {
 /// Hashes a byte string. Different seeds give unrelated hashes.
 pub fn bytes(seed: u64, input: &[u8]) -> u64 {
     let mut accumulators = [seed ^ K[0], seed ^ K[1]];
-    let mut chunks = input.chunks_exact(32);
-    for chunk in &mut chunks {
+    let (chunks, tail) = input.as_chunks::<32>();
+    for chunk in chunks {
         absorb_words(&mut accumulators, |i| LittleEndian::read_u64(&chunk[8 * i..8 * i + 8]));
     }
 
-    let tail = chunks.remainder();
     if !tail.is_empty() {
         let word = |i: usize| padded_word(tail.get(8 * i..).unwrap_or_default());
         absorb_words(&mut accumulators, word);

@@ -76,7 +76,7 @@ fn locate_rank(key_counts: impl Iterator<Item = usize>, mut rank: usize) -> Opti
 /// hundred instructions.
 #[derive(Debug, Default)]
 struct Slot {
-    leaves: SmallVec<[Leaf; 1]>,
+    leaves: SmallVec<Leaf, 1>,
     keys: usize,
     /// The memory of its items, as the totals of the database count it.
     memory_bytes: u64,

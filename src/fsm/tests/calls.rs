@@ -63,8 +63,8 @@ fn random_calls_never_panic_and_neither_jobs_nor_snapshots_change_a_result() {
         for stamp_ms in 1_700_000_000_000..1_700_000_001_500 {
             let Some(command) = any_command(&mut rng) else { continue };
             plain.tick(stamp_ms);
-            let before = Some(plain.fsm.store.totals())
-                .filter(|_| plain.fsm.next_deadline_ms().is_none_or(|due| due > stamp_ms));
+            let nothing_expires = plain.fsm.next_deadline_ms().is_none_or(|due| due > stamp_ms);
+            let before = nothing_expires.then(|| plain.fsm.store.totals());
             let answer = plain.run(stamp_ms, command.clone());
             let has_failed = matches!(answer, Answer::Value(Value::Error(_)) | Answer::Failed(_));
             if let Some(before) = before.filter(|_| has_failed || !command.is_write()) {

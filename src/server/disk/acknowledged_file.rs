@@ -34,7 +34,8 @@ pub fn load(dir: &Path) -> (u64, AcknowledgedIndexes) {
         file.take(2 * SLOT_BYTES as u64).read_to_end(&mut bytes).ok();
     }
 
-    let slots = bytes.chunks_exact(SLOT_BYTES).filter_map(decode_slot);
+    let (slots, _) = bytes.as_chunks::<SLOT_BYTES>();
+    let slots = slots.iter().filter_map(|slot| decode_slot(slot));
     slots.max_by_key(|&(number, _)| number).unwrap_or_default()
 }
 

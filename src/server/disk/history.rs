@@ -178,7 +178,7 @@ impl Keeper {
         let is_removed = fs::remove_file(path).is_ok();
         if is_removed {
             let reduce = |total: u64| Some(total.saturating_sub(bytes));
-            let _ = self.retired_bytes.fetch_update(Relaxed, Relaxed, reduce);
+            let _ = self.retired_bytes.try_update(Relaxed, Relaxed, reduce);
         }
         is_removed
     }

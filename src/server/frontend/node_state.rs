@@ -152,7 +152,7 @@ impl Shared {
 
     /// Counts a new connection, unless `limit` connections are open. Returns whether it has.
     pub(super) fn admit(&self, limit: usize) -> bool {
-        self.open.fetch_update(Relaxed, Relaxed, |open| (open < limit).then_some(open + 1)).is_ok()
+        self.open.try_update(Relaxed, Relaxed, |open| (open < limit).then_some(open + 1)).is_ok()
     }
 
     pub(super) fn note_closed(&self, count: usize) {

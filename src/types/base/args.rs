@@ -39,7 +39,7 @@ impl Span {
 }
 
 /// The places of all arguments. Those of most commands need no allocation.
-pub type Spans = SmallVec<[Span; 6]>;
+pub type Spans = SmallVec<Span, 6>;
 
 /// The arguments of a command. As in `argv` of Redis, argument 0 is the command's name. An argument
 /// beyond the last is empty.
@@ -141,8 +141,8 @@ impl Args {
     }
 
     /// The beginning of argument `i` in lower case, to match it with the names of options.
-    pub fn keyword(&self, i: usize) -> SmallVec<[u8; KEYWORD_BYTES]> {
-        let mut arg = SmallVec::from_slice(&self[i][..self[i].len().min(KEYWORD_BYTES)]);
+    pub fn keyword(&self, i: usize) -> SmallVec<u8, KEYWORD_BYTES> {
+        let mut arg = SmallVec::from(&self[i][..self[i].len().min(KEYWORD_BYTES)]);
         arg.make_ascii_lowercase();
         arg
     }
@@ -285,7 +285,7 @@ mod tests {
     /// Old entries would get other results if calls spent more or less for their arguments.
     #[test]
     fn the_size_is_that_of_format_3_wherever_the_arguments_lie() {
-        let spans = Spans::from_slice(&[Span::new(1, 5), Span::new(6, 7), Span::new(8, 8)]);
+        let spans = Spans::from(&[Span::new(1, 5), Span::new(6, 7), Span::new(8, 8)]);
         let parsed = Args::within(Bytes::from_static(b" SADD k  and more"), spans);
         let compact = Args::of([&b"SADD"[..], b"k", b""].into_iter());
         assert_eq!((parsed.size_bytes(), compact.size_bytes()), (17, 17));

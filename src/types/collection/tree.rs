@@ -205,7 +205,7 @@ struct Leaves<'a> {
     /// The root, until the first leaf has been found.
     root: Option<&'a Node>,
     /// For each inner node above the last leaf, the children that haven't been visited.
-    later_children: SmallVec<[std::slice::Iter<'a, Child>; 4]>,
+    later_children: SmallVec<std::slice::Iter<'a, Child>, 4>,
     /// The number of rows that still lie before the range.
     skipped_rows: usize,
     /// The number of rows of the range that haven't been returned.

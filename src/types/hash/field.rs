@@ -33,10 +33,10 @@ impl<'a> Field<'a> {
     }
 
     /// The value of the field's row.
-    fn encode(self, serial: u64) -> SmallVec<[u8; 128]> {
+    fn encode(self, serial: u64) -> SmallVec<u8, 128> {
         const TWO_VARINTS: usize = 20;
         let mut encoded = SmallVec::with_capacity(TWO_VARINTS + self.value.len());
-        encoded.extend_from_slice(&[0; TWO_VARINTS]);
+        encoded.extend_from_slice_copy(&[0; TWO_VARINTS]);
 
         let mut free = &mut encoded[..];
         put_varint(&mut free, serial << 1 | u64::from(self.expiry_ms.is_some()));
@@ -46,7 +46,7 @@ impl<'a> Field<'a> {
 
         let used = TWO_VARINTS - free.len();
         encoded.truncate(used);
-        encoded.extend_from_slice(self.value);
+        encoded.extend_from_slice_copy(self.value);
         encoded
     }
 }

@@ -22,9 +22,9 @@ pub fn from_number(number: u64) -> f64 {
     f64::from_bits(if number < SIGN { !number } else { number ^ SIGN })
 }
 
-pub fn to_bytes(score: f64) -> SmallVec<[u8; 8]> {
+pub fn to_bytes(score: f64) -> SmallVec<u8, 8> {
     let bits = if score == 0.0 { 0 } else { score.to_bits() };
-    SmallVec::from_buf_and_len(bits.to_be_bytes(), 8 - bits.trailing_zeros() as usize / 8)
+    SmallVec::inline_with_length(bits.to_be_bytes(), 8 - bits.trailing_zeros() as usize / 8)
 }
 
 pub fn from_bytes(bytes: &[u8]) -> f64 {

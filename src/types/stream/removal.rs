@@ -79,7 +79,7 @@ fn read_by_all(data: &Data, stream: &Rows) -> Outcome<Id> {
 /// The rows that a command will remove. They are collected first, because that can still fail.
 #[derive(Default)]
 pub struct Removal {
-    entries: SmallVec<[Id; 1]>,
+    entries: SmallVec<Id, 1>,
     references: Vec<Reference>,
 }
 

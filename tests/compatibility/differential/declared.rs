@@ -16,7 +16,7 @@ fn facts(info: &[Reply]) -> String {
     let differs = ["$sort", "$sort_ro", "$pfcount", "$xreadgroup"].contains(&&*info[0].text());
     let specs = (!differs).then_some(specs);
     // Versions of Redis differ in the arity of COMMAND GETKEYS, and in whether WAIT blocks.
-    let arity = Some(&info[1]).filter(|_| !info[0].text().contains("getkeys"));
+    let arity = (!info[0].text().contains("getkeys")).then_some(&info[1]);
     format!("{arity:?} {:?} {specs:?}", &info[3..=6]).replace(" +@blocking", "")
 }
 

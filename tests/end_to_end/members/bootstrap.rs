@@ -276,9 +276,9 @@ fn a_bootstrap_waits_for_every_key_and_survives_the_loss_of_the_node_that_began_
 fn only_an_unused_single_node_moves_to_the_cluster_of_its_list() {
     let mut cluster = listed(4);
     let addresses = cluster.addresses();
-    for node in 0..3 {
-        cluster.nodes[node].join.clear();
-        cluster.nodes[node].start();
+    for node in &mut cluster.nodes[..3] {
+        node.join.clear();
+        node.start();
     }
     (0..3).for_each(|node| cluster.wait_serving(node));
     cluster.nodes[2].user().set("k", "mine").unwrap();

@@ -48,7 +48,8 @@ pub fn new_name(now: Duration) -> String {
 /// The time in the name of a set, since 1970.
 pub fn time_of(name: &str) -> Option<Duration> {
     let (time, _) = name.rsplit_once('-')?;
-    let time = DateTime::strptime(TIME_FORMAT, time).ok()?.to_zoned(TimeZone::UTC).ok()?;
+    let time = DateTime::strptime(TIME_FORMAT, time).ok()?;
+    let time = time.to_zoned_datetime(TimeZone::UTC).ok()?;
     Some(Duration::from_secs(time.timestamp().as_second().try_into().ok()?))
 }
 

@@ -49,8 +49,9 @@ impl Reply {
 
     /// The value of a field in a list of names and values. It is nil if the field is absent.
     pub fn field(&self, name: &str) -> &Self {
-        let pair = self.elements().chunks_exact(2).find(|pair| pair[0].text() == name);
-        pair.map_or(&Self::Nil, |pair| &pair[1])
+        let (pairs, _) = self.elements().as_chunks();
+        let pair = pairs.iter().find(|[field, _]| field.text() == name);
+        pair.map_or(&Self::Nil, |[_, value]| value)
     }
 
     /// Makes an error reply an error.

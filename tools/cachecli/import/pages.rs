@@ -184,9 +184,9 @@ impl Pages<'_> {
         let mut seen = Seen::default();
         self.scan(b"HSCAN", |pages, elements| {
             let mut pairs = Vec::new();
-            for pair in elements.chunks_exact(2) {
-                if seen.insert(pair[0]) {
-                    pairs.push((pair[0], pair[1]));
+            for &[field, value] in elements.as_chunks().0 {
+                if seen.insert(field) {
+                    pairs.push((field, value));
                 }
             }
             if pairs.is_empty() {

@@ -347,7 +347,7 @@ impl StateChecks {
         let StateCheck { index, own, open_since, .. } = *check;
         let id = core.raft.id();
         let hash_of = |node: NodeId| match node == id {
-            true => Some(own).filter(|_| !self.is_wrong()),
+            true => (!self.is_wrong()).then_some(own),
             false => check.answers.get(&node).copied().flatten(),
         };
         let hashes: Vec<Option<u64>> = core.raft.membership().voters().map(hash_of).collect();

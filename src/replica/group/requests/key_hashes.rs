@@ -9,7 +9,7 @@ use crate::types::base::key::HIDDEN;
 pub type KeyHash = u64;
 
 /// The keys of one batch.
-pub type KeyHashes = SmallVec<[KeyHash; 2]>;
+pub type KeyHashes = SmallVec<KeyHash, 2>;
 
 /// Stands for all keys.
 pub const ANY_KEY: KeyHash = 0;
@@ -25,7 +25,7 @@ pub fn key_hashes(batch: &Batch) -> KeyHashes {
     };
     let count = batch.parts() + lists().map(|many| many.count()).sum::<usize>();
     if count > MAX_KEYS || steps().any(|step| matches!(step, Command::Clear { .. })) {
-        return KeyHashes::from_slice(&[ANY_KEY]);
+        return KeyHashes::from(&[ANY_KEY]);
     }
 
     let mut hashes = KeyHashes::from_iter(batch.guards.iter().map(|guard| guard.key.fingerprint()));

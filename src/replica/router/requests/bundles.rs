@@ -289,7 +289,7 @@ fn is_quick_call(call: &Call) -> bool {
 /// The streams that a bundle writes. A blocked XREAD has to get just what the first write adds, and
 /// it is served only between entries. So no later command of the bundle may use such a stream.
 #[derive(Default)]
-struct WrittenStreams<'a>(SmallVec<[&'a Key; 4]>);
+struct WrittenStreams<'a>(SmallVec<&'a Key, 4>);
 
 impl<'a> WrittenStreams<'a> {
     /// Notes the next command. Returns whether it can join the bundle.

@@ -215,7 +215,7 @@ impl LikeRedis {
 
         if let Some(directive) = directives.get("protected-mode") {
             let prevails = directive.is_flag() || command_line::variable(PROTECTED_MODE).is_none();
-            self.protected_mode = Some(directive.is_yes()?).filter(|_| prevails);
+            self.protected_mode = prevails.then_some(directive.is_yes()?);
         }
         self.read_password(flags, directives, translation)
     }

@@ -179,7 +179,7 @@ impl Connections {
     /// Serves deferred connections while the budget lasts, and then all woken ones. Without a
     /// budget, those only check their limits and are deferred.
     pub fn serve(&mut self, cx: &mut ConnectionContext) {
-        let mut round: Vec<u64> = cx.common.woken.drain(..).collect();
+        let mut round = Vec::from_iter(cx.common.woken.drain(..));
         round.extend(self.timers.iter().map_while(|&(at, id)| (at <= cx.now).then_some(id)));
         let woken_count = round.len();
 
