@@ -96,7 +96,7 @@ async fn offer(session: &mut Session, plan: &Passwd) -> Outcome {
 /// out.
 async fn require(session: &mut Session, plan: &Passwd) -> Outcome {
     if given_password(session).is_none() {
-        log_in_with(session, typed_password(session, "Password: ")?);
+        log_in_with(session, typed_password(session, "Password: ", "--password-file")?);
     }
     if !security::ask(&mut session.client).await?.has_password {
         return refuse(
@@ -258,19 +258,20 @@ fn new_password(session: &Session, plan: &Passwd) -> Result<Password, Failure> {
     if let Some(path) = &plan.new_password_file {
         return login::read_file(path);
     }
-    let password = typed_password(session, "New password: ")?;
+    let password = typed_password(session, "New password: ", "--new-password-file")?;
     if io::stdin().is_terminal() && login::ask("Repeat it: ")? != password {
         return Err(Failure::Usage("the two passwords differ, so nothing was changed".to_owned()));
     }
     Ok(password)
 }
 
-fn typed_password(session: &Session, question: &str) -> Result<Password, Failure> {
+/// Reads a password from the terminal or from standard input. `flag` names a file instead.
+fn typed_password(session: &Session, question: &str, flag: &str) -> Result<Password, Failure> {
     if io::stdin().is_terminal() {
         login::ask(question)
     } else if session.is_prompt {
         Err(Failure::Usage("standard input holds commands, so put the password in a file".into()))
     } else {
-        login::read(Ok(io::stdin()), "standard input")
+        login::read(Ok(io::stdin()), &format!("standard input, or from {flag},"))
     }
 }

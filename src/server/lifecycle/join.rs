@@ -316,6 +316,7 @@ fn is_answer(error: &io::Error) -> bool {
 /// Asks a port for clients for the address for nodes.
 pub async fn find_peer_address(address: &str) -> io::Result<String> {
     let mut stream = names::connect(address).await?;
+    let is_remote = address::is_remote(stream.peer_addr()?.ip(), stream.local_addr()?.ip());
     stream.write_all(JOIN_QUESTION.as_bytes()).await?;
 
     let mut lines = BufReader::new(stream.take(1024)).lines();
@@ -327,6 +328,14 @@ pub async fn find_peer_address(address: &str) -> io::Result<String> {
         && let Some(found) = lines.next_line().await?
         && !found.contains(char::is_control)
     {
+        // That address would lead to this machine, and perhaps to this very node.
+        if is_remote && address::is_loopback(&found) {
+            return Err(denied(format!(
+                "the peer address {found} of the node at {address} is only for its own machine: \
+                 restart that node with --peer-listen :{}, and with the --join list of all nodes",
+                address::port_of(&found)
+            )));
+        }
         return Ok(address::with_host_of(&found, address));
     }
 

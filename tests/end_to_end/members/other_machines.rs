@@ -92,6 +92,31 @@ fn a_single_container_starts_with_the_peer_port_of_the_image_unless_it_advertise
 }
 
 #[test]
+fn a_node_of_another_machine_learns_that_the_first_nodes_peer_port_is_on_loopback() {
+    let Some((_network, machines @ [a, b, _])) = Network::of() else { return };
+    let mut cluster = Cluster::empty(&[]);
+    let first = add_closed(&mut cluster, a);
+    first.peer_address = "127.0.0.1:4001".to_owned();
+    first.start_afresh();
+    let cli = cli_of(first);
+    a.wait_cli(&format!("{cli} set lock alice"), "OK");
+
+    // At that address, the second node would reach its own peer port.
+    let list = Vec::from([a, b].map(|machine| machine.at(3001)));
+    for (machine, join) in machines[1..].iter().zip([&list[..], &list[..1]]) {
+        let node = add_closed(&mut cluster, *machine);
+        node.join = join.to_vec();
+        node.start();
+        node.wait_log("restart that node with --peer-listen :4001, and with the --join list");
+    }
+
+    cluster.nodes[0].peer_address = ":4001".to_owned();
+    cluster.nodes[0].join = list;
+    cluster.nodes[0].restart();
+    wait_voters(a, &cli, 3);
+}
+
+#[test]
 fn a_single_node_grows_only_with_the_list_and_then_grants_no_lock_after_the_loss_of_its_disk() {
     let Some((_network, machines @ [a, b, _])) = Network::of() else { return };
     let mut cluster = Cluster::empty(&[]);
