@@ -39,8 +39,8 @@ build_standard_library() {
     RUSTC_BOOTSTRAP=1 __CARGO_TESTS_ONLY_SRC_ROOT=$sources/lib/rustlib/src/rust/library \
         CARGO_PROFILE_RELEASE_OPT_LEVEL=1 cargo "$command" --release --target "$target" \
         -Zbuild-std=std,panic_abort,test --manifest-path "$project/Cargo.toml" --target-dir "$project/target"
-    cp "$project/target/$target/release/deps/"*."$kind" "$libraries"
-    if [[ $command == build ]]; then cp "$project/target/$target/release/deps/"*.rmeta "$libraries"; fi
+    cp "$project/target/$target/release/build/"*/*/out/*."$kind" "$libraries"
+    if [[ $command == build ]]; then cp "$project/target/$target/release/build/"*/*/out/*.rmeta "$libraries"; fi
     mv "$project/sysroot" "$sysroot"
     rm -rf "$project"
 }
