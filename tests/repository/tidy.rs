@@ -94,9 +94,10 @@ const WITHOUT_CIRCLES: [&str; 8] = [
 ];
 
 /// Files that only add methods to the type of another file, and so count as a part of that one.
-const CONTINUATIONS: [(&str, &str); 2] = [
+const CONTINUATIONS: [(&str, &str); 3] = [
     ("server/frontend/pipeline/delays", "server/frontend/pipeline/pipeline"),
     ("server/frontend/pipeline/pauses", "server/frontend/pipeline/pipeline"),
+    ("server/frontend/pipeline/waiting_reads", "server/frontend/pipeline/pipeline"),
 ];
 
 /// Returns all Rust files of the project.

@@ -62,6 +62,7 @@ mod tunnels;
 pub use crate::fsm::Origin;
 pub(crate) use crate::fsm::data::store::DefragCursor;
 pub use crate::lua::stack::Interpreter;
+pub use crate::raft::ReadId;
 pub use auth::key_file_update::KeyFileUpdate;
 pub use auth::key_holders::{KeyReport, Recipient, Visit};
 pub use auth::key_ring::{KeyChange, KeyRing, NodeKey, Stamp};

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use crate::acl::AuthContext;
 use crate::protocol::node_context::ProcessUsage;
-use crate::raft::ReadId;
+use crate::replica::group::ReadId;
 use crate::replica::group::{Counts, Input, ReadPermit};
 use crate::request::directory::Directory;
 use crate::request::{Availability, Expected, Health, MemoryLimit, Reply, Request};

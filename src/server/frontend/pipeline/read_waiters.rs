@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use crate::raft::ReadId;
+use crate::replica::group::ReadId;
 
 /// A request for a read index, for the bytes that one connection had received by then.
 #[derive(Debug, Clone, Copy)]
