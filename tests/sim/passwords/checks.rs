@@ -141,7 +141,11 @@ impl World {
         }
 
         let availability = process.router.availability(machine.clock.read(self.now).time);
-        let serves = !matches!(availability, Availability::Loading | Availability::NotServing);
+        // A node that replays its log may not have reached the entry that lists its shard.
+        let serves = !matches!(
+            availability,
+            Availability::Loading | Availability::NotServing | Availability::Unlisted
+        );
         let checked = Some((process.router.group().users_for_clients().hash(), serves));
         if std::mem::replace(&mut files.witness.checked, checked) != checked {
             self.note_users(number, serves);

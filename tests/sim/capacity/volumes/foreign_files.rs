@@ -204,6 +204,10 @@ fn two_disks_that_fill_slowly_serve_reads_without_the_third_node() {
     for seed in 0..8 {
         println!("seed {seed}");
         let (mut world, [leader, behind, ahead]) = three_with_data(seed);
+
+        // A batch of the data may have enlarged the last segment, and a node doesn't keep such a one.
+        let segments = world.count_files(ahead, "journal-0");
+        world.write_small_until(leader, |world| world.count_files(ahead, "journal-0") > segments);
         world.fill(behind);
         world.pass(3 * SECOND);
 
