@@ -70,6 +70,21 @@ fn a_write_gets_its_reply_even_if_applying_it_exceeds_the_request_timeout() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_read_behind_a_long_entry_does_not_see_a_later_write_that_has_timed_out() {
+    let (mut cluster, leader) = slow_cluster(u64::MAX);
+    begin(&mut cluster, count_up(4000));
+    cluster.paused.extend((1..=3).map(id).filter(|&node| node != leader));
+    let read = cluster.send(leader, 1, get("k"));
+    let write = cluster.send(leader, 1, set("k", "later"));
+    assert_eq!(error(&cluster.wait_for(write)).0, ErrorKind::Unknown);
+
+    cluster.paused.clear();
+    assert_eq!(error(&cluster.wait_for(read)).0, ErrorKind::NoLeader);
+    assert_eq!(value(&cluster.call(leader, 1, get("k"))).as_deref(), Some("later"));
+}
+
+#[test]
 fn no_read_sees_a_part_of_an_entry() {
     let (mut cluster, leader) = slow_cluster(u64::MAX);
     let earlier = confirmed_read(&mut cluster, leader, 2);

@@ -273,14 +273,9 @@ impl ConnectionQueues {
         self.forget_if_applied(core.applied, ticket);
     }
 
-    /// Ends the writes whose entries a snapshot has replaced, and the reads sent before them.
+    /// Ends the writes whose entries a snapshot has replaced.
     pub fn on_restored(&mut self, core: &mut Core) {
         let skipped = core.proposals.writes.take_skipped(core.applied);
-        // These reads were sent before a write that the snapshot may contain. They would see it.
-        let tickets = skipped.iter().map(|(_, write)| write.ticket);
-        for Read { ticket, .. } in self.reads.take_before_writes(tickets) {
-            core.end_request(ticket, RequestOutcome::Overtaken);
-        }
         self.abandon(core, skipped);
     }
 
@@ -312,16 +307,26 @@ impl ConnectionQueues {
 
     /// Ends all requests. The reads get this error.
     pub fn end_all(&mut self, core: &mut Core, error: &Reply) {
-        let all = core.proposals.writes.take_all();
-        self.abandon(core, all);
         for Read { ticket, .. } in self.reads.take(|_| true) {
             core.end_request(ticket, RequestOutcome::Reply(error.clone()));
         }
+        let all = core.proposals.writes.take_all();
+        self.abandon(core, all);
     }
 
-    /// Ends writes with an unknown outcome. Later reads of their connections don't wait for them,
-    /// except behind earlier reads that do.
+    /// Ends writes with an unknown outcome, and the reads that were sent before them. Later reads of
+    /// their connections don't wait for them, except behind earlier reads that do.
     fn abandon(&mut self, core: &mut Core, writes: Vec<(EntryId, PendingWrite)>) {
+        if writes.is_empty() {
+            return;
+        }
+
+        // Such a write may still be applied, and nothing would serve these reads before it.
+        let tickets = writes.iter().map(|(_, write)| write.ticket);
+        for Read { ticket, .. } in self.reads.take_before_writes(tickets) {
+            core.end_request(ticket, RequestOutcome::Overtaken);
+        }
+
         for (entry, write) in writes {
             let ticket = write.ticket;
             let outcome = match write.into_request().map(|pending| pending.request) {
