@@ -348,9 +348,12 @@ impl Codec for HttpCodec {
         None
     }
 
-    fn awaits_reply(&self) -> bool {
+    fn is_in_transaction(&self) -> bool {
         matches!(self.reply_formats.back(), Some((ReplyFormat::WriteIf(..), _)))
-            || self.caller.awaits_reply()
+    }
+
+    fn awaits_reply(&self) -> bool {
+        self.is_in_transaction() || self.caller.awaits_reply()
     }
 
     fn oldest_request(&self) -> Box<[u8]> {

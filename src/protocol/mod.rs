@@ -184,7 +184,8 @@ pub trait Codec {
         Calls::Implied
     }
 
-    /// Whether the last decoded commands are queued for a later request, as after MULTI.
+    /// Whether the last decoded commands are queued for a later request, as after MULTI, or while a
+    /// conditional write of HTTP reads its key.
     fn is_in_transaction(&self) -> bool {
         false
     }

@@ -20,6 +20,7 @@ use crate::commands::reply::writer::{Dialect, ReplyWriter};
 use crate::commands::{CommandSession, table};
 use crate::request::shards::Slots;
 use crate::request::{Category, Declaration, Expected, Reply, Request};
+use crate::types::Flags;
 pub use crate::types::hidden::scripts::REDIS_VERSION;
 pub(super) use parse::check_limits;
 pub(crate) use parse::split_args;
@@ -31,6 +32,11 @@ const LONGEST_UNFINISHED_READ_BYTES: usize = 1 << 10;
 /// Finds the declaration of a command, or of a subcommand such as `client|id`.
 pub fn find_declaration(name: &[u8]) -> Option<&'static Declaration> {
     table::find(name).map(|spec| &spec.facts.declaration)
+}
+
+/// Whether a client may send a command before it has logged in, as it sends AUTH and HELLO.
+pub(crate) fn needs_no_login(name: &str) -> bool {
+    table::find(name.as_bytes()).is_some_and(|spec| spec.has(Flags::NO_LOGIN))
 }
 
 /// Whether a command only reads keys, and never blocks.

@@ -159,6 +159,8 @@ features! {
     SealedLinks = V7,
     /// CLIENT KILL, UNBLOCK, PAUSE and UNPAUSE reach the clients of all nodes and shards.
     ClientCommandsEverywhere = V7,
+    /// A forwarded request names the unanswered write of its connection that it follows.
+    ChainedForwards = V7,
 }
 
 table! {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use crate::fences::Fences;
 use crate::files::Files;
 use crate::old_version::{is_too_new, release};
 use raftcache::acl::AuthContext;
@@ -29,6 +30,7 @@ pub const CLUSTER: ClusterId = ClusterId(77);
 pub struct Node {
     pub router: Router,
     invariants: Invariants,
+    fences: Fences,
     pub inbox: Vec<Input>,
     disk: Vec<DiskWrite>,
     /// The long calls that have not run yet.
@@ -57,6 +59,8 @@ pub struct Cluster {
     pub pushed: BTreeMap<(NodeId, u64), Vec<u8>>,
     /// The pushes as they are, if a test has real front ends. They don't reach `pushed` then.
     pub shared_pushes: Option<Vec<SharedPush>>,
+    /// Whether the test or its front ends lift the fences behind failed requests.
+    pub keeps_fences: bool,
     /// The connections of clients that their nodes have closed.
     pub closed: BTreeSet<(NodeId, u64)>,
     /// The requests that wait for their clients, in the order in which they were paused.
@@ -196,6 +200,7 @@ impl Cluster {
             replies: BTreeMap::new(),
             pushed: BTreeMap::new(),
             shared_pushes: None,
+            keeps_fences: false,
             closed: BTreeSet::new(),
             held: VecDeque::new(),
             cut_links: BTreeSet::new(),
@@ -296,6 +301,7 @@ impl Cluster {
         let node = Node {
             router,
             invariants: Invariants::default(),
+            fences: Fences::default(),
             // This disk doesn't tell its free space.
             inbox: vec![Input::DiskUsage(Box::default())],
             work: Vec::new(),
@@ -549,10 +555,14 @@ impl Cluster {
         if node.inbox.is_empty() && !is_due {
             return;
         }
-        let arrived = std::mem::take(&mut node.inbox);
+        let mut arrived = std::mem::take(&mut node.inbox);
+        node.fences.lift_before(&mut arrived);
         node.invariants.note_inputs(&arrived);
         let effects = node.router.turn(arrived.into_iter(), || now);
         node.invariants.check(&node.router, &effects);
+        if !self.keeps_fences {
+            node.fences.note_replies(&effects.replies);
+        }
         node.wake_at = effects.wake_at;
         node.drained |= effects.drained;
         node.removed |= effects.removed;

@@ -210,6 +210,7 @@ fn a_write_behind_one_with_an_unknown_outcome_is_refused_and_not_redirected() {
 #[test]
 fn all_that_was_read_behind_a_moved_gets_moved_even_if_the_leader_is_lost() {
     let (mut cluster, [leader, follower, _]) = start();
+    cluster.keeps_fences = true;
     let first = cluster.send(follower, CLIENT, set("a", "1"));
     let own_read = send_after_readonly(&mut cluster, follower, "a");
     let announcement = cluster.send(follower, CLIENT, call("PUBLISH news a"));
@@ -221,15 +222,12 @@ fn all_that_was_read_behind_a_moved_gets_moved_even_if_the_leader_is_lost() {
     cluster.run_ms(1000);
     transfer(&mut cluster, follower);
     // The front end hasn't decoded these so far, because the client reads its replies slowly.
-    let failed = first.1.number;
-    let held = |number| Input::Held { ticket: Ticket { connection: CLIENT, number }, failed };
-    cluster.input(follower, held(1000));
     let write = send_as(&mut cluster, follower, 1000, "set", set("b", "2"));
-    cluster.input(follower, held(1001));
     let pop = send_as(&mut cluster, follower, 1001, "blpop", call("BLPOP a 0"));
     assert_eq!(cluster.wait_for(write), moved("b", leader));
     assert_eq!(cluster.wait_for(pop), moved("a", leader));
 
+    cluster.input(follower, Input::LiftFence(Ticket { connection: CLIENT, number: 1002 }));
     let anew = send_as(&mut cluster, follower, 1002, "set", set("b", "3"));
     assert!(is_stored(&cluster.wait_for(anew)));
 }

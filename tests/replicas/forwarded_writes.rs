@@ -3,6 +3,7 @@
 use raftcache::raft::NodeId;
 use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{Answer, Command, ErrorKind, Key, Reply, Request};
+use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::members::settled;
@@ -127,10 +128,17 @@ fn a_write_is_not_sent_again_if_a_snapshot_may_have_hidden_its_entry() {
     assert_eq!(value(&cluster.call(third, 1, get("n"))).as_deref(), Some("1"));
 }
 
+/// Returns a cluster in whose format a forwarded write can overtake one that was lost.
+pub fn without_chained_forwards() -> Cluster {
+    let mut cluster = Cluster::with(3, |cluster| cluster.format = Format::V6);
+    cluster.run_ms(500);
+    cluster
+}
+
 /// The link breaks for a moment, and the leader stays.
 #[test]
 fn a_lost_write_is_not_sent_again_after_a_later_one_has_taken_effect() {
-    let mut cluster = settled(3);
+    let mut cluster = without_chained_forwards();
     let [leader, follower, third] = cluster.roles();
     cluster.cut_links.insert((follower, leader));
     let first = cluster.send(follower, 1, set("k", "first"));

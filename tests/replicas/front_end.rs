@@ -130,6 +130,18 @@ impl Host for SimulatedHost<'_> {
     }
 }
 
+/// Encodes commands whose arguments are separated by spaces.
+pub fn encode(commands: &[String]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for command in commands {
+        bytes.extend_from_slice(format!("*{}\r\n", command.split(' ').count()).as_bytes());
+        for arg in command.split(' ') {
+            bytes.extend_from_slice(format!("${}\r\n{arg}\r\n", arg.len()).as_bytes());
+        }
+    }
+    bytes
+}
+
 struct DelayedMessage {
     due_ms: u64,
     message: (NodeId, NodeId, PeerMessage),
@@ -152,7 +164,8 @@ pub struct Client {
 
 impl Client {
     /// Connects to a node. No other client may use the connection 1 there, or leave a reply untaken.
-    pub fn connect(cluster: Cluster, node: NodeId) -> Self {
+    pub fn connect(mut cluster: Cluster, node: NodeId) -> Self {
+        cluster.keeps_fences = true;
         let wire = Arc::<Mutex<Wire>>::default();
         let sockets = OneSocket { unaccepted: Some(FakeSocket(Arc::clone(&wire))), id: LISTENERS };
         let mut frontend = Frontend::for_each(vec![sockets], &ClientLimits::default(), 1).remove(0);
@@ -173,15 +186,21 @@ impl Client {
         client
     }
 
-    /// Sends commands whose arguments are separated by spaces.
     pub fn send(&mut self, commands: &[String]) {
-        let requests = &mut self.wire.lock().unwrap().requests;
-        for command in commands {
-            requests.extend_from_slice(format!("*{}\r\n", command.split(' ').count()).as_bytes());
-            for arg in command.split(' ') {
-                requests.extend_from_slice(format!("${}\r\n{arg}\r\n", arg.len()).as_bytes());
-            }
-        }
+        self.send_bytes(&encode(commands));
+    }
+
+    pub fn send_bytes(&mut self, bytes: &[u8]) {
+        self.wire.lock().unwrap().requests.extend_from_slice(bytes);
+    }
+
+    /// The bytes that wait in the socket for the front end.
+    pub fn unread_bytes(&self) -> usize {
+        self.wire.lock().unwrap().requests.len()
+    }
+
+    pub fn is_connected(&self) -> bool {
+        Arc::strong_count(&self.wire) > 1
     }
 
     /// Takes the replies that have arrived so far.

@@ -23,6 +23,8 @@ mod eviction;
 mod expiry;
 mod failover;
 mod failures;
+#[path = "../support/fences.rs"]
+mod fences;
 mod files;
 mod floor;
 mod forwarded_writes;
@@ -38,6 +40,7 @@ mod migration;
 #[path = "../sim/old_version.rs"]
 mod old_version;
 mod order;
+mod outages;
 mod pipelines;
 mod pubsub;
 mod read_permits;

@@ -5,7 +5,7 @@ use raftcache::replica::group::{Input, PeerMessage};
 use raftcache::request::{Availability, ErrorKind};
 
 use crate::cluster::Cluster;
-use crate::forwarded_writes::{Counter, integer};
+use crate::forwarded_writes::{Counter, integer, without_chained_forwards};
 use crate::health::availability;
 use crate::members::settled;
 use crate::tiers::few_or_all;
@@ -193,7 +193,7 @@ fn a_loss_behind_the_relay_is_noticed_although_the_path_stays() {
 #[test]
 fn a_lost_write_that_a_later_one_has_overtaken_is_reported_as_not_applied() {
     for fsync_ms in [1, 60] {
-        let mut cluster = settled(3);
+        let mut cluster = without_chained_forwards();
         cluster.fsync_ms = fsync_ms;
         let [leader, follower, _] = cluster.roles();
         let asked = ["first", "second"].map(|text| cluster.send(follower, 1, set("k", text)));

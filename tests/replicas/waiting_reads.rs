@@ -126,6 +126,7 @@ fn the_reads_of_a_node_that_is_cut_off_are_passed_on_and_fail() {
         client.run_ms(2890);
         assert_eq!(client.take_replies(), "", "role {role}");
         client.run_ms(20);
-        assert_eq!(client.take_replies().matches("-CLUSTERDOWN").count(), 3, "role {role}");
+        // The last reply of the pipeline waits for its fence.
+        assert_eq!(client.take_replies().matches("-BUSY no leader").count(), 2, "role {role}");
     }
 }

@@ -94,8 +94,10 @@ const WITHOUT_CIRCLES: [&str; 8] = [
 ];
 
 /// Files that only add methods to the type of another file, and so count as a part of that one.
-const CONTINUATIONS: [(&str, &str); 3] = [
+const CONTINUATIONS: [(&str, &str); 5] = [
     ("server/frontend/pipeline/delays", "server/frontend/pipeline/pipeline"),
+    ("server/frontend/pipeline/fence", "server/frontend/pipeline/pipeline"),
+    ("server/frontend/pipeline/lone_requests", "server/frontend/pipeline/pipeline"),
     ("server/frontend/pipeline/pauses", "server/frontend/pipeline/pipeline"),
     ("server/frontend/pipeline/waiting_reads", "server/frontend/pipeline/pipeline"),
 ];

@@ -48,6 +48,8 @@ mod faults;
 #[expect(dead_code, reason = "the tests of the write-ahead log use the rest")]
 #[path = "../support/faulty_disk.rs"]
 mod faulty_disk;
+#[path = "../support/fences.rs"]
+mod fences;
 mod handshakes;
 mod invariants;
 mod late_log;

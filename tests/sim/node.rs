@@ -194,6 +194,7 @@ pub struct Process {
     pub router: Router,
     pub invariants: router::Invariants,
     pub inbox: Vec<Input>,
+    pub fences: crate::fences::Fences,
     /// The time of the next turn.
     pub turn_at: u64,
     pub costs: Costs,
@@ -301,6 +302,7 @@ pub fn boot(
     let router = Router::new(Group::new(config, raft, fsm, newest_snapshot));
 
     let mut process = Process {
+        fences: Default::default(),
         epoch: machine.epoch,
         run,
         read_mode,

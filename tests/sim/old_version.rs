@@ -17,7 +17,10 @@ pub fn is_too_new(reads: Format, message: &PeerMessage) -> bool {
         PeerMessage::Raft {
             envelope: Envelope { message: Message::Append(append), .. }, ..
         } => append.entries.iter().any(|entry| entry.payload.format() > Some(reads)),
-        PeerMessage::Forward(forward) => forward.request.format() > reads,
+        PeerMessage::Forward(forward) => {
+            let is_chained = forward.author.as_ref().is_some_and(|it| it.follows.is_some());
+            forward.request.format() > reads || (is_chained && !reads.has(Feature::ChainedForwards))
+        }
         PeerMessage::ClientCommand(..) | PeerMessage::ClientAnswer(_) => {
             !reads.has(Feature::ClientCommandsEverywhere)
         }

@@ -1,8 +1,8 @@
 //! Two rules on order that linearizability doesn't demand, but on which applications rely.
 //!
 //! *No holes:* a client keeps sending SETs on one connection. If one is refused for lack of a leader,
-//! no later one takes effect that its node had by then. A SET that was forwarded is exempt, because a
-//! link can lose it and deliver the next.
+//! no later one takes effect that its node had by then. In format 6, a SET that was forwarded is exempt,
+//! because a link can lose it and deliver the next.
 //!
 //! *No overtaking:* once a node has appended or forwarded a SET, another client deletes that key at
 //! the same node. If the SET takes effect, the DEL must not be answered before it without an entry.
@@ -13,6 +13,7 @@ use raftcache::fsm::{Action, Proposal};
 use raftcache::raft::{Entry, Message, Payload};
 use raftcache::replica::group::{Effects, Input, PeerMessage, Ticket};
 use raftcache::request::{Answer, Batch, Command, ErrorKind, Key, Reply, Request};
+use raftcache::util::format::Feature;
 use rand::RngExt;
 
 use super::collections::input_for;
@@ -25,7 +26,8 @@ const FIRST_CONNECTION: u64 = 1 << 55;
 /// A SET of a pipeline that has no reply yet.
 #[derive(Default)]
 struct Pipelined {
-    was_forwarded: bool,
+    /// Whether it was forwarded in format 6.
+    is_exempt: bool,
     /// An earlier SET that was refused while this one was in the node.
     follows_hole: Option<u64>,
 }
@@ -48,6 +50,8 @@ pub struct Order {
     /// The connection to each process, by its machine and its epoch.
     connections: BTreeMap<(usize, u64), u64>,
     pipelined: BTreeMap<Ticket, Pipelined>,
+    /// The number of the last acknowledged SET of each connection.
+    last_stored: BTreeMap<u64, u64>,
     /// The races, by the names of their keys.
     races: BTreeMap<Vec<u8>, Race>,
 }
@@ -85,7 +89,7 @@ impl Order {
         race.delete.is_none().then(|| key.clone())
     }
 
-    fn note_forward(&mut self, connection: u64, batch: &Batch) {
+    fn exempt(&mut self, connection: u64, batch: &Batch) {
         for command in &batch.commands {
             let Command::Set { value, .. } = command else { continue };
             let Some(number) = str::from_utf8(value).ok().and_then(|text| text.parse().ok()) else {
@@ -93,7 +97,7 @@ impl Order {
             };
             let ticket = Ticket { connection, number };
             if let Some(set) = self.pipelined.get_mut(&ticket) {
-                set.was_forwarded = true;
+                set.is_exempt = true;
             }
         }
     }
@@ -112,7 +116,14 @@ impl Order {
                 refused_later += 1;
             }
 
-            if matches!(reply, Reply::Error(ErrorKind::NoLeader, _)) && !set.was_forwarded {
+            if matches!(reply, Reply::Answers(_)) {
+                let last = self.last_stored.entry(ticket.connection).or_default();
+                *last = ticket.number.max(*last);
+            }
+            if matches!(reply, Reply::Error(ErrorKind::NoLeader, _)) && !set.is_exempt {
+                let last_stored = self.last_stored.get(&ticket.connection);
+                assert!(last_stored < Some(&ticket.number), "{last_stored:?} follows {ticket:?}");
+
                 let later = self.pipelined.range_mut(*ticket..);
                 let later = later.take_while(|(other, _)| other.connection == ticket.connection);
                 for (_, later) in later.filter(|(other, _)| other.number < arrived_before) {
@@ -200,12 +211,17 @@ impl World {
             return;
         }
 
+        let process = self.machines[machine].process.as_ref().expect("it has taken the turn");
+        let is_chained = process.router.group().fsm().format().has(Feature::ChainedForwards);
+
         let mut commands = Vec::new();
         for (_, message) in &effects.messages {
             let message = if let PeerMessage::PassOn(_, inner) = message { inner } else { message };
             let PeerMessage::Forward(forward) = message else { continue };
             let Request::Run { batch, .. } = &forward.request else { continue };
-            self.order.note_forward(forward.connection, batch);
+            if !is_chained {
+                self.order.exempt(forward.connection, batch);
+            }
             commands.extend(batch.commands.iter().cloned());
         }
         commands.extend(commands_in(effects.write.iter().flat_map(|write| &write.entries)));

@@ -96,6 +96,11 @@ commands! {
                 let text = if count == 2 { &call[1] } else { &[] };
                 call.reply(|out| out.list(&[b"pong", text]))
             }
+            // After LOADING, redis-py would repeat the transaction, although it has run.
+            (_, Some(error)) if call.state.is_in_transaction() => {
+                let (_code, text) = error.split_once(' ').unwrap_or_default();
+                Err(format!("BUSY {text}").into())
+            }
             (_, Some(error)) => Err(error.into()),
             (2, _) => call.reply(|out| out.bulk(&call[1])),
             _ => Ok(Plan::Reply(call.state.dialect.status("+PONG\r\n"))),

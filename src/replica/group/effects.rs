@@ -73,13 +73,9 @@ pub enum Input {
     },
     /// The client has taken the replies before this request, which [`Effects::paused`] has named.
     Resume(Ticket),
-    /// The request that follows had been read, but not decoded, when an earlier one failed.
-    Held {
-        /// The request that follows.
-        ticket: Ticket,
-        /// The number of the earlier request, which belongs to the same connection.
-        failed: u64,
-    },
+    /// The pipeline in which a request has failed is over, and this request will begin the next one.
+    /// Until then, the router refuses the later writes of that connection.
+    LiftFence(Ticket),
     /// The request that follows is a read that has waited outside of the router.
     Waited(WaitedRead),
     /// The blocking command of the connection with this number has to end, if it has one.

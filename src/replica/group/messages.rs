@@ -194,6 +194,9 @@ pub struct Author {
     /// Requests up to this id are not executed any more, and their replies are not asked for. It is
     /// below the first request that still waits, unless the deadline of a later write has passed.
     pub ended_id: u64,
+    /// The id of the connection's last write, if that has no reply yet. The request must not take
+    /// effect if that write was lost or has failed. It is `None` in format 6.
+    pub follows: Option<u64>,
 }
 
 /// The question for the outcome of requests that a broken link may have lost.

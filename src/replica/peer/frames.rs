@@ -53,6 +53,7 @@ const CLIENTS: u8 = 54;
 const SENTINEL: u8 = 55;
 const CLIENT_COMMAND: u8 = 56;
 const CLIENT_ANSWER: u8 = 57;
+const CHAINED_FORWARD: u8 = 58;
 const STATE_ASK: u8 = 64;
 const STATE_ANSWER: u8 = 65;
 const STATE_VERDICT: u8 = 66;
@@ -232,16 +233,23 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
 }
 
 fn encode_forward(forward: &Forward, buffer: &mut Vec<u8>) {
-    buffer.put_u8(if forward.author.is_some() { FORWARD_WITH_AUTHOR } else { FORWARD });
+    buffer.put_u8(match forward.author {
+        Some(Author { follows: Some(_), .. }) => CHAINED_FORWARD,
+        Some(_) => FORWARD_WITH_AUTHOR,
+        None => FORWARD,
+    });
     forward.id.encode(buffer);
     forward.term.encode(buffer);
     forward.timeout.encode(buffer);
     forward.connection.encode(buffer);
     encode_request(buffer, &forward.request);
 
-    if let Some(Author { auth, run, ended_id }) = &forward.author {
+    if let Some(Author { auth, run, ended_id, follows }) = &forward.author {
         encode_auth_context(auth, buffer);
         (*run, *ended_id).encode(buffer);
+        if let Some(id) = follows {
+            id.encode(buffer);
+        }
     }
 }
 
@@ -343,7 +351,7 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
             let envelope = Envelope { from: endpoints.from, to: endpoints.to, term, message };
             PeerMessage::Raft { envelope, clock }
         }
-        WITHDRAWAL..=FORWARD_WITH_AUTHOR => decode_forwarding(kind, reader)?,
+        WITHDRAWAL..=FORWARD_WITH_AUTHOR | CHAINED_FORWARD => decode_forwarding(kind, reader)?,
         RELAY_QUESTION => PeerMessage::RelayQuestion,
         RELAY_OFFER => {
             PeerMessage::RelayOffer { leader: Wire::decode(reader)?, term: Wire::decode(reader)? }
@@ -389,7 +397,7 @@ fn decode_forwarding(kind: u8, reader: &mut Reader) -> Result<PeerMessage, Malfo
     Ok(match kind {
         WITHDRAWAL => PeerMessage::Withdrawal { connection: reader.u64()? },
         INQUIRY => PeerMessage::Inquiry(Wire::decode(reader)?),
-        FORWARD | FORWARD_WITH_AUTHOR => PeerMessage::Forward(Forward {
+        FORWARD | FORWARD_WITH_AUTHOR | CHAINED_FORWARD => PeerMessage::Forward(Forward {
             id: Wire::decode(reader)?,
             term: Wire::decode(reader)?,
             timeout: Wire::decode(reader)?,
@@ -401,6 +409,7 @@ fn decode_forwarding(kind: u8, reader: &mut Reader) -> Result<PeerMessage, Malfo
                     auth: decode_auth_context(reader)?,
                     run: Wire::decode(reader)?,
                     ended_id: reader.u64()?,
+                    follows: if kind == CHAINED_FORWARD { Some(reader.u64()?) } else { None },
                 }),
             },
         }),

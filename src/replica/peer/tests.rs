@@ -297,7 +297,7 @@ fn the_bytes_of_format_2_do_not_change() {
     let term = Term(3);
     let timeout = Duration::from_secs(3);
     let request = Request::OpenSession;
-    let author = Some(Author { auth, run: Run(9), ended_id: 10 });
+    let author = Some(Author { auth, run: Run(9), ended_id: 10, follows: None });
     let forward = Forward { id: 1, term, timeout, connection: 8, request, author };
     let passed = || Box::new(PeerMessage::Forward(forward.clone()));
 
@@ -634,7 +634,8 @@ fn a_large_forward_is_not_copied_and_is_checksummed_in_pieces_at_both_ends() {
     let request = Request::run(Command::Many(many));
     let term = Term(2);
     let timeout = Duration::from_secs(3);
-    let author = Some(Author { auth: AuthContext::OF_NODE, run: Run(5), ended_id: 0 });
+    let author =
+        Some(Author { auth: AuthContext::OF_NODE, run: Run(5), ended_id: 0, follows: Some(6) });
     let message =
         PeerMessage::Forward(Forward { id: 1, term, timeout, connection: 4, request, author });
 

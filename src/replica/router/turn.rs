@@ -144,8 +144,7 @@ impl Router {
         match input {
             Input::Request { ticket, request, auth } => self.on_arrival(now, ticket, request, auth),
             Input::Resume(ticket) => self.clients.connections.resume(ticket),
-            // This request was received but not yet decoded when an earlier one failed.
-            Input::Held { ticket, failed } => self.clients.connections.note_held(ticket, failed),
+            Input::LiftFence(next) => self.clients.connections.lift_fence(next),
             Input::Waited(read) => self.waited = Some(read),
             Input::HungUp { connection } => self.clients.connections.note_hang_up(connection),
             Input::Buffers(buffers) => self.set_buffers(buffers),

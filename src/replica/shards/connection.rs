@@ -14,8 +14,8 @@
 //! It also pauses the requests that wait here, which no shard knows yet. A shard's pause takes a round
 //! trip, so this layer also stops the front end by itself while many bytes of requests are in flight.
 //!
-//! Once a request has timed out in a shard, those that still wait here for that shard are
-//! [cut off](Cutoff). If the client has hung up, those for all other shards are too.
+//! Once a request has timed out in a shard, the later writes for that shard meet a [`Fence`]. If the
+//! client has hung up, those for all other shards do too.
 
 mod block;
 mod replies;
@@ -36,7 +36,7 @@ use super::task::{Principal, Target, Task, TaskContext, poll, run_call};
 use crate::raft::Time;
 use crate::replica::group::Ticket;
 use crate::replica::group::requests::buffers::LARGE_BYTES;
-use crate::replica::group::requests::cutoff::Cutoff;
+use crate::replica::group::requests::fence::{Fence, PipelineStart};
 use crate::replica::group::requests::pending::{PendingRequest, TOO_MANY_PENDING, is_logged_write};
 use crate::request::shards::{ShardId, elsewhere};
 use crate::request::{ErrorKind, Reply};
@@ -57,7 +57,7 @@ pub enum RequestClass {
     Shard(ShardId),
 }
 
-/// The later requests that a failure cuts off.
+/// The later requests that the fence behind a failure covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Scope {
     /// Those that may go to this shard.
@@ -142,10 +142,9 @@ pub struct ShardedConnection {
     window_bytes: usize,
     /// The time at which a request last ended without a failure. The timeouts count from there.
     progress_at: Time,
-    /// The number of the last request that has arrived.
-    last_number: u64,
+    pipeline_start: PipelineStart,
     /// For each scope, the requests behind the last one that has failed there.
-    cutoffs: BTreeMap<Scope, Cutoff>,
+    fences: BTreeMap<Scope, Fence>,
 }
 
 impl ShardedConnection {
@@ -197,7 +196,6 @@ impl ShardedConnection {
         });
         self.client.has_stream_ids = false;
         self.is_routed = true;
-        self.last_number = pending.ticket.number;
 
         if self.is_idle() {
             self.window_bytes = 0;
@@ -383,7 +381,7 @@ impl ShardedConnection {
                     return self.waiting.push_front(pending);
                 }
                 NextRequest::Delayed(pending, error) => {
-                    self.cut_off(Scope::All, &pending, &error);
+                    self.raise_fence_if_failed(Scope::All, &pending, &error);
                     self.answer(ledger, net, &pending, error);
                 }
                 NextRequest::Fails(pending, error) => self.answer(ledger, net, &pending, error),
@@ -405,13 +403,13 @@ impl ShardedConnection {
         match finish {
             Finish::Reply(reply) => {
                 self.count_reply(&reply);
-                if !Cutoff::is_caused_by(&reply) {
+                if !Fence::is_caused_by(&reply) {
                     self.progress_at = net.now;
                 } else if is_logged_write(&pending.request) {
                     // The write may concern any shard, and no later request may overtake it.
-                    self.cut_off(Scope::All, &pending, &reply);
+                    self.raise_fence_if_failed(Scope::All, &pending, &reply);
                 } else {
-                    self.cut_off(Scope::Tasks, &pending, &reply);
+                    self.raise_fence_if_failed(Scope::Tasks, &pending, &reply);
                 }
                 return self.answer(ledger, net, &pending, reply);
             }
@@ -496,7 +494,7 @@ impl ShardedConnection {
             Way::Held => NextRequest::Delayed(pending, elsewhere()),
             Way::Stuck => {
                 // The slot may have any owner when the next write is sent.
-                self.cut_off(Scope::All, &pending, &unreachable());
+                self.raise_fence_if_failed(Scope::All, &pending, &unreachable());
                 NextRequest::Fails(pending, unreachable())
             }
             Way::Refused(error) => NextRequest::Fails(pending, error),
@@ -518,7 +516,7 @@ impl ShardedConnection {
         }
 
         let busy = Reply::Error(ErrorKind::Busy, TOO_MANY_PENDING.to_owned());
-        self.cut_off(Scope::All, &pending, &busy);
+        self.raise_fence_if_failed(Scope::All, &pending, &busy);
         NextRequest::Fails(pending, busy)
     }
 
@@ -549,7 +547,7 @@ impl ShardedConnection {
             if may_wait && net.now < pending.deadline {
                 return NextRequest::Delayed(pending, unreachable());
             }
-            self.cut_off(Scope::Shard(shard), &pending, &unreachable());
+            self.raise_fence_if_failed(Scope::Shard(shard), &pending, &unreachable());
             return NextRequest::Fails(pending, unreachable());
         }
 

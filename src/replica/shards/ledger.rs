@@ -9,7 +9,7 @@ use super::net::Net;
 use crate::raft::Time;
 use crate::replica::group::Ticket;
 use crate::replica::group::requests::buffers::{ClientBuffers, LARGE_BYTES};
-use crate::replica::group::requests::cutoff::Cutoff;
+use crate::replica::group::requests::fence::Fence;
 use crate::replica::group::requests::pending::PendingRequest;
 use crate::request::Reply;
 use crate::request::call::pubsub::{TopicKind, changes_of};
@@ -120,7 +120,7 @@ impl Ledger {
     pub fn reply(&mut self, net: &mut Net, pending: &PendingRequest, reply: Reply) {
         let large_bytes_before = self.large_bytes;
         self.remove(net, pending);
-        if self.large_bytes < large_bytes_before && !Cutoff::is_caused_by(&reply) {
+        if self.large_bytes < large_bytes_before && !Fence::is_caused_by(&reply) {
             self.large_progress_at = net.now;
         }
         self.replies.push((pending.ticket, reply));

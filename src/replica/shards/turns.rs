@@ -15,6 +15,7 @@ use super::receiver::ReceivingNode;
 use super::warnings;
 use crate::acl::AuthContext;
 use crate::raft::NodeId;
+use crate::replica::group::requests::fence::PipelineStart;
 use crate::replica::group::requests::pending::PendingRequest;
 use crate::replica::group::{
     ClientBuffers, Counts, Effects, Group, Input, Now, RequestSource, SharedPush, Ticket, TunnelEnd,
@@ -281,7 +282,7 @@ impl Shards {
             Input::Unblock(connection, _) | Input::HungUp { connection } => {
                 self.is_routed(*connection)
             }
-            Input::Resume(ticket) | Input::Held { ticket, .. } => self.is_routed(ticket.connection),
+            Input::Resume(ticket) | Input::LiftFence(ticket) => self.is_routed(ticket.connection),
             Input::Waited(read) => self.is_routed(read.ticket.connection),
             Input::Stop => self.has_routed,
             Input::ConnectionClosed { connection } => self.connections.contains_key(connection),
@@ -314,10 +315,12 @@ impl Shards {
                 // The router may have paused the request before there were shards.
                 net.local.push(input);
             }
-            Input::Held { ticket, failed } => {
-                if let Some(connection) = self.connections.get_mut(&ticket.connection) {
-                    connection.extend_cutoffs(ticket, failed);
+            Input::LiftFence(next) => {
+                if let Some(connection) = self.connections.get_mut(&next.connection) {
+                    connection.lift_fences(PipelineStart(next.number));
                 }
+                // The router may have raised one before there were shards.
+                self.net.borrow_mut().local.push(input);
             }
             // The read may go to another shard, and reaches the router under another number.
             Input::Waited(_) => {}

@@ -5,6 +5,7 @@ mod allocations;
 mod closing;
 mod encrypted;
 pub mod fake;
+mod fences;
 mod logins;
 mod outcomes;
 mod outputs;

@@ -370,8 +370,18 @@ mutants_of_replication_and! {
     ClosedSocketRunsForEver,
     /// The requests of a failed socket go on after one has failed.
     ClosedSocketLeavesHole,
-    /// A request isn't held once its first bytes have left the input.
-    HeldOnlyInInput,
+    /// A fence is lifted within a transaction, or before another request that has left the input.
+    FenceLiftedWithinRequest,
+    /// A client gets its last reply before its fence is lifted, so that its retry is refused.
+    LastReplyNotHeld,
+    /// A client that never pauses is refused for ever.
+    FenceNeedsPause,
+    /// A request of a pipeline gets a code after which libraries repeat the whole pipeline.
+    PipelineInvitesRetry,
+    /// The leader executes a forwarded write although the one before it was lost or has failed.
+    ForwardIgnoresEarlierWrite,
+    /// A read goes on waiting when a later write of its connection has timed out, and then sees that.
+    ReadOutlivesLaterWrite,
     /// A client that reads only after it has sent a large pipeline is no longer read.
     JammedPipelineHangs,
     /// EXEC runs after a WATCH that has failed.

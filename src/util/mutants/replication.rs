@@ -254,7 +254,7 @@ macro_rules! mutants_of_replication_and {
         /// The writes behind one that waits to do without an entry are passed by an UNSUBSCRIBE.
         IdleWriteHoldsLane,
         /// The requests that weren't decoded yet when an earlier one failed count as new ones.
-        HeldRequestsBeginAnew,
+        FenceCoversOnlyDecoded,
         /// Without a leader, each part of a pipeline of reads waits a whole timeout.
         HeldReadsWaitAgain,
         /// Windows limit only bytes, so many pipelines of tiny writes exceed the leader's limit.

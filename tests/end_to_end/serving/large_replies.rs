@@ -71,11 +71,11 @@ fn without_a_leader_the_reads_that_are_not_decoded_yet_fail_with_the_first() {
     [1, 2].into_iter().for_each(|step| cluster.nodes[(follower + step) % 3].kill9());
     // Most of these stay in the socket until the first has failed.
     client.send("GET k\r\n".repeat(30_000).as_bytes());
-    assert!(client.receive().text().starts_with("-CLUSTERDOWN"));
+    assert!(client.receive().text().starts_with("-BUSY no leader"));
     // With a timeout for each part of the pipeline, this would take more than half a minute.
     let start = std::time::Instant::now();
     for number in 1..30_000 {
-        assert!(client.receive().text().starts_with("-CLUSTERDOWN"));
+        assert!(client.receive().text().starts_with("-BUSY no leader"));
         assert!(start.elapsed().as_secs() < 20, "only {number} have failed");
     }
 }

@@ -173,6 +173,10 @@ fn a_follower_of_the_second_shard_redirects_a_write_with_its_message_and_serves_
         Ok(())
     });
     check(client, "READONLY => +OK");
+    client.send(b"SET a new\r\nGET a\r\n");
+    let [write, read] = [(); 2].map(|()| client.receive().text());
+    assert!(write.starts_with("-MOVED") && read == write, "the read would miss the write: {read}");
+
     let reply = ask(client, "XREAD BLOCK 10 STREAMS {a}stream $");
     assert!(!reply.starts_with('-'), "{reply}");
 }
@@ -295,12 +299,12 @@ fn the_undecoded_reads_of_a_shard_without_a_leader_fail_with_the_first() {
     across_shards.send("MGET a b\r\n".repeat(20).as_bytes());
     // Most of these stay in the socket until the first has failed.
     client.send("GET b\r\n".repeat(30_000).as_bytes());
-    assert!(client.receive().text().starts_with("-CLUSTERDOWN"));
+    assert!(client.receive().text().starts_with("-BUSY"));
     // With a timeout for each part of the pipeline, this would take more than half a minute.
     let start = std::time::Instant::now();
     for (mut client, count) in [(client, 29_999), (across_shards, 20)] {
         for number in 0..count {
-            assert!(client.receive().text().starts_with("-CLUSTERDOWN"));
+            assert!(client.receive().text().starts_with("-BUSY"));
             assert!(start.elapsed().as_secs() < 20, "only {number} of {count} have failed");
         }
     }

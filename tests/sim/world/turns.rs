@@ -132,9 +132,11 @@ impl World {
             && process.inbox.iter().all(|input| process.can_wait.covers(input));
         let before = BeforeTurn { was_leader: process.leads(), commit: process.raft().commit() };
 
+        process.fences.lift_before(&mut process.inbox);
         process.invariants.note_inputs(&process.inbox);
         let mut effects = run_router(process, &machine.clock, now);
         process.invariants.check(&process.router, &effects);
+        process.fences.note_replies(&effects.replies);
         process.can_wait = effects.can_wait;
         if could_wait {
             // The server would have taken this turn up to a heartbeat later.

@@ -27,9 +27,12 @@
 //! requests of that connection wait until the forwarded ones have ended.
 //!
 //! The receiver never forwards a request further. Otherwise it could circle between nodes, or take
-//! effect twice. A write goes out once per term, unless the leader refuses it. It isn't sent again
-//! after a later request of its connection has ended, because a link can lose one request and
-//! deliver the next. Its client is then told that it wasn't applied.
+//! effect twice. A write goes out once per term, unless the leader refuses it.
+//!
+//! A link can lose one request and deliver the next. So each request names the unanswered write that
+//! it follows, and the leader refuses it if that write is missing or has failed. A request that a later
+//! one has overtaken all the same, as in format 6, isn't sent again. Its client is told that it wasn't
+//! applied.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,7 +46,7 @@ use crate::replica::group::requests::pending::{
     reads_of,
 };
 use crate::replica::group::{
-    Author, Forward, Group, Inquiry, LeaderReply, PeerMessage, RequestOutcome,
+    Author, Forward, Group, Inquiry, LeaderReply, PeerMessage, RequestOutcome, Ticket,
 };
 use crate::replica::router::requests::connection::Forwarded;
 use crate::replica::router::requests::connections::Connections;
@@ -54,6 +57,7 @@ use crate::replica::router::tracking::delayed_replies::DelayedReplies;
 use crate::request::bytes::LIST_LIMIT;
 use crate::request::released::Reason;
 use crate::request::{Batch, ErrorKind, Reply, Request};
+use crate::util::format::Feature;
 
 /// How long a request waits after the leader has refused it.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
@@ -113,12 +117,14 @@ impl Forwarding {
         let id = self.sent.next_id();
 
         let first_waiting = self.sent.iter().next().map_or(id, |sent| sent.id);
+        let follows = self.unanswered_write_before(group, &clients.connections, pending.ticket);
         let author = Some(Author {
             auth: pending.auth.clone(),
             run: group.config().run,
             // The leader may drop its records up to this id, and must execute none of those
             // requests.
             ended_id: self.expired_id.max(first_waiting - 1),
+            follows,
         });
 
         // A traced write names this process instance in its entry, so the log shows its outcome.
@@ -132,6 +138,9 @@ impl Forwarding {
         forwarded.count += 1;
         forwarded.traced += u32::from(is_traced);
         forwarded.path = Some(path);
+        if is_traced {
+            forwarded.last_write_id = Some(id);
+        }
         if !is_traced && !is_retryable(&request) {
             forwarded.forbid_retries_before(&pending);
         }
@@ -140,6 +149,21 @@ impl Forwarding {
         let forward = Forward { id, term: path.term, timeout, connection, request, author };
         let message = relay::address(path.leader, path.relay, PeerMessage::Forward(forward));
         clients.outbox.messages.push(message);
+    }
+
+    /// The id of the write whose loss or failure has to stop this request at the leader.
+    fn unanswered_write_before(
+        &self,
+        group: &Group,
+        connections: &Connections,
+        ticket: Ticket,
+    ) -> Option<u64> {
+        // The requests that a node makes itself share a connection, but not a purpose.
+        if !ticket.source().is_own_client() || !group.fsm().format().has(Feature::ChainedForwards) {
+            return None;
+        }
+        let id = self.of(connections, ticket.connection).last_write_id?;
+        self.sent.get(id).map(|sent| sent.id)
     }
 
     /// Lets the leader drop the waiting requests of a connection that ends. Each of them would

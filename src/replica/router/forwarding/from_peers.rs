@@ -177,11 +177,15 @@ impl Router {
             }
         }
 
+        let refusal = match leads {
+            true => remote.stored_replies.refusal_of(from, &forward),
+            false => Some(no_leader()),
+        };
         let Forward { id, timeout, connection, request, author, .. } = forward;
         let (auth, run) = author.map(|author| (author.auth, author.run)).unzip();
         let ticket = remote.received.insert(Sender { node: from, run, id, relay }, connection);
-        if !leads {
-            return self.clients.reply(&self.group, ticket, no_leader());
+        if let Some(error) = refusal {
+            return self.clients.reply(&self.group, ticket, error);
         }
         if matches!(request, Ping | Status | Members | Version | Usage(_)) {
             let reason = "this request can't be forwarded: every node answers it itself";

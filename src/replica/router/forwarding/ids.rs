@@ -365,7 +365,8 @@ mod tests {
     fn a_request_that_arrives_twice_or_too_late_is_not_new() {
         let mut received_forwards = ReceivedForwards::default();
         let mut is_new = |node, relay, id, ended_id| {
-            let author = Some(Author { auth: Default::default(), run: Run(1), ended_id });
+            let author =
+                Some(Author { auth: Default::default(), run: Run(1), ended_id, follows: None });
             let forward = Forward {
                 id,
                 term: Term(1),

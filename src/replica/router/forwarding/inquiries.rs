@@ -13,6 +13,9 @@
 //!
 //! The leader says nothing if it may have dropped the record, or has dropped the reply.
 //!
+//! The records also keep a pipeline free of holes. A request names the unanswered write that it
+//! follows, and shares the fate of that write if it has no record, or a failure as its reply.
+//!
 //! Each forwarded request tells which earlier ones have ended, so there are usually only as many
 //! records as requests in flight. They are dropped when the leader steps down.
 //!
@@ -25,8 +28,11 @@ use std::time::Duration;
 use super::id_map::IdMap;
 use super::ids::Sender;
 use crate::raft::NodeId;
+use crate::replica::group::requests::deadlines::leader_busy;
+use crate::replica::group::requests::fence::Fence;
+use crate::replica::group::requests::pending::{is_logged_write, no_leader};
 use crate::replica::group::{Forward, Inquiry, LeaderReply, Run};
-use crate::request::Reply;
+use crate::request::{ErrorKind, Reply};
 
 /// The answer to an inquiry which says that a write is committed, and that its reply will follow.
 /// No forwarded request has this reply, because every node answers a ping itself.
@@ -139,6 +145,26 @@ impl StoredReplies {
         true
     }
 
+    /// The error for a request that must not run, because the write before it hasn't.
+    pub fn refusal_of(&self, from: NodeId, forward: &Forward) -> Option<Reply> {
+        let author = forward.author.as_ref()?;
+        let earlier_id = author.follows?;
+        let instance = self.instances.get(&(from, author.run))?;
+
+        // After this refusal, the sender repeats both requests in their order.
+        let Some(record) = instance.stored_replies.get(earlier_id) else {
+            return Some(no_leader());
+        };
+        let earlier = &record.as_ref()?.reply;
+        if matches!(earlier, Reply::Error(ErrorKind::NoLeader, _)) {
+            return Some(no_leader());
+        }
+
+        // A read is served behind a failure, as at its own node.
+        let is_fenced = Fence::is_caused_by(earlier) && is_logged_write(&forward.request);
+        is_fenced.then(leader_busy)
+    }
+
     /// Keeps the reply to a request.
     pub fn note_reply(&mut self, sender: Sender, answer: &LeaderReply) {
         if let Some(run) = sender.run
@@ -186,13 +212,13 @@ mod tests {
     use super::*;
     use crate::raft::{EntryId, Term};
     use crate::replica::group::Author;
-    use crate::replica::group::requests::pending::no_leader;
-    use crate::request::{ErrorKind, Request};
+    use crate::request::Request;
 
     const NODE: NodeId = NodeId(1);
 
     fn admit(stored_replies: &mut StoredReplies, run: u64, id: u64, ended_id: u64) -> bool {
-        let author = Some(Author { auth: Default::default(), run: Run(run), ended_id });
+        let author =
+            Some(Author { auth: Default::default(), run: Run(run), ended_id, follows: None });
         let forward = Forward {
             id,
             term: Term(1),

@@ -102,15 +102,15 @@ impl Router {
         }
     }
 
-    /// The error for a request that was already in the node when an earlier one failed.
+    /// The error for a request that is behind a failed one of its pipeline.
     #[inline]
     fn refusal_behind_failure(&self, pending: &PendingRequest) -> Option<Reply> {
-        let cutoff = self.clients.connections.get(pending.ticket.connection)?.cutoff.as_ref()?;
+        let fence = self.clients.connections.get(pending.ticket.connection)?.fence.as_ref()?;
         // The attempts of a waiter are repeated until its own timeout.
-        if self.clients.waiters.has(pending.ticket) && !cutoff.is_redirection() {
+        if self.clients.waiters.has(pending.ticket) && !fence.is_redirection() {
             return None;
         }
-        cutoff.refusal_at_start(pending, self.path().is_some())
+        fence.refusal_at_start(pending, self.path().is_some())
     }
 
     /// Handles a request that has room in its window.

@@ -33,7 +33,7 @@ use std::collections::VecDeque;
 
 use crate::raft::EntryId;
 use crate::replica::group::requests::buffers::LARGE_BYTES;
-use crate::replica::group::requests::cutoff::Cutoff;
+use crate::replica::group::requests::fence::Fence;
 use crate::replica::group::requests::pacing::{ForecastContext, OwnWrites};
 use crate::replica::group::requests::pending::{PendingRequest, Reservation, batch_of};
 use crate::replica::group::{Group, Ticket};
@@ -431,7 +431,7 @@ impl Window {
         self.charged.remove(sizes);
         totals.charged.remove(sizes);
         let is_reserved = sizes.reserved_request_bytes + sizes.reserved_reply_bytes > 0;
-        if is_reserved && !Cutoff::is_caused_by(reply) {
+        if is_reserved && !Fence::is_caused_by(reply) {
             totals.succeeded.has_large_request |= sizes.reserved_request_bytes > 0;
             totals.succeeded.has_large_reply |= sizes.reserved_reply_bytes > 0;
         }

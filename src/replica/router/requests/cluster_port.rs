@@ -8,7 +8,7 @@
 //!
 //! A client repeats a command after MOVED. Therefore only a request in the queue of its connection is
 //! redirected, which has had no effect, and only after the writes before it have ended. The requests
-//! behind it are [cut off](crate::replica::group::requests::cutoff).
+//! behind it meet a [fence](crate::replica::group::requests::fence).
 //!
 //! Clients send READONLY by themselves in order to read from a replica, so their users haven't asked
 //! for stale data. Here it only exempts reads from MOVED. They stay linearizable, and so fail at a node

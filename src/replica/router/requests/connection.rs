@@ -19,7 +19,7 @@ use super::queued_writes::{Exit, QueuedWrite, QueuedWrites};
 use crate::raft::Time;
 use crate::replica::group::admission::route::Older;
 use crate::replica::group::requests::buffers::if_large;
-use crate::replica::group::requests::cutoff::Cutoff;
+use crate::replica::group::requests::fence::{Fence, PipelineStart};
 use crate::replica::group::requests::pending::{PendingRequest, Wait};
 use crate::replica::router::forwarding::relay::Path;
 
@@ -98,6 +98,8 @@ pub struct Forwarded {
     pub traced: u32,
     /// The path on which more requests may follow them; `None` if it was broken since.
     pub path: Option<Path>,
+    /// The id of the last write that was forwarded.
+    pub last_write_id: Option<u64>,
     /// The highest number of a request that an inquiry has named. Only then can the leader refuse
     /// a request and execute the next.
     pub last_inquired: u64,
@@ -144,9 +146,8 @@ pub struct RouterConnection {
     /// The number of the last request that has arrived.
     pub last_number: u64,
     /// The requests behind the last one that has failed.
-    pub cutoff: Option<Cutoff>,
-    /// The time of the turn that has made the cutoff, if its requests get MOVED.
-    pub redirected_at: Option<Time>,
+    pub fence: Option<Fence>,
+    pub pipeline_start: PipelineStart,
 }
 
 impl RouterConnection {
@@ -300,12 +301,19 @@ impl RouterConnection {
     /// Whether the request with this number is behind one of the same client that has no reply, and
     /// behind none that has failed. Its timeout doesn't run then.
     pub fn is_behind_own(&self, number: u64) -> bool {
-        self.window.oldest().is_some_and(|oldest| oldest < number) && !self.is_cut_off(number)
+        self.window.oldest().is_some_and(|oldest| oldest < number) && !self.is_fenced(number)
     }
 
-    /// Whether the request with this number had arrived when an earlier one failed.
-    pub fn is_cut_off(&self, number: u64) -> bool {
-        self.cutoff.as_ref().is_some_and(|cutoff| cutoff.covers(number))
+    /// Lets the requests of the next pipeline pass.
+    pub fn lift_fence(&mut self, next: PipelineStart) {
+        if let Some(fence) = &mut self.fence {
+            fence.lift(next);
+        }
+    }
+
+    /// Whether the request with this number is behind a failed one of its pipeline.
+    pub fn is_fenced(&self, number: u64) -> bool {
+        self.fence.as_ref().is_some_and(|fence| fence.covers(number))
     }
 }
 

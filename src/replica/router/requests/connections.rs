@@ -13,8 +13,8 @@ use super::bursts::{Bursts, TimeoutStarts};
 use super::connection::{Forwarded, Loads, RouterConnection};
 use super::queued_writes::Exit;
 use crate::raft::Time;
-use crate::replica::group::requests::cutoff::Cutoff;
 use crate::replica::group::requests::deadlines::leader_busy;
+use crate::replica::group::requests::fence::{Fence, PipelineStart};
 use crate::replica::group::requests::pending::{PendingRequest, Wait};
 use crate::replica::group::{Group, RequestSource, Ticket};
 use crate::request::{ErrorKind, Reply};
@@ -33,7 +33,7 @@ pub struct Connections {
     waiting: Vec<u64>,
     /// The paused connections whose next requests can begin.
     due: BTreeSet<u64>,
-    /// The connections whose pause or window has to be looked at before the turn ends.
+    /// The connections whose pause, window or fence has to be looked at before the turn ends.
     changed: BTreeSet<u64>,
     /// The idle connections whose many records of writes are freed once this node has applied those.
     idle_writers: BTreeSet<u64>,
@@ -107,13 +107,6 @@ impl Connections {
 
         let connection = self.table.entry(connection).or_default();
         connection.last_number = number;
-        // Unlike a timeout, a MOVED may be decided before the turn has taken all of its requests.
-        if connection.redirected_at == Some(self.now)
-            && let Some(cutoff) = &mut connection.cutoff
-        {
-            cutoff.extend_to(number);
-        }
-
         !connection.is_paused() && connection.window.charge(&mut self.totals, group, pending)
     }
 
@@ -211,7 +204,7 @@ impl Connections {
 
     /// Notes that a request has failed, and removes the writes that must not follow it. Returns them
     /// with their errors.
-    pub fn cut_off(&mut self, ticket: Ticket, reply: &Reply) -> Vec<(Ticket, Reply)> {
+    pub fn raise_fence(&mut self, ticket: Ticket, reply: &Reply) -> Vec<(Ticket, Reply)> {
         let Some(connection) = self.table.get_mut(&ticket.connection) else { return Vec::new() };
 
         // The later writes of another node may only be refused with BUSY. After any other error,
@@ -222,35 +215,32 @@ impl Connections {
             (RequestSource::Peer, Reply::Error(ErrorKind::Unknown, _)) => &leader_busy(),
             _ => reply,
         };
-        let Some(cutoff) = Cutoff::after(reply, ticket.number, connection.last_number) else {
-            return Vec::new();
-        };
 
-        // Only the first MOVED counts. Otherwise a client that keeps sending could be redirected for
-        // ever, even after this node has become the leader.
-        if !connection.is_cut_off(ticket.number) {
-            connection.redirected_at = cutoff.is_redirection().then_some(self.now);
-        }
+        // A request in flight may come back, so an earlier fence has to stay for it.
+        let oldest = connection.window.oldest().unwrap_or(ticket.number).min(ticket.number);
+        let end = connection.pipeline_start.end_of_fence(ticket.number);
+        let fence =
+            Fence::behind(reply, ticket.number, end).joined(connection.fence.take(), oldest);
 
-        let cutoff = cutoff.joined(connection.cutoff.take());
         let refused =
-            connection.take(&mut self.loads, |pending, _| cutoff.refusal_of(pending).is_some());
+            connection.take(&mut self.loads, |pending, _| fence.refusal_of(pending).is_some());
         let error_of =
-            |pending: &PendingRequest| Some((pending.ticket, cutoff.refusal_of(pending)?));
+            |pending: &PendingRequest| Some((pending.ticket, fence.refusal_of(pending)?));
         let refused = refused.iter().filter_map(error_of).collect();
 
-        connection.cutoff = Some(cutoff);
+        connection.fence = Some(fence);
         self.changed.insert(ticket.connection);
         refused
     }
 
-    /// Notes that the front end held this request when an earlier one failed.
-    pub fn note_held(&mut self, ticket: Ticket, failed: u64) {
-        if let Some(connection) = self.get_mut(ticket.connection)
-            && let Some(cutoff) = &mut connection.cutoff
-        {
-            cutoff.extend(failed, ticket.number);
+    /// Notes that this request will begin a new pipeline.
+    pub fn lift_fence(&mut self, next: Ticket) {
+        let Some(connection) = self.table.get_mut(&next.connection) else { return };
+        if has_front_end(next.connection, connection) {
+            connection.pipeline_start = PipelineStart(next.number);
+            connection.lift_fence(connection.pipeline_start);
         }
+        self.changed.insert(next.connection);
     }
 
     /// Notes that a request of another node has ended without a failure.
@@ -319,6 +309,12 @@ impl Connections {
 
         let mut pauses = Vec::new();
         while let Some(id) = self.changed.pop_first() {
+            // Any other sender of requests learns of a failure at the end of this turn.
+            if let Some(connection) = self.table.get_mut(&id)
+                && !has_front_end(id, connection)
+            {
+                connection.lift_fence(PipelineStart(connection.last_number + 1));
+            }
             pauses.extend(self.update_pause(group, id));
         }
 
@@ -343,7 +339,7 @@ impl Connections {
         }
 
         // A later request that is answered at once, such as INFO, must not prolong an earlier one's wait.
-        if is_oldest && !Cutoff::is_caused_by(reply) {
+        if is_oldest && !Fence::is_caused_by(reply) {
             connection.progress_at = self.now;
         }
 
@@ -434,4 +430,11 @@ impl Connections {
         connection.window.close(&mut self.totals);
         self.due.remove(&id);
     }
+}
+
+/// Whether a connection's requests come straight from a front end, and not from another node or from
+/// the sharding layer, which has fences of its own.
+fn has_front_end(id: u64, connection: &RouterConnection) -> bool {
+    let last = Ticket { connection: id, number: connection.last_number };
+    last.source() == RequestSource::Client && !last.is_numbered_by_shards()
 }

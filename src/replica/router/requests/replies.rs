@@ -5,7 +5,7 @@ use super::cluster_port::ClusterClients;
 use super::connections::Connections;
 use super::indeterminate::{Indeterminate, Whereabouts};
 use crate::raft::EntryId;
-use crate::replica::group::requests::cutoff::Cutoff;
+use crate::replica::group::requests::fence::Fence;
 use crate::replica::group::requests::pending::{
     OUTCOME_UNKNOWN, PendingRequest, Wait, is_logged_write, no_leader,
 };
@@ -95,8 +95,8 @@ impl Clients {
             return;
         }
 
-        let cutoff = connection.and_then(|connection| connection.cutoff.as_ref());
-        if let Some(error) = cutoff.and_then(|cutoff| cutoff.refusal_of(&pending)) {
+        let fence = connection.and_then(|connection| connection.fence.as_ref());
+        if let Some(error) = fence.and_then(|fence| fence.refusal_of(&pending)) {
             return self.reply(group, ticket, error);
         }
 
@@ -125,8 +125,8 @@ impl Clients {
 
         // A failed attempt of a waiter is repeated, so it isn't the failure of a request.
         let is_repeated = || self.waiters.has(ticket) && Moved::of(&reply).is_none();
-        if Cutoff::is_caused_by(&reply) && !is_repeated() {
-            for (later, error) in self.connections.cut_off(ticket, &reply) {
+        if Fence::is_caused_by(&reply) && !is_repeated() {
+            for (later, error) in self.connections.raise_fence(ticket, &reply) {
                 self.deliver(later, error, applied);
             }
         }
@@ -155,7 +155,7 @@ impl Clients {
     }
 
     fn deliver_to_peer(&mut self, ticket: Ticket, reply: Reply, applied: EntryId) {
-        if !Cutoff::is_caused_by(&reply) {
+        if !Fence::is_caused_by(&reply) {
             self.connections.note_progress(ticket);
         }
         self.remote.reply(ticket, LeaderReply { reply, applied }, &mut self.outbox);

@@ -61,7 +61,7 @@ impl TimeoutStart {
 
         // The connection of another node has no window here, but the group knows its last write.
         let is_behind_own = if is_of_peer {
-            group.has_pending_write(ticket.connection) && !connection.is_cut_off(ticket.number)
+            group.has_pending_write(ticket.connection) && !connection.is_fenced(ticket.number)
         } else {
             connection.is_behind_own(ticket.number)
         };

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::replica::group::requests::cutoff::asks_for_retry;
+use crate::replica::group::requests::fence::asks_for_retry;
 use crate::replica::shards::errors::ShardResult;
 use crate::replica::shards::net::Net;
 use crate::replica::shards::task::{TaskContext, answers_of, run_call};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{RequestProgress, Scope, Sent, ShardedConnection};
 use crate::replica::group::Ticket;
-use crate::replica::group::requests::cutoff::{Cutoff, asks_for_retry};
+use crate::replica::group::requests::fence::{Fence, PipelineStart, asks_for_retry};
 use crate::replica::group::requests::pending::{PendingRequest, TOO_MANY_PENDING};
 use crate::replica::shards::errors::{is_elsewhere, is_interrupted, is_unserved};
 use crate::replica::shards::ledger::Ledger;
@@ -47,7 +47,7 @@ impl ShardedConnection {
         }
     }
 
-    /// Gives the client the reply of a shard. A failure also cuts off the client's later writes.
+    /// Gives the client the reply of a shard. A failure also raises a fence.
     fn pass_on_reply(
         &mut self,
         ledger: &mut Ledger,
@@ -74,11 +74,11 @@ impl ShardedConnection {
             net.scripts.clear();
         }
 
-        if Cutoff::is_caused_by(&reply) {
-            // A MOVED cuts off the writes for all shards. A later PUBLISH goes to the first shard,
+        if Fence::is_caused_by(&reply) {
+            // A MOVED stops the writes for all shards. A later PUBLISH goes to the first shard,
             // and could otherwise announce the write that was redirected.
             let scope = if Moved::of(&reply).is_some() { Scope::All } else { Scope::Shard(shard) };
-            self.cut_off(scope, pending, &reply);
+            self.raise_fence_if_failed(scope, pending, &reply);
         } else {
             self.progress_at = net.now;
         }
@@ -97,7 +97,7 @@ impl ShardedConnection {
         if asks_for_retry(&reply) {
             // The address in a MOVED would be wrong for the keys of other shards.
             let error = Reply::Error(ErrorKind::Busy, AFTER_HANG_UP.to_owned());
-            self.add_cutoff(Scope::HungUp, pending.ticket, &error);
+            self.raise_fence(Scope::HungUp, pending.ticket, &error);
         }
         ledger.reply(net, pending, reply);
     }
@@ -105,8 +105,7 @@ impl ShardedConnection {
     /// Ends a new request for which this layer has no memory.
     pub fn refuse(&mut self, ledger: &mut Ledger, ticket: Ticket) {
         let busy = Reply::Error(ErrorKind::Busy, TOO_MANY_PENDING.to_owned());
-        self.last_number = ticket.number;
-        self.add_cutoff(Scope::All, ticket, &busy);
+        self.raise_fence(Scope::All, ticket, &busy);
         ledger.replies.push((ticket, busy));
     }
 
@@ -131,7 +130,7 @@ impl ShardedConnection {
 
             if overtaken.contains(&target) || pending.deadline <= net.now {
                 // The later ones are in the queue again by now. They must not leave a hole.
-                self.cut_off(Scope::Shard(shard), &pending, &refusal);
+                self.raise_fence_if_failed(Scope::Shard(shard), &pending, &refusal);
                 self.answer(ledger, net, &pending, refusal);
             } else {
                 pending.not_before = net.now + RETRY_AFTER;
@@ -140,41 +139,42 @@ impl ShardedConnection {
         }
     }
 
-    /// Notes that the front end held this request when an earlier one failed.
-    pub fn extend_cutoffs(&mut self, ticket: Ticket, failed: u64) {
-        for cutoff in self.cutoffs.values_mut() {
-            cutoff.extend(failed, ticket.number);
+    /// Notes that a new pipeline begins.
+    pub fn lift_fences(&mut self, next: PipelineStart) {
+        self.pipeline_start = next;
+        for fence in self.fences.values_mut() {
+            fence.lift(next);
         }
     }
 
     /// Notes that a request ends with this reply. If that is a failure, the later writes in this scope
     /// won't be sent.
-    pub(super) fn cut_off(&mut self, scope: Scope, pending: &PendingRequest, reply: &Reply) {
+    pub(super) fn raise_fence_if_failed(
+        &mut self,
+        scope: Scope,
+        pending: &PendingRequest,
+        reply: &Reply,
+    ) {
         // A slot that moves may have any owner when the next write is sent.
         if is_elsewhere(reply) {
-            self.add_cutoff(Scope::All, pending.ticket, reply);
-        } else if Cutoff::is_caused_by(reply) {
-            self.add_cutoff(scope, pending.ticket, reply);
+            self.raise_fence(Scope::All, pending.ticket, reply);
+        } else if Fence::is_caused_by(reply) {
+            self.raise_fence(scope, pending.ticket, reply);
         }
     }
 
-    fn add_cutoff(&mut self, scope: Scope, failed: Ticket, error: &Reply) {
-        // A request learns of its refusal only when it is next, so its cutoff has to last until then.
-        let mut earlier = self.cutoffs.remove(&scope);
-        if let Some(earlier) = &mut earlier
-            && self.waiting.front().is_some_and(|next| earlier.reaches(next.ticket.number))
-        {
-            earlier.extend_to(failed.number);
-        }
+    fn raise_fence(&mut self, scope: Scope, failed: Ticket, error: &Reply) {
+        // A request learns of its refusal only when it is next, so its fence has to last until then.
+        let next = self.waiting.front().map_or(failed.number, |next| next.ticket.number);
+        let oldest = next.min(failed.number);
 
-        // A client that has hung up has sent all its requests without seeing the error.
-        let last =
-            if scope == Scope::HungUp && self.has_hung_up { u64::MAX } else { self.last_number };
-        let cutoff = Cutoff::behind(error, failed.number, last);
-        self.cutoffs.insert(scope, cutoff.joined(earlier));
+        let end = self.pipeline_start.end_of_fence(failed.number);
+        let fence = Fence::behind(error, failed.number, end);
+        let earlier = self.fences.remove(&scope);
+        self.fences.insert(scope, fence.joined(earlier, oldest));
     }
 
-    /// The error for a request that is cut off. Without a shard, the request has a task.
+    /// The error for a request that meets a fence. Without a shard, the request has a task.
     pub(super) fn refusal_of(
         &self,
         pending: &PendingRequest,
@@ -187,8 +187,8 @@ impl ShardedConnection {
             Scope::All => true,
             Scope::HungUp => self.has_hung_up,
         };
-        let mut cutoffs = self.cutoffs.iter().filter(|&(&scope, _)| applies(scope));
-        cutoffs.find_map(|(_, cutoff)| cutoff.refusal_at_start(pending, has_leader))
+        let mut fences = self.fences.iter().filter(|&(&scope, _)| applies(scope));
+        fences.find_map(|(_, fence)| fence.refusal_at_start(pending, has_leader))
     }
 }
 

@@ -138,15 +138,16 @@ fn a_redirection_after_a_hang_up_stops_writes_that_arrive_later_and_misleads_no_
 }
 
 #[test]
-fn a_refusal_for_lack_of_memory_cuts_off_the_held_writes() {
+fn a_refusal_for_lack_of_memory_stops_the_writes_of_its_pipeline() {
     let (mut connection, mut ledger, net) = with_requests(0);
     let net = &mut net.borrow_mut();
     connection.add(&mut ledger, net, write(0));
     connection.refuse(&mut ledger, ticket(1));
-    connection.extend_cutoffs(ticket(2), 1);
     connection.add(&mut ledger, net, write(2));
+    connection.lift_fences(PipelineStart(3));
     // The second refusal must not release the write that still waits behind the first.
     connection.refuse(&mut ledger, ticket(3));
+    connection.lift_fences(PipelineStart(4));
 
     let is_refused = |number| connection.refusal_of(&write(number), Some(9), true).is_some();
     assert_eq!([0, 2, 4].map(is_refused), [false, true, false]);

@@ -136,6 +136,8 @@ struct Deadlines {
     jam: Option<Instant>,
     /// A delayed request or reply is due.
     delay: Option<Instant>,
+    /// The fence behind a failed request is lifted.
+    fence: Option<Instant>,
     /// The plain lines stop waiting for a line that shows their protocol.
     look_ahead: Option<Instant>,
     /// The node checks whether a client with large buffers has stalled.
@@ -148,7 +150,7 @@ impl Deadlines {
     #[inline]
     fn earliest(&self) -> Option<Instant> {
         let of_client = earlier(earlier(self.jam, self.stall), self.close);
-        earlier(of_client, earlier(self.delay, self.look_ahead))
+        earlier(of_client, earlier(earlier(self.delay, self.fence), self.look_ahead))
     }
 }
 
@@ -255,6 +257,7 @@ impl Connection {
         // These come last, because each step above can change what the connection waits for.
         let close = self.close_deadline(cx);
         let stall = self.check_stall(cx);
+        let fence = self.pipeline.fence_ends_at(cx);
         self.count_usage(cx);
         if close.is_some_and(|at| at <= cx.now) {
             let timeout = cx.common.limits.slow_reader_timeout;
@@ -263,7 +266,7 @@ impl Connection {
             }
             return Err(ErrorKind::TimedOut.into());
         }
-        Ok(Deadlines { jam, delay, look_ahead, stall, close }.earliest())
+        Ok(Deadlines { jam, delay, fence, look_ahead, stall, close }.earliest())
     }
 
     /// Ends the connection after its last reply, or lets it linger if the client may still be sending.
@@ -421,22 +424,19 @@ impl Connection {
         if self.pipeline.unsent_bytes() < BUFFER_BYTES { Ok(()) } else { self.write(cx) }
     }
 
-    /// Reads the rest of a pipeline before the client can see that one of its requests has failed.
-    /// Otherwise each part of it would wait a whole timeout, or be executed although an earlier
-    /// request has failed.
+    /// Lifts the fence if the pipeline has ended in which a request has failed.
     #[cold]
-    fn read_before_error(&mut self, cx: &mut ConnectionContext) -> io::Result<()> {
-        // Many such clients together must not reach the limit at which connections are closed.
-        let has_memory = cx.buffered_bytes() < cx.common.limits.buffers_total_bytes / 2;
-
-        while has_memory && self.ready.is_readable && self.can_receive() && self.may_read_ahead(cx)
-        {
-            if !cx.has_budget() {
-                return Ok(());
-            }
+    fn lift_fence_if_due(&mut self, cx: &mut ConnectionContext) -> io::Result<()> {
+        let is_due = |pipeline: &mut Pipeline, cx: &mut ConnectionContext| {
+            pipeline.fence_ends_at(cx).is_some_and(|at| at <= cx.now)
+        };
+        // The pipeline may go on in the socket.
+        if is_due(&mut self.pipeline, cx) && self.can_receive() {
             self.receive(cx)?;
         }
-        self.pipeline.failure.note_sent(self.pipeline.input.len());
+        if is_due(&mut self.pipeline, cx) {
+            self.pipeline.lift_fence(cx);
+        }
         Ok(())
     }
 
@@ -519,6 +519,7 @@ impl Connection {
             return Ok(());
         }
 
+        self.pipeline.note_arrival(count);
         if let Some(tls) = &mut self.tls {
             let uses_tls = tls.receive(&mut self.pipeline, count, cx)?;
             if uses_tls {
@@ -560,15 +561,11 @@ impl Connection {
 
     /// Encodes and writes replies, as far as the socket and the budget allow.
     fn write(&mut self, cx: &mut ConnectionContext) -> io::Result<()> {
-        if !self.has_unsent() {
-            return Ok(());
+        // The router has to learn of this before the retry of a client that has all its replies.
+        if self.pipeline.fence.is_up() {
+            self.lift_fence_if_due(cx)?;
         }
-        // A request has timed out. All that the client has sent before it sees the error has to be
-        // known.
-        if self.pipeline.failure.is_unsent() {
-            self.read_before_error(cx)?;
-        }
-        if !cx.has_budget() {
+        if !self.has_unsent() || !cx.has_budget() {
             return Ok(());
         }
 

@@ -43,9 +43,6 @@ impl Pipeline {
             self.last_write = Some(ticket.number);
         }
 
-        if let Some(held) = self.failure.input_before(ticket) {
-            cx.common.inputs.push(held);
-        }
         cx.common.inputs.push(Input::Request { ticket, request, auth });
     }
 

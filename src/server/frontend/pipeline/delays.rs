@@ -48,7 +48,7 @@ impl Pipeline {
                     cx.common.blocked.remove(&cx.id);
                 }
                 self.pass_on(ticket, request, auth, cx);
-                self.failure.end_request();
+                self.count.end_request();
             }
             Delayed::Reply(bytes, _) => {
                 self.set_reply(ticket, SlotReply::Encoded(bytes), &mut cx.common)

@@ -32,7 +32,7 @@ impl Pipeline {
     #[cold]
     pub fn lose_client(&mut self, cx: &ConnectionContext) {
         self.gives_up_at.get_or_insert(cx.now + cx.common.request_timeout);
-        self.is_closing |= self.failure.holds();
+        self.is_closing |= self.fence.is_up();
     }
 
     #[inline]

@@ -1,34 +1,34 @@
 //! The requests and replies of one client, from the bytes that it sent to the bytes that it gets.
 //!
 //! A pipeline recognises the protocol, decodes requests, and queues them for the ordering thread.
-//! It answers a read itself if the host permits it. It encodes replies in the order of the
-//! requests, and only as fast as the client reads them. It knows nothing of sockets.
+//! It answers a read itself if the host permits it. It keeps the replies in the order of the
+//! requests, until they are [encoded](super::encoding). It knows nothing of sockets.
 
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::codecs::{authorize_request, check_text_set};
 use super::delays::Delayed;
-use super::failures::LastFailure;
+use super::fence::Fence;
+use super::lone_requests::RequestCount;
 use super::replies::{Label, ReplyQueue, SlotReply, Unforeseen};
 use super::waiting_reads::Arrivals;
 use super::{pauses, read_only_scripts};
 use crate::acl::{AuthContext, Calls};
-use crate::commands::native;
 use crate::protocol::node_context::NodeContext;
 use crate::protocol::plain_lines::LineScanner;
 use crate::protocol::{Codec, Decoded, Protocol, ProtocolError};
-use crate::replica::group::requests::cutoff::asks_for_retry;
+use crate::replica::group::requests::fence::asks_for_retry;
 use crate::replica::group::requests::pending::reads_of;
 use crate::replica::group::{ReadPermit, SharedPush, Ticket};
 use crate::request::shards::Slots;
-use crate::request::{Command, Reply, Request, expected, spare};
+use crate::request::{Command, Request, expected, spare};
 use crate::server::frontend::buffers::SHARED_FROM_BYTES;
-use crate::server::frontend::context::{BYTES_PER_COMMAND, ConnectionContext};
+use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::limits::ClientLimits;
-use crate::server::frontend::net::output::{OutputQueue, large_value};
+use crate::server::frontend::net::output::OutputQueue;
 use crate::server::frontend::thread_state::Common;
 use crate::tls::ClientRefusal;
 use crate::util::address;
@@ -72,8 +72,8 @@ pub struct Pipeline {
     pub(super) delayed: Option<Delayed>,
     pub(super) arrivals: Arrivals,
     pub(super) pauses: Vec<pauses::Pause>,
-    /// The last request that timed out, and the requests that were held behind it.
-    pub failure: LastFailure,
+    pub fence: Fence,
+    pub(super) count: RequestCount,
     /// The number of the blocking command that the router has.
     pub(super) blocking: Option<u64>,
     /// The number of the last write that the router has got, unless it was a blocking command.
@@ -90,7 +90,7 @@ pub struct Pipeline {
     /// The size of the requests that were passed on, since none was unanswered.
     pub(super) passed_on_bytes: usize,
     /// An error that ends the connection. The client gets it after all replies.
-    farewell: Option<ProtocolError>,
+    pub(super) farewell: Option<ProtocolError>,
     /// Whether the client has sent bytes that aren't RESP, as opposed to a request that is too large.
     pub has_invalid_resp: bool,
 }
@@ -137,7 +137,7 @@ impl Pipeline {
             let bytes_before = self.input.len();
             let decoded = self.decode_one(cx);
             let decoded_bytes = bytes_before.saturating_sub(self.input.len());
-            self.failure.note_decoded(decoded_bytes);
+            self.count.note_decoded(decoded_bytes);
             if self.arrivals.note_decoded(decoded_bytes) {
                 permit = self.arrivals.permit();
             }
@@ -152,7 +152,7 @@ impl Pipeline {
 
             self.handle(decoded, &mut permit, cx);
             if !self.has_begun_request() {
-                self.failure.end_request();
+                self.count.end_request();
             }
             count += 1;
         }
@@ -175,13 +175,13 @@ impl Pipeline {
 
         self.serve_read(request, auth, permit, cx);
         if !self.has_begun_request() {
-            self.failure.end_request();
+            self.count.end_request();
         }
     }
 
     /// Whether the last decoded command belongs to a request that the router doesn't have yet.
     #[inline]
-    fn has_begun_request(&self) -> bool {
+    pub(super) fn has_begun_request(&self) -> bool {
         matches!(self.delayed, Some(Delayed::Request(..) | Delayed::Read(..)))
             || self.codec.as_ref().is_some_and(|(_, codec)| codec.is_in_transaction())
     }
@@ -294,7 +294,7 @@ impl Pipeline {
 
     /// Queues a request for the ordering thread, unless CLIENT PAUSE holds it back, or it is a read
     /// that needs no turn. In each case, it gets its slot in the order of replies.
-    fn submit(
+    pub(super) fn submit(
         &mut self,
         mut request: Request,
         label: Label,
@@ -378,8 +378,11 @@ impl Pipeline {
             cx.read_clock();
         }
         spare::keep_request(request);
-        // Encoding the reply now frees its memory for the next one.
-        self.encode_since_reading(cx);
+        // Encoding the reply now frees its memory for the next one. But it isn't known yet whether a
+        // fence has to hold it back.
+        if !self.fence.is_up() {
+            self.encode_since_reading(cx);
+        }
     }
 
     /// Queues the last decoded request for the ordering thread.
@@ -389,7 +392,7 @@ impl Pipeline {
         if self.replies.unanswered == 1 {
             self.passed_on_bytes = 0;
         }
-        self.passed_on_bytes += self.failure.taken_bytes();
+        self.passed_on_bytes += self.count.taken_bytes();
 
         let ticket = Ticket { connection: cx.id, number: self.replies.last_number() };
         self.report_wait(ticket, &request, cx);
@@ -399,7 +402,7 @@ impl Pipeline {
     /// Stores the reply to a request, without encoding it yet.
     pub fn set_reply(&mut self, ticket: Ticket, reply: SlotReply, common: &mut Common) {
         if let SlotReply::Reply(reply) = &reply {
-            self.failure.note_reply(ticket.number, reply);
+            self.fence.note_reply(ticket.number, reply);
             self.is_closing |= self.has_lost_client() && asks_for_retry(reply);
         }
 
@@ -453,84 +456,6 @@ impl Pipeline {
         self.replies.pushed_bytes
     }
 
-    /// Encodes the replies that are next, until the output is so large that decoding pauses.
-    pub fn encode(&mut self, cx: &mut ConnectionContext) {
-        if self.replies.is_ready() {
-            cx.read_clock();
-        }
-        self.encode_since_reading(cx);
-    }
-
-    /// Encodes replies, and uses the last reading of the clock as the time at which their requests
-    /// ended. If the codec needs a further request to finish a command, as for KEYS, this submits
-    /// that follow-up. After the last reply, it encodes the error that ends the connection, if
-    /// there is one.
-    fn encode_since_reading(&mut self, cx: &mut ConnectionContext) {
-        // One call encodes only a part, because it doesn't look at the budget.
-        let part_end = self.output.remaining() + cx.common.limits.output_pause_bytes;
-        let pause_bytes = self.pause_bytes(&cx.common.limits).min(part_end);
-        let Some((protocol, codec)) = &mut self.codec else { return };
-        let begun = cx.now;
-        // A transaction that asks about the use of keys first sends those questions, and is itself
-        // their follow-up. So it reaches the router here and not in `decode`, and `failure` is told
-        // below.
-        let had_transaction = self.failure.has_taken_bytes() && codec.is_in_transaction();
-
-        let before = self.output.remaining();
-        let mut follow_up = None;
-        let mut may_be_slow = false;
-        while self.output.remaining() < pause_bytes
-            && follow_up.is_none()
-            && let Some(slot) = self.replies.pop()
-        {
-            match slot.reply.expect("the slot has a reply") {
-                SlotReply::Encoded(bytes) => {
-                    self.output.append(bytes, |bytes| cx.hold_shared(bytes))
-                }
-                SlotReply::Reply(reply) => {
-                    let is_single = matches!(&reply, Reply::Answers(answers) if answers.len() == 1);
-                    may_be_slow |= !is_single || slot.bytes > BYTES_PER_COMMAND;
-                    let took = slot.requested_at.map(|at| begun - at);
-                    let output = &mut self.output;
-                    follow_up =
-                        encode_reply(&reply, slot.label, took, *protocol, &mut **codec, output, cx);
-                    spare::keep_reply(reply);
-
-                    // A transaction executes local commands only now, and one may end this
-                    // connection, such as CLIENT KILL. A held request has to be answered first.
-                    self.is_closing |= self.held.is_none() && codec.ends_connection();
-                }
-            }
-        }
-
-        // The time counts as work as well, a microsecond as much as a command. A HEAD request
-        // encodes a whole document only to learn its length, and a thousand of them would keep the
-        // event loop busy for seconds. One small answer isn't worth reading the clock.
-        let took_us = if may_be_slow { (cx.read_clock() - begun).as_micros() as usize } else { 0 };
-        cx.spend(took_us, self.output.remaining() - before);
-
-        match follow_up {
-            // The wait could take forever, and the connection has to end.
-            Some((_, request)) if self.is_closing && is_long_wait(&request, &codec.calls()) => {}
-            // Each step waits in the queue again. KEYS may need thousands, and other clients
-            // and nodes would have to wait for all of them.
-            Some((label, request)) => {
-                self.arrivals.forget();
-                self.replies.postpone_pushed();
-                self.submit(request, label, &mut ReadPermit::Denied, cx);
-            }
-            None if self.replies.count() > 0 || self.replies.is_ready() => {}
-            None => {
-                if let Some(error) = self.farewell.take() {
-                    codec.farewell(&error, &mut self.output.buffer);
-                }
-            }
-        }
-        if had_transaction && !self.has_begun_request() {
-            self.failure.end_request();
-        }
-    }
-
     /// The size of unread replies at which no more are made. It grows with the input that waits:
     /// if a client sends many writes before it reads, their replies take less memory than they do.
     pub(super) fn pause_bytes(&self, limits: &ClientLimits) -> usize {
@@ -549,7 +474,13 @@ impl Pipeline {
 
     /// Whether the next reply is known, and the output has room for it.
     pub fn can_encode(&self, limits: &ClientLimits) -> bool {
-        self.replies.is_ready() && self.output.remaining() < self.pause_bytes(limits)
+        self.has_ready_reply() && self.output.remaining() < self.pause_bytes(limits)
+    }
+
+    /// Whether a reply or a message can be encoded next.
+    #[inline]
+    fn has_ready_reply(&self) -> bool {
+        self.replies.is_ready() && !(self.holds_last_reply() && self.replies.count() == 1)
     }
 
     /// Whether another request may be decoded.
@@ -571,7 +502,7 @@ impl Pipeline {
     /// Whether there are replies to write, encoded or not.
     pub fn has_unsent(&self) -> bool {
         let has_farewell = self.farewell.is_some() && self.replies.count() == 0;
-        self.output.has_remaining() || self.replies.is_ready() || has_farewell
+        self.output.has_remaining() || self.has_ready_reply() || has_farewell
     }
 
     /// Whether the last reply of the connection is written.
@@ -606,46 +537,6 @@ impl Pipeline {
     }
 }
 
-/// Encodes and counts the reply to a request, or returns the next step of that request. `took` is
-/// `None` if the request isn't timed.
-#[inline(always)]
-fn encode_reply(
-    reply: &Reply,
-    label: Label,
-    took: Option<Duration>,
-    protocol: Protocol,
-    codec: &mut (dyn Codec + Send),
-    output: &mut OutputQueue,
-    cx: &mut ConnectionContext,
-) -> Option<(Label, Request)> {
-    // The codec forgets a request when it encodes the reply, so the slow log's copy comes first.
-    let is_slow = took.is_some_and(|took| cx.common.latency.is_slow(took));
-    let slow_request = is_slow.then(|| match label.is_native {
-        true => native::shown(label.name, protocol),
-        false => codec.oldest_request(),
-    });
-
-    // A large value isn't copied: the codec encodes only the bytes around it.
-    if let Some(value) = large_value(reply)
-        && let Some(at) = codec.encode_around(value.len(), &mut output.buffer)
-    {
-        output.share(at, cx.hold_shared(value.clone()));
-    } else {
-        let next = codec.encode_with(reply, &mut output.buffer, cx);
-        if let Some(request) = next {
-            return Some((cx.label_of_next(label, &request), request));
-        }
-    }
-
-    if label.is_native {
-        native::count_error(label.name, reply, cx);
-    }
-    if let Some(took) = took {
-        cx.note_reply(protocol, label, took, slow_request);
-    }
-    None
-}
-
 fn is_one_quick_read(request: &Request) -> bool {
     match reads_of(request).map(|batch| &batch.commands[..]) {
         Some([Command::Get(_)]) => true,
@@ -657,6 +548,6 @@ fn is_one_quick_read(request: &Request) -> bool {
 /// Whether a request is a step of WAIT or WAITAOF that may be repeated without end. In a transaction,
 /// they take one short step, and the reply to EXEC depends on it.
 #[inline]
-fn is_long_wait(request: &Request, calls: &Calls) -> bool {
+pub(super) fn is_long_wait(request: &Request, calls: &Calls) -> bool {
     matches!(request, Request::AwaitDurable { .. }) && !matches!(calls, Calls::Many(_))
 }

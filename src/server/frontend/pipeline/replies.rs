@@ -141,7 +141,17 @@ impl ReplyQueue {
 
     /// The number of the request in the last slot.
     pub fn last_number(&self) -> u64 {
-        self.first_number + self.slots.len() as u64 - 1
+        self.next_number() - 1
+    }
+
+    /// The number that the next request gets.
+    pub fn next_number(&self) -> u64 {
+        self.first_number + self.slots.len() as u64
+    }
+
+    /// Whether the reply to the request with this number has left the queue.
+    pub fn is_encoded(&self, number: u64) -> bool {
+        number < self.first_number
     }
 
     /// Whether the replies before the request with this number have left the queue.
@@ -212,7 +222,7 @@ impl ReplyQueue {
     /// be passed.
     pub fn push(&mut self, parts: [Bytes; 2], may_pass: impl FnOnce() -> bool) {
         let passes = self.slots.back().is_some_and(|slot| slot.reply.is_none()) && may_pass();
-        let before = self.first_number + self.slots.len() as u64 - u64::from(passes);
+        let before = self.next_number() - u64::from(passes);
         self.insert(self.removals.front().copied().unwrap_or(before), parts);
     }
 
@@ -238,7 +248,7 @@ impl ReplyQueue {
 
     /// Makes the messages wait for one more slot, in which the last request continues.
     pub fn postpone_pushed(&mut self) {
-        self.after_continued = self.first_number + self.slots.len() as u64 + 1;
+        self.after_continued = self.next_number() + 1;
         for (before, _) in &mut self.pushed {
             *before += 1;
         }

@@ -11,7 +11,7 @@
 //! |---|---|
 //! | another kind of request arrives behind them | a write would wait a round longer, and a subscriber could miss messages |
 //! | they have waited for 100 ms | the router knows the other ways to a leader, and has the timeouts |
-//! | they were sent before the client could see a failure | the router may have to refuse them |
+//! | their connection has a [fence](super::fence) | the router may have to refuse them |
 //! | one of them needs a turn | it is long, has to be redirected, or waits for a key to expire |
 //!
 //! They keep their read index then, and the time for which they have waited counts for their timeout.
@@ -120,7 +120,7 @@ impl Pipeline {
         cx: &mut ConnectionContext,
     ) -> bool {
         let is_late = self.arrivals.list.front().is_some_and(|first| first.wait.until <= cx.now);
-        if is_late || self.failure.holds() {
+        if is_late || self.fence.is_up() {
             return false;
         }
         if self.arrivals.cover(self.input.len()) {

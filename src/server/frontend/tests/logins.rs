@@ -45,7 +45,7 @@ fn a_joining_node_admits_its_operator_and_tells_other_clients_to_try_later() {
     let [operator, client, silent] = [(); 3].map(|()| server.connect_resp());
     set_users(&mut server, users(Format::V3, &[">old"]).provisional());
     assert_eq!(server.ask(&operator, "AUTH old\r\nPING"), "+OK\r\n+PONG\r\n");
-    assert!(server.ask(&client, "GET k\r\nAUTH new").starts_with("-LOADING"));
+    assert!(server.ask(&client, "GET k\r\nAUTH new").starts_with("-BUSY this node doesn't know"));
     server.wait(FAILED_LOGIN_DELAY);
     assert!(server.read_all(&client).starts_with("-LOADING"));
 

@@ -91,35 +91,6 @@ fn the_requests_of_a_failed_socket_stop_after_a_timeout_or_a_kill() {
     assert!(client.is_closed());
 }
 
-#[test]
-fn a_request_is_held_from_its_first_byte() {
-    for (before_error, after_error, held) in [
-        ("", "SET b 1\r\n", 0),
-        ("SET", " b 1\r\n", 1),
-        ("MULTI\r\nSET b 1\r\n", "EXEC\r\n", 1),
-        ("MULTI\r\n", "DISCARD\r\nSET b 1\r\n", 0),
-        ("CLIENT PAUSE 100\r\nSET b 1\r\n", "", 1),
-    ] {
-        let mut server = Server::start();
-        let client = server.connect_resp();
-        client.write(format!("SET a 1\r\n{before_error}"));
-        server.poll();
-        let (first, _) = server.take_requests().remove(0);
-        let moved = Reply::Error(ErrorKind::Refused, "MOVED 1 node:5001".to_owned());
-        server.deliver(Output::Replies(vec![(first, moved)]));
-        assert!(client.read().starts_with("-MOVED"));
-
-        client.write(format!("{after_error}SET c 1\r\n"));
-        server.host.now = server.host.now.map(|now| now + Duration::from_millis(100));
-        server.poll();
-        server.poll();
-        let mut inputs = Vec::new();
-        server.frontend.take_inputs(&mut inputs);
-        let found = inputs.iter().filter(|input| matches!(input, Input::Held { .. })).count();
-        assert_eq!((found, inputs.len()), (held, held + 2), "{before_error}");
-    }
-}
-
 /// Returns a server with a client that is sending this many megabytes, and will get as many.
 fn with_large_pipeline(megabytes: usize) -> (Server, End) {
     let limits = ClientLimits {

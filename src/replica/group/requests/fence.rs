@@ -1,14 +1,18 @@
 //! The rule that a pipeline doesn't continue after one of its requests has failed for lack of time.
 //!
 //! Applications store something and then announce it, and rely on Redis to execute only a beginning
-//! of their pipeline. So after BUSY, CLUSTERDOWN or UNKNOWN, the writes that the node still holds
-//! for that connection are refused too, also those that its front end hasn't decoded yet. Requests
-//! that arrive later aren't affected, because their client may have seen the error.
+//! of their pipeline. So after BUSY, CLUSTERDOWN or UNKNOWN, a *fence* refuses the later writes of that
+//! connection. Only its front end can tell where the pipeline ends, so the fence covers every new
+//! request until the front end *lifts* it.
+//!
+//! The connections of other nodes have no front end here, so their fence is lifted at the end of the
+//! turn. A forwarded request that is still on its way names the write that it follows; see
+//! `router/forwarding/inquiries.rs`.
 //!
 //! The reads among them are served if there is a leader. Otherwise they fail at once, or each part of
 //! a pipeline would wait a whole timeout.
 //!
-//! A MOVED cuts a pipeline off too. The client repeats that request at another node, so a later one
+//! A MOVED ends a pipeline too. The client repeats that request at another node, so a later one
 //! that ran here would overtake it. Therefore the writes and the reads of keys behind it get MOVED
 //! as well, and the client repeats them in their order.
 
@@ -19,25 +23,35 @@ use crate::request::released::Reason;
 use crate::request::shards::moved::{Moved, first_slot};
 use crate::request::{Category, ErrorKind, Reply, Request};
 
-/// The requests of a connection that had arrived behind one that has failed.
+/// The end of a fence that isn't lifted yet.
+const NO_END: u64 = u64::MAX;
+
+/// The number of the first request of a connection's present pipeline.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PipelineStart(pub u64);
+
+impl PipelineStart {
+    /// The end of the fence behind the request with this number. If that belongs to an earlier
+    /// pipeline, the front end won't lift the fence again.
+    pub fn end_of_fence(self, failed: u64) -> u64 {
+        if failed < self.0 { self.0 } else { NO_END }
+    }
+}
+
+/// The requests of a connection that belong to the pipeline of one that has failed.
 #[derive(Debug, Clone)]
-pub struct Cutoff {
+pub struct Fence {
     /// The number of the request that has failed.
     failed: u64,
-    /// The number of the last request that had arrived by then.
-    last: u64,
+    /// The number of the first request that isn't covered any more.
+    end: u64,
     /// The reply to those among them that are refused.
     error: Reply,
 }
 
-impl Cutoff {
-    /// The cutoff that follows from the reply to the request `failed`, if it causes one.
-    pub fn after(reply: &Reply, failed: u64, last: u64) -> Option<Self> {
-        Self::is_caused_by(reply).then(|| Self::behind(reply, failed, last))
-    }
-
-    /// The cutoff behind the request `failed`, whatever its error is.
-    pub fn behind(reply: &Reply, failed: u64, last: u64) -> Self {
+impl Fence {
+    /// The fence behind the request `failed`, whatever its error is.
+    pub fn behind(reply: &Reply, failed: u64, end: u64) -> Self {
         let error = match reply {
             // The later writes have had no effect, so they must not share an unknown outcome.
             Reply::Error(ErrorKind::Unknown, _) => {
@@ -45,7 +59,7 @@ impl Cutoff {
             }
             _ => reply.clone(),
         };
-        Self { failed, last, error }
+        Self { failed, end, error }
     }
 
     /// Whether a reply says that the cluster couldn't serve a request in time, or that the client has
@@ -69,39 +83,28 @@ impl Cutoff {
         Moved::of(&self.error).is_some()
     }
 
-    /// Adds the requests of an earlier cutoff, if both overlap.
-    pub fn joined(mut self, earlier: Option<Self>) -> Self {
-        if let Some(earlier) = earlier.filter(|earlier| self.failed <= earlier.last) {
-            self.failed = self.failed.min(earlier.failed);
-            // A client would repeat a write after MOVED, although an earlier one has failed.
-            if self.is_redirection() {
-                self.error = earlier.error;
-            }
+    /// Adds the requests of an earlier fence, if that still covers the request `oldest` or a later one.
+    pub fn joined(mut self, earlier: Option<Self>, oldest: u64) -> Self {
+        let Some(earlier) = earlier.filter(|earlier| oldest < earlier.end) else { return self };
+        self.failed = self.failed.min(earlier.failed);
+        self.end = self.end.max(earlier.end);
+        // A client would repeat a write after MOVED, although an earlier one has failed.
+        if self.is_redirection() {
+            self.error = earlier.error;
         }
         self
     }
 
-    /// Takes in a request that the front end held when the request `failed` ended. That changes nothing
-    /// if this cutoff is older than that request.
-    pub fn extend(&mut self, failed: u64, held: u64) {
-        if failed <= self.last {
-            self.extend_to(held);
+    /// Ends the fence where the next pipeline begins, unless it has an end.
+    pub fn lift(&mut self, next: PipelineStart) {
+        if self.end == NO_END {
+            self.end = next.0;
         }
     }
 
-    /// Takes in the requests up to this number.
-    pub fn extend_to(&mut self, number: u64) {
-        self.last = self.last.max(number);
-    }
-
-    /// Whether the request with this number was behind the one that has failed.
+    /// Whether the request with this number belongs to the rest of the failed pipeline.
     pub fn covers(&self, number: u64) -> bool {
-        self.failed < number && number <= self.last
-    }
-
-    /// Whether it covers the request with this number, or a later one.
-    pub fn reaches(&self, number: u64) -> bool {
-        number <= self.last
+        self.failed < number && number < self.end
     }
 
     /// The error for a request that has had no effect yet, if it must not have one here any more.
