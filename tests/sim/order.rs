@@ -1,8 +1,8 @@
 //! Two rules on order that linearizability doesn't demand, but on which applications rely.
 //!
-//! *No holes:* a client keeps sending SETs on one connection. If one is refused for lack of a leader,
-//! no later one takes effect that its node had by then. In format 6, a SET that was forwarded is exempt,
-//! because a link can lose it and deliver the next.
+//! *No holes:* a client keeps sending SETs on one connection, and begins a new pipeline after each error.
+//! If a SET is refused for lack of a leader, no later one of its pipeline takes effect. In format 6, a SET
+//! that was forwarded is exempt, because a link can lose it and deliver the next.
 //!
 //! *No overtaking:* once a node has appended or forwarded a SET, another client deletes that key at
 //! the same node. If the SET takes effect, the DEL must not be answered before it without an entry.
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use raftcache::fsm::{Action, Proposal};
 use raftcache::raft::{Entry, Message, Payload};
-use raftcache::replica::group::{Effects, Input, PeerMessage, Ticket};
+use raftcache::replica::group::{Effects, PeerMessage, Ticket};
 use raftcache::request::{Answer, Batch, Command, ErrorKind, Key, Reply, Request};
 use raftcache::util::format::Feature;
 use rand::RngExt;
@@ -26,6 +26,8 @@ const FIRST_CONNECTION: u64 = 1 << 55;
 /// A SET of a pipeline that has no reply yet.
 #[derive(Default)]
 struct Pipelined {
+    /// The number of the first SET of its pipeline.
+    first_of_pipeline: u64,
     /// Whether it was forwarded in format 6.
     is_exempt: bool,
     /// An earlier SET that was refused while this one was in the node.
@@ -50,16 +52,12 @@ pub struct Order {
     /// The connection to each process, by its machine and its epoch.
     connections: BTreeMap<(usize, u64), u64>,
     pipelined: BTreeMap<Ticket, Pipelined>,
-    /// The number of the last acknowledged SET of each connection.
+    /// The first number of each connection's present pipeline.
+    first_of_pipeline: BTreeMap<u64, u64>,
+    /// The number of the last acknowledged SET of each pipeline, by the pipeline's first number.
     last_stored: BTreeMap<u64, u64>,
     /// The races, by the names of their keys.
     races: BTreeMap<Vec<u8>, Race>,
-}
-
-/// The number of a request of these clients.
-pub fn number_of(input: &Input) -> Option<u64> {
-    let Input::Request { ticket, .. } = input else { return None };
-    (ticket.connection >= FIRST_CONNECTION).then_some(ticket.number)
 }
 
 /// The commands of the batches in these entries.
@@ -102,8 +100,8 @@ impl Order {
         }
     }
 
-    /// Checks the replies of one turn. Returns the number of writes that were cut off.
-    fn check_replies(&mut self, replies: &[(Ticket, Reply)], arrived_before: u64) -> usize {
+    /// Checks the replies of one turn. Returns the number of writes that were refused behind a hole.
+    fn check_replies(&mut self, replies: &[(Ticket, Reply)]) -> usize {
         let mut refused_later = 0;
         for (ticket, reply) in
             replies.iter().filter(|(ticket, _)| ticket.connection >= FIRST_CONNECTION)
@@ -116,19 +114,21 @@ impl Order {
                 refused_later += 1;
             }
 
-            if matches!(reply, Reply::Answers(_)) {
-                let last = self.last_stored.entry(ticket.connection).or_default();
+            let Reply::Error(kind, _) = reply else {
+                let last = self.last_stored.entry(set.first_of_pipeline).or_default();
                 *last = ticket.number.max(*last);
+                continue;
+            };
+            self.first_of_pipeline.remove(&ticket.connection);
+            if *kind != ErrorKind::NoLeader || set.is_exempt {
+                continue;
             }
-            if matches!(reply, Reply::Error(ErrorKind::NoLeader, _)) && !set.is_exempt {
-                let last_stored = self.last_stored.get(&ticket.connection);
-                assert!(last_stored < Some(&ticket.number), "{last_stored:?} follows {ticket:?}");
 
-                let later = self.pipelined.range_mut(*ticket..);
-                let later = later.take_while(|(other, _)| other.connection == ticket.connection);
-                for (_, later) in later.filter(|(other, _)| other.number < arrived_before) {
-                    later.follows_hole = Some(ticket.number);
-                }
+            let last_stored = self.last_stored.get(&set.first_of_pipeline);
+            assert!(last_stored < Some(&ticket.number), "{last_stored:?} follows {ticket:?}");
+            let later = self.pipelined.range_mut(*ticket..).map(|(_, later)| later);
+            for later in later.take_while(|it| it.first_of_pipeline == set.first_of_pipeline) {
+                later.follows_hole = Some(ticket.number);
             }
         }
         refused_later
@@ -182,7 +182,10 @@ impl World {
             *self.order.connections.entry((machine, epoch)).or_insert(FIRST_CONNECTION + number);
 
         let ticket = Ticket { connection, number };
-        self.order.pipelined.insert(ticket, Pipelined::default());
+        let first_of_pipeline = *self.order.first_of_pipeline.entry(connection).or_insert(number);
+        self.order
+            .pipelined
+            .insert(ticket, Pipelined { first_of_pipeline, ..Pipelined::default() });
         let set = Command::set(Key::new("in order"), number.to_string());
         self.input(machine, input_for(ticket, Batch::of(set)));
     }
@@ -204,9 +207,8 @@ impl World {
         self.input(machine, input_for(set, Batch::of(Command::set(Key::new(name), "set"))));
     }
 
-    /// Looks at the effects of a turn. The requests with a number below `arrived_before` were in the
-    /// node before that turn.
-    pub fn check_order(&mut self, machine: usize, effects: &Effects, arrived_before: u64) {
+    /// Looks at the effects of a turn.
+    pub fn check_order(&mut self, machine: usize, effects: &Effects) {
         if self.order.connections.is_empty() {
             return;
         }
@@ -244,7 +246,7 @@ impl World {
             self.trace.count("deletes behind a write in flight");
         }
 
-        let refused = self.order.check_replies(&effects.replies, arrived_before);
+        let refused = self.order.check_replies(&effects.replies);
         for _ in 0..refused {
             self.trace.count("writes refused behind a failed one");
         }

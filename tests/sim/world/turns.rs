@@ -17,7 +17,6 @@ use super::events::Event;
 use crate::clock::{self, Clock};
 use crate::invariants::Invariants;
 use crate::node::{CrashPoint, Process, StateFault};
-use crate::order;
 use crate::plan::MS;
 use crate::tunnels::End;
 
@@ -127,7 +126,6 @@ impl World {
         process.turn_at = u64::MAX;
 
         let reply_index = process.inbox.iter().filter_map(index_of_reply).min();
-        let arrived_before = process.inbox.iter().filter_map(order::number_of).min();
         let could_wait = process.can_wait != CanWait::default()
             && process.inbox.iter().all(|input| process.can_wait.covers(input));
         let before = BeforeTurn { was_leader: process.leads(), commit: process.raft().commit() };
@@ -166,7 +164,7 @@ impl World {
         }
         let wake_at = effects.wake_at.map(|at| machine.clock.moment_us(at).max(now + took_us));
 
-        self.check_order(number, &effects, arrived_before.unwrap_or(u64::MAX));
+        self.check_order(number, &effects);
         self.check_passwords(number, &effects);
         self.begin_key_work(number, epoch, &mut effects);
         self.charge_turn(number, effects.applied_bytes as u64);
