@@ -1,7 +1,7 @@
 //! A follower learns the outcome of its forwarded writes from its own log.
 
 use raftcache::raft::NodeId;
-use raftcache::replica::group::{Input, Ticket};
+use raftcache::replica::group::{Input, LeaderReply, PeerMessage, Ticket};
 use raftcache::request::{Answer, Command, ErrorKind, Key, Reply, Request};
 use raftcache::util::format::Format;
 
@@ -148,6 +148,34 @@ fn a_lost_write_is_not_sent_again_after_a_later_one_has_taken_effect() {
     cluster.crash_process(leader);
     assert_eq!(error(&cluster.wait_for(first)).0, ErrorKind::NoLeader);
     assert_eq!(value(&cluster.call(third, 1, get("k"))).as_deref(), Some("second"));
+}
+
+/// The leader was paused until the requests in its log had timed out there. If the read waited for its
+/// deadline, the connection would stall for a second timeout, and a library would repeat its pipeline.
+#[test]
+fn a_read_that_the_leader_has_given_up_fails_as_soon_as_a_later_request_has_ended() {
+    let mut cluster = settled(3);
+    let [leader, follower, _] = cluster.roles();
+    let requests = [set("k", "first"), get("k"), set("k", "second")];
+    let [_, read, _] = requests.map(|request| cluster.send(follower, 1, request));
+    cluster.run_ms(1);
+    let forwards = cluster.network.drain(..).filter_map(|(_, _, message)| match message {
+        PeerMessage::Forward(forward) => Some(forward.id),
+        _ => None,
+    });
+    let [_, read_id, write_id] = Vec::from_iter(forwards)[..] else { panic!("all are forwarded") };
+
+    let unknown = Reply::Error(ErrorKind::Unknown, "may or may not have been applied".to_owned());
+    for (id, reply) in
+        [(read_id, unknown), (write_id, Reply::Error(ErrorKind::Busy, String::new()))]
+    {
+        assert_eq!(cluster.reply(read), None);
+        let answer = LeaderReply { reply, applied: cluster.raft(leader).applied() };
+        let message = PeerMessage::ForwardReply { id, answer };
+        cluster.input(follower, Input::Peer { from: leader, message });
+        cluster.run_ms(1);
+    }
+    assert_eq!(cluster.reply(read).map(|reply| error(reply).0), Some(ErrorKind::NoLeader));
 }
 
 #[test]

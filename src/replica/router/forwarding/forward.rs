@@ -75,6 +75,9 @@ pub struct Forwarding {
     pub highest_applied: Index,
     /// The highest id of a write whose deadline has passed.
     expired_id: u64,
+    /// The ids of the reads that their leader has given up. They wait for the next leader, or for the
+    /// entry of a later write.
+    given_up_reads: BTreeSet<u64>,
     /// The path at the last call of [`Self::inquire`].
     last_path: Option<Path>,
     /// When the next inquiry is due.
@@ -248,7 +251,15 @@ impl Forwarding {
 
         self.highest_applied = self.highest_applied.max(applied.index);
         let ends = |sent: &SentForward| sent.path.leader == from && !may_learn_more(sent, &reply);
-        let Some(sent) = self.sent.take_if(id, ends) else { return };
+        let Some(sent) = self.sent.take_if(id, ends) else {
+            let is_given_up = |sent: &SentForward| {
+                sent.path.leader == from && reads_of(&sent.pending.request).is_some()
+            };
+            if self.sent.get(id).is_some_and(is_given_up) {
+                self.given_up_reads.insert(id);
+            }
+            return;
+        };
         if !has_all_answers(&sent.pending.request, &reply) {
             reply = Reply::Error(ErrorKind::Unknown, OUTCOME_UNKNOWN.to_owned());
         }
@@ -322,6 +333,9 @@ impl Forwarding {
     /// yet. Those that had no effect are queued again, unless a later request of their connection
     /// may have had one. `led_term` is the term of the present path.
     pub fn settle(&mut self, group: &Group, clients: &mut Clients, led_term: Option<Term>) {
+        if !self.given_up_reads.is_empty() {
+            self.end_overtaken_reads(group, clients);
+        }
         if self.sent.len() == 0 {
             return;
         }
@@ -365,6 +379,23 @@ impl Forwarding {
                 _ => clients.requeue(group, pending),
             }
         }
+    }
+
+    /// Ends the reads that were given up, once a later request of their connection has ended. No node
+    /// may serve them then, and until their deadline they would hold up all later replies.
+    fn end_overtaken_reads(&mut self, group: &Group, clients: &mut Clients) {
+        let Self { given_up_reads, sent: all, .. } = self;
+        given_up_reads.retain(|&id| {
+            let is_overtaken = |sent: &SentForward| {
+                let forwarded = forwarded_of(&mut clients.connections, sent);
+                forwarded.is_some_and(|forwarded| forwarded.is_overtaken(&sent.pending))
+            };
+            let Some(read) = all.take_if(id, is_overtaken) else { return all.get(id).is_some() };
+
+            note_ended(&mut clients.connections, &read);
+            clients.reply(group, read.pending.ticket, no_leader());
+            false
+        });
     }
 
     /// Ends the requests whose deadline has passed.
