@@ -1,5 +1,7 @@
 // The types of raftcache.mjs, whose comments explain each function.
 
+/// <reference types="node" />
+
 import type { Buffer } from 'node:buffer';
 
 export type Bytes = string | Uint8Array;
