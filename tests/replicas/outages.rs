@@ -200,7 +200,8 @@ fn run_seed(seed: u64) -> usize {
         let faults = [Fault::OthersPaused, Fault::MessagesLost, Fault::StuckDisks];
         let length_ms = [1..100, 2500..3500, 3000..6000][rng.random_range(0..3)].clone();
         let length_ms = rng.random_range(length_ms);
-        application.fail(faults[rng.random_range(0..3)], rng.random_range(0..300), length_ms);
+        let after_ms = if rng.random_bool(0.5) { 0 } else { rng.random_range(0..300) };
+        application.fail(faults[rng.random_range(0..3)], after_ms, length_ms);
         if rng.random_bool(0.3) {
             application.run_ms(rng.random_range(0..length_ms));
         }
