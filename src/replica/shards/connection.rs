@@ -407,9 +407,9 @@ impl ShardedConnection {
                     self.progress_at = net.now;
                 } else if is_logged_write(&pending.request) {
                     // The write may concern any shard, and no later request may overtake it.
-                    self.raise_fence_if_failed(Scope::All, &pending, &reply);
+                    self.raise_fence(Scope::All, pending.ticket, &reply);
                 } else {
-                    self.raise_fence_if_failed(Scope::Tasks, &pending, &reply);
+                    self.raise_fence(Scope::Tasks, pending.ticket, &reply);
                 }
                 return self.answer(ledger, net, &pending, reply);
             }

@@ -5,8 +5,7 @@ use std::time::Instant;
 
 use crate::acl::AuthContext;
 use crate::protocol::node_context::ProcessUsage;
-use crate::replica::group::ReadId;
-use crate::replica::group::{Counts, Input, ReadPermit};
+use crate::replica::group::{Counts, Input, ReadId, ReadPermit};
 use crate::request::directory::Directory;
 use crate::request::{Availability, Expected, Health, MemoryLimit, Reply, Request};
 use crate::types::hidden::sources::ScriptSources;

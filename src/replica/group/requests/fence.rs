@@ -9,8 +9,8 @@
 //! turn. A forwarded request that is still on its way names the write that it follows; see
 //! `router/forwarding/inquiries.rs`.
 //!
-//! The reads among them are served if there is a leader. Otherwise they fail at once, or each part of
-//! a pipeline would wait a whole timeout.
+//! The reads behind a fence are served if there is a leader. Otherwise they fail at once, or each part
+//! of a pipeline would wait a whole timeout.
 //!
 //! A MOVED ends a pipeline too. The client repeats that request at another node, so a later one
 //! that ran here would overtake it. Therefore the writes and the reads of keys behind it get MOVED

@@ -78,7 +78,7 @@ impl ShardedConnection {
             // A MOVED stops the writes for all shards. A later PUBLISH goes to the first shard,
             // and could otherwise announce the write that was redirected.
             let scope = if Moved::of(&reply).is_some() { Scope::All } else { Scope::Shard(shard) };
-            self.raise_fence_if_failed(scope, pending, &reply);
+            self.raise_fence(scope, pending.ticket, &reply);
         } else {
             self.progress_at = net.now;
         }
@@ -163,7 +163,8 @@ impl ShardedConnection {
         }
     }
 
-    fn raise_fence(&mut self, scope: Scope, failed: Ticket, error: &Reply) {
+    /// Stops the later writes in this scope, behind a request that has failed with this error.
+    pub(super) fn raise_fence(&mut self, scope: Scope, failed: Ticket, error: &Reply) {
         // A request learns of its refusal only when it is next, so its fence has to last until then.
         let next = self.waiting.front().map_or(failed.number, |next| next.ticket.number);
         let oldest = next.min(failed.number);
