@@ -7,6 +7,7 @@ use raftcache::request::call::pubsub::{TopicKind, request_for};
 use raftcache::request::{Availability, Reply, Request};
 
 use crate::cluster::{Cluster, id};
+use crate::members::{is_voter, join};
 use crate::read_replicas::add_read_replica;
 
 const SUBSCRIBER: u64 = 5;
@@ -98,6 +99,17 @@ fn a_leader_that_has_just_restarted_keeps_the_master() {
     cluster.run_ms(2000);
     assert_all_name(&cluster, master);
     assert!(switches(&cluster, second).is_empty());
+}
+
+#[test]
+fn a_leader_that_has_just_joined_keeps_the_master() {
+    let (mut cluster, [master, ..]) = start();
+    cluster.start_newcomer(4);
+    assert_eq!(cluster.call(master, 90, join(4)), Reply::Done);
+    cluster.run_until("a fourth voter", |it| is_voter(it, id(4)));
+    cluster.run_ms(60);
+    transfer(&mut cluster, id(4));
+    assert_all_name(&cluster, master);
 }
 
 #[test]

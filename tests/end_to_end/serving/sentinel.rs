@@ -29,6 +29,11 @@ fn start() -> (Cluster, usize, usize, RespClient) {
         let is_listed = |node: usize| reply.contains(&cluster.nodes[node].address);
         if (0..3).all(|node| node == other || is_listed(node)) { Ok(()) } else { Err(reply) }
     });
+    // A node that has just joined may not know the master yet, and would choose itself as a leader.
+    eventually("all nodes name the same master", || {
+        let names = [0, 1, 2].map(|node| named_by(&cluster, node));
+        if names.iter().all(|name| *name == Ok(named)) { Ok(()) } else { Err(format!("{names:?}")) }
+    });
     let mut subscriber = RespClient::to(&cluster.nodes[other].address);
     subscriber.ask(&["SUBSCRIBE", "+switch-master", "marks"]);
     subscriber.receive();

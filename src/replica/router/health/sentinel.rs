@@ -83,6 +83,8 @@ pub struct Sentinel {
     last_leader: Option<NodeId>,
     look_at: Time,
     report_at: Time,
+    /// The members at the time of the last report.
+    reported_to: Vec<NodeId>,
 }
 
 impl Sentinel {
@@ -137,7 +139,10 @@ impl Sentinel {
         let unfit = self.find_unfit(group, monitor, peers, now);
         let master = self.choose(group, &unfit, now);
         self.named = master.filter(|&node| group.raft().membership().contains(node)).or(self.named);
-        if now >= self.report_at {
+        // A new member asks for the choice by its own report. Without the choice, it would replace
+        // a healthy master when it becomes the leader.
+        let members = group.raft().membership().iter().map(|(node, _)| node);
+        if now >= self.report_at || !members.eq(self.reported_to.iter().copied()) {
             self.report(group, messages, now);
         }
 
@@ -245,6 +250,7 @@ impl Sentinel {
         messages.extend(others.map(|(node, _)| (node, PeerMessage::Sentinel(report))));
 
         self.ports.retain(|&node, _| members.contains(node));
+        self.reported_to = members.iter().map(|(node, _)| node).collect();
         self.report_at = now + REPORT_INTERVAL;
     }
 
