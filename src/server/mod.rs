@@ -91,9 +91,9 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
 
     settings.read_mode = system::platform::safe_read_mode(settings.read_mode);
     system::memory::check_limit(settings.memory.bytes);
-    let max_buffers_bytes = system::memory::max_buffers_bytes(settings.machine_limit_bytes);
-    let buffers_bytes = &mut settings.clients.buffers_total_bytes;
-    *buffers_bytes = max_buffers_bytes.min(*buffers_bytes);
+    let headroom = system::memory::headroom(settings.machine_limit_bytes);
+    settings.clients.buffers_total_bytes =
+        headroom.budget_bytes(settings.clients.buffers_total_bytes);
 
     let descriptors = crate::os::raise_descriptor_limit();
     let clients = ClientPorts::bind(&settings)?;

@@ -15,6 +15,7 @@ mod client;
 mod client_limits;
 mod codecs;
 #[path = "../support/counted_memory.rs"]
+#[expect(dead_code, reason = "this suite measures only peaks")]
 mod counted_memory;
 mod http;
 mod peer_links;

@@ -214,10 +214,10 @@ fn a_former_leader_splits_the_bundles_that_its_successor_might_refuse() {
 }
 
 #[test]
-fn many_pipelines_whose_bundles_are_split_stay_below_the_limit_on_requests() {
+fn many_pipelines_whose_bundles_are_split_stay_within_the_share_of_their_node() {
     let mut cluster = Cluster::with(3, |it| {
-        it.memory.bytes = 1 << 20;
-        it.max_pending_requests = 300;
+        it.memory.bytes = 512 << 10;
+        it.max_pending_bytes = 3 * 300 * 512;
     });
     cluster.run_ms(200);
     let [leader, successor, _] = cluster.roles();
@@ -232,6 +232,7 @@ fn many_pipelines_whose_bundles_are_split_stay_below_the_limit_on_requests() {
         asked.extend(send(&mut cluster, leader, sets(32)));
         cluster.run_ms(1);
     }
+    assert!(!cluster.held.is_empty(), "each write of a bundle has to count");
     cluster.stuck_disks.clear();
 
     assert!(asked.into_iter().all(|asked| is_stored(&cluster.wait_for(asked))));

@@ -1,6 +1,8 @@
 //! Bursts of large requests and replies, which wait for memory instead of failing.
 
 mod crowd;
+mod readers;
+mod writers;
 
 use bytes::Bytes;
 use raftcache::replica::group::{ClientBuffers, Input};
@@ -87,7 +89,7 @@ impl Exchange {
 
 /// Starts a cluster with a string and a hash of `large_bytes` each, and the front ends of one node.
 fn start(is_at_leader: bool, limits: &ClientLimits, large_bytes: usize) -> Crowd {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::with(3, |it| it.max_pending_bytes = limits.buffers_total_bytes / 8);
     cluster.run_ms(200);
     let [leader, follower, _] = cluster.roles();
     cluster.call(leader, 0, set("string", &"s".repeat(large_bytes.min(MAX_STRING_BYTES))));
@@ -146,6 +148,16 @@ enum Burst {
     StalledReaders,
 }
 
+/// The seed in `SEED`, the first `SEEDS` ones, or else the usual ones.
+fn seeds() -> Vec<u64> {
+    let setting = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    match (setting("SEED"), setting("SEEDS")) {
+        (Some(seed), _) => vec![seed],
+        (None, Some(count)) => (0..count).collect(),
+        (None, None) => SEEDS.to_vec(),
+    }
+}
+
 fn run_bursts(seed: u64) {
     let rng = &mut Xoshiro256PlusPlus::seed_from_u64(seed);
     let is_at_leader = seed & 1 == 0;
@@ -162,7 +174,6 @@ fn run_bursts(seed: u64) {
     let message = "m".repeat(budget_bytes / 100);
     let message_bytes = "*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n".len() + bulk_bytes(message.len());
     let publish = Exchange::of(&["PUBLISH", "news", &message], ":200\r\n".len());
-    // A request is read as it comes, so the writes have to fit.
     let write = Exchange::set_page(budget_bytes / 128);
     let writers = rng.random_range(25..40);
     let stalled_readers = if is_memory_needed { 55 } else { 5 };
@@ -241,13 +252,7 @@ fn run_bursts(seed: u64) {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn each_client_that_keeps_reading_is_served_within_the_budget() {
-    let setting = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let seeds = match (setting("SEED"), setting("SEEDS")) {
-        (Some(seed), _) => vec![seed],
-        (None, Some(count)) => (0..count).collect(),
-        (None, None) => SEEDS.to_vec(),
-    };
-    seeds.into_iter().for_each(run_bursts);
+    seeds().into_iter().for_each(run_bursts);
 }
 
 #[test]
@@ -268,7 +273,8 @@ fn without_a_majority_waiting_requests_fail_within_the_request_timeout() {
         for other in crowd.cluster.roles().into_iter().filter(|&node| node != crowd.node) {
             crowd.cluster.kill(other);
         }
-        waiting.extend(Exchange::set_page(1_000_000).send_from(crowd, 5, FAST));
+        // Larger writes would wait in their sockets, where they can get no reply.
+        waiting.extend(Exchange::set_page(100_000).send_from(crowd, 5, FAST));
         // The leader may serve a read while its lease lasts.
         const LEASE_MS: u64 = 100;
         crowd.run_ms(LEASE_MS + REQUEST_TIMEOUT_MS);
@@ -349,25 +355,6 @@ fn a_waiting_write_of_a_client_that_has_hung_up_overwrites_no_later_value() {
     assert!(value(&reply).as_deref() == Some("newer"));
 }
 
-#[test]
-#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
-fn beyond_the_budget_only_the_newest_large_writes_are_refused() {
-    let crowd = &mut start(true, &small_machine(), FIELDS);
-    crowd.cluster.fsync_ms = 500;
-    let write = Exchange::set_page(4_000_000);
-    let mut writers = Vec::new();
-    for _ in 0..25 {
-        writers.extend(write.send_from(crowd, 1, FAST));
-        crowd.run_ms(5);
-    }
-    let small = Exchange::of(&["SET", "small", "1"], OK_BYTES).send_from(crowd, 1, FAST);
-    crowd.run_until_done(&writers, 60_000);
-
-    assert_all_served(&small, "a small write passes");
-    assert_all_served(&writers[..20], "a write within the budget");
-    assert!(writers[24].wire().error.as_ref().unwrap().starts_with("-BUSY"));
-}
-
 /// Lets a fast client send 20 large reads, one after the other. None may wait for a second.
 #[track_caller]
 fn assert_large_reads_flow(crowd: &mut Crowd, large_bytes: usize) {
@@ -404,8 +391,8 @@ fn a_crowd_that_never_reads_holds_up_no_smaller_read_and_others_only_briefly() {
     let never_reading = read.send_from(crowd, 100, STALLED);
     crowd.run_ms(100);
     let as_large = read.send_from(crowd, 1, FAST);
-    crowd.run_ms(3000);
-    assert!(!as_large[0].is_done() && count_closed(&never_reading) > 0, "the budget isn't full");
+    crowd.run_ms(500);
+    assert!(!as_large[0].is_done(), "the budget isn't full");
 
     let smaller = Exchange::of(&["GETRANGE", "string", "1", "100000"], bulk_bytes(100_000));
     let smaller = smaller.send_from(crowd, 1, FAST);
@@ -415,6 +402,7 @@ fn a_crowd_that_never_reads_holds_up_no_smaller_read_and_others_only_briefly() {
     // If each read had to starve first, this would take more than a minute.
     crowd.run_until_done(&as_large, 20_000);
     assert_all_served(&as_large, "a read as large as theirs");
+    assert!(count_closed(&never_reading) > 0);
 }
 
 #[test]
@@ -436,7 +424,7 @@ fn idle_consumers_of_a_large_stream_reserve_no_memory() {
 
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
-fn a_client_that_pauses_gets_no_further_replies_and_keeps_no_large_write_for_ever() {
+fn a_client_that_pauses_gets_no_further_replies() {
     // Two replies exceed the share of a client, but not a quarter of the budget.
     const LARGE_BYTES: usize = 7_000_000;
     let crowd = &mut start(false, &small_machine(), LARGE_BYTES);
@@ -449,13 +437,6 @@ fn a_client_that_pauses_gets_no_further_replies_and_keeps_no_large_write_for_eve
     reader[0].wire().bytes_per_ms = FAST;
     crowd.run_until_done(&reader, 2000);
     assert_all_served(&reader, "a reader that has paused");
-
-    let write = Exchange::set_page(100_000);
-    let request = [read.request.repeat(3), write.request.to_vec()].concat().into();
-    let writer = Exchange { request, reply_bytes: 1 }.send_from(crowd, 1, STALLED);
-    crowd.run_ms(100);
-    crowd.skip_seconds(100);
-    assert_eq!(count_closed(&writer), 1);
 }
 
 #[test]
@@ -481,7 +462,7 @@ fn without_a_leader_a_stale_read_proceeds_once_there_is_memory() {
     cluster.run_ms(2000);
 
     let mut buffers = ClientBuffers::default();
-    buffers.draining_bytes = buffers.budget_bytes;
+    buffers.free_bytes = 0;
     cluster.input(node, Input::Buffers(buffers));
     let mut read = get("string");
     if let Request::Run { consistency, .. } = &mut read {
@@ -491,7 +472,7 @@ fn without_a_leader_a_stale_read_proceeds_once_there_is_memory() {
     cluster.run_ms(100);
     assert!(cluster.reply(asked).is_none());
 
-    cluster.input(node, Input::Buffers(ClientBuffers::default()));
+    cluster.input(node, Input::Granted(cluster.claims[0].ticket));
     assert!(value(&cluster.wait_for(asked)).is_some());
 }
 

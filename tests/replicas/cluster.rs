@@ -14,8 +14,8 @@ use raftcache::raft::{
     Payload, Raft, ReadMode, Recovered, Role, Term, Time,
 };
 use raftcache::replica::group::{
-    AcknowledgedIndexes, ClockNote, Config, Effects, Group, Input, Now, Peer, PeerMessage, Probe,
-    Run, RunEvent, SharedPush, Ticket, Work,
+    AcknowledgedIndexes, Claim, ClockNote, Config, Effects, Group, Input, Now, Peer, PeerMessage,
+    Probe, Run, RunEvent, SharedPush, Ticket, Work,
 };
 use raftcache::replica::router::{Invariants, Router};
 use raftcache::request::security::PasswordHash;
@@ -65,6 +65,8 @@ pub struct Cluster {
     pub closed: BTreeSet<(NodeId, u64)>,
     /// The requests that wait for their clients, in the order in which they were paused.
     pub held: VecDeque<(NodeId, Ticket)>,
+    /// The claims for replies that no front end has taken yet.
+    pub claims: Vec<Claim>,
     /// Links on which messages are lost, each from one node to another.
     pub cut_links: BTreeSet<(NodeId, NodeId)>,
     /// The answers to probes, by address.
@@ -94,6 +96,7 @@ pub struct Cluster {
     pub applied_bytes_per_turn: usize,
     pub max_backlog_bytes: usize,
     pub max_pending_requests: usize,
+    pub max_pending_bytes: usize,
     pub memory_reserve_bytes: u64,
     /// Why nodes don't serve clients.
     pub faults: BTreeMap<NodeId, String>,
@@ -203,6 +206,7 @@ impl Cluster {
             keeps_fences: false,
             closed: BTreeSet::new(),
             held: VecDeque::new(),
+            claims: Vec::new(),
             cut_links: BTreeSet::new(),
             nodes_by_address: BTreeMap::new(),
             network: VecDeque::new(),
@@ -221,6 +225,7 @@ impl Cluster {
             applied_bytes_per_turn: Config::new("", 0).applied_bytes_per_turn,
             max_backlog_bytes: Config::new("", 0).max_backlog_bytes,
             max_pending_requests: Config::new("", 0).max_pending_requests,
+            max_pending_bytes: Config::new("", 0).max_pending_bytes,
             memory_reserve_bytes: Config::new("", 0).memory_reserve_bytes,
             faults: BTreeMap::new(),
             expects_faults: false,
@@ -287,6 +292,7 @@ impl Cluster {
             program: self.program_of(id(number)),
             max_backlog_bytes: self.max_backlog_bytes,
             max_pending_requests: self.max_pending_requests,
+            max_pending_bytes: self.max_pending_bytes,
             memory_reserve_bytes: self.memory_reserve_bytes,
             clock_note: self.clock_notes.get(&id(number)).copied(),
             boot: self.boot,
@@ -584,6 +590,7 @@ impl Cluster {
                 .for_each(|&to| self.pushed.entry((id, to)).or_default().extend(push.joined(true)));
         }
         self.held.extend(effects.paused.into_iter().map(|ticket| (id, ticket)));
+        self.claims.extend(effects.claims);
         for connection in effects.closed {
             self.closed.insert((id, connection));
             self.input(id, Input::ConnectionClosed { connection });

@@ -74,7 +74,10 @@ fn a_pipeline_of_large_writes_is_paused_and_not_refused() {
 
 #[test]
 fn many_pipelines_of_tiny_writes_are_paused_and_not_refused() {
-    let mut cluster = Cluster::with(5, |it| it.max_pending_requests = 1000);
+    let mut cluster = Cluster::with(5, |it| {
+        it.max_pending_requests = 1000;
+        it.max_pending_bytes = 500 * 512;
+    });
     cluster.run_ms(200);
     let mut asked = Vec::new();
     for node in Vec::from_iter(cluster.nodes.keys().copied()) {

@@ -420,6 +420,16 @@ fn a_single_node_stops_without_a_successor() {
 }
 
 #[test]
+fn a_node_that_stops_without_a_successor_serves_the_reads_that_have_begun() {
+    let mut cluster = settled(1);
+    let [read, write] = [get("k"), increment("k")].map(|request| cluster.send(id(1), 1, request));
+    cluster.input(id(1), Input::Stop);
+
+    assert_eq!(value(&cluster.wait_for(read)), None);
+    assert!(matches!(cluster.wait_for(write), Reply::Answers(_)), "the write had begun");
+}
+
+#[test]
 fn a_key_expires_at_the_same_time_on_every_node_and_stays_away() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader().unwrap();

@@ -40,6 +40,92 @@ fn received(cluster: &Cluster, node: NodeId, connection: u64) -> Vec<usize> {
     lines.filter_map(|line| line.strip_prefix('#')?.parse().ok()).collect()
 }
 
+fn receivers(reply: &Reply) -> i64 {
+    let Reply::Answers(answers) = reply else { panic!("{reply:?}") };
+    let [Answer::Value(Value::Integer(count))] = answers[..] else { panic!("{reply:?}") };
+    count
+}
+
+#[test]
+fn a_subscription_takes_effect_between_the_writes_of_its_pipeline() {
+    for role in 0..2 {
+        for is_leader_killed in [false, true] {
+            let mut cluster = start(|_| ());
+            let nodes = cluster.roles();
+            let node = nodes[role + usize::from(is_leader_killed)];
+            if is_leader_killed {
+                cluster.kill(nodes[0]);
+            }
+
+            let [on, off] = [true, false].map(|is_on| subscription("news", is_on));
+            let pipeline = [message(1), on, message(2), off, message(3)];
+            let asked = pipeline.map(|request| cluster.send(node, 1, request));
+            let replies = asked.map(|asked| cluster.wait_for(asked));
+            assert_eq!([0, 2, 4].map(|place| receivers(&replies[place])), [0, 1, 0]);
+            assert_eq!(received(&cluster, node, 1), [2]);
+        }
+    }
+}
+
+#[test]
+fn changes_of_subscriptions_wait_neither_for_each_other_nor_for_reads() {
+    let mut cluster = start(|_| ());
+    let nodes @ [leader, ..] = cluster.roles();
+    cluster.stuck_disks.extend(nodes);
+    let last_before = cluster.raft(leader).last().index.0;
+
+    let pipeline = [crate::get("k"), subscription("a", true), subscription("b", true)];
+    let asked = pipeline.map(|request| cluster.send(leader, 1, request));
+    cluster.run_ms(1);
+    assert!(cluster.reply(asked[0]).is_none(), "the read has to wait for its round");
+    assert_eq!(cluster.raft(leader).last().index.0, last_before + 2);
+}
+
+#[test]
+fn an_unsubscribe_behind_a_write_succeeds_without_a_leader() {
+    let mut cluster = start(|_| ());
+    let [leader, node, other] = cluster.roles();
+    cluster.kill(leader);
+    cluster.kill(other);
+    cluster.run_ms(1000);
+
+    let pipeline = [message(1), subscription("news", false)];
+    let [published, ended] = pipeline.map(|request| cluster.send(node, 1, request));
+    assert!(matches!(cluster.wait_for(published), Reply::Error(ErrorKind::NoLeader, _)));
+    assert_eq!(cluster.wait_for(ended), Reply::Done);
+}
+
+#[test]
+fn a_stale_read_behind_an_unsubscribe_needs_no_leader() {
+    let mut cluster = start(|_| ());
+    let [leader, node, other] = cluster.roles();
+    cluster.kill(leader);
+    cluster.kill(other);
+    cluster.run_ms(1000);
+
+    let pipeline = [subscription("news", false), crate::stale("k")];
+    let [ended, read] = pipeline.map(|request| cluster.send(node, 1, request));
+    assert_eq!(cluster.wait_for(ended), Reply::Done);
+    assert_eq!(crate::value(&cluster.wait_for(read)), None);
+}
+
+#[test]
+fn a_read_waits_for_no_later_change_of_subscriptions() {
+    let mut cluster = start(|_| ());
+    let [leader, node, other] = cluster.roles();
+    cluster.kill(leader);
+    cluster.run_until("the leader to be missed", |it| it.raft(node).leader().is_none());
+
+    // The next change is always on its way before the one ahead of it has taken effect.
+    let read = cluster.send(node, 1, crate::get("k"));
+    for _ in 0..1500 {
+        cluster.send(node, 1, subscription("news", true));
+        cluster.run_ms(1);
+    }
+    assert!(cluster.leader().is_some_and(|it| it == node || it == other));
+    assert_eq!(cluster.reply(read).map(crate::value), Some(None));
+}
+
 #[test]
 fn a_failover_loses_no_message_and_the_dead_leaders_subscribers_stop_counting() {
     let mut cluster = start(|_| ());

@@ -96,21 +96,21 @@ fn a_committed_pop_waits_for_its_job_on_every_node() {
 }
 
 #[test]
-fn the_reads_around_a_committed_write_get_busy_and_later_ones_see_it() {
+fn a_read_before_a_committed_write_gets_busy_and_those_behind_it_see_it() {
     for place in 0..2 {
         let (mut cluster, nodes) = three();
         stall_applying(&mut cluster);
         let [before, write, after] =
             [get("n"), increment("n"), get("n")].map(|it| cluster.send(nodes[place], 1, it));
-        for read in [before, after] {
-            assert_eq!(told(&mut cluster, read), "busy", "at node {place}");
-        }
+        assert_eq!(told(&mut cluster, before), "busy", "at node {place}");
         cluster.run_ms(TIMEOUT_MS);
         let later = cluster.send(nodes[place], 1, crate::stale("n"));
         cluster.run_ms(100);
         cluster.stuck_workers = false;
         assert_eq!(told(&mut cluster, write), "1");
-        assert_eq!(value(&cluster.wait_for(later)).as_deref(), Some("1"));
+        for read in [after, later] {
+            assert_eq!(value(&cluster.wait_for(read)).as_deref(), Some("1"), "at node {place}");
+        }
     }
 }
 

@@ -2,8 +2,10 @@
 
 use raftcache::raft::NodeId;
 use raftcache::replica::group::{Input, Ticket};
+use raftcache::request::call::Unblock;
 use raftcache::request::{Call, Command, ErrorKind, Expiry, Key, Reply, Request};
 
+use crate::blocking::send_with_ticket;
 use crate::cluster::Cluster;
 use crate::{error, get, increment, set, together, value};
 
@@ -49,6 +51,26 @@ fn take_slowly(cluster: &mut Cluster, asked: &[Asked]) -> Vec<Reply> {
         cluster.wait_for(*asked)
     };
     asked.iter().map(&mut take).collect()
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_paused_blocking_command_that_is_given_up_leaves_the_requests_before_it_alone() {
+    let mut cluster = start();
+    let leader = cluster.roles()[0];
+    let mut requests = vec![get("string"); 40];
+    requests.extend([Request::Ping, Request::Ping]);
+    let asked = send_all(&mut cluster, leader, requests);
+    let last = Ticket { number: asked[41].1.number + 1, ..asked[41].1 };
+    let waiter = send_with_ticket(&mut cluster, leader, last, "BLPOP q 0");
+    cluster.run_ms(30);
+    assert!(cluster.reply(asked[39]).is_none(), "the window isn't full");
+
+    cluster.input(leader, Input::Unblock(last.connection, Unblock::Close));
+    let replies = take_slowly(&mut cluster, &asked);
+    assert!(replies[..40].iter().all(|reply| value(reply).is_some()));
+    assert_eq!(replies[40..], [Reply::Pong, Reply::Pong]);
+    assert_eq!(error(&take_slowly(&mut cluster, &[waiter])[0]).0, ErrorKind::NoLeader);
 }
 
 #[test]

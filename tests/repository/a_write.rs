@@ -87,6 +87,14 @@ fn the_page_names_few_functions_and_each_is_in_its_file() {
 }
 
 #[test]
+fn each_function_on_the_way_of_a_pipeline_is_in_its_file() {
+    let page = read("src/docs/internals/a-pipeline.md");
+    let functions = linked_functions(&page).into_iter().filter(|it| it.file.ends_with(".rs"));
+    let lengths = Vec::from_iter(functions.map(|function| function.lines().len()));
+    assert!(!lengths.is_empty() && !lengths.contains(&0), "{lengths:?}");
+}
+
+#[test]
 fn the_quoted_lines_are_in_their_functions() {
     let page = read(PAGE);
     let parts = Vec::from_iter(page.split("```rust\n"));

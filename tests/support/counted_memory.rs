@@ -51,3 +51,8 @@ pub fn peak_memory<T>(function: impl FnOnce() -> T) -> (T, usize) {
     let result = function();
     (result, usize::try_from(PEAK.get() - before).expect("the peak is at least the initial value"))
 }
+
+/// The bytes that this thread has allocated and not freed.
+pub fn allocated_bytes() -> isize {
+    ALLOCATED.get()
+}

@@ -14,6 +14,9 @@ use crate::request::security::{DEFAULT_USER, PasswordHash, SecurityChange};
 use crate::request::{Key, MemoryLimit};
 use crate::util::format::Program;
 
+/// The default of [`Config::max_pending_bytes`], which is an eighth of the budget for buffers.
+pub(crate) const USUAL_PENDING_BYTES: usize = 64 << 20;
+
 /// The settings of a group and its router.
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -65,10 +68,10 @@ pub struct Config {
     /// The estimated work of the entries that a leader hasn't applied, in the same unit, at which it
     /// lets the writes of clients wait. Long and short writes get half of it each.
     pub max_backlog_bytes: usize,
-    /// The largest number of requests without a reply. Further requests are refused.
+    /// The number of requests without a reply at which those of other nodes are refused.
     pub max_pending_requests: usize,
-    /// The largest size of writes in the log that are not applied yet, and of the other pending
-    /// requests in memory. Further requests are refused.
+    /// The largest size of writes in the log that are not applied yet. Further writes wait. Each
+    /// member has a share of it for the requests of its clients.
     pub max_pending_bytes: usize,
     /// The memory limit of the data set, and what happens when it is reached. It begins as this node's
     /// flags, and follows the cluster's settings once there are any.
@@ -166,7 +169,7 @@ impl Config {
             applied_bytes_per_turn: 512 << 10,
             max_backlog_bytes: 64 << 20,
             max_pending_requests: 200_000,
-            max_pending_bytes: 64 << 20,
+            max_pending_bytes: USUAL_PENDING_BYTES,
             memory: MemoryLimit { bytes: memory_limit_bytes, ..MemoryLimit::default() },
             memory_reserve_bytes: 64 << 20,
             default_memory_bytes: None,

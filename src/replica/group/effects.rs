@@ -8,9 +8,8 @@ use super::auth::key_holders::{KeyReport, Recipient};
 use super::integrity::acknowledged::{AcknowledgedIndexes, Run};
 use super::messages::{Peer, PeerMessage, Probe};
 use super::pushes::SharedPush;
-use super::requests::buffers::ClientBuffers;
+use super::requests::account::{Claim, ClientBuffers};
 use super::requests::long_calls::Work;
-use super::requests::pending::PendingRequest;
 use super::requests::ticket::Ticket;
 use super::snapshots::jobs::{SnapshotJob, SnapshotReport};
 use super::time::clock_note::ClockNote;
@@ -24,7 +23,7 @@ use crate::raft::{
 use crate::request::client_command::{ClientAnswer, ClientCommand};
 use crate::request::client_list::ClientList;
 use crate::request::tracking::Note;
-use crate::request::{Batch, Problem, Reply, Request};
+use crate::request::{Problem, Reply, Request};
 use crate::util::format::Program;
 
 /// The bytes that show that a connection carries large packets. A jumbo frame has about half as many.
@@ -111,8 +110,10 @@ pub enum Input {
     DialRefused(NodeId),
     /// At least [`ARRIVAL_BYTES`] more have arrived on this node's present connection for entries.
     BytesArrived(NodeId),
-    /// The buffers of this node's clients take this much memory.
+    /// The front ends have measured the budget for buffers.
     Buffers(ClientBuffers),
+    /// A front end holds the memory of the [`Claim`] for this request, until that claim ends.
+    Granted(Ticket),
     /// The machine, or the container, has this many bytes of memory free.
     FreeMemory(u64),
     /// The latest results of the server's checks of links, names, the certificate and an idle disk.
@@ -304,6 +305,8 @@ pub struct Effects {
     /// the earlier replies. The caller answers each with [`Input::Resume`], and should send no more
     /// requests of its connection until it has a reply. It has to note them before the replies.
     pub paused: Vec<Ticket>,
+    /// The claims for replies, and their ends. The caller answers a claim with [`Input::Granted`].
+    pub claims: Vec<Claim>,
     /// The named connections that other members have reported.
     pub client_lists: Vec<(NodeId, Arc<ClientList>)>,
     /// The commands about clients. Each front end answers each with an [`Input::ClientAnswer`].
@@ -384,14 +387,16 @@ pub struct Effects {
 pub enum GroupOutput {
     /// A request has ended. The entry is the last one that was applied then.
     Ended(Ticket, RequestOutcome, EntryId),
-    /// A request had no effect and is for the next leader, because this node has stepped down.
-    Returned(Box<PendingRequest>),
-    /// The write of this batch ends with an unknown outcome, and its entry may still be committed.
-    Abandoned(Ticket, Batch, EntryId),
+    /// A write or a task has had no effect and is for the next leader, because this node has stepped down.
+    NotExecuted(Ticket),
+    /// This node won't learn the result of a write, whose entry may be committed.
+    OutcomeLost(Ticket),
     /// This node doesn't lead any more.
     SteppedDown,
-    /// The requests in the router's queue can't be executed, and get this error.
+    /// The requests that wait in the router can't be executed, and get this error.
     Unavailable(Reply),
+    /// This node can't trust its state, so its reads end with this error too.
+    Faulted(Reply),
     /// A removed node was found at this address.
     FormerMember(NodeId, String),
     /// A message for another node.

@@ -18,10 +18,9 @@ use super::members::stopping::Stopping;
 use super::members::tasks::Tasks;
 use super::members::{memory_reports, migrate, removal, upgrade};
 use super::messages::{GroupMessage, PeerMessage};
-use super::requests::apply::Applier;
+use super::requests::apply::{Applier, Pass, Stop};
 use super::requests::interests::Interests;
-use super::requests::listener::Listener;
-use super::requests::queues::ConnectionQueues;
+use super::requests::read_state::Reads;
 use super::requests::start_progress::StartProgress;
 use super::snapshots::jobs::SnapshotInfo;
 use super::snapshots::transfer::Snapshots;
@@ -42,7 +41,7 @@ const RECLAIM_KEYS_PER_TURN: usize = 256;
 /// This node's member of the Raft group, with the replicated state. See the [module](super).
 pub struct Group {
     pub(super) core: Core,
-    pub(super) queues: ConnectionQueues,
+    pub(super) reads: Reads,
     pub(super) speculation: Speculation,
     pub(super) tasks: Tasks,
     pub(super) replacements: Replacements,
@@ -97,7 +96,7 @@ impl Group {
             start_progress: StartProgress::new(&core),
             passwords: Passwords::new(&core),
             core,
-            queues: ConnectionQueues::default(),
+            reads: Reads::default(),
             speculation: Speculation::default(),
             tasks: Tasks::default(),
             replacements: Replacements::default(),
@@ -119,7 +118,6 @@ impl Group {
         let core = &mut self.core;
         match input {
             GroupInput::ConnectionClosed { connection } => {
-                self.queues.close(connection);
                 self.tasks.drop_waits(connection);
                 self.snapshots.backups.end(&mut core.outputs, connection);
             }
@@ -180,7 +178,7 @@ impl Group {
                 Ok(job) => self.speculation.on_worked(job),
                 // This is no error. The work belongs to a long command instead of a script.
                 Err(work) => {
-                    let done = self.queues.long_calls.on_done(&mut core.fsm, now.time, work);
+                    let done = self.reads.long_calls.on_done(&mut core.fsm, work);
                     if let Some((ticket, reply)) = done {
                         core.reply(ticket, reply);
                     }
@@ -324,8 +322,8 @@ impl Group {
     }
 
     /// The first step after the inputs of a turn: proposes the entries that are due, and lets Raft
-    /// decide. This may change the role.
-    pub(crate) fn decide(&mut self, now: Now) -> Turn {
+    /// decide. This may change the role. `awaited_ms` is the earliest log time that a read waits for.
+    pub(crate) fn decide(&mut self, now: Now, awaited_ms: Option<u64>) -> Turn {
         let core = &mut self.core;
         if let Some(stopping) = &mut self.stopping {
             stopping.hand_over_leadership(core, now.time);
@@ -340,7 +338,7 @@ impl Group {
         self.replacements.take_next_steps(core, now.time);
         self.passwords.compare_with_members(core, now);
         memory_reports::report_or_propose_settings(core, &mut self.memory, now);
-        ticks::tick(core, &self.queues.reads, now);
+        ticks::tick(core, awaited_ms, now);
         victims::evict(core, now);
 
         core.capacity.backlog.forecast.end_turn();
@@ -348,25 +346,40 @@ impl Group {
         Turn { ready: core.raft.ready(now.time), has_more_work: false }
     }
 
-    /// The second step: applies entries, serves reads, and continues snapshots and state checks.
-    pub(crate) fn apply_and_answer(
-        &mut self,
-        now: Now,
-        turn: &mut Turn,
-        listener: &mut dyn Listener,
-    ) {
+    /// The second step begins: takes over a received snapshot, and prepares to apply entries. Returns
+    /// `None` if this turn applies none.
+    pub(crate) fn begin_applying(&mut self, now: Now, turn: &Turn) -> Option<Pass> {
         if let Some(meta) = &turn.ready.restore {
             self.restore_snapshot(meta.last);
         }
-        self.apply_committed(now, turn, listener);
-        self.adapt_to_applied_state(now.time);
 
+        let core = &mut self.core;
+        core.fsm.listen(self.applier.interests.any());
+        // This node may send more classes of keyspace notifications than the cluster has enabled.
+        core.fsm.set_own_classes(core.config.own_classes);
+
+        // A leader that doesn't know log time yet applies nothing, so reads and writes wait.
+        core.clock.undecided_until.is_none().then(|| self.applier.begin_pass(core, now))
+    }
+
+    /// Applies entries up to the next stop. Returns `None` once this turn has applied its share.
+    #[inline]
+    pub(crate) fn apply(&mut self, now: Now, pass: &mut Pass, has_reads: bool) -> Option<Stop> {
+        self.applier.apply(&mut self.core, &mut self.state_checks, now, pass, has_reads)
+    }
+
+    /// The second step ends.
+    pub(crate) fn end_applying(&mut self, now: Now, turn: &mut Turn, pass: Option<Pass>) {
+        if pass.is_some() {
+            let long_calls = &mut self.reads.long_calls;
+            turn.has_more_work |= self.applier.end_pass(&mut self.core, long_calls, now);
+        }
+        self.adapt_to_applied_state(now.time);
+    }
+
+    /// The third step: continues snapshots and state checks.
+    pub(crate) fn look_after_state(&mut self, now: Now, turn: &mut Turn) {
         if self.core.fault.is_none() {
-            // The state lacks keys until a received snapshot is fully loaded.
-            let has_keys = !self.core.raft.is_loading();
-            if has_keys {
-                turn.has_more_work |= self.queues.serve_ready(&mut self.core, now);
-            }
             self.continue_snapshots(now, turn);
         } else {
             // A node with a fault sends no snapshots, so Raft must not wait for them.
@@ -387,25 +400,14 @@ impl Group {
     fn restore_snapshot(&mut self, last: EntryId) {
         let core = &mut self.core;
         self.snapshots.restore(core, last);
-        self.queues.on_restored(core);
+        // The snapshot may contain these writes, or has replaced them.
+        let applied = core.applied;
+        core.lose_writes(|entry| entry.index <= applied.index || entry.term < applied.term);
         self.has_skipped_events = true;
         self.state_checks.on_state_replaced(core);
 
         // The users that were known at the start stand in only until the state has caught up.
         core.early_users.take_if(|early| early.are_outdated(&core.raft));
-    }
-
-    /// Applies this turn's share of the entries, and records events if the router wants any.
-    fn apply_committed(&mut self, now: Now, turn: &mut Turn, listener: &mut dyn Listener) {
-        let Self { core, queues, state_checks, applier, .. } = self;
-        core.fsm.listen(applier.interests.any());
-        // This node may send more classes of keyspace notifications than the cluster has enabled.
-        core.fsm.set_own_classes(core.config.own_classes);
-
-        // A leader that doesn't know log time yet applies nothing, so reads and writes wait.
-        if core.clock.undecided_until.is_none() {
-            turn.has_more_work |= applier.apply(core, queues, state_checks, now, listener);
-        }
     }
 
     /// Follows what applying may have changed: the data's size, the lag and the cluster's settings.
@@ -427,8 +429,8 @@ impl Group {
 
     /// Finds out which snapshots the backups, the followers and this node need, and works on them.
     fn continue_snapshots(&mut self, now: Now, turn: &mut Turn) {
-        let Self { core, queues, snapshots, lag, .. } = self;
-        snapshots.backups.prepare_copies(core, &mut snapshots.own, queues.confirmed);
+        let Self { core, reads, snapshots, lag, .. } = self;
+        snapshots.backups.prepare_copies(core, &mut snapshots.own, reads.confirmed);
         snapshots.send_snapshots(&mut core.raft, now.time, &turn.ready.snapshot_to);
         snapshots.skip_backlog(core, now.time, lag);
         turn.has_more_work |= snapshots.take_and_transfer(core, now);
@@ -465,7 +467,7 @@ impl Group {
         has_more_work |= self.speculation.end_turn(core, RECLAIM_KEYS_PER_TURN);
         has_more_work |= victims::is_due(core, now);
         has_more_work |= core.raft.has_new_reads() && core.raft.fault().is_none();
-        if let Some(query) = self.queues.long_calls.end_turn(now.time) {
+        if let Some(query) = self.reads.long_calls.end_turn() {
             core.outputs.effects.work.push(query);
         }
 
@@ -478,8 +480,8 @@ impl Group {
             let error = Reply::Error(ErrorKind::NotServing, fault.clone());
             core.raft.suspend();
             self.snapshots.give_up_transfers(core);
-            self.queues.end_all(core, &error);
-            core.outputs.queue.push_back(GroupOutput::Unavailable(error));
+            core.outputs.queue.push_back(GroupOutput::Faulted(error));
+            core.lose_writes(|_| true);
         }
 
         has_more_work |= self.snapshots.budget_disk(core, now.time);
@@ -526,8 +528,6 @@ impl Group {
         let times = [
             Some(self.core.raft.wake_at()),
             ticks::next_tick_at(&self.core, now),
-            self.core.proposals.writes.deadline(),
-            self.queues.reads.deadline(),
             self.tasks.deadlines().min(),
             self.snapshots.wake_at(),
             self.state_checks.wake_at(),
@@ -539,12 +539,9 @@ impl Group {
     }
 
     /// Number of requests that wait in the group.
-    pub(super) fn pending_requests(&self) -> usize {
+    fn pending_requests(&self) -> usize {
         let others = self.tasks.deadlines().len() + self.snapshots.backups.deadlines().count();
-        self.core.proposals.writes.len()
-            + self.queues.reads.len()
-            + self.queues.long_calls.len()
-            + others
+        self.core.proposals.writes.len() + self.reads.long_calls.len() + others
     }
 
     /// Whether this node stops, and its clients may not know yet that it has handed leadership over.
@@ -557,9 +554,8 @@ impl Group {
         self.stopping == Some(Stopping::NoSuccessor)
     }
 
-    /// Ends the requests whose deadline has passed.
+    /// Ends the tasks and the steps of backups whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Time) {
-        self.queues.expire(&mut self.core, now);
         self.tasks.expire(&mut self.core, now);
         self.snapshots.backups.expire(&mut self.core, now);
     }

@@ -7,7 +7,6 @@ use super::capacity::state::Capacity;
 use super::core::Core;
 use super::effects::Effects;
 use super::group::Group;
-use super::requests::reads::Reads;
 use super::requests::ticket::Ticket;
 use crate::fsm::Growth;
 use crate::raft::EntryId;
@@ -24,10 +23,10 @@ pub fn check_turn(group: &Group, effects: &Effects) {
         "the log must be held exactly while a batch runs"
     );
 
-    // A node with a fault applies no entries and serves no reads, so these could never succeed.
+    // A node with a fault applies no entries, so these could never succeed.
     if effects.fault.is_some() {
-        let count = group.core.proposals.writes.len() + group.queues.reads.len();
-        assert_eq!(count, 0, "a node that doesn't serve must end its reads and writes");
+        let count = group.core.proposals.writes.len();
+        assert_eq!(count, 0, "a node that doesn't serve must end its writes");
     }
 }
 
@@ -35,13 +34,11 @@ pub fn check_turn(group: &Group, effects: &Effects) {
 pub fn scan(group: &Group) {
     check_writes(&group.core);
     check_backlog(group.core.applied, &group.core.capacity);
-    check_reads(&group.queues.reads);
 }
 
-/// The tickets of the pending writes and of the waiting reads.
-pub fn tickets(group: &Group) -> impl Iterator<Item = Ticket> {
-    let writes = group.core.proposals.writes.iter().map(|(_, write)| write.ticket);
-    writes.chain(group.queues.reads.iter().map(|read| read.ticket))
+/// The entries and the tickets of the pending writes.
+pub fn writes(group: &Group) -> impl Iterator<Item = (EntryId, Ticket)> {
+    group.core.proposals.writes.iter().map(|(entry, write)| (*entry, write.ticket))
 }
 
 /// The request that holds back other writes, if there is one.
@@ -72,13 +69,6 @@ fn check_writes(core: &Core) {
             entry.index > applied.index && entry.term >= applied.term,
             "{ticket:?} still waits for the entry {entry}, although {applied} is applied"
         );
-
-        // Without a majority, only this timer gives the client a reply.
-        let has_timer = writes.deadline().is_some_and(|due| due <= write.deadline);
-        assert!(
-            has_timer || entry.index <= core.raft.commit(),
-            "no timer covers the deadline of the uncommitted write {ticket:?}"
-        );
     }
 }
 
@@ -96,18 +86,4 @@ fn check_backlog(applied: EntryId, capacity: &Capacity) {
     // A sum that is too high makes writes wait for ever, and one that is too low admits too many.
     assert_eq!(backlog.growth(), growth, "the growth of the backlog is wrong");
     assert_eq!(backlog.work_bytes(), work_bytes, "the work of the backlog is wrong");
-}
-
-fn check_reads(reads: &Reads) {
-    // This sum counts against the limit on pending bytes. It also shows a read that was dropped.
-    let bytes: usize = reads.iter().map(|read| read.bytes).sum();
-    assert_eq!(reads.bytes(), bytes, "the size of the waiting reads is wrong");
-    assert_eq!(reads.len(), reads.iter().count(), "the number of the waiting reads is wrong");
-    reads.check_lists();
-
-    // Without a leader, only this timer gives the client a reply.
-    for read in reads.iter() {
-        let has_timer = reads.deadline().is_some_and(|due| due <= read.deadline);
-        assert!(has_timer, "no timer covers the deadline of the read {:?}", read.ticket);
-    }
 }

@@ -19,7 +19,7 @@
 //! | `queries`, `local_files` | what the router and the server ask; when the small files for the next start are written |
 //! | `admission/` | whether a request can proceed, and whether a write may enter the log |
 //! | `speculation/` | scripts and dry runs, which run before they have an entry |
-//! | `requests/` | the order of admitted requests, serving reads and applying writes |
+//! | `requests/` | read indexes, queries, and applying entries |
 //! | [`time`] | log time, the ticks that make keys expire, and the offset to the wall clocks |
 //! | [`capacity`] | how much room there is for writes, and which keys are evicted |
 //! | `snapshots/` | taking, sending and receiving snapshots; backups |
@@ -38,7 +38,7 @@
 pub(crate) mod admission;
 mod auth;
 pub mod capacity;
-mod config;
+pub(crate) mod config;
 mod core;
 mod counts;
 mod effects;
@@ -83,7 +83,7 @@ pub use messages::{
     SentinelReport, StateMessage,
 };
 pub use pushes::SharedPush;
-pub use requests::buffers::ClientBuffers;
+pub use requests::account::{Claim, ClientBuffers};
 pub use requests::long_calls::READ_REPLY_BYTES_PER_TURN;
 pub use requests::long_calls::Work;
 pub use requests::read_permit::ReadPermit;

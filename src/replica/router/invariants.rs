@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::forwarding::ids::SentForwards;
 use super::requests::backpressure::InFlightSizes;
-use super::requests::connection::{Load, RouterConnection};
+use super::requests::connection::{Counts, RouterConnection};
 use super::requests::connections::Connections;
+use super::requests::slot::Awaited;
+use super::requests::slot::{Executor, Slot, State};
 use super::router::Router;
-use crate::replica::group::requests::buffers::if_large;
 use crate::replica::group::{self, Effects, Input, RequestSource, Ticket};
 use crate::replica::shards;
 
@@ -23,14 +24,17 @@ const SCANNED_PER_TURN: usize = 32;
 pub struct Invariants {
     /// The tickets without a reply, each with the number of requests that have it.
     unanswered: BTreeMap<Ticket, usize>,
-    /// The connections whose end was an input.
-    closed: BTreeSet<u64>,
     /// The holder of the write lock, if it had left its queue at the end of the last turn.
     departed_holder: Option<Ticket>,
     turns_until_scan: usize,
 }
 
 impl Invariants {
+    /// The number of connections that each turn of a router tries again.
+    pub fn tried_connections(router: &Router) -> usize {
+        router.clients.connections.waiting().len()
+    }
+
     /// Notes the inputs of the next turn.
     pub fn note_inputs(&mut self, inputs: &[Input]) {
         for input in inputs {
@@ -38,10 +42,6 @@ impl Invariants {
                 Input::Request { ticket, .. } => ticket,
                 Input::CatchUp { connection } => {
                     Ticket { connection: Ticket::CATCH_UP, number: connection }
-                }
-                Input::ConnectionClosed { connection } => {
-                    self.closed.insert(connection);
-                    continue;
                 }
                 _ => continue,
             };
@@ -67,27 +67,22 @@ impl Invariants {
     /// Checks the invariants that look at every connection and request. Returns their number.
     fn scan(&self, router: &Router) -> usize {
         let connections = &router.clients.connections;
-        let sent = &router.forwarding.sent;
         check_loads(connections);
         check_windows(connections);
         check_waiting_list(connections);
-        for (id, connection) in connections.iter() {
+        let readers = connections.read_lists.connections();
+        for (&id, connection) in &connections.table {
+            check_queue(id, connection, readers.contains(&id));
             check_pause(connections, id, connection);
         }
 
-        check_forwards(sent);
-        self.check_forward_counts(connections, sent);
-        let requests = self.check_places(router);
+        check_forwards(connections, &router.forwarding.sent);
+        check_writes(router);
+        let requests = self.check_slots(connections);
 
         group::invariants::scan(&router.group);
         let in_shards = shards::invariants::scan(&router.shards);
-        connections.iter().count() + requests + in_shards
-    }
-
-    /// Whether the router may have been told that a connection has ended. The sharding layer ends
-    /// its own connections without an input.
-    fn may_have_closed(&self, connection: u64) -> bool {
-        self.closed.contains(&connection) || RequestSource::of(connection) == RequestSource::Shard
+        connections.table.len() + requests + in_shards
     }
 
     /// A second reply could contradict the first, and a client of Redis would take it for the reply
@@ -110,10 +105,9 @@ impl Invariants {
     fn check_write_lock_holder(&mut self, router: &Router) {
         let clients = &router.clients;
         let is_queued = |holder: Ticket| {
-            let connection = clients.connections.get(holder.connection);
-            let mut queued = connection.into_iter().flat_map(RouterConnection::queued);
             // All attempts of a waiter have the same ticket, so each turn may have another one.
-            queued.any(|pending| pending.ticket == holder) || clients.waiters.has(holder)
+            clients.connections.slot(holder).is_some_and(Slot::is_waiting)
+                || clients.waiters.has(holder)
         };
 
         let holder = group::invariants::write_lock_holder(&router.group);
@@ -125,150 +119,176 @@ impl Invariants {
         self.departed_holder = departed;
     }
 
-    /// These counts decide whether a request may follow the forwarded ones of its connection. With
-    /// too low a count it could overtake them, and with too high a count it would wait for ever.
-    fn check_forward_counts(&self, connections: &Connections, sent: &SentForwards) {
-        let mut by_connection: BTreeMap<u64, ForwardCounts> = BTreeMap::new();
-        for forward in sent.iter() {
-            let counts = by_connection.entry(forward.pending.ticket.connection).or_default();
-            counts.all += 1;
-            counts.traced += u32::from(forward.is_traced);
-        }
-
-        for (id, connection) in connections.iter() {
-            let forwarded = connection.forwarded;
-            let counted = ForwardCounts { all: forwarded.count, traced: forwarded.traced };
-            let actual = by_connection.remove(&id).unwrap_or_default();
-            // The forwards of a closed connection stay without being counted.
-            assert!(
-                counted == actual || (self.may_have_closed(id) && counted.all <= actual.all),
-                "connection {id} counts {counted:?}, but has {actual:?}"
-            );
-        }
-        for id in by_connection.into_keys() {
-            assert!(self.may_have_closed(id), "connection {id} has forwards, but no record");
-        }
-    }
-
-    /// A request is in at most one place: in its queue, at the leader, or in the group. Otherwise it
-    /// could take effect twice. After its reply it is in none, or it could take effect although its
-    /// client was told that it had not. Returns the number of requests in these places.
-    fn check_places(&self, router: &Router) -> usize {
-        let connections = router.clients.connections.iter();
-        let queued = connections.flat_map(|(_, connection)| connection.queued());
-        let forwarded = router.forwarding.sent.iter().map(|forward| &forward.pending);
-        let mut tickets = Vec::from_iter(queued.chain(forwarded).map(|pending| pending.ticket));
-        tickets.extend(group::invariants::tickets(&router.group));
-        tickets.sort_unstable();
-
-        for copies in tickets.chunk_by(Ticket::eq) {
-            let ticket = copies[0];
+    /// After its reply a request has no slot, or it could take effect although its client was told
+    /// that it had not. Returns the number of slots.
+    fn check_slots(&self, connections: &Connections) -> usize {
+        let mut count = 0;
+        for slot in connections.table.values().flat_map(RouterConnection::slots) {
+            let ticket = slot.pending.ticket;
             let is_from_input = match ticket.source() {
-                RequestSource::Client | RequestSource::CatchUp | RequestSource::Node => {
-                    !ticket.is_numbered_by_shards()
-                }
-                RequestSource::Shard
-                | RequestSource::Subscriptions
-                | RequestSource::Settling
-                | RequestSource::Peer => false,
+                RequestSource::Client | RequestSource::Node => !ticket.is_numbered_by_shards(),
+                _ => false,
             };
-            let allowed = match self.unanswered.get(&ticket) {
-                Some(&count) => count,
-                None if is_from_input => panic!("{ticket:?} still waits after its reply"),
-                None => 1,
-            };
-            assert!(copies.len() <= allowed, "{ticket:?} waits in {} places", copies.len());
+            let is_expected = !is_from_input || self.unanswered.contains_key(&ticket);
+            assert!(is_expected, "{ticket:?} still waits after its reply");
+            count += 1;
         }
-        tickets.len()
+        count
     }
-}
-
-/// The number of a connection's forwarded requests, and of the traced writes among them.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct ForwardCounts {
-    all: u32,
-    traced: u32,
 }
 
 /// The limits on pending requests use these sums, and no queue is tried while they are zero.
 fn check_loads(connections: &Connections) {
-    let mut waiting = Load::default();
-    let mut paused = Load::default();
-    for (_, connection) in connections.iter() {
-        for (place, pending) in connection.queued().enumerate() {
-            let load = if place < connection.waiting_count() { &mut waiting } else { &mut paused };
-            load.count += 1;
-            load.bytes += pending.request.size_bytes();
-            load.large_bytes += if_large(pending.request.size_bytes());
-            load.resends += usize::from(pending.has_come_back);
+    let [mut waiting, mut resends, mut reading, mut foreign, mut foreign_bytes] = [0; 5];
+    for connection in connections.table.values() {
+        for (place, slot) in connection.slots().iter().enumerate() {
+            let waits = slot.is_waiting() && place < connection.begun_count();
+            assert_eq!(slot.is_waiting(), slot.is_listed(), "just the waiting requests are listed");
+            waiting += usize::from(waits);
+            resends += usize::from(waits && slot.pending.has_come_back);
+            reading += usize::from(slot.read().is_some());
+            foreign += usize::from(slot.foreign_bytes > 0);
+            foreign_bytes += slot.foreign_bytes;
         }
     }
 
-    assert_eq!(connections.loads.waiting, waiting, "the load of the begun requests is wrong");
-    assert_eq!(connections.loads.paused, paused, "the load of the paused requests is wrong");
+    let loads = &connections.loads;
+    assert_eq!(
+        [loads.waiting, loads.resends, loads.reading, loads.foreign, loads.foreign_bytes],
+        [waiting, resends, reading, foreign, foreign_bytes],
+        "the sums over all queues are wrong"
+    );
 }
 
-/// A charge that stays in a sum would narrow a window, or all windows, for ever.
+/// A charge that stays in a sum would take memory from all clients for ever.
 fn check_windows(connections: &Connections) {
     let mut total = InFlightSizes::default();
-    for (id, connection) in connections.iter() {
+    for (id, connection) in &connections.table {
         let mut charged = InFlightSizes::default();
-        for charge in connection.window.charges() {
-            charged.add(charge);
+        for slot in connection.slots() {
+            charged.add(slot.sizes);
         }
         assert_eq!(connection.window.charged(), charged, "the window of connection {id} is wrong");
         total.add(charged);
     }
 
-    assert_eq!(connections.totals.charged(), total, "the sum of all windows is wrong");
+    let totals = &connections.totals;
+    assert_eq!(totals.share.used_bytes(), total.share_bytes, "the sum of the share is wrong");
+    assert_eq!(totals.claimed_bytes, total.claimed_bytes, "the sum of all claims is wrong");
 }
 
-/// Only the requests of listed connections are tried again and timed out.
+/// Only the requests of listed connections are tried again.
 fn check_waiting_list(connections: &Connections) {
     let listed = BTreeSet::from_iter(connections.waiting());
-    for (id, connection) in connections.iter() {
-        let has_waiting = connection.has_waiting();
+    assert_eq!(listed.len(), connections.waiting().len(), "a connection is listed twice");
+    for (id, connection) in &connections.table {
+        let has_waiting = connection.waiting_count() > 0;
         assert!(
-            listed.contains(&id) == has_waiting && connection.is_listed == has_waiting,
-            "connection {id} must be listed exactly while it has begun requests"
+            listed.contains(id) == has_waiting && connection.is_listed == has_waiting,
+            "connection {id} must be listed exactly while it has begun requests that wait"
         );
     }
+}
+
+/// Checks the order and the counts of a queue, and that something will end each of its requests.
+fn check_queue(id: u64, connection: &RouterConnection, is_in_read_lists: bool) {
+    let slots = connection.slots();
+    let numbers = slots.iter().map(Slot::number);
+    assert!(numbers.is_sorted_by(|a, b| a < b), "connection {id} has a request in two slots");
+
+    let mut counts = Counts::default();
+    for slot in slots {
+        if let Some(count) = counts.of(slot.state()) {
+            *count += 1;
+        }
+    }
+    assert_eq!(connection.counts(), counts, "the counts of connection {id} are wrong");
+    let mut begun = slots.iter().take(connection.begun_count());
+    let first_waiting = begun.position(Slot::is_waiting);
+    assert_eq!(connection.first_waiting(), first_waiting, "connection {id} would skip a request");
+
+    // In any other list, the first read would wait until its deadline.
+    if let Some(read) = connection.first_reading().and_then(|place| slots[place].read()) {
+        let is_right = match connection.awaited {
+            Awaited::Nothing => false,
+            Awaited::ReadIndex(read_id) => read.read_id == Some(read_id),
+            Awaited::Entry(entry) => read.after == entry,
+            Awaited::LogTime(stamp_ms) => read.stamp_ms == stamp_ms,
+            Awaited::Turn => true,
+        };
+        assert!(
+            is_right && is_in_read_lists,
+            "connection {id} wrongly waits for {:?}",
+            connection.awaited
+        );
+    }
+
+    // Without a leader, only this timer gives the client a reply.
+    let needs_timer = |slot: &Slot| match slot.state() {
+        State::Waiting => connection.parked.is_some(),
+        State::Executed(executor) => *executor == Executor::Query,
+        State::Reading(_) | State::Appended { .. } | State::Forwarded { .. } => true,
+    };
+    let has_timer = connection.timer.is_some() || !slots.iter().any(needs_timer);
+    assert!(has_timer, "no timer covers the requests of connection {id}");
 }
 
 fn check_pause(connections: &Connections, id: u64, connection: &RouterConnection) {
     let window = &connection.window;
 
     // The front end resumes the request that it was told, and only the first paused one counts.
-    let first_paused = connection.queued().nth(connection.waiting_count());
     assert_eq!(
         window.announced,
-        first_paused.map(|pending| pending.ticket.number),
+        connection.first_paused().map(Slot::number),
         "the front end must be told the first paused request of connection {id}"
     );
 
-    // Paused requests have no timeout. They proceed after a reply, after their client has resumed
-    // them, or in the next turn.
-    let will_proceed =
-        window.oldest().is_some() || window.awaits_client() || connections.is_due(id);
-    assert!(!connection.is_paused() || will_proceed, "nothing ends the pause of connection {id}");
+    let is_parked = connection.parked.is_some();
+    let is_at_rest = connection.is_paused() && connection.begun_count() == 0;
+    assert!(!is_parked || is_at_rest, "connection {id} is parked beside requests in flight");
+
+    // Other paused requests have no timeout. They proceed after a reply, after their client has
+    // resumed them, or in the next turn.
+    let will_proceed = !is_at_rest || is_parked || window.awaits_client() || connections.is_due(id);
+    assert!(will_proceed, "nothing ends the pause of connection {id}");
 }
 
-fn check_forwards(sent: &SentForwards) {
-    // This sum counts against the limit on pending bytes.
-    let bytes: usize = sent.iter().map(|forward| forward.bytes).sum();
-    assert_eq!(sent.bytes(), bytes, "the size of the forwarded requests is wrong");
-
-    for forward in sent.iter() {
-        let ticket = forward.pending.ticket;
+/// The ids of the forwarded requests and their slots name each other. The counts decide whether a
+/// request may follow them. With too low a count it could overtake them, and with too high a count it
+/// would wait for ever.
+fn check_forwards(connections: &Connections, sent: &SentForwards) {
+    let mut all = 0;
+    for (&id, connection) in &connections.table {
+        let [mut count, mut traced] = [0; 2];
+        for slot in connection.slots() {
+            let &State::Forwarded { id: forward_id, .. } = slot.state() else { continue };
+            let forward = sent.get(forward_id).filter(|it| it.ticket == slot.pending.ticket);
+            count += 1;
+            traced += u32::from(forward.expect("a forwarded slot must have its id").is_traced);
+        }
 
         // Otherwise a request could circle between nodes, or take effect twice.
-        assert_ne!(ticket.source(), RequestSource::Peer, "a forwarded request is forwarded again");
-
-        // If the leader is gone, only this timer gives the client a reply.
-        let has_timer = sent.deadline().is_some_and(|due| due <= forward.pending.deadline);
-        assert!(
-            has_timer || forward.is_committed,
-            "no timer covers the deadline of the forwarded request {ticket:?}"
-        );
+        let is_of_peer = RequestSource::of(id) == RequestSource::Peer;
+        assert!(count == 0 || !is_of_peer, "a forwarded request is forwarded again");
+        let counted = [connection.forwarded.count, connection.forwarded.traced];
+        assert_eq!(counted, [count, traced], "connection {id} counts its forwards wrongly");
+        all += count as usize;
     }
+    assert_eq!(sent.len(), all, "a forwarded request has no slot");
+}
+
+/// The group's pending writes and their slots name each other. Otherwise a write would get no reply.
+fn check_writes(router: &Router) {
+    let connections = &router.clients.connections;
+    let mut count = 0;
+    for (entry, ticket) in group::invariants::writes(&router.group) {
+        let state = connections.slot(ticket).map(Slot::state);
+        let is_its_slot =
+            matches!(state, Some(&State::Appended { entry: own, .. }) if own == entry);
+        assert!(is_its_slot, "the write {ticket:?} in {entry} has the state {state:?}");
+        count += 1;
+    }
+
+    let appended: usize = connections.table.values().map(|it| it.counts().appended).sum();
+    assert_eq!(appended, count, "the group doesn't know an appended write");
 }

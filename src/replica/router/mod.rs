@@ -16,7 +16,7 @@
 //! A client sends `SET k v` to the leader. It arrives with a [`Ticket`](crate::replica::group::Ticket),
 //! which its reply will carry.
 //!
-//! 1. `requests/arrival` charges it to the window of its connection, and gives it a deadline.
+//! 1. `requests/arrival` gives it a slot in the queue of its connection, and charges it to the window.
 //! 2. `requests/dispatch` offers it to the group. The group makes sure that there is memory for it,
 //!    appends it to the log, and keeps the ticket until the entry is applied.
 //! 3. The effects of the turn have the new entry, for the followers and for this node's disk.
@@ -30,12 +30,12 @@
 //!
 //! # Why a request waits
 //!
-//! Each connection has one queue, and only its first request is tried. So a request waits for one
-//! of three reasons:
+//! Each connection has one queue, in which a request keeps its slot until it is answered. Only the
+//! first waiting request is tried. So a request waits for one of three reasons:
 //!
-//! - An earlier request of its connection is in the queue.
-//! - It is *paused*, because its connection has too much in flight, or the client hasn't taken its
-//!   replies. See `requests/backpressure`.
+//! - An earlier request of its connection waits.
+//! - It is *paused*, because its connection has too much in flight, the client hasn't taken its
+//!   replies, or the node lacks memory. See `requests/backpressure`.
 //! - It is the first, and a stage has answered with a `Wait`. `try_request` in `requests/stages`
 //!   lists the router's stages, and ends with those of `group/admission/offer`:
 //!
@@ -43,21 +43,20 @@
 //! |---|---|
 //! | a leader that can take it | `NoLeader`, `Handover`, `NewTerm`, `Retry` |
 //! | this node to know its cluster | `Bootstrap`, `Format`, `Users`, `Certificates` |
-//! | earlier requests of its connection, whose order could otherwise be lost | `OwnForwards`, `OwnWrite`, `OwnReads`, `Redirection` |
+//! | earlier requests of its connection, whose order could otherwise be lost | `OwnForwards`, `OwnWrite`, `OwnReads`, `OwnSubscriptions`, `Redirection` |
 //! | requests of other connections that have to come first | `UnknownWrite`, `EarlierWrites`, `OlderWaiter` |
 //! | its read index, if it is a write that changes nothing | `ReadIndex` |
-//! | memory at this node, if it or its reply is large | `LargeRequest`, `LargeReply` |
 //! | room at the leader | `Backlog`, `Memory`, `Script` |
 //! | work that takes several turns | `LargeEntry`, `LongEntry` |
 //!
 //! No request is tried while it is certain to wait: without a leader, during a handover, or behind
-//! forwarded requests that may come back. A request in the queue has had no effect. If it times out
-//! there, the debug log names the last reason. With shards, a request may also wait in
+//! forwarded requests that may come back. A waiting request has had no effect. If it times
+//! out, the debug log names the last reason. With shards, a request may also wait in
 //! `replica/shards/connection`, before it reaches any router.
 //!
 //! # A read on a follower
 //!
-//! Followers serve reads from their own state. A `GET k` waits in the group for its read
+//! Followers serve reads from their own state. A `GET k` waits in its slot for its read
 //! index: the leader tells which entries were committed when the read arrived, and this node has to
 //! apply them. So the read sees every write that was acknowledged before it arrived. Then the group
 //! executes it. If the key's TTL has just ended, the read may also have to wait for
@@ -68,8 +67,8 @@
 //!
 //! # A failover
 //!
-//! The leader fails. Until the followers have elected a new one, their clients' writes wait in
-//! their queues, and linearizable reads in the group. Then:
+//! The leader fails. Until the followers have elected a new one, their clients' writes and
+//! linearizable reads wait in their queues. Then:
 //!
 //! - The new leader continues log time where the last one left it.
 //! - The followers find in their own logs which of their forwarded writes the old leader has
@@ -83,7 +82,7 @@
 //! - *Order.* The requests of one connection take effect in the order in which they were sent. A
 //!   read waits for the write before it. A write doesn't wait for the reads before it: they are
 //!   served just before it is applied, at the latest.
-//! - *No holes.* If a request times out, the writes that are still queued behind it are refused too.
+//! - *No holes.* If a request times out, the writes of its pipeline that haven't begun are refused too.
 //! - *No overtaking.* A write that changes nothing is decided only after the writes that this node
 //!   has appended or forwarded before it, and gets an entry if an older write of its key is queued.
 //!   Any request but a stale read follows those writes of its keys at this node whose outcome is
@@ -101,7 +100,7 @@
 //! | part | job |
 //! |---|---|
 //! | `router` | the state, and what the server can ask between turns |
-//! | `turn`, `listeners` | the phases of a turn, and what the router does while entries are applied |
+//! | `turn`, `applying` | the phases of a turn, and the loop that applies entries |
 //! | `outbox` | the replies and messages of a turn |
 //! | `requests` | the way of a request, from its arrival to its reply |
 //! | `forwarding` | requests that a follower passes on to the leader |
@@ -112,11 +111,11 @@
 //! | `health` | whether this node and the other members can serve |
 //! | `invariants` | what must hold after every turn |
 
+mod applying;
 mod blocking;
 mod forwarding;
 mod health;
 mod invariants;
-mod listeners;
 mod outbox;
 mod own_changes;
 mod pubsub;

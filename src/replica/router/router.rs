@@ -106,6 +106,11 @@ impl Router {
         Counts { waiters, blocking_keys, subscribers, tracked, ..counts }
     }
 
+    /// The part of the budget for buffers that the router has claimed for replies.
+    pub fn claimed_bytes(&self) -> usize {
+        self.clients.connections.totals.claimed_bytes
+    }
+
     /// Whether clients should use this node.
     pub fn availability(&self, now: Time) -> Availability {
         if shards::unlisted(&self.group).is_some() {
@@ -204,7 +209,9 @@ impl Router {
         if self.read_needs_turn(connection, request, batch, auth) {
             return None;
         }
-        self.group.try_serve_read(view, connection, batch, auth)
+        let totals = &mut self.clients.connections.totals;
+        let claim = |bytes| totals.count_unclaimed(bytes);
+        self.group.try_serve_read(view, batch, auth, claim)
     }
 
     /// Requests a read index for a read, and for all that its connection has sent so far. The caller
@@ -222,7 +229,7 @@ impl Router {
         if !has_direct_path || self.read_needs_turn(connection, request, batch, auth) {
             return None;
         }
-        self.group.request_read_index(connection)
+        self.group.can_get_read_index().then(|| self.group.read_index())
     }
 
     /// Whether a turn would make a read wait, redirect it, or have to note it.
@@ -235,10 +242,9 @@ impl Router {
         auth: &AuthContext,
     ) -> bool {
         let Clients { connections, indeterminate, cluster_clients, .. } = &mut self.clients;
-        connections.has_queued(connection)
-            || self.forwarding.of(connections, connection).count > 0
+        let applied = self.group.applied();
+        connections.get(connection).is_some_and(|it| it.is_busy() || !it.is_idle(applied))
             || self.hold.is_some()
-            || !connections.bursts.lets_reads_skip_turn(&connections.totals)
             || indeterminate.holds_back(request)
             || Watches::concern(auth, batch)
             || cluster_clients.may_redirect(self.group.raft(), connections.now, connection, auth)

@@ -9,8 +9,8 @@ use super::requests::replies::Clients;
 use super::router::Router;
 use crate::acl::AuthContext;
 use crate::raft::Time;
-use crate::replica::group::requests::pending::EarliestDeadline;
-use crate::replica::group::{Effects, GroupInput, Input, Now, PeerMessage, Ticket, Turn};
+use crate::replica::group::requests::pending::{EarliestDeadline, PendingRequest};
+use crate::replica::group::{Effects, GroupInput, Input, Now, PeerMessage, Turn};
 use crate::request::event::Event;
 
 /// How long a new connection waits for its node to catch up with the leader, so that the node's ACL
@@ -77,19 +77,26 @@ impl Router {
     /// shards.
     fn begin_turn(&mut self, now: Now) {
         self.clients.waiters.begin_turn(now.time);
-        self.clients.connections.now = now.time;
         self.clients.waiter_order.wake_at = None;
+
+        let has_path = self.path().is_some();
+        let connections = &mut self.clients.connections;
+        connections.now = now.time;
+        connections.totals.begin_turn(&self.group);
+        if has_path && !self.group.raft().leads_without_majority(now.time) {
+            connections.leader_at = now.time;
+        }
 
         // A write that had no effect, and waits to be sent to the next leader, may still take
         // effect. So it stays indeterminate during that wait; see `requests/indeterminate.rs`.
-        if self.clients.connections.loads.waiting.resends > 0 {
+        if self.clients.connections.loads.resends > 0 {
             self.clients.indeterminate.note_resend(now.time);
         }
 
         let commit = self.group.raft().commit().max(self.forwarding.highest_applied);
         self.subscribers.starts.begin_turn(self.monitor.recent_commit(commit), now.wall_ms);
 
-        let news = self.shards.begin_turn(&self.group, now, self.path().is_some());
+        let news = self.shards.begin_turn(&self.group, now, has_path);
         if news.has_more_notifiers {
             self.subscribers.disconnect_notified(&mut self.clients);
         }
@@ -147,7 +154,8 @@ impl Router {
             Input::LiftFence(next) => self.clients.connections.lift_fence(next),
             Input::Waited(read) => self.waited = Some(read),
             Input::HungUp { connection } => self.clients.connections.note_hang_up(connection),
-            Input::Buffers(buffers) => self.set_buffers(buffers),
+            Input::Buffers(buffers) => self.clients.connections.totals.buffers = buffers,
+            Input::Granted(ticket) => self.clients.connections.note_grant(ticket),
             Input::Unblock(connection, how) => self.unblock(connection, how),
             Input::ClientCommand(command) => self.shards.send_client_command(*command),
             Input::ClientAnswer(asker, answer) if asker == self.group.raft().id() => {
@@ -225,13 +233,12 @@ impl Router {
             Input::Stop => self.group.step(now, GroupInput::Stop),
         }
 
-        // If the group has handed a request back unexecuted, that request has to be in its
-        // connection's queue again before a later one arrives.
+        // If the group has handed a request back unexecuted, that request has to wait again before a
+        // later one arrives.
         self.clients.take_outputs(&mut self.group);
     }
 
-    /// Starts a linearizable read of no keys for a connection. When it succeeds, this node has
-    /// caught up: it has applied everything that was committed when the read began.
+    /// Lets a connection wait until this node has applied everything that is committed now.
     fn catch_up(&mut self, now: Now, connection: u64) {
         let deadline = match self.path() {
             // A node gets no read index through a relay, so waiting would be useless.
@@ -239,7 +246,7 @@ impl Router {
             Some(_) => now.time + CATCH_UP_TIMEOUT,
             None => self.monitor.leaderless_since.unwrap_or(now.time) + CATCH_UP_TIMEOUT,
         };
-        self.group.catch_up(Ticket { connection: Ticket::CATCH_UP, number: connection }, deadline);
+        self.clients.catch_ups.add(connection, self.group.read_index(), deadline);
     }
 
     /// Forgets a connection that has ended, with its queued requests. The front end keeps the
@@ -272,7 +279,8 @@ impl Router {
     fn decide(&mut self, now: Now) -> Turn {
         self.follow_leader(now);
         self.remove_subscriptions(now);
-        let mut turn = self.group.decide(now);
+        let awaited_ms = self.clients.connections.read_lists.awaited_log_time_ms();
+        let mut turn = self.group.decide(now, awaited_ms);
 
         // A timer may have ended this node's leadership, or a single voter has elected itself.
         turn.has_more_work |= self.follow_leader(now);
@@ -292,30 +300,36 @@ impl Router {
         self.dispatch_waiting(now)
     }
 
-    /// Ends the requests whose deadline has passed, wherever they wait.
+    /// Ends the requests whose deadline has passed.
     fn expire(&mut self, now: Time) {
-        let Self { group, clients, forwarding, timeouts, .. } = self;
+        let Self { group, clients, .. } = self;
         // If this node lags, the error of a request that times out names that as the cause.
         clients.remote.peers.is_lagging = group.is_lagging_follower(now);
 
-        // The oldest requests are checked first, because their failure also ends the later requests
-        // of their connection.
         group.expire(now);
         clients.take_outputs(group);
-        forwarding.expire(group, clients, now);
-        timeouts.expire(group, clients, now, self.hold.is_some());
+        if clients.catch_ups.wake_at().is_some_and(|at| at <= now) {
+            let error = clients.remote.peers.no_leader();
+            clients.catch_ups.fail_by(now, &error, &mut clients.outbox.replies);
+        }
+        self.expire_requests(now);
     }
 
     /// Tries the blocked clients and the waiting requests once more. Returns whether any request
     /// has made progress.
     fn retry(&mut self, now: Now) -> bool {
-        let Clients { waiters, outbox, indeterminate, .. } = &mut self.clients;
-        indeterminate.note_applied(self.group.applied());
+        self.clients.indeterminate.note_applied(self.group.applied());
 
-        let attempts = waiters.expire_and_wake(&self.group, now, &mut outbox.replies);
+        let mut replies = Vec::new();
+        let attempts = self.clients.waiters.expire_and_wake(&self.group, now, &mut replies);
+        for (ticket, reply) in replies {
+            self.clients.answer(ticket, reply);
+        }
         let mut has_moved = !attempts.is_empty();
         for (ticket, attempt, auth) in attempts {
-            self.accept_new(now, ticket, attempt, auth);
+            let timeout = self.group.config().request_timeout;
+            let pending = PendingRequest::arriving(ticket, attempt, auth, now.time, timeout);
+            self.on_attempt(now, pending);
         }
 
         self.relay_reads(now.time);
@@ -351,13 +365,15 @@ impl Router {
         clients.outbox.empty_into(effects);
         effects.messages.retain(|(to, message)| group.may_send(*to, message));
 
-        // Backpressure has one charge for a bundle. So the bundle's reply is counted first, and
-        // only then split into the replies to its commands.
-        effects.paused = clients.connections.end_turn(group, &effects.replies);
+        let connections = &mut clients.connections;
+        effects.paused = connections.end_turn(group);
+        effects.claims = std::mem::take(&mut connections.claims.news);
         self.bundles.split_replies(&mut effects.replies);
 
-        effects.drained &= clients.connections.loads.waiting.count == 0
-            && !clients.connections.is_any_due()
+        effects.drained &= connections.loads.waiting + connections.loads.reading == 0
+            && !connections.is_any_due()
+            && connections.claims.is_empty()
+            && clients.catch_ups.wake_at().is_none()
             && forwarding.sent.len() == 0
             && forwarding.delayed.wake_at().is_none();
         effects.wake_at = self.wake_at(now.time, effects.wake_at);
@@ -367,7 +383,12 @@ impl Router {
         if self.shards.is_active() {
             self.shards.follow_unrouted(|connection| self.clients.connections.is_busy(connection));
             let availability = self.monitor.availability(&self.group, now.time);
-            self.shards.end_turn(&self.group, availability, effects);
+            self.shards.end_turn(
+                &self.group,
+                availability,
+                self.forwarding.highest_applied,
+                effects,
+            );
         }
     }
 
@@ -381,7 +402,7 @@ impl Router {
         let mut earliest = EarliestDeadline::default();
         earliest.include_any(group_wake_at);
         earliest.include_any(self.timeouts.wake_at(group, &clients.connections, now));
-        earliest.include_any(forwarding.sent.deadline());
+        earliest.include_any(clients.catch_ups.wake_at());
         earliest.include_any(forwarding.delayed.wake_at());
         earliest.include_any(self.pathfinder.wake_at());
         earliest.include_any(clients.waiters.wake_at(group));

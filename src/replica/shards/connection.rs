@@ -11,8 +11,7 @@
 //! connection leave the node only after it has ended.
 //!
 //! A shard pauses a pipeline whose replies are large, and this layer passes that on to the front end.
-//! It also pauses the requests that wait here, which no shard knows yet. A shard's pause takes a round
-//! trip, so this layer also stops the front end by itself while many bytes of requests are in flight.
+//! It also pauses the requests that wait here, which no shard knows yet.
 //!
 //! Once a request has timed out in a shard, the later writes for that shard meet a [`Fence`]. If the
 //! client has hung up, those for all other shards do too.
@@ -35,18 +34,17 @@ use super::route::{Client, Finish, KnownSession, Way};
 use super::task::{Principal, Target, Task, TaskContext, poll, run_call};
 use crate::raft::Time;
 use crate::replica::group::Ticket;
-use crate::replica::group::requests::buffers::LARGE_BYTES;
+use crate::replica::group::requests::account::{
+    ALWAYS_BYTES, REQUEST_OVERHEAD_BYTES, needed_bytes,
+};
 use crate::replica::group::requests::fence::{Fence, PipelineStart};
-use crate::replica::group::requests::pending::{PendingRequest, TOO_MANY_PENDING, is_logged_write};
+use crate::replica::group::requests::pending::{PendingRequest, is_logged_write, too_many_pending};
 use crate::request::shards::{ShardId, elsewhere};
 use crate::request::{ErrorKind, Reply};
 use crate::types::Unblock;
 
 /// Waiting requests are paused once the client has received replies of this size while they waited.
 const UNTAKEN_BYTES: usize = 4 << 20;
-
-/// The front end stops decoding after requests of this size, until they have their replies.
-const REQUEST_WINDOW_BYTES: usize = 4 << 20;
 
 /// The requests that may be in flight together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,8 +136,10 @@ pub struct ShardedConnection {
     untaken_bytes: usize,
     /// The waiting request for which the front end was asked to resume the connection.
     paused: Option<Ticket>,
-    /// The size of the requests since the connection was last idle, or its front end was stopped.
-    window_bytes: usize,
+    /// The size with which its requests count in the ledger's share.
+    share_bytes: usize,
+    /// Whether its next request has just found no room in that share.
+    awaits_share: bool,
     /// The time at which a request last ended without a failure. The timeouts count from there.
     progress_at: Time,
     pipeline_start: PipelineStart,
@@ -179,6 +179,11 @@ impl ShardedConnection {
         self.queue
     }
 
+    /// Whether the connection has to stay in the waitlist of the ledger's share.
+    pub fn awaits_share(&self) -> bool {
+        self.awaits_share
+    }
+
     pub fn has_task(&self) -> bool {
         self.task.is_some()
     }
@@ -197,16 +202,7 @@ impl ShardedConnection {
         self.client.has_stream_ids = false;
         self.is_routed = true;
 
-        if self.is_idle() {
-            self.window_bytes = 0;
-        }
-        // The request itself continues. Its front end only decodes no more until it has a reply.
-        if self.window_bytes >= REQUEST_WINDOW_BYTES {
-            self.window_bytes = 0;
-            ledger.paused.push(pending.ticket);
-        }
-
-        self.window_bytes += ledger.add(net, &pending);
+        ledger.add(net, &pending);
         self.waiting.push_back(pending);
     }
 
@@ -350,6 +346,8 @@ impl ShardedConnection {
         shared: &Rc<RefCell<Net>>,
         unlisted: Option<&str>,
     ) {
+        self.awaits_share = false;
+
         // After a refusal, `queue` is `None`, and the refused request is repeated only when the
         // later ones have ended. If a shard has paused those until the client takes the earlier
         // replies, each would wait for the other. So they are resumed.
@@ -437,7 +435,7 @@ impl ShardedConnection {
     /// Takes the next request as far as it can go now.
     fn start(
         &mut self,
-        ledger: &Ledger,
+        ledger: &mut Ledger,
         shared: &Rc<RefCell<Net>>,
         mut pending: PendingRequest,
         unlisted: Option<&str>,
@@ -451,13 +449,6 @@ impl ShardedConnection {
         // No blocking command begins for a client that has hung up.
         if self.block_of(pending.ticket).is_some_and(|block| block.ending == Some(Unblock::Close)) {
             return NextRequest::Fails(pending, unreachable());
-        }
-
-        if ledger.holds_back(&pending) {
-            if !self.has_hung_up {
-                pending.restart_timeout(ledger.large_progress_at, net.timeout);
-            }
-            return self.await_room(net, pending);
         }
 
         // The router may still have a request of this client from before this node knew of shards.
@@ -475,6 +466,10 @@ impl ShardedConnection {
                 // A task may use any shard.
                 if let Some(error) = self.refusal_of(&pending, None, net.own.has_path) {
                     return NextRequest::Fails(pending, error);
+                }
+
+                if !self.take_share(ledger, &mut pending) {
+                    return self.await_share(ledger, net, pending);
                 }
 
                 let task = begin(TaskContext {
@@ -508,24 +503,56 @@ impl ShardedConnection {
         }
     }
 
-    /// Lets a large request wait for earlier ones of other clients, until its deadline.
-    fn await_room(&mut self, net: &mut Net, pending: PendingRequest) -> NextRequest {
-        if net.now < pending.deadline {
-            net.watch(pending.ticket.connection, pending.deadline);
+    /// Counts a request in the ledger's share until its reply. Returns false if there is no room.
+    fn take_share(&mut self, ledger: &mut Ledger, pending: &mut PendingRequest) -> bool {
+        // Thousands of idle workers must not take the share.
+        if pending.share_bytes > 0 || self.block_of(pending.ticket).is_some() {
+            return true;
+        }
+
+        let bytes = share_bytes_of(pending);
+        if !ledger.share.try_take(pending.ticket, self.share_bytes, bytes as usize) {
+            return false;
+        }
+        pending.share_bytes = bytes;
+        self.share_bytes += bytes as usize;
+        true
+    }
+
+    /// Lets a request wait for room in the share, until its deadline.
+    fn await_share(
+        &mut self,
+        ledger: &mut Ledger,
+        net: &mut Net,
+        mut pending: PendingRequest,
+    ) -> NextRequest {
+        // The reply to an earlier request will wake the connection.
+        if self.in_flight > 0 && self.share_bytes > 0 {
             return NextRequest::Waits(pending);
         }
 
-        let busy = Reply::Error(ErrorKind::Busy, TOO_MANY_PENDING.to_owned());
-        self.raise_fence_if_failed(Scope::All, &pending, &busy);
-        NextRequest::Fails(pending, busy)
+        if !self.has_hung_up {
+            pending.deadline = pending.deadline.max(ledger.share.progress_at + net.timeout);
+        }
+        if pending.deadline <= net.now {
+            self.raise_fence_if_failed(Scope::All, &pending, &too_many_pending());
+            return NextRequest::Fails(pending, too_many_pending());
+        }
+
+        let id = pending.ticket.connection;
+        let needed_bytes = needed_bytes(self.share_bytes, share_bytes_of(&pending) as usize);
+        self.awaits_share = true;
+        ledger.share.waitlist.wait(id, needed_bytes, net.now);
+        net.wake_at_time(id, pending.deadline);
+        NextRequest::Waits(pending)
     }
 
     /// Sends a request to its shard, unless it has to wait or fail.
     fn send(
         &mut self,
-        ledger: &Ledger,
+        ledger: &mut Ledger,
         net: &mut Net,
-        pending: PendingRequest,
+        mut pending: PendingRequest,
         shard: ShardId,
         target: Target,
     ) -> NextRequest {
@@ -539,11 +566,11 @@ impl ShardedConnection {
         let is_down = net.is_down(shard);
         let is_reachable = !is_down && net.can_send(shard, &pending.request);
         if !is_reachable || net.awaits_write_id(shard, &pending.request, &pending.auth) {
-            // Requests wait for an unreachable shard only while half of this layer's memory is
-            // free. A shard that has just died must not take the memory that the others need.
-            let is_large = pending.request.size_bytes() >= LARGE_BYTES;
-            let used_bytes = if is_large { ledger.bytes } else { ledger.small_bytes() };
-            let may_wait = is_reachable || (!is_down && used_bytes < ledger.limit_bytes / 2);
+            // A shard that has just died must not take the memory that the others need. So a request
+            // waits for it only if it is small, or while this layer holds little.
+            let has_room = pending.request.size_bytes() <= ALWAYS_BYTES
+                || ledger.bytes < ledger.share.limit_bytes / 2;
+            let may_wait = is_reachable || (!is_down && has_room);
             if may_wait && net.now < pending.deadline {
                 return NextRequest::Delayed(pending, unreachable());
             }
@@ -563,10 +590,20 @@ impl ShardedConnection {
         }
 
         let shortened = block.and_then(|block| block.with_time_left(&pending, net.now));
+        // This node's router has a share of its own.
+        if shard != net.own.id && !self.take_share(ledger, &mut pending) {
+            return self.await_share(ledger, net, pending);
+        }
+
         let request = shortened.unwrap_or_else(|| pending.request.clone());
         let ticket = net.send(pending.ticket.connection, shard, request, pending.auth.clone());
         self.add_in_flight(ticket.number, shard, target, pending);
         self.queue = Some(queue);
         NextRequest::Started
     }
+}
+
+/// The size with which a request counts in the ledger's share.
+fn share_bytes_of(pending: &PendingRequest) -> u32 {
+    u32::try_from(pending.request.size_bytes() + REQUEST_OVERHEAD_BYTES).unwrap_or(u32::MAX)
 }

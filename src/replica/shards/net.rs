@@ -17,6 +17,7 @@ use super::link::{Link, Traffic};
 use super::pulse::Pulse;
 use super::script_sources::may_publish;
 use crate::acl::{AuthContext, Calls};
+use crate::raft::Index;
 use crate::raft::Time;
 use crate::replica::group::requests::pending::is_logged_write;
 use crate::replica::group::{Group, Input, SharedPush, Ticket, Tunnel};
@@ -97,6 +98,8 @@ pub struct Net {
     timers: BTreeSet<(Time, u64)>,
     watchers: BTreeSet<u64>,
     pub looks: Vec<(u64, Look)>,
+    /// The highest index that the leader of this node's shard had applied when it replied to this node.
+    pub leader_applied: Index,
     /// The connections that can proceed.
     pub woken: BTreeSet<u64>,
 

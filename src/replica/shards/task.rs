@@ -178,12 +178,12 @@ impl TaskContext {
 
     /// Waits until this node has applied everything that its shard has committed so far.
     pub async fn catch_up(&self) -> ShardResult<()> {
-        let connection_id = self.connection_id;
         let end = self.deadline();
         self.as_node().send(self.own(), run_all(Vec::new())).await?;
 
         // A follower that lags or is cut off has let its leader serve that read.
-        while !self.look(move |group| group.has_applied_all_of(connection_id)).await {
+        let seen = self.net().leader_applied;
+        while !self.look(move |group| group.applied().index >= seen).await {
             self.retry(end, unreachable()).await?;
         }
         Ok(())

@@ -14,13 +14,12 @@ use super::orders::facts;
 use super::receiver::ReceivingNode;
 use super::warnings;
 use crate::acl::AuthContext;
-use crate::raft::NodeId;
+use crate::raft::{Index, NodeId};
 use crate::replica::group::requests::fence::PipelineStart;
 use crate::replica::group::requests::pending::PendingRequest;
 use crate::replica::group::{
-    ClientBuffers, Counts, Effects, Group, Input, Now, RequestSource, SharedPush, Ticket, TunnelEnd,
+    Counts, Effects, Group, Input, Now, RequestSource, SharedPush, Ticket, TunnelEnd,
 };
-use crate::request::call::pubsub::changes_of;
 use crate::request::client_command::{ClientAnswer, ClientCommand};
 use crate::request::client_list::ClientList;
 use crate::request::directory::Directory;
@@ -69,11 +68,6 @@ fn needs_routes(group: &Group) -> bool {
 }
 
 impl Shards {
-    /// Takes a measurement of the buffers of this node's clients.
-    pub fn set_buffers(&mut self, buffers: ClientBuffers) {
-        self.ledger.buffers = buffers;
-    }
-
     /// The warnings for the node's status.
     pub fn warnings(&self, group: &Group) -> Vec<Warning> {
         warnings::all(group, &self.net.borrow())
@@ -294,7 +288,7 @@ impl Shards {
     /// Passes an input to its connection or tunnel, or else queues it for this node's router.
     pub fn take(&mut self, group: &Group, input: Input) {
         self.is_active = true;
-        self.ledger.limit_bytes = group.config().max_pending_bytes;
+        self.ledger.share.limit_bytes = group.config().max_pending_bytes;
 
         match input {
             Input::Request { ticket, request, auth } if self.is_routed(ticket.connection) => {
@@ -344,14 +338,7 @@ impl Shards {
     }
 
     fn take_request(&mut self, ticket: Ticket, request: Request, auth: AuthContext) {
-        // UNSUBSCRIBE never fails, and the operator's requests have to work under any load.
-        let may_be_refused =
-            matches!(request, Request::Run { .. }) && changes_of(&request).is_none();
         let connection = self.connections.entry(ticket.connection).or_default();
-        if may_be_refused && !self.ledger.has_room_for(request.size_bytes()) {
-            return connection.refuse(&mut self.ledger, ticket);
-        }
-
         let net = &mut self.net.borrow_mut();
         let pending = PendingRequest::arriving(ticket, request, auth, net.now, net.timeout);
         connection.add(&mut self.ledger, net, pending);
@@ -391,7 +378,8 @@ impl Shards {
             self.deliver_replies();
             self.take_looks(group);
 
-            let woken = std::mem::take(&mut self.net.borrow_mut().woken);
+            let mut woken = std::mem::take(&mut self.net.borrow_mut().woken);
+            woken.extend(self.ledger.share.next());
             if woken.is_empty() {
                 return;
             }
@@ -517,6 +505,9 @@ impl Shards {
         let unlisted = warnings::unlisted(group).filter(|_| self.net.borrow().own.is_ready);
         let refusal = unlisted.map(warnings::Unlisted::refusal);
         connection.start_waiting_requests(&mut self.ledger, &self.net, refusal.as_deref());
+        if !connection.awaits_share() {
+            self.ledger.share.waitlist.leave(connection_id);
+        }
 
         if connection.is_closed && connection.is_idle() {
             self.connections.remove(&connection_id);
@@ -530,7 +521,14 @@ impl Shards {
     }
 
     /// Takes what the router has for this layer out of the effects, and adds its own.
-    pub fn end_turn(&mut self, group: &Group, availability: Availability, effects: &mut Effects) {
+    pub fn end_turn(
+        &mut self,
+        group: &Group,
+        availability: Availability,
+        leader_applied: Index,
+        effects: &mut Effects,
+    ) {
+        self.net.borrow_mut().leader_applied = leader_applied;
         let is_ready = availability.error().is_none() && !group.raft().is_loading();
         self.net.borrow_mut().own.is_ready = is_ready;
         self.receiver.serves = is_ready && !self.is_stopping;

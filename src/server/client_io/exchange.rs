@@ -135,7 +135,10 @@ impl Exchange {
     /// Leaves the mail for all threads, by their positions, and wakes those that have work.
     pub fn leave_mail(&self, mut by_thread: Vec<Mail>) {
         let is_notice = |output: &Output| {
-            !matches!(output, Output::Replies(_) | Output::Paused(_) | Output::ServedAtOnce(_))
+            !matches!(
+                output,
+                Output::Replies(_) | Output::Paused(_) | Output::Claim(_) | Output::ServedAtOnce(_)
+            )
         };
         let mut sleepers = Vec::new();
 

@@ -16,7 +16,7 @@ use hashbrown::{HashMap, HashSet};
 
 use super::exchange::{Exchange, Inputs, Mail};
 use super::io_thread::IoThread;
-use crate::replica::group::{Input, READ_REPLY_BYTES_PER_TURN, ReadPermit, Ticket};
+use crate::replica::group::{Claim, Input, READ_REPLY_BYTES_PER_TURN, ReadPermit, Ticket};
 use crate::replica::router::{Router, key_of_read};
 use crate::request::{Expected, Reply, expected};
 use crate::server::frontend::{Frontend, Output, Shared, Sockets};
@@ -100,8 +100,7 @@ impl IoThreads {
 
         // All these requests have arrived by now, so they can share a permit.
         let mut permit = ReadPermit::NotChecked;
-        let first_room_bytes = self.room_for_reads();
-        let mut room_bytes = first_room_bytes;
+        let mut room_bytes = READ_REPLY_BYTES_PER_TURN;
         let mut all_mail = self.empty_mail();
         for (mail, mut inputs) in all_mail.iter_mut().zip(by_thread) {
             let replies = self.serve_reads(&mut inputs, &mut permit, &mut room_bytes, router);
@@ -113,21 +112,15 @@ impl IoThreads {
         }
 
         // A client that has its reply finds its read among the hits and misses.
-        if room_bytes < first_room_bytes {
+        if room_bytes < READ_REPLY_BYTES_PER_TURN {
             self.exchange.view.renew_counts(router);
         }
         self.leave_mail(all_mail);
         Ok(())
     }
 
-    /// The size of the replies that reads may get without a turn. The router learns only in a turn
-    /// that the buffers have filled.
-    fn room_for_reads(&self) -> usize {
-        if self.shared.buffers().has_ample_room(0) { READ_REPLY_BYTES_PER_TURN } else { 0 }
-    }
-
     fn leave_mail(&self, all_mail: Vec<Mail>) {
-        self.shared.note_mailed(all_mail.iter().map(|mail| mail.reply_bytes).sum());
+        self.shared.budget.note_mailed(all_mail.iter().map(|mail| mail.reply_bytes).sum());
         self.exchange.leave_mail(all_mail);
     }
 
@@ -205,7 +198,7 @@ impl IoThreads {
     pub fn take_inputs(&mut self, inputs: &mut Vec<Input>) {
         self.waiting_connections.clear();
         mem::swap(inputs, &mut self.waiting);
-        if let Some(buffers) = self.shared.changed_buffers() {
+        if let Some(buffers) = self.shared.budget.changed_measurement() {
             inputs.insert(0, Input::Buffers(buffers));
         }
     }
@@ -225,6 +218,7 @@ impl IoThreads {
         // The view comes first, so that a client that has its reply can't see an older state.
         self.view_due_at = self.exchange.view.renew(router, has_status);
         self.leave_mail(all_mail);
+        self.shared.note_claimed(router.claimed_bytes());
 
         // The threads wait for the first turn, because they can't check logins without its users.
         self.exchange.has_begun.get_or_init(|| ());
@@ -249,7 +243,8 @@ impl IoThreads {
             Output::Close => add_to_all(&|| Output::Close),
             Output::Kill(connection)
             | Output::ServedAtOnce(connection)
-            | Output::Paused(Ticket { connection, .. }) => {
+            | Output::Paused(Ticket { connection, .. })
+            | Output::Claim(Claim { ticket: Ticket { connection, .. }, .. }) => {
                 all_mail[self.shared.front_end_of(connection)].outputs.push(output);
             }
             Output::Push(push) => {

@@ -115,6 +115,7 @@ impl FrontEnds {
         match self {
             Self::Local(frontend) => {
                 frontend.sockets_mut().was_woken = false;
+                frontend.shared().note_claimed(router.claimed_bytes());
                 frontend.deliver(outputs, router);
             }
             Self::Threads(threads, _) => threads.deliver(outputs, router),

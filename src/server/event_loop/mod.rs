@@ -405,6 +405,7 @@ impl EventLoop {
         self.outputs.extend(effects.client_commands.drain(..).map(Box::new).map(Output::Command));
         self.outputs.extend(effects.pushes.drain(..).map(Output::Push));
         self.outputs.extend(effects.paused.drain(..).map(Output::Paused));
+        self.outputs.extend(effects.claims.drain(..).map(Output::Claim));
         self.outputs.extend(self.router.served_at_once().map(Output::ServedAtOnce));
         self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
         self.front_ends.deliver(self.outputs.drain(..), &mut self.router);

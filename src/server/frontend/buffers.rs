@@ -3,11 +3,8 @@
 //! A large string or message is one piece of memory, however many clients have yet to read it. So
 //! such a *shared part* counts once for the node, for as long as any connection holds it. All other
 //! bytes count for their connection, in its [`BufferUsage`].
-//!
-//! A client has *stalled* if it has neither read nor sent for a second, although the node waits for
-//! that. The unread replies of such clients are counted apart, because waiting doesn't free them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,52 +20,51 @@ pub const SHARED_FROM_BYTES: usize = 8 << 10;
 /// The memory of one connection or of several, without their shared parts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct BufferUsage {
-    /// The requests that the router doesn't have yet.
-    pub input_bytes: usize,
-    /// The unread replies of clients that haven't stalled.
-    pub draining_bytes: usize,
-    /// The unread replies of clients that have stalled.
-    pub stalled_bytes: usize,
+    /// The input and the unread replies.
+    pub buffered_bytes: usize,
+    /// The part of the budget that is taken: these buffers, the requests without a reply and the
+    /// claims, beyond what each connection may always hold.
+    pub counted_bytes: usize,
 }
 
 impl BufferUsage {
-    pub fn total_bytes(self) -> usize {
-        self.input_bytes + self.draining_bytes + self.stalled_bytes
+    /// The usage of bytes that exist, and that all count.
+    pub fn of(bytes: usize) -> Self {
+        Self { buffered_bytes: bytes, counted_bytes: bytes }
     }
 
+    #[inline]
     pub fn add(&mut self, other: Self) {
-        self.input_bytes += other.input_bytes;
-        self.draining_bytes += other.draining_bytes;
-        self.stalled_bytes += other.stalled_bytes;
+        self.buffered_bytes += other.buffered_bytes;
+        self.counted_bytes += other.counted_bytes;
     }
 
+    #[inline]
     pub fn remove(&mut self, other: Self) {
-        self.input_bytes -= other.input_bytes;
-        self.draining_bytes -= other.draining_bytes;
-        self.stalled_bytes -= other.stalled_bytes;
+        self.buffered_bytes -= other.buffered_bytes;
+        self.counted_bytes -= other.counted_bytes;
     }
 }
 
 /// A [`BufferUsage`] that one thread stores, and that others read without a lock.
 #[derive(Default)]
 pub struct PublishedUsage {
-    input_bytes: AtomicUsize,
-    draining_bytes: AtomicUsize,
-    stalled_bytes: AtomicUsize,
+    buffered_bytes: AtomicUsize,
+    counted_bytes: AtomicUsize,
 }
 
 impl PublishedUsage {
+    #[inline]
     pub fn store(&self, usage: BufferUsage) {
-        self.input_bytes.store(usage.input_bytes, Relaxed);
-        self.draining_bytes.store(usage.draining_bytes, Relaxed);
-        self.stalled_bytes.store(usage.stalled_bytes, Relaxed);
+        self.buffered_bytes.store(usage.buffered_bytes, Relaxed);
+        self.counted_bytes.store(usage.counted_bytes, Relaxed);
     }
 
+    #[inline]
     pub fn load(&self) -> BufferUsage {
         BufferUsage {
-            input_bytes: self.input_bytes.load(Relaxed),
-            draining_bytes: self.draining_bytes.load(Relaxed),
-            stalled_bytes: self.stalled_bytes.load(Relaxed),
+            buffered_bytes: self.buffered_bytes.load(Relaxed),
+            counted_bytes: self.counted_bytes.load(Relaxed),
         }
     }
 }
@@ -77,7 +73,7 @@ impl PublishedUsage {
 #[derive(Default)]
 pub struct SharedParts {
     table: Mutex<Table>,
-    published: PublishedUsage,
+    published_bytes: AtomicUsize,
 }
 
 impl SharedParts {
@@ -87,26 +83,18 @@ impl SharedParts {
         Bytes::from_owner(Held { bytes, connection, parts: Arc::clone(self) })
     }
 
-    /// Notes that the client of a connection has stalled, or no longer has.
-    pub fn set_stalled(&self, connection: u64, is_stalled: bool) {
-        self.change(|table| table.set_stalled(connection, is_stalled));
+    /// The size of the parts.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.published_bytes.load(Relaxed)
     }
 
-    /// The size of the parts. A part counts as stalled if all its clients have stalled.
-    pub fn usage(&self) -> BufferUsage {
-        self.published.load()
-    }
-
-    /// The memory that each connection keeps from being freed. A part is divided among its holders,
-    /// and it doesn't count for a stalled client if another client still reads it.
+    /// The memory that each connection keeps from being freed. A part is divided among its holders.
     pub fn bytes_by_connection(&self) -> BTreeMap<u64, usize> {
         let table = self.table.lock();
         let mut shares = BTreeMap::new();
         for &(connection, part) in table.holdings.keys() {
-            let Holders { reading, stalled } = table.holders[&part];
-            if reading == 0 || !table.stalled.contains(&connection) {
-                *shares.entry(connection).or_default() += part.len / (reading + stalled);
-            }
+            *shares.entry(connection).or_default() += part.len / table.holders[&part];
         }
         shares
     }
@@ -114,7 +102,7 @@ impl SharedParts {
     fn change(&self, change: impl FnOnce(&mut Table)) {
         let mut table = self.table.lock();
         change(&mut table);
-        self.published.store(table.usage);
+        self.published_bytes.store(table.bytes, Relaxed);
     }
 }
 
@@ -150,87 +138,44 @@ impl SharedPart {
     }
 }
 
-/// The numbers of connections that hold a part.
-#[derive(Debug, Clone, Copy, Default)]
-struct Holders {
-    reading: usize,
-    stalled: usize,
-}
-
-impl Holders {
-    fn count_of(&mut self, is_stalled: bool) -> &mut usize {
-        if is_stalled { &mut self.stalled } else { &mut self.reading }
-    }
-
-    fn usage_of(self, part: SharedPart) -> BufferUsage {
-        if self.reading > 0 {
-            BufferUsage { draining_bytes: part.len, ..BufferUsage::default() }
-        } else if self.stalled > 0 {
-            BufferUsage { stalled_bytes: part.len, ..BufferUsage::default() }
-        } else {
-            BufferUsage::default()
-        }
-    }
-}
-
-/// Invariant: `holders` counts the keys of `holdings`, and `usage` is the sum over `holders`.
+/// Invariant: `holders` counts the keys of `holdings`, and `bytes` is the size of its parts.
 #[derive(Default)]
 struct Table {
     /// How often each connection holds each of its parts.
     holdings: BTreeMap<(u64, SharedPart), usize>,
-    holders: HashMap<SharedPart, Holders, FixedState>,
-    /// The connections whose clients have stalled.
-    stalled: BTreeSet<u64>,
-    usage: BufferUsage,
+    /// The number of connections that hold each part.
+    holders: HashMap<SharedPart, usize, FixedState>,
+    bytes: usize,
 }
 
 impl Table {
     fn add(&mut self, connection: u64, part: SharedPart) {
         let count = self.holdings.entry((connection, part)).or_default();
         *count += 1;
-        if *count == 1 {
-            let is_stalled = self.stalled.contains(&connection);
-            self.change_holders(part, |holders| *holders.count_of(is_stalled) += 1);
+        if *count > 1 {
+            return;
+        }
+
+        let holders = self.holders.entry(part).or_default();
+        *holders += 1;
+        if *holders == 1 {
+            self.bytes += part.len;
         }
     }
 
     fn remove(&mut self, connection: u64, part: SharedPart) {
         let count = self.holdings.get_mut(&(connection, part)).expect("the part was added");
         *count -= 1;
-        if *count == 0 {
-            self.holdings.remove(&(connection, part));
-            let is_stalled = self.stalled.contains(&connection);
-            self.change_holders(part, |holders| *holders.count_of(is_stalled) -= 1);
-        }
-    }
-
-    fn set_stalled(&mut self, connection: u64, is_stalled: bool) {
-        let has_changed = match is_stalled {
-            true => self.stalled.insert(connection),
-            false => self.stalled.remove(&connection),
-        };
-        if !has_changed {
+        if *count > 0 {
             return;
         }
+        self.holdings.remove(&(connection, part));
 
-        let own = (connection, SharedPart::default())..(connection + 1, SharedPart::default());
-        let parts = Vec::from_iter(self.holdings.range(own).map(|(&(_, part), _)| part));
-        for part in parts {
-            self.change_holders(part, |holders| {
-                *holders.count_of(!is_stalled) -= 1;
-                *holders.count_of(is_stalled) += 1;
-            });
-        }
-    }
-
-    fn change_holders(&mut self, part: SharedPart, change: impl FnOnce(&mut Holders)) {
-        let holders = self.holders.entry(part).or_default();
-        self.usage.remove(holders.usage_of(part));
-        change(holders);
-        self.usage.add(holders.usage_of(part));
-
-        if holders.reading + holders.stalled == 0 {
+        let holders = self.holders.get_mut(&part).expect("the part was added");
+        *holders -= 1;
+        if *holders == 0 {
             self.holders.remove(&part);
+            self.bytes -= part.len;
         }
     }
 }
@@ -239,43 +184,20 @@ impl Table {
 mod tests {
     use super::*;
 
-    fn draining_and_stalled(parts: &SharedParts) -> (usize, usize) {
-        (parts.usage().draining_bytes, parts.usage().stalled_bytes)
-    }
-
     #[test]
     fn a_part_counts_once_until_its_last_holder_drops_it() {
         let parts = Arc::<SharedParts>::default();
         let value = Bytes::from(vec![0; 900]);
         let held = [1, 2, 2, 3].map(|connection| parts.hold(connection, value.clone()));
         let copy = parts.hold(3, Bytes::copy_from_slice(&value));
-        assert_eq!(draining_and_stalled(&parts), (1800, 0));
+        assert_eq!(parts.bytes(), 1800);
         assert_eq!(parts.bytes_by_connection(), [(1, 300), (2, 300), (3, 1200)].into());
 
         let rest = held[1].slice(899..);
         drop((held, copy));
-        assert_eq!(draining_and_stalled(&parts), (900, 0));
+        assert_eq!(parts.bytes(), 900);
         drop(rest);
-        assert_eq!(draining_and_stalled(&parts), (0, 0));
+        assert_eq!(parts.bytes(), 0);
         assert!(value.is_unique() && parts.table.lock().holders.is_empty());
-    }
-
-    #[test]
-    fn a_part_is_stalled_only_while_all_its_clients_are() {
-        let parts = Arc::<SharedParts>::default();
-        let value = Bytes::from(vec![0; 900]);
-        let [first, second] = [1, 2].map(|connection| parts.hold(connection, value.clone()));
-        parts.set_stalled(1, true);
-        assert_eq!(draining_and_stalled(&parts), (900, 0));
-        assert_eq!(parts.bytes_by_connection(), [(2, 450)].into());
-
-        drop(second);
-        assert_eq!(draining_and_stalled(&parts), (0, 900));
-        assert_eq!(parts.bytes_by_connection(), [(1, 900)].into());
-
-        parts.set_stalled(1, false);
-        assert_eq!(draining_and_stalled(&parts), (900, 0));
-        drop(first);
-        assert_eq!(draining_and_stalled(&parts), (0, 0));
     }
 }

@@ -29,7 +29,7 @@ pub struct Client {
     pub traffic: Traffic,
     /// The memory that its connection used at the end of its last round.
     pub buffers: Buffers,
-    /// The part of that memory which it shares with no other connection.
+    /// The memory that it holds or has claimed, and shares with no other connection.
     pub own_bytes: usize,
     /// Whether it has neither read nor sent for a second, although the node waits for that.
     pub has_stalled: bool,

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use log::LevelFilter;
 use parking_lot::MutexGuard;
 
+use super::buffers::BufferUsage;
 use super::client::Client;
 use super::host::Host;
 use super::logins::gate::Authorizer;
@@ -87,22 +88,17 @@ impl ConnectionContext<'_> {
         });
     }
 
-    /// Tells the other front ends how many bytes the buffers of this one hold.
-    pub fn publish_buffered_bytes(&self) {
-        self.shared.members[self.position].usage.store(self.common.usage);
-    }
-
-    /// Bytes in the buffers of all connections of the node.
-    pub fn buffered_bytes(&self) -> usize {
-        let members = self.shared.members.iter().enumerate();
-        let others = members.filter(|&(position, _)| position != self.position);
-        let elsewhere: usize = others.map(|(_, other)| other.usage.load().total_bytes()).sum();
-        self.common.usage.total_bytes() + elsewhere + self.shared.shared_parts.usage().total_bytes()
+    /// Replaces the memory of one connection in the budget.
+    #[inline]
+    pub fn replace_usage(&mut self, old: BufferUsage, new: BufferUsage) {
+        self.common.usage.remove(old);
+        self.common.usage.add(new);
+        self.shared.budget.publish(self.position, self.common.usage);
     }
 
     /// Counts a large value or message for the connection, for as long as the result exists.
     pub fn hold_shared(&self, bytes: Bytes) -> Bytes {
-        self.shared.shared_parts.hold(self.id, bytes)
+        self.shared.budget.shared_parts.hold(self.id, bytes)
     }
 
     /// Reads the clock again.
@@ -119,11 +115,6 @@ impl ConnectionContext<'_> {
     /// Whether clients may cause more work before the next turn.
     pub fn has_budget(&self) -> bool {
         self.common.budget > 0
-    }
-
-    /// Whether this connection is paused, because it uses the most buffer memory.
-    pub fn is_paused(&self) -> bool {
-        self.common.paused == Some(self.id)
     }
 
     /// Deducts work from the budget: decoded commands, and bytes read or written.
@@ -226,7 +217,7 @@ impl NodeContext for ConnectionContext<'_> {
             clients_limit: common.limits.connections as u64,
             usage: ProcessUsage::default(),
             peak_memory_bytes: counts.peak_memory_bytes,
-            buffered_bytes: self.buffered_bytes() as u64,
+            buffered_bytes: self.shared.budget.usage().buffered_bytes as u64,
             client_settings: ClientSettings {
                 idle_timeout_s: common.limits.idle_timeout.as_secs() as u32,
                 keepalive_s: common.limits.keepalive.as_secs() as u32,

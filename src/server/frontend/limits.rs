@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::protocol::plain_lines::PlainLines;
 use crate::protocol::{self, Protocol};
+use crate::replica::group::requests::account::USUAL_BUDGET_BYTES;
 use crate::request::max_answer_bytes;
 use crate::util::format::Format;
 
@@ -23,9 +24,7 @@ pub struct ClientLimits {
     pub output_pause_bytes: usize,
     /// Bytes of unread replies at which a connection is closed.
     pub output_limit_bytes: usize,
-    /// Bytes of incomplete requests and unread replies of all connections together. Large reads wait
-    /// at half of this total. Beyond it, stalled clients are closed, and then the connection with the
-    /// largest buffers is paused and closed.
+    /// The budget for buffers: the bytes of the input, requests and replies of all connections together.
     pub buffers_total_bytes: usize,
     /// Work for clients between two turns, in decoded commands. A kilobyte read or written counts
     /// as much as a command, and so does a microsecond of encoding. Each front end gets a part.
@@ -84,7 +83,7 @@ impl Default for ClientLimits {
             pipeline_requests: 1024,
             output_pause_bytes: 1 << 20,
             output_limit_bytes: 256 << 20,
-            buffers_total_bytes: 512 << 20,
+            buffers_total_bytes: USUAL_BUDGET_BYTES,
             work_per_turn: 8192,
             slow_reader_timeout: Duration::from_secs(60),
             partial_request_timeout: Duration::from_secs(30),

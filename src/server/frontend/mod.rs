@@ -41,13 +41,14 @@
 //! | `node_state` | holds what all front ends of a node share |
 //! | `context` | gives a connection and its codec access to these three |
 //! | `client_commands` | executes CLIENT KILL, UNBLOCK and PAUSE for other nodes |
-//! | `buffers` | counts the memory that the buffers of all clients take |
+//! | `budget`, `buffers` | count the memory that all clients take |
 //! | `limits` | lists what one client, and all of them together, may demand |
 //! | `host` | says what the front end needs from its thread |
 //! | `worker` | runs slow jobs of connections on another thread |
 //!
 //! The files have no cyclic imports; `tests/repository/tidy.rs` checks that.
 
+mod budget;
 mod buffers;
 mod client;
 mod client_commands;
@@ -89,7 +90,7 @@ use crate::acl::exposure::Exposure;
 use crate::acl::{DisabledCommands, Users};
 use crate::protocol::http::HttpSettings;
 use crate::protocol::slow_log::LatencySettings;
-use crate::replica::group::{AskedCommand, Input, SharedPush, Ticket};
+use crate::replica::group::{AskedCommand, Claim, Input, SharedPush, Ticket};
 use crate::request::Reply;
 use crate::tls::Tls;
 use client::Client;
@@ -116,6 +117,8 @@ pub enum Output {
     /// so with [`Input::Resume`], and decodes nothing of that client until the request has its
     /// reply.
     Paused(Ticket),
+    /// A paused request needs memory for its reply, which the front end grants with [`Input::Granted`].
+    Claim(Claim),
     /// The blocking command of the connection with this number has ended without waiting for a key,
     /// so its duration counts. This precedes its reply.
     ServedAtOnce(u64),
@@ -277,7 +280,7 @@ impl<S: Sockets> Frontend<S> {
 
     /// Moves the new inputs to the end of `queue`, behind a new measurement of the buffers.
     pub fn take_inputs(&mut self, queue: &mut Vec<Input>) {
-        if let Some(buffers) = self.shared.changed_buffers() {
+        if let Some(buffers) = self.shared.budget.changed_measurement() {
             queue.push(Input::Buffers(buffers));
         }
 
@@ -336,12 +339,11 @@ impl<S: Sockets> Frontend<S> {
 
         for output in outputs {
             match output {
-                Output::Replies(replies) => {
-                    self.connections.set_replies(replies, &mut cx.common, shared)
-                }
+                Output::Replies(replies) => self.connections.set_replies(replies, &mut cx),
                 Output::Push(push) => self.connections.push(&push, &mut cx),
                 Output::Users(users) => self.connections.set_users(users, &mut cx),
                 Output::Paused(ticket) => self.connections.pause(ticket, &mut cx.common),
+                Output::Claim(claim) => self.connections.claim(claim, &mut cx.common),
                 Output::ServedAtOnce(id) => cx.common.note_served_at_once(id),
                 Output::Kill(id) => cx.common.kill(id),
                 Output::Command(asked) => {

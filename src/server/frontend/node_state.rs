@@ -8,14 +8,14 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::OnceLock;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 
-use super::buffers::{BufferUsage, PublishedUsage, SharedParts};
+use super::budget::Budget;
 use super::logins::failures::FailedLogins;
 use super::net::sockets::Wake;
 use super::reports::metrics::Durations;
@@ -26,8 +26,6 @@ use crate::commands::context::time::later_than;
 use crate::os::DiskSpace;
 use crate::protocol::denial_log::DenialLog;
 use crate::protocol::slow_log::SlowLog;
-use crate::replica::group::ClientBuffers;
-use crate::replica::group::requests::buffers::LARGE_BYTES;
 use crate::request::client_list::NamedClient;
 use crate::request::guards::Guards;
 use crate::request::warnings::{self, Level, Warning};
@@ -46,8 +44,6 @@ pub(super) struct Member {
     pub common: Mutex<Common>,
     /// Makes its thread run a round.
     pub wake: Wake,
-    /// The memory of its connections at the end of its last round.
-    pub usage: PublishedUsage,
 }
 
 /// The state of all front ends of a node.
@@ -57,15 +53,7 @@ pub struct Shared {
     pub(super) visit: Mutex<()>,
     /// Held while a CONFIG SET reads and changes the settings.
     pub(super) editing: Mutex<()>,
-    /// While the buffers exceed their total: the time at which a pause is no longer enough.
-    pub(super) overflow_ends_at: Mutex<Option<Instant>>,
-    /// The size that the buffers of all clients may have together.
-    budget_bytes: usize,
-    pub(super) shared_parts: Arc<SharedParts>,
-    /// The size of the replies that are on their way to I/O threads.
-    mailed_bytes: AtomicUsize,
-    /// The last measurement of the buffers that the router has got.
-    reported_buffers: Mutex<ClientBuffers>,
+    pub(crate) budget: Budget,
     pub(super) started_at: Instant,
     pub(super) monitors: Monitors,
     pub(crate) named: NamedClients,
@@ -97,20 +85,13 @@ pub struct Shared {
 
 impl Shared {
     pub(super) fn new(members: impl Iterator<Item = (Common, Wake)>, budget_bytes: usize) -> Self {
-        let member = |(common, wake)| Member {
-            common: Mutex::new(common),
-            wake,
-            usage: PublishedUsage::default(),
-        };
+        let member = |(common, wake)| Member { common: Mutex::new(common), wake };
+        let members = Vec::from_iter(members.map(member));
         Self {
-            members: members.map(member).collect(),
+            budget: Budget::new(budget_bytes, members.len()),
+            members,
             visit: Mutex::default(),
             editing: Mutex::default(),
-            overflow_ends_at: Mutex::default(),
-            budget_bytes,
-            shared_parts: Arc::default(),
-            mailed_bytes: 0.into(),
-            reported_buffers: Mutex::default(),
             started_at: Instant::now(),
             monitors: Monitors::default(),
             named: NamedClients::default(),
@@ -176,46 +157,30 @@ impl Shared {
         named_clients::describe(self.members.iter().map(|member| &member.common), now)
     }
 
-    /// Counts replies that are on their way to an I/O thread, which may be far behind.
-    pub(crate) fn note_mailed(&self, bytes: usize) {
-        if bytes > 0 {
-            self.mailed_bytes.fetch_add(bytes, Relaxed);
+    /// Takes the sum of the router's claims for replies, after a turn. The replies of that turn have to
+    /// be in the mail already, or to be delivered next.
+    pub fn note_claimed(&self, bytes: usize) {
+        let has_fallen = self.budget.set_claimed(bytes);
+        // The only front end runs a round after each turn.
+        if has_fallen && self.members.len() > 1 {
+            self.wake_for_waitlist();
         }
     }
 
-    /// Notes that a round has taken such replies, and counts them for their connections.
+    /// Notes that a round has taken replies of this size from its mail.
     pub(crate) fn note_delivered(&self, bytes: usize) {
         if bytes > 0 {
-            self.mailed_bytes.fetch_sub(bytes, Release);
+            self.budget.note_delivered(bytes);
+            self.wake_for_waitlist();
         }
     }
 
-    /// Measures the buffers of all clients. Small changes don't show.
-    pub fn buffers(&self) -> ClientBuffers {
-        // The mail comes first. Replies that leave it meanwhile then count twice, and are never missed.
-        let mut usage = BufferUsage {
-            draining_bytes: self.mailed_bytes.load(Acquire),
-            ..BufferUsage::default()
-        };
-        usage.add(self.shared_parts.usage());
-        for member in &self.members {
-            usage.add(member.usage.load());
+    /// Has a round look at the waiters, because memory has become free outside of any round.
+    fn wake_for_waitlist(&self) {
+        let next = self.budget.waitlist.lock().next(self.budget.free_bytes());
+        if let Some(connection) = next {
+            (self.members[self.front_end_of(connection)].wake)();
         }
-
-        let rounded = |bytes: usize| bytes - bytes % LARGE_BYTES;
-        ClientBuffers {
-            budget_bytes: self.budget_bytes,
-            input_bytes: rounded(usage.input_bytes),
-            draining_bytes: rounded(usage.draining_bytes),
-            stalled_bytes: rounded(usage.stalled_bytes),
-        }
-    }
-
-    /// Measures the buffers for the next turn. Returns `None` if the router has this result already.
-    pub(crate) fn changed_buffers(&self) -> Option<ClientBuffers> {
-        let buffers = self.buffers();
-        let reported = std::mem::replace(&mut *self.reported_buffers.lock(), buffers);
-        (buffers != reported).then_some(buffers)
     }
 
     /// Number of open connections.

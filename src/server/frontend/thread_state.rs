@@ -45,9 +45,6 @@ pub struct Common {
     pub usage: BufferUsage,
     /// Bytes of unread messages at which a subscriber is closed, if that is more than by default.
     pub raised_subscriber_limit_bytes: Option<usize>,
-    /// The connection that isn't read or decoded, because the total limit on buffers is exceeded
-    /// and its own are the largest.
-    pub paused: Option<u64>,
     /// Connections for which something has happened since the last round.
     pub woken: Vec<u64>,
     /// Messages of other connections, which the next round delivers.

@@ -6,9 +6,6 @@ use super::platform;
 use crate::os;
 use crate::replica::group::capacity::headroom::{self, Headroom};
 
-/// The buffers of all clients together may always take this much, so that the largest request passes.
-const SMALLEST_BUFFERS_BYTES: u64 = 64 << 20;
-
 /// The memory of the machine or, if that is less, of the container, as it was at startup.
 pub fn system_bytes() -> u64 {
     static BYTES: LazyLock<u64> =
@@ -25,12 +22,6 @@ pub fn machine_limit(system_bytes: u64, flag_bytes: Option<u64>) -> u64 {
 /// The memory that the largest data set of this node, of `machine_limit_bytes`, leaves free.
 pub(crate) fn headroom(machine_limit_bytes: u64) -> Headroom {
     Headroom::new(system_bytes(), machine_limit_bytes)
-}
-
-/// The most that the buffers of all clients may take together beside such a data set.
-pub(crate) fn max_buffers_bytes(machine_limit_bytes: u64) -> usize {
-    let room_bytes = headroom(machine_limit_bytes).bytes().max(SMALLEST_BUFFERS_BYTES);
-    usize::try_from(room_bytes).unwrap_or(usize::MAX)
 }
 
 /// Warns if this memory limit leaves too little for the node itself.

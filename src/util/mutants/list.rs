@@ -306,8 +306,10 @@ mutants_of_replication_and! {
     SharedPartCountsForEach,
     /// The replies on their way to an I/O thread don't count as buffers.
     MailedRepliesUncounted,
-    /// A write enters the log while earlier reads of its connection are held.
-    WriteOvertakesHeldReads,
+    /// The input of all connections is read at once, whatever the budget holds.
+    InputUnclaimed,
+    /// A request takes effect before an earlier SUBSCRIBE of its connection.
+    RequestPassesSubscribe,
     /// A paused connection continues although its client hasn't taken its replies.
     PauseIgnoresClient,
     /// The estimate of a reply ignores the earlier writes of its pipeline.

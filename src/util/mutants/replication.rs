@@ -251,8 +251,8 @@ macro_rules! mutants_of_replication_and {
         ReadPassesUnknownWrite,
         /// The empty write that settles an unknown one overtakes it in the leader's queues.
         EmptyWriteTakesOwnWay,
-        /// The writes behind one that waits to do without an entry are passed by an UNSUBSCRIBE.
-        IdleWriteHoldsLane,
+        /// A change of subscriptions takes effect before an earlier write of its connection.
+        SubscribePassesWrite,
         /// The requests that weren't decoded yet when an earlier one failed count as new ones.
         FenceCoversOnlyDecoded,
         /// Without a leader, each part of a pipeline of reads waits a whole timeout.

@@ -64,6 +64,11 @@ impl Client {
         wire.has_changed = true;
     }
 
+    /// Whether the node has left some of its bytes unread.
+    pub fn is_sending(&self) -> bool {
+        !self.wire().requests.is_empty()
+    }
+
     /// Whether it has all its replies, or has failed.
     pub fn is_done(&self) -> bool {
         let wire = self.wire();
@@ -250,11 +255,13 @@ impl Crowd {
         let shared = Arc::clone(self.frontends[0].shared());
         let pushes = cluster.shared_pushes.replace(Vec::new()).unwrap();
         let paused = std::mem::take(&mut cluster.held);
+        let claims = std::mem::take(&mut cluster.claims);
         let mut replies = std::mem::take(&mut cluster.replies);
 
         let now = cluster.now();
         let instant = self.clock_origin + Duration::from_millis(cluster.now_ms);
         let node = cluster.nodes.get_mut(&self.node).unwrap();
+        shared.note_claimed(node.router.claimed_bytes());
         let host = &mut SimulatedHost { router: &mut node.router, now, instant };
         for (position, frontend) in self.frontends.iter_mut().enumerate() {
             let is_own = |ticket: &Ticket| {
@@ -267,6 +274,8 @@ impl Crowd {
 
             let mut outputs = Vec::from_iter(pushes.iter().cloned().map(Output::Push));
             outputs.extend(own_pauses.map(Output::Paused));
+            let own_claims = claims.iter().filter(|claim| is_own(&claim.ticket));
+            outputs.extend(own_claims.copied().map(Output::Claim));
             outputs.push(Output::Replies(own_replies.map(|(key, reply)| (key.1, reply)).collect()));
             frontend.renew_budget();
             frontend.wait(Duration::ZERO, host).unwrap();

@@ -7,13 +7,8 @@ use crate::request::{ErrorKind, Request};
 
 impl Group {
     /// Checks a new request. Returns an error if it is invalid, or if this node can't handle it at
-    /// the moment. The pair describes the requests that the router holds, which count towards the
-    /// limits on pending requests. A join request may start a probe already here.
-    pub(crate) fn admit(
-        &mut self,
-        request: &Request,
-        (router_requests, router_bytes): (usize, usize),
-    ) -> Result<(), (ErrorKind, String)> {
+    /// the moment. A join request may start a probe already here.
+    pub(crate) fn admit(&mut self, request: &Request) -> Result<(), (ErrorKind, String)> {
         if let Some(fault) = &self.core.fault {
             return Err((ErrorKind::NotServing, fault.clone()));
         }
@@ -22,10 +17,7 @@ impl Group {
             return Err((ErrorKind::NoLeader, reason.to_owned()));
         }
 
-        let all_requests = router_requests + self.pending_requests();
-        let is_full = all_requests >= self.core.config.max_pending_requests
-            || router_bytes + self.queues.reads.bytes() >= self.core.config.max_pending_bytes;
-        if is_full || self.tasks.is_too_many(request) {
+        if self.tasks.is_too_many(request) {
             return Err((ErrorKind::Busy, TOO_MANY_PENDING.to_owned()));
         }
 

@@ -4,12 +4,13 @@
 //! get the same result, and the reply of a script is already in its entry.
 //!
 //! [`offer`] lists the stages. Each either passes the request on, or says why it is
-//! [not taken](super::requests::pending::NotTaken). A request that has to wait stays in the router's
-//! queue, where it has had no effect, and passes all stages again in the next turn.
+//! [not taken](super::requests::pending::NotTaken). A request that has to wait stays in its
+//! slot, where it has had no effect, and passes all stages again in the next turn.
 //!
 //! | file | job |
 //! |---|---|
-//! | `arrival` | refuses a new request that is invalid, or for which the node has no room |
+//! | `arrival` | refuses a new request that is invalid, or that this node can't take |
+//! | `administration` | takes the requests that aren't batches, such as a JOIN |
 //! | `route` | finds the node that executes a request |
 //! | `bundles` | has a bundle split if its writes might have different outcomes |
 //! | `without_entry` | answers a write that changes nothing |
@@ -19,8 +20,9 @@
 //! | `victims` | evicts keys when the memory doesn't suffice |
 //! | `disk` | lets a write wait for disk space, or refuses it |
 //! | `own_removals` | lets a write wait for the memory that its own pipeline frees |
-//! | `propose` | appends an admitted write to the log, or starts another request |
+//! | `propose` | appends an admitted write to the log |
 
+mod administration;
 mod arrival;
 mod bundles;
 pub(super) mod disk;

@@ -1,11 +1,13 @@
 //! The one question that the router asks about a request: can it proceed now, and where?
 
+use super::own_removals::put_off_oom;
+use super::prepare::Admission;
 use super::route::Position;
 use crate::fsm::Origin;
 use crate::replica::group::group::Group;
-use crate::replica::group::members::migrate;
+use crate::replica::group::members::{migrate, upgrade};
 use crate::replica::group::requests::pending::{
-    NotTaken, PendingRequest, StageResult, Wait, is_logged_write,
+    NotTaken, PendingRequest, StageResult, Taken, Wait, is_logged_write, reads_of,
 };
 use crate::replica::group::requests::ticket::Ticket;
 use crate::replica::group::time::log_clock::Now;
@@ -25,10 +27,8 @@ pub trait RouterQueries {
 }
 
 impl Group {
-    /// Takes the next request of a connection through the stages of admission. If it passes them,
-    /// the group takes it out of `pending`, and will end it with an output. An `Err` need not be a
-    /// failure: the request may have to wait, be forwarded or be split, or it has its reply
-    /// already.
+    /// Takes the next request of a connection through the stages of admission. An `Err` need not be a
+    /// failure: the request may have to wait, be forwarded or be split, or it has its reply already.
     #[inline]
     pub(crate) fn offer(
         &mut self,
@@ -36,42 +36,76 @@ impl Group {
         pending: &mut PendingRequest,
         position: &Position,
         caller: &mut impl RouterQueries,
-    ) -> StageResult {
+    ) -> StageResult<Taken> {
+        migrate::check_write(&self.core, now.time, &pending.request)?;
+        upgrade::check_format(&self.core, &pending.request)?;
+        match pending.request {
+            Request::Run { .. } => self.offer_batch(now, pending, position, caller),
+            _ => self.offer_administration(now, pending, position, caller),
+        }
+    }
+
+    #[inline]
+    fn offer_batch(
+        &mut self,
+        now: Now,
+        pending: &mut PendingRequest,
+        position: &Position,
+        caller: &mut impl RouterQueries,
+    ) -> StageResult<Taken> {
         // Only the log can put a write behind forwarded requests of its connection. And a node that
         // needs a relay gets no read index.
         if position.follows_forward || position.is_relayed {
             pending.fast_path = None;
         }
-        migrate::check_write(&self.core, now.time, &pending.request)?;
-        let executor = self.route(pending, position)?;
+        let executor = self.route_batch(pending, position)?;
         if position.is_own_bundle {
             self.check_bundle(pending, executor)?;
         }
 
         // Any node can answer a write that changes nothing, so this precedes forwarding.
         if pending.fast_path.is_some() {
-            self.try_fast_path(now, pending, position.older, |id| caller.awaits_forward(now, id))?;
+            self.try_fast_path(now, pending, position, |id| caller.awaits_forward(now, id))?;
         }
         if executor != self.core.raft.id() {
             return Err(NotTaken::Forward);
+        }
+        // The permissions for a read are checked when it is served.
+        if reads_of(&pending.request).is_some() {
+            return Ok(Taken::Read);
         }
         if caller.has_older_waiter(self, now, pending) {
             return Err(Wait::OlderWaiter.into());
         }
 
         // An admission holds only for the present end of the log, so the entry follows at once.
-        let admission = match self.prepare(now, pending, position) {
-            Err(NotTaken::Answered(reply)) => {
-                // Instead of getting OOM, the write waits if an earlier write of its connection may
-                // be about to free memory.
-                self.put_off_oom(pending, &reply)?;
-                return Err(reply.into());
-            }
-            other => other?,
-        };
+        let admission = self.admit_write(now, pending, position)?;
         let origin = caller.origin(pending.ticket);
-        self.propose(now, pending.take(), origin, admission);
-        Ok(())
+        self.propose(now, pending, origin, admission).map(Taken::Appended)
+    }
+
+    /// Decides whether a write may enter the log now.
+    #[inline]
+    pub(super) fn admit_write(
+        &mut self,
+        now: Now,
+        pending: &mut PendingRequest,
+        position: &Position,
+    ) -> StageResult<Admission> {
+        let admission = self.prepare(now, pending, position);
+        // Instead of getting OOM, the write waits if an earlier write of its connection may be about to
+        // free memory.
+        if let Err(NotTaken::Answered(reply)) = &admission {
+            put_off_oom(pending, position, reply)?;
+        }
+        admission
+    }
+
+    /// Checks that the client of a request has the permissions for it.
+    #[inline]
+    pub(super) fn check_permission(&self, pending: &PendingRequest) -> StageResult {
+        let verdict = pending.auth.check(self.core.users(), &pending.request);
+        verdict.map_err(|denial| NotTaken::Answered(denial.into()))
     }
 
     /// Whether a queued request holds back other writes, for its scripts or its dry run.

@@ -3,6 +3,7 @@
 use super::disk::{adds_data, check_disks, check_grant};
 use super::estimate::{cost_before_scripts, estimate};
 use super::memory::{MemoryDecision, OUT_OF_MEMORY, check_memory, check_write};
+use super::own_removals::await_own_removals;
 use super::route::Position;
 use super::{bundles, transactions};
 use crate::fsm::Fsm;
@@ -13,7 +14,7 @@ use crate::replica::group::capacity::state::Capacity;
 use crate::replica::group::core::Core;
 use crate::replica::group::group::Group;
 use crate::replica::group::requests::pending::{
-    NotTaken, PendingRequest, StageResult, Wait, batch_of, is_logged_write,
+    NotTaken, PendingRequest, StageResult, Wait, batch_of,
 };
 use crate::replica::group::speculation::dry_run::DryRunResult;
 use crate::replica::group::speculation::scripts::{ScriptEntry, out_of_memory};
@@ -45,9 +46,6 @@ impl Group {
         pending: &mut PendingRequest,
         position: &Position,
     ) -> StageResult<Admission> {
-        if !is_logged_write(&pending.request) {
-            return Ok(Admission::Estimated(Cost::NOTHING));
-        }
         // A long list of keys is copied into its future entry over several turns.
         if let Some(many) = batch_of(&pending.request).and_then(Batch::many)
             && self.core.proposals.draft.prepare(many.list())
@@ -61,19 +59,19 @@ impl Group {
         self.speculation.follow_term(&mut self.core);
         // Only this request itself can be the holder of the write lock here.
         if self.core.proposals.is_write_locked() {
-            return self.continue_speculation(now, pending);
+            return self.continue_speculation(now, pending, position);
         }
 
         check_seal(&self.core, pending)?;
         check_import(&self.core, pending)?;
         // Without this, its scripts or its dry run would be repeated in each turn of the wait.
         if pending.awaits_removals {
-            self.await_own_removals(pending)?;
+            await_own_removals(pending, position)?;
         }
         check_last_cost(&mut self.core, now, pending, position)?;
 
         if batch_of(&pending.request).is_some_and(Batch::has_script) {
-            self.admit_scripts(now, pending)
+            self.admit_scripts(now, pending, position)
         } else {
             self.admit_by_estimate(now, pending, position)
         }
@@ -98,7 +96,7 @@ impl Group {
         if verdict == MemoryDecision::DryRun {
             if let Some(batch) = batch_of(&pending.request) {
                 self.speculation.begin_dry_run(core, pending.ticket, batch, cost)?;
-                return self.continue_speculation(now, pending);
+                return self.continue_speculation(now, pending, position);
             }
             cost.basis = Basis::Final;
             verdict = check_memory(core, cost);
@@ -108,7 +106,12 @@ impl Group {
     }
 
     /// Begins the scripts of a batch, if a short write could proceed.
-    fn admit_scripts(&mut self, now: Now, pending: &mut PendingRequest) -> StageResult<Admission> {
+    fn admit_scripts(
+        &mut self,
+        now: Now,
+        pending: &mut PendingRequest,
+        position: &Position,
+    ) -> StageResult<Admission> {
         let core = &mut self.core;
         let cost = cost_before_scripts(batch_in(pending));
         check_before_waiting(core, now, pending, cost)?;
@@ -118,7 +121,7 @@ impl Group {
         let verdict = check_write(core, now, cost);
         let is_full = verdict == MemoryDecision::Refuse;
         if is_full {
-            self.await_own_removals(pending)?;
+            await_own_removals(pending, position)?;
         }
 
         let core = &mut self.core;
@@ -127,7 +130,7 @@ impl Group {
         }
 
         self.speculation.begin_scripts(core, now, pending, batch_in(pending), is_full)?;
-        self.continue_speculation(now, pending)
+        self.continue_speculation(now, pending, position)
     }
 
     /// Continues the batch of the holder of the write lock, and decides on its admission when it has
@@ -136,11 +139,12 @@ impl Group {
         &mut self,
         now: Now,
         pending: &mut PendingRequest,
+        position: &Position,
     ) -> StageResult<Admission> {
         let admission = if self.speculation.is_dry_run() {
             self.admit_after_dry_run(now, pending)
         } else {
-            self.admit_after_scripts(now, pending)
+            self.admit_after_scripts(now, pending, position)
         };
 
         // Any other batch has had no effect, so it can run again after a wait.
@@ -200,6 +204,7 @@ impl Group {
         &mut self,
         now: Now,
         pending: &mut PendingRequest,
+        position: &Position,
     ) -> StageResult<Admission> {
         let batch = batch_in(pending);
         let mut reply = self.speculation.continue_scripts(&mut self.core, now, pending, batch)?;
@@ -208,7 +213,7 @@ impl Group {
             transactions::check_reply(&self.core.fsm, &pending.auth.calls, &reply)?;
         }
         if self.speculation.needs_no_entry(batch) {
-            reply = self.try_fast_path_after_scripts(now, pending, reply)?;
+            reply = self.try_fast_path_after_scripts(now, pending, position, reply)?;
         }
 
         let core = &mut self.core;

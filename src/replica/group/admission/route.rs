@@ -1,13 +1,10 @@
 //! Finds the node that executes a request: a read stays on the node that has received it, and all
 //! other requests go to the leader.
 
-use crate::acl::Calls;
-use crate::raft::NodeId;
-use crate::replica::group::auth::{administrators, key_rotation};
+use crate::raft::{EntryId, NodeId};
 use crate::replica::group::group::Group;
-use crate::replica::group::members::{own_machine, upgrade};
 use crate::replica::group::requests::pending::{PendingRequest, StageResult, Wait};
-use crate::request::{Consistency, Request, SecurityChange};
+use crate::request::{Consistency, Request};
 
 /// The facts that only the router knows about a request's way to the leader.
 #[derive(Debug, Clone, Copy)]
@@ -18,6 +15,14 @@ pub struct Position {
     pub is_relayed: bool,
     /// Whether an earlier request of the connection was forwarded, and has no reply yet.
     pub follows_forward: bool,
+    /// The entry of the connection's last write, if this node has appended it and it has no reply yet.
+    pub pending_write: Option<EntryId>,
+    /// Whether earlier reads of the connection wait here, and can't be forwarded ahead of the request.
+    pub has_reads_that_stay: bool,
+    /// Whether no earlier read of the connection waits, and this node has applied all its writes.
+    pub is_next: bool,
+    /// Whether an unapplied write of the connection may free memory.
+    pub follows_removal: bool,
     /// The older writes of its keys. They matter only if the request has a fast path.
     pub older: Older,
     /// Whether the request is a bundle that this node has made, and so can split.
@@ -36,93 +41,64 @@ pub enum Older {
 }
 
 impl Group {
-    /// Returns the node that can execute a request now.
+    /// Returns the node that can execute a batch now.
     #[inline]
-    pub(super) fn route(
+    pub(super) fn route_batch(
         &self,
         pending: &PendingRequest,
         position: &Position,
     ) -> StageResult<NodeId> {
-        let raft = &self.core.raft;
-        upgrade::check_format(&self.core, &pending.request)?;
-        if matches!(pending.request, Request::Usage(_)) && self.core.fsm.is_applying() {
-            return Err(Wait::LongEntry.into());
-        }
-        if self.needs_no_leader(&pending.request, position) {
-            return Ok(raft.id());
-        }
-
-        if raft.is_transferring() {
-            return Err(Wait::Handover.into());
-        }
-        let leader = position.leader?;
-        // Without this, the request would take effect before a write that has to be sent again.
-        if self.has_write_of_former_term(pending.ticket) {
-            return Err(Wait::OwnWrite.into());
+        // A read behind a forwarded request follows it, because only the leader has its effect.
+        if let Request::Run { batch, consistency, .. } = &pending.request
+            && !position.follows_forward
+            && !batch.is_write()
+            && (self.can_get_read_index() || *consistency == Consistency::Stale)
+        {
+            return Ok(self.core.raft.id());
         }
 
-        if leader == raft.id() {
-            self.check_at_leader(pending)?;
-            own_machine::check_new_shards(&self.core, &pending.request)?;
-        } else {
-            self.check_forwarding(pending)?;
+        let leader = self.find_leader(position)?;
+        // A new node has checked the login against its flags, and not against the cluster's users.
+        if leader != self.core.raft.id() && self.core.users().is_provisional() {
+            return Err(Wait::Users.into());
         }
         Ok(leader)
     }
 
-    /// Whether this node executes a request whatever its role is.
+    /// Returns the leader, if it can take the next request of a connection now.
     #[inline]
-    fn needs_no_leader(&self, request: &Request, position: &Position) -> bool {
+    pub(super) fn find_leader(&self, position: &Position) -> StageResult<NodeId> {
         let core = &self.core;
-        match request {
-            Request::Backup(_) | Request::Usage(_) => true,
-            // A read behind a forwarded request follows it, because only the leader has its effect.
-            Request::Run { batch, .. } if position.follows_forward || batch.is_write() => false,
-            Request::Run { consistency, .. } => {
-                core.leads || core.can_reach_read_index() || *consistency == Consistency::Stale
-            }
-            _ => false,
+        if core.raft.is_transferring() {
+            return Err(Wait::Handover.into());
         }
-    }
+        let leader = position.leader?;
+        // Without this, the request would take effect before a write that has to be sent again.
+        if position.pending_write.is_some_and(|entry| self.may_be_replaced(entry)) {
+            return Err(Wait::OwnWrite.into());
+        }
 
-    /// Checks that this node can execute a request as the leader.
-    fn check_at_leader(&self, pending: &PendingRequest) -> StageResult {
-        let core = &self.core;
-        // A new leader may not have applied the last change of permissions yet.
-        if core.applied.term < core.raft.term() {
+        if leader != core.raft.id() {
+            // The reads before the request must not see its effect, so they have to travel ahead of it.
+            return if position.has_reads_that_stay {
+                Err(Wait::OwnReads.into())
+            } else {
+                Ok(leader)
+            };
+        }
+        // A new leader may not have applied the last change of permissions yet. And admission looks at
+        // the unapplied entries, which may still be on the disk.
+        if core.applied.term < core.raft.term() || core.raft.is_replaying() {
             return Err(Wait::NewTerm.into());
         }
-        // Admission looks at the unapplied entries, and these are still on the disk.
-        if core.raft.is_replaying() {
-            return Err(Wait::NewTerm.into());
-        }
-
-        // Only a user who may make a change learns which members are in its way.
-        let Request::Secure(change) = &pending.request else { return Ok(()) };
-        if pending.auth.check(core.users(), &pending.request).is_err() {
-            return Ok(());
-        }
-        if pending.auth.calls != Calls::Exempt {
-            administrators::check_one_remains(core, change)?;
-        }
-        match change {
-            SecurityChange::RequireTls(true) => key_rotation::check_certificates(core),
-            SecurityChange::RequireTls(false) | SecurityChange::NewNodeKey => Ok(()),
-            _ => key_rotation::check_key_is_secret(core),
-        }
+        Ok(leader)
     }
 
-    /// Checks that a request can be forwarded.
-    fn check_forwarding(&self, pending: &PendingRequest) -> StageResult {
-        let users = self.core.users();
-        // A new node has checked the login against its flags, and not against the cluster's users.
-        if users.is_provisional() && matches!(pending.request, Request::Run { .. }) {
-            return Err(Wait::Users.into());
-        }
-        // The reads before the request must not see its effect, so they have to travel ahead of it.
-        if !self.can_take_back_reads(pending.ticket) {
-            return Err(Wait::OwnReads.into());
-        }
-        Ok(())
+    /// Whether this node has appended an entry in a term in which it no longer leads, and doesn't know
+    /// yet whether another entry will replace it.
+    #[inline]
+    fn may_be_replaced(&self, entry: EntryId) -> bool {
+        let is_current = self.core.leads && entry.term == self.core.raft.term();
+        !is_current && !self.is_committed(entry)
     }
 }

@@ -28,7 +28,7 @@
 
 use std::time::Duration;
 
-use super::route::Older;
+use super::route::{Older, Position};
 use crate::acl::Calls;
 use crate::fsm::costs::growth::growth_bytes;
 use crate::fsm::without_effect::always_has_effect;
@@ -65,7 +65,7 @@ impl Group {
         Some(Box::new(FastPath {
             read_id: self.core.raft.next_read(),
             term: self.core.raft.term(),
-            last_appended: self.queues.last_appended,
+            last_appended: self.core.proposals.last_write,
             last_forward,
             until: now + LONGEST_WAIT,
             kept: None,
@@ -99,7 +99,7 @@ impl Group {
         &mut self,
         now: Now,
         pending: &mut PendingRequest,
-        older: Older,
+        &Position { older, is_next, .. }: &Position,
         awaits_forward: impl FnOnce(u64) -> bool,
     ) -> StageResult {
         let PendingRequest {
@@ -120,7 +120,7 @@ impl Group {
             return Ok(());
         }
 
-        if self.may_answer(now, pending, batch) {
+        if is_next && self.may_answer(now, batch) {
             self.answer_or_wait(now, pending, batch, fast_path, older, awaits_forward)?;
         }
         pending.fast_path = None;
@@ -176,8 +176,8 @@ impl Group {
 
     /// Makes a follower learn of commits before the next heartbeat, with one question at a time.
     fn poll_commit_index(&mut self) {
-        if !self.core.leads && self.queues.confirmed >= self.queues.last_poll {
-            self.queues.last_poll = Some(self.core.raft.read());
+        if !self.core.leads && self.reads.confirmed >= self.reads.last_poll {
+            self.reads.last_poll = Some(self.core.raft.read());
         }
     }
 
@@ -187,9 +187,10 @@ impl Group {
         &mut self,
         now: Now,
         pending: &mut PendingRequest,
+        position: &Position,
         reply: Reply,
     ) -> StageResult<Reply> {
-        if !self.is_next_in_queue(pending) {
+        if !position.is_next {
             return Ok(reply);
         }
         let Some(fast_path) = &mut pending.fast_path else { return Ok(reply) };
@@ -229,21 +230,16 @@ impl Group {
     }
 
     /// Whether a batch seems to change nothing, and this node may answer it from its applied state.
-    fn may_answer(&self, now: Now, pending: &PendingRequest, batch: &Batch) -> bool {
+    fn may_answer(&self, now: Now, batch: &Batch) -> bool {
         let core = &self.core;
         let seems_without_effect = || match batch.has_script() {
             true => self.speculation.may_run_at_follower(core, now.time, batch),
             false => core.fsm.seems_without_effect(batch),
         };
-        self.is_next_in_queue(pending)
-            && !core.raft.is_loading()
+        !core.raft.is_loading()
             && seems_without_effect()
             && core.fault.is_none()
             && (core.leads || core.can_reach_read_index())
-    }
-
-    fn is_next_in_queue(&self, pending: &PendingRequest) -> bool {
-        self.queues.is_idle(pending.ticket.connection, self.core.applied)
     }
 
     fn ask_for_read_index(&mut self, read_id: ReadId) {
@@ -260,7 +256,7 @@ impl Group {
         pending: &PendingRequest,
         batch: &Batch,
     ) -> Option<Reply> {
-        let Self { core, queues, speculation, .. } = self;
+        let Self { core, reads, speculation, .. } = self;
         let growth_bytes = if batch.has_script() { 0 } else { growth_bytes(batch) };
         let has_memory = growth_bytes == 0
             || core.capacity.can_evict(&core.fsm, core.applied)
@@ -280,7 +276,7 @@ impl Group {
 
         let short_rows = core.config.short_rows();
         core.fsm.lookups().begin();
-        let reply = queues.long_calls.try_write(&core.fsm, batch, until_ms, short_rows);
+        let reply = reads.long_calls.try_write(&core.fsm, batch, until_ms, short_rows);
         let lookups = core.fsm.lookups().end();
 
         // A write that needs an entry counts when that is applied.

@@ -18,6 +18,10 @@ const GAPS_DIVISOR: u64 = 8;
 /// A smaller headroom counts as this. Smaller buffers would cost speed, and save nearly nothing.
 const SMALLEST_BYTES: u64 = 16 << 20;
 
+/// The budget for buffers is never less, so that the largest reply of a script fits. No estimate
+/// foresees its size.
+const SMALLEST_BUDGET_BYTES: usize = 32 << 20;
+
 /// See the [module](self).
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Headroom(u64);
@@ -26,10 +30,6 @@ impl Headroom {
     /// The headroom of a machine with `system_bytes` whose data set may reach `limit_bytes`.
     pub fn new(system_bytes: u64, limit_bytes: u64) -> Self {
         Self(system_bytes.saturating_sub(limit_bytes).max(SMALLEST_BYTES))
-    }
-
-    pub fn bytes(self) -> u64 {
-        self.0
     }
 
     /// The `usual` size, or the headroom divided by `divisor` if that is less.
@@ -42,12 +42,18 @@ impl Headroom {
         config.log_tail_bytes = self.share(config.log_tail_bytes, 32);
     }
 
+    /// The budget for the buffers of clients, whose `usual` size needs a headroom of twice as much.
+    pub fn budget_bytes(self, usual: usize) -> usize {
+        self.share(usual, 2).max(SMALLEST_BUDGET_BYTES.min(usual))
+    }
+
     /// Limits the memory of a script, the entries that a leader hasn't applied, and the memory of a
     /// snapshot. Writes wait at the last two limits, and none is refused.
     pub fn fit_group(self, config: &mut Config) {
         config.script_memory_bytes =
             self.share(lua::MOST_MEMORY_BYTES, 4).max(lua::LEAST_MEMORY_BYTES);
         config.max_backlog_bytes = self.share(config.max_backlog_bytes, 8);
+        config.max_pending_bytes = self.budget_bytes(8 * config.max_pending_bytes) / 8;
         config.copy_on_write_bytes = config.copy_on_write_bytes.min(self.0 / 8);
 
         // A piece has about 1 MiB, and a second one keeps the disk busy.
@@ -114,6 +120,17 @@ mod tests {
             let mut group = Config::new("a", MIB);
             Headroom(headroom_mib * MIB).fit_group(&mut group);
             assert_eq!(group.script_memory_bytes >> 20, script_mib);
+        }
+    }
+
+    #[test]
+    fn clients_get_half_of_the_headroom_and_pending_writes_an_eighth_of_that() {
+        for (headroom_mib, budget_mib) in [(16, 32), (128, 64), (1024, 512), (4096, 512)] {
+            let headroom = Headroom(headroom_mib * MIB);
+            let mut group = Config::new("a", MIB);
+            headroom.fit_group(&mut group);
+            let sizes = [headroom.budget_bytes(512 << 20), 8 * group.max_pending_bytes];
+            assert_eq!(sizes, [budget_mib << 20; 2]);
         }
     }
 

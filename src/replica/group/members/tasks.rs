@@ -186,7 +186,7 @@ impl Tasks {
             if task.has_effect {
                 core.refuse(task.pending.ticket, ErrorKind::Unknown, OUTCOME_UNKNOWN);
             } else if !task.is_transferring() {
-                core.outputs.queue.push_back(GroupOutput::Returned(Box::new(task.pending)));
+                core.outputs.queue.push_back(GroupOutput::NotExecuted(task.pending.ticket));
             } else if let Some(leader) = leader {
                 finish_transfer(core, &task, leader);
             } else {

@@ -5,6 +5,8 @@
 //! finished, Raft doesn't count it as applied, no read is served and no snapshot begins. Elections,
 //! replication and the journal continue.
 //!
+//! The router drives the loop. It stops wherever the router has to act between two entries.
+//!
 //! Some work isn't split over turns: a command on one large string, an entry's conditions, and the
 //! reply to MGET or a transaction.
 
@@ -15,8 +17,7 @@ use bytes::Bytes;
 
 use super::applying::Applying;
 use super::interests::Interests;
-use super::listener::{BetweenEntries, Listener};
-use super::queues::ConnectionQueues;
+use super::long_calls::LongCalls;
 use super::ticket::Ticket;
 use crate::fsm::{Action, Fsm, Origin, Proposal};
 use crate::raft::{Entry, EntryId, Index, Payload, Raft, Time};
@@ -36,11 +37,52 @@ const CATCH_UP_LOG_DIVISOR: usize = 32;
 /// The largest number of turns whose proposal time is kept until their entries are applied.
 const MAX_PROPOSAL_TIMES: usize = 1024;
 
+/// The progress of one turn.
+#[derive(Debug, Default)]
+pub struct Pass {
+    /// The limit of its work, and the work so far.
+    max_bytes: usize,
+    work_bytes: usize,
+    /// The number of the next entries whose keys are loaded.
+    prefetched: usize,
+    /// Whether the turn continues a long entry. It then begins no other. Otherwise, under a steady load
+    /// of long entries, no turn would end between two of them, and reads and snapshots would starve.
+    resumes: bool,
+}
+
+/// A point at which applying stops for the router.
+#[derive(Debug, Clone, Copy)]
+pub enum Stop {
+    /// The next entry is a write that this node has appended, and has this stamp.
+    BeforeWrite { ticket: Ticket, stamp_ms: u64 },
+    /// The next entry is a write that this node has forwarded under this id.
+    BeforeForward { id: u64, entry: EntryId, stamp_ms: u64 },
+    /// The last entry has recorded events, from this position on.
+    AfterEvents { first_event: usize },
+}
+
+/// The result of one step on the next entry.
+enum Step {
+    Finished(Reply),
+    /// The entry needs another turn, or can't be decoded.
+    Unfinished,
+    Stopped(Stop),
+}
+
+/// An entry that is decoded, and that nothing is applied of.
+#[derive(Debug)]
+struct Decoded {
+    proposal: Proposal,
+    own_forward: Option<Origin>,
+}
+
 /// Applies entries, and measures how long they took since their proposal.
 #[derive(Debug, Default)]
 pub struct Applier {
     /// The events that the router wants.
     pub interests: Interests,
+    /// The entry before which applying has stopped for the router.
+    stopped_before: Option<Decoded>,
     /// The entry that is applied in part, so that it is decoded only once.
     unfinished: Option<Proposal>,
     /// For each turn with proposals that are not applied yet, the last entry and the time.
@@ -48,16 +90,8 @@ pub struct Applier {
 }
 
 impl Applier {
-    /// Applies committed entries, up to the limit of a turn. Returns whether more could be applied
-    /// at once. That excludes entries which wait for a worker thread or for this node's snapshot.
-    pub fn apply(
-        &mut self,
-        core: &mut Core,
-        queues: &mut ConnectionQueues,
-        state_checks: &mut StateChecks,
-        now: Now,
-        listener: &mut dyn Listener,
-    ) -> bool {
+    /// Begins the work of a turn.
+    pub(in crate::replica::group) fn begin_pass(&mut self, core: &Core, now: Now) -> Pass {
         self.record_proposal_time(core, now.time);
         let usual_bytes = core.config.applied_bytes_per_turn;
         let max_bytes = (core.raft.memory_bytes() / CATCH_UP_LOG_DIVISOR)
@@ -67,45 +101,67 @@ impl Applier {
         if self.unfinished.is_some() && !core.fsm.is_applying() {
             self.unfinished = None;
         }
-        // A turn that finishes a long entry begins no other. Otherwise, under a steady load of long
-        // entries, no turn would end between two of them, and reads and snapshots would starve.
-        let resumes = self.unfinished.is_some();
+        Pass { max_bytes, resumes: self.unfinished.is_some(), ..Pass::default() }
+    }
 
-        let mut work_bytes = 0;
-        let mut prefetched = 0;
-        while work_bytes < max_bytes && core.raft.has_committed() && !core.fsm.awaits_job() {
+    /// Applies committed entries, up to the limit of the turn or to the next stop, after which the caller
+    /// has to call this again. There is a stop before this node's writes only if the router `has_reads`.
+    pub(in crate::replica::group) fn apply(
+        &mut self,
+        core: &mut Core,
+        state_checks: &mut StateChecks,
+        now: Now,
+        pass: &mut Pass,
+        has_reads: bool,
+    ) -> Option<Stop> {
+        while pass.work_bytes < pass.max_bytes
+            && core.raft.has_committed()
+            && !core.fsm.awaits_job()
+        {
             // A follower pauses while its own snapshot keeps too much memory.
             if core.holds_entries() {
                 core.capacity.copy_on_write.paced_until = core.raft.commit();
                 break;
             }
-            if prefetched == 0 {
-                prefetched = prefetch_committed(&core.fsm, &core.raft);
+            if pass.prefetched == 0 {
+                pass.prefetched = prefetch_committed(&core.fsm, &core.raft);
             }
-            prefetched -= 1;
 
             // If applying panics, this guard tells which entry it was.
             let _applying = Applying::begin(core.applied.index.next());
             // The events of a resumed entry are the only ones that aren't taken yet.
-            let first_event = if resumes { 0 } else { core.fsm.events().len() };
+            let first_event = if pass.resumes { 0 } else { core.fsm.events().len() };
             // Each entry gets the whole limit, so that a short one is never split.
-            let Some(reply) = self.apply_next(core, queues, now, max_bytes, listener) else {
-                break;
+            let reply = match self.apply_next(core, now, pass.max_bytes, has_reads) {
+                Step::Finished(reply) => reply,
+                Step::Unfinished => break,
+                Step::Stopped(stop) => return Some(stop),
             };
 
-            work_bytes += mark_applied(core, state_checks);
-            let id = core.applied;
-            core.capacity.evictions.on_applied(core.applied, &reply);
-            state_checks.sample_state(core, id.index);
-            queues.on_applied(core, reply);
-            if core.fsm.events().len() > first_event {
-                let long_calls = &mut queues.long_calls;
-                listener.after_entry(&mut BetweenEntries { core, long_calls, first_event });
+            pass.prefetched -= 1;
+            pass.work_bytes += mark_applied(core, state_checks);
+            if pass.resumes {
+                pass.max_bytes = 0;
             }
-            if resumes {
-                break;
+            core.capacity.evictions.on_applied(core.applied, &reply);
+            state_checks.sample_state(core, core.applied.index);
+            core.settle_writes(reply);
+            if core.fsm.events().len() > first_event {
+                return Some(Stop::AfterEvents { first_event });
             }
         }
+        None
+    }
+
+    /// Ends the work of a turn. Returns whether more could be applied at once. That excludes entries
+    /// which wait for a worker thread or for this node's snapshot.
+    pub(in crate::replica::group) fn end_pass(
+        &mut self,
+        core: &mut Core,
+        long_calls: &mut LongCalls,
+        now: Now,
+    ) -> bool {
+        debug_assert!(self.stopped_before.is_none(), "the router must go on after each stop");
         core.raft.trim_log();
 
         // After a restart, the log may contain a later stamp than this leader's estimate.
@@ -115,7 +171,7 @@ impl Applier {
         }
 
         core.outputs.effects.slowest_commit = self.take_slowest_commit(core.applied, now.time);
-        if let Some(work) = queues.long_calls.next_for_entry(&mut core.fsm) {
+        if let Some(work) = long_calls.next_for_entry(&mut core.fsm) {
             core.outputs.effects.work.push(work);
         }
         core.replay_time.end_turn(now.time, core.fsm.awaits_job());
@@ -125,33 +181,35 @@ impl Applier {
             && !core.holds_entries()
     }
 
-    /// Begins or continues the next committed entry. Returns its reply if it is finished, and `None`
-    /// if there is no such entry, if it can't be decoded, or if it needs another call.
-    fn apply_next(
-        &mut self,
-        core: &mut Core,
-        queues: &mut ConnectionQueues,
-        now: Now,
-        max_bytes: usize,
-        listener: &mut dyn Listener,
-    ) -> Option<Reply> {
-        let &Entry { id, ref payload } = core.raft.first_committed()?;
+    /// Begins or continues the next committed entry.
+    fn apply_next(&mut self, core: &mut Core, now: Now, max_bytes: usize, has_reads: bool) -> Step {
+        let Some(&Entry { id, ref payload }) = core.raft.first_committed() else {
+            return Step::Unfinished;
+        };
         let command = match payload {
             Payload::Command(command) => command.clone(),
             Payload::Format { format, secret } => {
                 log::info!("{}: the cluster has {format}", core.config.name);
                 core.fsm.apply_format(id.index.0, *format, *secret);
-                return Some(Reply::Done);
+                return Step::Finished(Reply::Done);
             }
             Payload::Noop | Payload::Membership(_) => {
                 core.fsm.apply_non_command(id.index.0);
-                return Some(Reply::Done);
+                return Step::Finished(Reply::Done);
             }
         };
 
-        let proposal = match self.unfinished.take() {
-            Some(unfinished) => unfinished,
-            None => self.begin(core, queues, now, id, command, listener)?,
+        let proposal = if let Some(unfinished) = self.unfinished.take() {
+            unfinished
+        } else if let Some(decoded) = self.stopped_before.take() {
+            self.begin(core, id, decoded)
+        } else {
+            let Some(decoded) = decode(core, id, command) else { return Step::Unfinished };
+            if let Some(stop) = stop_before(core, id, &decoded, has_reads) {
+                self.stopped_before = Some(decoded);
+                return Step::Stopped(stop);
+            }
+            self.begin(core, id, decoded)
         };
         let finished_before = core.fsm.finished_commands().unwrap_or_default();
         // `max_bytes` grows with the unapplied log, so that a node catches up. An entry with a long
@@ -192,55 +250,27 @@ impl Applier {
             action => log_change(core, id.index, action, reply.as_ref()),
         }
 
-        if reply.is_none() {
-            // The size of the entry counts only once, when it is finished.
-            let entry_bytes = 0;
-            core.replay_time.add_work(entry_bytes, core.fsm.last_work_bytes());
-            self.unfinished = Some(proposal);
+        if let Some(reply) = reply {
+            return Step::Finished(reply);
         }
-        reply
+        // The size of the entry counts only once, when it is finished.
+        let entry_bytes = 0;
+        core.replay_time.add_work(entry_bytes, core.fsm.last_work_bytes());
+        self.unfinished = Some(proposal);
+        Step::Unfinished
     }
 
-    /// Decodes an entry, and serves the reads that its connection sent before it. If it can't be
-    /// decoded, this node stops serving.
-    fn begin(
-        &self,
-        core: &mut Core,
-        queues: &mut ConnectionQueues,
-        now: Now,
-        id: EntryId,
-        command: Bytes,
-        listener: &mut dyn Listener,
-    ) -> Option<Proposal> {
-        let is_own =
-            |origin: &Origin| origin.node == core.raft.id().0 && origin.run == core.config.run.0;
-        let own_forward = Origin::of(&command).filter(is_own);
-        let proposal = match Proposal::decode(command) {
-            Ok(proposal) => proposal,
-            Err(error) => {
-                core.fail(format!(
-                    "can't decode entry {id} ({error}): run one version on all nodes"
-                ));
-                return None;
-            }
-        };
-
-        queues.serve_reads_before(core, now, id, proposal.stamp_ms);
-        // If this node has forwarded the write and has no reply yet, it takes the request back from the
-        // router, and answers it with the result of applying the entry.
-        if let Some(origin) = own_forward
-            && let Some(reclaimed) = listener.reclaim(origin.number, id)
-        {
-            queues.reclaim(core, now, id, proposal.stamp_ms, reclaimed);
-        }
-
+    /// Tells the state machine what the events of an entry have to name.
+    #[inline]
+    fn begin(&self, core: &mut Core, id: EntryId, decoded: Decoded) -> Proposal {
+        let Decoded { proposal, own_forward } = decoded;
         let writer =
             if self.interests.writers { writer_of(&core.proposals, id, own_forward) } else { None };
         core.fsm.set_writer(writer);
         if self.interests.entries {
             core.fsm.mark_entry(id.index.0, proposal.stamp_ms);
         }
-        Some(proposal)
+        proposal
     }
 
     /// Notes when the newest entries of the log were proposed.
@@ -267,6 +297,35 @@ impl Applier {
         }
         oldest
     }
+}
+
+/// Decodes the command of an entry. If that fails, this node stops serving.
+#[inline]
+fn decode(core: &mut Core, id: EntryId, command: Bytes) -> Option<Decoded> {
+    let is_own =
+        |origin: &Origin| origin.node == core.raft.id().0 && origin.run == core.config.run.0;
+    let own_forward = Origin::of(&command).filter(is_own);
+    match Proposal::decode(command) {
+        Ok(proposal) => Some(Decoded { proposal, own_forward }),
+        Err(error) => {
+            core.fail(format!("can't decode entry {id} ({error}): run one version on all nodes"));
+            None
+        }
+    }
+}
+
+/// The stop before an entry, if the router may have to serve earlier reads of its connection.
+#[inline]
+fn stop_before(core: &Core, entry: EntryId, decoded: &Decoded, has_reads: bool) -> Option<Stop> {
+    let stamp_ms = decoded.proposal.stamp_ms;
+    if let Some(origin) = decoded.own_forward {
+        return Some(Stop::BeforeForward { id: origin.number, entry, stamp_ms });
+    }
+    if !has_reads {
+        return None;
+    }
+    let ticket = core.proposals.writes.get(entry)?.ticket;
+    Some(Stop::BeforeWrite { ticket, stamp_ms })
 }
 
 /// The request that has made an entry, if this node has forwarded or proposed it.

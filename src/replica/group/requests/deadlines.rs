@@ -2,13 +2,15 @@
 //!
 //! A committed write takes effect in any case. If its client were told that the outcome is unknown,
 //! an element that the write pops would reach no client. So such a write waits for its result.
-//! That wait ends when this node applies the entry, takes over a snapshot, or stops serving. The
-//! write counts among the pending requests until then, so their limits hold.
+//! That wait ends when this node applies the entry, takes over a snapshot, or stops serving.
 //!
 //! A request that had no effect is told why it has waited: the leader is busy, or there is none.
 
-use crate::raft::{EntryId, Raft, Time};
+use super::ticket::Ticket;
+use crate::fsm::Origin;
+use crate::raft::{EntryId, Payload, Time};
 use crate::replica::group::core::Core;
+use crate::replica::group::group::Group;
 use crate::request::{ErrorKind, Reply};
 
 /// The error for a request that has waited too long at a leader with a majority.
@@ -17,14 +19,35 @@ pub(crate) fn leader_busy() -> Reply {
     Reply::Error(ErrorKind::Busy, reason.to_owned())
 }
 
-/// Whether this node leads, and a majority of the voters responds to it.
-pub(super) fn leads_with_majority(core: &Core, now: Time) -> bool {
-    core.leads && !core.raft.leads_without_majority(now)
-}
+impl Group {
+    /// Whether this node leads, and a majority of the voters responds to it.
+    pub(crate) fn leads_with_majority(&self, now: Time) -> bool {
+        self.core.leads && !self.core.raft.leads_without_majority(now)
+    }
 
-/// Whether an entry that is not applied yet is committed. Its index alone doesn't tell, because an
-/// entry of another leader may have replaced it.
-pub(super) fn is_committed(raft: &Raft, entry: EntryId) -> bool {
-    entry.index <= raft.commit()
-        && raft.entries_after(entry.index.prev()).next().is_some_and(|found| found.id == entry)
+    /// Whether an entry that is not applied yet is committed. Its index alone doesn't tell, because an
+    /// entry of another leader may have replaced it.
+    pub(crate) fn is_committed(&self, entry: EntryId) -> bool {
+        let raft = &self.core.raft;
+        entry.index <= raft.commit()
+            && raft.entries_after(entry.index.prev()).next().is_some_and(|found| found.id == entry)
+    }
+
+    /// The pending writes that are committed.
+    pub(crate) fn committed_writes(&self) -> impl Iterator<Item = Ticket> {
+        let writes = self.core.proposals.writes.iter();
+        writes.filter(|(entry, _)| self.is_committed(*entry)).map(|(_, write)| write.ticket)
+    }
+
+    /// The ids of the writes that this process has forwarded, as far as its own log shows that
+    /// they are committed. Those that it has applied are left out.
+    pub(crate) fn committed_forwards(&self) -> impl Iterator<Item = u64> {
+        let Core { raft, config, .. } = &self.core;
+        let origins = raft.peek_committed().filter_map(|entry| match &entry.payload {
+            Payload::Command(command) => Origin::of(command),
+            _ => None,
+        });
+        let own = origins.filter(|origin| origin.node == raft.id().0 && origin.run == config.run.0);
+        own.map(|origin| origin.number)
+    }
 }

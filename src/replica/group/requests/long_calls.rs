@@ -1,15 +1,15 @@
 //! Sends the [jobs](crate::fsm::Job) of long calls to the worker threads, and takes their results.
 //!
-//! Entries have a worker of their own, so that no query delays them. Queries wait here for theirs,
-//! where their deadlines limit the time for which they keep old data in memory.
+//! Entries have a worker of their own, so that no query delays them. Queries wait here for theirs.
+//! The router drops one that waits too long, because it keeps old data in memory.
 
 use std::collections::VecDeque;
 
 use super::applying::Applying;
 use super::ticket::Ticket;
 use crate::fsm::{Fsm, Job};
-use crate::raft::{Index, Time};
-use crate::request::{Batch, ErrorKind, Reply};
+use crate::raft::Index;
+use crate::request::{Batch, Reply};
 
 /// A turn serves reads until their calls have taken the rows of this many long ones.
 const LONG_CALLS_PER_TURN: usize = 8;
@@ -71,7 +71,6 @@ impl Work {
 #[derive(Debug)]
 struct QueuedQuery {
     ticket: Ticket,
-    deadline: Time,
     job: Box<Job>,
 }
 
@@ -79,8 +78,8 @@ struct QueuedQuery {
 #[derive(Debug, Default)]
 pub(in crate::replica::group) struct LongCalls {
     queries: VecDeque<QueuedQuery>,
-    /// The connection of the query that the worker runs, and the time at which that began.
-    running: Option<(u64, Time)>,
+    /// Whether the worker runs a query.
+    is_running: bool,
     last_entry_job: u64,
     /// The number of queries so far, which seeds their random choices.
     seed: u64,
@@ -139,27 +138,19 @@ impl LongCalls {
     }
 
     /// Lets a long query wait for the worker.
-    pub fn queue(&mut self, ticket: Ticket, deadline: Time, job: Box<Job>) {
-        self.queries.push_back(QueuedQuery { ticket, deadline, job });
+    pub fn queue(&mut self, ticket: Ticket, job: Box<Job>) {
+        self.queries.push_back(QueuedQuery { ticket, job });
     }
 
     /// The number of queries that have no reply yet.
     pub fn len(&self) -> usize {
-        self.queries.len() + usize::from(self.running.is_some())
+        self.queries.len() + usize::from(self.is_running)
     }
 
-    /// Ends the oldest query that has waited beyond its deadline. The time behind a query of its own
-    /// connection doesn't count.
-    pub fn next_expired(&mut self, now: Time) -> Option<(Ticket, Reply)> {
-        let is_running = |ticket: &Ticket| {
-            self.running.is_some_and(|(connection, _)| connection == ticket.connection)
-        };
-        let is_late = |query: &QueuedQuery| query.deadline <= now && !is_running(&query.ticket);
-        let place = self.queries.iter().position(is_late)?;
-
-        let QueuedQuery { ticket, .. } = self.queries.remove(place)?;
-        let reason = "too many long reads are waiting: retry later".to_owned();
-        Some((ticket, Reply::Error(ErrorKind::Busy, reason)))
+    /// Drops a query. Returns false if it doesn't wait for the worker.
+    pub fn drop_queued(&mut self, ticket: Ticket) -> bool {
+        let place = self.queries.iter().position(|query| query.ticket == ticket);
+        place.and_then(|place| self.queries.remove(place)).is_some()
     }
 
     /// Hands out the job of the entry that is applied in part, if it has a new one.
@@ -171,34 +162,23 @@ impl LongCalls {
     }
 
     /// Hands out the next query, if the worker is free.
-    pub fn end_turn(&mut self, now: Time) -> Option<Work> {
+    pub fn end_turn(&mut self) -> Option<Work> {
         self.rows_in_turn = 0;
         self.reply_bytes_in_turn = 0;
 
-        if self.running.is_some() {
+        if self.is_running {
             return None;
         }
-        let QueuedQuery { ticket, job, .. } = self.queries.pop_front()?;
-        self.running = Some((ticket.connection, now));
+        let QueuedQuery { ticket, job } = self.queries.pop_front()?;
+        self.is_running = true;
         Some(Work { owner: Owner::Query(ticket), job })
     }
 
     /// Takes a job that has run. Returns the reply if it is a query.
-    pub fn on_done(
-        &mut self,
-        fsm: &mut Fsm,
-        now: Time,
-        Work { owner, job }: Work,
-    ) -> Option<(Ticket, Reply)> {
+    pub fn on_done(&mut self, fsm: &mut Fsm, Work { owner, job }: Work) -> Option<(Ticket, Reply)> {
         match owner {
             Owner::Query(ticket) => {
-                let took = self.running.take().map(|(_, began_at)| now.since(began_at));
-                // The time behind a query of the same connection doesn't count for a deadline.
-                for later in &mut self.queries {
-                    if later.ticket.connection == ticket.connection {
-                        later.deadline = later.deadline + took.unwrap_or_default();
-                    }
-                }
+                self.is_running = false;
                 return Some((ticket, job.into_reply()));
             }
             Owner::Entry { number, .. } if number == self.last_entry_job => fsm.finish_job(job),

@@ -1,28 +1,28 @@
-//! The way of an admitted request: through the queue of its connection to `apply`.
+//! What the group does for a request: gives read indexes, executes queries, and applies entries.
 //!
-//! This folder serves the reads of clients, and applies committed entries to the state machine. It
-//! hands outcomes to the router, and knows a connection only by its number.
+//! The group keeps no order among requests and no deadline for a batch. The router has both, and
+//! learns of each outcome by its ticket.
 
-pub(super) mod apply;
+pub(crate) mod account;
+pub(crate) mod apply;
 pub(crate) mod applying;
 pub(super) mod await_durable;
-pub(crate) mod buffers;
-pub(super) mod committed;
+pub(crate) mod between_entries;
 pub(crate) mod deadlines;
 pub(crate) mod fence;
 pub(crate) mod interests;
 pub(crate) mod key_hashes;
 mod key_reads;
 pub(super) mod large_entry;
-pub(crate) mod listener;
 pub(super) mod long_calls;
-mod order;
+mod outcomes;
 pub(crate) mod pacing;
 pub(crate) mod pending;
 pub(super) mod proposals;
-pub(super) mod queues;
 pub(super) mod read_permit;
+pub(super) mod read_state;
 pub(super) mod reads;
+pub(crate) mod share;
 pub(super) mod start_progress;
 pub(crate) mod ticket;
-pub(super) mod writes;
+pub(crate) mod writes;

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::ticket::Ticket;
 use crate::acl::AuthContext;
 use crate::fsm::costs::forecast::Cost;
@@ -11,6 +13,11 @@ use crate::request::{Batch, Consistency, ErrorKind, Reply, Request};
 
 /// The reason for refusing a request because the node holds too many.
 pub const TOO_MANY_PENDING: &str = "too many pending requests, not applied: retry later";
+
+/// The error for a request for which the node has had no memory.
+pub fn too_many_pending() -> Reply {
+    Reply::Error(ErrorKind::Busy, TOO_MANY_PENDING.to_owned())
+}
 
 /// The error for a request that had no effect, and that another leader can execute.
 pub fn no_leader() -> Reply {
@@ -35,11 +42,6 @@ impl EarliestDeadline {
         if let Some(deadline) = deadline {
             self.include(deadline);
         }
-    }
-
-    /// Whether a deadline may have passed.
-    pub fn is_reached(&self, now: Time) -> bool {
-        self.0.is_some_and(|due| due <= now)
     }
 
     /// The bound; `None` if no request was included.
@@ -82,19 +84,8 @@ pub struct PendingRequest {
     pub(crate) has_come_back: bool,
     /// Whether this write has lacked memory, and waits for earlier removals of its connection.
     pub(crate) awaits_removals: bool,
-    /// Whether it has to reserve memory before it is dispatched.
-    pub(crate) reservation: Reservation,
-}
-
-/// Whether a request has to reserve memory, because it or its reply may be large.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reservation {
-    /// It is small, or it has its reservation.
-    NotNeeded,
-    /// It needs one, and only the size of its keys is known.
-    Unmeasured,
-    /// It needs one, with this many bytes for its reply.
-    Measured(u32),
+    /// The size with which the sharding layer counts it in its share; 0 if it doesn't.
+    pub(crate) share_bytes: u32,
 }
 
 impl PendingRequest {
@@ -112,7 +103,7 @@ impl PendingRequest {
             fast_path: None,
             has_come_back: false,
             awaits_removals: false,
-            reservation: Reservation::NotNeeded,
+            share_bytes: 0,
         }
     }
 
@@ -133,14 +124,6 @@ impl PendingRequest {
             self.arrived_at = at;
             self.deadline = at + timeout;
         }
-    }
-
-    /// Moves the request out. What stays behind has only the ticket, the times and the read id.
-    pub fn take(&mut self) -> Self {
-        let request = std::mem::replace(&mut self.request, Request::Ping);
-        let auth = std::mem::take(&mut self.auth);
-        let Self { ticket, deadline, arrived_at, read_id, .. } = *self;
-        Self { arrived_at, read_id, ..Self::new(ticket, request, auth, deadline) }
     }
 }
 
@@ -168,14 +151,25 @@ pub(crate) struct KeptReply {
     pub term: Term,
 }
 
-/// A forwarded write whose entry this node is about to apply, and the forwarded reads without a
-/// reply that its connection has sent before it. The group answers them instead of the leader.
+/// The way in which the group has taken a request.
 #[derive(Debug)]
-pub struct Reclaimed {
-    /// The write.
-    pub write: PendingRequest,
-    /// The reads, in order.
-    pub reads: Vec<PendingRequest>,
+pub enum Taken {
+    /// It is a read that this node serves. The router has the group execute it when it is due.
+    Read,
+    /// It is in the log, and ends with an output.
+    Appended(Appended),
+    /// It has become a task with a deadline of its own, and ends with an output.
+    Task,
+}
+
+/// A write that is in the log.
+#[derive(Debug)]
+pub struct Appended {
+    pub entry: EntryId,
+    /// The command of the entry, if the request has moved into it. A request with scripts stays.
+    pub command: Option<Bytes>,
+    /// Whether the entry may free memory.
+    pub is_removal: bool,
 }
 
 /// The result of a stage of admission.
@@ -240,20 +234,18 @@ pub enum Wait {
     ChangeOfUsers,
     /// Earlier requests of the connection were forwarded, and may have to be sent again.
     OwnForwards,
-    /// An earlier write of the connection is in the log of a former term, and may be replaced.
+    /// An earlier write of the connection has to end first, as one in the log of a former term.
     OwnWrite,
     /// Earlier reads of the connection wait on this node, and can't be forwarded ahead of it.
     OwnReads,
+    /// An earlier change of the connection's subscriptions hasn't taken effect.
+    OwnSubscriptions,
     /// A write of one of its keys has an unknown outcome.
     UnknownWrite,
     /// It is a write that seems to change nothing, and earlier writes of this node aren't settled.
     EarlierWrites,
     /// It is a write that seems to change nothing, and its read index isn't applied.
     ReadIndex,
-    /// It is large, and this node has its share of large requests in flight.
-    LargeRequest,
-    /// Its reply is large, and the buffers of the clients have no room for it.
-    LargeReply,
     /// It is a blocking pop, and the element is due to an older waiter.
     OlderWaiter,
     /// It has come from another shard, and a pending entry may seal its deduplication table.

@@ -14,6 +14,9 @@ use crate::util::encoding::Arena;
 pub struct Proposals {
     /// The writes of clients that are in the log, but not applied.
     pub writes: Writes,
+    /// The last write that this node has appended as a leader, or has found in its log after
+    /// forwarding it. All of them are settled once this entry or a later one is applied.
+    pub last_write: EntryId,
     /// The request whose scripts or dry run hold back other writes. No other command may be proposed
     /// meanwhile.
     pub write_lock_holder: Option<Ticket>,

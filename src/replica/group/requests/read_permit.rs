@@ -5,7 +5,7 @@
 //! it has applied all committed entries. All other reads wait for a turn, as does a read behind a
 //! waiting request of its connection.
 
-use super::queues::linearizable_time_ms;
+use super::reads::linearizable_time_ms;
 use crate::acl::AuthContext;
 use crate::raft::ReadId;
 use crate::replica::group::group::Group;
@@ -62,49 +62,46 @@ impl Group {
         ReadPermit::Granted(ReadView { now, at_ms, is_due })
     }
 
-    /// Requests a read index for what a connection has sent so far, unless its next read would have
-    /// to take a turn even with one. A turn has to follow.
-    pub(crate) fn request_read_index(&mut self, connection: u64) -> Option<ReadId> {
-        let core = &mut self.core;
-        let serves_reads = core.leads || core.can_reach_read_index();
-        (serves_reads && self.queues.is_idle(connection, core.applied)).then(|| core.raft.read())
+    /// Whether this node can get a read index.
+    pub(crate) fn can_get_read_index(&self) -> bool {
+        self.core.leads || self.core.can_reach_read_index()
     }
 
     /// The last read whose read index this node has applied.
     #[inline]
     pub fn confirmed_read(&self) -> Option<ReadId> {
-        self.queues.confirmed
+        self.reads.confirmed
     }
 
     /// Whether this node has applied the read index of the reads with this id.
     pub(in crate::replica::group) fn is_confirmed(&self, read_id: ReadId) -> bool {
-        self.queues.confirmed >= Some(read_id)
+        self.reads.confirmed >= Some(read_id)
     }
 
-    /// Executes a read, unless it has to wait for a turn. No earlier request of its connection may
-    /// be outside of the group.
+    /// Executes a read, unless it has to wait for a turn. Its connection has to be idle.
+    /// `claim` gets the size of the reply, and says whether there is memory.
     pub(crate) fn try_serve_read(
         &mut self,
         view: ReadView,
-        connection: u64,
         batch: &Batch,
         auth: &AuthContext,
+        claim: impl FnOnce(usize) -> bool,
     ) -> Option<Reply> {
         let ReadView { now, at_ms, is_due } = view;
-        let is_next = self.queues.is_idle(connection, self.core.applied);
         // An expired key is deleted by the log. Until then, reads of that key have to wait.
-        let waits = !is_next || (is_due && self.core.fsm.has_deadline_by(batch, at_ms));
+        let waits = is_due && self.core.fsm.has_deadline_by(batch, at_ms);
         let is_valid = self.core.fsm.check(batch).is_ok()
             && batch.format() <= self.core.fsm.format()
             && auth.check_batch(self.core.users(), batch).is_ok();
         let rows = self.core.config.short_rows();
-        if waits || !is_valid || self.queues.long_calls.is_turn_full(rows) {
+        if waits || !is_valid || self.reads.long_calls.is_turn_full(rows) {
             return None;
         }
 
         self.core.begin_query(batch);
-        let Ok(reply) = self.queues.long_calls.query(&self.core.fsm, batch, at_ms, rows) else {
-            // A long read runs again in the next turn, and counts then.
+        let reply = self.reads.long_calls.query(&self.core.fsm, batch, at_ms, rows).ok();
+        let Some(reply) = reply.filter(|reply| claim(reply.size_bytes())) else {
+            // The read runs again in a turn, and counts then.
             self.core.fsm.lookups().end();
             return None;
         };

@@ -1,4 +1,4 @@
-//! The writes of clients whose entries are in the log, until those entries are applied.
+//! The tickets of the writes whose entries are in the log, until those entries are applied.
 //!
 //! Index and term identify an entry, because another leader's entry can get the same index. A
 //! pending write survives a change of leader, because its entry may still be committed.
@@ -7,11 +7,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::pending::{EarliestDeadline, PendingRequest};
 use super::ticket::Ticket;
 use crate::acl::AuthContext;
 use crate::fsm::{Action, Proposal};
-use crate::raft::{EntryId, Index, Term, Time};
+use crate::raft::{EntryId, Index, Term};
 use crate::request::{Consistency, Reply, Request};
 
 /// A client's write whose entry is in the log.
@@ -19,42 +18,20 @@ use crate::request::{Consistency, Reply, Request};
 pub struct PendingWrite {
     /// The request to reply to.
     pub ticket: Ticket,
-    /// When the client is told that the outcome is unknown, unless the entry is committed by then.
-    pub deadline: Time,
     /// The size of its command in the log, and of its omitted reply.
     pub entry_bytes: usize,
-    /// The request, in case its entry is replaced. It is absent if another node would repeat it.
-    pub original: Option<(Original, AuthContext)>,
     /// The auth context of its client, if its entry reads keys and this node has to count that.
     pub reader: Option<Box<AuthContext>>,
     /// The reply of its scripts, if its entry has an empty one in its place.
     pub omitted_reply: Option<Box<Reply>>,
 }
 
-/// The request of a pending write.
-#[derive(Debug, Clone)]
-pub enum Original {
-    /// The command of its entry, which shares its memory with the log.
-    Entry(Bytes),
-    /// A request with scripts. Its entry has only their effects.
-    Scripts(Box<Request>),
-}
-
-impl PendingWrite {
-    /// Returns the request as it had arrived, if it is the batch of a client of this node.
-    pub fn into_request(self) -> Option<PendingRequest> {
-        let (original, auth) = self.original?;
-        let request = match original {
-            Original::Scripts(request) => *request,
-            Original::Entry(command) => {
-                let Action::Run { batch, session } = Proposal::decode(command).ok()?.action else {
-                    return None;
-                };
-                Request::Run { batch, consistency: Consistency::Linearizable, session }
-            }
-        };
-        Some(PendingRequest::new(self.ticket, request, auth, self.deadline))
-    }
+/// Returns the request from which the command of an entry was made, if that is a batch without scripts.
+pub fn request_in(command: Bytes) -> Option<Request> {
+    let Action::Run { batch, session } = Proposal::decode(command).ok()?.action else {
+        return None;
+    };
+    Some(Request::Run { batch, consistency: Consistency::Linearizable, session })
 }
 
 /// The pending writes of this node, by their entries.
@@ -66,14 +43,12 @@ pub struct Writes {
     by_entry: VecDeque<(EntryId, PendingWrite)>,
     entry_bytes: usize,
     applied_term: Term,
-    due: EarliestDeadline,
 }
 
 impl Writes {
     /// Adds the write that this entry carries.
     pub fn insert(&mut self, entry: EntryId, write: PendingWrite) {
         self.entry_bytes += write.entry_bytes;
-        self.due.include(write.deadline);
 
         // The new entry is the last one, unless this node has led before and a later leader has
         // replaced entries that it had proposed then.
@@ -107,8 +82,7 @@ impl Writes {
         let mut settled = Settled::default();
         if entry.term > self.applied_term {
             self.applied_term = entry.term;
-            let replaced =
-                self.take(|other, _| other.index > entry.index && other.term < entry.term);
+            let replaced = self.take(|other| other.index > entry.index && other.term < entry.term);
             settled.replaced = replaced.into_iter().map(|(_, write)| write).collect();
         }
 
@@ -125,28 +99,11 @@ impl Writes {
         settled
     }
 
-    /// Removes the writes that a snapshot up to `upto` may contain, and those of earlier terms
-    /// after it. Their clients are told that the outcome is unknown, because this node doesn't
-    /// apply their entries one by one.
-    pub fn take_skipped(&mut self, upto: EntryId) -> Vec<(EntryId, PendingWrite)> {
-        self.take(|entry, _| entry.index <= upto.index || entry.term < upto.term)
-    }
-
-    /// Removes the writes whose deadline has passed. A committed write has no deadline any more,
-    /// because its reply depends on this node alone.
-    pub fn take_expired(
-        &mut self,
-        now: Time,
-        is_committed: impl Fn(EntryId) -> bool,
-    ) -> Vec<(EntryId, PendingWrite)> {
-        if !self.due.is_reached(now) {
-            return Vec::new();
+    pub fn remove(&mut self, entry: EntryId) {
+        let place = self.by_entry.binary_search_by_key(&key_of(entry), |(other, _)| key_of(*other));
+        if let Some((_, write)) = place.ok().and_then(|place| self.by_entry.remove(place)) {
+            self.entry_bytes -= write.entry_bytes;
         }
-
-        let taken = self.take(|entry, write| write.deadline <= now && !is_committed(entry));
-        let waiting = self.by_entry.iter().filter(|(entry, _)| !is_committed(*entry));
-        self.due = waiting.map(|(_, write)| write.deadline).collect();
-        taken
     }
 
     /// All writes, in the order of their entries.
@@ -154,17 +111,9 @@ impl Writes {
         self.by_entry.iter()
     }
 
-    /// Removes all writes.
-    pub fn take_all(&mut self) -> Vec<(EntryId, PendingWrite)> {
-        self.take(|_, _| true)
-    }
-
-    fn take(
-        &mut self,
-        matches: impl Fn(EntryId, &PendingWrite) -> bool,
-    ) -> Vec<(EntryId, PendingWrite)> {
+    pub fn take(&mut self, matches: impl Fn(EntryId) -> bool) -> Vec<(EntryId, PendingWrite)> {
         let (taken, rest): (VecDeque<_>, VecDeque<_>) =
-            self.by_entry.drain(..).partition(|(entry, write)| matches(*entry, write));
+            self.by_entry.drain(..).partition(|(entry, _)| matches(*entry));
         self.by_entry = rest;
         self.entry_bytes -= taken.iter().map(|(_, write)| write.entry_bytes).sum::<usize>();
         taken.into()
@@ -190,11 +139,6 @@ impl Writes {
     pub fn len(&self) -> usize {
         self.by_entry.len()
     }
-
-    /// A lower bound for all deadlines.
-    pub fn deadline(&self) -> Option<Time> {
-        self.due.at()
-    }
 }
 
 /// Orders entries by index. An [`EntryId`] by itself is ordered by term.
@@ -219,15 +163,7 @@ mod tests {
 
     fn write(number: u64) -> PendingWrite {
         let ticket = Ticket { connection: 1, number };
-        let deadline = Time::from_millis(number);
-        PendingWrite {
-            ticket,
-            deadline,
-            entry_bytes: 1,
-            original: None,
-            reader: None,
-            omitted_reply: None,
-        }
+        PendingWrite { ticket, entry_bytes: 1, reader: None, omitted_reply: None }
     }
 
     fn numbers(writes: &[PendingWrite]) -> Vec<u64> {
@@ -257,9 +193,7 @@ mod tests {
         assert_eq!((settled.done, numbers(&settled.replaced)), (None, vec![5, 6, 7, 8, 4]));
         assert_eq!(writes.take_settled(EntryId::new(5, 5)).done.unwrap().number, 50);
 
-        let expired = writes.take_expired(Time::from_millis(60), |_| false);
-        let expired = Vec::from_iter(expired.iter().map(|(entry, write)| (*entry, write.ticket)));
-        assert_eq!(expired, [(EntryId::new(5, 6), Ticket { connection: 1, number: 60 })]);
-        assert_eq!((writes.len(), writes.entry_bytes(), writes.deadline()), (0, 0, None));
+        writes.remove(EntryId::new(5, 6));
+        assert_eq!((writes.len(), writes.entry_bytes()), (0, 0));
     }
 }

@@ -21,7 +21,6 @@ use crate::raft::{Envelope, Index, Message, NodeId, Raft, Time};
 use crate::replica::group::capacity::state::has_expired_data;
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
-use crate::replica::group::requests::reads::Reads;
 use crate::replica::group::time::log_clock::LogClock;
 
 /// The shortest time between two rounds of ticks, if the first one has removed all expired keys.
@@ -121,7 +120,7 @@ pub fn send(core: &mut Core, now: Now, envelope: Envelope) {
 }
 
 /// Proposes ticks if keys are due, or if a read waits for a log time that no entry in the log has.
-pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
+pub fn tick(core: &mut Core, awaited_ms: Option<u64>, now: Now) {
     if !can_tick(core) || core.clock.undecided_until.is_some() {
         return;
     }
@@ -134,7 +133,7 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
 
     let log_time = core.log_time_ms(now);
     let newest_stamp = unapplied_stamp_ms(&core.clock, &core.raft);
-    let is_read_waiting = reads.earliest_stamp_ms().is_some_and(|stamp| stamp > newest_stamp);
+    let is_read_waiting = awaited_ms.is_some_and(|stamp| stamp > newest_stamp);
     let is_key_due = next_tick_ms(core).is_some_and(|due| due <= log_time);
     if !is_read_waiting && !is_key_due {
         return;

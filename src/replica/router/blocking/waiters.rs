@@ -28,7 +28,7 @@ use super::wait_queues::{QueuePosition, Selection, WaitQueues, count_in, size_by
 use super::waiter::{Phase, Waiter};
 use crate::acl::AuthContext;
 use crate::raft::{EntryId, Time};
-use crate::replica::group::requests::listener::BetweenEntries;
+use crate::replica::group::requests::between_entries::BetweenEntries;
 use crate::replica::group::requests::pending::PendingRequest;
 use crate::replica::group::{Group, Input, Now, Ticket};
 use crate::request::event::Event;
@@ -319,9 +319,11 @@ impl Waiters {
     }
 
     /// Answers the waiters in XREAD for which the entry that was just applied has added something.
+    /// `claim` says whether there is memory for a reply of a size. If not, an attempt waits for it.
     pub fn serve_readers(
         &mut self,
         state: &mut BetweenEntries,
+        mut claim: impl FnMut(Ticket, usize) -> bool,
         replies: &mut Vec<(Ticket, Reply)>,
     ) {
         if self.queued == 0 {
@@ -341,6 +343,7 @@ impl Waiters {
                 let batch = Batch::of(Command::Call(waiter.call.clone()));
                 if let Some(reply @ Reply::Answers(_)) = state.read(&batch, &waiter.auth)
                     && !is_nil(&reply)
+                    && claim(waiter.ticket, reply.size_bytes())
                 {
                     replies.push((waiter.ticket, reply));
                     self.remove(connection, EntryId::ZERO);

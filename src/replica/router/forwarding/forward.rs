@@ -15,9 +15,9 @@
 //!   meanwhile, it may have skipped the entry, so the write no longer counts as traced.
 //! - *Another leader is known*, and the connection has no traced write. A read is sent again. The
 //!   client of any other request is told that the outcome is unknown.
-//! - *The deadline passes.* It doesn't count for a write whose entry this node has as a committed
-//!   one. A node that lacks the entry waits as long as the leader keeps saying that it is committed.
-//!   The time behind earlier requests of its connection doesn't count either.
+//! - *The deadline of its connection passes.* It doesn't count for a write whose entry this node has as
+//!   a committed one. A node that lacks the entry waits as long as the leader keeps saying that it is
+//!   committed.
 //!
 //! A link that breaks may lose requests and replies. When this node has a path to the same leader
 //! again, or a reply is overdue, it sends an *inquiry*. The leader then repeats the replies, and
@@ -40,19 +40,20 @@ use std::time::Duration;
 use super::ids::{SentForward, SentForwards};
 use super::inquiries::{COMMIT_NOTICE, NOTICE_SPAN};
 use super::relay::{self, Path};
-use crate::raft::{Index, NodeId, Raft, Term, Time};
+use crate::raft::{EntryId, Index, NodeId, Raft, Term, Time};
 use crate::replica::group::requests::pending::{
-    OUTCOME_UNKNOWN, PendingRequest, Reclaimed, batch_of, is_logged_write, is_retryable, no_leader,
-    reads_of,
+    OUTCOME_UNKNOWN, batch_of, is_logged_write, is_retryable, no_leader, reads_of,
 };
 use crate::replica::group::{
-    Author, Forward, Group, Inquiry, LeaderReply, PeerMessage, RequestOutcome, Ticket,
+    Author, Forward, Group, Inquiry, LeaderReply, Now, PeerMessage, RequestOutcome, Ticket,
 };
-use crate::replica::router::requests::connection::Forwarded;
-use crate::replica::router::requests::connections::Connections;
+use crate::replica::router::requests::connection::{Forwarded, RouterConnection};
+use crate::replica::router::requests::connections::{Connections, Found};
 use crate::replica::router::requests::indeterminate::Whereabouts;
+use crate::replica::router::requests::reads;
 use crate::replica::router::requests::replies::Clients;
-use crate::replica::router::requests::timeouts::TimeoutStart;
+use crate::replica::router::requests::slot::{Executor, Slot, State};
+use crate::replica::router::requests::timeouts::restart_timeout;
 use crate::replica::router::tracking::delayed_replies::DelayedReplies;
 use crate::request::bytes::LIST_LIMIT;
 use crate::request::released::Reason;
@@ -75,9 +76,6 @@ pub struct Forwarding {
     pub highest_applied: Index,
     /// The highest id of a write whose deadline has passed.
     expired_id: u64,
-    /// The ids of the reads that their leader has given up. They wait for the next leader, or for the
-    /// entry of a later write.
-    given_up_reads: BTreeSet<u64>,
     /// The path at the last call of [`Self::inquire`].
     last_path: Option<Path>,
     /// When the next inquiry is due.
@@ -94,33 +92,27 @@ impl Forwarding {
         Self { sent: SentForwards::starting_at(seed), ..Self::default() }
     }
 
-    /// The forwarded requests of a connection.
-    #[inline]
-    pub fn of(&self, connections: &Connections, id: u64) -> Forwarded {
-        // A leader has none, so it saves the look-up.
-        if self.sent.len() == 0 {
-            return Forwarded::default();
-        }
-        connections.get(id).map(|connection| connection.forwarded).unwrap_or_default()
-    }
-
-    /// Sends a request to the leader.
+    /// Sends the request in a slot to the leader.
     pub fn send(
         &mut self,
-        group: &Group,
+        group: &mut Group,
         clients: &mut Clients,
         now: Time,
         path: Path,
-        pending: PendingRequest,
+        ticket: Ticket,
     ) {
-        let request = pending.request.clone();
-        let connection = clients.indeterminate.connection_for(pending.ticket);
-        let timeout = pending.deadline.since(now);
-        let bytes = request.size_bytes();
-        let id = self.sent.next_id();
+        let mut found = clients.connections.find(ticket).expect("the request has a slot");
+        let follows = self.unanswered_write_before(group, found.connection, ticket);
+        let is_behind_own = found.place > 0;
+        let progress_at = found.connection.progress_at;
+        let pending = &mut found.slot().pending;
+        restart_timeout(group, pending, if is_behind_own { now } else { progress_at });
+        group.note_forwarded(now, pending);
 
+        let request = pending.request.clone();
+        let timeout = pending.deadline.since(now);
+        let id = self.sent.next_id();
         let first_waiting = self.sent.iter().next().map_or(id, |sent| sent.id);
-        let follows = self.unanswered_write_before(group, &clients.connections, pending.ticket);
         let author = Some(Author {
             auth: pending.auth.clone(),
             run: group.config().run,
@@ -133,11 +125,12 @@ impl Forwarding {
         // A traced write names this process instance in its entry, so the log shows its outcome.
         let is_traced = is_logged_write(&request);
         if is_traced {
-            clients.trackers.note_forward(id, pending.ticket);
+            clients.trackers.note_forward(id, ticket);
         }
 
         self.total += 1;
-        let forwarded = clients.connections.forwarded_mut(pending.ticket.connection);
+        found.set_state(State::Forwarded { id, is_given_up: false });
+        let forwarded = &mut found.connection.forwarded;
         forwarded.count += 1;
         forwarded.traced += u32::from(is_traced);
         forwarded.path = Some(path);
@@ -145,10 +138,11 @@ impl Forwarding {
             forwarded.last_write_id = Some(id);
         }
         if !is_traced && !is_retryable(&request) {
-            forwarded.forbid_retries_before(&pending);
+            forwarded.forbid_retries_before(ticket);
         }
-        self.sent.insert(SentForward { id, pending, path, bytes, is_traced, is_committed: false });
+        self.sent.insert(SentForward { id, ticket, path, is_traced, is_write: is_traced });
 
+        let connection = clients.indeterminate.connection_for(ticket);
         let forward = Forward { id, term: path.term, timeout, connection, request, author };
         let message = relay::address(path.leader, path.relay, PeerMessage::Forward(forward));
         clients.outbox.messages.push(message);
@@ -158,22 +152,27 @@ impl Forwarding {
     fn unanswered_write_before(
         &self,
         group: &Group,
-        connections: &Connections,
+        connection: &RouterConnection,
         ticket: Ticket,
     ) -> Option<u64> {
         // The requests that a node makes itself share a connection, but not a purpose.
         if !ticket.source().is_own_client() || !group.fsm().format().has(Feature::ChainedForwards) {
             return None;
         }
-        let id = self.of(connections, ticket.connection).last_write_id?;
-        self.sent.get(id).map(|sent| sent.id)
+        self.sent.get(connection.forwarded.last_write_id?).map(|sent| sent.id)
+    }
+
+    /// Whether this node would recognise the entry of the forwarded request with this id.
+    pub fn is_traced(&self, id: u64) -> bool {
+        self.sent.get(id).is_some_and(|sent| sent.is_traced)
     }
 
     /// Lets the leader drop the waiting requests of a connection that ends. Each of them would
     /// otherwise get a whole timeout there, after the one before it.
     pub fn withdraw(&self, clients: &mut Clients, connection: u64) {
         // On another path it could overtake a request. There it follows the next inquiry.
-        let forwarded = self.of(&clients.connections, connection);
+        let forwarded =
+            clients.connections.get(connection).map(|it| it.forwarded).unwrap_or_default();
         if let Some(path) = forwarded.path.filter(|_| forwarded.count > 0) {
             send_withdrawal(clients, path, connection);
         }
@@ -192,6 +191,7 @@ impl Forwarding {
 
     /// Asks the leader for the outcome of the requests that have waited since the last inquiry, or
     /// of all requests of its term if the path `has_changed`.
+    #[cold]
     fn send_inquiry(&mut self, group: &Group, clients: &mut Clients, now: Time, has_changed: bool) {
         let Some(path @ Path { leader, term, relay }) = self.last_path else { return };
         let overdue_id = self.overdue_id;
@@ -205,14 +205,15 @@ impl Forwarding {
         let mut closed_connections = BTreeSet::new();
         for sent in asked.take(LIST_LIMIT) {
             ids.push(sent.id);
-            if let Some(forwarded) = forwarded_of(&mut clients.connections, sent) {
-                forwarded.last_inquired = forwarded.last_inquired.max(sent.pending.ticket.number);
-                if has_changed {
-                    // New requests of this connection now wait until the forwarded ones have ended.
-                    forwarded.path = None;
-                }
-            } else {
-                closed_connections.insert(sent.pending.ticket.connection);
+            let Ticket { connection: id, number } = sent.ticket;
+            let connection = clients.connections.get_mut(id).expect("the request has a slot");
+            connection.forwarded.last_inquired = connection.forwarded.last_inquired.max(number);
+            if has_changed {
+                // New requests of this connection now wait until the forwarded ones have ended.
+                connection.forwarded.path = None;
+            }
+            if connection.is_closed {
+                closed_connections.insert(id);
             }
         }
 
@@ -229,113 +230,134 @@ impl Forwarding {
     }
 
     /// Handles the reply to a forwarded request. If the node has refused it, the request had no
-    /// effect, and it is queued again.
+    /// effect, and it waits again.
     pub fn on_reply(
         &mut self,
-        group: &mut Group,
+        group: &Group,
         clients: &mut Clients,
         now: Time,
         (from, id): (NodeId, u64),
         LeaderReply { mut reply, applied }: LeaderReply,
     ) {
-        // This isn't the reply yet. The leader says that the write is committed, so it waits
-        // longer.
+        let sent = self.sent.get(id).copied().filter(|sent| sent.path.leader == from);
+        // This isn't the reply yet. The leader says that the write is committed, so it waits longer.
         if matches!(reply, COMMIT_NOTICE) {
-            let span = group.config().request_timeout.max(NOTICE_SPAN);
-            let is_its_leader = self.sent.get(id).is_some_and(|sent| sent.path.leader == from);
-            if is_its_leader {
-                self.sent.postpone(id, now + span);
+            if let Some(mut found) = sent.and_then(|sent| clients.connections.find(sent.ticket)) {
+                let span = group.config().request_timeout.max(NOTICE_SPAN);
+                let pending = &mut found.slot().pending;
+                pending.deadline = pending.deadline.max(now + span);
             }
             return;
         }
 
         self.highest_applied = self.highest_applied.max(applied.index);
-        let ends = |sent: &SentForward| sent.path.leader == from && !may_learn_more(sent, &reply);
-        let Some(sent) = self.sent.take_if(id, ends) else {
-            let is_given_up = |sent: &SentForward| {
-                sent.path.leader == from && reads_of(&sent.pending.request).is_some()
-            };
-            if self.sent.get(id).is_some_and(is_given_up) {
-                self.given_up_reads.insert(id);
+        let Some(sent @ SentForward { ticket, .. }) = sent else { return };
+        let mut found = slot_of(&mut clients.connections, &sent);
+        let request = &found.slot().pending.request;
+        let is_read = reads_of(request).is_some();
+        if may_learn_more(&sent, request, &reply) {
+            if is_read {
+                found.set_state(State::Forwarded { id, is_given_up: true });
+                self.end_overtaken_reads(group, clients, ticket.connection);
             }
             return;
-        };
-        if !has_all_answers(&sent.pending.request, &reply) {
+        }
+        if !has_all_answers(request, &reply) {
             reply = Reply::Error(ErrorKind::Unknown, OUTCOME_UNKNOWN.to_owned());
         }
+
+        // Later reads of the connection wait for the entry that this request has seen.
+        self.sent.take_if(id, |_| true);
+        note_ended(found.connection, &sent);
+        found.connection.last_write = found.connection.last_write.max(applied);
+        let is_refused = matches!(reply, Reply::Error(ErrorKind::NoLeader, _));
+        if is_refused && !group.refuses_writes() {
+            found.slot().pending.not_before = now + RETRY_AFTER;
+            return clients.requeue(group, ticket);
+        }
+        if !is_refused {
+            found.connection.forwarded.forbid_retries_before(ticket);
+        }
+        let has_earlier = found.place > 0;
+        found.set_state(State::Executed(Executor::Task));
 
         // Other connections have to follow the write even if its own has closed.
         if matches!(reply, Reply::Error(ErrorKind::Unknown, _)) {
             note_unknown(clients, &sent);
-        } else if applied > group.applied() && is_logged_write(&sent.pending.request) {
+        } else if applied > group.applied() && sent.is_write {
             clients.indeterminate.note_answered(id, applied);
         }
-
-        let Some(forwarded) = note_ended(&mut clients.connections, &sent) else { return };
-        let pending = sent.pending;
-        group.note_seen(pending.ticket, applied);
-        let is_refused = matches!(reply, Reply::Error(ErrorKind::NoLeader, _));
-        if !is_refused {
-            forwarded.forbid_retries_before(&pending);
-        } else if !group.refuses_writes() {
-            let not_before = now + RETRY_AFTER;
-            return clients.requeue(group, PendingRequest { not_before, ..pending });
+        if has_earlier {
+            self.end_overtaken_reads(group, clients, ticket.connection);
         }
 
         // A tracking client would read the old value from its cache after this reply.
-        let precedes_invalidation = clients.trackers.has(pending.ticket.connection)
+        let precedes_invalidation = clients.trackers.has(ticket.connection)
             && applied > group.applied()
             && matches!(reply, Reply::Answers(_))
-            && reads_of(&pending.request).is_none();
+            && !is_read;
         if precedes_invalidation {
-            return self.delayed.add(now, pending.ticket, LeaderReply { reply, applied });
+            return self.delayed.add(now, ticket, LeaderReply { reply, applied });
         }
-        clients.tell(pending.ticket, RequestOutcome::Reply(reply), applied);
+        clients.tell(ticket, RequestOutcome::Reply(reply), applied);
     }
 
-    /// Removes a write whose entry is about to be applied here, and the reads before it.
-    pub fn reclaim(&mut self, connections: &mut Connections, id: u64) -> Option<Reclaimed> {
-        let write = self.sent.take_if(id, |_| true)?;
-        let connection = write.pending.ticket.connection;
-        let forwarded = *note_ended(connections, &write)?;
+    /// Takes over a forwarded write just before its entry is applied, as if this node had appended it.
+    /// The forwarded reads before it are served here, as of the entry's stamp.
+    pub fn reclaim(
+        &mut self,
+        group: &mut Group,
+        connections: &mut Connections,
+        now: Now,
+        (id, entry): (u64, EntryId),
+        stamp_ms: u64,
+    ) {
+        let Some(write) = self.sent.take_if(id, |_| true) else { return };
+        let mut found = slot_of(connections, &write);
+        note_ended(found.connection, &write);
+        found.set_state(State::Appended { entry, command: None });
+        found.connection.last_write = found.connection.last_write.max(entry);
+        found.connection.last_appended = found.connection.last_appended.max(entry);
+        group.adopt_write(write.ticket, entry);
 
-        let is_earlier_read = |SentForward { pending, .. }: &SentForward| {
-            pending.ticket.connection == connection
-                && reads_of(&pending.request).is_some()
-                && !forwarded.is_overtaken(pending)
-        };
-        let has_reads = forwarded.count > forwarded.traced;
-        let reads = if has_reads { self.sent.take_before(id, is_earlier_read) } else { Vec::new() };
-        for read in &reads {
-            note_ended(connections, read);
+        let Found { connection, place: end, .. } = found;
+        let mut earlier_reads = Vec::new();
+        if connection.forwarded.count > connection.forwarded.traced {
+            let is_served = |slot: &&Slot| {
+                let pending = &slot.pending;
+                reads_of(&pending.request).is_some()
+                    && !connection.forwarded.is_overtaken(pending.ticket)
+            };
+            earlier_reads
+                .extend(connection.slots().range(..end).filter(is_served).filter_map(id_of));
         }
+        connection.forwarded.forbid_retries_before(write.ticket);
 
-        forwarded_of(connections, &write)?.forbid_retries_before(&write.pending);
-        let reads = reads.into_iter().map(|read| read.pending).collect();
-        Some(Reclaimed { write: write.pending, reads })
+        for id in earlier_reads {
+            let read = self.sent.take_if(id, |_| true).expect("a forwarded slot has its id");
+            let mut found = slot_of(connections, &read);
+            note_ended(found.connection, &read);
+            let executed = reads::execute(group, now, found.slot(), stamp_ms);
+            found.set_state(executed);
+        }
     }
 
     /// Stops relying on the log for the present writes, because a snapshot may hide their entries.
     pub fn stop_tracing(&mut self, connections: &mut Connections) {
-        self.sent.restore_deadlines();
-        for sent in self.sent.iter_mut() {
-            let was_traced = std::mem::take(&mut sent.is_traced);
-            if was_traced && let Some(forwarded) = forwarded_of(connections, sent) {
-                forwarded.traced = forwarded.traced.saturating_sub(1);
-                if !is_retryable(&sent.pending.request) {
-                    forwarded.forbid_retries_before(&sent.pending);
-                }
+        for sent in self.sent.iter_mut().filter(|sent| sent.is_traced) {
+            sent.is_traced = false;
+            let mut found = slot_of(connections, sent);
+            found.connection.forwarded.traced -= 1;
+            if !is_retryable(&found.slot().pending.request) {
+                found.connection.forwarded.forbid_retries_before(sent.ticket);
             }
         }
     }
 
     /// Ends the requests that were sent to leaders of earlier terms, as far as that is possible
-    /// yet. Those that had no effect are queued again, unless a later request of their connection
+    /// yet. Those that had no effect wait again, unless a later request of their connection
     /// may have had one. `led_term` is the term of the present path.
     pub fn settle(&mut self, group: &Group, clients: &mut Clients, led_term: Option<Term>) {
-        if !self.given_up_reads.is_empty() {
-            self.end_overtaken_reads(group, clients);
-        }
         if self.sent.len() == 0 {
             return;
         }
@@ -348,90 +370,65 @@ impl Forwarding {
         };
         let term = led_term.map_or(applied_term, |term| term.max(applied_term));
         let outdated = self.sent.take_outdated(term, |sent| {
-            sent.path.term < applied_term || has_no_traced(sent.pending.ticket.connection)
+            sent.path.term < applied_term || has_no_traced(sent.ticket.connection)
         });
 
-        for sent in outdated {
+        for sent @ SentForward { ticket, .. } in outdated {
             if !sent.is_traced {
                 note_unknown(clients, &sent);
             }
-            let Some(&mut forwarded) = note_ended(&mut clients.connections, &sent) else {
-                continue;
-            };
+            let mut found = slot_of(&mut clients.connections, &sent);
+            note_ended(found.connection, &sent);
+            let is_overtaken = found.connection.forwarded.is_overtaken(ticket);
 
-            let pending = sent.pending;
-            match &pending.request {
+            match &found.slot().pending.request {
                 // A transfer is done when the right node leads.
                 Request::Transfer { to } if is_leader_named(group.raft(), to.as_deref()) => {
-                    clients.reply(group, pending.ticket, Reply::Done);
+                    clients.reply(group, ticket, Reply::Done);
                 }
                 // A leader never removes itself. It hands over leadership, and leaves that to the
                 // next leader.
                 Request::Leave { name } if group.is_member_called(sent.path.leader, name) => {
-                    clients.requeue(group, pending);
+                    clients.requeue(group, ticket);
                 }
                 request if !sent.is_traced && !is_retryable(request) => {
-                    clients.tell(pending.ticket, RequestOutcome::Unknown, group.applied());
+                    clients.tell(ticket, RequestOutcome::Unknown, group.applied());
                 }
-                _ if forwarded.is_overtaken(&pending) => {
-                    clients.reply(group, pending.ticket, no_leader());
-                }
-                _ => clients.requeue(group, pending),
+                _ if is_overtaken => clients.reply(group, ticket, no_leader()),
+                _ => clients.requeue(group, ticket),
             }
         }
     }
 
-    /// Ends the reads that were given up, once a later request of their connection has ended. No node
-    /// may serve them then, and until their deadline they would hold up all later replies.
-    fn end_overtaken_reads(&mut self, group: &Group, clients: &mut Clients) {
-        let Self { given_up_reads, sent: all, .. } = self;
-        given_up_reads.retain(|&id| {
-            let is_overtaken = |sent: &SentForward| {
-                let forwarded = forwarded_of(&mut clients.connections, sent);
-                forwarded.is_some_and(|forwarded| forwarded.is_overtaken(&sent.pending))
-            };
-            let Some(read) = all.take_if(id, is_overtaken) else { return all.get(id).is_some() };
+    /// Ends the reads of a connection that were given up, once a later request has ended. No node may
+    /// serve them then, and until their deadline they would hold up all later replies.
+    fn end_overtaken_reads(&mut self, group: &Group, clients: &mut Clients, connection: u64) {
+        let Some(connection) = clients.connections.get(connection) else { return };
+        let is_overtaken = |slot: &&Slot| connection.forwarded.is_overtaken(slot.pending.ticket);
+        let is_given_up =
+            |slot: &&Slot| matches!(slot.state(), State::Forwarded { is_given_up: true, .. });
+        let reads = connection.slots().iter().take_while(is_overtaken).filter(is_given_up);
 
-            note_ended(&mut clients.connections, &read);
-            clients.reply(group, read.pending.ticket, no_leader());
-            false
-        });
+        for id in Vec::from_iter(reads.filter_map(id_of)) {
+            let read = self.sent.take_if(id, |_| true).expect("a forwarded slot has its id");
+            note_ended(slot_of(&mut clients.connections, &read).connection, &read);
+            clients.reply(group, read.ticket, no_leader());
+        }
     }
 
-    /// Ends the requests whose deadline has passed.
-    pub fn expire(&mut self, group: &Group, clients: &mut Clients, now: Time) {
-        if !group.serves() {
-            self.sent.restore_deadlines();
+    /// Ends the request with this id, whose deadline has passed.
+    pub fn end_late(&mut self, group: &Group, clients: &mut Clients, id: u64) {
+        let sent = self.sent.take_if(id, |_| true).expect("a forwarded slot has its id");
+        let mut found = slot_of(&mut clients.connections, &sent);
+        note_ended(found.connection, &sent);
+        if is_retryable(&found.slot().pending.request) {
+            return clients.tell(sent.ticket, RequestOutcome::Overtaken, group.applied());
         }
 
-        // A write whose entry is committed here doesn't time out, because applying it will give its
-        // reply. That doesn't hold on a node that has stopped serving.
-        let committed = group.committed_forwards().take_while(|_| group.serves());
-        // One by one, because the failure of a request ends the wait of those behind it.
-        for id in self.sent.find_late(now, committed) {
-            let sent = self.sent.get(id).expect("it has just been found");
-            if let Some(deadline) = later_deadline(group, &clients.connections, now, &sent.pending)
-            {
-                self.sent.postpone(id, deadline);
-                continue;
-            }
-
-            let sent = self.sent.take_if(id, |_| true).expect("it has just been found");
-            let has_no_effect = is_retryable(&sent.pending.request);
-            if !has_no_effect {
-                self.expired_id = self.expired_id.max(id);
-                note_unknown(clients, &sent);
-            }
-
-            let Some(forwarded) = note_ended(&mut clients.connections, &sent) else { continue };
-            let outcome = if has_no_effect {
-                RequestOutcome::Overtaken
-            } else {
-                forwarded.forbid_retries_before(&sent.pending);
-                RequestOutcome::Unknown
-            };
-            clients.tell(sent.pending.ticket, outcome, group.applied());
-        }
+        found.connection.forwarded.forbid_retries_before(sent.ticket);
+        self.expired_id = self.expired_id.max(id);
+        note_unknown(clients, &sent);
+        clients.tell(sent.ticket, RequestOutcome::Unknown, group.applied());
     }
 }
 
@@ -440,58 +437,37 @@ fn send_withdrawal(clients: &mut Clients, path: Path, connection: u64) {
     clients.outbox.messages.push(relay::address(path.leader, path.relay, withdrawal));
 }
 
-/// The forwarded requests of a request's connection, if that is open.
-fn forwarded_of<'a>(
-    connections: &'a mut Connections,
-    sent: &SentForward,
-) -> Option<&'a mut Forwarded> {
-    Some(&mut connections.get_mut(sent.pending.ticket.connection)?.forwarded)
+/// The slot of a forwarded request. It has one even if its connection has closed.
+fn slot_of<'a>(connections: &'a mut Connections, sent: &SentForward) -> Found<'a> {
+    connections.find(sent.ticket).expect("a forwarded request has a slot")
 }
 
-/// Notes that a request is no longer at the leader. Returns the others of its connection.
-fn note_ended<'a>(
-    connections: &'a mut Connections,
-    sent: &SentForward,
-) -> Option<&'a mut Forwarded> {
-    let forwarded = forwarded_of(connections, sent)?;
-    forwarded.count = forwarded.count.saturating_sub(1);
-    forwarded.traced = forwarded.traced.saturating_sub(sent.is_traced.into());
-    Some(forwarded)
+/// The id under which the request in a slot is at the leader.
+fn id_of(slot: &Slot) -> Option<u64> {
+    if let &State::Forwarded { id, .. } = slot.state() { Some(id) } else { None }
+}
+
+/// Notes that a request is no longer at the leader.
+fn note_ended(connection: &mut RouterConnection, sent: &SentForward) {
+    let Forwarded { count, traced, .. } = &mut connection.forwarded;
+    *count -= 1;
+    *traced -= u32::from(sent.is_traced);
 }
 
 /// Notes that a request ends with an unknown outcome, if it is a write.
 fn note_unknown(clients: &mut Clients, sent: &SentForward) {
-    if let Request::Run { batch, .. } = &sent.pending.request
-        && !batch.only_reads()
-    {
+    let slot = clients.connections.slot(sent.ticket).expect("a forwarded request has a slot");
+    if let Some(batch) = batch_of(&slot.pending.request).filter(|batch| !batch.only_reads()) {
         let whereabouts = Whereabouts::Forwarded { id: sent.id, term: sent.path.term };
-        clients.indeterminate.note_unknown(sent.pending.ticket, batch, whereabouts);
+        clients.indeterminate.note_unknown(sent.ticket, batch, whereabouts);
     }
 }
 
-/// The new deadline of a late request, if it has only waited behind its own connection.
-fn later_deadline(
-    group: &Group,
-    connections: &Connections,
-    now: Time,
-    pending: &PendingRequest,
-) -> Option<Time> {
-    let connection = connections.get(pending.ticket.connection)?;
-    let timeout = group.config().request_timeout;
-    let deadline = match TimeoutStart::of(group, connection, pending) {
-        TimeoutStart::Fixed => return None,
-        TimeoutStart::At(start) => start + timeout,
-        // It is looked at again soon, so that it fails together with the earlier request.
-        TimeoutStart::BehindOwn => (connection.progress_at + timeout).max(now + INQUIRY_INTERVAL),
-    };
-    (deadline > now).then_some(deadline)
-}
-
 /// Whether a request keeps waiting after this reply, because the leader doesn't know the outcome.
-fn may_learn_more(sent: &SentForward, reply: &Reply) -> bool {
+fn may_learn_more(sent: &SentForward, request: &Request, reply: &Reply) -> bool {
     let Reply::Error(ErrorKind::Unknown, _) = reply else { return false };
     // The leader has lost its majority, so the next one may still serve the read.
-    if batch_of(&sent.pending.request).is_some_and(Batch::only_reads) {
+    if batch_of(request).is_some_and(Batch::only_reads) {
         return reply.reason() == Some(Reason::OutcomeUnknown);
     }
     // This node's own log will show the outcome. A node that needs a relay may get no entries.

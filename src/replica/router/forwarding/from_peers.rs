@@ -9,6 +9,7 @@ use crate::replica::group::requests::pending::{PendingRequest, no_leader};
 use crate::replica::group::{
     AskedCommand, Forward, GroupMessage, Inquiry, LeaderReply, Now, PeerMessage,
 };
+use crate::replica::router::requests::slot::Slot;
 use crate::replica::router::router::Router;
 use crate::request::{ErrorKind, Reply, Request};
 
@@ -29,7 +30,7 @@ impl Router {
             PeerMessage::ForwardReply { id, answer } => {
                 self.on_forward_reply(now, from, id, answer)
             }
-            PeerMessage::Inquiry(inquiry) => self.on_inquiry(now, from, None, &inquiry),
+            PeerMessage::Inquiry(inquiry) => self.on_inquiry(from, None, &inquiry),
             PeerMessage::Withdrawal { connection } => self.on_withdrawal(from, connection),
             // `from` has relayed this message for `sender`, which has no link to this node.
             PeerMessage::PassedOn(sender, inner) => self.on_passed_on(now, sender, from, *inner),
@@ -113,7 +114,7 @@ impl Router {
             self.follow_leader(now);
             if self.forwarding.sent.len() > 0 {
                 // These requests wait for the first entry of the new term.
-                self.group.ask_for_commit_index();
+                self.group.read_index();
             }
         }
     }
@@ -126,7 +127,7 @@ impl Router {
             PeerMessage::ForwardReply { id, answer } => {
                 self.on_forward_reply(now, from, id, answer)
             }
-            PeerMessage::Inquiry(inquiry) => self.on_inquiry(now, from, relay, &inquiry),
+            PeerMessage::Inquiry(inquiry) => self.on_inquiry(from, relay, &inquiry),
             PeerMessage::Withdrawal { connection } => self.on_withdrawal(from, connection),
             // The decoder refuses a frame in which a relay passes on any other message.
             _ => {}
@@ -140,17 +141,17 @@ impl Router {
     }
 
     /// Tells another node what has become of the requests that it has forwarded.
-    fn on_inquiry(&mut self, now: Now, from: NodeId, relay: Option<NodeId>, inquiry: &Inquiry) {
+    fn on_inquiry(&mut self, from: NodeId, relay: Option<NodeId>, inquiry: &Inquiry) {
         let Self { group, clients, .. } = self;
-        clients.remote.answer_inquiry(group, now.time, from, relay, inquiry, &mut clients.outbox);
+        clients.remote.answer_inquiry(group, from, relay, inquiry, &mut clients.outbox);
     }
 
     /// Refuses the queued requests of another node's connection, which has ended.
     fn on_withdrawal(&mut self, from: NodeId, connection: u64) {
         let Self { group, clients, .. } = self;
         let connection = connection_of_peer(from, connection);
-        for pending in clients.connections.take_of(connection, |_| true) {
-            clients.reply(group, pending.ticket, leader_busy());
+        for ticket in clients.connections.tickets_of(connection, Slot::is_waiting) {
+            clients.reply(group, ticket, leader_busy());
         }
     }
 
@@ -184,19 +185,20 @@ impl Router {
         let Forward { id, timeout, connection, request, author, .. } = forward;
         let (auth, run) = author.map(|author| (author.auth, author.run)).unzip();
         let ticket = remote.received.insert(Sender { node: from, run, id, relay }, connection);
-        if let Some(error) = refusal {
-            return self.clients.reply(&self.group, ticket, error);
-        }
-        if matches!(request, Ping | Status | Members | Version | Usage(_)) {
+        let refusal = refusal.or_else(|| {
             let reason = "this request can't be forwarded: every node answers it itself";
-            let error = Reply::Error(ErrorKind::Invalid, reason.to_owned());
-            return self.clients.reply(&self.group, ticket, error);
-        }
+            let is_local = matches!(request, Ping | Status | Members | Version | Usage(_));
+            is_local.then(|| Reply::Error(ErrorKind::Invalid, reason.to_owned()))
+        });
 
         // The sender says how long it still waits.
         let timeout = timeout.min(self.group.config().request_timeout);
         let auth = auth.unwrap_or_default();
         let pending = PendingRequest::arriving(ticket, request, auth, now.time, timeout);
-        self.accept(now, pending);
+        self.clients.connections.add(pending);
+        match refusal {
+            Some(error) => self.clients.reply(&self.group, ticket, error),
+            None => self.accept(now, ticket),
+        }
     }
 }

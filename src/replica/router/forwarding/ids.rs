@@ -5,8 +5,7 @@ use std::hash::BuildHasher;
 
 use super::id_map::IdMap;
 use super::relay::Path;
-use crate::raft::{NodeId, Term, Time};
-use crate::replica::group::requests::pending::{EarliestDeadline, PendingRequest, is_logged_write};
+use crate::raft::{NodeId, Term};
 use crate::replica::group::requests::ticket::Ticket;
 use crate::replica::group::{Forward, Inquiry, Origin, RequestSource, Run};
 
@@ -15,21 +14,18 @@ use crate::replica::group::{Forward, Inquiry, Origin, RequestSource, Run};
 const COUNT_BITS: u32 = 40;
 
 /// A request that was forwarded to the leader.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Copy)]
 pub struct SentForward {
     /// The id that its reply and its entry will have.
     pub id: u64,
-    /// The client's request, in case it has to be sent again.
-    pub pending: PendingRequest,
+    /// The ticket of its slot.
+    pub ticket: Ticket,
     /// The leader that it was sent to, and the term of that leader.
     pub path: Path,
     /// Whether this node will see the request's entry, if it gets one.
     pub is_traced: bool,
-    /// Whether this node's log has the request's entry as a committed one. Then the deadline doesn't
-    /// count.
-    pub is_committed: bool,
-    /// Memory that the request takes.
-    pub bytes: usize,
+    /// Whether it is a write that needs an entry.
+    pub is_write: bool,
 }
 
 /// The requests that this node has forwarded and that have no reply yet.
@@ -37,8 +33,6 @@ pub struct SentForward {
 pub struct SentForwards {
     last: u64,
     sent: IdMap<SentForward>,
-    bytes: usize,
-    due: EarliestDeadline,
     /// A lower bound for the terms of all requests.
     lowest_term: Term,
 }
@@ -63,8 +57,6 @@ impl SentForwards {
 
     /// Adds a request.
     pub fn insert(&mut self, sent: SentForward) {
-        self.bytes += sent.bytes;
-        self.due.include(sent.pending.deadline);
         self.lowest_term = self.lowest_term.min(sent.path.term);
         self.sent.add(sent.id, sent);
     }
@@ -75,24 +67,7 @@ impl SentForwards {
         id: u64,
         is_taken: impl FnOnce(&SentForward) -> bool,
     ) -> Option<SentForward> {
-        let sent = self.sent.take_if(id, is_taken)?;
-        self.bytes -= sent.bytes;
-        Some(sent)
-    }
-
-    fn take(&mut self, is_taken: impl Fn(&SentForward) -> bool) -> Vec<SentForward> {
-        self.take_before(self.last + 1, is_taken)
-    }
-
-    /// Removes the matching requests with lower ids than this, in order.
-    pub fn take_before(
-        &mut self,
-        id: u64,
-        is_taken: impl Fn(&SentForward) -> bool,
-    ) -> Vec<SentForward> {
-        let taken = self.sent.take_before(id, is_taken);
-        self.bytes -= taken.iter().map(|sent| sent.bytes).sum::<usize>();
-        taken
+        self.sent.take_if(id, is_taken)
     }
 
     /// Removes the matching requests that were sent to leaders of earlier terms than this.
@@ -104,7 +79,8 @@ impl SentForwards {
         if self.lowest_term >= term {
             return Vec::new();
         }
-        let taken = self.take(|sent| sent.path.term < term && is_taken(sent));
+        let taken =
+            self.sent.take_before(self.last + 1, |sent| sent.path.term < term && is_taken(sent));
         self.lowest_term = self.sent.values().map(|sent| sent.path.term).fold(term, Term::min);
         taken
     }
@@ -117,7 +93,7 @@ impl SentForwards {
     /// Whether a write with this id or a lower one has no reply yet.
     pub fn has_write_through(&self, id: u64) -> bool {
         let mut earlier = self.iter().take_while(|sent| sent.id <= id);
-        earlier.any(|sent| is_logged_write(&sent.pending.request))
+        earlier.any(|sent| sent.is_write)
     }
 
     /// All requests, in order, for a caller that changes them.
@@ -125,59 +101,9 @@ impl SentForwards {
         self.sent.values_mut()
     }
 
-    /// The ids of the requests whose deadline has passed, other than committed writes. `committed`
-    /// has the ids of those. It is read only if a traced write is late. The caller has to remove or
-    /// [postpone](Self::postpone) each of them.
-    pub fn find_late(&mut self, now: Time, committed: impl IntoIterator<Item = u64>) -> Vec<u64> {
-        if !self.due.is_reached(now) {
-            return Vec::new();
-        }
-
-        let is_late = |sent: &SentForward| sent.pending.deadline <= now && !sent.is_committed;
-        let reads_log = self.iter().any(|sent| sent.is_traced && is_late(sent));
-        if reads_log {
-            for id in committed {
-                if let Some(sent) = self.sent.get_mut(id) {
-                    sent.is_committed = true;
-                }
-            }
-        }
-
-        let in_time = self.iter().filter(|sent| !sent.is_committed && !is_late(sent));
-        self.due = in_time.map(|sent| sent.pending.deadline).collect();
-        self.iter().filter(|sent| is_late(sent)).map(|sent| sent.id).collect()
-    }
-
     /// The request with this id, if it has no reply yet.
     pub fn get(&self, id: u64) -> Option<&SentForward> {
         self.sent.get(id)
-    }
-
-    /// Lets the deadlines of the committed writes count again, because this node may never apply
-    /// their entries.
-    pub fn restore_deadlines(&mut self) {
-        for sent in self.sent.values_mut().filter(|sent| sent.is_committed) {
-            sent.is_committed = false;
-            self.due.include(sent.pending.deadline);
-        }
-    }
-
-    /// Lets a request wait at least until this time.
-    pub fn postpone(&mut self, id: u64, deadline: Time) {
-        if let Some(sent) = self.sent.get_mut(id) {
-            sent.pending.deadline = sent.pending.deadline.max(deadline);
-            self.due.include(sent.pending.deadline);
-        }
-    }
-
-    /// A lower bound for all deadlines.
-    pub fn deadline(&self) -> Option<Time> {
-        self.due.at()
-    }
-
-    /// Memory that the requests take.
-    pub fn bytes(&self) -> usize {
-        self.bytes
     }
 
     /// Number of requests without a reply.
@@ -316,28 +242,18 @@ mod tests {
     use crate::replica::group::Author;
     use crate::request::Request;
 
-    fn add(sent_forwards: &mut SentForwards, term: u64, deadline: u64) -> u64 {
+    fn add(sent_forwards: &mut SentForwards, term: u64) -> u64 {
         let ticket = Ticket { connection: 1, number: 1 };
-        let deadline = Time::from_millis(deadline);
-        let pending =
-            PendingRequest::new(ticket, Request::OpenSession, Default::default(), deadline);
         let path = Path { leader: NodeId(1), term: Term(term), relay: None };
         let id = sent_forwards.next_id();
-        sent_forwards.insert(SentForward {
-            id,
-            pending,
-            path,
-            bytes: 0,
-            is_traced: true,
-            is_committed: false,
-        });
+        sent_forwards.insert(SentForward { id, ticket, path, is_traced: true, is_write: true });
         id
     }
 
     #[test]
     fn a_request_is_taken_only_once() {
         let mut sent_forwards = SentForwards::default();
-        let id = add(&mut sent_forwards, 1, 10);
+        let id = add(&mut sent_forwards, 1);
         assert!(sent_forwards.take_if(id, |_| false).is_none());
         assert!(sent_forwards.take_if(id, |_| true).is_some());
         assert!(sent_forwards.take_if(id, |_| true).is_none());
@@ -346,12 +262,11 @@ mod tests {
     #[test]
     fn requests_to_an_earlier_leader_are_outdated() {
         let mut sent_forwards = SentForwards::default();
-        add(&mut sent_forwards, 1, 10);
-        add(&mut sent_forwards, 2, 20);
+        add(&mut sent_forwards, 1);
+        add(&mut sent_forwards, 2);
         assert!(sent_forwards.take_outdated(Term(2), |_| false).is_empty());
         assert_eq!(sent_forwards.take_outdated(Term(2), |_| true).len(), 1);
-        assert!(sent_forwards.find_late(Time::from_millis(19), []).is_empty());
-        assert_eq!(sent_forwards.find_late(Time::from_millis(20), []), [2]);
+        assert_eq!(sent_forwards.len(), 1);
     }
 
     /// A follower may restart while the leader still works on a request of its last process. That

@@ -1,10 +1,10 @@
 //! What this node does for other nodes, as their leader or their relay.
 
 use super::ids::{ReceivedForwards, Sender};
-use super::inquiries::{COMMIT_NOTICE, NOTICE_SPAN, StoredReplies};
+use super::inquiries::{COMMIT_NOTICE, StoredReplies};
 use super::peers::Peers;
 use super::relay;
-use crate::raft::{NodeId, Time};
+use crate::raft::NodeId;
 use crate::replica::group::requests::pending::no_leader;
 use crate::replica::group::{Group, Inquiry, LeaderReply, PeerMessage, Ticket};
 use crate::replica::router::outbox::Outbox;
@@ -31,7 +31,6 @@ impl Remote {
     pub fn answer_inquiry(
         &mut self,
         group: &Group,
-        now: Time,
         from: NodeId,
         relay: Option<NodeId>,
         inquiry: &Inquiry,
@@ -51,7 +50,7 @@ impl Remote {
         }
 
         // A notice keeps the node from timing out a write that is committed, but not applied yet.
-        for ticket in group.committed_writes_due_by(now + NOTICE_SPAN) {
+        for ticket in group.committed_writes() {
             if let Some(id) = self.received.id_in(ticket, from, inquiry) {
                 let answer = LeaderReply { reply: COMMIT_NOTICE, applied: group.applied() };
                 let notice = PeerMessage::ForwardReply { id, answer };

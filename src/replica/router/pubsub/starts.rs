@@ -54,15 +54,17 @@ impl Starts {
         self.waiting.is_empty()
     }
 
-    /// Adds the request with this number, which has arrived in this turn.
-    pub fn add(&mut self, sequence: u64) {
+    /// Adds the request with this number, which begins in this turn. Its connection has seen the entries
+    /// up to `written`, so those precede it.
+    pub fn add(&mut self, sequence: u64, written: Index) {
         let since_ms = match self.known_commit {
             Some(_) => None,
             // The client may have received an earlier message already, from the node's previous
             // process instance.
             None => self.started_ms.max(Some(self.wall_ms.saturating_sub(COMMIT_MARGIN_MS))),
         };
-        self.waiting.push_back(CollectionStart { sequence, after: self.known_commit, since_ms });
+        let after = self.known_commit.map(|commit| commit.max(written));
+        self.waiting.push_back(CollectionStart { sequence, after, since_ms });
     }
 
     /// Removes a request that collects from this entry on, and returns its number.

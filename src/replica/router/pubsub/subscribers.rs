@@ -136,13 +136,14 @@ impl Subscribers {
 
     /// Takes a client's request to subscribe or unsubscribe. Returns the one that has to be
     /// submitted in its place, or `None` if no topic goes through the log, so that it is answered
-    /// at once.
+    /// at once. It gets no message of an entry up to `written`, which its connection has seen.
     pub fn change(
         &mut self,
         group: &Group,
         now: Time,
         ticket: Ticket,
         changes: Changes,
+        written: Index,
     ) -> Option<(Ticket, Request)> {
         let connection = ticket.connection;
         let topics = self.topics.entry(connection).or_default();
@@ -166,7 +167,7 @@ impl Subscribers {
         let sequence = self.sequence + 1;
         self.pending.insert(sequence, pending);
         if adds(&replicated) {
-            self.starts.add(sequence);
+            self.starts.add(sequence, written);
         }
         Some(self.send_changes(group, connection, sequence, replicated))
     }
@@ -411,7 +412,9 @@ impl Subscribers {
         self.starts.drop_ended(|sequence| !self.pending.contains_key(&sequence));
 
         clients.outbox.pushes.append(&mut self.pushes);
-        clients.outbox.replies.append(&mut self.replies);
+        for (ticket, reply) in self.replies.drain(..) {
+            clients.answer(ticket, reply);
+        }
 
         if self.backlog.len() + self.pending.len() + self.removals.len() > 0 {
             let at = if self.backlog.is_empty() { self.deadlines_due_at } else { now };

@@ -1,18 +1,21 @@
 //! Handles the requests of this node's own clients, from their arrival until they are accepted.
 
+use super::connection::RouterConnection;
 use super::replies::Clients;
-use super::timeouts::TimeoutStart;
+use super::slot::{Executor, Slot, State};
 use crate::acl::AuthContext;
-use crate::replica::group::requests::buffers::{ClientBuffers, if_large};
-use crate::replica::group::requests::pending::{PendingRequest, TOO_MANY_PENDING, no_leader};
-use crate::replica::group::{Now, Ticket};
+use crate::replica::group::requests::pending::{PendingRequest, Wait, no_leader, too_many_pending};
+use crate::replica::group::{Now, RequestSource, Ticket};
 use crate::replica::router::router::Router;
 use crate::request::call::pubsub::changes_of;
-use crate::request::{ErrorKind, Reply, Request};
+use crate::request::{Reply, Request};
 use crate::types::Unblock;
 
-/// The paused requests of all connections may take this many times the limit on pending ones.
-const PAUSED_FACTOR: usize = 4;
+/// Whether a change of subscriptions at this position has to wait. It follows the earlier writes of its
+/// connection, but passes the reads. Clients send SUBSCRIBE, don't wait, and rely on it at once.
+pub fn follows_write(connection: &RouterConnection, place: usize) -> bool {
+    connection.slots().range(..place).any(Slot::is_unfinished_write)
+}
 
 impl Router {
     /// Begins a new request, or pauses it until the window of its connection has room.
@@ -37,10 +40,19 @@ impl Router {
             pending.deadline = now.time + timeout.saturating_sub(read.waited);
         }
 
-        if connections.admit(&mut self.group, &mut pending) {
-            self.begin(now, pending);
-        } else {
-            self.pause(pending);
+        if !ticket.source().is_own_client() {
+            connections.add(pending);
+        } else if !connections.admit(&mut self.group, pending) {
+            return self.limit_paused(ticket);
+        }
+        self.begin(now, ticket);
+    }
+
+    /// Begins a further attempt of a blocking command, or pauses it.
+    pub(in crate::replica::router) fn on_attempt(&mut self, now: Now, attempt: PendingRequest) {
+        let ticket = attempt.ticket;
+        if self.clients.connections.admit_attempt(&mut self.group, attempt) {
+            self.begin(now, ticket);
         }
     }
 
@@ -50,62 +62,48 @@ impl Router {
         self.shards.add_cluster_client(connection);
     }
 
-    /// Takes a measurement of the buffers of this node's clients.
-    pub(in crate::replica::router) fn set_buffers(&mut self, buffers: ClientBuffers) {
-        self.clients.connections.bursts.buffers = buffers;
-        self.shards.set_buffers(buffers);
-    }
-
-    fn pause(&mut self, pending: PendingRequest) {
-        let Clients { waiters, connections, .. } = &mut self.clients;
-        // A front end decodes for one more turn before it learns of a pause. With very many
-        // clients, that adds up. UNSUBSCRIBE never fails, and a waiter would repeat its attempt out
-        // of order.
-        let limit_bytes = PAUSED_FACTOR.saturating_mul(self.group.config().max_pending_bytes);
-        let paused = connections.loads.paused;
-        let is_large = paused.bytes >= limit_bytes && if_large(pending.request.size_bytes()) > 0;
-        if (is_large || paused.small_bytes() >= limit_bytes)
-            && changes_of(&pending.request).is_none()
-            && !waiters.has(pending.ticket)
-        {
-            let busy = Reply::Error(ErrorKind::Busy, TOO_MANY_PENDING.to_owned());
-            return self.clients.reply(&self.group, pending.ticket, busy);
+    /// Refuses a request that was just paused, if it has come through a tunnel and this node holds too
+    /// many. A front end stops decoding by its budget, but nothing stops a tunnel.
+    fn limit_paused(&mut self, ticket: Ticket) {
+        if ticket.source() == RequestSource::Client || !self.holds_too_much_of_others(ticket) {
+            return;
         }
-        connections.pause(pending);
+
+        // UNSUBSCRIBE never fails, and a waiter would repeat its attempt out of order.
+        let slot = self.clients.connections.slot(ticket).expect("it was just paused");
+        if changes_of(&slot.pending.request).is_none() && !self.clients.waiters.has(ticket) {
+            self.clients.reply(&self.group, ticket, too_many_pending());
+        }
     }
 
     /// Begins the paused requests for which their windows have room again.
     pub(in crate::replica::router) fn release_paused(&mut self, now: Now) {
-        while let Some(mut pending) = self.clients.connections.release_next(&mut self.group) {
-            let connection = self.clients.connections.get(pending.ticket.connection);
-            let connection = connection.expect("it has just had this request");
-            TimeoutStart::of(&self.group, connection, &pending).apply(
-                &self.group,
-                now.time,
-                &mut pending,
-            );
-
-            self.begin(now, pending);
+        while let Some(ticket) = self.clients.connections.release_next(&mut self.group) {
+            self.begin(now, ticket);
             // The next request has to find those that this one has caused to be returned.
             self.clients.take_outputs(&mut self.group);
         }
     }
 
-    /// Ends the blocking command of a connection. If that ends too, a queued attempt is dropped.
+    /// Ends the blocking command of a connection. If that ends too, a waiting attempt is dropped.
     pub(in crate::replica::router) fn unblock(&mut self, connection: u64, how: Unblock) {
         let Clients { waiters, connections, .. } = &mut self.clients;
         waiters.unblock(connection, how);
-        let abandoned =
-            connections.take_of(connection, |pending| waiters.is_abandoned(pending.ticket));
-        for attempt in abandoned {
-            self.clients.reply(&self.group, attempt.ticket, no_leader());
+        let is_dropped =
+            |slot: &Slot| slot.is_waiting() && waiters.is_abandoned(slot.pending.ticket);
+        for attempt in connections.tickets_of(connection, is_dropped) {
+            self.clients.reply(&self.group, attempt, no_leader());
         }
     }
 
     /// The error for a request that is behind a failed one of its pipeline.
     #[inline]
-    fn refusal_behind_failure(&self, pending: &PendingRequest) -> Option<Reply> {
-        let fence = self.clients.connections.get(pending.ticket.connection)?.fence.as_ref()?;
+    fn refusal_behind_failure(
+        &self,
+        connection: &RouterConnection,
+        pending: &PendingRequest,
+    ) -> Option<Reply> {
+        let fence = connection.fence.as_ref()?;
         // The attempts of a waiter are repeated until its own timeout.
         if self.clients.waiters.has(pending.ticket) && !fence.is_redirection() {
             return None;
@@ -115,34 +113,32 @@ impl Router {
 
     /// Handles a request that has room in its window.
     #[inline]
-    fn begin(&mut self, now: Now, pending: PendingRequest) {
-        let PendingRequest { ticket, ref request, ref auth, .. } = pending;
+    fn begin(&mut self, now: Now, ticket: Ticket) {
+        let connection = self.clients.connections.get(ticket.connection).expect("it has a slot");
+        let place = connection.place_of(ticket.number).expect("it has a slot");
+        let pending @ PendingRequest { request, auth, .. } = &connection.slots()[place].pending;
+
         // An element that is popped for a client that has hung up would be lost.
         if self.clients.waiters.is_abandoned(ticket) {
             return self.clients.reply(&self.group, ticket, no_leader());
         }
-        if let Some(error) = self.refusal_behind_failure(&pending) {
+        if let Some(error) = self.refusal_behind_failure(connection, pending) {
             return self.clients.reply(&self.group, ticket, error);
         }
 
-        // A change of subscriptions travels on a connection of the node's own. It must not overtake
-        // the client's earlier requests there.
-        if let Some(changes) = changes_of(request) {
-            self.flush_waiting_writes(now, ticket.connection);
-            let replacement = self.subscribers.change(&self.group, now.time, ticket, changes);
-            let Some((ticket, request)) = replacement else { return };
-            return self.accept_new(now, ticket, request, AuthContext::OF_NODE);
-        }
-
-        // This records the keys of a WATCH. It fails an EXEC unless each watched key that was absent
-        // is known to have stayed absent, which the versions in its guards can't show.
-        if !self.clients.watches.admit(ticket, request, auth) {
-            return self.clients.reply(&self.group, ticket, Reply::GuardFailed);
-        }
-
-        // Every node answers these itself, even without a leader. During a long entry, `Usage`
-        // waits in the queue, which moves only while a leader is known.
         let reply = match request {
+            Request::Run { .. } if changes_of(request).is_some() => {
+                return self.begin_change(now, ticket);
+            }
+            // This records the keys of a WATCH. It fails an EXEC unless each watched key that was absent
+            // is known to have stayed absent, which the versions in its guards can't show.
+            Request::Run { .. } if self.clients.watches.admit(ticket, request, auth) => {
+                return self.accept(now, ticket);
+            }
+            Request::Run { .. } => Reply::GuardFailed,
+
+            // Every node answers these itself, even without a leader. During a long entry, `Usage`
+            // waits in the queue, which moves only while a leader is known.
             Request::Ping => Reply::Pong,
             Request::Status => Reply::Status(Box::new(self.status(now))),
             Request::Members => Reply::Members(self.group.members()),
@@ -154,8 +150,36 @@ impl Router {
             Request::Version => Reply::Version(Box::new(self.group.version())),
             Request::Usage(key) if !self.group.fsm().is_applying() => self.group.usage(now, key),
             Request::Login { .. } | Request::Security => unreachable!("the front end answers it"),
-            _ => return self.accept(now, pending),
+            _ => return self.accept(now, ticket),
         };
         self.clients.reply(&self.group, ticket, reply);
+    }
+
+    /// Begins a change of subscriptions, or lets it wait for the earlier writes of its connection.
+    fn begin_change(&mut self, now: Now, ticket: Ticket) {
+        let mut found = self.clients.connections.find(ticket).expect("it has a slot");
+        found.slot().is_change = true;
+
+        let is_waiting_change = |slot: &Slot| slot.is_change && slot.is_waiting();
+        let earlier = || found.connection.slots().range(..found.place);
+        if follows_write(found.connection, found.place) || earlier().any(is_waiting_change) {
+            let is_first = found.connection.first_waiting() == Some(found.place);
+            return self.clients.connections.let_wait(ticket, is_first.then_some(Wait::OwnWrite));
+        }
+        self.change_subscriptions(now, ticket);
+    }
+
+    /// Hands a change of subscriptions to the subscribers. It reaches the log on a connection of the
+    /// node's own, on which the changes of all clients keep their order.
+    pub(super) fn change_subscriptions(&mut self, now: Now, ticket: Ticket) {
+        let mut found = self.clients.connections.find(ticket).expect("it has a slot");
+        found.set_state(State::Executed(Executor::Subscribers));
+        let changes = changes_of(&found.slot().pending.request).expect("it is a change");
+
+        let written = found.connection.last_write.index;
+        let replacement = self.subscribers.change(&self.group, now.time, ticket, changes, written);
+        if let Some((ticket, request)) = replacement {
+            self.accept_new(now, ticket, request, AuthContext::OF_NODE);
+        }
     }
 }

@@ -5,8 +5,8 @@
 //! pipeline can wait for its client is before its requests are appended or forwarded. The same
 //! place keeps one client from filling the node with writes, which would then be refused.
 //!
-//! When a request begins, its size and an estimate of its reply are charged to the *window* of its
-//! connection. While the window is full, further requests are *paused*, reads and writes alike.
+//! When a request begins, an estimate of its reply is charged to the *window* of its connection.
+//! While the window is full, further requests are *paused*, reads and writes alike.
 //!
 //! The estimate goes by the data, and by the connection's earlier writes to the same keys. The replies
 //! that the data doesn't foretell, such as most of those of scripts, count nothing here. The front end
@@ -17,59 +17,39 @@
 //! the connection doesn't wait for that, and proceeds as soon as its window has room.
 //!
 //! An estimate can be wrong, because other clients write too. So replies are also counted as they are
-//! made. If they exceed their estimates by a whole window, the reads that still wait in the group are
-//! taken back and paused.
+//! made. If they exceed their estimates by a whole window, the reads at the end of the queue are
+//! paused again.
 //!
 //! That isn't possible for requests that were forwarded, or that a write in the log follows. A turn
 //! then makes at most 16 MiB of their replies, and leaves the other calls to a worker thread. If
 //! the client doesn't keep up with these, the limits on its buffers close its connection.
 //!
-//! A window admits any first request. The large ones then wait for memory in [`bursts`](super::bursts).
+//! A request also needs room in two [accounts](crate::replica::group::requests::account): its size
+//! in this node's share, and a *claim* for its reply in the budget for buffers. If either lacks it, the
+//! request is paused until its connection has nothing in flight, and is then [parked](super::parking).
+//! A forwarded request is charged only at the node of its client.
 //!
 //! Work isn't charged, because only the leader can estimate it. The leader lets a write wait while its
 //! backlog is full, and the [timeouts](super::timeouts) leave out the time behind own requests.
 
-use std::collections::VecDeque;
-
 use crate::raft::EntryId;
-use crate::replica::group::requests::buffers::LARGE_BYTES;
-use crate::replica::group::requests::fence::Fence;
+use crate::replica::group::requests::account::{
+    ALWAYS_BYTES, ClientBuffers, REQUEST_OVERHEAD_BYTES, needed_bytes,
+};
 use crate::replica::group::requests::pacing::{ForecastContext, OwnWrites};
-use crate::replica::group::requests::pending::{PendingRequest, Reservation, batch_of};
-use crate::replica::group::{Group, Ticket};
-use crate::request::{Batch, Reply, Request};
+use crate::replica::group::requests::pending::{PendingRequest, batch_of};
+use crate::replica::group::requests::share::Share;
+use crate::replica::group::{Group, RequestSource, Ticket};
+use crate::request::call::pubsub::changes_of;
+use crate::request::{Batch, Request, max_answer_bytes};
 
-/// A request begins only while the requests in flight before it are smaller than this.
-const WINDOW_REQUEST_BYTES: usize = 4 << 20;
-
-/// Their expected replies have to be smaller than this, too. A client that doesn't read keeps them,
-/// so this is the size of unread replies at which the front end stops decoding.
+/// A request begins only while the expected replies before it are smaller than this. A client that
+/// doesn't read keeps them, so this is the size of unread replies at which the front end stops decoding.
 const WINDOW_REPLY_BYTES: usize = 1 << 20;
-
-/// Both sizes of a window while all connections together have much in flight.
-const NARROW_WINDOW_BYTES: usize = 256 << 10;
-
-/// A single reply is charged at most this much, so that a few huge estimates don't narrow all windows.
-const MAX_ESTIMATE_BYTES: usize = 4 << 20;
-
-/// Windows are narrow while the expected replies of all connections reach this size.
-const ALL_REPLIES_BYTES: usize = 64 << 20;
-
-/// They are also narrow while all requests take this part of the node's limit on pending writes.
-const ALL_REQUESTS_DIVISOR: usize = 4;
-
-/// The number of requests in a window while this node has its [share](share_of_requests) in flight.
-pub const NARROW_WINDOW_REQUESTS: usize = 4;
-
-/// Expected replies of less than this size together don't prolong a pause.
-const SMALL_REPLIES_BYTES: usize = 16 << 10;
 
 /// A reply may exceed its estimate by this much without counting as too large. Otherwise the small
 /// replies that count nothing would add up to a pause on a connection that is never idle.
 const TOLERATED_BYTES: usize = 1 << 10;
-
-/// A paused connection waits for its client once it has got replies of this size.
-const UNTAKEN_BYTES: usize = 1 << 20;
 
 /// The estimates of a turn may use the rows of this many long calls. Further reads count as large.
 const ESTIMATE_CALLS_PER_TURN: usize = 8;
@@ -77,65 +57,63 @@ const ESTIMATE_CALLS_PER_TURN: usize = 8;
 /// A read that would otherwise wait for memory gets at least this part of the rows of a long call.
 const FEWEST_ROWS_DIVISOR: usize = 8;
 
-/// An idle connection keeps memory for this many requests.
-const KEPT_REQUESTS: usize = 16;
-
-/// The number and the size of requests in flight, and the expected size of their replies.
+/// The sizes with which requests in flight count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct InFlightSizes {
-    requests: usize,
-    request_bytes: usize,
+    /// Their part of this node's share.
+    pub share_bytes: usize,
+    /// The expected size of their replies, for the window.
     reply_bytes: usize,
-    /// The memory that is [reserved](super::bursts) for large requests.
-    pub reserved_request_bytes: usize,
-    /// The memory that is reserved for large replies.
-    pub reserved_reply_bytes: usize,
+    /// The memory that the router has claimed for these replies.
+    pub claimed_bytes: usize,
 }
 
 impl InFlightSizes {
     pub fn add(&mut self, other: Self) {
-        self.requests += other.requests;
-        self.request_bytes += other.request_bytes;
+        self.share_bytes += other.share_bytes;
         self.reply_bytes += other.reply_bytes;
-        self.reserved_request_bytes += other.reserved_request_bytes;
-        self.reserved_reply_bytes += other.reserved_reply_bytes;
+        self.claimed_bytes += other.claimed_bytes;
     }
 
     fn remove(&mut self, other: Self) {
-        self.requests -= other.requests;
-        self.request_bytes -= other.request_bytes;
+        self.share_bytes -= other.share_bytes;
         self.reply_bytes -= other.reply_bytes;
-        self.reserved_request_bytes -= other.reserved_request_bytes;
-        self.reserved_reply_bytes -= other.reserved_reply_bytes;
+        self.claimed_bytes -= other.claimed_bytes;
     }
 }
 
-/// The number of requests that the clients of one node may have in flight before their windows become
-/// narrow. The writes of all members meet at the leader, and together get half of its limit.
-fn share_of_requests(group: &Group) -> usize {
-    let members = group.raft().membership().iter().count();
-    group.config().max_pending_requests / 2 / members.max(1)
+/// The reason why a request can't begin.
+#[derive(Debug, Clone, Copy)]
+pub enum Lack {
+    /// Earlier requests of its connection have to end first.
+    OwnRequests,
+    /// This node's share has no room for this many bytes.
+    Share(usize),
+    /// The budget for buffers has no room for a reply of this size.
+    Reply(usize),
 }
 
-/// The number of requests for which this one counts.
+/// The size with which a request counts in this node's share.
 #[inline]
-fn count_requests(group: &Group, pending: &PendingRequest) -> usize {
-    // Thousands of idle workers must not narrow the other windows.
-    if pending.auth.blocking_call(&pending.request).is_some() {
-        return 0;
-    }
+fn share_bytes_of(group: &Group, pending: &PendingRequest) -> usize {
     // Such a bundle is likely to be split, and its writes must not exceed the leader's limit then.
-    if pending.auth.calls.is_bundle() && !group.may_forward_bundle(pending.ticket) {
-        return batch_of(&pending.request).map_or(1, |batch| batch.commands.len());
-    }
-    1
+    let requests = if pending.auth.calls.is_bundle() && !group.may_forward_bundle(pending.ticket) {
+        batch_of(&pending.request).map_or(1, |batch| batch.commands.len())
+    } else {
+        1
+    };
+    pending.request.size_bytes() + requests * REQUEST_OVERHEAD_BYTES
 }
 
-/// A request that has begun and has no reply yet.
-#[derive(Debug)]
-struct Charge {
-    number: u64,
-    sizes: InFlightSizes,
+/// The earlier requests of the connection of a request that is about to begin.
+#[derive(Debug, Clone, Copy)]
+pub struct Flight {
+    /// The number of the oldest one without a reply.
+    pub oldest: Option<u64>,
+    /// The last entry that they have written or seen.
+    pub last_write: EntryId,
+    /// Whether one of them is in this node's log.
+    pub has_pending_write: bool,
 }
 
 /// What has to happen before the older generation of a window's [`OwnWrites`] can be dropped.
@@ -154,33 +132,52 @@ impl Default for OlderWrites {
     }
 }
 
-/// The kinds of reservations whose requests have ended without a failure.
-#[derive(Debug, Default)]
-pub struct Succeeded {
-    pub has_large_request: bool,
-    pub has_large_reply: bool,
-}
-
 /// The sums over all windows.
 #[derive(Debug, Default)]
 pub struct Totals {
-    charged: InFlightSizes,
+    pub share: Share,
+    /// The last measurement of the front ends.
+    pub buffers: ClientBuffers,
+    /// The memory that the router has claimed for replies.
+    pub claimed_bytes: usize,
+    /// The number of turns so far.
+    turn: u64,
+    /// The size of the replies that were made since the last turn began. No measurement has them yet.
+    unmeasured_bytes: usize,
     /// The rows that estimates have used in this turn.
-    pub tried_rows: usize,
-    /// The successes of this turn.
-    pub succeeded: Succeeded,
+    tried_rows: usize,
 }
 
 impl Totals {
-    /// The sum of all charges.
-    pub fn charged(&self) -> InFlightSizes {
-        self.charged
+    pub fn begin_turn(&mut self, group: &Group) {
+        self.turn += 1;
+        self.unmeasured_bytes = 0;
+        self.tried_rows = 0;
+
+        // The writes of all members meet at the leader.
+        let members = group.raft().membership().iter().count();
+        self.share.limit_bytes = group.config().max_pending_bytes / members.max(1);
     }
 
-    /// Whether so many requests are in flight that each window takes only a few.
+    /// Whether a connection that has claimed `held_bytes` for replies may claim `bytes` more.
     #[inline]
-    pub fn has_share_in_flight(&self, group: &Group) -> bool {
-        self.charged.requests >= share_of_requests(group)
+    fn has_room_for_reply(&self, held_bytes: usize, bytes: usize) -> bool {
+        let taken_bytes = self.claimed_bytes + self.unmeasured_bytes;
+        held_bytes + bytes <= ALWAYS_BYTES
+            || needed_bytes(held_bytes, bytes) + taken_bytes <= self.buffers.free_bytes
+    }
+
+    /// Counts a reply that is made without a claim. Returns false if its request has to wait for one.
+    #[inline]
+    pub fn count_unclaimed(&mut self, bytes: usize) -> bool {
+        if bytes <= ALWAYS_BYTES {
+            return true;
+        }
+        if !self.has_room_for_reply(0, bytes) {
+            return false;
+        }
+        self.unmeasured_bytes += bytes;
+        true
     }
 
     /// The rows that the next estimate may use, which are the stored elements of collections. They
@@ -194,10 +191,12 @@ impl Totals {
 /// The requests that one connection has in flight.
 #[derive(Debug, Default)]
 pub struct Window {
-    /// The requests, by their numbers.
-    charges: VecDeque<Charge>,
     /// The sum of their sizes.
     charged: InFlightSizes,
+    /// The size of the replies that were made in the turn with this number. They still fill the
+    /// window, because their client can't have taken them.
+    made_bytes: usize,
+    made_in_turn: u64,
     /// What its writes may put into their keys, beyond the state that this node has applied.
     own_writes: OwnWrites,
     older_writes: OlderWrites,
@@ -213,81 +212,105 @@ pub struct Window {
 }
 
 impl Window {
-    /// The number of the oldest request in flight.
-    #[inline]
-    pub fn oldest(&self) -> Option<u64> {
-        self.charges.front().map(|charge| charge.number)
-    }
-
-    /// The charges of the requests in flight.
-    pub fn charges(&self) -> impl Iterator<Item = InFlightSizes> {
-        self.charges.iter().map(|charge| charge.sizes)
-    }
-
-    /// The sum of these charges.
+    /// The sum of the charges of the requests in flight.
     pub fn charged(&self) -> InFlightSizes {
         self.charged
     }
 
-    /// Charges a request, unless the window is full. Returns whether it has.
+    /// Charges a request, or says why it can't begin. If it `is_granted`, its front end holds the
+    /// memory for its reply.
     #[inline]
     pub fn charge(
         &mut self,
         totals: &mut Totals,
         group: &mut Group,
-        pending: &mut PendingRequest,
-    ) -> bool {
-        let all_requests_bytes = group.config().max_pending_bytes / ALL_REQUESTS_DIVISOR;
-        let is_scarce = totals.charged.reply_bytes >= ALL_REPLIES_BYTES
-            || totals.charged.request_bytes >= all_requests_bytes;
-        let max_request_bytes = if is_scarce { NARROW_WINDOW_BYTES } else { WINDOW_REQUEST_BYTES };
-        let max_reply_bytes = if is_scarce { NARROW_WINDOW_BYTES } else { WINDOW_REPLY_BYTES };
-        if self.charged.request_bytes >= max_request_bytes
-            || self.charged.reply_bytes >= max_reply_bytes
-        {
-            return false;
-        }
-        // Tiny writes reach the limit on pending requests long before that on their bytes.
-        if self.charged.requests >= NARROW_WINDOW_REQUESTS && totals.has_share_in_flight(group) {
-            return false;
+        pending: &PendingRequest,
+        flight: Flight,
+        is_granted: bool,
+    ) -> Result<InFlightSizes, Lack> {
+        let made_bytes = if self.made_in_turn == totals.turn { self.made_bytes } else { 0 };
+        if self.charged.reply_bytes + made_bytes >= WINDOW_REPLY_BYTES {
+            self.untaken_bytes = self.untaken_bytes.max(made_bytes);
+            return Err(Lack::OwnRequests);
         }
 
-        // Rough estimates may take half of the window. The rest is left to measured ones.
-        let spare_bytes = (max_reply_bytes / 2).saturating_sub(self.charged.reply_bytes);
-        let sizes = InFlightSizes {
-            requests: count_requests(group, pending),
-            request_bytes: pending.request.size_bytes(),
-            reply_bytes: self.forecast_reply(totals, group, pending, spare_bytes),
-            ..InFlightSizes::default()
-        };
-        self.charges.push_back(Charge { number: pending.ticket.number, sizes });
+        let ticket = pending.ticket;
+        let is_alone = flight.oldest.is_none();
+        let share_bytes = share_bytes_of(group, pending);
+        if !totals.share.try_take(ticket, self.charged.share_bytes, share_bytes) {
+            // UNSUBSCRIBE never fails, so it can't wait for memory.
+            match (is_alone, changes_of(&pending.request)) {
+                (false, _) => return Err(Lack::OwnRequests),
+                (true, None) => return Err(Lack::Share(share_bytes)),
+                (true, Some(_)) => totals.share.take(share_bytes),
+            }
+        }
+
+        let reply_bytes = self.forecast_reply(totals, group, pending, flight);
+        // The client of another shard's node has its buffers there.
+        let needs_claim =
+            reply_bytes > 0 && !is_granted && ticket.source() == RequestSource::Client;
+        let claim =
+            if needs_claim { self.size_claim(totals, group, pending, reply_bytes) } else { Ok(0) };
+        let claimed_bytes = claim.map_err(|bytes| {
+            totals.share.give_back(ticket, share_bytes);
+            self.lack_of_memory(is_alone, bytes)
+        })?;
+
+        let sizes = InFlightSizes { share_bytes, reply_bytes, claimed_bytes };
         self.charged.add(sizes);
-        totals.charged.add(sizes);
+        totals.claimed_bytes += claimed_bytes;
+        Ok(sizes)
+    }
 
-        if sizes.request_bytes.max(sizes.reply_bytes) >= LARGE_BYTES {
-            pending.reservation = Reservation::Unmeasured;
+    /// Charges one write of a bundle that was split. It never waits, and its reply is small.
+    pub fn charge_part(&mut self, totals: &mut Totals, write: &PendingRequest) -> InFlightSizes {
+        let share_bytes = write.request.size_bytes() + REQUEST_OVERHEAD_BYTES;
+        let sizes = InFlightSizes { share_bytes, ..InFlightSizes::default() };
+        self.charged.add(sizes);
+        totals.share.take(share_bytes);
+        sizes
+    }
+
+    /// Takes the charge of a request out of the window and the accounts.
+    #[inline]
+    pub fn discharge(&mut self, totals: &mut Totals, ticket: Ticket, sizes: InFlightSizes) {
+        self.charged.remove(sizes);
+        totals.share.give_back(ticket, sizes.share_bytes);
+        totals.claimed_bytes -= sizes.claimed_bytes;
+    }
+
+    /// Returns the memory that the reply to a request needs, as an error if there is no room for it.
+    #[inline]
+    fn size_claim(
+        &mut self,
+        totals: &mut Totals,
+        group: &Group,
+        pending: &PendingRequest,
+        forecast_bytes: usize,
+    ) -> Result<usize, usize> {
+        let Some(batch) = batch_of(&pending.request) else { return Ok(0) };
+        let held_bytes = self.charged.claimed_bytes;
+
+        // Of a large reply, a forecast may tell only that it is large.
+        let bound_bytes = match forecast_bytes {
+            ..=ALWAYS_BYTES => forecast_bytes,
+            _ => group.reply_memory(batch, &mut self.own_writes, None),
+        };
+        let most_bytes = max_answer_bytes(group.fsm().format());
+        let bound_bytes = bound_bytes.min(most_bytes);
+        if totals.has_room_for_reply(held_bytes, bound_bytes) {
+            return Ok(bound_bytes);
         }
-        true
-    }
 
-    /// The position of the charge of a request that has begun.
-    fn place_of(&self, number: u64) -> usize {
-        let place = self.charges.binary_search_by_key(&number, |charge| charge.number);
-        place.expect("a begun request has a charge")
-    }
-
-    /// The size of a request that has begun.
-    pub fn request_bytes_of(&self, number: u64) -> usize {
-        self.charges[self.place_of(number)].sizes.request_bytes
-    }
-
-    /// The size that the reply to a batch may have, by the sizes of its keys.
-    pub fn bound_reply(&mut self, group: &Group, batch: &Batch) -> usize {
-        group.reply_memory(batch, &mut self.own_writes, None)
+        // A read is measured before it has to wait, so that HGET on a huge hash passes.
+        let bytes = self.measure_reply(totals, group, batch).min(most_bytes);
+        if totals.has_room_for_reply(held_bytes, bytes) { Ok(bytes) } else { Err(bytes) }
     }
 
     /// Measures the reply to a batch, or returns its bound if that takes too many rows.
-    pub fn measure_reply(&mut self, totals: &mut Totals, group: &Group, batch: &Batch) -> usize {
+    #[cold]
+    fn measure_reply(&mut self, totals: &mut Totals, group: &Group, batch: &Batch) -> usize {
         // Without the minimum, a burst of long reads would make a short one count as large.
         let fewest_rows = group.config().short_rows() / FEWEST_ROWS_DIVISOR;
         let granted_rows = totals.granted_rows(group).max(fewest_rows);
@@ -298,39 +321,15 @@ impl Window {
         bytes
     }
 
-    /// Adds a reservation to the charge of a request.
-    pub fn reserve(
-        &mut self,
-        totals: &mut Totals,
-        number: u64,
-        reserved_request_bytes: usize,
-        reserved_reply_bytes: usize,
-    ) {
-        let reserved = InFlightSizes {
-            reserved_request_bytes,
-            reserved_reply_bytes,
-            ..InFlightSizes::default()
-        };
-        let place = self.place_of(number);
-        self.charges[place].sizes.add(reserved);
-        self.charged.add(reserved);
-        totals.charged.add(reserved);
-    }
-
-    /// Replaces the charge of a bundle with one for each of its writes, whose replies are all small.
-    pub fn split_charge(&mut self, totals: &mut Totals, writes: &[PendingRequest]) {
-        let first = self.charges.partition_point(|charge| charge.number < writes[0].ticket.number);
-        let bundle = self.charges.remove(first).expect("a begun bundle has a charge");
-        self.charged.remove(bundle.sizes);
-        totals.charged.remove(bundle.sizes);
-
-        for (place, write) in (first..).zip(writes) {
-            let request_bytes = write.request.size_bytes();
-            let sizes = InFlightSizes { requests: 1, request_bytes, ..InFlightSizes::default() };
-            self.charges.insert(place, Charge { number: write.ticket.number, sizes });
-            self.charged.add(sizes);
-            totals.charged.add(sizes);
+    /// The reason to wait for a request whose reply of this size finds no room.
+    #[cold]
+    fn lack_of_memory(&mut self, is_alone: bool, bytes: usize) -> Lack {
+        if is_alone {
+            return Lack::Reply(bytes);
         }
+        // While memory is scarce, even small replies must not pile up before the client.
+        self.untaken_bytes = self.untaken_bytes.max(WINDOW_REPLY_BYTES);
+        Lack::OwnRequests
     }
 
     /// Estimates the size of the reply to the next request, and adds what the request writes to
@@ -341,14 +340,14 @@ impl Window {
         totals: &mut Totals,
         group: &mut Group,
         PendingRequest { ticket, request, auth, .. }: &PendingRequest,
-        spare_bytes: usize,
+        flight: Flight,
     ) -> usize {
-        let is_first = self.charges.is_empty();
+        let is_first = flight.oldest.is_none();
         if is_first {
             self.excess_bytes = 0;
         }
         if !self.own_writes.is_empty() {
-            self.forget_applied_writes(group, *ticket);
+            self.forget_applied_writes(group.applied(), flight, ticket.number);
         }
         let Request::Run { batch, .. } = request else { return 0 };
 
@@ -357,6 +356,8 @@ impl Window {
         let tries_reads = !is_first || self.announced.is_some();
         let granted_rows = totals.granted_rows(group);
         let mut rows_left = granted_rows;
+        // Rough estimates may take half of the window. The rest is left to measured ones.
+        let spare_bytes = (WINDOW_REPLY_BYTES / 2).saturating_sub(self.charged.reply_bytes);
         let context = ForecastContext {
             own_writes: &mut self.own_writes,
             is_bundle: auth.calls.is_bundle(),
@@ -365,86 +366,64 @@ impl Window {
         };
         let bytes = group.forecast_reply(batch, context);
         totals.tried_rows += granted_rows - rows_left;
-
-        // Nothing follows a blocking command, and it would narrow the other windows while it waits.
-        if bytes > 0 && auth.blocking_call(request).is_some() {
-            return 0;
-        }
-        bytes.min(MAX_ESTIMATE_BYTES)
+        bytes
     }
 
     /// Forgets the writes that the state shows by now. `next` is the request that is about to begin.
-    fn forget_applied_writes(&mut self, group: &Group, next: Ticket) {
-        self.forget_writes_if_idle(group, next.connection);
+    fn forget_applied_writes(&mut self, applied: EntryId, flight: Flight, next: u64) {
+        self.forget_writes_if_idle(applied, flight);
 
         if let OlderWrites::Unanswered { before } = self.older_writes
-            && self.oldest().is_none_or(|oldest| oldest >= before)
+            && flight.oldest.is_none_or(|oldest| oldest >= before)
         {
-            self.older_writes =
-                OlderWrites::Unapplied(group.last_answered_write_of(next.connection));
+            // A node that appends the writes itself answers them only as it applies them.
+            let last_answered = if flight.has_pending_write { applied } else { flight.last_write };
+            self.older_writes = OlderWrites::Unapplied(last_answered);
         }
         if let OlderWrites::Unapplied(entry) = self.older_writes
-            && entry <= group.applied()
+            && entry <= applied
         {
             self.own_writes.drop_older();
-            self.older_writes = OlderWrites::Unanswered { before: next.number };
+            self.older_writes = OlderWrites::Unanswered { before: next };
         }
     }
 
     /// Forgets all writes, if nothing is in flight and the state shows them.
     #[inline]
-    pub fn forget_writes_if_idle(&mut self, group: &Group, connection: u64) {
-        if self.charges.is_empty() && group.has_applied_all_of(connection) {
+    pub fn forget_writes_if_idle(&mut self, applied: EntryId, flight: Flight) {
+        if flight.oldest.is_none() && flight.last_write <= applied {
             self.own_writes.clear();
         }
     }
 
-    /// Whether nothing is in flight, but the records of earlier writes still take much memory.
+    /// Whether the records of earlier writes take much memory.
     #[inline]
-    pub fn is_idle_with_many_writes(&self) -> bool {
-        self.charges.is_empty() && self.own_writes.is_large()
+    pub fn has_many_writes(&self) -> bool {
+        self.own_writes.is_large()
     }
 
-    /// Takes the reply to a request. Returns false if that wasn't charged.
-    /// The request's share of the window becomes free.
+    /// Notes that a request with this charge has its reply, which its client has yet to take.
     #[inline]
-    pub fn discharge(
-        &mut self,
-        totals: &mut Totals,
-        number: u64,
-        reply: &Reply,
-        is_paused: bool,
-    ) -> bool {
-        let charges = &mut self.charges;
-        let charge = match charges.front() {
-            Some(oldest) if oldest.number == number => charges.pop_front(),
-            _ => match charges.binary_search_by_key(&number, |charge| charge.number) {
-                Ok(place) => charges.remove(place),
-                Err(_) => None,
-            },
-        };
-        let Some(Charge { sizes, .. }) = charge else { return false };
-        if charges.is_empty() && charges.capacity() > KEPT_REQUESTS {
-            charges.shrink_to(KEPT_REQUESTS);
+    pub fn note_made(&mut self, totals: &mut Totals, sizes: InFlightSizes, reply_bytes: usize) {
+        if sizes.reply_bytes == 0 {
+            return;
         }
 
-        self.charged.remove(sizes);
-        totals.charged.remove(sizes);
-        let is_reserved = sizes.reserved_request_bytes + sizes.reserved_reply_bytes > 0;
-        if is_reserved && !Fence::is_caused_by(reply) {
-            totals.succeeded.has_large_request |= sizes.reserved_request_bytes > 0;
-            totals.succeeded.has_large_reply |= sizes.reserved_reply_bytes > 0;
+        if self.made_in_turn != totals.turn {
+            self.made_in_turn = totals.turn;
+            self.made_bytes = 0;
         }
+        self.made_bytes += reply_bytes;
+        totals.unmeasured_bytes += reply_bytes.min(sizes.claimed_bytes);
+    }
 
-        // Nothing depends on the size of the last reply of a pipeline.
-        if is_paused || !self.charges.is_empty() {
-            let reply_bytes = reply.size_bytes();
-            self.excess_bytes += reply_bytes.saturating_sub(sizes.reply_bytes + TOLERATED_BYTES);
-            if is_paused {
-                self.untaken_bytes += reply_bytes;
-            }
+    /// Compares a reply with its estimate, because further requests of its pipeline follow.
+    #[inline]
+    pub fn measure(&mut self, sizes: InFlightSizes, reply_bytes: usize, is_paused: bool) {
+        self.excess_bytes += reply_bytes.saturating_sub(sizes.reply_bytes + TOLERATED_BYTES);
+        if is_paused {
+            self.untaken_bytes += reply_bytes;
         }
-        true
     }
 
     /// Whether the replies have exceeded their estimates by a whole window.
@@ -453,40 +432,24 @@ impl Window {
         self.excess_bytes >= WINDOW_REPLY_BYTES
     }
 
-    /// Takes back the last reads of an overrun window, as far as they still wait in the group.
-    pub fn take_back_reads(
-        &mut self,
-        totals: &mut Totals,
-        group: &mut Group,
-        connection: u64,
-    ) -> Vec<PendingRequest> {
+    /// Ends an overrun. If it `has_paused` reads, those wait until the client has taken its replies.
+    pub fn end_overrun(&mut self, has_paused: bool) {
         let excess_bytes = std::mem::take(&mut self.excess_bytes);
-        let numbers = self.charges.iter().rev().map(|charge| charge.number);
-        let reads = group.take_back_last_reads(connection, numbers);
-        for Charge { sizes, .. } in self.charges.drain(self.charges.len() - reads.len()..) {
-            self.charged.remove(sizes);
-            totals.charged.remove(sizes);
-        }
-
-        if !reads.is_empty() {
+        if has_paused {
             self.untaken_bytes += excess_bytes;
             self.is_resumed = false;
         }
-        reads
     }
 
-    /// Whether paused requests may begin. Large writes proceed when half of the window is free,
-    /// which keeps the log busy. Large replies have to be made first, because they correct the
-    /// estimates.
+    /// Whether paused requests may begin. Large replies have to be made first, because they correct
+    /// the estimates.
     pub fn can_go_on(&self) -> bool {
-        !self.awaits_client()
-            && self.charged.request_bytes < WINDOW_REQUEST_BYTES / 2
-            && self.charged.reply_bytes < SMALL_REPLIES_BYTES
+        !self.awaits_client() && self.charged.reply_bytes < ALWAYS_BYTES
     }
 
     /// Whether the client has to take replies before more requests begin.
     pub fn awaits_client(&self) -> bool {
-        !self.is_resumed && self.untaken_bytes >= UNTAKEN_BYTES
+        !self.is_resumed && self.untaken_bytes >= WINDOW_REPLY_BYTES
     }
 
     /// Notes that the client has taken the replies before the first paused request.
@@ -507,10 +470,5 @@ impl Window {
         self.announced = None;
         self.is_resumed = false;
         self.untaken_bytes = 0;
-    }
-
-    /// Ends the window of a connection that has closed.
-    pub fn close(self, totals: &mut Totals) {
-        totals.charged.remove(self.charged);
     }
 }

@@ -24,10 +24,8 @@ use std::vec::Drain;
 
 use smallvec::SmallVec;
 
-use super::backpressure::NARROW_WINDOW_REQUESTS;
 use super::replies::Clients;
 use crate::acl::{AuthContext, Calls};
-use crate::replica::group::requests::buffers::LARGE_BYTES;
 use crate::replica::group::requests::pending::{PendingRequest, reads_of};
 use crate::replica::group::{Group, Input, RequestSource, Ticket};
 use crate::request::shards::moved::Moved;
@@ -42,8 +40,8 @@ const MAX_COMMANDS: usize = 32;
 /// The largest size of a command. A larger one would gain little.
 const MAX_COMMAND_BYTES: usize = 2200;
 
-/// The largest size of all its commands. A large request would wait in a [burst](super::bursts).
-const MAX_BUNDLE_BYTES: usize = LARGE_BYTES - MAX_COMMAND_BYTES;
+/// The largest size of all its commands. In a burst, a larger request would wait longer for memory.
+const MAX_BUNDLE_BYTES: usize = 62 << 10;
 
 /// The bundles without a reply, by the ticket of the first command.
 #[derive(Debug, Default)]
@@ -66,7 +64,7 @@ impl Bundles {
         first: &mut Input,
         rest: &mut Drain<Input>,
     ) {
-        let count = count_sharing(group, clients, first, rest.as_slice());
+        let count = count_sharing(group, first, rest.as_slice());
         let Input::Request { ticket, request: Request::Run { batch, .. }, auth } = first else {
             return;
         };
@@ -179,22 +177,21 @@ fn note_call(called: &mut Vec<(&'static Declaration, u32)>, auth: &AuthContext) 
 }
 
 /// The number of inputs that can share an entry, from `first` on.
-fn count_sharing(group: &Group, clients: &Clients, first: &Input, rest: &[Input]) -> usize {
+fn count_sharing(group: &Group, first: &Input, rest: &[Input]) -> usize {
     let Input::Request { ticket: first_ticket, request, auth: first_auth } = first else {
         return 0;
     };
     // Among reads, this saves the look at the limits.
     let has_next_write = matches!(rest.first(), Some(Input::Request { ticket, request, .. })
         if ticket.connection == first_ticket.connection && reads_of(request).is_none());
-    if !has_next_write || reads_of(request).is_some() {
+    if !has_next_write || reads_of(request).is_some() || !may_bundle(group, *first_ticket) {
         return 0;
     }
 
     let mut streams = WrittenStreams::default();
-    let limit = max_commands(group, clients, *first_ticket);
     let mut count = 0;
     let mut bytes = 0;
-    for input in std::iter::once(first).chain(rest).take(limit) {
+    for input in std::iter::once(first).chain(rest).take(MAX_COMMANDS) {
         let Input::Request { ticket, request, auth } = input else { break };
         let next_ticket = Ticket { number: first_ticket.number + count as u64, ..*first_ticket };
         if *ticket != next_ticket || auth.login != first_auth.login {
@@ -211,23 +208,10 @@ fn count_sharing(group: &Group, clients: &Clients, first: &Input, rest: &[Input]
     count
 }
 
-/// The largest number of commands in a bundle that begins with this request, or 0 if none may.
-fn max_commands(group: &Group, clients: &Clients, first: Ticket) -> usize {
-    if first.source() != RequestSource::Client {
-        return 0;
-    }
-    if group.may_forward_bundle(first) {
-        return MAX_COMMANDS;
-    }
-    if !group.may_append_bundle() {
-        return 0;
-    }
-
-    // If the bundle is split, its writes have to fit into the window of its connection.
-    if clients.connections.totals.has_share_in_flight(group) {
-        return NARROW_WINDOW_REQUESTS;
-    }
-    MAX_COMMANDS
+/// Whether a bundle may begin with this request.
+fn may_bundle(group: &Group, first: Ticket) -> bool {
+    first.source() == RequestSource::Client
+        && (group.may_forward_bundle(first) || group.may_append_bundle())
 }
 
 /// The command of a request, if that is one small write of Redis which is valid and allowed.

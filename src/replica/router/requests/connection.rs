@@ -1,90 +1,68 @@
-//! One record with everything that the router knows about the requests of a connection.
+//! The queue of one connection, with everything that the router knows about its requests.
 //!
-//! The record has one queue, with the requests that have had no effect yet. A mark divides it:
+//! A request keeps its [slot](super::slot) until it is answered, also if it has to be sent again. The
+//! slots are in the order of their numbers, and usually look like this:
 //!
 //! ```text
-//!  in the group or at the leader | begun, and waiting | paused
-//!                                ^ front              ^ mark    ^ back
+//!  reading, appended, forwarded or executed | begun, and waiting | paused
+//!  ^ the oldest, which has the deadline       ^ the next to be tried
 //! ```
 //!
 //! A *begun* request is charged to the [window](super::backpressure), and waits for the cluster.
-//! A *paused* one waits for room in that window. Only the request at the front can proceed, so
-//! requests leave in the order of their numbers, and the work of a turn doesn't grow with the
-//! length of a pipeline.
+//! A *paused* one waits for room in that window. Only the first waiting request can proceed, so
+//! requests begin in order, and the work of a turn doesn't grow with the length of a pipeline.
 
 use std::collections::VecDeque;
 
-use super::backpressure::Window;
-use super::queued_writes::{Exit, QueuedWrite, QueuedWrites};
-use crate::raft::Time;
-use crate::replica::group::admission::route::Older;
-use crate::replica::group::requests::buffers::if_large;
+use super::backpressure::{Flight, Window};
+use super::parking::Restart;
+use super::queued_writes::{Exit, QueuedWrites};
+use super::slot::{Awaited, Executor, Listing, Read, Slot, State};
+use crate::raft::{EntryId, Time};
+use crate::replica::group::Ticket;
 use crate::replica::group::requests::fence::{Fence, PipelineStart};
-use crate::replica::group::requests::pending::{PendingRequest, Wait};
+use crate::replica::group::requests::pending::Wait;
 use crate::replica::router::forwarding::relay::Path;
 
-/// The number of requests and the memory that they take.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Load {
-    pub count: usize,
-    pub bytes: usize,
-    /// The part of these bytes that large requests take.
-    pub large_bytes: usize,
-    /// The number of writes among them that wait to be sent again.
-    pub resends: usize,
-}
+/// A connection without requests keeps memory for at most this many, until its timer ends.
+const KEPT_SLOTS: usize = 64;
 
 /// The sums over the queues of all connections.
 #[derive(Debug, Default)]
 pub struct Loads {
-    /// The requests that have begun, and wait for the cluster.
-    pub waiting: Load,
-    /// The requests that wait for room in their connection's window.
-    pub paused: Load,
-    /// The writes among both.
+    /// The number of requests that have begun, and have had to wait.
+    pub waiting: usize,
+    /// The number of writes among them that wait to be sent again.
+    pub resends: usize,
+    pub reading: usize,
+    /// The number and the size of the requests that have come from no front end of this node.
+    pub foreign: usize,
+    pub foreign_bytes: usize,
+    /// The writes that wait or are paused.
     pub writes: QueuedWrites,
 }
 
-impl Load {
-    /// The memory of the requests that aren't large.
+/// The numbers of a connection's slots in some states.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// This includes the paused ones.
+    pub waiting: usize,
+    pub reading: usize,
+    pub appended: usize,
+    /// The changes of subscriptions that haven't taken effect.
+    pub subscribing: usize,
+}
+
+impl Counts {
+    /// The count that includes a slot in this state.
     #[inline]
-    pub fn small_bytes(&self) -> usize {
-        self.bytes - self.large_bytes
-    }
-
-    fn add(&mut self, queued: &Queued) {
-        self.count += 1;
-        self.bytes += queued.bytes;
-        self.large_bytes += if_large(queued.bytes);
-        self.resends += usize::from(queued.is_resend);
-    }
-
-    fn remove(&mut self, queued: &Queued) {
-        self.count -= 1;
-        self.bytes -= queued.bytes;
-        self.large_bytes -= if_large(queued.bytes);
-        self.resends -= usize::from(queued.is_resend);
-    }
-}
-
-#[derive(Debug)]
-struct Queued {
-    pending: PendingRequest,
-    /// The size of the request, and whether it has come back. Both stay known after the group has
-    /// taken it.
-    bytes: usize,
-    is_resend: bool,
-    record: QueuedWrite,
-}
-
-impl Queued {
-    fn of(pending: PendingRequest, writes: &mut QueuedWrites) -> Self {
-        let record = writes.add(&pending.request);
-        Self {
-            bytes: pending.request.size_bytes(),
-            is_resend: pending.has_come_back,
-            record,
-            pending,
+    pub fn of(&mut self, state: &State) -> Option<&mut usize> {
+        match state {
+            State::Waiting => Some(&mut self.waiting),
+            State::Reading(_) => Some(&mut self.reading),
+            State::Appended { .. } => Some(&mut self.appended),
+            State::Executed(Executor::Subscribers) => Some(&mut self.subscribing),
+            State::Forwarded { .. } | State::Executed(_) => None,
         }
     }
 }
@@ -115,34 +93,52 @@ impl Forwarded {
     }
 
     /// Notes that this request may have had an effect, so that no earlier one may have one now.
-    pub fn forbid_retries_before(&mut self, pending: &PendingRequest) {
-        self.no_retry_before = self.no_retry_before.max(pending.ticket.number);
+    pub fn forbid_retries_before(&mut self, ticket: Ticket) {
+        self.no_retry_before = self.no_retry_before.max(ticket.number);
     }
 
     /// Whether executing this request now would be out of order.
-    pub fn is_overtaken(&self, pending: &PendingRequest) -> bool {
-        self.no_retry_before > pending.ticket.number
+    pub fn is_overtaken(&self, ticket: Ticket) -> bool {
+        self.no_retry_before > ticket.number
     }
 }
 
 /// See the [module](self).
 ///
-/// Invariants: the numbers in `queue` rise, and `mark` is at most its length.
+/// Invariants: the numbers in `slots` rise, `counts` counts their states, and the last `paused` of them
+/// are waiting.
 #[derive(Debug, Default)]
 pub struct RouterConnection {
-    queue: VecDeque<Queued>,
-    /// The number of begun requests, which is the position of the first paused one.
-    mark: usize,
-    /// The reason why the first request didn't proceed when it was last tried.
+    slots: VecDeque<Slot>,
+    counts: Counts,
+    paused: usize,
+    /// No waiting slot has a lower number than this.
+    waits_from: u64,
+    /// The reason why the first waiting request didn't proceed when it was last tried.
     pub waits_for: Wait,
     /// Whether the connection is in the list of those that wait.
     pub is_listed: bool,
+    /// What its first read waits for.
+    pub awaited: Awaited,
+    /// Present while its first request is [parked](super::parking).
+    pub parked: Option<Restart>,
     pub window: Window,
     pub forwarded: Forwarded,
-    /// The time at which a request last ended without a failure, or the client last resumed.
+    /// Its last write, or the last entry that the leader had applied when it replied to a forwarded
+    /// request. Later reads wait for this entry.
+    pub last_write: EntryId,
+    /// Its last write that this node has in its log, and the last such write that may free memory.
+    pub last_appended: EntryId,
+    pub last_removal: EntryId,
+    /// The time at which the oldest request last ended without a failure, or the client last resumed.
     pub progress_at: Time,
+    /// The time at which its deadline is looked at next.
+    pub timer: Option<Time>,
     /// Whether the client has closed its sending side, so that it may be gone.
     pub has_hung_up: bool,
+    /// Whether the connection has ended. The record stays until its requests have left the log and the
+    /// leader.
+    pub is_closed: bool,
     /// The number of the last request that has arrived.
     pub last_number: u64,
     /// The requests behind the last one that has failed.
@@ -151,157 +147,265 @@ pub struct RouterConnection {
 }
 
 impl RouterConnection {
-    /// Whether a begun request waits.
     #[inline]
-    pub fn has_waiting(&self) -> bool {
-        self.mark > 0
+    pub fn slots(&self) -> &VecDeque<Slot> {
+        &self.slots
+    }
+
+    #[inline]
+    pub fn slot_mut(&mut self, place: usize) -> &mut Slot {
+        &mut self.slots[place]
+    }
+
+    #[inline]
+    pub fn counts(&self) -> Counts {
+        self.counts
+    }
+
+    /// Whether a request has no reply yet.
+    #[inline]
+    pub fn is_busy(&self) -> bool {
+        !self.slots.is_empty()
+    }
+
+    /// The number of requests that have begun, and wait.
+    #[inline]
+    pub fn waiting_count(&self) -> usize {
+        self.counts.waiting - self.paused
+    }
+
+    /// The number of requests that have begun. They are the first in the queue.
+    #[inline]
+    pub fn begun_count(&self) -> usize {
+        self.slots.len() - self.paused
     }
 
     #[inline]
     pub fn is_paused(&self) -> bool {
-        self.queue.len() > self.mark
+        self.paused > 0
     }
 
-    /// Whether a request of a client of this node has no reply yet.
-    pub fn is_busy(&self) -> bool {
-        self.window.oldest().is_some() || self.is_paused()
+    pub fn first_paused(&self) -> Option<&Slot> {
+        self.slots.get(self.begun_count())
     }
 
-    /// The begun request that is next.
-    pub fn first(&self) -> Option<&PendingRequest> {
-        self.queue.front().filter(|_| self.has_waiting()).map(|queued| &queued.pending)
+    /// The position of the request with this number.
+    #[inline]
+    pub fn place_of(&self, number: u64) -> Option<usize> {
+        // Most requests end as the oldest, and are tried as the newest.
+        if self.slots.front()?.number() == number {
+            return Some(0);
+        }
+        if self.slots.back()?.number() == number {
+            return Some(self.slots.len() - 1);
+        }
+        self.slots.binary_search_by_key(&number, Slot::number).ok()
     }
 
-    /// The begun request that is last.
-    pub fn last_waiting(&self) -> Option<&PendingRequest> {
-        self.queue.get(self.mark.checked_sub(1)?).map(|queued| &queued.pending)
+    /// The position of the begun request that is the next to be tried.
+    #[inline]
+    pub fn first_waiting(&self) -> Option<usize> {
+        let count = self.waiting_count();
+        if count == 0 {
+            return None;
+        }
+
+        // A request that has come back may be ahead of some that are still in flight.
+        let usual = self.begun_count() - count;
+        if usual == 0 || self.slots[usual - 1].number() < self.waits_from {
+            return Some(usual);
+        }
+        let start = self.slots.partition_point(|slot| slot.number() < self.waits_from);
+        (start..self.begun_count()).find(|&place| self.slots[place].is_waiting())
     }
 
-    /// The older writes of the keys of the first request, if that has a fast path.
-    pub fn older_than_first(&self, loads: &Loads) -> Older {
-        let first = self.queue.front().filter(|queued| queued.pending.fast_path.is_some());
-        first.map_or(Older::None, |queued| loads.writes.before(&queued.record))
+    /// The begun request that is the next to be tried.
+    pub fn first(&self) -> Option<&Slot> {
+        self.first_waiting().map(|place| &self.slots[place])
     }
 
-    /// All requests in the queue, begun or paused, in order.
-    pub fn queued(&self) -> impl Iterator<Item = &PendingRequest> {
-        self.queue.iter().map(|queued| &queued.pending)
+    /// The position of the first read that waits at this node.
+    #[inline]
+    pub fn first_reading(&self) -> Option<usize> {
+        if self.counts.reading == 0 {
+            return None;
+        }
+        self.slots.iter().position(|slot| slot.read().is_some())
     }
 
-    /// The number of begun requests. They are the first in the queue.
-    pub fn waiting_count(&self) -> usize {
-        self.mark
+    /// Whether a change of subscriptions before this position hasn't taken effect yet.
+    #[inline]
+    pub fn is_subscribing_before(&self, place: usize) -> bool {
+        let is_change =
+            |slot: &Slot| matches!(slot.state(), State::Executed(Executor::Subscribers));
+        self.counts.subscribing > 0 && self.slots.range(..place).any(is_change)
     }
 
-    /// The begun requests, in order.
-    pub fn waiting_mut(&mut self) -> impl Iterator<Item = &mut PendingRequest> {
-        self.queue.iter_mut().take(self.mark).map(|queued| &mut queued.pending)
+    /// The tickets of the matching requests, in order.
+    pub fn tickets(&self, matches: impl Fn(&Slot) -> bool) -> Vec<Ticket> {
+        self.slots.iter().filter(|slot| matches(slot)).map(|slot| slot.pending.ticket).collect()
     }
 
-    /// The begun request that is next, and the window that has its charge.
-    pub fn first_with_window(&mut self) -> Option<(&mut PendingRequest, &mut Window)> {
-        let first = self.queue.front_mut().filter(|_| self.mark > 0)?;
-        Some((&mut first.pending, &mut self.window))
+    /// The entry of its last write that this node has in its log, while such a write has no reply.
+    #[inline]
+    pub fn pending_write(&self) -> Option<EntryId> {
+        (self.counts.appended > 0).then_some(self.last_appended)
     }
 
-    /// The first paused request, and the window into which it has to fit.
-    pub fn first_paused(&mut self) -> Option<(&mut PendingRequest, &mut Window)> {
-        Some((&mut self.queue.get_mut(self.mark)?.pending, &mut self.window))
+    /// Whether a new request would wait for no earlier read or write at this node.
+    #[inline]
+    pub fn is_idle(&self, applied: EntryId) -> bool {
+        self.counts.reading == 0 && self.last_write <= applied
     }
 
-    /// Adds a begun request. It is usually the newest, but one that is sent again gets its old place.
-    pub fn add_waiting(&mut self, loads: &mut Loads, pending: PendingRequest) {
-        let queued = Queued::of(pending, &mut loads.writes);
-        loads.waiting.add(&queued);
-        let place = self.insert(queued, 0, self.mark);
-        debug_assert!(self.is_in_order_at(place), "a begun request is after a paused one");
-        self.mark += 1;
+    /// Whether its reads can't be forwarded ahead of its next request. A former leader can still have a
+    /// write that was sent after them. Stale reads stay, because this node serves them without a leader.
+    #[inline]
+    pub fn has_reads_that_stay(&self) -> bool {
+        // The reads behind a linearizable one have a read index too.
+        let is_stale =
+            |place: usize| self.slots[place].read().is_some_and(|it| it.read_id.is_none());
+        self.counts.reading > 0
+            && (self.counts.appended > 0 || self.first_reading().is_some_and(is_stale))
     }
 
-    /// Adds a paused request. It is usually the newest, but a read may have been taken back.
-    pub fn add_paused(&mut self, loads: &mut Loads, pending: PendingRequest) {
-        let queued = Queued::of(pending, &mut loads.writes);
-        loads.paused.add(&queued);
-        let place = self.insert(queued, self.mark, self.queue.len());
-        debug_assert!(self.is_in_order_at(place), "a paused request is before a begun one");
-    }
+    /// Adds a waiting request that has begun, or is `paused`. Returns its position.
+    #[inline]
+    pub fn push(&mut self, loads: &mut Loads, slot: Slot, is_paused: bool) -> usize {
+        let number = slot.number();
+        self.last_number = self.last_number.max(number);
+        self.note_waiting(number);
+        self.counts.waiting += 1;
+        self.paused += usize::from(is_paused);
+        loads.foreign += usize::from(slot.foreign_bytes > 0);
+        loads.foreign_bytes += slot.foreign_bytes;
 
-    /// Inserts a request by its number, between two positions. Returns its position.
-    fn insert(&mut self, queued: Queued, start: usize, end: usize) -> usize {
-        let ticket = queued.pending.ticket;
-        let place = self.queue.partition_point(|other| other.pending.ticket <= ticket);
-        let place = place.clamp(start, end);
-        self.queue.insert(place, queued);
+        if self.slots.back().is_none_or(|last| last.number() < number) {
+            self.slots.push_back(slot);
+            return self.slots.len() - 1;
+        }
+        // These are the writes of a bundle, or requests that the node has made itself.
+        let place = self.slots.partition_point(|other| other.number() < number);
+        self.slots.insert(place, slot);
         place
     }
 
-    fn is_in_order_at(&self, place: usize) -> bool {
-        let around = self.queue.iter().skip(place.saturating_sub(1)).take(3);
-        around.is_sorted_by_key(|queued| queued.pending.ticket)
+    #[inline]
+    fn note_waiting(&mut self, number: u64) {
+        self.waits_from =
+            if self.counts.waiting == 0 { number } else { self.waits_from.min(number) };
     }
 
-    /// Removes the first request, which has to be a begun one.
-    pub fn pop_waiting(&mut self, loads: &mut Loads, exit: Exit) -> PendingRequest {
-        assert!(self.has_waiting(), "a paused request must not leave the queue");
-        let queued = self.queue.pop_front().expect("the mark is within the queue");
-        debug_assert!(self.first().is_none_or(|next| queued.pending.ticket <= next.ticket));
-        self.mark -= 1;
-        loads.waiting.remove(&queued);
-        loads.writes.remove(&queued.record, exit);
-        queued.pending
-    }
-
-    /// Removes the first paused request, so that it can begin.
-    pub fn pop_paused(&mut self, loads: &mut Loads) -> PendingRequest {
-        let queued = self.queue.remove(self.mark).expect("the connection is paused");
-        loads.paused.remove(&queued);
-        loads.writes.remove(&queued.record, Exit::Proceeds);
-        queued.pending
-    }
-
-    /// Removes the matching requests, in order. `matches` is told whether a request is paused.
-    pub fn take(
-        &mut self,
-        loads: &mut Loads,
-        matches: impl Fn(&PendingRequest, bool) -> bool,
-    ) -> Vec<PendingRequest> {
-        let mark = self.mark;
-        let mut places = self.queue.iter().enumerate();
-        if !places.any(|(place, queued)| matches(&queued.pending, place >= mark)) {
-            return Vec::new();
+    /// Enters a waiting request into the sums of all queues, unless it is there.
+    pub fn list(&mut self, loads: &mut Loads, place: usize) {
+        let has_begun = place < self.begun_count();
+        let slot = &mut self.slots[place];
+        if slot.listing.is_some() {
+            return;
         }
 
-        let mut taken = Vec::new();
-        for (place, queued) in std::mem::take(&mut self.queue).into_iter().enumerate() {
-            let is_paused = place >= mark;
-            if !matches(&queued.pending, is_paused) {
-                self.queue.push_back(queued);
-                continue;
+        slot.listing = Some(Listing { record: loads.writes.add(&slot.pending.request), has_begun });
+        loads.waiting += usize::from(has_begun);
+        loads.resends += usize::from(has_begun && slot.pending.has_come_back);
+    }
+
+    /// Takes a request out of the counts of its state.
+    #[inline]
+    fn leave_state(&mut self, loads: &mut Loads, place: usize, exit: Exit) {
+        let slot = &mut self.slots[place];
+        if let Some(count) = self.counts.of(&slot.state) {
+            *count -= 1;
+        }
+        loads.reading -= usize::from(slot.read().is_some());
+
+        if let Some(Listing { record, has_begun }) = slot.listing.take() {
+            loads.writes.remove(&record, exit);
+            loads.waiting -= usize::from(has_begun);
+            loads.resends -= usize::from(has_begun && slot.pending.has_come_back);
+        }
+    }
+
+    /// Changes the state of a begun request, and returns the old one.
+    #[inline]
+    pub fn set_state(&mut self, loads: &mut Loads, place: usize, state: State) -> State {
+        let is_first_waiting = self.first_waiting() == Some(place);
+        self.leave_state(loads, place, Exit::Proceeds);
+
+        let number = self.slots[place].number();
+        match state {
+            State::Waiting => self.note_waiting(number),
+            _ if is_first_waiting => self.waits_from = number + 1,
+            _ => {}
+        }
+        if let Some(count) = self.counts.of(&state) {
+            *count += 1;
+        }
+        loads.reading += usize::from(matches!(state, State::Reading(_)));
+        std::mem::replace(&mut self.slots[place].state, state)
+    }
+
+    /// Lets the reads from this position on wait for log time, while they match.
+    pub fn set_stamps(&mut self, start: usize, stamp_ms: u64, matches: impl Fn(Read) -> bool) {
+        for slot in self.slots.range_mut(start..) {
+            match &mut slot.state {
+                State::Reading(read) if matches(*read) => read.stamp_ms = stamp_ms,
+                State::Reading(_) | State::Waiting => return,
+                _ => {}
             }
-
-            if is_paused {
-                loads.paused.remove(&queued);
-            } else {
-                loads.waiting.remove(&queued);
-                self.mark -= 1;
-            }
-            loads.writes.remove(&queued.record, Exit::Ended);
-            taken.push(queued.pending);
-        }
-        taken
-    }
-
-    /// Frees the memory of an empty queue, which a pipeline may have made large.
-    pub fn shrink(&mut self) {
-        if self.queue.is_empty() && self.queue.capacity() > KEPT_REQUESTS {
-            self.queue = VecDeque::new();
         }
     }
 
-    /// Whether the request with this number is behind one of the same client that has no reply, and
-    /// behind none that has failed. Its timeout doesn't run then.
-    pub fn is_behind_own(&self, number: u64) -> bool {
-        self.window.oldest().is_some_and(|oldest| oldest < number) && !self.is_fenced(number)
+    /// Pauses the last begun request, which has had no effect and has no charge.
+    pub fn pause_last(&mut self, loads: &mut Loads) {
+        let place = self.begun_count() - 1;
+        self.set_state(loads, place, State::Waiting);
+        self.paused += 1;
+        self.list(loads, place);
+    }
+
+    /// Lets the first paused request begin.
+    pub fn release_first(&mut self, loads: &mut Loads) {
+        let place = self.begun_count();
+        self.paused -= 1;
+        self.set_state(loads, place, State::Waiting);
+    }
+
+    /// Removes a request.
+    #[inline]
+    pub fn remove(&mut self, loads: &mut Loads, place: usize, exit: Exit) -> Slot {
+        self.paused -= usize::from(place >= self.begun_count());
+        self.leave_state(loads, place, exit);
+
+        let slot = if place == 0 { self.slots.pop_front() } else { self.slots.remove(place) };
+        let slot = slot.expect("the position has a slot");
+        loads.foreign -= usize::from(slot.foreign_bytes > 0);
+        loads.foreign_bytes -= slot.foreign_bytes;
+        if self.slots.is_empty() && self.slots.capacity() > KEPT_SLOTS {
+            self.free_slots();
+        }
+        slot
+    }
+
+    /// Frees the memory of an empty queue.
+    pub fn free_slots(&mut self) {
+        self.slots = VecDeque::new();
+    }
+
+    /// The request at a position, what is in flight before it, and the window into which it has to fit.
+    #[inline]
+    pub fn for_charge(&mut self, place: usize) -> (&mut Slot, Flight, &mut Window) {
+        let flight = self.flight_before(place);
+        (&mut self.slots[place], flight, &mut self.window)
+    }
+
+    /// What is in flight before this position.
+    #[inline]
+    pub fn flight_before(&self, place: usize) -> Flight {
+        Flight {
+            oldest: self.slots.front().filter(|_| place > 0).map(Slot::number),
+            last_write: self.last_write,
+            has_pending_write: self.counts.appended > 0,
+        }
     }
 
     /// Lets the requests of the next pipeline pass.
@@ -310,12 +414,4 @@ impl RouterConnection {
             fence.lift(next);
         }
     }
-
-    /// Whether the request with this number is behind a failed one of its pipeline.
-    pub fn is_fenced(&self, number: u64) -> bool {
-        self.fence.as_ref().is_some_and(|fence| fence.covers(number))
-    }
 }
-
-/// An idle connection keeps memory for this many waiting requests.
-const KEPT_REQUESTS: usize = 4;

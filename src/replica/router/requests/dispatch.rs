@@ -1,27 +1,44 @@
-//! Dispatches each request: to the group, to the leader, or into the queue of its connection.
+//! Dispatches each request: to the group or to the leader, unless it has to wait.
 //!
 //! A request is tried when it arrives. If it has to wait, it is tried again in each turn, and the
 //! later requests of its connection wait behind it. [`try_request`] decides in both cases.
 
 use std::collections::BTreeSet;
 
+use super::arrival::follows_write;
+use super::connection::RouterConnection;
 use super::hold::{self, Hold};
-use super::queued_writes::Exit;
-use super::replies::Clients;
+use super::reads::begin_read;
+use super::slot::{Executor, Slot, State};
 use super::stages::try_request;
-use super::timeouts::TimeoutStart;
+use super::timeouts::restart_timeout;
 use crate::acl::AuthContext;
 use crate::raft::Time;
-use crate::replica::group::admission::route::Older;
-use crate::replica::group::requests::buffers::if_large;
+use crate::replica::group::config::USUAL_PENDING_BYTES;
 use crate::replica::group::requests::pending::{
-    NotTaken, PendingRequest, Reservation, TOO_MANY_PENDING, Wait, is_logged_write, no_leader,
-    reads_of,
+    Appended, NotTaken, PendingRequest, Taken, Wait, no_leader, reads_of, too_many_pending,
 };
-use crate::replica::group::{Now, RequestSource, Ticket};
+use crate::replica::group::{Group, Now, RequestSource, Ticket};
 use crate::replica::router::forwarding::relay::Path;
 use crate::replica::router::router::Router;
-use crate::request::{ErrorKind, Reply, Request};
+use crate::request::{Consistency, Reply, Request};
+
+/// Lets the first waiting write of a connection take an entry, if the request that joins its queue at
+/// this position needs one. They then share a commit. Otherwise that commit would begin only when the
+/// first write has its read index.
+fn give_up_useless_fast_path(group: &Group, connection: &mut RouterConnection, place: usize) {
+    let Some(first) = connection.first_waiting().filter(|&first| first < place) else { return };
+    let slots = connection.slots();
+    let waits_for_it = matches!(connection.waits_for, Wait::ReadIndex | Wait::EarlierWrites);
+    if slots[first].pending.fast_path.is_none() || !waits_for_it {
+        return;
+    }
+
+    let follows_read = reads_of(&slots[place - 1].pending.request).is_some();
+    if group.will_need_entry(&slots[place].pending, follows_read) {
+        connection.slot_mut(first).pending.fast_path = None;
+    }
+}
 
 impl Router {
     /// Accepts a request that the router has just made itself.
@@ -33,14 +50,26 @@ impl Router {
         auth: AuthContext,
     ) {
         let timeout = self.group.config().request_timeout;
-        self.accept(now, PendingRequest::arriving(ticket, request, auth, now.time, timeout));
+        let pending = PendingRequest::arriving(ticket, request, auth, now.time, timeout);
+        self.clients.connections.add(pending);
+        self.accept(now, ticket);
     }
 
-    /// Checks a request. Then dispatches it, or queues it behind earlier ones of its connection.
+    /// Checks a request that has its slot. Then dispatches it, or lets it wait behind earlier ones of its
+    /// connection.
     #[inline]
-    pub(in crate::replica::router) fn accept(&mut self, now: Now, mut pending: PendingRequest) {
+    pub(in crate::replica::router) fn accept(&mut self, now: Now, ticket: Ticket) {
+        let is_too_much = match ticket.source() {
+            // Clients wait for memory. But no account has the keys of writes that ended UNKNOWN.
+            RequestSource::Client => self.clients.indeterminate.bytes() >= USUAL_PENDING_BYTES,
+            // An empty write frees memory, so the limits don't hold it up.
+            RequestSource::Settling => false,
+            _ => self.holds_too_much_of_others(ticket),
+        };
+
         let Self { group, clients, forwarding, .. } = self;
-        let ticket = pending.ticket;
+        let mut found = clients.connections.find(ticket).expect("the request has a slot");
+        let pending = &mut found.slot().pending;
         match self.hold {
             None => {}
             Some(Hold::WaitUntil(end)) => {
@@ -48,159 +77,133 @@ impl Router {
             }
             Some(Hold::Refuse) => return clients.reply(group, ticket, hold::refusal()),
         }
-
-        // Large requests have a limit of their own, so that no small one is refused for their bytes.
-        let waiting = clients.connections.loads.waiting;
-        if waiting.large_bytes > 0
-            && !clients.connections.has_room_for_large(group)
-            && if_large(pending.request.size_bytes()) > 0
-        {
-            let busy = Reply::Error(ErrorKind::Busy, TOO_MANY_PENDING.to_owned());
-            return clients.reply(group, ticket, busy);
-        }
-
-        let count = waiting.count + forwarding.sent.len();
-        let bytes = waiting.small_bytes() + forwarding.sent.bytes() + clients.indeterminate.bytes();
-        // An empty write frees memory, so the limits don't hold it up.
-        let load = if ticket.source() == RequestSource::Settling { (0, 0) } else { (count, bytes) };
-        if let Err((kind, reason)) = group.admit(&pending.request, load) {
+        if let Err((kind, reason)) = group.admit(&pending.request) {
             return clients.reply(group, ticket, Reply::Error(kind, reason));
         }
-
-        // A blocking command would keep its reservation for as long as it waits.
-        if pending.reservation != Reservation::NotNeeded && clients.waiters.has(ticket) {
-            pending.reservation = Reservation::NotNeeded;
+        if is_too_much {
+            return clients.reply(group, ticket, too_many_pending());
         }
 
         // The fast path notes which writes were ahead of the request, so it is made on arrival.
         if ticket.source() != RequestSource::Peer && !clients.waiters.has(ticket) {
-            pending.fast_path = group.fast_path_for(now.time, &pending, forwarding.sent.last_id());
+            pending.fast_path = group.fast_path_for(now.time, pending, forwarding.sent.last_id());
         }
 
-        if clients.connections.has_waiting(ticket.connection) {
-            self.give_up_useless_fast_path(&pending);
-            return self.clients.connections.queue(pending, None);
-        }
-        self.dispatch_new(now, pending);
-    }
-
-    /// Lets the first waiting write of a connection take an entry, if the request that joins its
-    /// queue needs one. They then share a commit. Otherwise that commit would begin only when the
-    /// first write has its read index.
-    fn give_up_useless_fast_path(&mut self, next: &PendingRequest) {
-        let Some(connection) = self.clients.connections.get_mut(next.ticket.connection) else {
-            return;
-        };
-        let has_fast_path = connection.first().is_some_and(|first| first.fast_path.is_some());
-        if !has_fast_path || !matches!(connection.waits_for, Wait::ReadIndex | Wait::EarlierWrites)
-        {
-            return;
+        if found.connection.waiting_count() > 1 {
+            give_up_useless_fast_path(group, found.connection, found.place);
+            return clients.connections.let_wait(ticket, None);
         }
 
-        let follows_read =
-            connection.last_waiting().is_some_and(|last| reads_of(&last.request).is_some());
-        if self.group.will_need_entry(next, follows_read)
-            && let Some(first) = connection.waiting_mut().next()
-        {
-            first.fast_path = None;
-        }
-    }
-
-    /// Tries a request before which none of its connection waits.
-    #[inline]
-    fn dispatch_new(&mut self, now: Now, mut pending: PendingRequest) {
         // If the path has come back in this turn, the request must not overtake lost ones.
         let path = self.path();
         self.forwarding.inquire(&self.group, &mut self.clients, now.time, path);
-
-        if pending.reservation != Reservation::NotNeeded
-            && let Err(reason) = self.clients.connections.reserve(&self.group, &mut pending)
-        {
-            return self.clients.connections.queue(pending, Some(reason));
-        }
-
-        let deadline = pending.deadline;
-        let (group, connections, view) = self.split_for(pending.ticket.connection, path);
-        let older = match pending.fast_path {
-            Some(_) => connections.loads.writes.before_new(&pending.request),
-            None => Older::None,
-        };
-
-        match try_request(group, now, &mut pending, older, view) {
-            Ok(()) => {}
-            Err(NotTaken::Wait(reason)) => {
-                pending.deadline = deadline;
-                connections.queue(pending, Some(reason));
-            }
-            Err(NotTaken::Split) => {
-                let id = pending.ticket.connection;
-                connections.queue(pending, None);
-                self.split_first(id);
-                while self.dispatch_first(now, id, path) {}
-            }
-            Err(NotTaken::Forward) => self.forward(now.time, pending, path),
-            Err(NotTaken::Answered(reply)) => {
-                self.clients.reply(&self.group, pending.ticket, reply)
-            }
-        }
+        // A bundle may be replaced by its writes.
+        let id = ticket.connection;
+        while self.dispatch_first(now, id, path) && self.clients.connections.has_waiting(id) {}
     }
 
-    /// Tries the first waiting request of a connection. Returns whether it has left the queue. A
-    /// bundle that is replaced by its writes counts as having left.
+    /// Whether this node refuses this request, which has come from no front end of its own. The senders
+    /// keep to a share, but that may be the share of a larger machine, and one request may exceed it.
+    pub(super) fn holds_too_much_of_others(&self, ticket: Ticket) -> bool {
+        let connections = &self.clients.connections;
+        let all_bytes = connections.loads.foreign_bytes + self.clients.indeterminate.bytes();
+        let most_bytes = connections.totals.buffers.budget_bytes.max(2 * USUAL_PENDING_BYTES);
+        let own_bytes = || connections.slot(ticket).map_or(0, |slot| slot.foreign_bytes);
+
+        connections.loads.foreign > self.group.config().max_pending_requests
+            || (all_bytes >= most_bytes && all_bytes - own_bytes() >= most_bytes)
+    }
+
+    /// Tries the first waiting request of a connection. Returns whether it has stopped waiting. A
+    /// bundle that is replaced by its writes counts as that.
+    #[inline]
     fn dispatch_first(&mut self, now: Now, id: u64, path: Option<Path>) -> bool {
-        let Some(connection) = self.clients.connections.get(id) else { return false };
-        let Some(first) = connection.first() else { return false };
-        let start = TimeoutStart::of(&self.group, connection, first);
-        let older = connection.older_than_first(&self.clients.connections.loads);
+        let (group, connections, mut view) = self.split_for(path);
+        let Some(connection) = connections.table.get_mut(&id) else { return false };
+        let Some(place) = connection.first_waiting() else { return false };
+        let slot = &connection.slots()[place];
+        let PendingRequest { ticket, arrived_at, deadline, .. } = slot.pending;
 
-        // The request may have been lost on its way, while a later one has taken effect.
-        let is_overtaken = first.ticket.number <= connection.forwarded.last_inquired
-            && connection.forwarded.is_overtaken(first);
-        let is_unwanted = is_overtaken || self.clients.waiters.is_unblocked(first.ticket);
-
-        if first.reservation != Reservation::NotNeeded
-            && !self.clients.connections.reserve_for_first(&self.group, id)
-        {
-            return false;
+        if slot.is_change {
+            let can_proceed = !follows_write(connection, place);
+            if can_proceed {
+                self.change_subscriptions(now, ticket);
+            }
+            return can_proceed;
         }
 
-        let (group, connections, view) = self.split_for(id, path);
-        let connection = connections.get_mut(id).expect("the connection has a request");
-        let first = connection.waiting_mut().next().expect("the connection has this request");
-        let PendingRequest { arrived_at, deadline, .. } = *first;
+        // The request may have been lost on its way, while a later one has taken effect.
+        let forwarded = connection.forwarded;
+        let is_overtaken =
+            ticket.number <= forwarded.last_inquired && forwarded.is_overtaken(ticket);
+        let is_unwanted = slot.is_listed() && (is_overtaken || view.waiters.is_unblocked(ticket));
+        let position = view.position(group, connection, place, &connections.loads);
+
         // This restarts the timeout, so that the time behind earlier requests doesn't count.
-        start.apply(group, now.time, first);
-        let result = match is_unwanted {
-            true => Err(NotTaken::Answered(no_leader())),
-            false => try_request(group, now, first, older, view),
+        let start = if place == 0 { connection.progress_at } else { now.time };
+        let is_subscribing = connection.is_subscribing_before(place);
+        let pending = &mut connection.slot_mut(place).pending;
+        if start > arrived_at {
+            restart_timeout(group, pending, start);
+        }
+        let result = match (is_unwanted, is_subscribing) {
+            (true, _) => Err(NotTaken::Answered(no_leader())),
+            (false, true) => Err(Wait::OwnSubscriptions.into()),
+            (false, false) => try_request(group, now, pending, &position, &mut view),
         };
 
         if let Err(NotTaken::Wait(_) | NotTaken::Split) = result {
             // The new timeout is only for a request that proceeds. One that stays has to fail at
             // once if an earlier one does.
-            first.arrived_at = arrived_at;
-            first.deadline = deadline;
+            pending.arrived_at = arrived_at;
+            pending.deadline = deadline;
         }
 
-        let exit = match result {
+        match result {
+            Ok(Taken::Read) => {
+                let reading = begin_read(group, connection, place);
+                connection.set_state(&mut connections.loads, place, reading);
+                if connection.counts().reading == 1 {
+                    connections.read_lists.wake(id, connection);
+                }
+            }
+            Ok(Taken::Appended(Appended { entry, command, is_removal })) => {
+                connection.set_state(
+                    &mut connections.loads,
+                    place,
+                    State::Appended { entry, command },
+                );
+                connection.last_write = entry;
+                connection.last_appended = entry;
+                if is_removal {
+                    connection.last_removal = entry;
+                }
+            }
+            Ok(Taken::Task) => {
+                connection.set_state(
+                    &mut connections.loads,
+                    place,
+                    State::Executed(Executor::Task),
+                );
+            }
             Err(NotTaken::Wait(reason)) => {
-                connection.waits_for = reason;
+                connections.let_wait(ticket, Some(reason));
                 return false;
             }
             Err(NotTaken::Split) => {
-                self.split_first(id);
-                return true;
+                self.clients.connections.split(ticket, |bundle| self.bundles.split(bundle));
             }
-            Err(NotTaken::Answered(_)) => Exit::Ended,
-            Ok(()) | Err(NotTaken::Forward) => Exit::Proceeds,
-        };
-        let pending = connections.pop(id, exit);
-        match result {
-            Err(NotTaken::Forward) => self.forward(now.time, pending, path),
-            Err(NotTaken::Answered(reply)) => {
-                self.clients.reply(&self.group, pending.ticket, reply)
+            Err(NotTaken::Forward) => {
+                let path = path.expect("a request is forwarded only to a known leader");
+                // The connection's reads are forwarded ahead of the request, to keep the order.
+                // Otherwise each write would have to wait until the reads before it are served here,
+                // and a pipeline of alternating reads and writes would take a round trip per request.
+                if connection.counts().reading > 0 {
+                    self.forward_reads(now.time, id, path);
+                }
+                self.forwarding.send(&mut self.group, &mut self.clients, now.time, path, ticket);
             }
-            Ok(()) | Err(NotTaken::Wait(_) | NotTaken::Split) => {}
+            Err(NotTaken::Answered(reply)) => self.clients.reply(&self.group, ticket, reply),
         }
 
         // A failure of this request has to refuse the next one before that is tried.
@@ -208,24 +211,17 @@ impl Router {
         true
     }
 
-    /// Replaces the bundle at the front of a connection's queue with its writes.
-    fn split_first(&mut self, id: u64) {
-        let connections = &mut self.clients.connections;
-        let bundle = connections.pop(id, Exit::Proceeds);
-        connections.queue_split(self.bundles.split(bundle));
-    }
-
-    /// Sends a request to the leader.
-    fn forward(&mut self, now: Time, pending: PendingRequest, path: Option<Path>) {
+    /// Sends the reads of a connection that wait at this node to the leader.
+    fn forward_reads(&mut self, now: Time, id: u64, path: Path) {
         let Self { group, clients, forwarding, .. } = self;
-        let path = path.expect("a request is forwarded only to a known leader");
-        // The connection's pending reads are forwarded ahead of the request, to keep the order.
-        // Otherwise each write would have to wait until the reads before it are served here,
-        // and a pipeline of alternating reads and writes would take a round trip per request.
-        for pending in group.take_back_reads(pending.ticket).into_iter().chain([pending]) {
-            group.note_forwarded(now, &pending);
-            forwarding.send(group, clients, now, path, pending);
+        for ticket in clients.connections.tickets_of(id, |slot| slot.read().is_some()) {
+            let mut found = clients.connections.find(ticket).expect("it was just found");
+            if let Request::Run { consistency, .. } = &mut found.slot().pending.request {
+                *consistency = Consistency::Linearizable;
+            }
+            forwarding.send(group, clients, now, path, ticket);
         }
+        clients.connections.wake_reads(id);
     }
 
     /// Sends the reads that wait here to the leader, if it is reached only by way of a relay, or if
@@ -238,37 +234,46 @@ impl Router {
         };
         let Some(path) = path else { return };
 
-        let Self { group, clients, forwarding, .. } = self;
-        for pending in group.take_back_all_reads() {
-            group.note_forwarded(now, &pending);
-            forwarding.send(group, clients, now, path, pending);
+        for id in self.clients.connections.read_lists.connections() {
+            // A former leader can still have a write that was sent after the reads.
+            let connection = self.clients.connections.get(id);
+            let has_no_write = connection.is_some_and(|it| it.pending_write().is_none());
+            if has_no_write && RequestSource::of(id).is_own_client() {
+                self.forward_reads(now, id, path);
+            }
         }
     }
 
     /// Tries the waiting requests of all connections. Returns whether any has proceeded.
     pub(in crate::replica::router) fn dispatch_waiting(&mut self, now: Now) -> bool {
         let path = self.path();
-        // Requests that an earlier leader hasn't executed return to their queues first.
+        // Requests that an earlier leader hasn't executed wait again first.
         self.forwarding.settle(&self.group, &mut self.clients, path.map(|path| path.term));
         self.forwarding.inquire(&self.group, &mut self.clients, now.time, path);
+        self.clients.connections.has_freed_waiting = false;
 
-        let is_any_waiting = self.clients.connections.loads.waiting.count > 0;
+        let is_any_waiting = self.clients.connections.loads.waiting > 0;
         let is_stopped = self.are_queues_stopped();
-        // Without a leader, only a stale read can proceed, and it waits for nothing but memory.
-        let may_any_proceed = path.is_some() || self.clients.connections.bursts.is_reply_waiting();
         // The first write that waits for memory is found again in each pass.
         if !is_any_waiting || !is_stopped {
             self.group.begin_retries();
-            self.clients.connections.bursts.begin_retries();
         }
-        if !is_any_waiting || !may_any_proceed || is_stopped {
+        if !is_any_waiting {
             return false;
         }
 
         let mut served = BTreeSet::new();
         for place in 0..self.clients.connections.waiting().len() {
             let id = self.clients.connections.waiting()[place];
-            if self.dispatch_connection(now, id, path) {
+            // A stale read needs no leader, but may have had to follow a change of subscriptions.
+            let follows_change = |it: &RouterConnection| it.waits_for == Wait::OwnSubscriptions;
+            let has_no_way =
+                path.is_none() && !self.clients.connections.get(id).is_some_and(follows_change);
+            let has_moved = match is_stopped || has_no_way {
+                true => self.dispatch_changes(now, id),
+                false => self.dispatch_connection(now, id, path),
+            };
+            if has_moved {
                 served.insert(id);
             }
         }
@@ -277,13 +282,27 @@ impl Router {
         // These attempts have kept their places during the pass, so that no younger one got ahead.
         let outdated = std::mem::take(&mut self.clients.waiter_order.outdated);
         for &ticket in &outdated {
-            let is_attempt = |pending: &PendingRequest| pending.ticket == ticket;
-            let taken = self.clients.connections.take_of(ticket.connection, is_attempt);
-            if !taken.is_empty() {
+            if self.clients.connections.slot(ticket).is_some_and(Slot::is_waiting) {
                 self.clients.reply(&self.group, ticket, no_leader());
             }
         }
         !served.is_empty() || !outdated.is_empty()
+    }
+
+    /// Dispatches the changes of subscriptions that are next in a connection. They need no leader.
+    fn dispatch_changes(&mut self, now: Now, id: u64) -> bool {
+        let mut has_moved = false;
+        while self
+            .clients
+            .connections
+            .get(id)
+            .and_then(|it| it.first())
+            .is_some_and(|it| it.is_change)
+            && self.dispatch_first(now, id, None)
+        {
+            has_moved = true;
+        }
+        has_moved
     }
 
     /// Whether no waiting request can proceed before the end of a hold, the next leader or the next
@@ -301,21 +320,20 @@ impl Router {
         // don't count, because they reach the leader in order.
         if connection.forwarded.count > 0 {
             connection.waits_for = Wait::OwnForwards;
-            return false;
-        }
-        if path.is_none() && connection.waits_for != Wait::LargeReply {
-            return false;
+            return self.dispatch_changes(now, id);
         }
         // A turn runs few scripts. Trying all the others would take longer than running those.
         if connection.waits_for == Wait::Script
-            && connection.first().is_some_and(|first| self.group.waits_for_scripts(first))
+            && connection.first().is_some_and(|first| self.group.waits_for_scripts(&first.pending))
         {
             return false;
         }
 
         // Admission costs as much as the request itself, and many turns can pass during a round.
         if connection.waits_for == Wait::ReadIndex
-            && connection.first().is_some_and(|first| self.group.waits_for_round(now.time, first))
+            && connection
+                .first()
+                .is_some_and(|first| self.group.waits_for_round(now.time, &first.pending))
         {
             return false;
         }
@@ -325,25 +343,6 @@ impl Router {
             has_moved = true;
         }
         has_moved
-    }
-
-    /// Tries the waiting writes of a connection now. Those that wait to do without an entry are
-    /// appended to the log. This precedes a change of subscriptions, which passes the queue.
-    pub(in crate::replica::router) fn flush_waiting_writes(&mut self, now: Now, id: u64) {
-        let Clients { connections, waiters, .. } = &mut self.clients;
-        let Some(connection) = connections.get_mut(id) else { return };
-        let mut has_write = false;
-        for pending in connection.waiting_mut() {
-            pending.fast_path = None;
-            // The attempt of a waiter could pop an element for a client that has hung up.
-            has_write |= is_logged_write(&pending.request) && !waiters.has(pending.ticket);
-        }
-
-        let path = self.path();
-        if has_write && path.is_some() && !self.are_queues_stopped() {
-            self.forwarding.inquire(&self.group, &mut self.clients, now.time, path);
-            self.dispatch_connection(now, id, path);
-        }
     }
 
     /// Sends the empty writes that settle unknown outcomes, if requests wait for that. Returns whether

@@ -8,11 +8,13 @@
 //! | `dispatch` | hands a request to the group or to the leader, or lets it wait |
 //! | `stages` | decides which of these three it is |
 //! | `cluster_port` | redirects the clients of Redis Cluster to the leader, and keeps their reads linearizable |
-//! | `connection`, `connections` | the record of a connection with its queue, and the table of all records |
+//! | `slot`, `connection`, `connections` | the place of a request, the queue of a connection, and the table of all queues |
+//! | `reads`, `read_lists` | serves the reads that wait at this node |
+//! | `catch_ups` | lets new connections wait until this node is up to date |
 //! | `queued_writes` | the keys that the requests in all queues write |
 //! | `backpressure` | limits how much a connection has in flight |
-//! | `bursts` | lets the large requests of all connections wait for memory |
-//! | `timeouts` | ends the requests that have waited too long |
+//! | `parking` | lets requests wait for memory |
+//! | `timeouts`, `timers`, `late` | ends the oldest request of a connection if it takes too long |
 //! | `indeterminate` | the answered writes whose effect this node hasn't seen, such as those that ended UNKNOWN |
 //! | `hold` | holds back all requests while the node may have lost its disk |
 //! | `replies` | turns outcomes into replies, for a client or for the node that has forwarded the request |
@@ -20,15 +22,21 @@
 pub(super) mod arrival;
 pub(super) mod backpressure;
 pub(super) mod bundles;
-pub(super) mod bursts;
+pub(super) mod catch_ups;
 pub(super) mod cluster_port;
 pub(super) mod connection;
 pub(super) mod connections;
 pub(super) mod dispatch;
 pub(super) mod hold;
 pub(super) mod indeterminate;
+mod late;
+mod parking;
 pub(super) mod prefetch;
 mod queued_writes;
+mod read_lists;
+pub(super) mod reads;
 pub(super) mod replies;
+pub(super) mod slot;
 mod stages;
 pub(super) mod timeouts;
+mod timers;

@@ -1,14 +1,17 @@
 //! Turns outcomes into replies. The client of a request is a connection of this node, or another
 //! node that has forwarded it.
 
+use super::catch_ups::CatchUps;
 use super::cluster_port::ClusterClients;
 use super::connections::Connections;
 use super::indeterminate::{Indeterminate, Whereabouts};
-use crate::raft::EntryId;
+use super::slot::{Slot, State};
+use crate::raft::{EntryId, Time};
 use crate::replica::group::requests::fence::Fence;
 use crate::replica::group::requests::pending::{
-    OUTCOME_UNKNOWN, PendingRequest, Wait, is_logged_write, no_leader,
+    OUTCOME_UNKNOWN, batch_of, is_logged_write, no_leader,
 };
+use crate::replica::group::requests::writes::request_in;
 use crate::replica::group::{
     Group, GroupOutput, LeaderReply, RequestOutcome, RequestSource, Ticket,
 };
@@ -26,6 +29,7 @@ use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 #[derive(Debug, Default)]
 pub struct Clients {
     pub connections: Connections,
+    pub catch_ups: CatchUps,
     pub cluster_clients: ClusterClients,
     pub waiters: Waiters,
     pub waiter_order: WaiterOrder,
@@ -61,50 +65,127 @@ impl Clients {
                 GroupOutput::FormerMember(node, address) => {
                     self.remote.peers.note_former_member(node, address)
                 }
-                // A node that has forwarded a request sends it to the next leader itself.
-                GroupOutput::Returned(pending) if is_from_peer(pending.ticket) => {
-                    self.reply(group, pending.ticket, no_leader());
-                }
-                GroupOutput::Returned(pending) => self.requeue(group, *pending),
-                GroupOutput::Abandoned(ticket, batch, entry) => {
-                    self.indeterminate.note_unknown(ticket, &batch, Whereabouts::Appended(entry));
-                }
+                GroupOutput::NotExecuted(ticket) => self.give_back(group, ticket),
+                GroupOutput::OutcomeLost(ticket) => self.abandon(group, ticket),
                 GroupOutput::SteppedDown => {
                     self.remote.stored_replies = StoredReplies::default();
                     self.waiter_order.clear();
                     self.refuse_waiting(group, is_from_peer, &no_leader());
                 }
+                // Reads that have begun go on. A later write of their connection may be in the log.
                 GroupOutput::Unavailable(error) => self.refuse_waiting(group, |_| true, &error),
+                GroupOutput::Faulted(error) => {
+                    self.catch_ups.fail_by(Time::MAX, &error, &mut self.outbox.replies);
+                    self.refuse_reads(group, &error);
+                    self.refuse_waiting(group, |_| true, &error);
+                }
             }
         }
     }
 
-    /// Ends the matching requests that have begun, and wait in their queues.
+    /// Ends the matching requests that have begun, and wait. A change of subscriptions never fails here.
     pub fn refuse_waiting(&mut self, group: &Group, is_refused: fn(Ticket) -> bool, error: &Reply) {
-        for pending in self.connections.take(|pending| is_refused(pending.ticket)) {
-            self.reply(group, pending.ticket, error.clone());
+        for id in self.connections.waiting().to_vec() {
+            let Some(connection) = self.connections.get(id) else { continue };
+            let begun = connection.slots().iter().take(connection.begun_count());
+            let waiting = begun.filter(|slot| slot.is_waiting() && !slot.is_change);
+            let tickets =
+                waiting.map(|slot| slot.pending.ticket).filter(|&ticket| is_refused(ticket));
+            for ticket in Vec::from_iter(tickets) {
+                self.reply(group, ticket, error.clone());
+            }
         }
     }
 
-    /// Queues a request again that was dispatched, and has had no effect.
-    pub fn requeue(&mut self, group: &Group, mut pending: PendingRequest) {
-        let ticket = pending.ticket;
-        let connection = self.connections.get(ticket.connection);
-        // Its client has hung up.
-        if connection.is_none() && ticket.source().is_own_client() {
+    /// Ends all reads that wait at this node.
+    fn refuse_reads(&mut self, group: &Group, error: &Reply) {
+        for id in self.connections.read_lists.connections() {
+            for ticket in self.connections.tickets_of(id, |slot| slot.read().is_some()) {
+                self.reply(group, ticket, error.clone());
+            }
+        }
+    }
+
+    /// Handles a write whose entry another leader has replaced, or a task that a former leader hasn't
+    /// begun. No later write of its connection has left this node meanwhile.
+    fn give_back(&mut self, group: &Group, ticket: Ticket) {
+        let reads = self.connections.tickets_of(ticket.connection, |slot| slot.read().is_some());
+        let Some(mut found) = self.connections.find(ticket) else { return };
+        let slot = found.slot();
+        let is_write = matches!(slot.state(), State::Appended { .. });
+        restore_request(slot);
+
+        // A node that has forwarded a request sends it to the next leader itself.
+        let is_own = if is_write { ticket.source().is_own_client() } else { !is_from_peer(ticket) };
+        if is_own && (!is_write || batch_of(&slot.pending.request).is_some()) {
+            // The reads of the connection have to keep their places before and behind the write.
+            self.requeue(group, ticket);
+            for read in reads.into_iter().filter(|_| is_write) {
+                self.requeue(group, read);
+            }
+        } else if is_write && !reads.is_empty() {
+            // Later reads of the connection don't wait for this write any more, so they may be served
+            // before a retry of it.
+            self.tell(ticket, RequestOutcome::Overtaken, group.applied());
+        } else {
+            self.reply(group, ticket, no_leader());
+        }
+    }
+
+    /// Ends an appended write with an unknown outcome. Its entry may still be applied, and nothing would
+    /// serve the earlier reads of its connection before that, so they end first.
+    pub fn abandon(&mut self, group: &Group, ticket: Ticket) {
+        let is_earlier_read = |slot: &Slot| slot.read().is_some() && slot.number() < ticket.number;
+        for read in self.connections.tickets_of(ticket.connection, is_earlier_read) {
+            self.tell(read, RequestOutcome::Overtaken, group.applied());
+        }
+
+        let Some(mut found) = self.connections.find(ticket) else { return };
+        let &State::Appended { entry, .. } = found.slot().state() else { return };
+        // New reads of the connection don't wait for the entry.
+        if found.connection.last_write == entry {
+            found.connection.last_write = EntryId::ZERO;
+            found.connection.last_removal = EntryId::ZERO;
+        }
+
+        let mut outcome = RequestOutcome::Unknown;
+        let slot = found.slot();
+        if ticket.source().is_own_client() {
+            restore_request(slot);
+            match batch_of(&slot.pending.request) {
+                Some(batch) if batch.only_reads() => outcome = RequestOutcome::Overtaken,
+                Some(batch) => {
+                    self.indeterminate.note_unknown(ticket, batch, Whereabouts::Appended(entry));
+                }
+                None => {}
+            }
+        }
+        self.tell(ticket, outcome, group.applied());
+    }
+
+    /// Lets a request wait again that was in flight, and has had no effect.
+    pub fn requeue(&mut self, group: &Group, ticket: Ticket) {
+        let Some(mut found) = self.connections.find(ticket) else { return };
+        if found.connection.is_closed {
+            self.connections.end(ticket, &no_leader());
             return;
         }
 
-        let fence = connection.and_then(|connection| connection.fence.as_ref());
-        if let Some(error) = fence.and_then(|fence| fence.refusal_of(&pending)) {
+        let pending = &found.connection.slots()[found.place].pending;
+        let fence = found.connection.fence.as_ref();
+        if let Some(error) = fence.and_then(|fence| fence.refusal_of(pending)) {
             return self.reply(group, ticket, error);
         }
 
+        let pending = &mut found.slot().pending;
+        pending.cost = None;
+        pending.fast_path = None;
+        pending.awaits_removals = false;
         if is_logged_write(&pending.request) {
             pending.has_come_back = true;
             self.indeterminate.note_resend(self.connections.now);
         }
-        self.connections.queue(pending, Some(Wait::NoLeader));
+        self.connections.take_back(ticket);
     }
 
     pub fn reply(&mut self, group: &Group, ticket: Ticket, reply: Reply) {
@@ -125,7 +206,8 @@ impl Clients {
 
         // A failed attempt of a waiter is repeated, so it isn't the failure of a request.
         let is_repeated = || self.waiters.has(ticket) && Moved::of(&reply).is_none();
-        if Fence::is_caused_by(&reply) && !is_repeated() {
+        if Fence::is_caused_by(&reply) && !is_repeated() && self.connections.slot(ticket).is_some()
+        {
             for (later, error) in self.connections.raise_fence(ticket, &reply) {
                 self.deliver(later, error, applied);
             }
@@ -133,19 +215,30 @@ impl Clients {
         self.deliver(ticket, reply, applied);
     }
 
-    /// Passes a reply to whatever has made the request.
+    /// Passes a reply to whatever has made the request, unless that has had one.
     #[inline]
     fn deliver(&mut self, ticket: Ticket, reply: Reply, applied: EntryId) {
         self.waiter_order.on_reply(ticket, &reply);
+        if self.waiters.has(ticket) {
+            // Requests begin in order. Whatever refuses this attempt now does so when it begins.
+            if self.connections.is_behind_paused(ticket) {
+                return;
+            }
+            return match self.waiters.on_reply(ticket.connection, reply, applied) {
+                Some(reply) => self.answer(ticket, reply),
+                None => self.connections.end_attempt(ticket),
+            };
+        }
+        if !self.connections.end(ticket, &reply) {
+            return;
+        }
+
         match ticket.source() {
-            RequestSource::Peer => self.deliver_to_peer(ticket, reply, applied),
+            RequestSource::Peer => {
+                self.remote.reply(ticket, LeaderReply { reply, applied }, &mut self.outbox);
+            }
             RequestSource::Settling => {
                 self.indeterminate.on_reply(self.connections.now, ticket.number, &reply, applied);
-            }
-            _ if self.waiters.has(ticket) => {
-                if let Some(reply) = self.waiters.on_reply(ticket.connection, reply, applied) {
-                    self.outbox.replies.push((ticket, reply));
-                }
             }
             _ => {
                 self.watches.on_reply(ticket, &reply, applied.index);
@@ -154,11 +247,20 @@ impl Clients {
         }
     }
 
-    fn deliver_to_peer(&mut self, ticket: Ticket, reply: Reply, applied: EntryId) {
-        if !Fence::is_caused_by(&reply) {
-            self.connections.note_progress(ticket);
+    /// Ends a blocking command or a change of subscriptions.
+    pub fn answer(&mut self, ticket: Ticket, reply: Reply) {
+        if self.connections.end(ticket, &reply) {
+            self.outbox.replies.push((ticket, reply));
         }
-        self.remote.reply(ticket, LeaderReply { reply, applied }, &mut self.outbox);
+    }
+}
+
+/// Puts the batch of an appended write back into its slot, if it has moved into its entry.
+fn restore_request(slot: &mut Slot) {
+    if let State::Appended { command: Some(command), .. } = slot.state()
+        && let Some(request) = request_in(command.clone())
+    {
+        slot.pending.request = request;
     }
 }
 

@@ -3,17 +3,16 @@
 
 use super::bundles::Bundles;
 use super::cluster_port::{self, ClusterClients};
-use super::connection::Forwarded;
+use super::connection::{Loads, RouterConnection};
 use super::connections::Connections;
 use super::indeterminate::Indeterminate;
-use super::timeouts;
 use crate::raft::Time;
 use crate::replica::group::admission::offer::RouterQueries;
 use crate::replica::group::admission::route::{Older, Position};
 use crate::replica::group::requests::pending::{
-    PendingRequest, StageResult, Wait, batch_of, reads_of,
+    PendingRequest, StageResult, Taken, Wait, batch_of,
 };
-use crate::replica::group::{Group, Now, Origin, RequestSource, Ticket};
+use crate::replica::group::{Group, Now, Origin, Ticket};
 use crate::replica::router::blocking::fairness::WaiterOrder;
 use crate::replica::router::blocking::waiters::Waiters;
 use crate::replica::router::forwarding::forward::Forwarding;
@@ -29,15 +28,15 @@ pub fn try_request(
     group: &mut Group,
     now: Now,
     pending: &mut PendingRequest,
-    older: Older,
-    mut view: RouterView,
-) -> StageResult {
+    position: &Position,
+    view: &mut RouterView,
+) -> StageResult<Taken> {
     // This node may have lost its disk, so its data may be that of the wrong cluster.
     if view.is_held {
         return Err(Wait::Bootstrap.into());
     }
     if view.cluster_clients.has(pending.ticket.connection) {
-        redirect(group, now.time, pending, &mut view)?;
+        redirect(group, now.time, pending, position, view)?;
     }
     // Without this pause, a request would circle until the next leader is known.
     if now.time < pending.not_before {
@@ -45,18 +44,11 @@ pub fn try_request(
     }
 
     // A client that reads a key after UNKNOWN has to learn whether its write has taken effect.
-    let source = pending.ticket.source();
-    if source.is_own_client() && view.indeterminate.holds_back(&pending.request) {
+    if pending.ticket.source().is_own_client() && view.indeterminate.holds_back(&pending.request) {
         return Err(Wait::UnknownWrite.into());
     }
-    // A forwarded read may go on waiting in the group. Its deadline is made earlier, so that a BUSY
-    // reaches the follower before that gives up.
-    if source == RequestSource::Peer && reads_of(&pending.request).is_some() {
-        pending.deadline = timeouts::gives_up_at(pending.arrived_at, pending.deadline);
-    }
 
-    let position = view.position(pending, older);
-    group.offer(now, pending, &position, &mut view)
+    group.offer(now, pending, position, view)
 }
 
 /// Answers a request at the [cluster port](cluster_port) with MOVED, or lets it wait for that. It
@@ -66,6 +58,7 @@ fn redirect(
     group: &Group,
     now: Time,
     pending: &mut PendingRequest,
+    position: &Position,
     view: &mut RouterView,
 ) -> StageResult {
     let ticket = pending.ticket;
@@ -105,10 +98,10 @@ fn redirect(
 
     // An earlier write may still end with an unknown outcome, and then this request must not be
     // repeated. Or it may come back, and then it has to be redirected first.
-    if view.forwarded.count > 0 {
+    if position.follows_forward {
         return Err(Wait::OwnForwards.into());
     }
-    if group.has_pending_write(ticket.connection) {
+    if position.pending_write.is_some() {
         return Err(Wait::OwnWrite.into());
     }
     // The leader doesn't know that a write of this key may still be on its way.
@@ -126,31 +119,47 @@ fn redirect(
 pub struct RouterView<'a> {
     is_held: bool,
     path: Option<Path>,
-    /// The forwarded requests of its connection.
-    forwarded: Forwarded,
     forwarding: &'a Forwarding,
     received: &'a ReceivedForwards,
     waiter_order: &'a mut WaiterOrder,
     indeterminate: &'a mut Indeterminate,
     cluster_clients: &'a mut ClusterClients,
-    waiters: &'a Waiters,
+    pub waiters: &'a Waiters,
     bundles: &'a Bundles,
 }
 
 impl RouterView<'_> {
+    /// The facts about the waiting request at this position of its connection.
     #[inline]
-    fn position(&self, pending: &PendingRequest, older: Older) -> Position {
+    pub fn position(
+        &self,
+        group: &Group,
+        connection: &RouterConnection,
+        place: usize,
+        loads: &Loads,
+    ) -> Position {
         let leader = match self.path {
-            Some(path) if self.forwarded.may_follow(path) => Ok(path.leader),
+            Some(path) if connection.forwarded.may_follow(path) => Ok(path.leader),
             Some(_) => Err(Wait::OwnForwards),
             None => Err(Wait::NoLeader),
+        };
+
+        let slot = &connection.slots()[place];
+        let older = match (&slot.pending.fast_path, &slot.listing) {
+            (None, _) => Older::None,
+            (Some(_), Some(listing)) => loads.writes.before(&listing.record),
+            (Some(_), None) => loads.writes.before_new(&slot.pending.request),
         };
         Position {
             leader,
             is_relayed: self.path.is_some_and(|path| path.relay.is_some()),
-            follows_forward: self.forwarded.count > 0,
+            follows_forward: connection.forwarded.count > 0,
+            pending_write: connection.pending_write(),
+            has_reads_that_stay: connection.has_reads_that_stay(),
+            is_next: connection.is_idle(group.applied()),
+            follows_removal: connection.last_removal > group.applied(),
             older,
-            is_own_bundle: self.bundles.has(pending),
+            is_own_bundle: self.bundles.has(&slot.pending),
         }
     }
 }
@@ -172,18 +181,16 @@ impl RouterQueries for RouterView<'_> {
 }
 
 impl Router {
-    /// Divides the router into the group, the queues, and the view for a connection's next request.
+    /// Divides the router into the group, the queues, and the view for their next requests.
     #[inline]
     pub(super) fn split_for(
         &mut self,
-        connection: u64,
         path: Option<Path>,
     ) -> (&mut Group, &mut Connections, RouterView<'_>) {
         let clients = &mut self.clients;
         let view = RouterView {
             is_held: self.hold.is_some(),
             path,
-            forwarded: self.forwarding.of(&clients.connections, connection),
             forwarding: &self.forwarding,
             received: &clients.remote.received,
             waiter_order: &mut clients.waiter_order,

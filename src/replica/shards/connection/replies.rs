@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{RequestProgress, Scope, Sent, ShardedConnection};
 use crate::replica::group::Ticket;
 use crate::replica::group::requests::fence::{Fence, PipelineStart, asks_for_retry};
-use crate::replica::group::requests::pending::{PendingRequest, TOO_MANY_PENDING};
+use crate::replica::group::requests::pending::PendingRequest;
 use crate::replica::shards::errors::{is_elsewhere, is_interrupted, is_unserved};
 use crate::replica::shards::ledger::Ledger;
 use crate::replica::shards::net::{Net, RETRY_AFTER};
@@ -99,14 +99,8 @@ impl ShardedConnection {
             let error = Reply::Error(ErrorKind::Busy, AFTER_HANG_UP.to_owned());
             self.raise_fence(Scope::HungUp, pending.ticket, &error);
         }
+        self.share_bytes -= pending.share_bytes as usize;
         ledger.reply(net, pending, reply);
-    }
-
-    /// Ends a new request for which this layer has no memory.
-    pub fn refuse(&mut self, ledger: &mut Ledger, ticket: Ticket) {
-        let busy = Reply::Error(ErrorKind::Busy, TOO_MANY_PENDING.to_owned());
-        self.raise_fence(Scope::All, ticket, &busy);
-        ledger.replies.push((ticket, busy));
     }
 
     /// Queues the refused requests again, once no other request is in flight.

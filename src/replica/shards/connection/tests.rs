@@ -80,7 +80,7 @@ fn the_writes_behind_a_failed_task_are_refused_for_every_shard() {
     connection.start_waiting_requests(&mut ledger, &net, None);
 
     let shard = net.borrow().own.id;
-    let step = connection.send(&ledger, &mut net.borrow_mut(), second, shard, Target::Slot(0));
+    let step = connection.send(&mut ledger, &mut net.borrow_mut(), second, shard, Target::Slot(0));
     assert!(matches!(step, NextRequest::Fails(_, Reply::Error(ErrorKind::Busy, _))));
 }
 
@@ -95,7 +95,7 @@ fn the_writes_behind_one_that_has_timed_out_in_a_moving_slot_are_refused() {
 
     let write = connection.waiting.pop_front().unwrap();
     let shard = net.own.id;
-    let step = connection.send(&ledger, net, write, shard, Target::Slot(0));
+    let step = connection.send(&mut ledger, net, write, shard, Target::Slot(0));
     assert!(matches!(step, NextRequest::Fails(_, Reply::Error(ErrorKind::Busy, _))));
 }
 
@@ -110,14 +110,14 @@ fn a_failure_stops_the_writes_for_other_shards_only_if_the_client_has_hung_up() 
     for kind in [ErrorKind::Busy, ErrorKind::NoLeader, ErrorKind::NotServing, ErrorKind::Unknown] {
         let (mut connection, mut ledger, net) = with_requests(1);
         let net = &mut net.borrow_mut();
-        ledger.limit_bytes = usize::MAX;
+        ledger.share.limit_bytes = usize::MAX;
         connection.add(&mut ledger, net, write(1));
         connection.on_reply(&mut ledger, net, 0, Reply::Error(kind, "failed".to_owned()));
 
-        let step = connection.send(&ledger, net, write(1), OTHER_SHARD, Target::Slot(0));
+        let step = connection.send(&mut ledger, net, write(1), OTHER_SHARD, Target::Slot(0));
         assert!(matches!(step, NextRequest::Delayed(..)), "it only waits for a tunnel");
         connection.has_hung_up = true;
-        let step = connection.send(&ledger, net, write(1), OTHER_SHARD, Target::Slot(0));
+        let step = connection.send(&mut ledger, net, write(1), OTHER_SHARD, Target::Slot(0));
         assert!(matches!(step, NextRequest::Fails(..)), "{kind:?}");
     }
 }
@@ -138,19 +138,26 @@ fn a_redirection_after_a_hang_up_stops_writes_that_arrive_later_and_misleads_no_
 }
 
 #[test]
-fn a_refusal_for_lack_of_memory_stops_the_writes_of_its_pipeline() {
+fn a_request_that_times_out_for_lack_of_memory_stops_the_writes_of_its_pipeline() {
     let (mut connection, mut ledger, net) = with_requests(0);
     let net = &mut net.borrow_mut();
-    connection.add(&mut ledger, net, write(0));
-    connection.refuse(&mut ledger, ticket(1));
-    connection.add(&mut ledger, net, write(2));
-    connection.lift_fences(PipelineStart(3));
-    // The second refusal must not release the write that still waits behind the first.
-    connection.refuse(&mut ledger, ticket(3));
-    connection.lift_fences(PipelineStart(4));
+    let large = |ticket| {
+        let request = Request::run(Command::set(Key::new("k"), vec![0; 100_000]));
+        PendingRequest::new(ticket, request, AuthContext::default(), Time::from_millis(5))
+    };
+    let mut of_other = large(Ticket { connection: 2, number: 0 });
+    assert!(ShardedConnection::default().take_share(&mut ledger, &mut of_other), "it is exempt");
 
-    let is_refused = |number| connection.refusal_of(&write(number), Some(9), true).is_some();
-    assert_eq!([0, 2, 4].map(is_refused), [false, true, false]);
+    let mut own = large(ticket(0));
+    assert!(!connection.take_share(&mut ledger, &mut own));
+    let NextRequest::Waits(own) = connection.await_share(&mut ledger, net, own) else {
+        panic!("the request doesn't wait");
+    };
+    assert_eq!(ledger.share.next(), None);
+
+    net.now = Time::from_millis(5);
+    assert!(matches!(connection.await_share(&mut ledger, net, own), NextRequest::Fails(..)));
+    assert!(connection.refusal_of(&write(1), Some(9), true).is_some());
 }
 
 /// Returns a node of the first of three shards, at which shard 3 is down, while all slots move.

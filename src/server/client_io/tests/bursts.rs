@@ -19,7 +19,8 @@ fn large_replies_in_the_mail_make_further_reads_wait() {
         client.send("GET large");
     }
     let mailed_bytes = node.run_ahead_of_threads();
-    assert!(mailed_bytes.abs_diff(BUDGET_BYTES / 2) <= VALUE_BYTES, "{mailed_bytes} bytes");
+    let free_bytes = BUDGET_BYTES - mailed_bytes;
+    assert!((VALUE_BYTES..=2 * VALUE_BYTES).contains(&free_bytes), "{free_bytes} bytes are free");
 
     for client in &mut clients {
         assert!(node.read_until(client, "x\r\n").len() > VALUE_BYTES);

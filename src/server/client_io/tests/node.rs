@@ -168,7 +168,8 @@ impl Node {
         for _ in 0..200 {
             self.step_of_ordering_thread();
         }
-        self.threads[0].0.frontend.shared().buffers().draining_bytes
+        let budget = &self.threads[0].0.frontend.shared().budget;
+        budget.total_bytes - budget.free_bytes()
     }
 
     fn step(&mut self) {
@@ -233,6 +234,7 @@ impl Node {
         let mut outputs = Vec::from_iter(effects.closed.into_iter().map(Output::Kill));
         outputs.extend(effects.pushes.into_iter().map(Output::Push));
         outputs.extend(effects.paused.into_iter().map(Output::Paused));
+        outputs.extend(effects.claims.into_iter().map(Output::Claim));
         outputs.push(Output::Replies(effects.replies));
         self.outputs = Some(outputs);
     }

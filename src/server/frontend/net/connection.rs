@@ -1,10 +1,10 @@
 //! A client connection: moves bytes between a socket and a [`Pipeline`], and decides when to close.
 //!
 //! All memory is bounded. A connection's requests wait while it has too many unanswered ones or
-//! unread replies. If its socket is full, it is still read up to its share of all buffers, because
-//! many clients read no reply before they have sent their whole pipeline. If that isn't enough, and
-//! the client keeps reading nothing, the connection is *jammed*: its requests run, and its replies grow
-//! up to the limit at which it is closed.
+//! unread replies, and while the [budget](memory) has no room. If its socket is full, it is still read
+//! up to its share of all buffers, because many clients read no reply before they have sent their whole
+//! pipeline. If that isn't enough, and the client keeps reading nothing, the connection is *jammed*: its
+//! requests run, and its replies grow up to the limit at which it is closed.
 //!
 //! A client that is sent an error may still be sending. If the node closed the socket while bytes
 //! are unread, the connection would be reset, and the client's system could drop a reply that the
@@ -19,13 +19,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Buf;
 
+use self::memory::Memory;
+pub(super) use self::memory::STALL_TIME;
 use self::timeouts::Waits;
 use super::encryption::Encryption;
 use super::sockets::{Readiness, Socket, is_still_readable, unless_blocked};
 use crate::protocol::Protocol;
 use crate::protocol::node_context::NodeContext;
 use crate::request::tracking::Note;
-use crate::server::frontend::buffers::BufferUsage;
 use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::pipeline::pipeline::{BUFFER_BYTES, Pipeline};
 
@@ -108,12 +109,7 @@ pub struct Connection {
     awaits_notices: bool,
     /// The time of the connection's entry in the list of timers.
     pub timer: Option<Instant>,
-    /// Bytes of its requests and replies, with those that it shares.
-    buffered_bytes: usize,
-    /// Its share of the memory that is counted for all connections.
-    usage: BufferUsage,
-    /// Whether its client counts as stalled.
-    has_stalled: bool,
+    memory: Memory,
     /// Whether the last byte has been read that the client will send, or that is discarded.
     is_input_over: bool,
     lingering: Option<Lingering>,
@@ -167,9 +163,7 @@ impl Connection {
             is_woken_by_push: false,
             awaits_notices: false,
             timer: None,
-            buffered_bytes: 0,
-            usage: BufferUsage::default(),
-            has_stalled: false,
+            memory: Memory::default(),
             is_input_over: false,
             lingering: None,
             waits: Waits::default(),
@@ -195,11 +189,16 @@ impl Connection {
     pub fn begin_round(&mut self, cx: &mut ConnectionContext) -> io::Result<()> {
         self.pipeline.is_closing |= cx.common.is_stopping;
         self.is_woken_by_push = false;
+        self.renew_room(cx);
         if self.ready.has_failed {
             self.pipeline.lose_client(cx);
             if self.pipeline.gives_up_at() <= Some(cx.now) {
                 return Err(ErrorKind::ConnectionReset.into());
             }
+        }
+        // The end of the input shows only when most of it is read, and the next read may complete it.
+        if self.drops_unread_at().is_some_and(|at| at <= cx.now) {
+            return Err(ErrorKind::TimedOut.into());
         }
 
         if self.timer.is_some_and(|at| at <= cx.now) {
@@ -252,13 +251,13 @@ impl Connection {
         }
 
         self.count_buffers(cx);
+        self.settle_memory(cx);
         self.awaits_notices = false;
 
         // These come last, because each step above can change what the connection waits for.
         let close = self.close_deadline(cx);
         let stall = self.check_stall(cx);
         let fence = self.pipeline.fence_ends_at(cx);
-        self.count_usage(cx);
         if close.is_some_and(|at| at <= cx.now) {
             let timeout = cx.common.limits.slow_reader_timeout;
             if self.waits.output.is_some_and(|since| since + timeout <= cx.now) {
@@ -292,6 +291,7 @@ impl Connection {
         // This frees the buffers and the codec.
         self.pipeline = Pipeline::default();
         self.pipeline.is_closing = true;
+        self.end_input_claim();
         self.waits = Waits::default();
         self.lingering = Some(Lingering { until: cx.now + time, discarded_bytes: 0 });
         self.socket.close_sending_side()
@@ -304,6 +304,7 @@ impl Connection {
         let full_since = self.waits.room?;
         let is_still_sending = self.ready.is_readable && !self.ready.has_hung_up;
         let has_room = cx.has_login()
+            && !self.memory.awaits_input
             && self.pipeline.waiting_bytes() < cx.common.limits.buffers_per_client_bytes();
         if !is_still_sending || has_room {
             return None;
@@ -342,12 +343,12 @@ impl Connection {
         (self.ready.is_writable && self.has_unsent())
             || self.pipeline.can_encode(&cx.common.limits)
             || (self.pipeline.has_requests && self.can_decode(cx))
-            || (self.pipeline.is_read_due(cx) && !cx.is_paused())
+            || self.pipeline.is_read_due(cx)
             || (self.ready.is_readable && self.wants_input(cx))
     }
 
     fn can_decode(&self, cx: &ConnectionContext) -> bool {
-        self.pipeline.has_room(&cx.common.limits) && !cx.is_paused()
+        self.pipeline.has_room(&cx.common.limits)
     }
 
     fn wants_input(&self, cx: &ConnectionContext) -> bool {
@@ -356,7 +357,7 @@ impl Connection {
         let can_take_more = || self.pipeline.is_closing || self.may_read_ahead(cx);
         let reads_ahead = || is_stuck() || self.pipeline.looks_behind_read();
         let has_room = || self.can_decode(cx) || (reads_ahead() && can_take_more());
-        self.lingering.is_some() || (self.can_receive() && has_room())
+        self.lingering.is_some() || (self.can_receive() && !self.memory.awaits_input && has_room())
     }
 
     fn can_receive(&self) -> bool {
@@ -366,7 +367,6 @@ impl Connection {
     /// Whether there is room for requests that would have to wait.
     fn may_read_ahead(&self, cx: &ConnectionContext) -> bool {
         !self.pipeline.is_closing
-            && !cx.is_paused()
             && self.pipeline.waiting_bytes() < cx.common.limits.buffers_per_client_bytes()
             // The node is catching up to authorise the requests that have arrived. Later requests
             // need a catch-up of their own, because permissions may have changed in between.
@@ -442,7 +442,7 @@ impl Connection {
 
     /// Makes room in the input buffer, and returns the number of bytes that the next read may take.
     #[inline]
-    fn reserve_input(&mut self, cx: &ConnectionContext) -> usize {
+    fn reserve_input(&mut self) -> usize {
         let input = &mut self.pipeline.input;
         // Waiting requests share the buffer. If each of them had a new one, they would keep far more
         // memory than is counted for them.
@@ -451,10 +451,8 @@ impl Connection {
             && !input.try_reclaim(BUFFER_BYTES);
         if input.capacity() - input.len() < BUFFER_BYTES && !fills_shared_buffer {
             // A buffer that grows may be copied, so it grows in large steps.
-            let codec =
-                self.pipeline.codec.as_ref().filter(|_| !input.is_empty() && cx.has_login());
-            let announced = codec.map_or(0, |(_, codec)| codec.announced_bytes());
-            let missing = announced.min(MAX_GROWTH * input.len()).saturating_sub(input.len());
+            let claimed = self.memory.input_claim_bytes.min(MAX_GROWTH * input.len());
+            let missing = claimed.saturating_sub(input.len());
             input.reserve((missing + BUFFER_BYTES).max(input.len() / 2));
         }
 
@@ -466,7 +464,8 @@ impl Connection {
 
     /// Reads from the socket once. Returns whether there may be new requests to decode.
     fn receive(&mut self, cx: &mut ConnectionContext) -> io::Result<bool> {
-        let room = self.reserve_input(cx);
+        let Some(most_bytes) = self.claim_input(cx) else { return Ok(false) };
+        let room = self.reserve_input().min(most_bytes);
         let input = &mut self.pipeline.input;
         // The count is `None` if nothing has arrived, and 0 at the end of the input.
         let count = match &self.tls {
@@ -542,7 +541,7 @@ impl Connection {
     }
 
     fn decode(&mut self, cx: &mut ConnectionContext) {
-        if !self.pipeline.has_work() || cx.is_paused() || self.awaits_notices {
+        if !self.pipeline.has_work() || self.awaits_notices {
             return;
         }
         let had_request = self.pipeline.decode(cx);
@@ -550,6 +549,7 @@ impl Connection {
             return;
         }
 
+        self.end_input_claim();
         self.waits.input = None;
         self.waits.stalled = None;
         // A health check needs no login; see `LOGIN_TIMEOUT`.

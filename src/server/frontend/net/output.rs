@@ -22,7 +22,8 @@ pub fn large_value(reply: &Reply) -> Option<&Bytes> {
 /// A shared value, or the bytes before one.
 struct OutputPart {
     bytes: Bytes,
-    is_shared: bool,
+    /// The size that a shared value had before any of it was sent; 0 for other bytes.
+    whole_shared_bytes: usize,
 }
 
 /// A queue of bytes, in which large values stay shared with the data set.
@@ -46,8 +47,8 @@ impl OutputQueue {
         self.parts_bytes += at + value.len();
         self.shared_bytes += value.len();
 
-        let before = OutputPart { bytes: self.buffer.split_to(at).freeze(), is_shared: false };
-        let parts = [before, OutputPart { bytes: value, is_shared: true }];
+        let before = OutputPart { bytes: self.buffer.split_to(at).freeze(), whole_shared_bytes: 0 };
+        let parts = [before, OutputPart { whole_shared_bytes: value.len(), bytes: value }];
         self.parts.extend(parts.into_iter().filter(|part| !part.bytes.is_empty()));
     }
 
@@ -55,6 +56,12 @@ impl OutputQueue {
     #[inline]
     pub fn own_bytes(&self) -> usize {
         self.peak_own_bytes.max(self.remaining() - self.shared_bytes)
+    }
+
+    /// The memory of the shared values, each of which is held until its last byte is sent.
+    pub fn whole_shared_bytes(&self) -> usize {
+        let first = self.parts.front().filter(|part| part.whole_shared_bytes > 0);
+        self.shared_bytes + first.map_or(0, |part| part.whole_shared_bytes - part.bytes.len())
     }
 
     /// Appends encoded bytes. Large ones stay shared with the other receivers of their message, and
@@ -110,7 +117,7 @@ impl Buf for OutputQueue {
             part.bytes.advance(taken);
             count -= taken;
             self.parts_bytes -= taken;
-            if part.is_shared {
+            if part.whole_shared_bytes > 0 {
                 self.shared_bytes -= taken;
             }
             self.parts.pop_front_if(|part| part.bytes.is_empty());

@@ -1,21 +1,24 @@
-//! The open connections: the order in which a round serves them, and the limit on all their buffers.
+//! The open connections, and the order in which a round serves them.
 
-use std::collections::{BTreeSet, BinaryHeap, VecDeque};
+mod memory_waits;
+
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+#[cfg(test)]
+pub use self::memory_waits::OVERFLOW_TIMEOUT;
 use super::connection::{Connection, Ended, earlier};
 use crate::acl::Users;
 use crate::commands::state::Port;
 use crate::protocol::Protocol;
 use crate::protocol::node_context::NodeContext;
-use crate::replica::group::requests::buffers::LARGE_BYTES;
-use crate::replica::group::{Input, SharedPush, Ticket};
+use crate::replica::group::requests::account::ALWAYS_BYTES;
+use crate::replica::group::{Claim, Input, SharedPush, Ticket};
 use crate::request::Reply;
 use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::logins::revocation::UsersUpdate;
-use crate::server::frontend::node_state::Shared;
 use crate::server::frontend::pipeline::codecs::port_of;
 use crate::server::frontend::pipeline::replies::SlotReply;
 use crate::server::frontend::thread_state::{ByConnection, Common};
@@ -27,26 +30,12 @@ pub const CLOSES_PER_ROUND: usize = 128;
 /// even if it has sent only one byte or has disconnected.
 pub const CONNECTIONS_PER_ROUND: usize = 1024;
 
-/// For how long the buffers may exceed their total, while the connection with the largest buffers
-/// is paused.
-pub const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// The name by which StackExchange.Redis introduces itself. It asks for a node's role only once a
 /// minute, and writes to no node that was a replica then, not even after MOVED.
 const KEEPS_ROLES: &str = "SE.Redis";
 
 /// Times at which connections are woken, at most one for each.
 type Timers = BTreeSet<(Instant, u64)>;
-
-/// A connection that may be closed for its memory. The greatest one is closed first.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Holder {
-    /// Whether its client has stalled, and closing it frees a large amount.
-    is_stalled_and_large: bool,
-    /// Its own memory, and its share of the shared parts.
-    bytes: usize,
-    id: u64,
-}
 
 /// The open connections, and the order in which they are served.
 #[derive(Default)]
@@ -57,8 +46,10 @@ pub struct Connections {
     /// Sockets of ended connections. Closing thousands in one round would delay heartbeats.
     ended: VecDeque<Ended>,
     timers: Timers,
-    /// While one of these connections is paused: the time at which it will be closed.
-    pause_ends_at: Option<Instant>,
+    /// While the buffers exceed the budget: the time at which one of these connections is closed.
+    overflow_ends_at: Option<Instant>,
+    /// The time from which stalled clients are closed for the oldest waiter, if that is still to come.
+    starves_at: Option<Instant>,
 }
 
 impl Connections {
@@ -69,7 +60,10 @@ impl Connections {
 
     /// The time at which a round is needed even if nothing happens.
     pub fn wake_at(&self) -> Option<Instant> {
-        earlier(self.timers.first().map(|&(at, _)| at), self.pause_ends_at)
+        earlier(
+            self.timers.first().map(|&(at, _)| at),
+            earlier(self.overflow_ends_at, self.starves_at),
+        )
     }
 
     /// Ends the logins that are no longer valid. Closes the connections of deleted users, and those
@@ -145,13 +139,17 @@ impl Connections {
         }
     }
 
+    pub fn claim(&mut self, claim: Claim, common: &mut Common) {
+        if let Some(connection) = self.open.get_mut(&claim.ticket.connection) {
+            connection.set_reply_claim(claim);
+            common.woken.push(claim.ticket.connection);
+        }
+    }
+
     /// Hands the router's replies to their connections, and wakes those connections.
-    pub fn set_replies(
-        &mut self,
-        replies: Vec<(Ticket, Reply)>,
-        common: &mut Common,
-        shared: &Shared,
-    ) {
+    pub fn set_replies(&mut self, replies: Vec<(Ticket, Reply)>, cx: &mut ConnectionContext) {
+        let common = &mut *cx.common;
+        let mut with_large_replies = Vec::new();
         for (ticket, mut reply) in replies {
             // The ticket of a catch-up has the connection in the place of the request's number.
             if ticket.connection == Ticket::CATCH_UP {
@@ -164,16 +162,26 @@ impl Connections {
             }
 
             if let Reply::Status(status) = &mut reply {
-                status.add_warnings(shared.warnings(Instant::now()));
+                status.add_warnings(cx.shared.warnings(Instant::now()));
             }
             common.count_reply(&reply);
             // The client may have disconnected.
             if let Some(connection) = self.open.get_mut(&ticket.connection) {
                 connection.pipeline.set_reply(ticket, SlotReply::Reply(reply), common);
                 common.woken.push(ticket.connection);
+                if connection.pipeline.unsent_bytes() > ALWAYS_BYTES {
+                    with_large_replies.push(ticket.connection);
+                }
             }
         }
         common.woken.dedup();
+
+        // The router's claims for these replies have ended, so their memory would seem free in this round.
+        with_large_replies.dedup();
+        for id in with_large_replies {
+            cx.id = id;
+            self.open.get_mut(&id).expect("it has just got a reply").count_memory(cx);
+        }
     }
 
     /// Serves deferred connections while the budget lasts, and then all woken ones. Without a
@@ -218,6 +226,7 @@ impl Connections {
         }
 
         self.limit_buffers(cx);
+        self.serve_waitlist(cx);
 
         // Dropping a socket closes it. Closing thousands in one round would delay heartbeats.
         let closed_count = self.ended.len().min(CLOSES_PER_ROUND);
@@ -231,82 +240,6 @@ impl Connections {
             *is_unpaused = false;
             woken.extend(&*blocked);
         }
-    }
-
-    /// Closes stalled clients while all buffers together exceed their total, and then pauses the
-    /// connection with the largest buffers. Closes it if that lasts, or if the others grow by a
-    /// further share meanwhile.
-    fn limit_buffers(&mut self, cx: &mut ConnectionContext) {
-        let paused = self.relieve_buffers(cx);
-        cx.publish_buffered_bytes();
-
-        if cx.buffered_bytes() <= cx.common.limits.buffers_total_bytes {
-            let had_overflow = cx.shared.overflow_ends_at.lock().take().is_some();
-            if had_overflow {
-                // Another front end may have paused a connection.
-                for member in &cx.shared.members {
-                    (member.wake)();
-                }
-            }
-        }
-
-        self.pause_ends_at = paused.map(|(_, until)| until);
-        let paused = paused.map(|(id, _)| id);
-        if let Some(before) = cx.common.paused
-            && paused != Some(before)
-        {
-            cx.common.woken.push(before);
-        }
-        cx.common.paused = paused;
-    }
-
-    /// Closes the connections with the largest buffers, until all buffers fit into their total or a pause
-    /// is enough. A pause is enough for [`OVERFLOW_TIMEOUT`], while the excess is at most the share
-    /// of one client. Returns the connection to pause, and the time at which it will be closed.
-    #[inline]
-    fn relieve_buffers(&mut self, cx: &mut ConnectionContext) -> Option<(u64, Instant)> {
-        let shared = cx.shared;
-        let total = cx.common.limits.buffers_total_bytes;
-        let share = cx.common.limits.buffers_per_client_bytes();
-        if cx.buffered_bytes() <= total {
-            return None;
-        }
-
-        let mut holders = holders_of_memory(cx);
-        while cx.buffered_bytes() > total {
-            let Holder { is_stalled_and_large, id, .. } = holders.pop()?;
-            if !self.open.contains_key(&id) {
-                // The front end of that connection comes to the same result in its next round.
-                cx.publish_buffered_bytes();
-                (shared.members[shared.front_end_of(id)].wake)();
-                return None;
-            }
-
-            // A pause would change nothing for a stalled client.
-            if !is_stalled_and_large {
-                let ends_at =
-                    *shared.overflow_ends_at.lock().get_or_insert(cx.now + OVERFLOW_TIMEOUT);
-                if cx.now < ends_at && cx.buffered_bytes() <= total + share {
-                    return Some((id, ends_at));
-                }
-            }
-
-            let reason = match is_stalled_and_large {
-                true => "it has stopped reading or sending",
-                false => "it has the largest buffers",
-            };
-            self.visit(id, cx, |connection, cx| {
-                log::warn!(
-                    "closing the connection of {cx}: {reason}, and the requests and replies of \
-                     all clients together exceed {} MiB",
-                    total >> 20
-                );
-                cx.common.info.evicted_clients += 1;
-                connection.has_ended = true;
-                Ok(())
-            });
-        }
-        None
     }
 
     /// Lets a connection take a step, and closes it if it was killed, has failed or has ended.
@@ -339,20 +272,6 @@ impl Connections {
         self.ended.push_back(connection.end());
         None
     }
-}
-
-/// All connections of the node, in the order in which they are closed for their memory.
-fn holders_of_memory(cx: &mut ConnectionContext) -> BinaryHeap<Holder> {
-    let shared_bytes = cx.shared.shared_parts.bytes_by_connection();
-    let mut holders = BinaryHeap::new();
-    cx.visit_all(|common| {
-        for (&id, client) in &common.clients {
-            let bytes = client.own_bytes + shared_bytes.get(&id).unwrap_or(&0);
-            let is_stalled_and_large = client.has_stalled && bytes >= LARGE_BYTES;
-            holders.push(Holder { is_stalled_and_large, bytes, id });
-        }
-    });
-    holders
 }
 
 fn set_timer(timers: &mut Timers, id: u64, connection: &mut Connection, at: Option<Instant>) {

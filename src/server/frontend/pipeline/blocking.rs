@@ -28,6 +28,8 @@ impl Pipeline {
         auth: AuthContext,
         cx: &mut ConnectionContext,
     ) {
+        // A request keeps its input, and many small commands take more than that.
+        self.replies.count_request(self.count.taken_bytes().max(request.size_bytes()));
         if auth.blocking_call(&request).is_some() {
             self.blocking = Some(ticket.number);
             cx.shared.note_need_for_order();

@@ -23,6 +23,8 @@ pub struct RequestCount {
     /// The bytes of the newest request that have left the input, until that request is passed on or
     /// answered.
     taken_bytes: usize,
+    /// The number of requests that were passed on or answered.
+    ended: u64,
 }
 
 impl RequestCount {
@@ -43,6 +45,7 @@ impl RequestCount {
     #[inline]
     pub fn end_request(&mut self) {
         self.taken_bytes = 0;
+        self.ended += 1;
     }
 }
 
@@ -55,6 +58,13 @@ impl Pipeline {
         if self.input.len() == bytes && !has_replies && self.count.taken_bytes == 0 {
             self.count.requests = 0;
         }
+    }
+
+    /// A number for the request that is arriving; `None` if the next byte begins a new one.
+    #[inline]
+    pub fn arriving_request(&self) -> Option<u64> {
+        let has_begun = !self.input.is_empty() || self.count.taken_bytes > 0;
+        has_begun.then_some(self.count.ended)
     }
 
     /// Whether each request that has begun to arrive is passed on or answered.

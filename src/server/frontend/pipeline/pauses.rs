@@ -17,12 +17,9 @@ pub(super) struct Pause {
 impl Pipeline {
     /// Notes that the request with this number waits for the client.
     pub fn pause(&mut self, number: u64) {
+        // Each attempt of a blocking command may be paused.
+        self.pauses.retain(|pause| pause.number != number);
         self.pauses.push(Pause { number, is_resumed: false });
-    }
-
-    /// An upper bound on the size of the requests that the router keeps until the client reads.
-    pub fn paused_bytes(&self) -> usize {
-        if self.pauses.is_empty() { 0 } else { self.passed_on_bytes }
     }
 
     /// Tells the router about each held request before which all replies are encoded, if the output
@@ -34,7 +31,9 @@ impl Pipeline {
         }
 
         self.pauses.retain(|pause| !self.replies.is_answered(pause.number));
-        let has_room = self.output.remaining() < self.pause_bytes(&cx.common.limits);
+        let unread_bytes = self.output.remaining();
+        let has_room = unread_bytes < self.pause_bytes(&cx.common.limits)
+            && self.is_within_budget(unread_bytes);
         for Pause { number, is_resumed } in &mut self.pauses {
             if !*is_resumed && has_room && self.replies.is_first(*number) {
                 *is_resumed = true;

@@ -20,6 +20,7 @@ use crate::acl::{AuthContext, Calls};
 use crate::protocol::node_context::NodeContext;
 use crate::protocol::plain_lines::LineScanner;
 use crate::protocol::{Codec, Decoded, Protocol, ProtocolError};
+use crate::replica::group::requests::account::ALWAYS_BYTES;
 use crate::replica::group::requests::fence::asks_for_retry;
 use crate::replica::group::requests::pending::reads_of;
 use crate::replica::group::{ReadPermit, SharedPush, Ticket};
@@ -38,6 +39,9 @@ pub const BUFFER_BYTES: usize = 16 << 10;
 
 /// The maximum size of an incomplete request of a client that still has to log in.
 pub(super) const BYTES_BEFORE_LOGIN: usize = 64 << 10;
+
+/// No request is decoded while the unanswered ones have this size. That is enough to keep the log busy.
+const UNANSWERED_BYTES: usize = 4 << 20;
 
 /// A shorter input is probably a single request, whose key would gain nothing by a prefetch.
 const PREFETCH_FROM_BYTES: usize = 128;
@@ -87,8 +91,8 @@ pub struct Pipeline {
     /// Whether the last request had to wait for a turn. Then the next ones probably will too, so
     /// loading their keys in advance is left to that turn.
     was_passed_on: bool,
-    /// The size of the requests that were passed on, since none was unanswered.
-    pub(super) passed_on_bytes: usize,
+    /// How much the budget lets its requests and replies take, beyond what a connection always may.
+    pub room_bytes: usize,
     /// An error that ends the connection. The client gets it after all replies.
     pub(super) farewell: Option<ProtocolError>,
     /// Whether the client has sent bytes that aren't RESP, as opposed to a request that is too large.
@@ -181,7 +185,7 @@ impl Pipeline {
 
     /// Whether the last decoded command belongs to a request that the router doesn't have yet.
     #[inline]
-    pub(super) fn has_begun_request(&self) -> bool {
+    pub fn has_begun_request(&self) -> bool {
         matches!(self.delayed, Some(Delayed::Request(..) | Delayed::Read(..)))
             || self.codec.as_ref().is_some_and(|(_, codec)| codec.is_in_transaction())
     }
@@ -389,10 +393,6 @@ impl Pipeline {
     #[inline]
     fn queue_for_turn(&mut self, request: Request, auth: AuthContext, cx: &mut ConnectionContext) {
         self.was_passed_on = true;
-        if self.replies.unanswered == 1 {
-            self.passed_on_bytes = 0;
-        }
-        self.passed_on_bytes += self.count.taken_bytes();
 
         let ticket = Ticket { connection: cx.id, number: self.replies.last_number() };
         self.report_wait(ticket, &request, cx);
@@ -489,8 +489,22 @@ impl Pipeline {
             && self.replies.count() < limits.pipeline_requests
             && self.unsent_bytes() + self.replies.expected_bytes < self.pause_bytes(limits)
             && self.replies.expected_bytes < limits.output_pause_bytes
+            && self.replies.request_bytes < UNANSWERED_BYTES
+            && self.is_within_budget(self.replies.request_bytes + self.unsent_bytes())
             && self.pauses.is_empty()
             && !self.is_stalled()
+    }
+
+    /// Whether a connection may make more requests or replies while it holds this many bytes of them.
+    #[inline]
+    pub(super) fn is_within_budget(&self, bytes: usize) -> bool {
+        bytes < ALWAYS_BYTES + self.room_bytes || self.is_jammed
+    }
+
+    /// Bytes of the requests that the router has.
+    #[inline]
+    pub fn request_bytes(&self) -> usize {
+        self.replies.request_bytes
     }
 
     /// Whether nothing is decoded until an earlier request is finished, such as WAIT or KEYS.
@@ -519,6 +533,11 @@ impl Pipeline {
     #[inline]
     pub fn own_unsent_bytes(&self) -> usize {
         self.output.own_bytes() + self.replies.bytes + self.replies.pushed_own_bytes
+    }
+
+    /// The size that the input will have at least when its request is complete, or 0 if that isn't known.
+    pub fn announced_bytes(&self) -> usize {
+        self.codec.as_ref().map_or(0, |(_, codec)| codec.announced_bytes())
     }
 
     /// Bytes of all requests and replies that the pipeline holds.

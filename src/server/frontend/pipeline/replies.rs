@@ -22,6 +22,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use crate::replica::group::requests::account::REQUEST_OVERHEAD_BYTES;
 use crate::request::{Command, Reply, Request, Verb};
 use crate::server::frontend::buffers::SHARED_FROM_BYTES;
 
@@ -92,6 +93,8 @@ pub struct Slot {
     values: usize,
     /// The size of the reply, or its expected size.
     pub bytes: usize,
+    /// The size with which the request counts until its reply; 0 if the router doesn't have it.
+    request_bytes: usize,
     /// When the request arrived. `None` if its duration doesn't count, because the codec answered
     /// it, or because it waits on purpose, for replicas or for the end of a pause.
     pub requested_at: Option<Instant>,
@@ -120,6 +123,8 @@ pub struct ReplyQueue {
     pub unanswered: usize,
     /// Bytes of the replies in the slots.
     pub bytes: usize,
+    /// Bytes of the requests that the router has.
+    pub request_bytes: usize,
     /// Bytes that the missing replies are expected to have.
     pub expected_bytes: usize,
     /// The expected size of the next value, which follows the largest of the last values.
@@ -186,8 +191,23 @@ impl ReplyQueue {
 
         self.expected_bytes += bytes;
         self.unanswered += 1;
-        self.slots.push_back(Slot { reply: None, values, bytes, requested_at, label });
+        self.slots.push_back(Slot {
+            reply: None,
+            values,
+            bytes,
+            request_bytes: 0,
+            requested_at,
+            label,
+        });
         self.last_number()
+    }
+
+    /// Counts the request in the last slot, which has this size, until it has its reply.
+    #[inline]
+    pub fn count_request(&mut self, bytes: usize) {
+        let slot = self.slots.back_mut().expect("the request has a slot");
+        slot.request_bytes = bytes + REQUEST_OVERHEAD_BYTES;
+        self.request_bytes += slot.request_bytes;
     }
 
     /// Lets the duration of a request count that was added without a time.
@@ -206,6 +226,7 @@ impl ReplyQueue {
         let index = usize::try_from(number - self.first_number).expect("slots are in memory");
         let slot = &mut self.slots[index];
         self.expected_bytes -= slot.bytes;
+        self.request_bytes -= slot.request_bytes;
         slot.bytes = bytes;
         self.bytes += bytes;
         slot.reply = Some(reply);
@@ -274,6 +295,7 @@ impl ReplyQueue {
                 reply,
                 values: 0,
                 bytes: 0,
+                request_bytes: 0,
                 requested_at: None,
                 label: Label::default(),
             });

@@ -39,7 +39,7 @@ fn a_client_that_does_not_close_is_disconnected() {
     let mut server = Server::start();
     let silent = server.connect("QUIT\n".to_owned() + &"x".repeat(9000));
     assert_eq!(server.read_to_close(&silent), "Success\n");
-    assert_eq!(server.frontend.common().usage.total_bytes(), 0, "ignored requests are freed");
+    assert_eq!(server.frontend.common().usage.buffered_bytes, 0, "ignored requests are freed");
     server.assert_closes_after(&silent, FAREWELL_TIMEOUT);
 
     server.connect("QUIT\n").write(vec![b'x'; 65 << 20]);
@@ -139,40 +139,38 @@ fn only_the_client_that_exceeds_its_output_limit_is_disconnected() {
     assert_eq!(server.ask(&modest, "GET k").len(), (3 << 20) + 1);
 }
 
-/// Starts a server with buffers of 1 MiB, and a client that holds 900,000 bytes of them.
-fn nearly_full() -> (Server, End) {
+/// Starts a server with a budget of 20 MiB, and two clients whose replies of 18 MiB and of this size no
+/// claim has foreseen.
+fn overflowing(mebibytes: usize) -> (Server, End, End) {
     let mut server =
-        Server::with(ClientLimits { buffers_total_bytes: 1 << 20, ..Default::default() });
-    let client = begin_echo(&mut server, 900_000);
-    (server, client)
-}
-
-/// Connects a client that has sent all of an ECHO of this size but the last line end.
-fn begin_echo(server: &mut Server, bytes: usize) -> End {
-    let client = server.connect(format!("*2\r\n$4\r\nECHO\r\n${bytes}\r\n{}", "x".repeat(bytes)));
+        Server::with(ClientLimits { buffers_total_bytes: 20 << 20, ..Default::default() });
+    server.set("greedy", 18 << 20);
+    server.set("modest", mebibytes << 20);
+    let [greedy, modest] = ["GET greedy\n", "GET modest\n"].map(|line| server.connect(line));
     server.settle();
-    client
+    (server, greedy, modest)
 }
 
 #[test]
-fn the_client_with_the_largest_buffers_is_paused_while_the_buffers_are_used_up() {
-    let (mut server, greedy) = nearly_full();
-    let modest = begin_echo(&mut server, 200_000);
-    assert_eq!(server.ask(&greedy, ""), "");
-    assert!(server.ask(&modest, "").len() > 200_000);
-    assert!(server.read_all(&greedy).len() > 900_000);
+fn clients_get_a_second_to_take_the_replies_that_exceed_the_budget() {
+    let (mut server, greedy, modest) = overflowing(3);
+    server.wait(OVERFLOW_TIMEOUT / 2);
+    assert!(server.read_all(&modest).len() > 3 << 20);
+    assert!(server.read_all(&greedy).len() > 18 << 20);
     assert_eq!(server.frontend.wake_at(), None);
 }
 
 #[test]
 fn the_client_with_the_largest_buffers_is_closed_if_the_buffers_stay_used_up_or_grow() {
-    let (mut server, greedy) = nearly_full();
-    let modest = begin_echo(&mut server, 200_000);
-    server.assert_closes_after(&greedy, OVERFLOW_TIMEOUT);
+    let (mut server, greedy, modest) = overflowing(3);
+    server.wait(OVERFLOW_TIMEOUT / 2);
+    greedy.read();
+    modest.read();
+    server.settle();
+    server.assert_closes_after(&greedy, OVERFLOW_TIMEOUT / 2);
     assert!(!modest.is_closed());
 
-    let (mut server, greedy) = nearly_full();
-    let modest = begin_echo(&mut server, 400_000);
+    let (_server, greedy, modest) = overflowing(5);
     assert!(greedy.is_closed() && !modest.is_closed());
 }
 

@@ -49,7 +49,7 @@ fn the_last_encrypted_bytes_wait_for_room_in_the_socket() {
         let mut data = vec![];
         for is_full in [true, false] {
             server.settle();
-            assert_eq!(server.frontend.common().usage.total_bytes() > 0, is_full);
+            assert_eq!(server.frontend.common().usage.buffered_bytes > 0, is_full);
             session.decrypt(&client.read_bytes(), &mut data).unwrap();
         }
         assert!(data.len() > 1 << 20 && data.ends_with(end.as_bytes()));

@@ -438,8 +438,11 @@ impl Server {
         assert_eq!(self.frontend.wake_at(), None);
 
         let common = self.frontend.common();
-        assert_eq!((self.frontend.shared.connection_count(), common.usage.total_bytes()), (0, 0));
+        assert_eq!((self.frontend.shared.connection_count(), common.usage.buffered_bytes), (0, 0));
         assert!(common.clients.is_empty() && common.blocked.is_empty());
-        assert_eq!(self.frontend.shared.shared_parts.usage().total_bytes(), 0);
+        assert_eq!(self.frontend.shared.budget.shared_parts.bytes(), 0);
+        let budget = &self.frontend.shared.budget;
+        assert_eq!(budget.free_bytes(), budget.total_bytes);
+        assert!(budget.waitlist.lock().is_empty() && budget.waitlist.lock().exempt.is_none());
     }
 }

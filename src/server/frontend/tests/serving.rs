@@ -256,7 +256,7 @@ fn a_client_may_send_its_whole_pipeline_before_it_reads() {
         client.hang_up();
         server.settle();
         assert!(client.wire().requests.is_empty(), "{pair:?}");
-        assert!(server.frontend.common().usage.total_bytes() < limits.buffers_per_client_bytes());
+        assert!(server.frontend.common().usage.buffered_bytes < limits.buffers_per_client_bytes());
         assert_eq!(server.read_to_close(&client).len(), count * reply_bytes);
     }
 }
@@ -268,7 +268,7 @@ fn a_client_that_never_reads_is_read_only_up_to_its_share() {
     server.set("a", 1000);
     let client = server.connect("GET a\n".repeat(2 << 20));
     server.settle();
-    let held = server.frontend.common().usage.total_bytes();
+    let held = server.frontend.common().usage.buffered_bytes;
     // The last read and the replies to the last 1,024 requests come on top of the share.
     assert!((4 << 20..(5 << 20) + (256 << 10)).contains(&held), "{held}");
     server.wait(JAM_TIMEOUT - Duration::from_millis(1));

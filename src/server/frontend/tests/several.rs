@@ -12,9 +12,9 @@ fn was_woken(server: &Server) -> bool {
     server.frontend.sockets.is_woken.swap(false, Ordering::Relaxed)
 }
 
-/// The first kilobytes of a long command.
+/// A long command, without its last line end.
 fn upload(kib: usize) -> String {
-    format!("*2\r\n$4\r\nECHO\r\n$1000000\r\n{}", "v".repeat(kib << 10))
+    format!("*2\r\n$4\r\nECHO\r\n${}\r\n{}", kib << 10, "v".repeat(kib << 10))
 }
 
 #[test]
@@ -66,11 +66,13 @@ fn the_limit_of_connections_counts_those_of_all_front_ends() {
 
 #[test]
 fn the_client_with_the_largest_buffers_is_closed_although_another_front_end_fills_the_buffers() {
-    let limits = ClientLimits { buffers_total_bytes: 1 << 20, ..Default::default() };
+    let limits = ClientLimits { buffers_total_bytes: 10 << 20, ..Default::default() };
     let [mut a, mut b] = Server::several(limits);
-    let largest = b.connect(upload(700));
+    b.set("k", 8 << 20);
+    a.set("k", 3 << 20);
+    let largest = b.connect("GET k\n");
     b.settle();
-    let last = a.connect(upload(400));
+    let last = a.connect("GET k\n");
     a.settle();
     assert!(was_woken(&b));
 
@@ -82,21 +84,20 @@ fn the_client_with_the_largest_buffers_is_closed_although_another_front_end_fill
 }
 
 #[test]
-fn a_paused_client_goes_on_as_soon_as_another_front_end_has_made_room() {
+fn a_waiting_upload_goes_on_as_soon_as_another_front_end_has_made_room() {
     let limits = ClientLimits { buffers_total_bytes: 1 << 20, ..Default::default() };
     let [mut a, mut b] = Server::several(limits);
-    let _largest = b.connect(upload(700));
-    b.settle();
-    let last = a.connect(upload(400));
+    let [holder, _exempt] = [400, 900].map(|kib| a.connect(upload(kib)));
     a.settle();
+    let waiter = b.connect(upload(400));
     b.settle();
-    assert!(was_woken(&b) && b.frontend.common().paused.is_some());
+    assert!(!waiter.wire().requests.is_empty(), "the input waits in the socket");
 
-    last.reset();
+    was_woken(&b);
+    holder.reset();
     a.settle();
     assert!(was_woken(&b));
-    b.settle();
-    assert_eq!(b.frontend.common().paused, None);
+    assert!(b.ask(&waiter, "").len() > 400 << 10);
 }
 
 #[test]

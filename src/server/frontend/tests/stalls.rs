@@ -1,5 +1,6 @@
 //! Tests of clients that stall, and of the memory that they keep.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +21,10 @@ fn ask_without_reading(server: &mut Server, key: &str) -> End {
     client.write(format!("GET {key}\r\n"));
     server.settle();
     client
+}
+
+fn stalled_clients(server: &Server) -> usize {
+    server.frontend.shared().budget.stalled_clients.load(Relaxed)
 }
 
 fn wait_seconds(server: &mut Server, seconds: u32) {
@@ -92,11 +97,11 @@ fn a_client_that_reads_slowly_has_not_stalled() {
     for _ in 0..5 {
         client.read_some();
         server.wait(SECOND);
-        assert_eq!(server.frontend.shared().buffers().stalled_bytes, 0);
+        assert_eq!(stalled_clients(&server), 0);
     }
 
     server.wait(SECOND);
-    assert_eq!(server.frontend.shared().buffers().stalled_bytes, 3 << 20);
+    assert_eq!(stalled_clients(&server), 1);
 }
 
 #[test]
@@ -106,11 +111,11 @@ fn the_places_of_tiny_messages_count_for_each_receiver() {
     server.ask(&client, "PING");
     push_to(&mut server, &[1], &vec![b'x'; 3 << 20].into());
 
-    let before_bytes = server.frontend.common().usage.total_bytes();
+    let before_bytes = server.frontend.common().usage.buffered_bytes;
     for _ in 0..1000 {
         push_to(&mut server, &[1], &"x".into());
     }
-    assert!(server.frontend.common().usage.total_bytes() > before_bytes + 30_000);
+    assert!(server.frontend.common().usage.buffered_bytes > before_bytes + 30_000);
 }
 
 #[test]

@@ -1,23 +1,277 @@
-//! Counts the memory of a connection, and notices when its client has stalled.
+//! The part of one connection in the [budget](crate::server::frontend::budget).
+//!
+//! A connection waits for memory in two places. Its input stays in the socket until the budget has room
+//! for the announced size. And the router asks for the memory of a reply that it can't claim by itself.
+//!
+//! An exemption covers one request from its input to its reply. It ends when the connection's memory
+//! fits the rule again, or when the connection can free nothing more by itself.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use super::Connection;
-use crate::protocol::node_context::Buffers;
-use crate::replica::group::requests::buffers::LARGE_BYTES;
+use super::{Connection, HANG_UP_TIMEOUT};
+use crate::protocol::node_context::{Buffers, NodeContext};
+use crate::replica::group::requests::account::{ALWAYS_BYTES, most_bytes, needed_bytes};
+use crate::replica::group::{Claim, Input};
 use crate::request::event::MAX_PUSHED_BYTES;
 use crate::server::frontend::buffers::BufferUsage;
 use crate::server::frontend::context::ConnectionContext;
+use crate::server::frontend::pipeline::pipeline::BUFFER_BYTES;
 
-/// A client that has neither read nor sent for this long has stalled. One with large buffers is
-/// checked again after each further such time.
-const STALL_TIME: Duration = Duration::from_secs(1);
+/// A client that has neither read nor sent for this long has stalled. One that takes a part of the
+/// budget is checked again after each further such time.
+pub const STALL_TIME: Duration = Duration::from_secs(1);
+
+/// The memory that a connection holds and wants.
+#[derive(Default)]
+pub(super) struct Memory {
+    /// Bytes of its input and replies, with those that it shares.
+    buffered_bytes: usize,
+    /// That size as CLIENT LIST shows it.
+    shown_bytes: usize,
+    /// Its part in the sums of all connections.
+    usage: BufferUsage,
+    /// The size up to which its input may grow, until the next request is decoded.
+    pub input_claim_bytes: usize,
+    /// Whether its socket isn't read, because the budget has no room for more input.
+    pub awaits_input: bool,
+    /// The time at which the request that is arriving first had to wait.
+    unread_since: Option<Instant>,
+    /// The router's claim that isn't granted yet.
+    wanted_reply: Option<Claim>,
+    /// The size of the router's claim that is granted.
+    reply_claim_bytes: usize,
+    is_in_waitlist: bool,
+    exemption: Option<Exemption>,
+    has_stalled: bool,
+}
+
+/// The request of a connection that doesn't count.
+#[derive(Clone, Copy, Default)]
+struct Exemption {
+    /// The memory that was granted to the connection. It counts for whatever it holds beyond.
+    bytes: usize,
+    /// The request whose input may grow, if the exemption was given for input.
+    request: Option<u64>,
+    /// Whether it has covered a reply.
+    has_reply: bool,
+}
 
 impl Connection {
+    /// The memory that the connection holds or has claimed, without the parts that it shares.
+    #[inline]
+    fn own_bytes(&self) -> usize {
+        let Memory { buffered_bytes, input_claim_bytes, reply_claim_bytes, .. } = self.memory;
+        let pipeline = &self.pipeline;
+        let missing_input_bytes = input_claim_bytes.saturating_sub(pipeline.input.len());
+        let claimed_bytes = missing_input_bytes + reply_claim_bytes + pipeline.request_bytes();
+        claimed_bytes + buffered_bytes - pipeline.unsent_bytes() + pipeline.own_unsent_bytes()
+    }
+
+    /// The same with the parts that it shares.
+    fn held_bytes(&self) -> usize {
+        self.own_bytes() + self.pipeline.output.whole_shared_bytes()
+    }
+
+    /// Whether the connection holds more than it always may.
+    #[inline]
+    pub(super) fn takes_budget(&self) -> bool {
+        self.memory.usage.counted_bytes > 0 || self.memory.buffered_bytes > ALWAYS_BYTES
+    }
+
+    /// Tells the pipeline how much the budget lets it hold in this round.
+    #[inline]
+    pub(super) fn renew_room(&mut self, cx: &ConnectionContext) {
+        let free_bytes = cx.shared.budget.free_bytes();
+        self.pipeline.room_bytes = most_bytes(self.memory.usage.counted_bytes, free_bytes);
+    }
+
+    /// The free bytes that the connection needs in order to hold this many more.
+    fn needed_for(&self, bytes: usize) -> usize {
+        let counted_bytes = self.memory.usage.counted_bytes;
+        match (self.own_bytes() + bytes).saturating_sub(ALWAYS_BYTES) {
+            0 => 0,
+            after_bytes => needed_bytes(counted_bytes, after_bytes - counted_bytes),
+        }
+    }
+
+    /// The size that the input has to reach, with at least `more_bytes` than it has.
+    fn wanted_input_bytes(&self, more_bytes: usize, cx: &ConnectionContext) -> usize {
+        // A client without a login is closed before it has sent a large request.
+        let announced_bytes = if cx.has_login() { self.pipeline.announced_bytes() } else { 0 };
+        announced_bytes.max(self.pipeline.input.len() + more_bytes)
+    }
+
+    /// Claims the memory for the rest of the request that is arriving. Returns the number of bytes
+    /// that the next read may take, or `None` if the input has to wait in the socket.
+    #[inline]
+    pub(super) fn claim_input(&mut self, cx: &mut ConnectionContext) -> Option<usize> {
+        // The first bytes of a request tell its size, and a connection that closes discards its input.
+        if self.pipeline.arriving_request().is_none() || self.pipeline.is_closing {
+            return Some(BUFFER_BYTES.max(self.pipeline.room_bytes));
+        }
+        self.count_memory(cx);
+
+        let input_bytes = self.pipeline.input.len();
+        let present_bytes = self.memory.input_claim_bytes.max(input_bytes);
+        let wanted_bytes = self.wanted_input_bytes(1, cx);
+        if wanted_bytes > present_bytes {
+            let fits =
+                self.needed_for(wanted_bytes - present_bytes) <= cx.shared.budget.free_bytes();
+            if !fits && !self.is_exempt_for_input() {
+                self.memory.awaits_input = true;
+                self.memory.unread_since.get_or_insert(cx.now);
+                return None;
+            }
+            self.memory.input_claim_bytes = wanted_bytes;
+            self.note_claim(cx);
+        }
+
+        let missing_bytes = self.memory.input_claim_bytes - input_bytes;
+        let spare_bytes = self.pipeline.room_bytes.saturating_sub(self.memory.usage.counted_bytes);
+        Some(BUFFER_BYTES.max(missing_bytes + spare_bytes))
+    }
+
+    fn is_exempt_for_input(&self) -> bool {
+        let request = self.memory.exemption.and_then(|exemption| exemption.request);
+        request.is_some() && request == self.pipeline.arriving_request()
+    }
+
+    /// Counts a new claim at once, so that no other connection takes the same memory.
+    fn note_claim(&mut self, cx: &mut ConnectionContext) {
+        let held_bytes = self.held_bytes();
+        if let Some(exemption) = &mut self.memory.exemption {
+            exemption.bytes = exemption.bytes.max(held_bytes);
+        }
+        self.count_memory(cx);
+    }
+
+    /// Ends the claim for input, because a request has left it.
+    #[inline]
+    pub(super) fn end_input_claim(&mut self) {
+        self.memory.input_claim_bytes = 0;
+        self.memory.awaits_input = false;
+        self.memory.unread_since = None;
+    }
+
+    /// The time at which a connection ends whose client has hung up behind a request that had to wait.
+    /// That write must not overwrite a newer value much later.
+    #[inline]
+    pub(super) fn drops_unread_at(&self) -> Option<Instant> {
+        let since = self.memory.unread_since.filter(|_| self.ready.has_hung_up)?;
+        Some(since + HANG_UP_TIMEOUT)
+    }
+
+    /// Takes the router's claim for a reply, or its end.
+    pub fn set_reply_claim(&mut self, claim: Claim) {
+        self.memory.reply_claim_bytes = 0;
+        self.memory.wanted_reply = (claim.bytes > 0).then_some(claim);
+    }
+
+    /// Gives the connection the memory for which it waits. The caller has taken it off the waitlist.
+    pub fn grant_memory(&mut self, is_exempt: bool, cx: &mut ConnectionContext) {
+        self.memory.is_in_waitlist = false;
+        if is_exempt {
+            self.memory.exemption = Some(Exemption::default());
+        }
+        self.measure_buffers();
+
+        if self.memory.wanted_reply.is_some() {
+            return self.grant_reply(cx);
+        }
+        self.memory.awaits_input = false;
+        self.memory.input_claim_bytes = self.wanted_input_bytes(BUFFER_BYTES, cx);
+        if let Some(exemption) = self.memory.exemption.as_mut().filter(|_| is_exempt) {
+            exemption.request = self.pipeline.arriving_request();
+        }
+        self.note_claim(cx);
+    }
+
+    fn grant_reply(&mut self, cx: &mut ConnectionContext) {
+        let Some(Claim { ticket, bytes }) = self.memory.wanted_reply.take() else { return };
+        self.memory.reply_claim_bytes = bytes;
+        if let Some(exemption) = &mut self.memory.exemption {
+            exemption.has_reply = true;
+        }
+        self.note_claim(cx);
+        cx.common.inputs.push(Input::Granted(ticket));
+    }
+
+    /// Counts the connection's memory at the end of its round, and lets it wait for what it lacks.
+    #[inline]
+    pub(super) fn settle_memory(&mut self, cx: &mut ConnectionContext) {
+        self.count_usage(cx);
+        let Memory { awaits_input, wanted_reply, is_in_waitlist, exemption, .. } = self.memory;
+        if awaits_input || wanted_reply.is_some() || is_in_waitlist || exemption.is_some() {
+            self.settle_exemption(cx);
+            self.settle_wait(cx);
+        }
+    }
+
+    #[cold]
+    fn settle_exemption(&mut self, cx: &mut ConnectionContext) {
+        let Some(Exemption { has_reply, .. }) = self.memory.exemption else { return };
+        // The earlier requests of the connection need their replies before the exempt one can begin.
+        if !has_reply || self.is_exempt_for_input() {
+            self.grant_reply(cx);
+        }
+
+        let budget = &cx.shared.budget;
+        let counted_bytes = self.held_bytes().saturating_sub(ALWAYS_BYTES);
+        let fits = counted_bytes + budget.exempt_bytes.load(Relaxed) <= budget.free_bytes();
+        if fits || !self.frees_memory_by_itself(cx) {
+            self.end_exemption(cx);
+        }
+    }
+
+    /// Whether the exempt request arrives or runs, or its client takes a reply.
+    fn frees_memory_by_itself(&self, cx: &ConnectionContext) -> bool {
+        let is_blocked = cx.common.blocked.contains(&cx.id) || cx.common.clients[&cx.id].is_blocked;
+        if self.is_exempt_for_input() && !is_blocked {
+            return true;
+        }
+
+        let is_running =
+            self.pipeline.request_bytes() > 0 && self.memory.wanted_reply.is_none() && !is_blocked;
+        let has_work = is_running || self.memory.reply_claim_bytes > 0 || self.has_unsent();
+        has_work && !self.pipeline.is_jammed
+    }
+
+    fn end_exemption(&mut self, cx: &mut ConnectionContext) {
+        if self.memory.exemption.take().is_some() {
+            cx.shared.budget.exempt_bytes.store(0, Relaxed);
+            cx.shared.budget.waitlist.lock().exempt = None;
+        }
+    }
+
+    /// Enters the connection into the waitlist with what it needs now, or takes it off.
+    #[cold]
+    fn settle_wait(&mut self, cx: &mut ConnectionContext) {
+        let present_bytes = self.memory.input_claim_bytes.max(self.pipeline.input.len());
+        // Its replies may have left it with so little that it needs no part of the budget.
+        let least_bytes = self.wanted_input_bytes(1, cx).saturating_sub(present_bytes);
+        self.memory.awaits_input &= !self.pipeline.is_closing && self.needed_for(least_bytes) > 0;
+        let wanted_bytes = match self.memory.wanted_reply {
+            Some(claim) => Some(claim.bytes),
+            None if self.memory.awaits_input => {
+                Some(self.wanted_input_bytes(BUFFER_BYTES, cx).saturating_sub(present_bytes))
+            }
+            None => None,
+        };
+
+        self.memory.is_in_waitlist = wanted_bytes.is_some();
+        let mut waitlist = cx.shared.budget.waitlist.lock();
+        match wanted_bytes {
+            Some(bytes) => waitlist.wait(cx.id, self.needed_for(bytes), cx.now),
+            None => waitlist.leave(cx.id),
+        }
+    }
+
     /// Notes whether the client has stalled. Returns the time of the next check, if there is one.
     #[inline]
     pub(super) fn check_stall(&mut self, cx: &mut ConnectionContext) -> Option<Instant> {
-        let silent_since = self.waits.silent_since().filter(|_| self.buffered_bytes >= LARGE_BYTES);
+        let silent_since =
+            if self.takes_budget() { self.silent_with_memory_since(cx) } else { None };
         self.set_stalled(silent_since.is_some_and(|since| since + STALL_TIME <= cx.now), cx);
 
         let silent_since = silent_since?;
@@ -25,54 +279,87 @@ impl Connection {
         Some(silent_since + STALL_TIME * (past_checks + 1))
     }
 
-    #[inline]
-    fn set_stalled(&mut self, has_stalled: bool, cx: &mut ConnectionContext) {
-        if has_stalled != self.has_stalled {
-            self.has_stalled = has_stalled;
-            cx.client().has_stalled = has_stalled;
-            cx.shared.shared_parts.set_stalled(cx.id, has_stalled);
+    /// The time since which the node waits for the client, also for the rest of a transaction.
+    fn silent_with_memory_since(&self, cx: &mut ConnectionContext) -> Option<Instant> {
+        // Such a client may read nothing before it has sent its whole pipeline.
+        if self.memory.awaits_input && !self.ready.has_hung_up {
+            return None;
         }
+
+        let awaits_exec = self.pipeline.is_idle() && self.pipeline.has_begun_request();
+        let last_active_at = cx.client().last_active_at;
+        self.waits.silent_since().or(awaits_exec.then_some(last_active_at))
     }
 
-    /// Updates this connection's share of the memory in all buffers.
     #[inline]
-    pub(super) fn count_usage(&mut self, cx: &mut ConnectionContext) {
-        let mut usage = BufferUsage::default();
-        if self.buffered_bytes > 0 {
-            usage.input_bytes = self.buffered_bytes - self.pipeline.unsent_bytes();
-            match self.has_stalled {
-                true => usage.stalled_bytes = self.pipeline.own_unsent_bytes(),
-                false => usage.draining_bytes = self.pipeline.own_unsent_bytes(),
-            }
+    fn set_stalled(&mut self, has_stalled: bool, cx: &mut ConnectionContext) {
+        if has_stalled == self.memory.has_stalled {
+            return;
         }
-        self.set_usage(usage, cx);
+        self.memory.has_stalled = has_stalled;
+        cx.client().has_stalled = has_stalled;
+
+        let stalled_clients = &cx.shared.budget.stalled_clients;
+        match has_stalled {
+            true => stalled_clients.fetch_add(1, Relaxed),
+            false => stalled_clients.fetch_sub(1, Relaxed),
+        };
+    }
+
+    /// Updates this connection's part in the budget, before the end of its round.
+    pub fn count_memory(&mut self, cx: &mut ConnectionContext) {
+        self.measure_buffers();
+        self.count_usage(cx);
+    }
+
+    #[inline]
+    fn measure_buffers(&mut self) {
+        let in_tls = self.tls.as_ref().map_or(0, |tls| tls.buffered_bytes());
+        self.memory.buffered_bytes = self.pipeline.buffered_bytes() + in_tls;
+    }
+
+    /// Updates this connection's part in the budget. Its buffers have to be measured.
+    #[inline]
+    fn count_usage(&mut self, cx: &mut ConnectionContext) {
+        let pipeline = &self.pipeline;
+        let buffered_bytes =
+            self.memory.buffered_bytes - pipeline.unsent_bytes() + pipeline.own_unsent_bytes();
+        let counted_bytes = self.own_bytes().saturating_sub(ALWAYS_BYTES);
+        self.set_usage(BufferUsage { buffered_bytes, counted_bytes }, cx);
+
+        if let Some(exemption) = self.memory.exemption {
+            let exempt_bytes = exemption.bytes.min(self.held_bytes()).saturating_sub(ALWAYS_BYTES);
+            cx.shared.budget.exempt_bytes.store(exempt_bytes, Relaxed);
+        }
     }
 
     #[inline]
     fn set_usage(&mut self, usage: BufferUsage, cx: &mut ConnectionContext) {
-        if usage != self.usage {
-            cx.common.usage.remove(self.usage);
-            cx.common.usage.add(usage);
-            cx.client().own_bytes = usage.total_bytes();
-            self.usage = usage;
+        if usage != self.memory.usage {
+            cx.replace_usage(self.memory.usage, usage);
+            cx.client().own_bytes = usage.counted_bytes;
+            self.memory.usage = usage;
         }
     }
 
-    /// Takes a connection that ends out of the counts of all buffers.
+    /// Takes a connection that ends out of the budget.
     pub fn forget_usage(&mut self, cx: &mut ConnectionContext) {
         self.set_stalled(false, cx);
         self.set_usage(BufferUsage::default(), cx);
+        self.end_exemption(cx);
+        if self.memory.is_in_waitlist {
+            cx.shared.budget.waitlist.lock().leave(cx.id);
+        }
     }
 
     /// Updates the size of this connection's buffers. Ends the connection if its unread replies exceed
     /// their limit.
     pub(super) fn count_buffers(&mut self, cx: &mut ConnectionContext) {
-        let in_tls = self.tls.as_ref().map_or(0, |tls| tls.buffered_bytes());
-        let total_bytes = self.pipeline.buffered_bytes() + in_tls;
-        let before = std::mem::replace(&mut self.buffered_bytes, total_bytes);
+        self.measure_buffers();
+        let total_bytes = self.memory.buffered_bytes;
         let input_bytes = self.pipeline.input.len();
         let output_bytes = self.pipeline.unsent_bytes();
-        if total_bytes != before {
+        if total_bytes != std::mem::replace(&mut self.memory.shown_bytes, total_bytes) {
             cx.client().buffers = Buffers { input_bytes, output_bytes, total_bytes };
         }
 

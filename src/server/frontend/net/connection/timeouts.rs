@@ -10,7 +10,6 @@ use super::{
 };
 use crate::protocol::Protocol;
 use crate::protocol::node_context::NodeContext;
-use crate::replica::group::requests::buffers::LARGE_BYTES;
 use crate::server::frontend::context::ConnectionContext;
 
 /// The times since which a connection has been waiting. `None` if it doesn't wait.
@@ -49,7 +48,7 @@ impl Connection {
         let has_input = !pipeline.input.is_empty()
             || self.tls.as_ref().is_some_and(|tls| tls.has_partial_record());
         // If the pipeline has room, the input that is left in it is an incomplete request.
-        let is_partial = (has_input && pipeline.has_room(limits))
+        let is_partial = (has_input && pipeline.has_room(limits) && !self.memory.awaits_input)
             || self.tls.as_ref().is_some_and(|tls| tls.is_handshaking());
         let has_unsent = self.has_unsent();
         let is_abandoned = self.ready.has_hung_up && pipeline.is_stalled();
@@ -72,6 +71,7 @@ impl Connection {
         let deadlines = [
             self.lingering.map(|lingering| lingering.until),
             pipeline.gives_up_at(),
+            self.drops_unread_at(),
             self.silence_deadline(cx),
             self.waits.stalled.map(|since| since + HANG_UP_TIMEOUT),
             self.waits.idle.map(|since| since + limits.idle_timeout),
@@ -105,10 +105,8 @@ impl Connection {
         }
 
         // The checks for a stall repeat this test for a client with large buffers.
-        let has_scarce_buffers = self.buffered_bytes >= LARGE_BYTES
-            && cx.buffered_bytes() > limits.buffers_total_bytes / 4;
-        // Paused requests take the room that the requests of all other clients need.
-        let is_memory_needed = has_scarce_buffers || self.pipeline.paused_bytes() >= LARGE_BYTES;
+        let is_memory_needed = self.takes_budget()
+            && cx.shared.budget.usage().counted_bytes > limits.buffers_total_bytes / 4;
         let by_setting = has_idle_timeout(cx).then(|| silent_since + limits.idle_timeout);
         earlier(by_limits.filter(|_| is_memory_needed), by_setting)
     }

@@ -1,29 +1,26 @@
-//! What the router learns and does while the group applies entries.
+//! The state between two entries of a turn, as the router may read it.
 
 use super::long_calls::LongCalls;
-use super::pending::Reclaimed;
 use crate::acl::AuthContext;
 use crate::raft::EntryId;
 use crate::replica::group::core::Core;
+use crate::replica::group::group::Group;
 use crate::request::event::Event;
 use crate::request::{Batch, Reply};
 
-/// The router's part in applying entries.
-pub trait Listener {
-    /// Hands over the forwarded write with this id, whose `entry` is about to be applied, unless its
-    /// client has a reply already.
-    fn reclaim(&mut self, id: u64, entry: EntryId) -> Option<Reclaimed>;
-
-    /// Is called between an entry that has recorded events and the next one.
-    fn after_entry(&mut self, state: &mut BetweenEntries<'_>);
+impl Group {
+    /// The state after the last applied entry, whose events begin at this position.
+    pub(crate) fn between_entries(&mut self, first_event: usize) -> BetweenEntries<'_> {
+        BetweenEntries { core: &self.core, long_calls: &mut self.reads.long_calls, first_event }
+    }
 }
 
 /// The state right after an entry.
 pub struct BetweenEntries<'a> {
-    pub(super) core: &'a Core,
-    pub(super) long_calls: &'a mut LongCalls,
+    core: &'a Core,
+    long_calls: &'a mut LongCalls,
     /// The position of the entry's first event.
-    pub(super) first_event: usize,
+    first_event: usize,
 }
 
 impl<'a> BetweenEntries<'a> {
