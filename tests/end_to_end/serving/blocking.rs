@@ -45,6 +45,14 @@ fn a_blocked_client_waits_through_a_failover_and_one_that_has_left_takes_no_job(
     wait_blocked(3);
     leaving.shutdown(Shutdown::Write).unwrap();
     assert_eq!(read_to_string(leaving).unwrap(), "$1\r\na\r\n");
+
+    // This is more than sockets hold, so the close arrives only if the node reads on.
+    let mut uploading = TcpStream::connect(address).unwrap();
+    uploading.set_write_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
+    let pipeline = format!("BLPOP q 0, SET large {}", "x".repeat(12_000_000));
+    uploading.write_all(&encoded(&pipeline)).unwrap();
+    uploading.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(read_to_string(uploading).unwrap(), "");
     assert!(shell(&cluster, "cachecli blpop q 0.005 --output json", 1).contains("null"));
 
     cluster.nodes[leader].kill9();

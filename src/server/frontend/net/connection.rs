@@ -355,9 +355,18 @@ impl Connection {
         // A client that doesn't read its replies may be waiting to send the rest of its pipeline.
         let is_stuck = || !self.ready.is_writable && self.has_unsent();
         let can_take_more = || self.pipeline.is_closing || self.may_read_ahead(cx);
-        let reads_ahead = || is_stuck() || self.pipeline.looks_behind_read();
+        let reads_ahead =
+            || is_stuck() || self.pipeline.looks_behind_read() || self.looks_for_hang_up(cx);
         let has_room = || self.can_decode(cx) || (reads_ahead() && can_take_more());
         self.lingering.is_some() || (self.can_receive() && !self.memory.awaits_input && has_room())
+    }
+
+    /// Whether the input behind a blocking command is read. The end of the connection would be stuck
+    /// behind it, and an element would be popped for nobody. Such input may stay for ever, so it leaves
+    /// half of the budget to others.
+    fn looks_for_hang_up(&self, cx: &ConnectionContext) -> bool {
+        let budget = &cx.shared.budget;
+        self.pipeline.is_blocked() && budget.free_bytes() > budget.total_bytes / 2
     }
 
     fn can_receive(&self) -> bool {

@@ -48,6 +48,11 @@ impl Pipeline {
         cx.common.inputs.push(Input::Request { ticket, request, auth });
     }
 
+    /// Whether the router has a blocking command of this connection.
+    pub fn is_blocked(&self) -> bool {
+        self.blocking.is_some()
+    }
+
     /// Whether the request with this number, or an earlier one, has no reply yet.
     pub fn awaits_reply_up_to(&self, number: u64) -> bool {
         self.replies.first_unanswered().is_some_and(|first| first <= number)
