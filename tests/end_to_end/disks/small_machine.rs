@@ -368,9 +368,16 @@ fn the_start_and_the_status_say_that_a_machine_is_too_small_for_its_limit() {
     assert_eq!(client.ask(&["CONFIG", "SET", "maxmemory", "50mb"]).text(), "+OK");
     let is_refused =
         |&number: &u64| node.user().set(&number.to_string(), noise(100_000, number)).is_err();
-    let keys = (0..90).find(is_refused).expect("two snapshots of 9 MB don't fit");
+    let mut keys = (0..90).find(is_refused).expect("two snapshots of 9 MB don't fit");
     assert!(keys > 60, "{keys}");
-    node.wait_warning("the disk is too small");
+
+    // If the log has caused the first refusal, the next snapshot makes room for some more keys.
+    eventually("the data outgrow the disk", || {
+        keys = (keys..90).find(is_refused).expect("two snapshots of 9 MB don't fit");
+        let warnings = node.user().status().map_err(|error| error.to_string())?.warnings;
+        let is_too_small = warnings.iter().any(|it| it.contains("the disk is too small"));
+        if is_too_small { Ok(()) } else { Err(format!("{keys} keys, {warnings:?}")) }
+    });
 
     eventually("INFO accounts for the whole disk", || {
         let info = client.ask(&["INFO", "raftcache"]).text();
