@@ -340,9 +340,11 @@ fn a_write_waits_beyond_its_timeout_while_the_writes_ahead_of_it_succeed() {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_waiting_write_of_a_client_that_has_hung_up_overwrites_no_later_value() {
     let (mut crowd, writers) = start_long_burst_of_writes(true);
-    let outdated = Exchange::of(&["SET", "key", &"o".repeat(100_000)], OK_BYTES);
+    // A smaller write would pass the burst.
+    let outdated = Exchange::of(&["SET", "key", &"o".repeat(12_000_000)], OK_BYTES);
     let gone = outdated.send_from(&mut crowd, 1, FAST);
-    crowd.run_ms(10);
+    crowd.run_ms(200);
+    assert!(!gone[0].is_sending() && !gone[0].is_done(), "the write has to wait in the node");
     gone[0].hang_up();
     crowd.run_ms(REQUEST_TIMEOUT_MS);
 

@@ -68,6 +68,21 @@ fn a_subscription_takes_effect_between_the_writes_of_its_pipeline() {
 }
 
 #[test]
+fn a_read_waits_until_the_subscription_before_it_has_taken_effect() {
+    let mut cluster = start(|_| ());
+    let nodes @ [leader, ..] = cluster.roles();
+    cluster.stuck_disks.extend(nodes);
+
+    let pipeline = [subscription("news", true), crate::stale("k")];
+    let [subscribed, read] = pipeline.map(|request| cluster.send(leader, 1, request));
+    cluster.run_ms(20);
+    assert_eq!([cluster.reply(subscribed), cluster.reply(read)], [None, None]);
+
+    cluster.stuck_disks.clear();
+    assert_eq!(crate::value(&cluster.wait_for(read)), None);
+}
+
+#[test]
 fn changes_of_subscriptions_wait_neither_for_each_other_nor_for_reads() {
     let mut cluster = start(|_| ());
     let nodes @ [leader, ..] = cluster.roles();

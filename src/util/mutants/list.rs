@@ -296,7 +296,7 @@ mutants_of_replication_and! {
     LargeRequestsUnreserved,
     /// The large reads of all connections proceed at once.
     LargeRepliesUnreserved,
-    /// A large read passes a larger one that waits for memory.
+    /// No waiter is exempt, so a request that needs much of an account starves.
     SmallerReadStarvesLarger,
     /// A read waits for other clients to take their replies, even without a majority.
     ReadWaitsOnWithoutMajority,

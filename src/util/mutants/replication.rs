@@ -257,7 +257,7 @@ macro_rules! mutants_of_replication_and {
         FenceCoversOnlyDecoded,
         /// Without a leader, each part of a pipeline of reads waits a whole timeout.
         HeldReadsWaitAgain,
-        /// Windows limit only bytes, so many pipelines of tiny writes exceed the leader's limit.
+        /// Requests count only their bytes, so many pipelines of tiny writes exceed the leader's limit.
         RequestCountUncounted,
         /// A write without permission for its key joins a bundle, whose other commands then fail
         /// too.
