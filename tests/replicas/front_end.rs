@@ -45,6 +45,10 @@ impl Socket for FakeSocket {
         if count == 0 { Err(ErrorKind::WouldBlock.into()) } else { Ok(count) }
     }
 
+    fn is_at_end(&mut self) -> bool {
+        false
+    }
+
     fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let replies = &mut self.0.lock().unwrap().replies;
         let count = bytes.len().min(SOCKET_BYTES - replies.len());

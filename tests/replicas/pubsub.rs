@@ -15,6 +15,16 @@ fn start(set: impl FnOnce(&mut Cluster)) -> Cluster {
     cluster
 }
 
+/// A cluster in which only the returned node is left.
+fn without_majority() -> (Cluster, NodeId) {
+    let mut cluster = start(|_| ());
+    let [leader, node, other] = cluster.roles();
+    cluster.kill(leader);
+    cluster.kill(other);
+    cluster.run_ms(1000);
+    (cluster, node)
+}
+
 fn subscription(channel: &'static str, is_on: bool) -> Request {
     request_for(&[((TopicKind::Channel, channel.into()), is_on)].into())
 }
@@ -98,12 +108,7 @@ fn changes_of_subscriptions_wait_neither_for_each_other_nor_for_reads() {
 
 #[test]
 fn an_unsubscribe_behind_a_write_succeeds_without_a_leader() {
-    let mut cluster = start(|_| ());
-    let [leader, node, other] = cluster.roles();
-    cluster.kill(leader);
-    cluster.kill(other);
-    cluster.run_ms(1000);
-
+    let (mut cluster, node) = without_majority();
     let pipeline = [message(1), subscription("news", false)];
     let [published, ended] = pipeline.map(|request| cluster.send(node, 1, request));
     assert!(matches!(cluster.wait_for(published), Reply::Error(ErrorKind::NoLeader, _)));
@@ -112,12 +117,7 @@ fn an_unsubscribe_behind_a_write_succeeds_without_a_leader() {
 
 #[test]
 fn a_stale_read_behind_an_unsubscribe_needs_no_leader() {
-    let mut cluster = start(|_| ());
-    let [leader, node, other] = cluster.roles();
-    cluster.kill(leader);
-    cluster.kill(other);
-    cluster.run_ms(1000);
-
+    let (mut cluster, node) = without_majority();
     let pipeline = [subscription("news", false), crate::stale("k")];
     let [ended, read] = pipeline.map(|request| cluster.send(node, 1, request));
     assert_eq!(cluster.wait_for(ended), Reply::Done);
@@ -129,7 +129,7 @@ fn a_read_waits_for_no_later_change_of_subscriptions() {
     let mut cluster = start(|_| ());
     let [leader, node, other] = cluster.roles();
     cluster.kill(leader);
-    cluster.run_until("the leader to be missed", |it| it.raft(node).leader().is_none());
+    cluster.run_until("the leader to be missed", |cluster| cluster.raft(node).leader().is_none());
 
     // The next change is always on its way before the one ahead of it has taken effect.
     let read = cluster.send(node, 1, crate::get("k"));
@@ -137,7 +137,7 @@ fn a_read_waits_for_no_later_change_of_subscriptions() {
         cluster.send(node, 1, subscription("news", true));
         cluster.run_ms(1);
     }
-    assert!(cluster.leader().is_some_and(|it| it == node || it == other));
+    assert!(cluster.leader().is_some_and(|leader| leader == node || leader == other));
     assert_eq!(cluster.reply(read).map(crate::value), Some(None));
 }
 
@@ -353,5 +353,30 @@ fn a_starting_node_collects_the_messages_from_the_moment_that_it_reads_subscribe
         subscribe(&mut cluster, follower, 1);
         cluster.run_ms(10);
         assert_eq!(received(&cluster, follower, 1), [2], "after {delay_ms} ms");
+    }
+}
+
+#[test]
+fn a_subscription_behind_a_write_gets_the_messages_of_others_from_its_arrival_on() {
+    for role in 0..2 {
+        for gap_ms in [0, 5] {
+            let mut cluster = start(|_| ());
+            let nodes @ [leader, ..] = cluster.roles();
+            let node = nodes[role];
+
+            // All messages are committed together, and the subscription only afterwards.
+            cluster.stuck_disks.extend(nodes);
+            cluster.send(leader, 2, message(1));
+            cluster.send(node, 1, message(2));
+            cluster.run_ms(gap_ms);
+            let subscribed = cluster.send(node, 1, subscription("news", true));
+            cluster.run_ms(5);
+            cluster.send(leader, 2, message(3));
+            cluster.run_ms(5);
+
+            cluster.stuck_disks.clear();
+            assert_eq!(cluster.wait_for(subscribed), Reply::Done);
+            assert_eq!(received(&cluster, node, 1), [1, 3]);
+        }
     }
 }

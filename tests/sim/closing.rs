@@ -41,6 +41,10 @@ impl Socket for Closed {
         Ok(count)
     }
 
+    fn is_at_end(&mut self) -> bool {
+        self.0.is_empty()
+    }
+
     fn send(&mut self, _: &[u8]) -> io::Result<usize> {
         Err(ErrorKind::BrokenPipe.into())
     }

@@ -68,7 +68,7 @@ pub struct Config {
     /// The estimated work of the entries that a leader hasn't applied, in the same unit, at which it
     /// lets the writes of clients wait. Long and short writes get half of it each.
     pub max_backlog_bytes: usize,
-    /// The number of requests without a reply at which those of other nodes are refused.
+    /// The number of requests without a reply at which the requests of other nodes are refused.
     pub max_pending_requests: usize,
     /// The largest size of writes in the log that are not applied yet. Further writes wait. Each
     /// member has a share of it for the requests of its clients.

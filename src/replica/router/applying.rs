@@ -18,7 +18,7 @@ impl Router {
         group.listen(Interests {
             messages: subscribers.listens(),
             keys: tracks || watches || !clients.waiters.is_empty(),
-            writers: tracks,
+            writers: tracks || subscribers.has_unconfirmed(),
             entries: watches || !subscribers.starts.is_empty(),
         });
 
@@ -76,6 +76,7 @@ impl Router {
         let Self { group, clients, forwarding, subscribers, sentinel, monitor, .. } = self;
         let mut events = group.take_events();
         subscribers.find_gaps(group, now, &mut events);
+        clients.writers.resolve(&mut events);
 
         clients.waiters.on_events(&events);
         clients.watches.on_events(&events, group.applied().index);

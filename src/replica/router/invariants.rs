@@ -262,7 +262,7 @@ fn check_forwards(connections: &Connections, sent: &SentForwards) {
         let [mut count, mut traced] = [0; 2];
         for slot in connection.slots() {
             let &State::Forwarded { id: forward_id, .. } = slot.state() else { continue };
-            let forward = sent.get(forward_id).filter(|it| it.ticket == slot.pending.ticket);
+            let forward = sent.get(forward_id).filter(|sent| sent.ticket == slot.pending.ticket);
             count += 1;
             traced += u32::from(forward.expect("a forwarded slot must have its id").is_traced);
         }
@@ -289,6 +289,7 @@ fn check_writes(router: &Router) {
         count += 1;
     }
 
-    let appended: usize = connections.table.values().map(|it| it.counts().appended).sum();
+    let appended: usize =
+        connections.table.values().map(|connection| connection.counts().appended).sum();
     assert_eq!(appended, count, "the group doesn't know an appended write");
 }

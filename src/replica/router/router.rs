@@ -243,7 +243,7 @@ impl Router {
     ) -> bool {
         let Clients { connections, indeterminate, cluster_clients, .. } = &mut self.clients;
         let applied = self.group.applied();
-        connections.get(connection).is_some_and(|it| it.is_busy() || !it.is_idle(applied))
+        connections.get(connection).is_some_and(|queue| queue.is_busy() || !queue.is_idle(applied))
             || self.hold.is_some()
             || indeterminate.holds_back(request)
             || Watches::concern(auth, batch)

@@ -59,8 +59,6 @@ pub enum Event {
 /// The client of an entry, if it may be one of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Writer {
-    /// The number of its connection. Nodes record [`Self::Request`] in its place.
-    Connection(u64),
     /// A request of a client of this node.
     Request {
         /// The number of the connection.

@@ -122,7 +122,13 @@ impl Socket for NodeEnd {
             count += taken;
             wire.requests.pop_front_if(|request| request.is_empty());
         }
+        wire.has_changed |= count > 0 && wire.has_hung_up && wire.requests.is_empty();
         if count == 0 && !wire.has_hung_up { Err(ErrorKind::WouldBlock.into()) } else { Ok(count) }
+    }
+
+    fn is_at_end(&mut self) -> bool {
+        let wire = self.0.wire();
+        wire.has_hung_up && wire.requests.is_empty()
     }
 
     fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -164,7 +170,8 @@ impl Sockets for CrowdSockets {
             let readiness = Readiness {
                 is_readable: !wire.requests.is_empty(),
                 is_writable: !wire.is_full,
-                has_hung_up: wire.has_hung_up,
+                // As in TCP, the end of the input is stuck behind the unread bytes.
+                has_hung_up: wire.has_hung_up && wire.requests.is_empty(),
                 has_failed: false,
             };
             if std::mem::take(&mut wire.has_changed) {

@@ -199,12 +199,28 @@ fn a_write_that_has_long_waited_in_its_socket_is_dropped_if_its_client_has_hung_
     let newer = Exchange::of(&["SET", "key", "newer"], OK_BYTES).send_from(&mut crowd, 1, FAST);
     crowd.run_until_done(&newer, 100);
 
-    // The end of the input is behind the unread bytes, so the node sees it only as it reads again.
     gone[0].hang_up();
     speed_up(&readers);
     crowd.run_ms(1000);
     let reply = crowd.cluster.call(crowd.node, 0, get("key"));
     assert!(value(&reply).as_deref() == Some("newer"));
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_blocked_client_whose_hang_up_the_node_could_not_see_takes_no_job() {
+    let (mut crowd, _readers) = with_full_budget();
+    let wait = Exchange::of(&["BLPOP", "jobs", "0"], 1);
+    let request = [wait.request, Exchange::set_page(3_000_000).request].concat().into();
+    let gone = Exchange { request, reply_bytes: 1 }.send_from(&mut crowd, 1, FAST);
+    gone[0].hang_up();
+    let waiters = |crowd: &Crowd| crowd.cluster.nodes[&crowd.node].router.counts().waiters;
+
+    crowd.run_ms(900);
+    assert!(gone[0].is_sending(), "the budget isn't full");
+    assert_eq!(waiters(&crowd), 1);
+    crowd.run_ms(200);
+    assert_eq!(waiters(&crowd), 0);
 }
 
 #[test]

@@ -167,7 +167,8 @@ mod tests {
 
     #[test]
     fn a_connection_that_takes_the_most_leaves_as_much_free_as_it_holds() {
-        let (held_bytes, free_bytes) = (100, 700);
+        let held_bytes = 100;
+        let free_bytes = 700;
         let taken_bytes = most_bytes(held_bytes, free_bytes) - held_bytes;
         assert_eq!(held_bytes + taken_bytes, free_bytes - taken_bytes);
         assert_eq!(needed_bytes(held_bytes, taken_bytes), free_bytes);

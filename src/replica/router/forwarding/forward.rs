@@ -2,7 +2,7 @@
 //!
 //! A node that doesn't lead forwards its clients' writes to the leader, together with the term in
 //! which it believes that node to lead. The receiver executes a request in that term or never, and
-//! those of one connection in order. A write is *traced*: its entry names its
+//! the requests of one connection in order. A write is *traced*: its entry names its
 //! [`Origin`](crate::replica::group::Origin). Then one of these things happens first:
 //!
 //! - *The leader replies.* The reply says which entry the leader had applied. Later reads of the
@@ -124,8 +124,9 @@ impl Forwarding {
 
         // A traced write names this process instance in its entry, so the log shows its outcome.
         let is_traced = is_logged_write(&request);
-        if is_traced {
-            clients.trackers.note_forward(id, ticket);
+        let precedes_change = ticket.number < found.connection.last_change;
+        if is_traced && (precedes_change || clients.trackers.has(ticket.connection)) {
+            clients.writers.note_forward(id, ticket);
         }
 
         self.total += 1;
@@ -171,8 +172,9 @@ impl Forwarding {
     /// otherwise get a whole timeout there, after the one before it.
     pub fn withdraw(&self, clients: &mut Clients, connection: u64) {
         // On another path it could overtake a request. There it follows the next inquiry.
-        let forwarded =
-            clients.connections.get(connection).map(|it| it.forwarded).unwrap_or_default();
+        let Some(&RouterConnection { forwarded, .. }) = clients.connections.get(connection) else {
+            return;
+        };
         if let Some(path) = forwarded.path.filter(|_| forwarded.count > 0) {
             send_withdrawal(clients, path, connection);
         }

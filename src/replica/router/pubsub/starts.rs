@@ -54,16 +54,16 @@ impl Starts {
         self.waiting.is_empty()
     }
 
-    /// Adds the request with this number, which begins in this turn. Its connection has seen the entries
-    /// up to `written`, so those precede it.
-    pub fn add(&mut self, sequence: u64, written: Index) {
+    /// Adds the request with this number, which arrives in this turn. Its connection has seen the
+    /// entries up to `seen`, so they precede it.
+    pub fn add(&mut self, sequence: u64, seen: Index) {
         let since_ms = match self.known_commit {
             Some(_) => None,
             // The client may have received an earlier message already, from the node's previous
             // process instance.
             None => self.started_ms.max(Some(self.wall_ms.saturating_sub(COMMIT_MARGIN_MS))),
         };
-        let after = self.known_commit.map(|commit| commit.max(written));
+        let after = self.known_commit.map(|commit| commit.max(seen));
         self.waiting.push_back(CollectionStart { sequence, after, since_ms });
     }
 

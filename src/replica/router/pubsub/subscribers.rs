@@ -6,7 +6,9 @@
 //!
 //! Clients send SUBSCRIBE, don't wait, and read on another connection whether they are too late for
 //! the message. So the node *collects* the messages that such a read may not have seen, and delivers
-//! them after the confirmation. `starts.rs` says where that begins.
+//! them after the confirmation. `starts.rs` says where that begins. A change behind writes of its
+//! connection is *announced* on arrival, and sent once those writes have ended. It collects meanwhile,
+//! but skips the messages of those writes.
 //!
 //! A removal never fails. If its event doesn't come in time, it takes effect here at once, and is
 //! repeated until the log has it. A connection that may have missed a message is closed. That
@@ -25,7 +27,7 @@ use crate::replica::router::requests::replies::Clients;
 use crate::request::call::pubsub::{
     Changes, Owner, Topic, is_replicated, may_get_notifications, request_to_end,
 };
-use crate::request::event::{Event, SubscriberCounts};
+use crate::request::event::{Event, SubscriberCounts, Writer};
 use crate::request::{Answer, ErrorKind, Reply, Request, Value};
 
 /// The internal connection of the requests that change subscriptions.
@@ -60,8 +62,10 @@ struct Pending {
 #[derive(Debug)]
 enum DeliveryStep {
     Event(Event),
-    /// The request with this number collects messages from here on.
+    /// The change with this number collects messages from here on.
     Collect(u64),
+    /// The next messages are caused by this subscriber's writes, or by no subscriber's.
+    Writer(Option<u64>),
 }
 
 /// Subscriptions that have ended here, but may still be in the replicated state.
@@ -80,9 +84,14 @@ pub struct Subscribers {
     pub audiences: Audiences,
     held: HeldMessages,
     pub starts: Starts,
-    /// The number of the last request in [`CONNECTION`]. The next two maps go by these numbers.
+    /// The number of the last change.
     sequence: u64,
+    /// The changes whose events haven't come yet, by their numbers.
     pending: BTreeMap<u64, Pending>,
+    /// The numbers of the changes that are announced, and not sent yet.
+    announced: BTreeMap<Ticket, u64>,
+    /// The number of the last request in [`CONNECTION`].
+    last_request: u64,
     /// The requests without a reply, each with the part that is repeated if it fails.
     sent: BTreeMap<u64, Removal>,
     removals: Vec<Removal>,
@@ -93,6 +102,8 @@ pub struct Subscribers {
     deadlines_due_at: Time,
     backlog: VecDeque<DeliveryStep>,
     backlog_bytes: usize,
+    /// The last [`DeliveryStep::Writer`] that has left the backlog.
+    writer: Option<u64>,
     /// The last applied entry, and the time since which the node seems unable to get further.
     stuck: Option<(EntryId, Time)>,
     replies: Vec<(Ticket, Reply)>,
@@ -134,42 +145,63 @@ impl Subscribers {
         SubscriberCounts { clients, channels, patterns, shard_channels, deliveries }
     }
 
-    /// Takes a client's request to subscribe or unsubscribe. Returns the one that has to be
-    /// submitted in its place, or `None` if no topic goes through the log, so that it is answered
-    /// at once. It gets no message of an entry up to `written`, which its connection has seen.
-    pub fn change(
-        &mut self,
-        group: &Group,
-        now: Time,
-        ticket: Ticket,
-        changes: Changes,
-        written: Index,
-    ) -> Option<(Ticket, Request)> {
-        let connection = ticket.connection;
-        let topics = self.topics.entry(connection).or_default();
+    /// Whether a change waits for its event, or for earlier writes.
+    pub fn has_unconfirmed(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    /// Announces a client's change that has to wait. [`Self::change`] follows, unless its connection
+    /// ends. It gets no message of an entry up to `seen`.
+    pub fn announce(&mut self, ticket: Ticket, changes: Changes, seen: Index) {
+        let sequence = self.register(ticket, changes, seen);
+        self.announced.insert(ticket, sequence);
+    }
+
+    /// Lets a change collect messages, and returns its number.
+    fn register(&mut self, ticket: Ticket, changes: Changes, seen: Index) -> u64 {
+        let topics = self.topics.entry(ticket.connection).or_default();
         for topic in added(&changes) {
             let asked = topics.entry(topic.clone()).or_default();
             asked.number = ticket.number;
             asked.stage = SubscribeStage::Sent;
         }
 
-        let mut replicated = changes.clone();
-        replicated.retain(|topic, _| is_replicated(topic));
+        self.sequence += 1;
+        if added(&changes).any(is_replicated) {
+            self.starts.add(self.sequence, seen);
+        }
+        let pending = Pending { ticket, changes, deadline: Time::MAX, is_collecting: false };
+        self.pending.insert(self.sequence, pending);
+        self.sequence
+    }
+
+    /// Takes a client's request to subscribe or unsubscribe. Returns the one that has to be
+    /// submitted in its place, or `None` if no topic goes through the log, so that it is answered
+    /// at once. Unless it was announced, it gets no message of an entry up to `seen`.
+    pub fn change(
+        &mut self,
+        group: &Group,
+        now: Time,
+        ticket: Ticket,
+        changes: Changes,
+        seen: Index,
+    ) -> Option<(Ticket, Request)> {
         let timeout =
             if adds(&changes) { group.config().request_timeout } else { UNSUBSCRIBE_TIMEOUT };
-        let pending = Pending { ticket, changes, deadline: now + timeout, is_collecting: false };
+        let mut replicated = changes.clone();
+        replicated.retain(|topic, _| is_replicated(topic));
+
+        let announced = self.announced.remove(&ticket);
+        let sequence = announced.unwrap_or_else(|| self.register(ticket, changes, seen));
+        let mut pending = self.pending.remove(&sequence).expect("the change is registered");
         if replicated.is_empty() {
             self.finish(pending, Reply::Done);
             return None;
         }
 
-        // This is the number that `send_changes` is about to give to the new request.
-        let sequence = self.sequence + 1;
+        pending.deadline = now + timeout;
         self.pending.insert(sequence, pending);
-        if adds(&replicated) {
-            self.starts.add(sequence, written);
-        }
-        Some(self.send_changes(group, connection, sequence, replicated))
+        Some(self.send_changes(group, ticket.connection, sequence, replicated))
     }
 
     fn send_changes(
@@ -190,9 +222,9 @@ impl Subscribers {
     }
 
     fn next_ticket(&mut self, repeated: Removal) -> Ticket {
-        self.sequence += 1;
-        self.sent.insert(self.sequence, repeated);
-        Ticket { connection: CONNECTION, number: self.sequence }
+        self.last_request += 1;
+        self.sent.insert(self.last_request, repeated);
+        Ticket { connection: CONNECTION, number: self.last_request }
     }
 
     /// Begins to collect the messages on the topics that a request adds.
@@ -299,6 +331,11 @@ impl Subscribers {
     /// Ends all subscriptions of a connection.
     pub fn close(&mut self, connection: u64) {
         self.held.close(connection);
+        let tickets = Ticket { connection, number: 0 }..=Ticket { connection, number: u64::MAX };
+        for (_, sequence) in self.announced.extract_if(tickets, |_, _| true) {
+            self.pending.remove(&sequence);
+        }
+
         let Some(topics) = self.topics.remove(&connection) else { return };
         for topic in topics.keys() {
             self.audiences.remove(topic, connection);
@@ -330,7 +367,7 @@ impl Subscribers {
         }
         self.instances_due_at = now + INTERVAL;
         let request = request_to_end(group.ended_subscriber_instance(now)?);
-        self.instance_removal = self.sequence + 1;
+        self.instance_removal = self.last_request + 1;
         Some((self.next_ticket(Removal::default()), request))
     }
 
@@ -359,28 +396,46 @@ impl Subscribers {
     }
 
     /// Keeps the events that concern subscribers, for the end of the turn.
-    pub fn take_events(&mut self, mut events: Vec<Event>) {
-        use Event::{Entry, Gap, Message, Stalled, Subscriptions};
-        events.retain(|event| {
-            matches!(event, Entry { .. } | Message { .. } | Subscriptions { .. } | Gap | Stalled)
-        });
-
+    pub fn take_events(&mut self, events: Vec<Event>) {
         if self.backlog_bytes > MAX_BACKLOG_BYTES {
             log::warn!("messages arrive faster than this node can deliver them");
-            self.backlog = [DeliveryStep::Event(Gap)].into();
+            self.backlog = [DeliveryStep::Writer(None), DeliveryStep::Event(Event::Gap)].into();
             self.backlog_bytes = 0;
         }
 
-        self.backlog_bytes += events.iter().map(size_bytes).sum::<usize>();
+        let mut last_writer = None;
         for event in events {
-            let Entry { index, wall_ms } = event else {
-                self.backlog.push_back(DeliveryStep::Event(event));
-                continue;
-            };
-            while let Some(sequence) = self.starts.take_due(Index(index), wall_ms) {
-                self.backlog.push_back(DeliveryStep::Collect(sequence));
+            match event {
+                Event::Entry { index, wall_ms } => {
+                    while let Some(sequence) = self.starts.take_due(Index(index), wall_ms) {
+                        self.backlog.push_back(DeliveryStep::Collect(sequence));
+                    }
+                }
+                Event::Writer(writer) if self.has_unconfirmed() => {
+                    let subscriber = self.subscriber_of(writer);
+                    if std::mem::replace(&mut last_writer, subscriber) != subscriber {
+                        self.backlog.push_back(DeliveryStep::Writer(subscriber));
+                    }
+                }
+                Event::Message { .. }
+                | Event::Subscriptions { .. }
+                | Event::Gap
+                | Event::Stalled => {
+                    self.backlog_bytes += size_bytes(&event);
+                    self.backlog.push_back(DeliveryStep::Event(event));
+                }
+                _ => {}
             }
         }
+        if last_writer.is_some() {
+            self.backlog.push_back(DeliveryStep::Writer(None));
+        }
+    }
+
+    /// The connection that has made an entry, if it has or wants subscriptions at this node.
+    fn subscriber_of(&self, writer: Option<Writer>) -> Option<u64> {
+        let Some(Writer::Request { connection, .. }) = writer else { return None };
+        self.is_subscriber(connection).then_some(connection)
     }
 
     /// Delivers messages, and ends requests. Makes `wake_at` earlier if work is left.
@@ -434,6 +489,7 @@ impl Subscribers {
             };
             match self.backlog.pop_front_if(is_other) {
                 Some(DeliveryStep::Collect(sequence)) => self.collect(sequence),
+                Some(DeliveryStep::Writer(writer)) => self.writer = writer,
                 Some(DeliveryStep::Event(Event::Subscriptions { run, sequence })) => {
                     if run == group.config().run.0
                         && let Some(pending) = self.pending.remove(&sequence)
@@ -463,7 +519,13 @@ impl Subscribers {
         self.deliveries += delivery.count;
 
         let state = |id, topic: &Topic| state_in(self.topics.get(&id), topic);
-        for (topic, push) in delivery.into_pushes() {
+        for (topic, mut push) in delivery.into_pushes() {
+            // A write precedes the subscriptions of its connection that aren't confirmed yet.
+            if let Some(writer) = self.writer
+                && state(writer, &topic) == TopicState::Awaited
+            {
+                push.to = push.to.iter().copied().filter(|&id| id != writer).collect();
+            }
             if let Some(push) = self.held.filter(topic, push, state) {
                 self.pushes.push(push);
             }
@@ -515,11 +577,12 @@ impl Subscribers {
         };
 
         self.retry_at = now + INTERVAL;
+        let sequence = removal.sequence;
         // A cluster whose format refuses the request has no subscriptions.
         if kind != ErrorKind::Refused {
             self.queue(removal);
         }
-        if let Some(pending) = self.pending.remove(&number) {
+        if let Some(pending) = self.pending.remove(&sequence) {
             let error = if kind == ErrorKind::Unknown { None } else { Some(reply) };
             self.give_up(clients, pending, error);
         }

@@ -162,11 +162,24 @@ impl Router {
 
         let is_waiting_change = |slot: &Slot| slot.is_change && slot.is_waiting();
         let earlier = || found.connection.slots().range(..found.place);
-        if follows_write(found.connection, found.place) || earlier().any(is_waiting_change) {
-            let is_first = found.connection.first_waiting() == Some(found.place);
-            return self.clients.connections.let_wait(ticket, is_first.then_some(Wait::OwnWrite));
+        if !follows_write(found.connection, found.place) && !earlier().any(is_waiting_change) {
+            return self.change_subscriptions(now, ticket);
         }
-        self.change_subscriptions(now, ticket);
+
+        // The client relies on the messages from now on, except for those of its own earlier writes.
+        let changes = changes_of(&found.slot().pending.request).expect("it is a change");
+        let connection = found.connection;
+        self.subscribers.announce(ticket, changes, connection.last_seen_index());
+        let unnoted = connection.slots().range(..found.place).rev();
+        for slot in unnoted.take_while(|slot| slot.number() >= connection.last_change) {
+            if let &State::Forwarded { id, .. } = slot.state() {
+                self.clients.writers.note_forward(id, slot.pending.ticket);
+            }
+        }
+        connection.last_change = ticket.number;
+
+        let is_first = connection.first_waiting() == Some(found.place);
+        self.clients.connections.let_wait(ticket, is_first.then_some(Wait::OwnWrite));
     }
 
     /// Hands a change of subscriptions to the subscribers. It reaches the log on a connection of the
@@ -176,8 +189,8 @@ impl Router {
         found.set_state(State::Executed(Executor::Subscribers));
         let changes = changes_of(&found.slot().pending.request).expect("it is a change");
 
-        let written = found.connection.last_write.index;
-        let replacement = self.subscribers.change(&self.group, now.time, ticket, changes, written);
+        let seen = found.connection.last_seen_index();
+        let replacement = self.subscribers.change(&self.group, now.time, ticket, changes, seen);
         if let Some((ticket, request)) = replacement {
             self.accept_new(now, ticket, request, AuthContext::OF_NODE);
         }

@@ -18,7 +18,7 @@ use super::backpressure::{Flight, Window};
 use super::parking::Restart;
 use super::queued_writes::{Exit, QueuedWrites};
 use super::slot::{Awaited, Executor, Listing, Read, Slot, State};
-use crate::raft::{EntryId, Time};
+use crate::raft::{EntryId, Index, Time};
 use crate::replica::group::Ticket;
 use crate::replica::group::requests::fence::{Fence, PipelineStart};
 use crate::replica::group::requests::pending::Wait;
@@ -141,6 +141,8 @@ pub struct RouterConnection {
     pub is_closed: bool,
     /// The number of the last request that has arrived.
     pub last_number: u64,
+    /// The number of the last change of subscriptions that has had to wait for earlier writes.
+    pub last_change: u64,
     /// The requests behind the last one that has failed.
     pub fence: Option<Fence>,
     pub pipeline_start: PipelineStart,
@@ -252,6 +254,12 @@ impl RouterConnection {
         (self.counts.appended > 0).then_some(self.last_appended)
     }
 
+    /// The index of an entry that its answered requests have seen; 0 while it has a write in this
+    /// node's log.
+    pub fn last_seen_index(&self) -> Index {
+        if self.counts.appended > 0 { Index(0) } else { self.last_write.index }
+    }
+
     /// Whether a new request would wait for no earlier read or write at this node.
     #[inline]
     pub fn is_idle(&self, applied: EntryId) -> bool {
@@ -264,7 +272,7 @@ impl RouterConnection {
     pub fn has_reads_that_stay(&self) -> bool {
         // The reads behind a linearizable one have a read index too.
         let is_stale =
-            |place: usize| self.slots[place].read().is_some_and(|it| it.read_id.is_none());
+            |place: usize| self.slots[place].read().is_some_and(|read| read.read_id.is_none());
         self.counts.reading > 0
             && (self.counts.appended > 0 || self.first_reading().is_some_and(is_stale))
     }

@@ -107,7 +107,8 @@ impl Connections {
     /// Whether a connection has a request that has begun, and has had to wait.
     #[inline]
     pub fn has_waiting(&self, id: u64) -> bool {
-        self.loads.waiting > 0 && self.get(id).is_some_and(|it| it.waiting_count() > 0)
+        self.loads.waiting > 0
+            && self.get(id).is_some_and(|connection| connection.waiting_count() > 0)
     }
 
     /// Whether a request is paused, and an earlier one of its connection is too.

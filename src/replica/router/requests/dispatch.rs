@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use super::arrival::follows_write;
 use super::connection::RouterConnection;
+use super::connections::Connections;
 use super::hold::{self, Hold};
 use super::reads::begin_read;
 use super::slot::{Executor, Slot, State};
@@ -237,7 +238,7 @@ impl Router {
         for id in self.clients.connections.read_lists.connections() {
             // A former leader can still have a write that was sent after the reads.
             let connection = self.clients.connections.get(id);
-            let has_no_write = connection.is_some_and(|it| it.pending_write().is_none());
+            let has_no_write = connection.is_some_and(|queue| queue.pending_write().is_none());
             if has_no_write && RequestSource::of(id).is_own_client() {
                 self.forward_reads(now, id, path);
             }
@@ -266,7 +267,8 @@ impl Router {
         for place in 0..self.clients.connections.waiting().len() {
             let id = self.clients.connections.waiting()[place];
             // A stale read needs no leader, but may have had to follow a change of subscriptions.
-            let follows_change = |it: &RouterConnection| it.waits_for == Wait::OwnSubscriptions;
+            let follows_change =
+                |queue: &RouterConnection| queue.waits_for == Wait::OwnSubscriptions;
             let has_no_way =
                 path.is_none() && !self.clients.connections.get(id).is_some_and(follows_change);
             let has_moved = match is_stopped || has_no_way {
@@ -291,15 +293,13 @@ impl Router {
 
     /// Dispatches the changes of subscriptions that are next in a connection. They need no leader.
     fn dispatch_changes(&mut self, now: Now, id: u64) -> bool {
+        let is_change_next = |connections: &Connections| {
+            let first = connections.get(id).and_then(RouterConnection::first);
+            first.is_some_and(|slot| slot.is_change)
+        };
+
         let mut has_moved = false;
-        while self
-            .clients
-            .connections
-            .get(id)
-            .and_then(|it| it.first())
-            .is_some_and(|it| it.is_change)
-            && self.dispatch_first(now, id, None)
-        {
+        while is_change_next(&self.clients.connections) && self.dispatch_first(now, id, None) {
             has_moved = true;
         }
         has_moved

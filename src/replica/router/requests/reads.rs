@@ -136,7 +136,8 @@ impl Connections {
     /// connection goes behind the other ready ones, so that one pipeline can't starve all other readers.
     #[inline]
     fn serve_reads_of(&mut self, group: &mut Group, now: Now, id: u64, commands: &mut usize) {
-        let Some(connection) = self.table.get_mut(&id).filter(|it| it.awaited == Awaited::Turn)
+        let Some(connection) =
+            self.table.get_mut(&id).filter(|queue| queue.awaited == Awaited::Turn)
         else {
             return;
         };

@@ -22,6 +22,7 @@ use crate::replica::router::forwarding::remote::Remote;
 use crate::replica::router::outbox::Outbox;
 use crate::replica::router::tracking::trackers::Trackers;
 use crate::replica::router::tracking::watches::Watches;
+use crate::replica::router::tracking::writers::Writers;
 use crate::request::shards::moved::Moved;
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 
@@ -35,6 +36,7 @@ pub struct Clients {
     pub waiter_order: WaiterOrder,
     pub trackers: Trackers,
     pub watches: Watches,
+    pub writers: Writers,
     pub indeterminate: Indeterminate,
     pub remote: Remote,
     pub outbox: Outbox,

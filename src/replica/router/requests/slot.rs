@@ -30,7 +30,7 @@ pub enum Awaited {
     Turn,
 }
 
-/// What a request waits for.
+/// The stage of a request between its arrival and its reply.
 #[derive(Debug, Clone)]
 pub enum State {
     /// It has had no effect, and hasn't left the router.
@@ -39,13 +39,13 @@ pub enum State {
     Reading(Read),
     /// It is a write in this node's log. A batch without scripts has moved into that `command`.
     Appended { entry: EntryId, command: Option<Bytes> },
-    /// It is at the leader under this id. If that has given up a read, another leader may still serve it.
+    /// It is at the leader under this id. If the leader has given up a read, the next leader may serve it.
     Forwarded { id: u64, is_given_up: bool },
     /// Another part of this node has it, and will reply.
     Executed(Executor),
 }
 
-/// What a read has to see.
+/// The conditions that have to hold before this node serves a read.
 #[derive(Debug, Clone, Copy)]
 pub struct Read {
     /// The id under which Raft confirms the read index; `None` if the read may be stale.

@@ -1,4 +1,4 @@
-//! The one deadline of a connection, which is that of its oldest request.
+//! The one deadline of a connection, which is the deadline of its oldest request.
 //!
 //! It counts from that request's arrival, or from the last success of the connection. So the time behind
 //! earlier requests doesn't count, because their client has to wait for those anyway. After a failure,
@@ -57,7 +57,7 @@ pub fn restart_timeout(group: &Group, pending: &mut PendingRequest, start: Time)
     }
 }
 
-/// The request whose deadline is that of its connection.
+/// The request that sets the deadline of its connection.
 pub fn timed_slot(connection: &RouterConnection) -> Option<&Slot> {
     let is_passed = |slot: &&Slot| {
         matches!(slot.state(), State::Executed(Executor::Task)) && has_fixed_deadline(&slot.pending)

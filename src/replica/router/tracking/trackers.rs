@@ -49,9 +49,6 @@ const PUSH_BYTES: usize = 256;
 /// More changes in one turn invalidate all keys, because matching them would take too long.
 const MAX_CHANGES: usize = 100_000;
 
-/// The number of forwarded writes whose tickets are kept.
-const MAX_FORWARDS: usize = 100_000;
-
 /// A turn frees this many keys of dropped tables, and evicts as many for a lowered limit.
 const KEYS_PER_TURN: usize = 4096;
 
@@ -171,8 +168,6 @@ pub struct Trackers {
     garbage: Vec<btree_map::IntoIter<Bytes, Vec<u64>>>,
     /// The connections of each prefix.
     prefixes: BTreeMap<Bytes, BTreeSet<u64>>,
-    /// The tickets of forwarded writes, by their ids.
-    forwards: BTreeMap<u64, Ticket>,
     /// The invalidations of this turn that don't wait for reads, because another one follows them.
     early: Vec<SharedPush>,
     /// The sum of [`Tracker::held_bytes`].
@@ -258,16 +253,6 @@ impl Trackers {
         self.turn_off(connection);
     }
 
-    /// Notes the ticket of a forwarded write, whose reply may arrive before its entry.
-    pub fn note_forward(&mut self, id: u64, ticket: Ticket) {
-        if self.has(ticket.connection) {
-            self.forwards.insert(id, ticket);
-            if self.forwards.len() > MAX_FORWARDS {
-                self.forwards.pop_first();
-            }
-        }
-    }
-
     /// Returns the invalidation of all keys, for a write that is answered before it is applied here.
     pub fn invalidate_unseen(&self, write: Ticket) -> Option<SharedPush> {
         let mode = &self.all.get(&write.connection)?.mode;
@@ -306,8 +291,8 @@ impl Trackers {
                 Event::Writer(writer) => {
                     skipped = None;
                     is_own = false;
-                    let Some(writer) = *writer else { continue };
-                    let Some(ticket) = self.ticket_of(writer) else { continue };
+                    let Some(Writer::Request { connection, number }) = *writer else { continue };
+                    let ticket = Ticket { connection, number };
                     let Some(tracker) = self.all.get(&ticket.connection) else { continue };
                     if tracker.mode.skips_own {
                         skipped = Some(ticket.connection);
@@ -336,14 +321,6 @@ impl Trackers {
 
         for write in own_writes {
             self.invalidate_early(write);
-        }
-    }
-
-    fn ticket_of(&mut self, writer: Writer) -> Option<Ticket> {
-        match writer {
-            Writer::Request { connection, number } => Some(Ticket { connection, number }),
-            Writer::Connection(connection) => Some(Ticket { connection, number: ALL_UNANSWERED }),
-            Writer::Forward(id) => self.forwards.remove(&id),
         }
     }
 

@@ -130,6 +130,8 @@ struct Lingering {
 struct Deadlines {
     /// A client that has read nothing until then counts as jammed.
     jam: Option<Instant>,
+    /// A blocked client whose input stays unread until then is closed.
+    unread: Option<Instant>,
     /// A delayed request or reply is due.
     delay: Option<Instant>,
     /// The fence behind a failed request is lifted.
@@ -145,7 +147,7 @@ struct Deadlines {
 impl Deadlines {
     #[inline]
     fn earliest(&self) -> Option<Instant> {
-        let of_client = earlier(earlier(self.jam, self.stall), self.close);
+        let of_client = earlier(earlier(self.jam, self.stall), earlier(self.close, self.unread));
         earlier(of_client, earlier(earlier(self.delay, self.fence), self.look_ahead))
     }
 }
@@ -196,10 +198,7 @@ impl Connection {
                 return Err(ErrorKind::ConnectionReset.into());
             }
         }
-        // The end of the input shows only when most of it is read, and the next read may complete it.
-        if self.drops_unread_at().is_some_and(|at| at <= cx.now) {
-            return Err(ErrorKind::TimedOut.into());
-        }
+        self.check_unread_request(cx)?;
 
         if self.timer.is_some_and(|at| at <= cx.now) {
             // If the process was paused, the awaited bytes may have arrived without a report.
@@ -237,6 +236,7 @@ impl Connection {
         let delay = self.pipeline.release_delayed(cx);
         let look_ahead = self.look_ahead(cx);
 
+        let unread = self.check_unread_input(cx);
         self.pipeline.unblock_if_ending(cx);
         if self.ready.has_failed {
             self.pipeline.stop_if_blocked(cx);
@@ -265,7 +265,7 @@ impl Connection {
             }
             return Err(ErrorKind::TimedOut.into());
         }
-        Ok(Deadlines { jam, delay, fence, look_ahead, stall, close }.earliest())
+        Ok(Deadlines { jam, unread, delay, fence, look_ahead, stall, close }.earliest())
     }
 
     /// Ends the connection after its last reply, or lets it linger if the client may still be sending.
@@ -366,7 +366,33 @@ impl Connection {
     /// half of the budget to others.
     fn looks_for_hang_up(&self, cx: &ConnectionContext) -> bool {
         let budget = &cx.shared.budget;
-        self.pipeline.is_blocked() && budget.free_bytes() > budget.total_bytes / 2
+        let has_room = || self.pipeline.is_closing || budget.free_bytes() > budget.total_bytes / 2;
+        self.pipeline.is_blocked() && has_room()
+    }
+
+    /// Ends the connection of a blocked client whose input the node has had no room for since
+    /// [`STALL_TIME`], because its hang-up would go unnoticed. Until then, returns when that is.
+    #[inline]
+    fn check_unread_input(&mut self, cx: &ConnectionContext) -> Option<Instant> {
+        let is_unread = self.pipeline.is_blocked()
+            && self.ready.is_readable
+            && !self.pipeline.is_closing
+            && !self.wants_input(cx);
+        if !is_unread {
+            self.waits.unread = None;
+            return None;
+        }
+
+        let until = *self.waits.unread.get_or_insert(cx.now) + STALL_TIME;
+        if cx.now < until {
+            return Some(until);
+        }
+        log::warn!(
+            "closing the connection of {cx}: it has sent more behind a blocking command than the node \
+             has room for; it should wait for that command's reply"
+        );
+        self.pipeline.is_closing = true;
+        None
     }
 
     fn can_receive(&self) -> bool {
@@ -506,6 +532,7 @@ impl Connection {
             self.is_input_over = true;
             return Ok(false);
         }
+        self.check_unread_request(cx)?;
         self.take_received(count, cx)?;
         Ok(!self.pipeline.is_closing)
     }

@@ -87,6 +87,9 @@ pub trait Socket: Send {
     /// Fewer bytes mean that the socket is empty now, and 0 that the client will send no more.
     fn receive(&mut self, input: &mut BytesMut, most: usize) -> io::Result<usize>;
 
+    /// Whether the client has closed its sending side, and all its bytes are read.
+    fn is_at_end(&mut self) -> bool;
+
     /// Sends as many bytes as the socket has room for, and returns their number.
     fn send(&mut self, bytes: &[u8]) -> io::Result<usize>;
 
@@ -282,6 +285,10 @@ impl Socket for Accepted {
         let count = receive(self.stream(), input, most)?;
         self.has_left = count == 0;
         Ok(count)
+    }
+
+    fn is_at_end(&mut self) -> bool {
+        matches!(self.stream().peek(&mut [0]), Ok(0))
     }
 
     fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {

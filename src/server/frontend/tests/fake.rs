@@ -111,6 +111,11 @@ impl Socket for End {
         }
     }
 
+    fn is_at_end(&mut self) -> bool {
+        let wire = self.wire();
+        wire.has_hung_up && wire.requests.is_empty()
+    }
+
     fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut wire = self.wire();
         wire.calls.lock().unwrap().push('w');

@@ -226,7 +226,8 @@ impl Connections {
             && connection.slots()[place].read().is_some()
         {
             let slot = connection.slot_mut(place);
-            let (ticket, sizes) = (slot.pending.ticket, std::mem::take(&mut slot.sizes));
+            let ticket = slot.pending.ticket;
+            let sizes = std::mem::take(&mut slot.sizes);
             connection.window.discharge(&mut self.totals, ticket, sizes);
             self.claims.end(ticket);
             connection.pause_last(&mut self.loads);

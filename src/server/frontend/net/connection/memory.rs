@@ -6,6 +6,7 @@
 //! An exemption covers one request from its input to its reply. It ends when the connection's memory
 //! fits the rule again, or when the connection can free nothing more by itself.
 
+use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
@@ -160,6 +161,18 @@ impl Connection {
     pub(super) fn drops_unread_at(&self) -> Option<Instant> {
         let since = self.memory.unread_since.filter(|_| self.ready.has_hung_up)?;
         Some(since + HANG_UP_TIMEOUT)
+    }
+
+    /// Fails if that time has come. The end of the input may have arrived only with the last read, so
+    /// the socket is asked for it.
+    #[inline]
+    pub(super) fn check_unread_request(&mut self, cx: &ConnectionContext) -> io::Result<()> {
+        let is_old =
+            self.memory.unread_since.is_some_and(|since| since + HANG_UP_TIMEOUT <= cx.now);
+        if is_old && (self.ready.has_hung_up || self.socket.is_at_end()) {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        Ok(())
     }
 
     /// Takes the router's claim for a reply, or its end.

@@ -23,6 +23,8 @@ pub(super) struct Waits {
     pub room: Option<Instant>,
     /// For a stalled request of a client that has hung up.
     pub stalled: Option<Instant>,
+    /// For room for the input behind a blocking command.
+    pub unread: Option<Instant>,
     /// For the next request.
     pub idle: Option<Instant>,
     /// For a line that shows which protocol the first plain lines belong to.
