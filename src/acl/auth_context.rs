@@ -16,6 +16,7 @@ use crate::request::security::{KeyAccess, SecurityChange};
 use crate::request::shards::Order;
 use crate::request::{Access, Batch, Call, Category, Command, Declaration, Expiry, Request, Verb};
 use crate::types::Flags;
+use crate::util::format::{Feature, Format};
 
 /// The sender of a request, and the commands that it has called.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,6 +33,12 @@ pub struct AuthContext {
     /// The deduplication table whose seal stops the request. Only a write from another shard has
     /// one, and only if its own session leaves no room for a write id.
     pub dedup_table: Option<NonZeroU64>,
+    /// For an EXEC with absent watched keys, the version up to which they are known to have stayed
+    /// absent. The node that has served the WATCH sets it.
+    pub absent_through: Option<NonZeroU64>,
+    /// Whether the sender may cache the reply to its scripts. That reply then ends with a further answer,
+    /// which names the undeclared keys that they have read. The sender's node sets this.
+    pub wants_read_keys: bool,
 }
 
 /// The commands of which a request was made.
@@ -77,7 +84,23 @@ impl AuthContext {
 
     /// The auth context of a sender that has called these commands.
     pub const fn new(login: Login, calls: Calls) -> Self {
-        Self { login, calls, follows_readonly: false, no_touch: false, dedup_table: None }
+        Self {
+            login,
+            calls,
+            follows_readonly: false,
+            no_touch: false,
+            dedup_table: None,
+            absent_through: None,
+            wants_read_keys: false,
+        }
+    }
+
+    /// Clears the fields that a node of this format wouldn't know.
+    pub(crate) fn lower_to(&mut self, format: Format) {
+        if !format.has(Feature::WatchesAtLeader) {
+            self.absent_through = None;
+        }
+        self.wants_read_keys &= format.has(Feature::ReportedReads);
     }
 
     /// The call and the timeout of a request that may block. A transaction never does.
@@ -190,7 +213,9 @@ fn meaning_of(command: &Command) -> (&'static Declaration, KeyAccess) {
         Command::Exists(_) => (EXISTS, KeyAccess::INSPECT),
         Command::Ttl(_) | Command::Deadline(_) => (TTL, KeyAccess::READ),
         Command::Count { .. } | Command::CountExpiring { .. } => (DBSIZE, KeyAccess::INSPECT),
-        Command::Scan { .. } | Command::ScanKind { .. } => (SCAN, KeyAccess::INSPECT),
+        Command::Scan { .. } | Command::ScanKind { .. } | Command::RandomKey { .. } => {
+            (SCAN, KeyAccess::INSPECT)
+        }
         Command::Set { .. } => (SET, KeyAccess::WRITE),
         Command::Delete(_) => (DEL, KeyAccess::WRITE),
         Command::Expire { expiry: Expiry::Never, .. } => (PERSIST, KeyAccess::WRITE),

@@ -28,8 +28,9 @@ pub fn write(
     node: &mut dyn NodeContext,
 ) -> Option<PlanStep> {
     // The reply to WATCH doesn't contain the values, so their size doesn't matter.
-    let is_watch = matches!(continuation, Continuation::Watch(_));
-    if !is_watch && reply.size_bytes() > limits.reply_bytes {
+    // KEYS has an error of its own.
+    let is_exempt = matches!(continuation, Continuation::Watch(_) | Continuation::Then(..));
+    if !is_exempt && reply.size_bytes() > limits.reply_bytes {
         // This shape is that of MGET, which has changed nothing, so its error can say "not applied".
         if let Continuation::Write(shape::ReplyShape::Bulks(_)) = continuation {
             shape::write_error(&Reply::too_large_to_answer(limits.reply_bytes), out);
@@ -53,6 +54,7 @@ pub fn write(
 
         (Continuation::Watch(keys), Reply::Answers(answers)) => {
             for (key, answer) in keys.into_iter().zip(answers) {
+                node.note_watched(&key);
                 state.watched.add(key, Peeked::of(answer).answer.version());
             }
             state.publish_description(node);

@@ -1,7 +1,8 @@
 //! Commands on keys, whatever their values are.
 
 use bytes::Bytes;
-use rand::RngExt;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
 
 use super::peek::{ByteRange, Peeked, peek};
 use super::plan::{
@@ -54,7 +55,7 @@ commands! {
         |call| time(call, Command::Deadline, 1000);
     /// Returns the keys that match a pattern.
     "KEYS pattern"
-    "keys" 2 [] [Keyspace Read Dangerous] => |call| {
+    "keys" 2 [] [Keyspace Read Dangerous], route: Route::List => |call| {
         if call.state.is_in_transaction() {
             return keys_in_transaction(call);
         }
@@ -128,16 +129,12 @@ commands! {
     "RANDOMKEY"
     "randomkey" 1 [] [Keyspace Read] => |call| {
         let db = call.state.settings.db;
-        let random: u64 = call.state.rng.random();
+        let seed = call.state.rng.random();
         if call.state.is_in_transaction() {
-            let scan = Command::Scan { db, cursor: 0, count: RANDOMKEY_CHOICES, pattern: None };
-            return execute(scan, ReplyShape::of(move |answer, out| write_random(answer, random, out)));
+            let shape = ReplyShape::of(move |answer, out| write_random(answer, seed, out));
+            return execute(Command::RandomKey { db, seed }, shape);
         }
-
-        // A SCAN cursor has 46 bits, so this one can point anywhere in the database.
-        let cursor = random >> 18;
-        let wrapped = false;
-        Ok(Plan::Request(random_step(db, cursor, random, wrapped, call.state.settings.consistency)))
+        Ok(Plan::Request(random_step(db, seed, call.state.settings.consistency)))
     };
     /// Renames a key.
     "RENAME key newkey"
@@ -198,14 +195,13 @@ const KEYS_PER_STEP: u32 = 4096;
 /// more.
 const MAX_KEYS_IN_TRANSACTION: u32 = 10_000;
 
-/// About how many keys RANDOMKEY chooses from.
-const RANDOMKEY_CHOICES: u32 = 64;
-
 /// The maximum number of keys that one SCAN examines.
 const MAX_SCAN_COUNT: i64 = 100_000;
 
 /// Memory that the state machine counts for a key in addition to its name and value, in bytes.
 const ITEM_BYTES: usize = 72;
+
+const ONLY_EXPIRED: &str = "ERR RANDOMKEY has met only keys that have just expired: retry later";
 
 const SAME_OBJECT: &str = "ERR source and destination objects are the same";
 
@@ -367,7 +363,8 @@ pub fn fall_back_to_scans(batch: &mut Batch) {
     }
 }
 
-/// The state of KEYS, which scans a database in several steps.
+/// The state of KEYS. A node answers the first step of a client with [all keys](crate::fsm::listing).
+/// Further steps follow only in a script, which holds back all writes, and at a node of version 0.8.
 struct KeysScan {
     db: u8,
     pattern: Option<Bytes>,
@@ -395,32 +392,28 @@ impl KeysScan {
     }
 }
 
-/// Looks for keys after the cursor. Without any, it starts again at 0, unless it has `wrapped`.
-fn random_step(
-    db: u8,
-    cursor: u64,
-    random: u64,
-    wrapped: bool,
-    consistency: Consistency,
-) -> PlanStep {
-    let scan = Command::Scan { db, cursor, count: RANDOMKEY_CHOICES, pattern: None };
+/// Asks for a random key, and again while the node meets only expired keys.
+fn random_step(db: u8, seed: u64, consistency: Consistency) -> PlanStep {
     let resume = move |answers: &[Answer], out: &mut ReplyWriter<'_>| {
         let [answer @ Answer::Names { cursor, names }] = answers else { return mismatch(out) };
-        if names.is_empty() && !(*cursor == 0 && wrapped) {
-            let wrapped = wrapped || *cursor == 0;
-            return Some(random_step(db, *cursor, random, wrapped, consistency));
+        if names.is_empty() && *cursor != 0 {
+            let next_seed = SmallRng::seed_from_u64(seed).random();
+            return Some(random_step(db, next_seed, consistency));
         }
-        write_random(answer, random, out);
+        write_random(answer, seed, out);
         None
     };
-    (batch_request(vec![scan], consistency), Continuation::Then(0, Box::new(resume)))
+    let request = batch_request(vec![Command::RandomKey { db, seed }], consistency);
+    (request, Continuation::Then(0, Box::new(resume)))
 }
 
-fn write_random(answer: &Answer, random: u64, out: &mut ReplyWriter<'_>) {
+/// Writes the reply to RANDOMKEY. In format 6, the answer may come from a scan, with several names.
+fn write_random(answer: &Answer, seed: u64, out: &mut ReplyWriter<'_>) {
     match answer {
         Answer::Names { names, .. } if !names.is_empty() => {
-            out.bulk(&names[(random % names.len() as u64) as usize]);
+            out.bulk(&names[(seed % names.len() as u64) as usize]);
         }
+        Answer::Names { cursor: 1.., .. } => out.error(ONLY_EXPIRED),
         _ => out.null(),
     }
 }

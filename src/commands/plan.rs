@@ -15,8 +15,8 @@ use crate::request::call::pubsub::{Changes, request_for};
 use crate::request::client_command::ClientCommand;
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::{
-    Answer, Batch, Call, Category, Command, Consistency, DATABASES, Key, Many, Request, Status,
-    UNPACKED_PARTS, Value, Verb, spare,
+    Answer, Batch, Call, Category, Command, Consistency, DATABASES, Key, Many, MemoryLimit,
+    Request, Status, UNPACKED_PARTS, Value, Verb, spare,
 };
 use crate::types::{Args, CommandFacts, Definition, Flags};
 
@@ -43,7 +43,7 @@ pub struct Spec {
     /// The limit that a read can hit only when its reply is built.
     pub answer_limit: Option<AnswerLimit>,
     /// The reply in a script, if it differs from the reply to a client.
-    pub in_script: Option<fn(&ShownToScript) -> Value>,
+    pub in_script: Option<fn(&ShownToScript, &Args) -> Value>,
     pub subcommands: &'static [Spec],
 }
 
@@ -129,6 +129,9 @@ pub struct ShownToScript {
     pub unix_us: u64,
     pub node: u128,
     pub run: u64,
+    /// The memory of the leader's applied keys, and its limit.
+    pub used_bytes: u64,
+    pub limit: MemoryLimit,
 }
 
 /// A finished reply that waits until the router has changed subscriptions.

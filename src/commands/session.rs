@@ -347,6 +347,10 @@ impl CommandSession {
         if let Some(number) = read {
             node.track(Note::Replied(number));
         }
+        // No command begins behind one that blocks.
+        if !has_later {
+            tracking::end_blocked_read(&mut self.state, node);
+        }
 
         if output.len() - start > exec::max_encoded_bytes(&self.limits) {
             output.truncate(start);

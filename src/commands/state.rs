@@ -203,6 +203,10 @@ pub struct Tracking {
     pub has_opted: bool,
     /// The keys that the queued commands will read.
     pub keys: Vec<Bytes>,
+    /// Whether a queued command is a script, which may read further keys.
+    pub has_script: bool,
+    /// The keys of the XREAD with BLOCK that has no reply yet.
+    pub blocked_keys: Vec<Bytes>,
 }
 
 /// The state of a connection.

@@ -53,8 +53,8 @@ impl Fsm {
                 self.run(index, batch, None, max_bytes)?
             }
             Action::Run { batch, session } => {
-                self.unfinished =
-                    may_pause(batch).then(|| self.begin_entry(ExecutionState::default()));
+                self.unfinished = may_pause(batch)
+                    .then(|| self.begin_entry(ExecutionState::of_batch(index, self.format)));
                 self.advance_log_time(proposal.stamp_ms);
 
                 // A shard refuses a batch that needs data which it doesn't serve.

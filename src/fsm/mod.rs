@@ -58,6 +58,7 @@
 //! | `serial` | the numbers of entries that no other cluster gives out |
 //! | `sharding/` | the slots that a shard serves, and the data of those that move |
 //! | [`apply`], `query`, `without_effect` | applying an entry, at once or in parts; answering a read, and a write that would change nothing |
+//! | `listing` | the keys of one moment, for KEYS |
 //! | [`snapshot`] | encoding the state, restoring it, and exporting it as an RDB file |
 //! | [`costs`] | what a request will cost |
 //! | [`speculative`] | the state on which scripts and dry runs work |
@@ -67,6 +68,7 @@ pub mod costs;
 pub mod data;
 pub mod entries;
 pub mod execution;
+pub(crate) mod listing;
 mod query;
 pub(crate) mod serial;
 pub mod sessions;

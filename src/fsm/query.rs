@@ -28,6 +28,11 @@ impl Fsm {
         self.view(at_ms).try_query(batch, seed, rows)
     }
 
+    /// Whether a key may have had a higher version than this, even if it is absent now.
+    pub(crate) fn was_stored_after(&self, key: &Key, version: u64) -> bool {
+        self.store.was_stored_after(key, version)
+    }
+
     pub(super) fn view(&self, at_ms: u64) -> View<'_> {
         debug_assert!(!self.is_applying(), "a read must not see a part of an entry");
         let now_ms = self.log_time_ms.max(at_ms);

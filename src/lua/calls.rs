@@ -9,7 +9,7 @@ use bytes::BytesMut;
 
 use super::Engine;
 use super::host::{Host, Mode, Oom, Stop};
-use super::stack::{RunningBatch, Setting};
+use super::stack::RunningBatch;
 use crate::acl::{Calls, Denial};
 use crate::commands::context::limits::Limits;
 use crate::commands::context::node_context::NoNode;
@@ -31,13 +31,22 @@ const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
 /// Runs a client's command that needs Lua, such as EVAL, FCALL or SCRIPT LOAD. The commands of the
 /// script run on a virtual connection, which begins in the client's database.
 pub fn run(engine: &mut Engine, call: &Call, run: &Rc<RunningBatch>) -> Result<Value, Stop> {
+    let setting = &run.setting;
+    let (node, run_number) = setting.run;
+    let shown = ShownToScript {
+        unix_us: setting.clock.next_us(setting.unix_ms),
+        node,
+        run: run_number,
+        used_bytes: setting.used_bytes,
+        limit: setting.limit,
+    };
+
+    // Each script has a time of its own.
+    let seed = shown.unix_us;
     let client_id = 0;
-    let seed = run.setting.unix_ms;
     let mut state = ClientState::new(client_id, seed);
     state.settings.db = call.db();
     state.dialect = Dialect::Tokens;
-    let Setting { clock, unix_ms, run: (node, run_number), .. } = &run.setting;
-    let shown = ShownToScript { unix_us: clock.next_us(*unix_ms), node: *node, run: *run_number };
     let caller = Rc::new(ScriptConnection {
         run: run.clone(),
         state: RefCell::new(state),
@@ -203,12 +212,19 @@ impl Host for ScriptConnection {
         }
 
         self.has_written.update(|has_written| has_written || writes);
+        if let Some(read_keys) = &self.run.read_keys
+            && spec.is_in(Category::Read)
+        {
+            for (place, _) in spec.keys_of(args.len(), |place| &args[place]) {
+                read_keys.borrow_mut().add(&args[place]);
+            }
+        }
 
         // The reply that only scripts get may show the script's time. The next leader learns that
         // time only from an entry, so `was_read` makes even a script without writes need one.
         if let Some(reply) = spec.in_script {
             self.run.setting.clock.was_read.set(true);
-            return Ok(reply(&self.shown));
+            return Ok(reply(&self.shown, &args));
         }
 
         // A command with a definition runs in the state machine from its arguments. Any other has a

@@ -40,6 +40,7 @@ mod host;
 pub(crate) mod isolated;
 mod libraries;
 mod natives;
+mod read_keys;
 mod resource_limits;
 mod sandbox;
 pub mod stack;

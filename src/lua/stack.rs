@@ -5,7 +5,7 @@
 
 #![expect(unsafe_code, reason = "a run keeps a pointer to the yielder of its coroutine")]
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ptr::NonNull;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,9 +17,10 @@ use corosensei::{Coroutine, Yielder};
 
 use super::clock::ScriptClock;
 use super::host::Stop;
+use super::read_keys::ReadKeys;
 use super::{Engine, calls};
 use crate::acl::{AuthContext, Calls, Denial, DisabledCommands, Users};
-use crate::request::{Answer, Batch, Command, Declaration, Reply};
+use crate::request::{Answer, Batch, Command, Declaration, MemoryLimit, Reply};
 
 const STACK_BYTES: usize = 8 << 20;
 
@@ -50,6 +51,9 @@ pub struct Setting {
     pub clock: Rc<ScriptClock>,
     /// The ids of the leader's node and of its process instance.
     pub run: (u128, u64),
+    /// The memory of the applied keys, and its limit.
+    pub used_bytes: u64,
+    pub limit: MemoryLimit,
     /// Whether memory was full at the beginning.
     pub is_full: bool,
     /// The memory that Lua may take.
@@ -106,6 +110,8 @@ pub struct RunningBatch {
     yielder: NonNull<Yielder<Resume, Need>>,
     slice: Rc<Slice>,
     pub setting: Setting,
+    /// Present if the client may cache the reply.
+    pub(super) read_keys: Option<RefCell<ReadKeys>>,
 }
 
 impl RunningBatch {
@@ -161,7 +167,9 @@ impl Stack {
         let coroutine = Coroutine::with_stack(memory, move |yielder: &Yielder<_, _>, mut next| {
             let mut engine = Engine::default();
             while let Resume::Begin(commands, setting) = next {
+                let wants_read_keys = setting.auth.wants_read_keys;
                 let run = Rc::new(RunningBatch {
+                    read_keys: wants_read_keys.then(|| ReadKeys::new(&commands).into()),
                     yielder: yielder.into(),
                     slice: shared.clone(),
                     setting,
@@ -228,6 +236,10 @@ fn answer(
         }
         answers.push(answer);
         run.tick()?;
+    }
+
+    if let Some(read_keys) = &run.read_keys {
+        answers.push(read_keys.borrow().report());
     }
     Ok(answers)
 }

@@ -1,26 +1,25 @@
 //! Decides whether the plain lines of a connection are the text protocol or Redis' inline commands.
 //!
-//! Some lines are valid in both, with other replies and even other effects: to the text protocol,
-//! `SET k v EX 60` stores `v EX 60`. So the lines that have arrived are searched for one that only
-//! one side sends, before the first is executed. PING has the same reply in both, so as the first
-//! line it needs no search.
+//! Some lines are valid in both, with other replies. The choice may depend on timing, so it must change
+//! no effect: the text protocol splits such a line as Redis does, or refuses it. The lines that have
+//! arrived are searched for a sign of either side, before the first is executed. PING has the same reply
+//! in both, so as the first line it needs no search.
 
 use super::resp::split_args;
 use super::text::MAX_LINE_BYTES;
 use super::{Protocol, is_request_line};
-use crate::util::encoding::parse_i64;
+use crate::types::Args;
 
-/// The protocol of a connection that sends only lines that both protocols know.
+/// The setting for a connection that sends only lines that both protocols know.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum PlainLines {
-    /// The text protocol. It refuses a SET whose value is one word with options of Redis, and warns
-    /// if a longer value ends in one.
+    /// The first lines decide.
     #[default]
-    Text,
-    /// Redis' protocol.
+    Guess,
+    /// It speaks Redis' protocol.
     Redis,
-    /// The text protocol without that refusal and that warning, because the operator has chosen it.
-    ChosenText,
+    /// It speaks the text protocol, in which quotes and options are then a part of a value.
+    Text,
 }
 
 /// What the lines that have arrived tell.
@@ -30,21 +29,50 @@ pub enum Finding {
     Incomplete,
     /// The next line is PING.
     Ping,
-    /// Both protocols know all the lines, and the first is a write. They may be the beginning of a
-    /// file, which `redis-cli --pipe` ends with a command in RESP.
-    SharedWrites,
+    /// Both protocols know all the lines. They may be the beginning of a file, which `redis-cli --pipe`
+    /// ends with a command in RESP.
+    Shared,
     /// The connection speaks this protocol, from the next line on.
     Protocol(Protocol),
 }
+
+/// The meaning that a line has to Redis.
+#[derive(Debug)]
+pub(super) enum Meaning {
+    /// It has these words.
+    Words(Args),
+    /// It is a SET with options.
+    SetWithOptions,
+    /// It has none, so the text protocol may give it one.
+    None,
+}
+
+/// With more bytes behind it, a first line is the beginning of a file.
+const FILE_BYTES: usize = 64 << 10;
 
 const SHARED_WRITES: [&str; 3] = ["SET", "DEL", "EXPIRE"];
 const OTHER_SHARED_WORDS: [&str; 5] = ["GET", "TTL", "PING", "AUTH", ""];
 const TEXT_WORDS: [&str; 3] = ["JOIN", "LEAVE", "HELP"];
 
-/// The options of SET in Redis: those with a number, those with any word, and those without either.
-const TIME_OPTIONS: [&str; 4] = ["EX", "PX", "EXAT", "PXAT"];
-const COMPARISONS: [&str; 4] = ["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
-const SINGLE_OPTIONS: [&str; 4] = ["NX", "XX", "GET", "KEEPTTL"];
+const SET_OPTIONS: [&str; 12] =
+    ["NX", "XX", "GET", "KEEPTTL", "EX", "PX", "EXAT", "PXAT", "IFEQ", "IFNE", "IFDEQ", "IFDNE"];
+
+impl Meaning {
+    /// Reads a line without its line feed.
+    pub(super) fn of(line: &[u8]) -> Self {
+        let Ok(words) = split_args(line) else { return Self::None };
+        let name = words.get(0).unwrap_or_default();
+        match words.get(3) {
+            Some(fourth) if is_among(name, &["SET"]) && is_among(fourth, &SET_OPTIONS) => {
+                Self::SetWithOptions
+            }
+            // The last word of these is the rest of the line.
+            Some(_) if is_among(name, &["SET", "AUTH"]) => Self::None,
+            _ if is_among(name, &TEXT_WORDS) => Self::None,
+            _ => Self::Words(words),
+        }
+    }
+}
 
 /// Searches the lines at the beginning of a connection.
 #[derive(Debug, Default)]
@@ -52,100 +80,111 @@ pub struct LineScanner {
     /// The size of the lines that both protocols are known to have. While it isn't 0, no byte may
     /// be taken from the input.
     pub scanned_bytes: usize,
+    /// The size of the first of them.
+    first_bytes: usize,
+    /// Whether only RESP or a command that only Redis knows can still choose Redis.
+    prefers_text: bool,
 }
 
 impl LineScanner {
-    /// Continues the search with the bytes that have arrived since the last call.
-    pub fn scan(&mut self, input: &[u8], setting: PlainLines) -> Finding {
-        let by_default = Finding::Protocol(match setting {
-            PlainLines::Text | PlainLines::ChosenText => Protocol::Text,
-            PlainLines::Redis => Protocol::Resp,
-        });
-
+    /// Continues the search with the bytes that have arrived since the last call. The connection may
+    /// buffer `max_bytes`.
+    pub fn scan(&mut self, input: &[u8], setting: PlainLines, max_bytes: usize) -> Finding {
         loop {
             let rest = &input[self.scanned_bytes..];
-            let is_first = self.scanned_bytes == 0;
             if rest.starts_with(b"*") {
                 return Finding::Protocol(Protocol::Resp);
             }
-            // Without a further complete line, all lines so far were valid in both protocols.
             let Some(end) = memchr::memchr(b'\n', rest) else {
-                return match rest.len() {
-                    length if length > MAX_LINE_BYTES => by_default,
-                    _ if is_first => Finding::Incomplete,
-                    _ if is_among(first_word(input), &SHARED_WRITES) => Finding::SharedWrites,
-                    _ => by_default,
-                };
+                return self.without_further_line(input, setting, max_bytes);
             };
-
-            let line = &rest[..end];
-            let word = first_word(line);
-            if is_among(word, &TEXT_WORDS) {
-                return Finding::Protocol(Protocol::Text);
-            }
-            // The lines after QUIT are never executed, so they must not decide.
-            if is_among(word, &["QUIT"]) {
-                return by_default;
+            if let Some(finding) = self.look_at(&rest[..end], setting) {
+                return finding;
             }
 
-            let is_shared = is_among(word, &SHARED_WRITES) || is_among(word, &OTHER_SHARED_WORDS);
-            if !is_shared {
-                if is_first && is_request_line(line) {
-                    return Finding::Protocol(Protocol::Http);
-                }
-                if crate::commands::is_command(word) {
-                    return Finding::Protocol(Protocol::Resp);
-                }
-                return by_default;
+            if self.scanned_bytes == 0 {
+                self.first_bytes = end + 1;
             }
-
-            // Both protocols know this line.
-            if setting == PlainLines::Redis {
-                return by_default;
-            }
-            if is_first && is_among(line.trim_ascii(), &["PING"]) {
-                return Finding::Ping;
-            }
-
             self.scanned_bytes += end + 1;
         }
     }
-}
 
-/// Whether Redis would take this value of a text SET for one word and its options. A lone GET
-/// doesn't count, because it also ends ordinary values, such as `HTTP GET`.
-pub(crate) fn is_word_with_options(value: &[u8]) -> bool {
-    // To Redis, a text in quotes is one word. With unbalanced quotes, it refuses the line.
-    let Ok(words) = split_args(value) else { return false };
-    if words.len() < 2 || (words.len() == 2 && words.is(1, "GET")) {
-        return false;
-    }
-
-    let mut rest = words.from(1);
-    while let Some(word) = rest.next() {
-        let is_option = if is_among(word, &TIME_OPTIONS) {
-            rest.next().and_then(parse_i64).is_some()
-        } else if is_among(word, &COMPARISONS) {
-            rest.next().is_some()
-        } else {
-            is_among(word, &SINGLE_OPTIONS)
+    /// Returns what the next line decides, or `None` if the search goes on.
+    fn look_at(&mut self, line: &[u8], setting: PlainLines) -> Option<Finding> {
+        let is_first = self.scanned_bytes == 0;
+        let meaning = if setting == PlainLines::Guess { Meaning::of(line) } else { Meaning::None };
+        let name = match &meaning {
+            Meaning::Words(words) => words.get(0).unwrap_or_default(),
+            Meaning::SetWithOptions => b"SET",
+            Meaning::None => first_word(line),
         };
-        if !is_option {
-            return false;
+
+        if is_among(name, &TEXT_WORDS) {
+            return Some(Finding::Protocol(Protocol::Text));
         }
+        let is_quit = is_among(name, &["QUIT"]);
+        if !is_quit && !is_among(name, &SHARED_WRITES) && !is_among(name, &OTHER_SHARED_WORDS) {
+            if is_first && is_request_line(line) {
+                return Some(Finding::Protocol(Protocol::Http));
+            }
+            let protocol = if crate::commands::is_command(name) {
+                Protocol::Resp
+            } else {
+                by_default(setting)
+            };
+            return Some(Finding::Protocol(protocol));
+        }
+
+        // Both protocols know this command.
+        if setting == PlainLines::Redis {
+            return Some(Finding::Protocol(Protocol::Resp));
+        }
+        if is_first && is_among(line.trim_ascii(), &["PING"]) {
+            return Some(Finding::Ping);
+        }
+
+        if is_first {
+            self.prefers_text = matches!(meaning, Meaning::None);
+        }
+        let is_of_redis =
+            matches!(meaning, Meaning::SetWithOptions) || (is_first && line.ends_with(b"\r"));
+        if is_of_redis && !self.prefers_text {
+            return Some(Finding::Protocol(Protocol::Resp));
+        }
+        // The lines after QUIT are never executed, so they must not decide.
+        is_quit.then_some(Finding::Protocol(Protocol::Text))
     }
-    true
+
+    /// Decides on an input whose complete lines are all valid in both protocols.
+    fn without_further_line(&self, input: &[u8], setting: PlainLines, max_bytes: usize) -> Finding {
+        if self.scanned_bytes == 0 {
+            let is_too_long = input.len() > MAX_LINE_BYTES.min(max_bytes);
+            return if is_too_long {
+                Finding::Protocol(by_default(setting))
+            } else {
+                Finding::Incomplete
+            };
+        }
+
+        if input.len() > max_bytes.min(self.first_bytes + FILE_BYTES) {
+            return Finding::Protocol(if self.prefers_text {
+                Protocol::Text
+            } else {
+                Protocol::Resp
+            });
+        }
+        // The client of a lone read waits for its reply.
+        let is_alone = input.len() == self.first_bytes;
+        if is_alone && !is_among(first_word(input), &SHARED_WRITES) {
+            return Finding::Protocol(Protocol::Text);
+        }
+        Finding::Shared
+    }
 }
 
-/// Whether Redis would take the end of this value of a text SET for an option.
-pub(crate) fn ends_in_option(value: &[u8]) -> bool {
-    let mut words = value.rsplit(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-    let Some(last) = words.next() else { return false };
-    let Some(before) = words.next() else { return false };
-
-    let is_expiry = is_among(before, &TIME_OPTIONS) && last.iter().all(u8::is_ascii_digit);
-    let has_argument = is_expiry || is_among(before, &COMPARISONS);
-    is_among(last, &SINGLE_OPTIONS) || (has_argument && words.next().is_some())
+/// The protocol of a line that neither side knows.
+fn by_default(setting: PlainLines) -> Protocol {
+    if setting == PlainLines::Redis { Protocol::Resp } else { Protocol::Text }
 }
 
 fn first_word(line: &[u8]) -> &[u8] {
@@ -163,77 +202,66 @@ mod tests {
     const TEXT: Finding = Finding::Protocol(Protocol::Text);
     const RESP: Finding = Finding::Protocol(Protocol::Resp);
     const HTTP: Finding = Finding::Protocol(Protocol::Http);
+    const SHARED: Finding = Finding::Shared;
+
+    /// The findings without the setting, with `text`, and with `redis`.
+    fn findings(lines: &str) -> [Finding; 3] {
+        let scan = |setting| LineScanner::default().scan(lines.as_bytes(), setting, usize::MAX);
+        [PlainLines::Guess, PlainLines::Text, PlainLines::Redis].map(scan)
+    }
 
     #[test]
-    fn the_first_line_that_only_one_side_sends_decides() {
-        for (lines, by_default, for_redis) in [
-            ("inf", Finding::Incomplete, Finding::Incomplete),
-            ("info\r\n", RESP, RESP),
-            ("HELLO 3\r\n", RESP, RESP),
-            ("LPUSH a b\n", RESP, RESP),
-            ("ping \r\ninfo\r\n", Finding::Ping, RESP),
-            ("SET k v EX 60\n", Finding::SharedWrites, RESP),
-            ("del a\nGET b\n\nPING\nINC", Finding::SharedWrites, RESP),
-            ("SET a 1\nINCR a\n", RESP, RESP),
-            ("SET a 1\n\r\n*2\r", RESP, RESP),
-            ("SET a 1\nQUIT\nINFO\n", TEXT, RESP),
-            ("SET a 1\nLEAVE b\nINFO\n", TEXT, RESP),
-            ("GET k\n", TEXT, RESP),
-            ("GET /a b HTTP/1.1\r\nHost: a\r\n\r\nFLUSHALL\n", TEXT, RESP),
-            ("NONSENSE\nINFO\n", TEXT, RESP),
-            ("JOIN b :4002\n", TEXT, TEXT),
-            ("PURGE /v1/keys/a HTTP/1.1\r\n", HTTP, HTTP),
-            ("COPY /a HTTP/1.0\n", HTTP, HTTP),
-            ("SET k HTTP/1.1\r\nQUIT\n", TEXT, RESP),
+    fn the_first_sign_of_either_side_decides() {
+        for (lines, expected) in [
+            ("inf", [Finding::Incomplete; 3]),
+            ("info\r\n", [RESP; 3]),
+            ("LPUSH a b\n", [RESP; 3]),
+            ("ping \r\ninfo\r\n", [Finding::Ping, Finding::Ping, RESP]),
+            ("SET k v\n", [SHARED, SHARED, RESP]),
+            ("SET k v\r\n", [RESP, SHARED, RESP]),
+            ("SET k v\nSET k v\r\n", [SHARED, SHARED, RESP]),
+            ("GET k\n", [TEXT, TEXT, RESP]),
+            ("GET k\r\n", [RESP, TEXT, RESP]),
+            ("QUIT\r\n", [RESP, TEXT, RESP]),
+            ("AUTH secret\nSET", [SHARED, SHARED, RESP]),
+            ("SET k v EX 60\n", [RESP, SHARED, RESP]),
+            ("SET a 1\nSET k 'a b' nx\n", [RESP, SHARED, RESP]),
+            ("SET color sky blue\r\nSET k v NX\r\n", [SHARED, SHARED, RESP]),
+            ("SET k {\"a\":1}\r\n", [SHARED, SHARED, RESP]),
+            ("SET color sky blue\r\nINCR a\n", [RESP; 3]),
+            ("del a\nGET b\n\nPING\nINC", [SHARED, SHARED, RESP]),
+            ("SET a 1\n\r\n*2\r", [RESP; 3]),
+            ("SET a 1\nQUIT\nINFO\n", [TEXT, TEXT, RESP]),
+            ("SET a 1\nLEAVE b\nINFO\n", [TEXT, TEXT, RESP]),
+            ("NONSENSE\r\nINFO\n", [TEXT, TEXT, RESP]),
+            ("JOIN b :4002\r\n", [TEXT; 3]),
+            ("PURGE /v1/keys/a HTTP/1.1\r\n", [HTTP; 3]),
+            ("COPY /a HTTP/1.0\n", [HTTP; 3]),
         ] {
-            let scan = |setting| LineScanner::default().scan(lines.as_bytes(), setting);
-            let found = [PlainLines::Text, PlainLines::Redis].map(scan);
-            assert_eq!(found, [by_default, for_redis], "{lines:?}");
+            assert_eq!(findings(lines), expected, "{lines:?}");
         }
     }
 
     #[test]
-    fn an_option_counts_only_at_the_end_and_behind_a_value() {
-        for value in ["a NX", "a\txx ", "a NX px 30", "\"a b\" EXAT 1", "a KEEPTTL", "a IFEQ b"] {
-            assert!(ends_in_option(value.as_bytes()), "{value}");
-        }
-        for value in ["NX", "EX 60", "a NX b", "my ex wife", "a EX", "a LYNX", "route 66"] {
-            assert!(!ends_in_option(value.as_bytes()), "{value}");
-        }
-    }
-
-    #[test]
-    fn one_word_counts_as_a_value_with_options_only_if_nothing_else_follows() {
-        for value in [
-            "a NX",
-            "a nx ex 30",
-            "a\tPX 100 XX ",
-            "a EX -1",
-            "a KEEPTTL",
-            "a GET NX",
-            "a IFEQ b GET",
-            "'a b' EXAT 1",
-        ] {
-            assert!(is_word_with_options(value.as_bytes()), "{value}");
-        }
-        for value in
-            ["NX", "EX 60", "HTTP GET", "a b NX", "a NX b", "my ex wife", "a EX", "it's NX"]
-        {
-            assert!(!is_word_with_options(value.as_bytes()), "{value}");
-        }
+    fn a_file_is_for_redis_unless_its_first_line_has_no_meaning_there() {
+        let rest = "DEL key\n".repeat(FILE_BYTES / 8);
+        assert_eq!(findings(&format!("GET k\n{rest}")), [SHARED, SHARED, RESP]);
+        assert_eq!(findings(&format!("GET k\n{rest}D")), [RESP, TEXT, RESP]);
+        assert_eq!(findings(&format!("SET k a b\n{rest}D")), [TEXT, TEXT, RESP]);
     }
 
     #[test]
     fn the_search_continues_where_the_input_ended() {
-        let lines = b"SET a 1\r\nSET b 2\r\nSELECT 1\r\n";
+        let lines = b"SET a 1\nSET b 2\nSELECT 1\n";
         let mut scanner = LineScanner::default();
         for length in 0..=lines.len() {
             let expected = match length {
-                ..9 => Finding::Incomplete,
-                _ if length < lines.len() => Finding::SharedWrites,
+                ..8 => Finding::Incomplete,
+                _ if length < lines.len() => SHARED,
                 _ => RESP,
             };
-            assert_eq!(scanner.scan(&lines[..length], PlainLines::Text), expected, "{length}");
+            let finding = scanner.scan(&lines[..length], PlainLines::Guess, usize::MAX);
+            assert_eq!(finding, expected, "{length}");
         }
     }
 }

@@ -14,10 +14,12 @@ use std::collections::VecDeque;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::node_context::NodeContext;
+use super::plain_lines::{Meaning, PlainLines};
 use super::{Codec, Decoded, Limits, ProtocolError, is_cross_protocol};
 use crate::request::{
     Answer, Command, ErrorKind, Expiry, Failure, Key, Password, Reply, Request, Ttl,
 };
+use crate::types::Args;
 use crate::util::encoding::Malformed;
 
 /// The longest line, without its `\n`.
@@ -28,8 +30,12 @@ const INCOMPLETE_SET: &str = "SET message must have key and value";
 const INCOMPLETE_JOIN: &str = "JOIN message must have nodeID and remoteAddr";
 const UNKNOWN_COMMAND: &str = "Invalid command in message";
 
+const NO_OPTIONS: &str = "ERR SET has no options in the text protocol, not applied: begin the connection \
+    with SELECT 0 if these are options, or put the value in quotes\n";
+const HAS_LINE_FEED: &str = "ERR the value has a line feed: read it with another protocol";
+
 const HELP: &str = "\
-SET key value       store a value, which is the rest of the line
+SET key value       store a value: the rest of the line, or a text in quotes
 GET key             show the value, or an empty line if there is none
 DEL key             delete the key
 TTL key             show the seconds left; -1: no expiry, -2: no such key
@@ -65,12 +71,19 @@ pub struct TextCodec {
     scanned_bytes: usize,
     /// Whether the client has sent QUIT, which ends the connection.
     has_quit: bool,
+    /// Whether quotes and options are a part of a value, as with `--plain-lines text`.
+    is_literal: bool,
 }
 
 impl TextCodec {
     /// Creates a codec with these limits.
     pub fn new(limits: Limits) -> Self {
         Self { limits, ..Self::default() }
+    }
+
+    /// Lets the codec follow the setting `--plain-lines`.
+    pub(crate) fn with(self, setting: PlainLines) -> Self {
+        Self { is_literal: setting == PlainLines::Text, ..self }
     }
 
     /// Takes a line off the front of `input`, and returns it without its end.
@@ -105,10 +118,19 @@ impl Codec for TextCodec {
             return Err(Malformed("a browser sent this line").into());
         }
 
-        // `Words::request` replies to the same lines with `Success`.
-        self.has_quit = line.trim_ascii().eq_ignore_ascii_case(b"QUIT");
+        let meaning = if self.is_literal { Meaning::None } else { Meaning::of(&line) };
+        let source = match meaning {
+            Meaning::Words(words) => Source::Split { words, taken: 0 },
+            Meaning::SetWithOptions => return Ok(Some(Decoded::EncodedReply(NO_OPTIONS.into()))),
+            Meaning::None => Source::Line(line),
+        };
+        let mut words = Words { source, limits: &self.limits };
 
-        let parsed = Words { line: &line, rest: &line, limits: &self.limits }.request();
+        // `Words::request` replies to the same lines with `Success`.
+        let name = words.next().to_ascii_uppercase();
+        self.has_quit = name == b"QUIT" && words.is_at_end();
+
+        let parsed = words.request(&name);
         Ok(Some(match parsed {
             Ok((request, format)) => {
                 self.reply_formats.push_back(format);
@@ -154,28 +176,57 @@ fn error(why: impl std::fmt::Display) -> String {
     format!("ERR {why}")
 }
 
-/// Splits a line into words.
+/// The origin of a line's words.
+enum Source {
+    /// Redis would accept the line, and would find these words.
+    Split { words: Args, taken: usize },
+    /// This is the rest of a line whose words are separated by white space.
+    Line(Bytes),
+}
+
+/// Makes a request of the words of a line.
 struct Words<'a> {
-    line: &'a Bytes,
-    rest: &'a [u8],
+    source: Source,
     limits: &'a Limits,
 }
 
-impl<'a> Words<'a> {
+impl Words<'_> {
+    fn is_at_end(&self) -> bool {
+        match &self.source {
+            Source::Split { words, taken } => *taken >= words.len(),
+            Source::Line(rest) => rest.trim_ascii_start().is_empty(),
+        }
+    }
+
     /// The next word, empty at the end of the line.
-    fn next(&mut self) -> &'a [u8] {
-        let rest = self.rest.trim_ascii_start();
-        let end = rest.iter().position(u8::is_ascii_whitespace).unwrap_or(rest.len());
-        let (word, rest) = rest.split_at(end);
-        self.rest = rest;
-        word
+    fn next(&mut self) -> Bytes {
+        if self.is_at_end() {
+            return Bytes::new();
+        }
+        match &mut self.source {
+            Source::Split { words, taken } => {
+                *taken += 1;
+                words.bytes(*taken - 1)
+            }
+            Source::Line(rest) => {
+                rest.advance(rest.len() - rest.trim_ascii_start().len());
+                let end = rest.iter().position(u8::is_ascii_whitespace).unwrap_or(rest.len());
+                rest.split_to(end)
+            }
+        }
+    }
+
+    /// The last word, which is the rest of the line unless Redis has split that.
+    fn last(&mut self) -> Bytes {
+        let Source::Line(rest) = &mut self.source else { return self.next() };
+        let rest = std::mem::take(rest);
+        rest.slice_ref(rest.trim_ascii_start())
     }
 
     /// Returns the request for the node, or as an error the reply to a line that needs none.
-    fn request(mut self) -> Result<(Request, ReplyFormat), String> {
-        let name = self.next().to_ascii_uppercase();
-        if self.rest.trim_ascii_start().is_empty() {
-            return match &name[..] {
+    fn request(mut self, name: &[u8]) -> Result<(Request, ReplyFormat), String> {
+        if self.is_at_end() {
+            return match name {
                 b"PING" => Ok((Request::Ping, ReplyFormat::Pong)),
                 b"HELP" => Err(HELP.trim_end().into()),
                 b"QUIT" => Err("Success".into()),
@@ -183,7 +234,7 @@ impl<'a> Words<'a> {
             };
         }
 
-        let (request, format) = match &name[..] {
+        let (request, format) = match name {
             b"SET" => (self.set()?, ReplyFormat::Success),
             b"GET" => (Request::run(Command::Get(self.key()?)), ReplyFormat::Value),
             b"DEL" => (Request::run(Command::Delete(self.key()?)), ReplyFormat::Success),
@@ -197,7 +248,7 @@ impl<'a> Words<'a> {
         };
 
         // Ignored words could be an option that the user relies on.
-        if !self.next().is_empty() {
+        if !self.is_at_end() {
             return Err(error("too many words"));
         }
         Ok((request, format))
@@ -206,29 +257,30 @@ impl<'a> Words<'a> {
     fn key(&mut self) -> Result<Key, String> {
         let name = self.next();
         Limits::check("key", name.len(), self.limits.key_bytes).map_err(error)?;
-        Ok(Key::new(self.line.slice_ref(name)))
+        Ok(Key::new(name))
     }
 
     fn name(&mut self, what: &'static str) -> Result<String, String> {
         let name = self.next();
         Limits::check(what, name.len(), self.limits.name_bytes).map_err(error)?;
-        let name = std::str::from_utf8(name).map_err(|_| error("a name is not UTF-8"))?;
+        let name = std::str::from_utf8(&name).map_err(|_| error("a name is not UTF-8"))?;
         Ok(name.to_owned())
     }
 
     fn set(&mut self) -> Result<Request, String> {
         let key = self.key()?;
-        let value = std::mem::take(&mut self.rest).trim_ascii_start();
-        if value.is_empty() {
+        if self.is_at_end() {
             return Err(INCOMPLETE_SET.into());
         }
+        let value = self.last();
         Limits::check("value", value.len(), self.limits.value_bytes).map_err(error)?;
-        Ok(Request::run(Command::set(key, self.line.slice_ref(value))))
+        Ok(Request::run(Command::set(key, value)))
     }
 
     fn expire(&mut self) -> Result<Request, String> {
         let key = self.key()?;
-        let word = std::str::from_utf8(self.next()).unwrap_or_default();
+        let word = self.next();
+        let word = std::str::from_utf8(&word).unwrap_or_default();
         if word.is_empty() {
             return Err(error("EXPIRE message must have key and seconds"));
         }
@@ -240,9 +292,15 @@ impl<'a> Words<'a> {
     }
 
     fn auth(&mut self) -> Result<Request, String> {
-        let has_user = self.rest.trim_ascii().iter().any(u8::is_ascii_whitespace);
+        let has_user = match &mut self.source {
+            Source::Split { words, .. } => words.len() > 2,
+            Source::Line(rest) => {
+                *rest = rest.slice_ref(rest.trim_ascii());
+                rest.iter().any(u8::is_ascii_whitespace)
+            }
+        };
         let user = if has_user { self.name("user")? } else { String::new() };
-        let password = self.line.slice_ref(std::mem::take(&mut self.rest).trim_ascii());
+        let password = self.last();
         Ok(Request::Login { user, password: Password(password) })
     }
 
@@ -274,6 +332,10 @@ impl ReplyFormat {
             | (Self::Success, _, [Answer::Stored { .. } | Answer::Integer(_)])
             | (Self::IfPresent, _, [Answer::Integer(1)]) => put_line(output, "Success"),
             (Self::IfPresent, _, [Answer::Integer(_)]) => put_line(output, "ERR no such key"),
+            // The rest of such a value would pass for the next reply.
+            (Self::Value, _, [Answer::Item(Some(item))]) if item.value.contains(&b'\n') => {
+                put_line(output, HAS_LINE_FEED)
+            }
             (Self::Value, _, [Answer::Item(Some(item))]) => put_line(output, &item.value),
             (Self::Value, _, [Answer::Item(None)]) => put_line(output, ""),
             (Self::Seconds, _, [Answer::Ttl(ttl)]) => put_line(output, seconds(*ttl)),

@@ -325,6 +325,7 @@ wire_enum! { Command, "unknown command";
     24 (Command::ScanKind { db, cursor, count, pattern, kind })
         db = decode_db, cursor, count, pattern, kind;
     25 (Command::Peek { key, from, to }) key, from, to;
+    26 (Command::RandomKey { db, seed }) db = decode_db, seed;
 }
 
 impl Wire for Operation {

@@ -194,6 +194,15 @@ pub enum Command {
         /// The position of the last byte, likewise.
         to: i64,
     },
+    /// Chooses one key of a database, each with the same probability. The answer is
+    /// [`Answer::Names`], without a name if the database is empty. Its cursor is 0, unless the command
+    /// has met only expired keys, and has to be repeated with another seed.
+    RandomKey {
+        /// The database.
+        db: u8,
+        /// The number that decides the choice.
+        seed: u64,
+    },
 }
 
 /// The offsets of the bytes from one position to another in a string of this length, as GETRANGE
@@ -266,6 +275,7 @@ impl Command {
             | Self::CountExpiring { .. }
             | Self::Scan { .. }
             | Self::ScanKind { .. }
+            | Self::RandomKey { .. }
             | Self::Peek { .. } => false,
             Self::Set { .. }
             | Self::Delete(_)
@@ -315,7 +325,7 @@ impl Command {
             Self::Exists(_) => "exists",
             Self::Ttl(_) | Self::Deadline(_) => "ttl",
             Self::Count { .. } | Self::CountExpiring { .. } => "count",
-            Self::Scan { .. } | Self::ScanKind { .. } => "scan",
+            Self::Scan { .. } | Self::ScanKind { .. } | Self::RandomKey { .. } => "scan",
             Self::Set { .. } => "set",
             Self::Delete(_) => "delete",
             Self::Expire { .. } | Self::ExpireOnly { .. } => "expire",
@@ -340,7 +350,7 @@ impl Command {
             Self::When { then, .. } | Self::Chain { then, .. } => {
                 then.iter().map(Self::format).fold(Format::OLDEST, Format::max)
             }
-            // New commands are calls.
+            // New commands are calls, or are replaced by `Batch::lower_to` for an older format.
             _ => Format::OLDEST,
         }
     }
@@ -389,6 +399,7 @@ impl Command {
             | Self::Scan { .. }
             | Self::Clear { .. }
             | Self::ScanKind { .. }
+            | Self::RandomKey { .. }
             | Self::Many(_) => {}
         }
     }
@@ -446,6 +457,11 @@ impl Command {
         Some((key.db, &key.name))
     }
 
+    /// Whether the answer has the names of keys, whose size isn't known in advance.
+    pub(crate) fn lists_names(&self) -> bool {
+        matches!(self, Self::Scan { .. } | Self::ScanKind { .. } | Self::RandomKey { .. })
+    }
+
     /// The database of a command that isn't about single keys, or `None` if it is about all of
     /// them. For a `When` or a `Chain`, ask its [steps](Self::steps).
     pub fn database(&self) -> Option<u8> {
@@ -453,7 +469,8 @@ impl Command {
             Self::Count { db }
             | Self::CountExpiring { db }
             | Self::Scan { db, .. }
-            | Self::ScanKind { db, .. } => Some(*db),
+            | Self::ScanKind { db, .. }
+            | Self::RandomKey { db, .. } => Some(*db),
             Self::Clear { db } => *db,
             _ => None,
         }

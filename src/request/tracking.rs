@@ -24,6 +24,8 @@ pub enum Note {
     Mode(Option<Mode>),
     /// The read with this number is about to begin. It has these keys, or too many to track.
     Read(u64, Option<Vec<Bytes>>),
+    /// The reply that was just encoded has read these keys, but the read wasn't announced.
+    Untracked(Vec<Bytes>),
     /// The replies to the reads up to this number are encoded.
     Replied(u64),
     /// The connection sends no more messages, although its socket is still open.

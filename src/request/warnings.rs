@@ -108,13 +108,9 @@ impl Status {
     }
 }
 
-/// The warnings of a node, followed by its notices.
-pub fn of_node(status: &Status, has_ignored_save: bool) -> Vec<Warning> {
-    let mut all = Vec::from_iter(status.warnings.iter().map(|text| Warning::read(text)));
-    if has_ignored_save {
-        all.push(save_ignored());
-    }
-    all
+/// The warnings in the status of a node.
+pub fn of_node(status: &Status) -> Vec<Warning> {
+    status.warnings.iter().map(|text| Warning::read(text)).collect()
 }
 
 /// Formats a value for an opening. With spaces, a name could imitate the opening of another kind.

@@ -32,6 +32,8 @@ use super::base::limit_errors::PAYLOAD_TOO_LARGE;
 use super::base::reply::ok;
 use super::base::syntax::{CommandError, SYNTAX};
 use super::base::value::Value;
+use crate::util::format::Stored;
+use export::Dialect;
 use read::{Decoder, Sink, ValuePart};
 
 commands! {
@@ -81,6 +83,7 @@ mod code {
 
 /// The RDB versions of these releases.
 const REDIS_7_0: u16 = 10;
+const REDIS_7_2: u16 = 11;
 const REDIS_7_4: u16 = 12;
 const REDIS_8_8: u16 = 14;
 const VALKEY_9: u16 = 80;
@@ -136,8 +139,14 @@ fn open_intact<S>(payload: &[u8], sink: S) -> Outcome<Decoder<&[u8], S>> {
 
 fn dump(args: &Args, data: &Data) -> Outcome {
     let Some(object) = data.object(&args[1])? else { return Ok(Value::Null) };
-    let body = write::value(export::Dialect::Redis, data, &object.content)?;
-    let version = if body.starts_with(&[code::HASH_TTL_2]) { REDIS_7_4 } else { REDIS_7_0 };
+    let dialect =
+        if data.format.has(Stored::ActiveTimesInDump) { Dialect::Redis } else { Dialect::Common };
+    let body = write::value(dialect, data, &object.content)?;
+    let version = match body[0] {
+        code::HASH_TTL_2 => REDIS_7_4,
+        code::STREAM_3 => REDIS_7_2,
+        _ => REDIS_7_0,
+    };
     Ok(Value::Bytes(seal(body, version).into()))
 }
 

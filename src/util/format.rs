@@ -161,6 +161,12 @@ features! {
     ClientCommandsEverywhere = V7,
     /// A forwarded request names the unanswered write of its connection that it follows.
     ChainedForwards = V7,
+    /// A forwarded EXEC names the version up to which its watched keys have stayed absent.
+    WatchesAtLeader = V7,
+    /// RANDOMKEY has a command of its own, in place of a scan.
+    RandomKeys = V7,
+    /// The reply to a forwarded script can name the undeclared keys that it has read.
+    ReportedReads = V7,
 }
 
 table! {
@@ -231,6 +237,12 @@ table! {
         // Version 0.6 has added these.
         /// The versions and the session ids of a new cluster count from the time of its first write.
         SerialBase = V6,
+
+        // Version 0.9 has added these.
+        /// Each write that chooses at random has a seed of its own, which follows from its index.
+        SeededWrites = V7,
+        /// The payload of DUMP has the active times of a stream's consumers.
+        ActiveTimesInDump = V7,
     }
 }
 

@@ -60,6 +60,7 @@ impl Site {
     fn run(&mut self, mut command: Command) -> RespClient {
         self.stop();
         command.env("CACHED_EXIT_WITH_STDIN", "1").env("RAFTCACHE_NO_LISTENING", "1");
+        command.stdout(Stdio::piped());
         command.stdin(Stdio::piped()).stderr(File::create(self.path("stderr")).unwrap());
         self.node = Some(command.spawn().unwrap());
 

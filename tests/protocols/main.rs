@@ -341,7 +341,7 @@ fn raw_replies(address: &str, bytes: &[u8], piece: usize) -> String {
 }
 
 /// The beginnings of connections, and everything that a node replies.
-const OPENINGS: [(&[u8], &str); 18] = [
+const OPENINGS: [(&[u8], &str); 19] = [
     (b"\x10\0\0\0\0\x10\0\0\0\0", "\x01\0\0\0\0\x01\0\0\0\0"),
     (b"\x02\x04\0\0\0none", "\x03\0\0\0\0"),
     (
@@ -349,10 +349,14 @@ const OPENINGS: [(&[u8], &str); 18] = [
         "+PONG\r\n+PONG\r\n-ERR wrong number of arguments for 'get' command\r\n",
     ),
     (b"GET /health HTTP/1.0\r\n\r\nPING\r\n", HEALTH),
-    (b"\r\nPING\r\n", "message must atleast have command, key or nodeID and remoteAddr\n+PONG\r\n"),
+    (b"\r\nPING\r\n", "+PONG\r\n"),
+    (b"\nPING\r\n", "message must atleast have command, key or nodeID and remoteAddr\n+PONG\r\n"),
     (b"\tPING\nNOPE none\r\n", "+PONG\r\nInvalid command in message\n"),
     (b"PING\r\n*2\r\n$3\r\nGET\r\n$4\r\nnone\r\n", "+PONG\r\n$-1\r\n"),
-    (b"PING\r\nGET / HTTP/1.1\r\n", "+PONG\r\nERR too many words\n"),
+    (
+        b"PING\r\nGET / HTTP/1.1\r\n",
+        "+PONG\r\n-ERR wrong number of arguments for 'get' command\r\n",
+    ),
     (b"GET none\n", "\n"),
     (b"GET /none\n", "\n"),
     (b"GET /none HTTP/2\n", "ERR too many words\n"),

@@ -20,7 +20,12 @@ fn line(command: &str, words: &[&[u8]]) -> Vec<u8> {
 fn set(key: &Key, value: &[u8]) -> Option<Vec<u8>> {
     let begins_well = value.first().is_some_and(|byte| !byte.is_ascii_whitespace());
     let is_line = !value.contains(&b'\n') && !value.ends_with(b"\r");
-    (begins_well && is_line).then_some(line("SET", &[word(key)?, value]))
+
+    // A value that Redis takes for one word loses its quotes and the white space behind it.
+    let has_several_words = value.trim_ascii().iter().any(u8::is_ascii_whitespace);
+    let has_quotes = value.iter().any(|byte| b"'\"".contains(byte));
+    let is_literal = !has_quotes && (has_several_words || value.trim_ascii() == value);
+    (begins_well && is_line && is_literal).then_some(line("SET", &[word(key)?, value]))
 }
 
 fn command(of: &Command) -> Option<Vec<u8>> {

@@ -3,7 +3,7 @@
 use raftcache::raft::NodeId;
 use raftcache::replica::group::Ticket;
 use raftcache::request::{
-    Answer, Command, ErrorKind, EvictionPolicy, Expiry, Key, MemoryLimit, Reply, Request,
+    Answer, Call, Command, ErrorKind, EvictionPolicy, Expiry, Key, MemoryLimit, Reply, Request,
 };
 
 use crate::cluster::{Cluster, id};
@@ -147,6 +147,23 @@ fn volatile_policies_evict_only_keys_with_a_ttl() {
             assert!(value(&reply).is_some(), "{policy:?}: key{i} is gone");
         }
         assert_agree(&mut cluster);
+    }
+}
+
+#[test]
+fn volatile_policies_keep_a_hash_of_which_only_the_fields_expire() {
+    for policy in [EvictionPolicy::VolatileLru, EvictionPolicy::VolatileTtl] {
+        let mut cluster = cluster(policy);
+        let leader = cluster.leader().unwrap();
+        let call =
+            |line: &str| Command::Call(Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap());
+        let commands = vec![call("HSET hash f v"), call("HEXPIRE hash 1000 FIELDS 1 f")];
+        cluster.call(leader, 1, together(commands));
+
+        let replies = fill(&mut cluster, leader, 0..1200, 1);
+        assert!(!replies.iter().all(is_stored), "{policy:?}");
+        let found = cluster.call(leader, 1, Request::run(Command::Exists(Key::new("hash"))));
+        assert_eq!(found, Reply::Answers(vec![Answer::Integer(1)]), "{policy:?}");
     }
 }
 

@@ -33,6 +33,7 @@ mod full_disk;
 mod hard_limit;
 mod health;
 mod lag;
+mod listings;
 mod long_entries;
 mod members;
 mod memory;

@@ -117,6 +117,8 @@ logs! {
     serial_base_in_format_5,
     serial_base_in_format_6,
     lost_serials,
+    seeded_writes,
+    active_times_in_dump,
 }
 
 /// A session stores neither a large reply nor the error that replaces it. So in format 1, the limit

@@ -407,6 +407,15 @@ fn info_in_a_script_has_the_role_and_the_run_id() {
     assert_eq!(together(&mut cluster(), [eval(source)]), ["master40"]);
 }
 
+#[test]
+fn info_in_a_script_has_the_named_section_or_fails() {
+    let sections = ["memory", "keyspace"];
+    let requests = sections.map(|name| eval(&format!("return redis.call('INFO', '{name}')")));
+    let [memory, refusal] = together(&mut cluster(), requests);
+    assert!(memory.starts_with("# Memory\r\nused_memory:") && !memory.contains("role"), "{memory}");
+    assert!(refusal.contains("the section keyspace"), "{refusal}");
+}
+
 fn eval_ro(source: &str) -> Request {
     Request::run(Command::Call(Call::parse(0, &["EVAL_RO", source, "0"]).unwrap()))
 }

@@ -5,7 +5,7 @@ use raftcache::protocol::resp::find_declaration;
 use raftcache::raft::NodeId;
 use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{
-    Answer, Batch, Command, Condition, Consistency, Expiry, Guard, Key, Reply, Request,
+    Answer, Batch, Call, Command, Condition, Consistency, Expiry, Guard, Key, Reply, Request,
 };
 
 use crate::cluster::Cluster;
@@ -24,37 +24,133 @@ fn delete(name: &str) -> Request {
 }
 
 /// Sends a request of the watcher, as the session of a Redis client makes it.
-fn send(cluster: &mut Cluster, node: NodeId, batch: Batch, calls: Calls) -> (NodeId, Ticket) {
+fn send(
+    cluster: &mut Cluster,
+    (node, connection): (NodeId, u64),
+    batch: Batch,
+    calls: Calls,
+) -> (NodeId, Ticket) {
     // This number is above those of the connection's earlier requests.
-    let ticket = Ticket { connection: WATCHER, number: (1 << 32) + cluster.now_ms };
+    let ticket = Ticket { connection, number: (1 << 32) + cluster.now_ms };
     let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
     let auth = AuthContext { calls, ..AuthContext::default() };
     cluster.input(node, Input::Request { ticket, request, auth });
     (node, ticket)
 }
 
-fn send_watch(cluster: &mut Cluster, node: NodeId, name: &str) -> (NodeId, Ticket) {
+fn send_watch(cluster: &mut Cluster, client: (NodeId, u64), name: &str) -> (NodeId, Ticket) {
     let calls = Calls::One(find_declaration(b"watch").unwrap());
-    send(cluster, node, Batch::of(Command::Get(key(name))), calls)
+    send(cluster, client, Batch::of(Command::Get(key(name))), calls)
 }
 
 fn watch(cluster: &mut Cluster, node: NodeId, name: &str) {
-    let asked = send_watch(cluster, node, name);
+    let asked = send_watch(cluster, (node, WATCHER), name);
     assert_eq!(cluster.wait_for(asked), Reply::Answers(vec![Answer::Item(None)]));
+}
+
+fn pop(name: &str) -> Command {
+    Command::Call(Call::parse(0, &["LPOP", name]).unwrap())
+}
+
+/// Sends the EXEC of a connection that has watched an absent key.
+fn send_exec(
+    cluster: &mut Cluster,
+    (node, connection): (NodeId, u64),
+    name: &str,
+    command: Command,
+) -> (NodeId, Ticket) {
+    let batch =
+        Batch { guards: vec![Guard { key: key(name), version: 0 }], commands: vec![command] };
+    let calls = Calls::Many(vec![(find_declaration(b"set").unwrap(), 1)].into());
+    send(cluster, (node, connection), batch, calls)
+}
+
+fn has_passed(cluster: &mut Cluster, exec: (NodeId, Ticket)) -> bool {
+    match cluster.wait_for(exec) {
+        Reply::Answers(_) => true,
+        Reply::GuardFailed => false,
+        other => panic!("{other:?}"),
+    }
 }
 
 /// Waits until all nodes have applied the log, and returns whether an EXEC then succeeds.
 fn executes(cluster: &mut Cluster, node: NodeId, name: &str) -> bool {
     all_agree(cluster);
-    let guards = vec![Guard { key: key(name), version: 0 }];
-    let batch = Batch { guards, commands: vec![Command::set(key("result"), "v")] };
-    let calls = Calls::Many(vec![(find_declaration(b"set").unwrap(), 1)].into());
-    let asked = send(cluster, node, batch, calls);
-    match cluster.wait_for(asked) {
-        Reply::Answers(_) => true,
-        Reply::GuardFailed => false,
-        other => panic!("{other:?}"),
+    let exec = send_exec(cluster, (node, WATCHER), name, Command::set(key("result"), "v"));
+    has_passed(cluster, exec)
+}
+
+/// A cluster in which a commit takes long enough for other requests to arrive meanwhile.
+fn with_slow_commits() -> Cluster {
+    let mut cluster = settled(3);
+    cluster.fsync_ms = 20;
+    cluster
+}
+
+#[test]
+fn a_key_that_unapplied_entries_create_and_delete_makes_exec_fail_at_every_node() {
+    for role in [0, 1] {
+        let mut cluster = with_slow_commits();
+        let roles = cluster.roles();
+        watch(&mut cluster, roles[role], "lock");
+        cluster.send(roles[0], 1, set("lock", "taken"));
+        let deletion = cluster.send(roles[0], 1, delete("lock"));
+        cluster.run_ms(2);
+        assert_eq!(cluster.reply(deletion), None);
+
+        let write = Command::set(key("result"), "v");
+        let exec = send_exec(&mut cluster, (roles[role], WATCHER), "lock", write);
+        assert!(!has_passed(&mut cluster, exec));
     }
+}
+
+#[test]
+fn an_exec_that_only_reads_sees_the_life_of_a_key_in_its_own_pipeline() {
+    for role in [0, 1] {
+        let mut cluster = with_slow_commits();
+        let node = cluster.roles()[role];
+        watch(&mut cluster, node, "lock");
+        for command in [Command::set(key("lock"), "own"), Command::Delete(key("lock"))] {
+            send(&mut cluster, (node, WATCHER), Batch::of(command), Calls::Implied);
+            cluster.run_ms(1);
+        }
+        let exec = send_exec(&mut cluster, (node, WATCHER), "lock", Command::Get(key("other")));
+        assert!(!has_passed(&mut cluster, exec));
+    }
+}
+
+#[test]
+fn many_watched_pops_of_an_empty_queue_pass_and_share_their_commits() {
+    let mut cluster = with_slow_commits();
+    let [leader, follower, _] = cluster.roles();
+    let workers = Vec::from_iter((100..200).map(|id| ([leader, follower][id as usize % 2], id)));
+    for &worker in &workers {
+        let asked = send_watch(&mut cluster, worker, "queue");
+        cluster.wait_for(asked);
+    }
+
+    let start_ms = cluster.now_ms;
+    let mut execs = Vec::new();
+    for &worker in &workers {
+        cluster.send(leader, 1, set("other", "v"));
+        execs.push(send_exec(&mut cluster, worker, "queue", pop("queue")));
+    }
+    assert!(execs.into_iter().all(|exec| has_passed(&mut cluster, exec)));
+    assert!(cluster.now_ms - start_ms < 4 * cluster.fsync_ms, "{} ms", cluster.now_ms - start_ms);
+}
+
+#[test]
+fn the_flush_of_another_large_database_makes_no_exec_fail() {
+    let mut cluster = with_slow_commits();
+    let [leader, follower, _] = cluster.roles();
+    let set_in_other = |number: u32| Command::set(Key { db: 1, ..key(&number.to_string()) }, "v");
+    cluster.call(leader, 1, together((0..5000).map(set_in_other).collect()));
+    watch(&mut cluster, follower, "lock");
+
+    cluster.send(leader, 1, Request::run(Command::Clear { db: Some(1) }));
+    cluster.run_ms(2);
+    let exec = send_exec(&mut cluster, (follower, WATCHER), "lock", pop("lock"));
+    assert!(has_passed(&mut cluster, exec));
 }
 
 #[test]
@@ -84,7 +180,7 @@ fn entries_from_before_watch_do_not_count_at_a_follower_that_applies_them_later(
     cluster.cut(behind, leader);
     cluster.call(leader, 1, set("lock", "taken"));
     cluster.call(leader, 1, delete("lock"));
-    let asked = send_watch(&mut cluster, behind, "lock");
+    let asked = send_watch(&mut cluster, (behind, WATCHER), "lock");
     cluster.run_ms(1);
     cluster.cut_links.clear();
     assert!(matches!(cluster.wait_for(asked), Reply::Answers(_)));

@@ -28,6 +28,7 @@
 //!  transactions  those near a limit, which have to be applied whole or not at all
 //!  read_replicas  members that never vote     late_log    the log beside an unfinished snapshot
 //!  order      no holes in a pipeline, and no overtaking between connections
+//!  watches    transactions that watch an absent key
 //!  passwords  edited files of nodes that are started like Redis
 //!  node_keys  the rotation of the key by which nodes know each other
 //!  sweep      runs many seeds of each kind    regressions runs that have failed before
@@ -90,6 +91,7 @@ mod transactions;
 mod tunnels;
 mod unknown;
 mod versions;
+mod watches;
 mod world;
 mod wrong_disks;
 
@@ -340,6 +342,9 @@ impl World {
         if self.plan.checks_order {
             self.send_in_order();
         }
+        if self.plan.checks_watches {
+            self.begin_watch();
+        }
         self.pass(self.plan.faults_us());
 
         self.heal_all();
@@ -356,6 +361,7 @@ impl World {
         self.check_recorded_data();
         self.check_load();
         self.check_unknown_writes();
+        self.check_failed_execs();
         self.check_queues();
 
         self.complete_operations();

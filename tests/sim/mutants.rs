@@ -467,6 +467,14 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::EmptyLearnerServes, "raft", "promotion::"),
     (Mutant::SessionNumberedFromOne, "own_clients", "the_numbers_of_a_session"),
     (Mutant::RepeatedWriteChangesSession, "own_clients", "stays_in_its_session"),
+    (Mutant::WatchIgnoresUnapplied, "sim", "watches::"),
+    (Mutant::RemovalsForgotten, "replicas", "watches::"),
+    (Mutant::ReadingExecUnchecked, "replicas", "watches::an_exec_that_only_reads"),
+    (Mutant::WatchedPopsUnpredicted, "replicas", "watches::many_watched_pops"),
+    (Mutant::ListingIgnoresChanges, "replicas", "listings::"),
+    (Mutant::UndeclaredKeysCached, "end_to_end", "tracking::each_mode"),
+    (Mutant::WritesShareSeed, "end_to_end", "random_choices::each_spop"),
+    (Mutant::OwnMessageBeforeSubscription, "replicas", "pubsub::a_subscription_behind"),
     (Mutant::ClearKeepsSession, "own_clients", "a_clear_with_an_unknown"),
     (Mutant::ReadRepeatedBehindWrite, "own_clients", "random_pipelines"),
     (Mutant::RestoreBelowEarlierRestore, "lib", "a_later_restore_begins_higher"),
@@ -493,6 +501,8 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::OldReplyUnbounded, "replicas", "replay::reply_limit_at_leader"),
     (Mutant::OldSerialsBased, "replicas", "replay::serial_base_in_format_5"),
     (Mutant::OldRelinkSkipsSerials, "replicas", "replay::lost_serials"),
+    (Mutant::OldWritesSeeded, "replicas", "replay::seeded_writes"),
+    (Mutant::OldDumpHasActiveTimes, "replicas", "replay::active_times_in_dump"),
 ];
 
 /// Builds a test target with the hooks, and returns the path of its binary.

@@ -2,7 +2,7 @@
 //! to keep such messages from them.
 
 use raftcache::raft::{Envelope, Message};
-use raftcache::replica::group::PeerMessage;
+use raftcache::replica::group::{Author, PeerMessage};
 use raftcache::util::format::{Feature, Format, Program};
 
 /// The last release that reads no more than this format.
@@ -18,8 +18,12 @@ pub fn is_too_new(reads: Format, message: &PeerMessage) -> bool {
             envelope: Envelope { message: Message::Append(append), .. }, ..
         } => append.entries.iter().any(|entry| entry.payload.format() > Some(reads)),
         PeerMessage::Forward(forward) => {
-            let is_chained = forward.author.as_ref().is_some_and(|it| it.follows.is_some());
-            forward.request.format() > reads || (is_chained && !reads.has(Feature::ChainedForwards))
+            let is_too_new = |Author { auth, follows, .. }: &Author| {
+                (follows.is_some() && !reads.has(Feature::ChainedForwards))
+                    || (auth.absent_through.is_some() && !reads.has(Feature::WatchesAtLeader))
+                    || (auth.wants_read_keys && !reads.has(Feature::ReportedReads))
+            };
+            forward.request.format() > reads || forward.author.as_ref().is_some_and(is_too_new)
         }
         PeerMessage::ClientCommand(..) | PeerMessage::ClientAnswer(_) => {
             !reads.has(Feature::ClientCommandsEverywhere)

@@ -250,6 +250,8 @@ pub struct Plan {
     pub pipelined_sets: u64,
     /// Whether clients look for holes in a pipeline, and for writes that overtake others.
     pub checks_order: bool,
+    /// Whether clients watch an absent key.
+    pub checks_watches: bool,
     /// Whether clients close early, and look at their keys after UNKNOWN.
     pub checks_outcomes: bool,
     pub start: Start,
@@ -454,6 +456,7 @@ impl Plan {
             has_queues: matches!(seed % 7, 0 | 3),
             pipelined_sets: if seed >= SHARD_SEEDS + UNLISTED_SEEDS { seed % 4 } else { 0 },
             checks_order: (UNLISTED_SEEDS..LOAD_SEEDS).contains(&seed) && seed % 4 == 1,
+            checks_watches: (UNLISTED_SEEDS..LOAD_SEEDS).contains(&seed) && seed % 4 == 3,
             checks_outcomes: seed.is_multiple_of(2)
                 && ((UNLISTED_SEEDS..LOAD_SEEDS).contains(&seed)
                     || seed >= SHARD_SEEDS + UNLISTED_SEEDS),

@@ -14,7 +14,7 @@ use super::{Outcome, load, run, setting, shards};
 const FIRST_FIXED_SEED: u64 = UNLISTED_SEEDS + 1;
 
 /// The kinds of events that have to happen in plain seeds.
-const EVENT_KINDS: [&str; 88] = [
+const EVENT_KINDS: [&str; 90] = [
     "address changes",
     "answered retries",
     "blocked classes of links",
@@ -101,6 +101,8 @@ const EVENT_KINDS: [&str; 88] = [
     "unmounted volumes",
     "upgrades during faults",
     "wall clock jumps",
+    "watches that broke",
+    "watches that held",
     "writes of closed sockets",
     "wrong states",
 ];

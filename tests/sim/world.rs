@@ -46,6 +46,7 @@ use super::trackers::Trackers;
 use super::tunnels::Tunnels;
 use super::unknown::Unknown;
 use super::versions::{Rollout, old_version};
+use super::watches::Watches;
 use events::Scheduled;
 
 pub use events::Event;
@@ -80,6 +81,7 @@ pub struct World {
     pub order: Order,
     pub closing: Closing,
     pub unknown: Unknown,
+    pub watches: Watches,
     pub splits: Splits,
     pub passwords: Passwords,
     /// `None` in runs whose nodes have no node keys.
@@ -137,6 +139,7 @@ impl World {
             order: Order::default(),
             closing: Closing::default(),
             unknown: Unknown::default(),
+            watches: Watches::default(),
             splits: Splits::default(),
             passwords: Passwords::default(),
             node_keys: None,

@@ -16,7 +16,8 @@ use crate::output::{Shown, size};
 pub struct Export {
     /// The file, or - for standard output
     file: PathBuf,
-    /// Write a file that only this server loads. Hash fields with a TTL need this
+    /// Write a file that only this server loads. Hash fields with a TTL need this, and so do the
+    /// active times of consumers
     #[arg(long = "for", value_name = "SERVER")]
     server: Option<Server>,
 }

@@ -68,9 +68,7 @@ pub struct Node {
     guards: Option<Guards>,
     /// Its state in its own directory of members, if it has told that.
     state: Option<String>,
-    /// Whether it has told that a client has sent SAVE or BGSAVE lately.
-    has_ignored_save: bool,
-    /// The other notices that it has told.
+    /// The notices that it has told.
     notices: Vec<Warning>,
     /// The name of its shard, in the status of a cluster with shards.
     shard: Option<String>,
@@ -98,7 +96,7 @@ impl Node {
     /// The warnings and notices of the node at the member's address.
     fn warnings(&self) -> Vec<Warning> {
         let Some(status) = self.answer() else { return Vec::new() };
-        let mut all = warnings::of_node(status, self.has_ignored_save);
+        let mut all = warnings::of_node(status);
         all.extend_from_slice(&self.notices);
         all
     }
@@ -181,7 +179,6 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         is_tls_optional,
         guards: Guards::of_info(&info),
         state: field_in(&info, "raft_member_state").map(str::to_owned),
-        has_ignored_save: number_in(&info, "raft_ignored_save") == Some(1),
         notices: notices_in(&info),
         shard: None,
     }

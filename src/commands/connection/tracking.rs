@@ -3,13 +3,14 @@
 use bytes::Bytes;
 
 use super::clients::exists;
+use crate::commands::context::node_context::NodeContext;
 use crate::commands::plan::{Invocation, Plan, PlanResult, Spec};
-use crate::commands::state::Tracking;
+use crate::commands::state::{ClientState, Tracking};
 use crate::request::Category;
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::tracking::{Mode, Note};
 use crate::types::base::limit_errors::TOO_MANY_PREFIXES;
-use crate::types::commands;
+use crate::types::{Flags, commands};
 
 commands! {
     static COMMANDS: [Spec];
@@ -240,10 +241,9 @@ pub fn announce(plan: &PlanResult, call: &mut Invocation<'_>) -> Option<u64> {
         return None;
     }
 
-    // XREAD with BLOCK isn't tracked, because all invalidations would have to wait for its reply.
     let mut options = (1..call.len()).take_while(|&i| !call.is(i, "streams"));
-    let blocks = spec.is_in(Category::Blocking) && options.any(|i| call.is(i, "block"));
-    let is_trackable = (spec.is_in(Category::Read) || spec.is_in(Category::Scripting)) && !blocks;
+    let has_block = spec.is_in(Category::Blocking) && options.any(|i| call.is(i, "block"));
+    let is_trackable = spec.is_in(Category::Read) || spec.is_in(Category::Scripting);
 
     let Invocation { args, state, node, .. } = call;
     let tracking = state.tracking.as_mut()?;
@@ -256,6 +256,7 @@ pub fn announce(plan: &PlanResult, call: &mut Invocation<'_>) -> Option<u64> {
         // One key beyond the limit is enough to show that there are too many.
         let keys = keys.take(MAX_READ_KEYS + 1 - tracking.keys.len());
         tracking.keys.extend(keys.map(|(i, _)| Bytes::copy_from_slice(&args[i])));
+        tracking.has_script |= spec.has(Flags::RUNS_SCRIPT);
     }
 
     // The keys of a transaction are announced together, at EXEC.
@@ -264,7 +265,9 @@ pub fn announce(plan: &PlanResult, call: &mut Invocation<'_>) -> Option<u64> {
     }
     tracking.has_opted = false;
     let mut keys = std::mem::take(&mut tracking.keys);
-    if keys.is_empty() || !matches!(plan, Ok(Plan::Execute(..) | Plan::Request(_))) {
+    let has_script = std::mem::take(&mut tracking.has_script);
+    if (keys.is_empty() && !has_script) || !matches!(plan, Ok(Plan::Execute(..) | Plan::Request(_)))
+    {
         return None;
     }
 
@@ -272,9 +275,25 @@ pub fn announce(plan: &PlanResult, call: &mut Invocation<'_>) -> Option<u64> {
     if !tracking.mode.prefixes.is_empty() {
         keys.clear();
     }
+    // All invalidations would have to wait for the reply to a read that blocks.
+    if has_block {
+        tracking.blocked_keys = keys;
+        return None;
+    }
+
     // `None` tells the node that the read has too many keys to track.
     let tracked_keys = (keys.len() <= MAX_READ_KEYS).then_some(keys);
     state.tracked_reads += 1;
     node.track(Note::Read(state.tracked_reads, tracked_keys));
     Some(state.tracked_reads)
+}
+
+/// Invalidates the keys of an XREAD with BLOCK, once its reply is written. They weren't tracked.
+#[inline]
+pub fn end_blocked_read(state: &mut ClientState, node: &mut dyn NodeContext) {
+    if let Some(tracking) = &mut state.tracking
+        && !tracking.blocked_keys.is_empty()
+    {
+        node.track(Note::Untracked(std::mem::take(&mut tracking.blocked_keys)));
+    }
 }

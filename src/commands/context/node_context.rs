@@ -26,7 +26,7 @@ use crate::request::notification::Classes;
 use crate::request::security::{PasswordHash, Security};
 use crate::request::tracking::{Note, Tracked};
 use crate::request::warnings::Warning;
-use crate::request::{Availability, DATABASES, Health, MemoryLimit, Status};
+use crate::request::{Availability, DATABASES, Health, Key, MemoryLimit, Status};
 use crate::types::Unblock;
 use crate::types::hidden::sources::ScriptCounts;
 use crate::util::format::Format;
@@ -59,8 +59,6 @@ pub struct NodeInfo {
     pub disk_free_bytes: Option<u64>,
     /// Whether the node refuses clients without TLS.
     pub is_tls_only: bool,
-    /// Whether a client has sent SAVE or BGSAVE within the last two days.
-    pub has_ignored_save: bool,
     /// Whether the node has been connected with every living voter since its start.
     pub was_reached: bool,
     /// The counts about CLIENT TRACKING.
@@ -69,6 +67,8 @@ pub struct NodeInfo {
     pub shards: usize,
     /// Seconds since the start.
     pub uptime_s: u64,
+    /// The time of the start, in seconds since 1970.
+    pub started_s: u64,
     /// The largest number of connected clients.
     pub clients_limit: u64,
     /// Bytes in the buffers of all connections.
@@ -109,7 +109,7 @@ pub struct ClientCounts {
     pub blocking_keys: u64,
     /// Number of connected clients that watch keys.
     pub watching_clients: u64,
-    /// Number of these keys. A key counts once for each client that watches it.
+    /// Number of distinct keys that they watch.
     pub watched_keys: u64,
     /// Number of connections accepted since the start or the last reset.
     pub connections: u64,
@@ -409,6 +409,9 @@ pub trait NodeContext {
     /// Updates what CLIENT LIST shows about the client of this connection.
     fn set_description(&mut self, _description: ClientDescription) {}
 
+    /// Notes that this client watches a further key, until its description has no watched keys.
+    fn note_watched(&mut self, _key: &Key) {}
+
     /// Updates the last command of this client, as CLIENT LIST shows it. Returns whether the node
     /// has a monitor.
     fn note_command(&mut self, _name: &'static str) -> bool {
@@ -469,9 +472,6 @@ pub trait NodeContext {
 
     /// Asks the node to return its unused memory to the system soon.
     fn purge_memory(&mut self) {}
-
-    /// Tells the operator that a client may expect a `dump.rdb`.
-    fn note_ignored_save(&mut self) {}
 }
 
 /// Reads the settings of a node, edits them, and stores those that have changed.

@@ -16,7 +16,7 @@ use crate::request::guards::Guards;
 use crate::request::syntax::SYNTAX;
 use crate::request::warnings::Warning;
 use crate::request::{Answer, Availability, Command, DATABASES, Request, Status, Value};
-use crate::types::commands;
+use crate::types::{Args, commands};
 
 commands! {
     static COMMANDS: [Spec];
@@ -124,8 +124,7 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
 
         let mut text = String::new();
         for (title, append_fields) in &sections {
-            let separator = if text.is_empty() { "" } else { "\r\n" };
-            let _ = write!(text, "{separator}# {title}\r\n");
+            put_title(&mut text, title);
             append_fields(&facts, &mut text);
         }
         out.verbatim(&text);
@@ -142,14 +141,50 @@ fn offered_sections(call: &Invocation<'_>) -> &'static [Section] {
     if needs_login && call.node.is_sentinel_guest() { &GUEST_SECTIONS } else { &SENTINEL_SECTIONS }
 }
 
-/// A script learns the few fields that libraries test. Its `run_id` changes with the leader's process.
-fn info_in_script(&ShownToScript { node, run, .. }: &ShownToScript) -> Value {
-    let run_id = format!("{node:032x}{:08x}", run as u32);
-    let mut text = "# Server\r\n".to_owned();
-    put(&mut text, &[("redis_version", &REDIS_VERSION), ("run_id", &run_id)]);
-    text.push_str("\r\n# Replication\r\n");
-    put(&mut text, &[("role", &"master")]);
+/// The title of each section that a script can have, and the function that appends its fields.
+type ScriptSection = (&'static str, fn(&ShownToScript, &mut String));
+
+/// A script learns the few fields that libraries test.
+const SCRIPT_SECTIONS: [ScriptSection; 3] = [
+    ("Server", |&ShownToScript { node, run, .. }, text| {
+        // The id changes with the leader's process.
+        let run_id = format!("{node:032x}{:08x}", run as u32);
+        put(text, &[("redis_version", &REDIS_VERSION), ("run_id", &run_id)]);
+    }),
+    ("Memory", |&ShownToScript { used_bytes, limit, .. }, text| {
+        put_sizes(text, &[("used_memory", used_bytes.max(1)), ("maxmemory", limit.bytes)]);
+        put(text, &[("maxmemory_policy", &limit.eviction.name())]);
+    }),
+    ("Replication", |_, text| put(text, &[("role", &"master")])),
+];
+
+fn info_in_script(shown: &ShownToScript, args: &Args) -> Value {
+    let is_named = |name| (1..args.len()).any(|place| args.is(place, name));
+    let is_offered = |title| SCRIPT_SECTIONS.iter().any(|&(offered, _)| offered == title);
+    let mut titles = SECTIONS.iter().map(|&(title, _)| title);
+    if let Some(title) = titles.find(|&title| is_named(title) && !is_offered(title)) {
+        let title = title.to_lowercase();
+        return Value::Error(format!(
+            "ERR a script can't have the section {title} of INFO, but only server, memory and \
+             replication: call INFO outside of the script"
+        ));
+    }
+
+    let wants_all = args.len() == 1 || ["default", "all", "everything"].into_iter().any(is_named);
+    let mut text = String::new();
+    for (title, append_fields) in SCRIPT_SECTIONS {
+        if wants_all || is_named(title) {
+            put_title(&mut text, title);
+            append_fields(shown, &mut text);
+        }
+    }
     Value::Bytes(text.into())
+}
+
+/// Begins a section. An empty line separates it from the last one.
+fn put_title(text: &mut String, title: &str) {
+    let separator = if text.is_empty() { "" } else { "\r\n" };
+    let _ = write!(text, "{separator}# {title}\r\n");
 }
 
 /// Returns commands that count the keys of each database, and those with a TTL.
@@ -243,11 +278,12 @@ fn memory(InfoFacts { node, status, .. }: &InfoFacts<'_>, text: &mut String) {
     put(text, fields);
 }
 
-/// Every acknowledged write is on disk, so the last save is now, and no change is unsaved.
-fn persistence(InfoFacts { availability, status, .. }: &InfoFacts<'_>, text: &mut String) {
+/// Every acknowledged write is on disk, so no change is unsaved. But no dump.rdb is written, so the time
+/// of the last save stays at the start, as in a Redis with `save ""`.
+fn persistence(InfoFacts { node, availability, status, .. }: &InfoFacts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
         ("loading", &u8::from(*availability == Availability::Loading)),
-        ("rdb_last_save_time", &(status.log_time_ms / 1000)),
+        ("rdb_last_save_time", &node.started_s),
         ("rdb_last_bgsave_status", &"ok"),
         ("aof_enabled", &1),
         ("aof_last_bgrewrite_status", &"ok"),
@@ -408,7 +444,6 @@ fn raftcache(
         ("raft_members", &status.members.len()),
         ("raft_member_state", &directory.state_of(status.node).name()),
         ("raft_history_since", &(node.history_since_ms / 1000)),
-        ("raft_ignored_save", &u8::from(node.has_ignored_save)),
         ("raft_disk_used", &node.disk_used_bytes),
     ];
     put(text, fields);

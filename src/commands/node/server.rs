@@ -12,9 +12,9 @@ use crate::commands::plan::{
 use crate::commands::reply::shape::ReplyShape;
 use crate::commands::reply::writer::ReplyWriter;
 use crate::commands::state::REDIS_VERSION;
-use crate::request::syntax::{CommandError, SYNTAX};
+use crate::request::syntax::CommandError;
 use crate::request::{Answer, Request, Status, Value};
-use crate::types::commands;
+use crate::types::{Args, commands};
 
 commands! {
     static COMMANDS: [Spec];
@@ -24,20 +24,15 @@ commands! {
     "BGREWRITEAOF"
     "bgrewriteaof" 1 [LOCAL NO_SCRIPT] [Admin] =>
         |call| call.reply(|out| out.simple("Background append only file rewriting started"));
-    /// Has no effect, because every acknowledged write is saved already.
+    /// Fails, because a node writes no dump.rdb.
     "BGSAVE [SCHEDULE]"
-    "bgsave" -1 [LOCAL NO_SCRIPT] [Admin] => |call| {
-        let is_valid = call.len() == 1 || (call.len() == 2 && call.is(1, "SCHEDULE"));
-        if !is_valid {
-            return Err(SYNTAX);
-        }
-        call.node.note_ignored_save();
-        call.reply(|out| out.simple("Background saving started"))
-    };
-    /// Returns the cluster's time, because every acknowledged write is saved.
+    "bgsave" -1 [LOCAL NO_SCRIPT] [Admin] => |_| Err(NO_DUMP_FILE.into());
+    /// Returns the time of the node's start, because it writes no dump.rdb.
     "LASTSAVE"
-    "lastsave" 1 [LOCAL AT_EXEC NO_SCRIPT] [Admin Fast] =>
-        |_| about_node(|status, _, out| out.integer((status.log_time_ms / 1000).cast_signed()));
+    "lastsave" 1 [LOCAL NO_SCRIPT] [Admin Fast] => |call| {
+        let started_s = call.node.node_settings().started_s;
+        call.reply(|out| out.integer(started_s.cast_signed()))
+    };
     /// Returns the address of the leader for clients.
     "LEADER"
     "leader" 1 [LOCAL AT_EXEC NO_SCRIPT] [Fast] => |_| about_node(write_leader);
@@ -70,12 +65,9 @@ commands! {
     "ROLE"
     "role" 1 [LOCAL AT_EXEC NO_SCRIPT FOR_SENTINELS FOR_GUESTS] [Admin Fast] =>
         |call| about_node(role::writer_for(call.state.port));
-    /// Has no effect, because every acknowledged write is saved already.
+    /// Fails, because a node writes no dump.rdb.
     "SAVE"
-    "save" 1 [LOCAL NO_MULTI NO_SCRIPT] [Admin] => |call| {
-        call.node.note_ignored_save();
-        call.ok()
-    };
+    "save" 1 [LOCAL NO_MULTI NO_SCRIPT] [Admin] => |_| Err(NO_DUMP_FILE.into());
     /// Returns the cluster's time.
     "TIME"
     "time" 1 [LOCAL AT_EXEC] [Fast] => |_| about_node(write_time), in_script: Some(time_in_script);
@@ -84,7 +76,7 @@ commands! {
     "wait" 3 [LOCAL] [Blocking Connection] => |call| {
         let others = u32::try_from(call.integer(1)?.max(0)).unwrap_or(u32::MAX);
         wait(call, others, None, parse_remaining(call, 2)?)
-    }, in_script: Some(|_| NO_FOLLOWERS);
+    }, in_script: Some(|_, _| NO_FOLLOWERS);
     /// Waits until the leader and followers have the writes of this connection on disk.
     "WAITAOF numlocal numreplicas timeout"
     "waitaof" 4 [LOCAL] [Blocking Connection] => |call| {
@@ -96,8 +88,11 @@ commands! {
         };
         let others = u32::try_from(call.integer(2)?).map_err(|_| negative)?;
         wait(call, others, Some(own), parse_remaining(call, 3)?)
-    }, in_script: Some(|_| Value::List(vec![NO_FOLLOWERS; 2]));
+    }, in_script: Some(|_, _| Value::List(vec![NO_FOLLOWERS; 2]));
 }
+
+const NO_DUMP_FILE: &str = "ERR every write is on disk already, and a node writes no dump.rdb: take a \
+    backup with `cachecli backup`, and make an RDB file with `cachecli export`";
 
 /// The count of WAIT in a script. No node has the script's writes before it ends.
 const NO_FOLLOWERS: Value = Value::Integer(0);
@@ -115,7 +110,7 @@ fn write_time(status: &Status, node: &dyn NodeContext, out: &mut ReplyWriter<'_>
     out.bulk((unix_us % 1_000_000).to_string());
 }
 
-fn time_in_script(&ShownToScript { unix_us, .. }: &ShownToScript) -> Value {
+fn time_in_script(&ShownToScript { unix_us, .. }: &ShownToScript, _: &Args) -> Value {
     let parts = [unix_us / 1_000_000, unix_us % 1_000_000];
     Value::List(parts.map(|part| Value::Bytes(part.to_string().into())).into())
 }

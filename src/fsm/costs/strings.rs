@@ -173,7 +173,7 @@ impl Forecast {
             | Command::Operation(_)
             | Command::Delete(_) => {}
             Command::Clear { db } => sum.cost.work_bytes += clearing_bytes(fsm, *db),
-            Command::Scan { .. } | Command::ScanKind { .. } => {
+            Command::Scan { .. } | Command::ScanKind { .. } | Command::RandomKey { .. } => {
                 sum.cost.work_bytes += (command.work() * COMMAND_COST_BYTES) as u64;
             }
             Command::When { .. } | Command::Chain { .. } => {}
@@ -246,7 +246,9 @@ impl<'a> Demand<'a> {
             // These may replace any key, so the one-time costs of all keys count again.
             Command::Many(_) | Command::Clear { .. } => self.paid = Default::default(),
             // The length of the names that a scan returns isn't known in advance.
-            Command::Scan { .. } | Command::ScanKind { .. } => self.is_unbounded = true,
+            Command::Scan { .. } | Command::ScanKind { .. } | Command::RandomKey { .. } => {
+                self.is_unbounded = true
+            }
             Command::IncrementFloat { key, .. } => {
                 self.answer_bytes += DECIMAL_BYTES;
                 self.reset_one_time_costs(key);

@@ -55,18 +55,22 @@ impl Totals {
 struct Share {
     totals: Totals,
     expiry: Option<ExpiryEntry>,
+    /// Whether the key itself has an expiry time.
+    is_volatile: bool,
     member_expiry: Option<ExpiryEntry>,
 }
 
 /// A database.
 ///
-/// Invariants: `expiry` has one entry for each item with an [end](Item::end_ms), `member_expiry`
-/// one for each item whose members have expiry times, and `totals` covers exactly the items in
-/// `slots`.
+/// Invariants: each item with an [end](Item::end_ms) has one entry with that time: in `expiry` if its
+/// key has an expiry time, and otherwise in `emptying`. `member_expiry` has one for each item whose
+/// members have expiry times, and `totals` covers exactly the items in `slots`.
 #[derive(Debug)]
 pub struct Database {
     pub(super) slots: Slots,
     pub(super) expiry: ExpiryIndex,
+    /// The hashes that end only because all their fields expire. No `volatile-*` policy evicts them.
+    emptying: ExpiryIndex,
     pub(super) member_expiry: ExpiryIndex,
     pub(super) totals: Totals,
 }
@@ -76,6 +80,7 @@ impl Database {
         Self {
             slots: Slots::new(hasher),
             expiry: ExpiryIndex::default(),
+            emptying: ExpiryIndex::default(),
             member_expiry: ExpiryIndex::default(),
             totals: Totals::default(),
         }
@@ -83,8 +88,29 @@ impl Database {
 
     /// Frees a part of the memory. Returns the number of freed keys, or `None` if nothing is left.
     pub(super) fn free_some(&mut self) -> Option<usize> {
-        let has_freed = self.expiry.free_some() || self.member_expiry.free_some();
+        let has_freed =
+            self.expiry.free_some() || self.emptying.free_some() || self.member_expiry.free_some();
         if has_freed { Some(0) } else { self.slots.free_some() }
+    }
+
+    /// The entry of the item that ends first.
+    #[inline]
+    pub(super) fn first_ending(&self) -> Option<ExpiryEntry> {
+        self.expiry.first().into_iter().chain(self.emptying.first()).min()
+    }
+
+    /// The number of items with an end.
+    pub(super) fn count_ending(&self) -> usize {
+        self.expiry.count() + self.emptying.count()
+    }
+
+    /// The number of items whose end is not after `now_ms`.
+    pub(super) fn count_ended(&self, now_ms: u64) -> usize {
+        self.expiry.count_due(now_ms) + self.emptying.count_due(now_ms)
+    }
+
+    fn index_of_ends(&mut self, is_volatile: bool) -> &mut ExpiryIndex {
+        if is_volatile { &mut self.expiry } else { &mut self.emptying }
     }
 
     pub(super) fn find_due(&self, due: ExpiryEntry) -> Option<Item<'_>> {
@@ -104,6 +130,7 @@ impl Database {
         Share {
             totals: Totals::of(item, self.slots.hasher.state_hash(db, key_hash, item)),
             expiry: entry_at(item.end_ms()),
+            is_volatile: item.deadline_ms() != NEVER,
             member_expiry: entry_at(item.member_deadline_ms()),
         }
     }
@@ -113,7 +140,7 @@ impl Database {
         let share = self.share_of(db, key_hash, found);
         self.totals.add(share.totals);
         if let Some(entry) = share.expiry {
-            self.expiry.insert(entry);
+            self.index_of_ends(share.is_volatile).insert(entry);
         }
         if let Some(entry) = share.member_expiry {
             self.member_expiry.insert(entry);
@@ -126,7 +153,7 @@ impl Database {
         let share = self.share_of(db, key_hash, found);
         self.totals.subtract(share.totals);
         if let Some(entry) = share.expiry {
-            self.expiry.remove(entry);
+            self.index_of_ends(share.is_volatile).remove(entry);
         }
         if let Some(entry) = share.member_expiry {
             self.member_expiry.remove(entry);

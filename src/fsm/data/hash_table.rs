@@ -325,22 +325,33 @@ impl Slots {
     /// of keys. The rank selects a slot, so that slots with more keys are selected more often, and
     /// the number selects an item in it.
     pub fn choose(&self, rank: u64, number: u64) -> Option<Item<'_>> {
-        let slot = &self.slots[self.slot_at(rank)?];
+        let (slot, _) = self.slot_at(rank)?;
+        let slot = &self.slots[slot];
         let mut leaves = starting_at(&slot.leaves, (number >> 32) as usize);
         let leaf = leaves.find(|leaf| !leaf.entries.is_empty())?;
         let entry = starting_at(&leaf.entries, number as usize).next()?;
         Some(self.heap.get(entry.item()))
     }
 
-    /// The slot with the key of this rank.
-    fn slot_at(&self, rank: u64) -> Option<usize> {
+    /// The item of this rank, in an order that differs between nodes. Unlike [`Self::choose`], this
+    /// passes all earlier leaves of its slot.
+    pub fn item_at(&self, rank: u64) -> Option<Item<'_>> {
+        let (slot, rank_in_slot) = self.slot_at(rank)?;
+        let leaves = &self.slots[slot].leaves;
+        let key_counts = leaves.iter().map(|leaf| leaf.entries.len());
+        let (leaf, position) = locate_rank(key_counts, rank_in_slot)?;
+        Some(self.get(ItemPosition { slot, leaf, position }))
+    }
+
+    /// The slot with the key of this rank, and the key's rank in that slot.
+    fn slot_at(&self, rank: u64) -> Option<(usize, usize)> {
         let rank = usize::try_from(rank).ok()?;
         let (group, rank_in_group) = locate_rank(self.groups.iter().copied(), rank)?;
 
         let first = group * GROUP_SLOTS;
         let key_counts = self.slots[first..].iter().map(|slot| slot.keys);
-        let (offset, _) = locate_rank(key_counts, rank_in_group)?;
-        Some(first + offset)
+        let (offset, rank_in_slot) = locate_rank(key_counts, rank_in_group)?;
+        Some((first + offset, rank_in_slot))
     }
 
     /// Frees a part of the heap, then a leaf or some empty slots at a time. Returns roughly how

@@ -12,6 +12,7 @@
 //! | [`database`] | one database: a hash table, its expiry times and its totals |
 //! | [`walk`] | reading all items for a snapshot while writes continue |
 //! | `lookups` | a record of the keys that commands read, for statistics and eviction |
+//! | `removals` | the keys that were removed not long ago, for WATCH |
 //! | [`store`], `objects` | all databases; taking values out for a call, and storing them again |
 
 pub mod database;
@@ -26,5 +27,6 @@ pub mod key_hash;
 pub(crate) mod lookups;
 mod objects;
 mod prefetched;
+mod removals;
 pub mod store;
 pub mod walk;

@@ -90,7 +90,7 @@ impl Store {
     ) -> usize {
         let mut removed = 0;
         while removed < limit
-            && let Some((due, db)) = self.first_due(|database| &database.member_expiry)
+            && let Some((due, db)) = self.first_due(|database| database.member_expiry.first())
             && due.deadline_ms <= now_ms
         {
             let database = self.database(db).expect("the expiry time came from this database");

@@ -29,6 +29,7 @@ use super::heap::COMPACTION_STEPS_PER_WRITE;
 use super::item::{Item, NEVER, NewItem};
 use super::key_hash::KeyHash;
 use super::lookups::Lookups;
+use super::removals::Removals;
 use super::walk::{Piece, Walk};
 use crate::request::event::{Event, Events};
 use crate::request::notification::{ALL_SHARDS, Classes, SETTING};
@@ -85,6 +86,7 @@ pub struct Store {
     pub(in crate::fsm) omits_changes: bool,
     pub(in crate::fsm) events: Events,
     pub(crate) lookups: Lookups,
+    pub(in crate::fsm) removals: Removals,
     /// A copy of the hidden setting for keyspace notifications.
     pub(in crate::fsm) classes: Classes,
     /// The further classes that this node alone sends. They affect no data.
@@ -132,6 +134,7 @@ impl Store {
     pub fn set_hasher(&mut self, hasher: Hasher) {
         if self.totals() == Totals::default() {
             self.hasher = hasher;
+            self.removals.forget_all();
             self.databases = Vec::new();
         }
     }
@@ -140,6 +143,17 @@ impl Store {
     pub fn find(&self, key: &Key) -> Option<Item<'_>> {
         let slots = &self.database(key.db)?.slots;
         slots.find(slots.key_hash(&key.name), &key.name).map(|found| slots.get(found))
+    }
+
+    /// Whether a key may have had a higher version than this, even if it is absent now.
+    pub(in crate::fsm) fn was_stored_after(&self, key: &Key, version: u64) -> bool {
+        let removed_version = self.removals.last_version(key.db, self.hasher.key_hash(&key.name));
+        removed_version > version || self.find(key).is_some_and(|item| item.version() > version)
+    }
+
+    /// The item of this rank in a database, even if it has expired. The order differs between nodes.
+    pub(in crate::fsm) fn item_at(&self, db: u8, rank: u64) -> Option<Item<'_>> {
+        self.database(db)?.slots.item_at(rank)
     }
 
     /// Loads keys that will be used next into the CPU caches.
@@ -239,6 +253,7 @@ impl Store {
         let key_hash = database.slots.key_hash(name);
         let Some(found) = database.slots.find(key_hash, name) else { return false };
 
+        self.removals.add(db, key_hash, database.slots.get(found).version());
         unregister(database, db, key_hash, found, self.walk.as_mut());
         if let Some(walk) = &mut self.walk {
             walk.count_retained_tree(db, name);
@@ -342,7 +357,7 @@ impl Store {
     pub fn remove_due(&mut self, now_ms: u64, limit: usize) -> usize {
         self.due_ms = now_ms;
         for removed in 0..limit {
-            let Some((due, db)) = self.first_due(|database| &database.expiry) else {
+            let Some((due, db)) = self.first_due(Database::first_ending) else {
                 return removed;
             };
             if due.deadline_ms > now_ms {
@@ -357,14 +372,14 @@ impl Store {
         limit
     }
 
-    /// The earliest entry that an index has in any database.
+    /// The earliest of the entries that `first_of` finds in all databases.
     pub(super) fn first_due(
         &self,
-        index: impl Fn(&Database) -> &ExpiryIndex,
+        first_of: impl Fn(&Database) -> Option<ExpiryEntry>,
     ) -> Option<(ExpiryEntry, u8)> {
         let mut first: Option<(ExpiryEntry, u8)> = None;
         for (db, database) in self.databases.iter().enumerate() {
-            if let Some(due) = database.as_ref().and_then(|database| index(database).first())
+            if let Some(due) = database.as_deref().and_then(&first_of)
                 && first.is_none_or(|(earlier, _)| due.deadline_ms < earlier.deadline_ms)
             {
                 first = Some((due, db as u8));
@@ -393,7 +408,7 @@ impl Store {
     /// The number of keys in a database that have not expired at `now_ms`.
     pub fn count_live(&self, db: u8, now_ms: u64) -> u64 {
         self.database(db)
-            .map_or(0, |database| database.totals.keys - database.expiry.count_due(now_ms) as u64)
+            .map_or(0, |database| database.totals.keys - database.count_ended(now_ms) as u64)
     }
 
     /// The size of a slot of database 0, with the keys that have expired but are not removed yet.
@@ -403,9 +418,8 @@ impl Store {
 
     /// The number of keys in a database that have an expiry time and have not expired at `now_ms`.
     pub fn count_expiring(&self, db: u8, now_ms: u64) -> u64 {
-        self.database(db).map_or(0, |database| {
-            (database.expiry.count() - database.expiry.count_due(now_ms)) as u64
-        })
+        self.database(db)
+            .map_or(0, |database| (database.count_ending() - database.count_ended(now_ms)) as u64)
     }
 
     /// Lists the names of a database's items from a cursor on, if `is_wanted` accepts them, and

@@ -18,10 +18,8 @@ pub const ENTRY_WORK_BYTES: usize = 64 << 20;
 /// is proposed.
 pub const BATCH_SCANNED_KEYS: usize = 100_000;
 
-/// For this limit, a scan counts as at least this many keys. It always reads a whole leaf, and with
-/// the longest names, a leaf takes 4 MiB. Ten thousand such scans in a transaction could exhaust
-/// the memory of every node, and again at each start.
-const LEAST_SCANNED_KEYS: u32 = 6_000;
+/// For this limit, a scan counts as at least this many keys, because it always reads a whole leaf.
+const LEAST_SCANNED_KEYS: u32 = 64;
 
 /// The maximum length of a pattern of names.
 pub const PATTERN_BYTES: usize = 1 << 10;
@@ -204,6 +202,7 @@ fn check_scans(batch: &Batch) -> Result<(), String> {
         Command::Scan { count, .. } | Command::ScanKind { count, .. } => {
             (*count).clamp(LEAST_SCANNED_KEYS, SCANNED_KEYS) as usize
         }
+        Command::RandomKey { .. } => LEAST_SCANNED_KEYS as usize,
         _ => 0,
     };
     let scanned = batch.commands.iter().flat_map(Command::steps).map(scanned_by).sum();

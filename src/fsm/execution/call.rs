@@ -6,7 +6,7 @@
 //!
 //! A call counts its work before it changes anything, and starts over as a job if that is much.
 //! This threshold changes no result, so nodes may differ in it. Random choices, as in SPOP, follow
-//! from the entry's stamp and the data.
+//! from the entry's seed, its stamp and the data.
 
 use super::execute::{COMMAND_COST_BYTES, Execution};
 use super::job::{BitmapRead, Job, LongCall, Opened, steps_of};
@@ -82,6 +82,7 @@ impl View<'_> {
         let mut budget = Budget { short_rows: *rows, ..Budget::QUERY };
         self.joinable_bytes.update(|bytes| bytes.min(rows.saturating_mul(CHUNK_BYTES)));
 
+        let limit_bytes = max_answer_bytes(Format::V3);
         let mut answers = spare::answers(batch.commands.len());
         let mut long_calls = Vec::new();
         for (place, command) in batch.commands.iter().enumerate() {
@@ -115,10 +116,14 @@ impl View<'_> {
                 }
             };
             answers.push(answer);
+
+            // With the longest names, each scan reads 4 MiB, whatever its count is.
+            if self.scanned_bytes.get() > limit_bytes {
+                return Ok(Reply::too_large_to_answer(limit_bytes));
+            }
         }
 
         *rows = budget.short_rows.saturating_sub(self.joined_bytes.get() / CHUNK_BYTES);
-        let limit_bytes = max_answer_bytes(Format::V3);
         if self.joined_bytes.get() > limit_bytes {
             return Ok(Reply::too_large_to_answer(limit_bytes));
         }
@@ -270,9 +275,6 @@ impl Execution<'_> {
             self.store.lend_at(key, place, now_ms)
         });
 
-        // The random choices of a write follow from the stamp, the data and a script's seed. They
-        // can't depend on the index, because the speculative state doesn't know which one the entry
-        // will get.
         let context = self.view().context([contents_hash, self.progress.seed]);
         let events = Events(self.store.events.0.is_some().then(Vec::new));
         let earlier_scripts = scripts::opened_in(call, &slots).cloned();

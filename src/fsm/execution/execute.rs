@@ -43,7 +43,7 @@ pub struct ExecutionState {
     /// Whether the commands come from a script. They have succeeded on the leader's speculative
     /// state, so no limit may stop them now.
     is_script: bool,
-    /// The seed of the next random choice in a script; 0 if the entry has none.
+    /// The seed of the next write that chooses at random; 0 if the entry has none.
     pub(in crate::fsm) seed: u64,
     /// During an import, the hash of the clients' keys before the first command.
     pub(super) keys_hash_before: u64,
@@ -53,6 +53,12 @@ pub struct ExecutionState {
 }
 
 impl ExecutionState {
+    /// The beginning of a batch without scripts, in the entry with this index.
+    pub(in crate::fsm) fn of_batch(index: u64, format: Format) -> Self {
+        let seed = if format.has(Stored::SeededWrites) { index } else { 0 };
+        Self { seed, ..Self::default() }
+    }
+
     /// The beginning of a script's entry, whose answers are all dropped.
     pub(in crate::fsm) fn of_script(seed: u64) -> Self {
         Self {
@@ -348,9 +354,10 @@ impl<'a> Execution<'a> {
     fn execute(&mut self, command: &Command) -> Option<Answer> {
         // An operation counts towards the entry's limit on work even if it only reads.
         if !matches!(command, Command::Operation(_))
-            && let Some(answer) = self.view().read(command)
+            && let view = self.view()
+            && let Some(answer) = view.read(command)
         {
-            self.work_bytes += command.work() * COMMAND_COST_BYTES;
+            self.work_bytes += view.scanned_bytes.get() + command.work() * COMMAND_COST_BYTES;
             // The scan of a dry run also goes through all opened keys.
             if let (Some(beneath), Answer::Names { .. }) = (self.beneath, &answer) {
                 self.work_bytes += beneath.opened.len() * COMMAND_COST_BYTES;
@@ -399,7 +406,8 @@ impl<'a> Execution<'a> {
             | Command::Count { .. }
             | Command::CountExpiring { .. }
             | Command::Scan { .. }
-            | Command::ScanKind { .. } => unreachable!("reads are answered above"),
+            | Command::ScanKind { .. }
+            | Command::RandomKey { .. } => unreachable!("reads are answered above"),
         };
         Some(result.unwrap_or_else(Answer::Failed))
     }
@@ -547,6 +555,9 @@ impl<'a> Execution<'a> {
     fn clear(&mut self, db: Option<u8>) -> Option<Answer> {
         for db in (0..DATABASES).filter(|&other| db.is_none_or(|db| db == other)) {
             self.progress.cleared_dbs |= 1 << db;
+            if !self.store.is_cleared_key_by_key(db) {
+                self.store.removals.add_flush(db, self.index);
+            }
             while let Some(freed_bytes) = self.store.clear_some(db) {
                 self.work_bytes += COMMAND_COST_BYTES + freed_bytes;
                 if self.work_bytes >= self.max_work_bytes {

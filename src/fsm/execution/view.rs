@@ -1,6 +1,7 @@
 //! Answers reads at one log time. A key whose expiry time is not after it is absent.
 
 mod beneath;
+mod random_key;
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -37,6 +38,8 @@ pub struct View<'a> {
     pub(in crate::fsm) format: Format,
     /// The size of the strings in chunks that were read. Other large strings are shared, not copied.
     pub(in crate::fsm) joined_bytes: Cell<usize>,
+    /// The length of the names that scans have looked at.
+    pub(in crate::fsm) scanned_bytes: Cell<usize>,
     /// In the speculative state, the real store, which has all other keys.
     pub(in crate::fsm) beneath: Option<Beneath<'a>>,
     /// The limit for `joined_bytes`. Beyond it, a read of a string in chunks is answered with
@@ -55,6 +58,7 @@ impl<'a> View<'a> {
             offset_ms,
             format: Format::NEWEST,
             joined_bytes: Cell::new(0),
+            scanned_bytes: Cell::new(0),
             beneath: None,
             joinable_bytes: Cell::new(max_answer_bytes(Format::V3)),
         }
@@ -101,6 +105,7 @@ impl<'a> View<'a> {
         let only_expiring = matches!(command, Command::CountExpiring { .. });
 
         move |item| {
+            self.scanned_bytes.update(|bytes| bytes + item.name().len());
             item.is_live(self.now_ms)
                 && kind.is_none_or(|kind| kind == item.kind())
                 && !(only_expiring && item.end_ms() == NEVER)
@@ -160,6 +165,7 @@ impl<'a> View<'a> {
                 let (cursor, names) = self.store.scan(*db, *cursor, count, self.filter_of(command));
                 Answer::Names { cursor, names }
             }
+            Command::RandomKey { db, seed } => self.random_key(*db, *seed),
             // Reads never fail, so `When` and `Chain` do the same here.
             Command::When { tests, then } | Command::Chain { tests, then }
                 if !then.iter().any(Command::is_write) =>

@@ -250,6 +250,13 @@ impl Fsm {
         let least_offset = least_version.saturating_sub(self.serial_at(self.applied));
         new.version_offset = own.version_offset.max(least_offset);
         self.replace_shard_state(own, &new);
+
+        // Another shard has had these keys, so this one doesn't know what has happened to them.
+        let arrived = new.slots.without(&own.slots);
+        if !arrived.is_empty() {
+            self.store.removals.forget_through(self.version_at(self.applied + 1));
+            self.store.events.emit(|| Event::SlotsArrived(arrived));
+        }
         Some(())
     }
 

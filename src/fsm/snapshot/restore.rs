@@ -137,8 +137,10 @@ impl Restore {
     }
 
     /// Returns the state machine if it has exactly the contents that the head describes.
-    pub fn finish(self) -> Result<Fsm, RestoreError> {
+    pub fn finish(mut self) -> Result<Fsm, RestoreError> {
         self.compare(|db| self.fsm.store.totals_of(db), &self.fsm)?;
+        let version = self.fsm.version_at(self.fsm.applied);
+        self.fsm.store.removals.forget_through(version);
         Ok(self.fsm)
     }
 

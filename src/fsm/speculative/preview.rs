@@ -32,7 +32,7 @@ use crate::fsm::execution::execute::{Execution, ExecutionState};
 use crate::fsm::execution::job::{Job, LongCall};
 use crate::fsm::execution::view::{Beneath, Use, Uses, View};
 use crate::fsm::state::Fsm;
-use crate::request::{Batch, Command, Condition, Expected, Key, MAX_PARTS, Reply};
+use crate::request::{Batch, Command, Condition, Expected, Guard, Key, MAX_PARTS, Reply};
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::scripts;
 
@@ -102,6 +102,7 @@ impl SpeculativeState {
     /// Forgets all predictions, because their entries may be replaced.
     pub fn reset(&mut self) {
         self.drop_keys_until(RUNNING);
+        self.store.removals = Default::default();
         // Both tables keep their secret seeds.
         let Self { store, keys, reads, .. } = std::mem::take(self);
         *self = Self { store, keys, reads, ..Self::default() };
@@ -127,11 +128,14 @@ impl SpeculativeState {
     }
 
     fn drop_keys_until(&mut self, index: u64) {
+        // These keys only leave the scratch store, and some have the values of a discarded script.
         let events = std::mem::take(&mut self.store.events);
+        let removals = std::mem::take(&mut self.store.removals);
         for (key, _) in self.keys.extract_if(|_, last| last.index <= index) {
             self.store.remove(key.db, &key.name);
         }
         self.store.events = events;
+        self.store.removals = removals;
         // Each call passes the whole table, which a large script may have enlarged.
         self.keys.shrink_to(4 * self.keys.len().max(256));
     }
@@ -168,10 +172,13 @@ impl SpeculativeState {
         let may_affect_any_key = |command: &Command| {
             matches!(command, Command::Many(_) | Command::Clear { .. }) || is_import_step(command)
         };
+        let never_holds = |guard: &Guard| guard.version == Guard::NO_SUCH_VERSION;
         match &proposal.action {
             Action::Tick | Action::OpenSession(_) => {}
             // This shard doesn't serve the keys of the batch, so the entry will have no effect.
             Action::Run { batch, .. } if fsm.refuses(batch) => {}
+            // The leader has found that this EXEC has to fail.
+            Action::Run { batch, .. } if batch.guards.iter().any(never_holds) => {}
             // The entry that raises the format may not be applied yet.
             Action::Run { batch, .. } if batch.format() > fsm.format => {
                 self.unknown_until = self.seen;
@@ -193,6 +200,7 @@ impl SpeculativeState {
     /// Executes the batch of the entry `seen`. If that pauses, its keys become unknown.
     fn run_ahead(&mut self, fsm: &Fsm, batch: &Batch, budget_bytes: &mut usize) {
         each_key(batch, |key| self.open(fsm, key, self.seen));
+        self.progress = ExecutionState::of_batch(self.seen, fsm.format);
         let mut execution = self.execution(fsm, self.seen, *budget_bytes);
         let has_finished = execution.run(batch).is_some();
         *budget_bytes = budget_bytes.saturating_sub(execution.work_bytes);
@@ -215,13 +223,27 @@ impl SpeculativeState {
         self.unknown_until = self.seen;
     }
 
-    /// Begins a script after the entry `seen`, and returns its stamp, which is at least `now_ms`.
-    /// Returns `None` if entries have to be applied first.
-    pub fn begin(&mut self, fsm: &Fsm, now_ms: u64) -> Option<u64> {
+    /// Whether all keys are unknown until further entries are applied.
+    fn awaits_entries(&mut self, fsm: &Fsm) -> bool {
         if self.seen - self.emptied_at > MAX_AGE_ENTRIES {
             self.unknown_until = self.seen;
         }
-        if self.unknown_until > fsm.applied {
+        self.unknown_until > fsm.applied
+    }
+
+    /// Whether an unapplied entry gives a key a higher version than this. Returns `None` if entries
+    /// have to be applied first.
+    pub(crate) fn stores_after(&mut self, fsm: &Fsm, key: &Key, version: u64) -> Option<bool> {
+        if self.awaits_entries(fsm) || !self.knows(key) {
+            return None;
+        }
+        Some(self.keys.contains_key(key) && self.store.was_stored_after(key, version))
+    }
+
+    /// Begins a script after the entry `seen`, and returns its stamp, which is at least `now_ms`.
+    /// Returns `None` if entries have to be applied first.
+    pub fn begin(&mut self, fsm: &Fsm, now_ms: u64) -> Option<u64> {
+        if self.awaits_entries(fsm) {
             return None;
         }
 
@@ -430,7 +452,7 @@ impl SpeculativeState {
     }
 
     fn knows_keys_of(&self, batch: &Batch) -> bool {
-        let mut knows = true;
+        let mut knows = batch.guards.iter().all(|guard| self.knows(&guard.key));
         each_key(batch, |key| knows &= self.knows(key));
         knows
     }
@@ -559,5 +581,6 @@ fn tests_version(batch: &Batch) -> bool {
 
 /// Whether the effect of a batch follows from the values of its keys.
 fn is_predictable(batch: &Batch) -> bool {
-    batch.guards.is_empty() && !tests_version(batch) && !steps(batch).any(reads_unnamed_keys)
+    let guards_only_absence = batch.guards.iter().all(|guard| guard.version == 0);
+    guards_only_absence && !tests_version(batch) && !steps(batch).any(reads_unnamed_keys)
 }

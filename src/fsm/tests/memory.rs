@@ -264,13 +264,13 @@ fn all_scans_of_a_batch_have_a_common_limit() {
     let scan = |pattern: Option<Bytes>| counting(6000, pattern);
     let check = |commands| node.fsm.check(&Batch::all(commands));
 
-    for few in [1, 6000] {
-        assert_eq!(check(vec![counting(few, None); 16]), Ok(()));
-        assert!(check(vec![counting(few, None); 17]).is_err());
+    for (count, most) in [(1, 1562), (100, 1000), (6000, 16)] {
+        assert_eq!(check(vec![counting(count, None); most]), Ok(()));
+        assert!(check(vec![counting(count, None); most + 1]).is_err());
     }
     assert_eq!(check(vec![counting(u32::MAX, None); 10]), Ok(()));
     assert!(check(vec![counting(u32::MAX, None); 11]).is_err());
-    let when = |count| Command::When { tests: vec![], then: vec![counting(1, None); count] };
+    let when = |count| Command::When { tests: vec![], then: vec![scan(None); count] };
     assert_eq!(check(vec![when(8); 2]), Ok(()));
     assert!(check(vec![when(8), when(9)]).is_err());
     assert!(check(vec![scan(Some(vec![b'*'; 2000].into()))]).is_err(), "the pattern is too long");

@@ -131,7 +131,9 @@ impl Oracle {
 
     fn command(&mut self, command: &Command) -> Answer {
         match command {
-            Command::Call(_) | Command::ScanKind { .. } => unreachable!("`calls.rs` tests these"),
+            Command::Call(_) | Command::ScanKind { .. } | Command::RandomKey { .. } => {
+                unreachable!("`calls.rs` tests these")
+            }
             Command::Peek { .. } => unreachable!("`edit.rs` tests this"),
             Command::Get(key) => Answer::Item(
                 self.items

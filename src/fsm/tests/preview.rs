@@ -76,6 +76,9 @@ fn each_speculative_command_has_the_answer_and_the_effect_that_it_has_when_appli
                 speculative.release(&leader);
             }
 
+            // The plain entry takes its index for its seed.
+            let script_seed = plain.fsm.applied() + 1;
+            speculative.seed = script_seed;
             let run = |command: &Command| loop {
                 let batch = Batch::of(command.clone());
                 match speculative.run(&leader, &batch, rng.random_range(1..5000)) {
@@ -101,10 +104,9 @@ fn each_speculative_command_has_the_answer_and_the_effect_that_it_has_when_appli
             assert_eq!(speculated, Vec::from_iter(answers), "seed {seed}: {commands:?}");
 
             let batch = Batch::all(speculative.changes.take_commands());
-            log.push(Proposal {
-                stamp_ms,
-                action: Action::Scripted { batch, reply: Bytes::new(), seed: 0, write_id: None },
-            });
+            let action =
+                Action::Scripted { batch, reply: Bytes::new(), seed: script_seed, write_id: None };
+            log.push(Proposal { stamp_ms, action });
             speculative.end(Some(plain.fsm.applied()), true);
         }
 

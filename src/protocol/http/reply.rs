@@ -229,7 +229,7 @@ fn status_response(status: &Status, node_context: &mut dyn NodeContext) -> Respo
     let directory = node_context.directory();
     let mut body = json::status(status, node.format, &security, &health, &directory);
 
-    let mut warnings = warnings::of_node(status, node.has_ignored_save);
+    let mut warnings = warnings::of_node(status);
     warnings.extend(node_context.notices());
     body["warning_details"] = warnings.iter().map(Warning::to_json).collect();
     if node.history_since_ms > 0 {

@@ -517,13 +517,12 @@ fn keys_scans_the_database_in_steps() {
 }
 
 #[test]
-fn randomkey_searches_the_whole_database() {
+fn randomkey_asks_again_until_it_has_a_key_or_the_database_is_empty() {
     let mut codec = codec();
     request_of(&mut codec, &["RANDOMKEY"]);
     let none = |cursor| answers(vec![Answer::Names { cursor, names: vec![] }]);
     let mut output = BytesMut::new();
     assert!(codec.encode(&none(9), &mut output).is_some(), "the search continues");
-    assert!(codec.encode(&none(0), &mut output).is_some(), "and starts again from the beginning");
     assert_eq!(encode(&mut codec, &none(0)), "$-1\r\n");
 }
 

@@ -43,11 +43,11 @@ fn exchanges() -> Vec<(&'static str, Request, Reply, &'static str)> {
         ("SET k v\r\n", set("k", "v"), stored(), "Success\n"),
         ("set \t k \t two words \r\n", set("k", "two words "), stored(), "Success\n"),
         (" SeT k \u{e4}\n", set("k", "\u{e4}"), stored(), "Success\n"),
-        ("SET k v\r\r\n", set("k", "v\r"), stored(), "Success\n"),
+        ("SET k a v\r\r\n", set("k", "a v\r"), stored(), "Success\n"),
         ("GET k\n", get("k"), item(b"two words"), "two words\n"),
         ("get k \r\n", get("k"), item(b""), "\n"),
         ("GET /foo\n", get("/foo"), one(Answer::Item(None)), "\n"),
-        ("GET k\n", get("k"), item(b"a\nb"), "a\nb\n"),
+        ("GET k\n", get("k"), item(b"a\nb"), &format!("{HAS_LINE_FEED}\n")),
         ("DEL k\n", delete("k"), one(Answer::Integer(1)), "Success\n"),
         ("DEL k\n", delete("k"), one(Answer::Integer(0)), "Success\n"),
         ("TTL k\n", ttl("k"), one(Answer::Ttl(Ttl::Ms(2000))), "2\n"),
@@ -139,8 +139,8 @@ fn keys_and_values_are_any_bytes() {
 }
 
 #[test]
-fn keys_and_values_are_not_copied() {
-    let mut input = BytesMut::from("SET key value\n");
+fn the_rest_of_a_line_is_not_copied() {
+    let mut input = BytesMut::from("SET key a value\n");
     let range = input.as_ptr_range();
     let decoded = TextCodec::default().decode(&mut input).unwrap().unwrap();
     let Decoded::Request(Request::Run { batch, .. }) = decoded else { panic!("not a run") };

@@ -119,6 +119,7 @@ impl Group {
         match input {
             GroupInput::ConnectionClosed { connection } => {
                 self.tasks.drop_waits(connection);
+                self.reads.listings.close(connection);
                 self.snapshots.backups.end(&mut core.outputs, connection);
             }
             GroupInput::PeerConnected(node, program) => {
@@ -437,7 +438,8 @@ impl Group {
     }
 
     /// Says whether the next entries have to record their events.
-    pub(crate) fn listen(&mut self, interests: Interests) {
+    pub(crate) fn listen(&mut self, mut interests: Interests) {
+        interests.keys |= self.reads.listings.len() > 0;
         self.core.fsm.omit_changes(!interests.keys);
         self.applier.interests = interests;
         self.core.raft.watch_commits(interests.any());
@@ -450,6 +452,7 @@ impl Group {
             self.has_skipped_events = false;
             events.insert(0, Event::Gap);
         }
+        self.reads.listings.on_events(&events);
         events
     }
 
@@ -482,6 +485,7 @@ impl Group {
             self.snapshots.give_up_transfers(core);
             core.outputs.queue.push_back(GroupOutput::Faulted(error));
             core.lose_writes(|_| true);
+            self.reads.listings.end_after_fault(core);
         }
 
         has_more_work |= self.snapshots.budget_disk(core, now.time);
@@ -541,7 +545,10 @@ impl Group {
     /// Number of requests that wait in the group.
     fn pending_requests(&self) -> usize {
         let others = self.tasks.deadlines().len() + self.snapshots.backups.deadlines().count();
-        self.core.proposals.writes.len() + self.reads.long_calls.len() + others
+        self.core.proposals.writes.len()
+            + self.reads.long_calls.len()
+            + self.reads.listings.len()
+            + others
     }
 
     /// Whether this node stops, and its clients may not know yet that it has handed leadership over.

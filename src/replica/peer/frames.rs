@@ -64,6 +64,11 @@ const WITH_DEDUP_TABLE: u8 = 4;
 /// This kind of calls stands for CLIENT NO-TOUCH. It follows the table, and precedes the true kind.
 const WITH_NO_TOUCH: u8 = 5;
 
+/// These kinds of calls follow that one, in this order. The first precedes the version of absent watched
+/// keys, and the second asks for the keys that scripts have read.
+const WITH_ABSENT_KEYS: u8 = 6;
+const WITH_READ_KEYS: u8 = 7;
+
 /// The nodes at both ends of a connection. They are part of the checksum of every frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Endpoints {
@@ -254,7 +259,9 @@ fn encode_forward(forward: &Forward, buffer: &mut Vec<u8>) {
 }
 
 pub(super) fn encode_auth_context(auth: &AuthContext, buffer: &mut Vec<u8>) {
-    let AuthContext { login, calls, dedup_table, no_touch, .. } = auth;
+    let AuthContext {
+        login, calls, dedup_table, no_touch, absent_through, wants_read_keys, ..
+    } = auth;
     (login.user, login.password.map_or(0, u64::from)).encode(buffer);
 
     if let Some(table) = dedup_table {
@@ -262,6 +269,12 @@ pub(super) fn encode_auth_context(auth: &AuthContext, buffer: &mut Vec<u8>) {
     }
     if *no_touch {
         buffer.put_u8(WITH_NO_TOUCH);
+    }
+    if let Some(version) = absent_through {
+        (WITH_ABSENT_KEYS, version.get()).encode(buffer);
+    }
+    if *wants_read_keys {
+        buffer.put_u8(WITH_READ_KEYS);
     }
 
     match calls {
@@ -295,6 +308,16 @@ pub(super) fn decode_auth_context(reader: &mut Reader) -> Result<AuthContext, Ma
     if no_touch {
         kind = reader.u8()?;
     }
+    let mut absent_through = None;
+    if kind == WITH_ABSENT_KEYS {
+        absent_through =
+            Some(reader.u64()?.try_into().or(Err(Malformed("no key has the version 0")))?);
+        kind = reader.u8()?;
+    }
+    let wants_read_keys = kind == WITH_READ_KEYS;
+    if wants_read_keys {
+        kind = reader.u8()?;
+    }
 
     let calls = match kind {
         0 => None,
@@ -310,6 +333,8 @@ pub(super) fn decode_auth_context(reader: &mut Reader) -> Result<AuthContext, Ma
     Ok(AuthContext {
         dedup_table,
         no_touch,
+        absent_through,
+        wants_read_keys,
         ..AuthContext::new(login, calls.unwrap_or(Calls::Implied))
     })
 }

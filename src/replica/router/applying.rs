@@ -40,6 +40,7 @@ impl Router {
         if group.confirm_reads() {
             clients.catch_ups.confirm(group.confirmed_read(), &mut clients.outbox.replies);
             turn.has_more_work |= clients.connections.serve_ready_reads(group, now);
+            turn.has_more_work |= group.continue_listings();
         }
         group.look_after_state(now, turn);
     }

@@ -18,6 +18,7 @@ use super::requests::timeouts::Timeouts;
 use super::tracking::watches::Watches;
 use crate::acl::AuthContext;
 use crate::raft::{ReadId, Time};
+use crate::replica::group::requests::listings::is_listing;
 use crate::replica::group::requests::pending::{linearizable_reads_of, reads_of};
 use crate::replica::group::{
     Counts, DefragCursor, Group, Input, Now, PeerMessage, ReadPermit, WaitedRead,
@@ -247,6 +248,7 @@ impl Router {
             || self.hold.is_some()
             || indeterminate.holds_back(request)
             || Watches::concern(auth, batch)
+            || is_listing(batch, auth)
             || cluster_clients.may_redirect(self.group.raft(), connections.now, connection, auth)
             || !self.shards.lets_pass(connection, batch)
     }

@@ -12,6 +12,7 @@ use crate::commands;
 use crate::fsm::entries::import_step::step_of;
 use crate::fsm::sharding::moves::slot_at;
 use crate::raft::Time;
+use crate::replica::group::requests::listings::is_listing;
 use crate::replica::group::requests::pending::PendingRequest;
 use crate::request::call::pubsub::{Changes, changes_of};
 use crate::request::shards::moved::{Moved, cluster_address};
@@ -345,6 +346,10 @@ impl Client {
 
         let is_transaction = matches!(auth.calls, Calls::Many(_));
         match batch.commands[..] {
+            [_] if is_listing(batch, auth) => return self.way_of_listing(request.clone()),
+            [Command::RandomKey { seed, .. }] if !is_transaction => {
+                return self.way_of_random_key(request.clone(), seed);
+            }
             [Command::Scan { cursor, .. } | Command::ScanKind { cursor, .. }]
                 if !is_transaction =>
             {
@@ -364,6 +369,20 @@ impl Client {
         }
         let batch = batch.clone();
         Way::reply_by(async |cx| split::run(cx, batch).await)
+    }
+
+    fn way_of_listing(&self, request: Request) -> Way {
+        if self.knows_slots {
+            return Way::reply_by(async |cx| whole::list_own(cx, request).await);
+        }
+        Way::reply_by(async |cx| whole::list(cx, request).await)
+    }
+
+    fn way_of_random_key(&self, request: Request, seed: u64) -> Way {
+        if self.knows_slots {
+            return Way::reply_by(async |cx| whole::scan_own(cx, request).await);
+        }
+        Way::reply_by(async move |cx| whole::random_key(cx, request, seed).await)
     }
 
     fn way_of_scan(&self, request: Request, cursor: u64) -> Way {

@@ -318,18 +318,6 @@ catalogue! {
         "notify-keyspace-events has the letters"
         " {letters}, whose events are never sent: subscribe to the events of whole keys instead"
         => "Remove these letters with CONFIG SET, and subscribe to the events of whole keys.";
-    TextSetWithOptions = text_set_with_options(address), Warning:
-        "client {address} has sent a SET"
-        " that ends in options of Redis, such as NX or EX, which the text protocol doesn't \
-         have: start the nodes with --plain-lines redis, or with --plain-lines text if they are \
-         a part of the value"
-        => "Start the nodes with --plain-lines redis, or with --plain-lines text if the options \
-            are a part of the value. The warning lasts for an hour.";
-    SaveIgnored = save_ignored(), Notice:
-        "a client has sent SAVE or BGSAVE"
-        ", which write no dump.rdb here: take backups with `cachecli backup`"
-        => "Use `cachecli backup` in any job that copies dump.rdb, because that file is stale. The \
-            notice ends two days after the last such command, or at a restart.";
     IoThreadsReorder = io_threads_reorder(count), Notice:
         "a client blocks or subscribes"
         ", but {count} I/O threads keep no order between connections, so Celery can hang, and a job \

@@ -36,8 +36,8 @@ pub struct ClientFlags {
     /// The protocol of plain lines: text or redis.
     ///
     /// It applies to a connection that sends only lines that both the text protocol and Redis know,
-    /// such as `SET k v EX 60`. To `text`, the value is `v EX 60`. Default: text, but such a
-    /// line is refused.
+    /// such as `SET k v EX 60`. To `text`, the value is `v EX 60`. By default, the first lines decide, and
+    /// such a line has Redis' effect or is refused.
     #[arg(long, env = "CACHED_PLAIN_LINES", value_name = "PROTOCOL",
           value_parser = ["text", "redis"])]
     plain_lines: Option<String>,
@@ -134,8 +134,8 @@ impl ClientFlags {
             keepalive: Duration::from_secs(self.tcp_keepalive_s.into()),
             plain_lines: match self.plain_lines.as_deref() {
                 Some("redis") => PlainLines::Redis,
-                Some(_) => PlainLines::ChosenText,
-                None => PlainLines::Text,
+                Some(_) => PlainLines::Text,
+                None => PlainLines::Guess,
             },
             is_sentinel_open: self.sentinel_access == "open",
             ..ClientLimits::default()

@@ -165,11 +165,16 @@ impl EventLoop {
             inbox.request_turn();
         });
 
+        let mut owes_ready_line = self.settings.like_redis.is_some();
         self.turn_timer.begin();
         loop {
             let effects = self.turn()?;
             if let Some(start) = supervised.take_if(|_| has_started(self.router.group())) {
                 start.finish();
+            }
+            if owes_ready_line && self.router.availability(platform::now().time).error().is_none() {
+                owes_ready_line = false;
+                like_redis::print_ready_line();
             }
 
             // A connection closes only after its client has received all replies.

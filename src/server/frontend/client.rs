@@ -35,6 +35,8 @@ pub struct Client {
     pub has_stalled: bool,
     /// The name, library and state of the client.
     pub description: ClientDescription,
+    /// The fingerprints of the keys that it watches.
+    pub watched_keys: Vec<u64>,
     /// Whether it has sent MONITOR.
     pub is_monitor: bool,
     /// Whether its MONITOR output is held back until the node has caught up.
@@ -66,6 +68,7 @@ impl Client {
             own_bytes: 0,
             has_stalled: false,
             description: ClientDescription::default(),
+            watched_keys: Vec::new(),
             is_monitor: false,
             awaits_catch_up: false,
             gate: Gate::default(),

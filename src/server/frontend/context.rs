@@ -1,5 +1,6 @@
 //! The view that a connection and its codec have of their front end, and of the whole node.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,7 +35,7 @@ use crate::request::directory::Directory;
 use crate::request::guards::Guards;
 use crate::request::tracking::Note;
 use crate::request::warnings::Warning;
-use crate::request::{Availability, Declaration, Health, Security, Status};
+use crate::request::{Availability, Declaration, Health, Key, Security, Status};
 use crate::types::Unblock;
 use crate::types::hidden::sources::ScriptCounts;
 
@@ -205,12 +206,12 @@ impl NodeContext for ConnectionContext<'_> {
             disk_used_bytes: counts.disk_used_bytes,
             disk_free_bytes: counts.disk_free_bytes,
             is_tls_only: common.tls.as_ref().is_some_and(|tls| tls.is_only()),
-            has_ignored_save: self.shared.has_ignored_save(self.now),
             was_reached: counts.was_reached,
             tracked: counts.tracked,
             shards: counts.shards,
             election_timeout: counts.election_timeout,
             uptime_s: (self.now - self.shared.started_at).as_secs(),
+            started_s: self.shared.started_s,
             port: common.port,
             io_threads: self.shared.members.len(),
             memory: self.host.memory_limit(),
@@ -246,13 +247,15 @@ impl NodeContext for ConnectionContext<'_> {
         counts.misses = misses.saturating_sub(self.common.counts_at_reset.misses);
         counts.denials = self.shared.denials.lock().counts;
 
+        let mut watched_keys = HashSet::<u64>::new();
         self.visit_all(|common| {
             counts.add(&common.client_counts());
             for client in common.clients.values() {
                 counts.watching_clients += u64::from(client.description.watched > 0);
-                counts.watched_keys += client.description.watched as u64;
+                watched_keys.extend(&client.watched_keys);
             }
         });
+        counts.watched_keys = watched_keys.len() as u64;
         counts
     }
 
@@ -480,7 +483,14 @@ impl NodeContext for ConnectionContext<'_> {
         if description.is_subscriber() {
             self.shared.note_need_for_order();
         }
+        if description.watched == 0 {
+            self.client().watched_keys = Vec::new();
+        }
         self.client().description = description;
+    }
+
+    fn note_watched(&mut self, key: &Key) {
+        self.client().watched_keys.push(key.fingerprint());
     }
 
     fn note_command(&mut self, name: &'static str) -> bool {
@@ -561,10 +571,6 @@ impl NodeContext for ConnectionContext<'_> {
             disk: self.shared.disk_space.get().and_then(|disk_space| disk_space()),
         };
         metrics.text(status, &node, is_open_metrics)
-    }
-
-    fn note_ignored_save(&mut self) {
-        self.shared.note_ignored_save(self.now);
     }
 
     fn purge_memory(&mut self) {

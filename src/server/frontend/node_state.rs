@@ -7,7 +7,6 @@
 //! further lock. No thread waits for a lock while it holds one of the logs.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -30,15 +29,6 @@ use crate::request::client_list::NamedClient;
 use crate::request::guards::Guards;
 use crate::request::warnings::{self, Level, Warning};
 
-/// The minimum time between two warnings about options in a text SET.
-const OPTIONS_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The time for which the status shows such a warning.
-pub(super) const OPTIONS_SHOWN_FOR: Duration = Duration::from_secs(3600);
-
-/// The time for which the status shows the notice about SAVE. It spans two runs of a daily job.
-const SAVE_SHOWN_FOR: Duration = Duration::from_secs(2 * 24 * 3600);
-
 /// One front end, as the others reach it.
 pub(super) struct Member {
     pub common: Mutex<Common>,
@@ -55,6 +45,8 @@ pub struct Shared {
     pub(super) editing: Mutex<()>,
     pub(crate) budget: Budget,
     pub(super) started_at: Instant,
+    /// The same time in seconds since 1970.
+    pub(super) started_s: u64,
     pub(super) monitors: Monitors,
     pub(crate) named: NamedClients,
     /// The durations that `/metrics` shows.
@@ -69,12 +61,8 @@ pub struct Shared {
     pub(super) denials: Mutex<DenialLog>,
     pub(super) failed_logins: Mutex<FailedLogins>,
     ignored_settings: Mutex<BTreeMap<&'static str, String>>,
-    /// The last warning about options in a text SET, and its time.
-    options_warning: Mutex<Option<(Instant, Warning)>>,
     /// The server's warnings about this node's own settings and files.
     lasting_warnings: Mutex<Vec<Warning>>,
-    /// The time of the last SAVE or BGSAVE.
-    saved_at: Mutex<Option<Instant>>,
     /// Whether a client has blocked or subscribed, although the node has I/O threads.
     lacks_needed_order: AtomicBool,
     /// The last reply to TIME, in microseconds.
@@ -93,6 +81,7 @@ impl Shared {
             visit: Mutex::default(),
             editing: Mutex::default(),
             started_at: Instant::now(),
+            started_s: now_s(),
             monitors: Monitors::default(),
             named: NamedClients::default(),
             durations: Durations::default(),
@@ -103,9 +92,7 @@ impl Shared {
             denials: Mutex::default(),
             failed_logins: Mutex::default(),
             ignored_settings: Mutex::default(),
-            options_warning: Mutex::default(),
             lasting_warnings: Mutex::default(),
-            saved_at: Mutex::default(),
             lacks_needed_order: false.into(),
             last_time_us: 0.into(),
             accepted: 0.into(),
@@ -217,29 +204,6 @@ impl Shared {
         self.ignored_settings.lock().insert(name, value);
     }
 
-    /// Warns that a client has sent a text SET that ends in options of Redis.
-    pub(super) fn warn_of_options(&self, client: SocketAddr, now: Instant) {
-        let mut last = self.options_warning.lock();
-        if last.as_ref().is_none_or(|(at, _)| now >= *at + OPTIONS_INTERVAL) {
-            let warning = warnings::text_set_with_options(client);
-            log::warn!("{warning}");
-            *last = Some((now, warning));
-        }
-    }
-
-    /// Notes a SAVE or BGSAVE. It logs the notice unless the status shows that already.
-    pub(super) fn note_ignored_save(&self, now: Instant) {
-        if !self.has_ignored_save(now) {
-            log::warn!("{}", warnings::save_ignored());
-        }
-        *self.saved_at.lock() = Some(now);
-    }
-
-    /// Whether the status shows the notice about SAVE and BGSAVE.
-    pub(super) fn has_ignored_save(&self, now: Instant) -> bool {
-        self.saved_at.lock().is_some_and(|at| now < at + SAVE_SHOWN_FOR)
-    }
-
     /// Notes that a client blocks or subscribes. It may then rely on an order between connections,
     /// which I/O threads don't keep.
     pub(super) fn note_need_for_order(&self) {
@@ -255,17 +219,8 @@ impl Shared {
     }
 
     /// The warnings that the front ends add to the node's status.
-    pub(super) fn warnings(&self, now: Instant) -> impl Iterator<Item = Warning> {
-        let mut warnings = Vec::new();
-        let options_warning = self.options_warning.lock().clone();
-        if let Some((at, warning)) = options_warning
-            && now < at + OPTIONS_SHOWN_FOR
-        {
-            warnings.push(warning);
-        }
-
-        warnings.extend(self.lasting(|level| level != Level::Notice));
-        warnings.into_iter()
+    pub(super) fn warnings(&self) -> Vec<Warning> {
+        self.lasting(|level| level != Level::Notice)
     }
 
     /// The notices about this node. They aren't in the status, so they fire no alert.
@@ -291,22 +246,4 @@ pub fn now_s() -> u64 {
 /// Milliseconds since 1970.
 pub fn now_ms() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_notice_about_save_ends_two_days_after_the_last_one() {
-        let shared = Shared::new(std::iter::empty(), 0);
-        let start = Instant::now();
-        let hour = |count: u64| start + Duration::from_secs(3600 * count);
-        assert!(!shared.has_ignored_save(start));
-
-        shared.note_ignored_save(start);
-        shared.note_ignored_save(hour(24));
-        assert!(shared.has_ignored_save(hour(71)));
-        assert!(!shared.has_ignored_save(hour(72)));
-    }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::key::Key;
+use crate::types::slots::Slots;
 
 /// Bytes of unsent pushed messages beyond which a connection is closed.
 pub(crate) const MAX_PUSHED_BYTES: usize = 32 << 20;
@@ -31,6 +32,8 @@ pub enum Event {
     Writer(Option<Writer>),
     /// One database was cleared, or all.
     Flushed(Option<u8>),
+    /// This shard has received slots. Their keys have no events of their own.
+    SlotsArrived(Slots),
     /// A message for the subscribers of this node.
     Message {
         /// The name of the channel.

@@ -114,6 +114,8 @@ pub enum Route {
     Split,
     /// It counts the keys of all shards, whereas the counts of INFO are those of one.
     Count,
+    /// It lists the keys of all shards, each as of one moment.
+    List,
     /// It reads the functions or the subscriptions, which the first shard has.
     First,
     /// It concerns the stored scripts, which all shards have. It goes to the first, unless that is down.

@@ -23,7 +23,7 @@ const UNLIMITED: &str = "no value in memory exceeds the unlimited budget";
 /// The servers that can load a file. They differ in how they store the expiry times of fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
-    /// Redis from 7.0 on, and Valkey. Fields can't have expiry times.
+    /// Redis from 7.0 on, and Valkey. Fields can't have expiry times, and consumers no active times.
     Common,
     /// Redis from 7.4 on.
     Redis,

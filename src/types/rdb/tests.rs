@@ -40,6 +40,19 @@ fn assert_round_trip(keys: &mut Keys) {
     assert_eq!(dump(&mut other), Some(payload));
 }
 
+#[test]
+fn a_consumer_that_has_never_read_stays_inactive_in_a_payload() {
+    let mut keys = Keys::default();
+    keys.run("XGROUP CREATE k g 0 MKSTREAM");
+    keys.run("XGROUP CREATECONSUMER k g idle");
+    let consumers = keys.run("XINFO CONSUMERS k g");
+    assert!(consumers.contains("-1"), "{consumers}");
+
+    let payload = dump(&mut keys).unwrap();
+    assert_eq!(restore(&mut keys, &payload), "OK");
+    assert_eq!(keys.run("XINFO CONSUMERS k g"), consumers);
+}
+
 fn string(bytes: &[u8]) -> Vec<u8> {
     [&[0x80], &(bytes.len() as u32).to_be_bytes()[..], bytes].concat()
 }

@@ -1,5 +1,5 @@
-//! Encodes a value in the simplest form that Redis 7.0 reads. Hash fields with expiry times
-//! need Redis 7.4.
+//! Encodes a value in the simplest form that Redis 7.0 reads. The active times of a stream's consumers
+//! need Redis 7.2, and hash fields with expiry times need Redis 7.4.
 
 use bytes::BufMut;
 
@@ -10,8 +10,7 @@ use crate::types::collection::{Kind, Rows, joined};
 use crate::types::stream::{BLOCK_BYTES, BLOCK_ENTRIES, Counters, Group, Id, StreamEntry};
 use crate::types::{Content, hash, set, sorted_set};
 
-/// Returns the code of a value, followed by its encoding. Only [`Dialect::Valkey`] differs, and
-/// only for a hash with expiry times.
+/// Returns the code of a value, followed by its encoding.
 pub fn value(dialect: Dialect, data: &Data, content: &Content) -> Outcome<Vec<u8>> {
     match content {
         Content::String(bytes) => data.spend_bytes(2 * bytes.len())?,
@@ -37,7 +36,7 @@ pub fn value(dialect: Dialect, data: &Data, content: &Content) -> Outcome<Vec<u8
             })
         }
         Content::Rows(Kind::Hash, hash) => out.hash(hash, dialect),
-        Content::Rows(Kind::Stream, stream) => out.code(code::STREAM_2).stream(stream),
+        Content::Rows(Kind::Stream, stream) => out.stream(stream, dialect),
     }?;
     Ok(out.bytes)
 }
@@ -85,7 +84,13 @@ impl Encoder<'_> {
         })
     }
 
-    fn stream(&mut self, stream: &Rows) -> Outcome<()> {
+    fn stream(&mut self, stream: &Rows, dialect: Dialect) -> Outcome<()> {
+        // Without active times, a consumer was last active when it was last seen.
+        let mut consumers = Group::all(stream).flat_map(|group| group.consumers(stream));
+        let has_active_times = dialect != Dialect::Common
+            && consumers.any(|consumer| consumer.active_ms != consumer.seen_ms);
+        self.code(if has_active_times { code::STREAM_3 } else { code::STREAM_2 });
+
         self.number(blocks(stream).count() as u64);
         for entries in blocks(stream) {
             self.block(&entries)?;
@@ -108,6 +113,9 @@ impl Encoder<'_> {
             out.each(group.consumers(stream), |out, consumer| {
                 out.string(consumer.name)?;
                 out.bytes.put_i64_le(consumer.seen_ms);
+                if has_active_times {
+                    out.bytes.put_i64_le(consumer.active_ms);
+                }
                 out.each(consumer.pending(stream, ..), |out, pending| {
                     out.raw(&pending.id.0.to_be_bytes())
                 })

@@ -584,6 +584,22 @@ mutants_of_replication_and! {
     RestoreBelowEarlierRestore,
     /// A sentinel that is cut off also names the voters that are cut off with it.
     StandInsOnOwnSide,
+    /// The leader checks absent watched keys only against the applied entries.
+    WatchIgnoresUnapplied,
+    /// The store keeps no record of a removed key.
+    RemovalsForgotten,
+    /// An EXEC that only reads isn't checked where it reads.
+    ReadingExecUnchecked,
+    /// Each EXEC that pops its absent watched key waits for the commit of the last one.
+    WatchedPopsUnpredicted,
+    /// KEYS doesn't correct what it has scanned.
+    ListingIgnoresChanges,
+    /// A client may cache the reply of a script that has read undeclared keys.
+    UndeclaredKeysCached,
+    /// The random writes of one millisecond make the same choice.
+    WritesShareSeed,
+    /// A subscription gets the message of a write that precedes it in its pipeline.
+    OwnMessageBeforeSubscription,
     /// A full session of format 1 keeps its small replies.
     OldSmallRepliesKept,
     /// An entry of format 1 may have a reply of 128 MiB.
@@ -628,4 +644,8 @@ mutants_of_replication_and! {
     OldSerialsBased,
     /// A relink of format 5 skips serial numbers.
     OldRelinkSkipsSerials,
+    /// A write of format 6 takes a seed from its index.
+    OldWritesSeeded,
+    /// A DUMP of format 6 has the active times of consumers.
+    OldDumpHasActiveTimes,
 }

@@ -1,6 +1,7 @@
 //! Setups that are common with Redis start a node, and have their effect.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
@@ -113,4 +114,15 @@ fn the_command_lines_of_cached_and_hraftd_start_a_node() {
         wait_reply(&mut site.run(command), "SET key value", "+OK");
         assert!(fs::exists(site.path("old/identity")).unwrap());
     }
+}
+
+#[test]
+fn the_line_for_launchers_is_printed_once_ping_succeeds() {
+    let mut site = Site::new();
+    let mut client = site.start(&[]);
+
+    let stdout = site.node.as_mut().unwrap().stdout.take().unwrap();
+    let line = BufReader::new(stdout).lines().next().unwrap().unwrap();
+    assert!(line.contains("Ready to accept connections"), "{line}");
+    assert_eq!(ask(&mut client, "PING").text(), "+PONG");
 }

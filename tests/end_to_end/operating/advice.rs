@@ -77,8 +77,12 @@ fn info_counts_watched_keys_and_fields_that_expire() {
     for command in ["SELECT 3", "WATCH a b", "HSET h f 1 g 2", "HEXPIRE h 1000 FIELDS 1 f"] {
         ask(operator, command);
     }
+    let other = &mut RespClient::to(&cluster.nodes[0].address);
+    for command in ["SELECT 3", "WATCH b c"] {
+        ask(other, command);
+    }
     let info = ask(operator, "INFO");
-    for field in ["watching_clients:1", "total_watched_keys:2", "avg_ttl=0,subexpiry=1"] {
+    for field in ["watching_clients:2", "total_watched_keys:3", "avg_ttl=0,subexpiry=1"] {
         assert!(info.contains(field), "{field}: {info}");
     }
     ask(operator, "HPEXPIRE h 1 FIELDS 1 f");

@@ -511,7 +511,8 @@ fn consoles_and_scripts_get_the_replies_that_they_expect() {
         ("MODULE LIST", "*[]"),
         ("FUNCTION LIST", "*[]"),
         ("INFO stats", "ninstantaneous_ops_per_sec:"),
-        ("BGSAVE", "+Background saving started"),
+        ("SAVE", "`cachecli backup`"),
+        ("BGSAVE SCHEDULE", "`cachecli export`"),
         ("INCRBYFLOAT f +inf", "-ERR increment would produce NaN or Infinity"),
         ("SET f text", "+OK"),
         ("INCRBYFLOAT f -inf", "-ERR value is not a valid float"),
@@ -535,6 +536,13 @@ fn consoles_and_scripts_get_the_replies_that_they_expect() {
     }
     let saved_at_s: u64 = ask(wire, "LASTSAVE")[1..].parse().expect("a number");
     assert!(UNIX_EPOCH.elapsed().expect("a clock").as_secs().abs_diff(saved_at_s) < 600);
+    eventually("the clock has passed the start", || {
+        let time = ask(wire, "TIME");
+        if time.contains(&format!("${saved_at_s} ")) { Err(time) } else { Ok(()) }
+    });
+    assert_eq!(ask(wire, "LASTSAVE"), format!(":{saved_at_s}"));
+    assert!(ask(wire, "INFO persistence").contains(&format!("rdb_last_save_time:{saved_at_s}")));
+
     let info = ask(wire, "INFO memory");
     let shown = info.split("used_memory_rss:").nth(1).and_then(|it| it.split('\\').next());
     let shown: u64 = shown.and_then(|it| it.parse().ok()).expect("a number");

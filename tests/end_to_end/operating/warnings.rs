@@ -1,9 +1,8 @@
 //! The codes of warnings and notices in `/status`, `/metrics` and `cachecli status`.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::support::processes::{Cluster, Node, cachecli_command};
-use crate::support::resp_client::RespClient;
 
 fn http_status(node: &Node) -> Value {
     let response = node.http_get("/status");
@@ -33,28 +32,6 @@ fn assert_shows_only(node: &Node, code: &str, severity: &str) {
     let sample =
         format!("raftcache_active_warnings{{code=\"{code}\",severity=\"{severity}\"}} 1\n");
     assert!(node.http_get("/metrics").contains(&sample));
-}
-
-#[test]
-fn save_and_bgsave_cause_a_notice_that_fires_no_alert() {
-    for (command, reply) in [("SAVE", "+OK"), ("BGSAVE", "+Background saving started")] {
-        let cluster = Cluster::one(&[]);
-        let node = &cluster.nodes[0];
-        let mut client = RespClient::to(&node.address);
-        assert!(client.ask(&[command, "wrong"]).text().starts_with("-ERR"));
-        assert_eq!(http_status(node)["warning_details"], json!([]));
-
-        for _ in 0..2 {
-            assert_eq!(client.ask(&[command]).text(), reply);
-        }
-        assert_shows_only(node, "save_ignored", "notice");
-        assert!(tool_status(node, &[]).contains("notice: node1: a client has sent SAVE"));
-        node.wait_log("cachecli backup");
-        assert_eq!(node.log().matches("cachecli backup").count(), 1);
-
-        assert_eq!(http_status(node)["health"], "ok");
-        assert!(node.http_get("/metrics").contains("\nraftcache_warnings 0\n"));
-    }
 }
 
 #[test]

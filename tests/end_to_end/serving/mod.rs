@@ -17,6 +17,7 @@ mod monitor;
 mod notifications;
 mod one_node;
 mod pubsub;
+mod random_choices;
 mod scripts;
 mod sentinel;
 mod small_replies;

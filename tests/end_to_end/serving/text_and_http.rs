@@ -136,17 +136,20 @@ fn a_text_line_that_is_too_long_gets_an_error() {
     let mut wire = Wire::to(&cluster.nodes[0]);
     // The line is only one byte too long. Bytes that the node leaves unread could make the system
     // reset the connection before the client has read the error.
-    wire.send(&[&b"SET a 1\nSET b "[..], &[b'x'; (64 << 10) - 5]].concat());
+    wire.send(&[&b"SET a 1 2\nSET b "[..], &[b'x'; (64 << 10) - 5]].concat());
     let rest = wire.rest();
     assert_eq!(String::from_utf8_lossy(&rest), "Success\nERR line too long\n");
     assert_eq!(cluster.user().get("b"), Ok(None));
 }
 
-/// Such a file is larger than the node's search for the end of `redis-cli --pipe`.
 #[test]
 fn a_file_of_100_mb_in_plain_lines_is_read_as_redis_reads_it() {
     let value = "v".repeat(50_000);
-    for (flags, first_line) in [(&["--plain-lines=redis"][..], "SET a 1"), (&[], "SELECT 0")] {
+    for (flags, first_line) in [
+        (&["--plain-lines=redis"][..], "SET a 1"),
+        (&["--plain-lines=text"], "SELECT 0"),
+        (&[], "SET a 1\r"),
+    ] {
         let cluster = Cluster::one(flags);
         let mut wire = Wire::to(&cluster.nodes[0]);
         wire.send(format!("{first_line}\n").as_bytes());
@@ -154,14 +157,6 @@ fn a_file_of_100_mb_in_plain_lines_is_read_as_redis_reads_it() {
         let replies = "+OK\r\n".repeat(2001) + ":50000\r\n:1\r\n";
         assert_reply(&mut wire, "STRLEN k0\nPERSIST k0\n", &replies);
     }
-}
-
-#[test]
-fn the_log_names_the_flag_when_many_plain_lines_go_to_the_text_protocol() {
-    let cluster = Cluster::one(&[]);
-    let (node, lines) = (&cluster.nodes[0], "SET k a value\n".repeat(1500));
-    assert_reply(&mut Wire::to(node), &lines, &"Success\n".repeat(1500));
-    node.wait_log("--plain-lines redis");
 }
 
 /// Checks what a node tells about itself and the others.

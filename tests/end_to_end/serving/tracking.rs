@@ -4,7 +4,7 @@ use super::notifications::{check, connect, steady_cluster};
 use crate::support::processes::eventually;
 
 /// Each part begins without tracking. Client 0 tracks, 1 writes, and 2 is a target for REDIRECT.
-const MODES: [&str; 8] = [
+const MODES: [&str; 11] = [
     "0 CLIENT TRACKING ON => +OK
      0 MGET a b => *[_ _]
      0 HLEN h => :0
@@ -48,8 +48,22 @@ const MODES: [&str; 8] = [
      0 => *[$c]",
     "0 CLIENT TRACKING ON => +OK
      0 EVAL \"return redis.call('strlen', KEYS[1])\" 1 a => :0
+     0 PING => +PONG
      1 SET a 1 => +OK
      0 => *[$a]",
+    // A reply that depends on a key which isn't tracked must not stay in the cache.
+    "0 CLIENT TRACKING ON => +OK
+     0 EVAL \"return redis.call('strlen', 'b')\" 1 a => :0
+     0 => >[$invalidate *[$b $a]]",
+    "0 CLIENT TRACKING ON => +OK
+     0 MULTI => +OK
+     0 EVAL_RO \"return redis.call('strlen', 'b')\" 0 => +QUEUED
+     0 EXEC => *[:0]
+     0 => >[$invalidate *[$b]]",
+    "0 CLIENT TRACKING ON => +OK
+     1 XADD s 1-1 f v => $1-1
+     0 XREAD BLOCK 1000 STREAMS s 0 => $1-1
+     0 => >[$invalidate *[$s]]",
     "0 CLIENT TRACKING ON => +OK
      0 CONFIG SET tracking-table-max-keys 2 => +OK
      0 EXISTS a b c => :0

@@ -1,5 +1,7 @@
 //! What clients can do at any node. Of two shards, the first has the key `b`, and the second `a`.
 
+use std::collections::BTreeSet;
+
 use super::{Shards, ask, check, cluster_address};
 use crate::serving::large_replies::pipeline_through_outage;
 use crate::support::processes::eventually;
@@ -122,6 +124,30 @@ fn commands_on_several_slots_are_split_or_refused() {
         ["incr a", "incr a", "flushall", "incr a"].map(|it| shards.cli(0, it)),
         ["1\n", "2\n", "OK\n", "1\n"]
     );
+}
+
+#[test]
+fn keys_lists_each_key_once_while_slots_move_and_randomkey_reaches_all_shards() {
+    let shards = Shards::start(2, 1, &[]);
+    let client = &mut shards.client(0);
+    check(client, &format!("MSET {} => +OK", numbered(30_000, |i| format!("{i} {i:0400}"))));
+
+    let mut listings = 0;
+    std::thread::scope(|scope| {
+        let adding = scope.spawn(|| shards.add(1));
+        while !adding.is_finished() {
+            let reply = client.ask(&["KEYS", "*"]);
+            let Reply::Many(_, all) = reply else { panic!("{}", reply.text()) };
+            let distinct = BTreeSet::from_iter(all.iter().map(Reply::text));
+            assert_eq!([all.len(), distinct.len()], [30_000; 2]);
+            listings += 1;
+        }
+    });
+    assert!(listings > 1);
+
+    check(client, "FLUSHALL => +OK\nRANDOMKEY => $-1\nMSET a 1 b 1 => +OK");
+    let chosen = BTreeSet::from_iter((0..60).map(|_| ask(client, "RANDOMKEY")));
+    assert_eq!(Vec::from_iter(chosen), ["$a", "$b"]);
 }
 
 #[test]

@@ -177,6 +177,25 @@ pub fn read_group_claims(log: &mut Recorder) {
     });
 }
 
+/// In format 6, the choice doesn't depend on the index.
+pub fn seeded_writes(log: &mut Recorder) {
+    log.around(Format::V7, |log| {
+        let members = Vec::from_iter((0..50).map(|number| number.to_string())).join(" ");
+        log.call(&format!("SADD prizes {members}"));
+        log.call("SPOP prizes 20");
+    });
+}
+
+/// In format 6, the payload lacks the active time of a consumer that was seen again later.
+pub fn active_times_in_dump(log: &mut Recorder) {
+    log.around(Format::V7, |log| {
+        fill_stream(log);
+        log.call("XGROUP CREATECONSUMER stream group idle");
+        let dump = Command::Call(Call::parse(0, &["DUMP", "stream"]).unwrap());
+        log.run(vec![increment("count"), dump]);
+    });
+}
+
 const FIRST: ShardId = 1;
 const SECOND: ShardId = 2;
 

@@ -11,7 +11,7 @@ use super::network::Frame;
 use crate::plan::Fault;
 use crate::rates::PipeId;
 use crate::tunnels::End;
-use crate::unknown;
+use crate::{unknown, watches};
 
 /// The largest number of events in a run. More mean that it is stuck in a loop.
 const EVENTS: u64 = 3_000_000;
@@ -154,6 +154,11 @@ pub enum Event {
     /// A client sends one write, or looks at its key after UNKNOWN.
     WriteOnce,
     LookAfterUnknown(unknown::Client),
+    /// The steps of a client that watches an absent key, and the writes of other clients.
+    Watch,
+    DisturbWatch,
+    ExecWatched(watches::Client),
+    ExplainFailedExec(watches::Client),
     /// A client sends a command on keys of two slots.
     Split,
     /// Clients send a burst of long or growing writes.
@@ -291,6 +296,10 @@ impl World {
             Event::ClosedSocketTimeout(connection) => self.closed_socket_times_out(connection),
             Event::WriteOnce => self.write_once(),
             Event::LookAfterUnknown(client) => self.look_after_unknown(client),
+            Event::Watch => self.begin_watch(),
+            Event::DisturbWatch => self.disturb_watch(),
+            Event::ExecWatched(client) => self.exec_watched(client),
+            Event::ExplainFailedExec(client) => self.explain_failed_exec(client),
             Event::Split => self.send_split_request(),
             Event::Load => self.send_load(),
             Event::RollOut => self.roll_out(),

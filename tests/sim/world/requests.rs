@@ -62,6 +62,7 @@ impl World {
         self.capacity.note_reply(ticket, &reply);
         self.closing_reply(ticket, &reply);
         self.unknown_reply(ticket, &reply);
+        self.watch_reply(ticket, &reply);
         self.split_reply(ticket, &reply);
         self.pipeline_reply(ticket, &reply);
         self.worker_reply(ticket, reply);

@@ -134,8 +134,8 @@ fn live_through(
     eprintln!("{}: {} keys", subject.server().name, settings.many_keys);
     write_json(subject.server(), 0..settings.many_keys)?;
     memory.cells.push(Cell::of(subject.server()).with(subject.server().resident_mb()?));
-    // Redis has a file only after this command, which a node ignores.
-    Connection::open(subject.server().addresses[0])?.call(&["SAVE"])?;
+    // Redis has a file only after this command, which a node refuses.
+    let _ = Connection::open(subject.server().addresses[0])?.call(&["SAVE"]);
     // The size on the disk rises and falls between two snapshots.
     let (mut sizes, part) = (Cell::of(subject.server()), settings.many_keys / 10);
     for first in (0..30).map(|step| step % 10 * part) {

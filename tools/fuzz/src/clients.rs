@@ -72,8 +72,8 @@ fn check_recognition(input: &[u8]) {
     }
 
     let mut scanner = LineScanner::default();
-    scanner.scan(beginning, PlainLines::Text);
-    scanner.scan(stream, PlainLines::Text);
+    scanner.scan(beginning, PlainLines::Guess, usize::MAX);
+    scanner.scan(stream, PlainLines::Guess, usize::MAX);
 }
 
 /// Makes an input that has the default limits, and pieces of three bytes.

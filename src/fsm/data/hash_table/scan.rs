@@ -1,4 +1,4 @@
-//! Lists the items of a database in steps, for SCAN, KEYS and RANDOMKEY.
+//! Lists the items of a database in steps, for SCAN and KEYS.
 
 use super::{Slots, extra_weight};
 use crate::fsm::data::item::Item;

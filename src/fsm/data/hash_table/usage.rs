@@ -60,7 +60,7 @@ impl Slots {
         number: u64,
         mut show: impl FnMut(Sampled),
     ) {
-        let Some(first) = self.slot_at(rank) else { return };
+        let Some((first, _)) = self.slot_at(rank) else { return };
         let mut shown = 0;
         for slot in (first..self.slots.len()).chain(0..first) {
             if self.groups[slot / GROUP_SLOTS] == 0 || self.slots[slot].keys == 0 {

@@ -13,7 +13,7 @@ const LENT_DUE_MEMBERS: usize = 4096;
 impl Store {
     /// The number of keys that have expired at `now_ms`, and are not removed yet.
     pub(in crate::fsm) fn count_due_keys(&self, now_ms: u64) -> usize {
-        self.databases.iter().flatten().map(|database| database.expiry.count_due(now_ms)).sum()
+        self.databases.iter().flatten().map(|database| database.count_ended(now_ms)).sum()
     }
 
     /// The number of collections in a database that have a member with an expiry time.

@@ -49,6 +49,10 @@ impl<'a> View<'a> {
         beneath: Beneath<'a>,
         command: &Command,
     ) -> Option<Answer> {
+        if let Command::RandomKey { .. } = command {
+            return self.read(command);
+        }
+
         let db = command.database()?;
         let real = View { now_ms: self.now_ms, ..View::new(beneath.store, 0, self.offset_ms) };
         let opened = || beneath.opened.keys().filter(|key| key.db == db);
@@ -58,6 +62,7 @@ impl<'a> View<'a> {
         let mut is_listed = |key: &Key| self.find_live(key).is_some_and(&mut own_filter);
 
         let mut answer = real.read(command)?;
+        self.scanned_bytes.update(|bytes| bytes + real.scanned_bytes.get());
         match &mut answer {
             Answer::Integer(count) => {
                 for key in opened() {

@@ -6,7 +6,7 @@
 
 use super::{Delay, RUNNING, SpeculativeState, reads_unnamed_keys, steps, tests_version};
 use crate::fsm::entries::import_step::step_of;
-use crate::fsm::execution::execute::{COMMAND_COST_BYTES, Execution};
+use crate::fsm::execution::execute::{COMMAND_COST_BYTES, Execution, ExecutionState};
 use crate::fsm::execution::job::LongCall;
 use crate::fsm::state::Fsm;
 use crate::request::{Answer, Batch, Command, Condition, Key, MAX_PARTS, Reply};
@@ -41,8 +41,7 @@ impl DryRun {
 
     /// Whether each command fits into a turn. A scan goes through all opened keys without a pause.
     pub fn is_possible(batch: &Batch) -> bool {
-        let scans = |step| matches!(step, &Command::Scan { .. } | &Command::ScanKind { .. });
-        !steps(batch).any(scans) || batch.work() <= 2 * MAX_PARTS
+        !steps(batch).any(Command::lists_names) || batch.work() <= 2 * MAX_PARTS
     }
 }
 
@@ -67,6 +66,7 @@ impl SpeculativeState {
         if is_beginning {
             self.store.events.0 = None;
             self.open_keys(fsm, run, max_bytes)?;
+            self.progress = ExecutionState::of_batch(self.seen + 1, fsm.format);
             self.changes.bytes = run.batch.size_bytes();
             self.changes.affects_unopened_keys =
                 run.has_import_step || steps(&run.batch).any(flushes);
@@ -134,10 +134,12 @@ impl SpeculativeState {
 
     /// Whether a finished dry run shows what the entry will do if it gets this index.
     pub fn is_reliable(&self, fsm: &Fsm, run: &DryRun, index: u64) -> bool {
-        // Versions and the random choices of reads follow from the index, which a change of the
-        // members may have taken meanwhile.
-        let uses_random =
-            |step: &Command| matches!(step, Command::Call(call) if call.definition().repeats);
+        // Versions and random choices follow from the index, which a change of the members may have
+        // taken meanwhile.
+        let uses_random = |step: &Command| match step {
+            Command::Call(call) => call.definition().repeats || call.definition().uses_random,
+            _ => false,
+        };
         if index != self.seen + 1
             && (tests_version(&run.batch) || steps(&run.batch).any(uses_random))
         {
@@ -160,7 +162,7 @@ impl SpeculativeState {
 
     /// The progress of the last dry run, which has what is left of its limits.
     #[cfg(test)]
-    pub fn progress(&self) -> &crate::fsm::execution::execute::ExecutionState {
+    pub fn progress(&self) -> &ExecutionState {
         &self.progress
     }
 }

@@ -57,6 +57,7 @@ impl Group {
         }
 
         self.speculation.follow_term(&mut self.core);
+        self.speculation.check_watches(&mut self.core, pending)?;
         // Only this request itself can be the holder of the write lock here.
         if self.core.proposals.is_write_locked() {
             return self.continue_speculation(now, pending, position);

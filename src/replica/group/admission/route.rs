@@ -3,7 +3,8 @@
 
 use crate::raft::{EntryId, NodeId};
 use crate::replica::group::group::Group;
-use crate::replica::group::requests::pending::{PendingRequest, StageResult, Wait};
+use crate::replica::group::requests::listings::is_listing;
+use crate::replica::group::requests::pending::{PendingRequest, StageResult, Wait, batch_of};
 use crate::request::{Consistency, Request};
 
 /// The facts that only the router knows about a request's way to the leader.
@@ -55,6 +56,12 @@ impl Group {
             && (self.can_get_read_index() || *consistency == Consistency::Stale)
         {
             return Ok(self.core.raft.id());
+        }
+
+        // KEYS may take longer than a node waits for the leader.
+        let lists_keys = |batch| is_listing(batch, &pending.auth);
+        if position.follows_forward && batch_of(&pending.request).is_some_and(lists_keys) {
+            return Err(Wait::OwnForwards.into());
         }
 
         let leader = self.find_leader(position)?;

@@ -155,7 +155,7 @@ impl Group {
                 return Ok(());
             }
             if batch.has_script() {
-                self.speculation.check_turn()?;
+                self.speculation.check_turn(pending.ticket)?;
             }
             return match self.reply_without_effect(now, pending, batch) {
                 Some(reply) => Err(NotTaken::Answered(reply)),

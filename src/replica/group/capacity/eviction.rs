@@ -79,7 +79,6 @@ struct Victim {
     hash: u64,
     version: u64,
     memory_bytes: u64,
-    has_expiry_time: bool,
 }
 
 /// The victims of an entry that is not applied yet.
@@ -364,7 +363,6 @@ impl Evictions {
                     hash,
                     version: item.version(),
                     memory_bytes: item.memory_bytes(),
-                    has_expiry_time: item.deadline_ms() != NEVER,
                 });
             }
         }
@@ -389,7 +387,7 @@ impl Evictions {
         if self.policy.order() == Some(EvictionOrder::Ttl) && u64::MAX - item.end_ms() < score {
             return false;
         }
-        !self.policy.is_volatile() || item.end_ms() != NEVER
+        !self.policy.is_volatile() || item.deadline_ms() != NEVER
     }
 
     /// The batch that deletes the chosen victims, if there are any.
@@ -406,7 +404,7 @@ impl Evictions {
         let was_spared = self.spared.contains(&victim.hash);
         let (condition, removal) = if was_spared && !is_volatile {
             (Condition::Always, Command::Delete(key.clone()))
-        } else if was_spared && victim.has_expiry_time {
+        } else if was_spared {
             // A pending write may remove the expiry time, and the key then has to stay.
             let only = Only::IfAny;
             let removal =

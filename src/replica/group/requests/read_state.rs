@@ -1,5 +1,6 @@
 //! The state that all [reads](super::reads) share.
 
+use super::listings::Listings;
 use super::long_calls::LongCalls;
 use crate::fsm::costs::replies::LargeWrites;
 use crate::raft::ReadId;
@@ -8,6 +9,7 @@ use crate::raft::ReadId;
 #[derive(Debug, Default)]
 pub struct Reads {
     pub(in crate::replica::group) long_calls: LongCalls,
+    pub(in crate::replica::group) listings: Listings,
     pub(in crate::replica::group) large_writes: LargeWrites,
     /// The last read whose read index is confirmed and applied.
     pub confirmed: Option<ReadId>,

@@ -1,7 +1,10 @@
 //! Read indexes and queries. The router decides when a read runs.
 
-use super::ticket::Ticket;
+use super::listings::is_listing;
+use super::ticket::{RequestSource, Ticket};
+use super::watches;
 use crate::acl::AuthContext;
+use crate::fsm::listing::Listing;
 use crate::raft::ReadId;
 use crate::replica::group::core::Core;
 use crate::replica::group::group::Group;
@@ -71,6 +74,15 @@ impl Group {
             return core.reply(ticket, denial.into());
         }
 
+        if watches::is_broken(&core.fsm, batch, auth) {
+            return core.reply(ticket, Reply::GuardFailed);
+        }
+        if is_listing(batch, auth)
+            && let Some(listing) = Listing::new(batch, at_ms)
+        {
+            return self.reads.listings.add(ticket, listing);
+        }
+
         let long_calls = &mut self.reads.long_calls;
         core.begin_query(batch);
         let result = long_calls.query(&core.fsm, batch, at_ms, core.config.short_rows());
@@ -83,9 +95,21 @@ impl Group {
         }
     }
 
-    /// Drops a long read, which then has no output. Returns false if the worker has begun it.
+    /// Continues the calls of KEYS, while [the state can be read](Self::confirm_reads). Returns whether
+    /// any is left.
+    #[inline]
+    pub(crate) fn continue_listings(&mut self) -> bool {
+        if self.reads.listings.len() > 0 {
+            self.reads.listings.advance(&mut self.core);
+        }
+        self.reads.listings.len() > 0
+    }
+
+    /// Drops a long read whose time is over, which then has no output. Returns false if it goes on.
     pub(crate) fn drop_query(&mut self, ticket: Ticket) -> bool {
-        self.reads.long_calls.drop_queued(ticket)
+        // KEYS takes as long as it needs, but a node that has forwarded it no longer waits.
+        (ticket.source() == RequestSource::Peer && self.reads.listings.remove(ticket))
+            || self.reads.long_calls.drop_queued(ticket)
     }
 }
 

@@ -42,7 +42,7 @@ impl Speculation {
         batch: &Batch,
         estimate: Cost,
     ) -> StageResult {
-        self.check_turn()?;
+        self.check_turn(ticket)?;
         let estimate = Cost { basis: Basis::Final, ..estimate };
         let state = DryRunState { run: DryRun::of(batch), estimate, stamp_ms: None };
         self.begin(core, ticket, Running::DryRun(state));

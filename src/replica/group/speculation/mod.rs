@@ -13,6 +13,7 @@
 //! | `running` | the state: begins and ends the running batch, and limits its share of a turn |
 //! | `scripts` | runs the scripts of a batch, and makes an entry of their effects |
 //! | `dry_run` | measures a batch without scripts |
+//! | `watches` | checks the absent watched keys of an EXEC against the unapplied entries |
 //! | `at_follower` | runs a read-only script on a follower's applied state |
 //! | `limits` | the checks that stop a script |
 //! | `refusals` | warns of a script that exceeds a limit again and again |
@@ -23,3 +24,4 @@ mod limits;
 mod refusals;
 pub(super) mod running;
 pub(super) mod scripts;
+mod watches;

@@ -29,6 +29,8 @@ const NANOS_PER_BYTE: u64 = 8;
 pub(super) enum Running {
     Script(ScriptState),
     DryRun(DryRunState),
+    /// An EXEC waits to learn what the entries before it do to its watched keys.
+    Watches,
 }
 
 /// The state of a batch with scripts.
@@ -83,6 +85,8 @@ pub(super) struct TurnUse {
     pub was_continued: bool,
     /// Whether a batch could proceed, but has to wait for the next turn.
     pub wants_next: bool,
+    /// The EXEC whose wait for its watched keys has ended. Its scripts or its dry run may follow at once.
+    pub successor: Option<Ticket>,
 }
 
 /// What a follower remembers of its earlier scripts.
@@ -154,8 +158,8 @@ impl Speculation {
     }
 
     /// Checks that a batch may begin in this turn. If not, the next turn follows at once.
-    pub fn check_turn(&mut self) -> StageResult {
-        if self.is_held || self.is_turn_full() {
+    pub fn check_turn(&mut self, ticket: Ticket) -> StageResult {
+        if (self.is_held && self.turn.successor != Some(ticket)) || self.is_turn_full() {
             self.turn.wants_next = true;
             return Err(Wait::Script.into());
         }

@@ -63,7 +63,7 @@ impl Speculation {
         batch: &Batch,
         is_full: bool,
     ) -> StageResult {
-        self.check_turn()?;
+        self.check_turn(pending.ticket)?;
         let write_id = write_id_of(&pending.request)?;
         check_batch(pending, batch)?;
         let adds_data = true;
@@ -331,6 +331,8 @@ pub(super) fn setting_of(
         unix_ms: to_wall_ms(stamp_ms, core.fsm.wall_offset_ms()),
         clock: Rc::clone(clock),
         run: (core.raft.id().0, core.config.run.0),
+        used_bytes: core.fsm.memory_bytes(),
+        limit: core.capacity.limit,
         is_full: false,
         memory_limit_bytes: core.config.script_memory_bytes,
         sources_version: None,

@@ -40,9 +40,10 @@ use std::time::Duration;
 use super::ids::{SentForward, SentForwards};
 use super::inquiries::{COMMIT_NOTICE, NOTICE_SPAN};
 use super::relay::{self, Path};
+use crate::acl::AuthContext;
 use crate::raft::{EntryId, Index, NodeId, Raft, Term, Time};
 use crate::replica::group::requests::pending::{
-    OUTCOME_UNKNOWN, batch_of, is_logged_write, is_retryable, no_leader, reads_of,
+    OUTCOME_UNKNOWN, PendingRequest, batch_of, is_logged_write, is_retryable, no_leader, reads_of,
 };
 use crate::replica::group::{
     Author, Forward, Group, Inquiry, LeaderReply, Now, PeerMessage, RequestOutcome, Ticket,
@@ -109,12 +110,19 @@ impl Forwarding {
         restart_timeout(group, pending, if is_behind_own { now } else { progress_at });
         group.note_forwarded(now, pending);
 
-        let request = pending.request.clone();
+        let format = group.fsm().format();
+        let mut request = pending.request.clone();
+        if let Request::Run { batch, .. } = &mut request {
+            batch.lower_to(format);
+        }
+        let mut auth = pending.auth.clone();
+        auth.lower_to(format);
+
         let timeout = pending.deadline.since(now);
         let id = self.sent.next_id();
         let first_waiting = self.sent.iter().next().map_or(id, |sent| sent.id);
         let author = Some(Author {
-            auth: pending.auth.clone(),
+            auth,
             run: group.config().run,
             // The leader may drop its records up to this id, and must execute none of those
             // requests.
@@ -255,7 +263,8 @@ impl Forwarding {
         self.highest_applied = self.highest_applied.max(applied.index);
         let Some(sent @ SentForward { ticket, .. }) = sent else { return };
         let mut found = slot_of(&mut clients.connections, &sent);
-        let request = &found.slot().pending.request;
+        let PendingRequest { request, auth, .. } = &found.slot().pending;
+        let has_all_answers = has_all_answers(request, auth, &reply);
         let is_read = reads_of(request).is_some();
         if may_learn_more(&sent, request, &reply) {
             if is_read {
@@ -264,7 +273,7 @@ impl Forwarding {
             }
             return;
         }
-        if !has_all_answers(request, &reply) {
+        if !has_all_answers {
             reply = Reply::Error(ErrorKind::Unknown, OUTCOME_UNKNOWN.to_owned());
         }
 
@@ -482,12 +491,11 @@ fn is_leader_named(raft: &Raft, name: Option<&str>) -> bool {
     leader.is_some_and(|leader| name.is_none_or(|name| leader.name == name))
 }
 
-/// Whether a reply has exactly one answer for each command.
-fn has_all_answers(request: &Request, reply: &Reply) -> bool {
-    match (request, reply) {
-        (Request::Run { batch, .. }, Reply::Answers(answers)) => {
-            batch.commands.len() == answers.len()
-        }
-        _ => true,
-    }
+/// Whether a reply has one answer for each command, and at most the report of read keys besides.
+fn has_all_answers(request: &Request, auth: &AuthContext, reply: &Reply) -> bool {
+    let (Request::Run { batch, .. }, Reply::Answers(answers)) = (request, reply) else {
+        return true;
+    };
+    let count = batch.commands.len();
+    (count..=count + usize::from(auth.wants_read_keys)).contains(&answers.len())
 }

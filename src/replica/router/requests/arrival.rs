@@ -4,11 +4,14 @@ use super::connection::RouterConnection;
 use super::replies::Clients;
 use super::slot::{Executor, Slot, State};
 use crate::acl::AuthContext;
-use crate::replica::group::requests::pending::{PendingRequest, Wait, no_leader, too_many_pending};
+use crate::replica::group::requests::pending::{
+    PendingRequest, Wait, batch_of, no_leader, too_many_pending,
+};
 use crate::replica::group::{Now, RequestSource, Ticket};
 use crate::replica::router::router::Router;
+use crate::replica::router::tracking::watches::Watches;
 use crate::request::call::pubsub::changes_of;
-use crate::request::{Reply, Request};
+use crate::request::{Batch, Reply, Request};
 use crate::types::Unblock;
 
 /// Whether a change of subscriptions at this position has to wait. It follows the earlier writes of its
@@ -25,9 +28,12 @@ impl Router {
         now: Now,
         ticket: Ticket,
         request: Request,
-        auth: AuthContext,
+        mut auth: AuthContext,
     ) {
-        let Clients { waiters, connections, .. } = &mut self.clients;
+        let Clients { waiters, connections, trackers, .. } = &mut self.clients;
+        auth.wants_read_keys = trackers.awaits_cached_reply(ticket.connection)
+            && batch_of(&request).is_some_and(Batch::has_script);
+
         // A blocking command becomes a waiter, and only its attempts proceed as requests.
         let is_behind = || connections.is_busy(ticket.connection);
         let attempt = waiters.add(ticket, &request, &auth, is_behind);
@@ -130,12 +136,10 @@ impl Router {
             Request::Run { .. } if changes_of(request).is_some() => {
                 return self.begin_change(now, ticket);
             }
-            // This records the keys of a WATCH. It fails an EXEC unless each watched key that was absent
-            // is known to have stayed absent, which the versions in its guards can't show.
-            Request::Run { .. } if self.clients.watches.admit(ticket, request, auth) => {
-                return self.accept(now, ticket);
+            Request::Run { batch, .. } if Watches::concern(auth, batch) => {
+                return self.begin_watch_or_exec(now, ticket);
             }
-            Request::Run { .. } => Reply::GuardFailed,
+            Request::Run { .. } => return self.accept(now, ticket),
 
             // Every node answers these itself, even without a leader. During a long entry, `Usage`
             // waits in the queue, which moves only while a leader is known.
@@ -153,6 +157,18 @@ impl Router {
             _ => return self.accept(now, ticket),
         };
         self.clients.reply(&self.group, ticket, reply);
+    }
+
+    /// Records the keys of a WATCH. Fails an EXEC unless each watched key that was absent is known to have
+    /// stayed absent, which the versions in its guards can't show.
+    fn begin_watch_or_exec(&mut self, now: Now, ticket: Ticket) {
+        let Clients { connections, watches, .. } = &mut self.clients;
+        let mut found = connections.find(ticket).expect("it has a slot");
+        if watches.admit(&self.group, &mut found.slot().pending) {
+            self.accept(now, ticket);
+        } else {
+            self.clients.reply(&self.group, ticket, Reply::GuardFailed);
+        }
     }
 
     /// Begins a change of subscriptions, or lets it wait for the earlier writes of its connection.

@@ -20,6 +20,7 @@ use crate::replica::router::blocking::waiters::Waiters;
 use crate::replica::router::forwarding::inquiries::StoredReplies;
 use crate::replica::router::forwarding::remote::Remote;
 use crate::replica::router::outbox::Outbox;
+use crate::replica::router::tracking::scripts;
 use crate::replica::router::tracking::trackers::Trackers;
 use crate::replica::router::tracking::watches::Watches;
 use crate::replica::router::tracking::writers::Writers;
@@ -219,7 +220,16 @@ impl Clients {
 
     /// Passes a reply to whatever has made the request, unless that has had one.
     #[inline]
-    fn deliver(&mut self, ticket: Ticket, reply: Reply, applied: EntryId) {
+    fn deliver(&mut self, ticket: Ticket, mut reply: Reply, applied: EntryId) {
+        // The report of a forwarded script is for the node of its client.
+        if self.trackers.listens()
+            && !is_from_peer(ticket)
+            && let Some(slot) = self.connections.slot(ticket)
+            && slot.pending.auth.wants_read_keys
+        {
+            scripts::take_report(&mut self.trackers, &slot.pending, &mut reply);
+        }
+
         self.waiter_order.on_reply(ticket, &reply);
         if self.waiters.has(ticket) {
             // Requests begin in order. Whatever refuses this attempt now does so when it begins.

@@ -212,6 +212,7 @@ impl Trackers {
                     self.insert(key, connection);
                 }
             }
+            Note::Untracked(keys) => self.invalidate_behind_reads(connection, Some(keys)),
             Note::Replied(number) => {
                 let Some(tracker) = self.all.get_mut(&connection) else { return };
                 tracker.replied = number;
@@ -220,6 +221,22 @@ impl Trackers {
                 }
             }
         }
+    }
+
+    /// Whether a connection may cache the reply to its next request, and needs its keys tracked for that.
+    #[inline]
+    pub fn awaits_cached_reply(&self, connection: u64) -> bool {
+        let tracker = self.all.get(&connection);
+        tracker.is_some_and(|tracker| {
+            tracker.announced > tracker.replied && tracker.mode.prefixes.is_empty()
+        })
+    }
+
+    /// Invalidates keys for one connection, right behind the replies to its reads. `None` stands for all
+    /// keys.
+    pub fn invalidate_behind_reads(&mut self, connection: u64, keys: Option<Vec<Bytes>>) {
+        let list = keys.map(|keys| encode_keys(&Vec::from_iter(&keys)));
+        self.hold(connection, list);
     }
 
     fn turn_on(&mut self, connection: u64, mode: Mode) {

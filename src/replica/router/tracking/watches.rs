@@ -5,19 +5,24 @@
 //! that has served a WATCH follows its absent keys through the entries that it applies. None of
 //! this is stored or replicated.
 //!
-//! An EXEC passes only if this node knows that its absent keys have stayed absent. So it fails if a
-//! snapshot has replaced entries, or if another node has served the WATCH, as after a slot has moved.
+//! An EXEC passes only if this node knows that its absent keys have stayed absent until it arrives. So it
+//! fails if a snapshot has replaced entries, or if a key's slot has been in another shard. The group
+//! [checks](crate::replica::group::requests::watches) the entries from then on.
 //!
 //! The node of another shard never learns of UNWATCH. So a connection's keys stay until its next
 //! EXEC with watched keys, until newer keys replace them, or until it closes.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::ops::RangeInclusive;
 
 use crate::acl::{AuthContext, Calls};
 use crate::raft::Index;
-use crate::replica::group::Ticket;
+use crate::replica::group::requests::pending::PendingRequest;
+use crate::replica::group::requests::watches::absent_keys;
+use crate::replica::group::{Group, Ticket};
 use crate::request::event::Event;
+use crate::request::shards::slot_of;
 use crate::request::{Answer, Batch, Command, Key, MAX_PARTS, Reply, Request, USUAL_WATCHED_KEYS};
 
 /// The [fingerprint](Key::fingerprint) of a key. A collision can only make an EXEC fail.
@@ -38,6 +43,8 @@ struct Watch {
     absent_at: Option<Index>,
     /// The last applied entry that may have stored the key; 0 if there was none since WATCH began.
     stored_at: Index,
+    /// The hash slot of the key.
+    slot: usize,
     /// Its place in [`Watcher::keys`].
     place: u64,
 }
@@ -74,13 +81,24 @@ impl Watches {
 
     /// Takes a request of a client before it begins. Returns false for an EXEC that has to fail.
     #[inline]
-    pub fn admit(&mut self, ticket: Ticket, request: &Request, auth: &AuthContext) -> bool {
-        let Request::Run { batch, .. } = request else { return true };
-        if is_watched_exec(auth, batch) {
-            return self.end(ticket.connection, batch);
-        }
+    pub fn admit(&mut self, group: &Group, pending: &mut PendingRequest) -> bool {
+        let PendingRequest { ticket, request: Request::Run { batch, .. }, auth, .. } = pending
+        else {
+            return true;
+        };
         if auth.calls.is_watch() {
-            self.begin(ticket, batch);
+            self.begin(*ticket, batch);
+        }
+        if !is_watched_exec(auth, batch) {
+            return true;
+        }
+
+        let Some(first_read_at) = self.end(ticket.connection, batch) else { return false };
+        if absent_keys(batch).next().is_some() {
+            // A node that lags has had the reply to WATCH from the leader.
+            let fsm = group.fsm();
+            let index = fsm.applied().max(first_read_at.0);
+            auth.absent_through = NonZeroU64::new(fsm.version_at(index));
         }
         true
     }
@@ -91,15 +109,17 @@ impl Watches {
             [reads @ .., Command::Exists(_)] => (reads, MAX_PARTS),
             reads => (reads, reads.len().clamp(USUAL_WATCHED_KEYS, MAX_PARTS)),
         };
-        let mut keys = Vec::new();
+        let mut named = Vec::new();
         for read in reads {
-            read.each_key(&mut |key| keys.push(key.fingerprint()));
+            read.each_key(&mut |key| named.push(key));
         }
+        let keys = Vec::from_iter(named.iter().map(|key| key.fingerprint()));
 
         let watcher = self.watchers.entry(connection).or_default();
-        for &key in &keys {
+        for (&key, Key { name, .. }) in keys.iter().zip(named) {
             watcher.last_place += 1;
-            let watch = Watch { place: watcher.last_place, ..Watch::default() };
+            let watch =
+                Watch { slot: slot_of(name), place: watcher.last_place, ..Watch::default() };
             watcher.keys.insert(watch.place, key);
             // A session never reads a key that it watches already, so an earlier watch has ended.
             if let Some(ended) = self.by_key.insert((key, connection), watch) {
@@ -152,6 +172,11 @@ impl Watches {
                         watch.stored_at = watch.stored_at.max(entry);
                     }
                 }
+                Event::SlotsArrived(slots) => {
+                    for watch in self.by_key.values_mut().filter(|watch| slots.has(watch.slot)) {
+                        watch.stored_at = watch.stored_at.max(entry);
+                    }
+                }
                 Event::Gap => {
                     for watch in self.by_key.values_mut() {
                         watch.stored_at = applied;
@@ -162,17 +187,18 @@ impl Watches {
         }
     }
 
-    /// Ends the watches of a connection. Returns whether the absent keys of its EXEC have stayed so.
-    fn end(&mut self, connection: u64, exec: &Batch) -> bool {
-        let has_stayed_absent = |key: &Key| {
-            let watch = self.by_key.get(&(key.fingerprint(), connection));
-            watch.is_some_and(|watch| Some(watch.stored_at) <= watch.absent_at)
+    /// Ends the watches of a connection. If the absent keys of its EXEC have stayed so, returns the
+    /// earliest entry as of which WATCH has read one of them.
+    fn end(&mut self, connection: u64, exec: &Batch) -> Option<Index> {
+        let read_at = |key: &Key| {
+            let watch = self.by_key.get(&(key.fingerprint(), connection))?;
+            watch.absent_at.filter(|&absent_at| watch.stored_at <= absent_at)
         };
-        let mut absent = exec.guards.iter().filter(|guard| guard.version == 0);
-        let holds = absent.all(|guard| has_stayed_absent(&guard.key));
+        // `None` is less than any index.
+        let earliest = absent_keys(exec).map(read_at).min().unwrap_or(Some(Index(0)));
 
         self.close(connection);
-        holds
+        earliest
     }
 
     /// Forgets a connection.

@@ -37,9 +37,7 @@ impl Arguments {
         if rest.first().is_some_and(|first| command.find_subcommand(first).is_some()) {
             return Ok(None);
         }
-        let has_name = Path::new(program)
-            .file_stem()
-            .is_some_and(|name| PROGRAMS.map(OsStr::new).contains(&name));
+        let has_name = is_name_of_redis(program);
         let mut sorted = Self { own: vec![program.clone()], ..Self::default() };
 
         while let Some(file) = rest.first().filter(|first| is_file(first, has_name)) {
@@ -54,7 +52,9 @@ impl Arguments {
         // The number of the first argument that is neither a known flag nor the value of one.
         let mut first_unknown = None;
         while !rest.is_empty() {
-            let count = match redis_flag(rest)? {
+            // Both programs have `--io-threads`, but only ours gives up promises. So it needs our name.
+            let is_ours = |directive: &Directive| !has_name && directive.setting == "io-threads";
+            let count = match redis_flag(rest)?.filter(|(directive, _)| !is_ours(directive)) {
                 Some((directive, count)) => {
                     is_like_redis |= is_only_of_redis(&directive.setting);
                     sorted.add_directive(directive, &rest[..count]);
@@ -148,6 +148,11 @@ impl Arguments {
         self.without_secrets.extend_from_slice(&args[..count]);
         count
     }
+}
+
+/// Whether the program was called `redis-server` or `valkey-server`.
+pub fn is_name_of_redis(program: &OsStr) -> bool {
+    Path::new(program).file_stem().is_some_and(|name| PROGRAMS.map(OsStr::new).contains(&name))
 }
 
 /// Whether an argument has the name of a secret setting, a space, and then presumably its value.

@@ -42,6 +42,7 @@ mod wildcards;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use clap::Command;
 use clap::error::ErrorKind;
@@ -51,9 +52,11 @@ use super::credentials::PASSWORD_VARIABLE;
 use super::flags::PROTECTED_MODE;
 use crate::acl::DisabledCommands;
 use crate::commands::Changeable;
+use crate::commands::state::REDIS_VERSION;
 use crate::os;
 use crate::request::security::Password;
 use crate::util::command_line;
+use crate::util::format::LONG_VERSION;
 use arguments::Arguments;
 use data::FindEarlierStart;
 use directive::{Directive, Directives};
@@ -65,6 +68,10 @@ use own_flags::Translation;
 use password::{Requirepass, password_in};
 pub(crate) use ports::Binding;
 pub use table::rows_for_manual;
+
+/// The version under the name of Redis. Launchers read the number behind `v=`, or the first one.
+static VERSION_LIKE_REDIS: LazyLock<String> =
+    LazyLock::new(|| format!("v={REDIS_VERSION} raftcache {LONG_VERSION}"));
 
 /// What a start like Redis' adds to the flags.
 #[derive(Debug, Clone, Default)]
@@ -99,6 +106,12 @@ pub(in crate::server) fn parse(
     find_earlier_start: FindEarlierStart,
 ) -> Result<Option<Flags>, clap::Error> {
     let Some(arguments) = Arguments::sort(command, args).map_err(invalid)? else { return Ok(None) };
+    let mut command = command.clone();
+    if arguments::is_name_of_redis(&args[0]) {
+        command = command.display_name("Redis server").version(VERSION_LIKE_REDIS.as_str());
+    }
+
+    let command = &command;
     let mut flags = match image::variable_in_image(EXTRA_FLAGS) {
         Some(text) => extra_flags::append(command, &arguments, &text, find_earlier_start)?,
         None => translate(command, &arguments)?,

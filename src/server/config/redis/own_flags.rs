@@ -17,13 +17,12 @@ use crate::util::units;
 type Convert = fn(&Directive) -> Result<Option<String>, String>;
 
 /// The settings with one flag each: the name in Redis, the name here, and the conversion.
-const SIMPLE: [(&str, &str, Convert); 8] = [
+const SIMPLE: [(&str, &str, Convert); 7] = [
     ("maxmemory", "max-memory-bytes", memory_limit),
     ("maxmemory-policy", "max-memory-policy", eviction_policy),
     ("maxclients", "max-connections", |directive| number(directive, 1, u32::MAX)),
     ("timeout", "idle-timeout-s", |directive| number(directive, 0, u32::MAX)),
     ("tcp-keepalive", "tcp-keepalive-s", |directive| number(directive, 0, 32_767)),
-    ("io-threads", "io-threads", io_threads),
     ("loglevel", "log-level", log_level),
     ("log-format", "log-format", log_format),
 ];
@@ -192,10 +191,6 @@ fn eviction_policy(directive: &Directive) -> Result<Option<String>, String> {
 
     let names = EvictionPolicy::ALL.map(|policy| (policy.name(), policy.name()));
     Ok(Some(directive.choose(&names)?.to_owned()))
-}
-
-fn io_threads(directive: &Directive) -> Result<Option<String>, String> {
-    Ok(Some(directive.number(1..=256)?.min(64).to_string()))
 }
 
 fn log_level(directive: &Directive) -> Result<Option<String>, String> {

@@ -50,7 +50,6 @@ pub const TABLE: &[SettingGroup] = &[
     row("maxclients", Translated, "`--max-connections`"),
     row("timeout", Translated, "`--idle-timeout-s`"),
     row("tcp-keepalive", Translated, "`--tcp-keepalive-s`"),
-    row("io-threads", Translated, "`--io-threads`, with at most 64"),
     row("logfile", Translated, "`--log-file`"),
     row("loglevel", Translated, "`--log-level`"),
     row("log-format", Translated, "`--log-format`; any value but `json` means `text`"),
@@ -141,6 +140,12 @@ pub const TABLE: &[SettingGroup] = &[
         "put the CAs into one file, and name it in `tls-ca-cert-file`",
     ),
     row("tls-auth-clients-user", Refused(&["off"]), "remove it; users log in by password"),
+    row(
+        "io-threads",
+        Noted(&["1"]),
+        "I/O threads keep no order between connections here; if you can do without it, set \
+         `CACHED_IO_THREADS`",
+    ),
     row("daemonize", Noted(&["no"]), "the node stays in the foreground"),
     row("pidfile", Noted(&[""]), "a node writes no pid file, and stays in the foreground"),
     row("syslog-enabled", Noted(&["no"]), "the log goes to standard error, or to `logfile`"),

@@ -93,6 +93,24 @@ fn a_file_a_flag_and_the_name_bring_the_defaults_of_redis() {
 }
 
 #[test]
+fn launchers_find_the_version_of_redis_only_under_its_name() {
+    let version = read(["redis-server", "--version"]).unwrap_err();
+    assert!(version.starts_with(&format!("Redis server v={REDIS_VERSION} ")), "{version}");
+    assert!(read(["cached", "--version"]).unwrap().is_none());
+}
+
+#[test]
+fn only_our_own_flag_turns_on_io_threads() {
+    let threads = |flags: Flags| flags.clients.limits().io_threads;
+    let without = threads(flags("--appendonly no"));
+    assert_eq!(threads(Site::new("io-threads 4").flags("").unwrap()), without);
+    assert_eq!(threads(read(["redis-server", "--io-threads", "4"]).unwrap().unwrap()), without);
+
+    let own = read(["cached", "--appendonly", "no", "--io-threads", "4"]).unwrap().unwrap();
+    assert_ne!(threads(own), without);
+}
+
+#[test]
 fn each_translated_setting_changes_the_node() {
     const EXAMPLES: &[&str] = &[
         "bind 127.0.0.2",
@@ -108,7 +126,6 @@ fn each_translated_setting_changes_the_node() {
         "maxclients 5",
         "timeout 5",
         "tcp-keepalive 5",
-        "io-threads 128",
         "logfile log",
         "loglevel warning",
         "log-format json",

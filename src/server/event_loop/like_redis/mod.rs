@@ -5,6 +5,7 @@
 
 mod overridden_memory;
 
+use std::io::Write;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -32,6 +33,12 @@ pub fn check_instance(settings: &Settings) -> Result<(), StartError> {
     let Some(record) = StartRecord::load(&settings.data_dir) else { return Ok(()) };
     let checked = like_redis.data.check_instance(&settings.data_dir, &record.instance_name);
     checked.map_err(StartError::DataOfRedis)
+}
+
+/// Prints the line for which the programs that launch Redis wait.
+pub fn print_ready_line() {
+    // Standard output may be closed.
+    let _ = writeln!(std::io::stdout(), "Ready to accept connections tcp");
 }
 
 /// The state of the comparisons.

@@ -419,7 +419,7 @@ impl Connection {
         let latest = *self.waits.lines.get_or_insert(cx.now) + LOOK_AHEAD_TIMEOUT;
         // Only a read proves the silence. The clock alone would also count a long round.
         if self.is_input_over || self.found_silent_at >= Some(until) || cx.now >= latest {
-            self.pipeline.stop_looking_ahead(cx);
+            self.pipeline.stop_looking_ahead();
             return None;
         }
         Some(until.min(latest))

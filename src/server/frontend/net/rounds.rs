@@ -162,7 +162,7 @@ impl Connections {
             }
 
             if let Reply::Status(status) = &mut reply {
-                status.add_warnings(cx.shared.warnings(Instant::now()));
+                status.add_warnings(cx.shared.warnings());
             }
             common.count_reply(&reply);
             // The client may have disconnected.

@@ -10,23 +10,18 @@ use crate::protocol::binary::{BinaryCodec, CasheCodec};
 use crate::protocol::calls::CallCodec;
 use crate::protocol::http::HttpCodec;
 use crate::protocol::node_context::{Judgement, LoginScope, NodeContext};
-use crate::protocol::plain_lines::{PlainLines, ends_in_option, is_word_with_options};
 use crate::protocol::resp::RespCodec;
 use crate::protocol::text::TextCodec;
 use crate::protocol::{Codec, Protocol};
 use crate::replica::group::Input;
 use crate::request::security::DEFAULT_USER;
-use crate::request::{Command, ErrorKind, Reply, Request};
+use crate::request::{ErrorKind, Reply, Request};
 use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::reports::monitors::show_batch;
 use crate::util::address::has_password;
 
 /// For the budget of a round, checking the logins of this many clients counts as one command.
 const LOGINS_PER_COMMAND: usize = 64;
-
-const NO_OPTIONS: &str = "SET has no options in the text protocol, not applied: start the nodes with \
-                          --plain-lines redis if these are options, or with --plain-lines text if \
-                          they are a part of the value";
 
 /// Whether a connection to the address `local` has come in at one of the `bound` addresses.
 fn is_at(local: SocketAddr, bound: &[SocketAddr]) -> bool {
@@ -71,7 +66,7 @@ pub fn new_codec(protocol: Protocol, cx: &mut ConnectionContext) -> Box<dyn Code
             Box::new(RespCodec::new(limits, cx.id, seed).at_port(port))
         }
         Protocol::Http => Box::new(http_codec(cx).with_caller(caller)),
-        Protocol::Text => Box::new(TextCodec::new(limits)),
+        Protocol::Text => Box::new(TextCodec::new(limits).with(cx.common.limits.plain_lines)),
     }
 }
 
@@ -145,22 +140,4 @@ fn names_password(request: &Request) -> bool {
         Request::Found { without } => has_password(&without.join(",")),
         _ => false,
     }
-}
-
-/// Warns if a permitted request of the text protocol is a SET that was probably meant for Redis.
-/// Returns its refusal if that is almost certain: a lock with NX would be granted to every caller.
-pub fn check_text_set(request: &Request, cx: &mut ConnectionContext) -> Option<Reply> {
-    let Request::Run { batch, .. } = request else { return None };
-    let [Command::Set { value, .. }] = &batch.commands[..] else { return None };
-    if cx.common.limits.plain_lines != PlainLines::Text {
-        return None;
-    }
-
-    let is_refused = is_word_with_options(value);
-    // A refusal is a warning too, because a script that sends plain lines may ignore the replies.
-    if is_refused || ends_in_option(value) {
-        let client = cx.client().address;
-        cx.shared.warn_of_options(client, cx.now);
-    }
-    is_refused.then(|| Reply::Error(ErrorKind::Invalid, NO_OPTIONS.to_owned()))
 }

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::codecs::{authorize_request, check_text_set};
+use super::codecs::authorize_request;
 use super::delays::Delayed;
 use super::fence::Fence;
 use super::lone_requests::RequestCount;
@@ -246,11 +246,6 @@ impl Pipeline {
             && let Decoded::Request(request) = &mut decoded
         {
             match authorize_request(request, &codec.calls(), cx) {
-                Poll::Ready(None) if *protocol == Protocol::Text => {
-                    if let Some(refusal) = check_text_set(request, cx) {
-                        decoded = Decoded::Reply(refusal);
-                    }
-                }
                 Poll::Ready(None) => {}
                 Poll::Ready(Some(reply)) => decoded = Decoded::Reply(reply),
                 Poll::Pending => {

@@ -1,7 +1,5 @@
 //! Finds out from the first bytes of a connection which protocol it speaks.
 
-use std::sync::Once;
-
 use super::codecs::{http_codec, new_codec, port_of};
 use super::pipeline::{BYTES_BEFORE_LOGIN, Pipeline};
 use super::replies::ReplyQueue;
@@ -14,9 +12,6 @@ use crate::replica::peer::JOIN_QUESTION;
 use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::net::refusal::refusal_with_line;
 use crate::util::address;
-
-/// This many bytes of plain lines at once are probably the beginning of a file.
-const FILE_FROM_BYTES: usize = 8 << 10;
 
 /// Searching this many bytes of plain lines takes at most as long as executing one command.
 const SCANNED_BYTES_PER_COMMAND: usize = 64;
@@ -108,21 +103,18 @@ impl Pipeline {
         }
 
         let before = scanner.scanned_bytes;
-        let finding = scanner.scan(&self.input, cx.common.limits.plain_lines);
+        let max_bytes = if cx.has_login() { usize::MAX } else { BYTES_BEFORE_LOGIN };
+        let finding = scanner.scan(&self.input, cx.common.limits.plain_lines, max_bytes);
         cx.spend_commands((scanner.scanned_bytes - before) / SCANNED_BYTES_PER_COMMAND);
 
-        let limits = &cx.common.limits;
-        let max_bytes =
-            if cx.has_login() { limits.protocol.request_bytes } else { BYTES_BEFORE_LOGIN };
         match finding {
             Finding::Ping => return true,
             Finding::Protocol(Protocol::Text) => {}
             // The text codec still has to encode the reply to a PING.
             Finding::Protocol(_) if self.replies.count() > 0 => return false,
             Finding::Protocol(protocol) => self.codec = Some((protocol, new_codec(protocol, cx))),
-            Finding::SharedWrites if limits.plain_lines_wait.is_zero() => {}
-            _ if self.input.len() > max_bytes => self.stop_looking_ahead(cx),
-            Finding::SharedWrites | Finding::Incomplete => {
+            Finding::Shared if cx.common.limits.plain_lines_wait.is_zero() => {}
+            Finding::Shared | Finding::Incomplete => {
                 self.has_requests = false;
                 return false;
             }
@@ -138,20 +130,8 @@ impl Pipeline {
         !self.has_requests && self.lines.as_ref().is_some_and(|lines| lines.scanned_bytes > 0)
     }
 
-    /// Gives the waiting lines to the text protocol. If they look like a file, the node warns, but
-    /// only once, because clients of the text protocol may send files too.
-    pub fn stop_looking_ahead(&mut self, cx: &mut ConnectionContext) {
-        if self.input.len() >= FILE_FROM_BYTES && cx.has_login() {
-            static WARNING: Once = Once::new();
-            WARNING.call_once(|| {
-                log::warn!(
-                    "the plain lines of {cx} go to the text protocol, in which SET has no \
-                     options; if they are meant for Redis, as with redis-cli --pipe, send \
-                     them again after the line SELECT 0, or use --plain-lines redis"
-                );
-            });
-        }
-
+    /// Gives the waiting lines to the text protocol.
+    pub fn stop_looking_ahead(&mut self) {
         self.lines = None;
         self.has_requests = true;
     }

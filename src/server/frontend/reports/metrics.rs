@@ -193,7 +193,7 @@ impl Metrics {
         self.register_requests(&mut registry, &node.durations);
         self.register_results(&mut registry, &node.counts);
         register_node(&mut registry, status, node);
-        let mut warnings = warnings::of_node(status, node.info.has_ignored_save);
+        let mut warnings = warnings::of_node(status);
         warnings.extend_from_slice(&node.notices);
         register_warnings(&mut registry, &warnings);
         register_counts(&mut registry, &node.counts);

@@ -138,7 +138,7 @@ fn the_order_to_close_ends_only_its_connection() {
     assert!(killed.is_closed());
     server.reply_to(late);
     server.deliver(Output::Kill(1));
-    assert_eq!(server.ask(&other, "GET k"), "v\n");
+    assert_eq!(server.ask(&other, "GET k"), "$1\r\nv\r\n");
 }
 
 #[test]

@@ -6,7 +6,6 @@ use super::fake::Server;
 use crate::protocol::plain_lines::PlainLines;
 use crate::server::frontend::ClientLimits;
 use crate::server::frontend::net::connection::LOOK_AHEAD_TIMEOUT;
-use crate::server::frontend::node_state::OPTIONS_SHOWN_FOR;
 
 /// Starts a server whose plain lines wait as they do on a node, and returns that time too.
 fn patient() -> (Server, Duration) {
@@ -31,10 +30,11 @@ fn a_redis_command_behind_a_ping_shows_a_redis_client() {
 #[test]
 fn writes_wait_for_resp_behind_them_until_the_client_is_silent() {
     let (mut server, wait) = patient();
-    let pipe = server.connect("SET a 1 EX 60\n");
+    let pipe = server.connect("SET a 1\n");
     let text = server.connect("SET b 1 and 2\n");
     server.wait(wait / 2);
-    assert_eq!(server.ask(&pipe, "GET a") + &text.read(), "");
+    pipe.write("GET a\n");
+    assert_eq!(server.read_all(&pipe) + &text.read(), "");
     server.wait(wait / 2);
     assert_eq!(text.read(), "Success\n");
     pipe.write("\r\n*2\r\n$4\r\nECHO\r\n$1\r\n.\r\n");
@@ -53,9 +53,8 @@ fn lines_do_not_wait_if_no_more_can_follow_or_there_are_too_many() {
     assert_eq!(server.read_to_close(&quitting), "Success\nSuccess\n");
     assert_eq!(server.read_to_close(&leaving), "Success\n");
 
-    server.frontend.common().limits.protocol.request_bytes = 100;
-    let flood = server.connect("DEL a\n".repeat(20));
-    assert_eq!(server.read_all(&flood), "Success\n".repeat(20));
+    let file = server.connect(format!("DEL {}\n", "k".repeat(1000)).repeat(70));
+    assert_eq!(server.read_all(&file), ":0\r\n".repeat(70));
 }
 
 #[test]
@@ -63,7 +62,7 @@ fn the_lines_of_a_client_that_never_pauses_wait_only_a_second() {
     let (mut server, wait) = patient();
     let client = server.connect("");
     let mut waited = Duration::ZERO;
-    while server.ask(&client, "SET a 1").is_empty() {
+    while server.ask(&client, "SET a 1 2").is_empty() {
         server.wait(wait / 2);
         waited += wait / 2;
         assert!(waited <= LOOK_AHEAD_TIMEOUT);
@@ -89,43 +88,70 @@ fn a_setting_gives_all_shared_lines_to_redis() {
 }
 
 #[test]
-fn a_text_set_with_options_is_a_warning_unless_the_protocol_was_chosen() {
-    for (plain_lines, count) in [(PlainLines::Text, 1), (PlainLines::ChosenText, 0)] {
-        let mut server = Server::with(ClientLimits { plain_lines, ..Default::default() });
-        let client = server.connect("SET k two words\n");
-        let now = server.host.now.unwrap();
-        assert_eq!(server.read_all(&client), "Success\n");
-        assert_eq!(server.frontend.shared.warnings(now).count(), 0);
+fn a_line_that_redis_accepts_has_its_effect_in_both_protocols() {
+    let mut server = Server::start();
+    let text = server.connect("GET k\n");
+    let redis = server.connect("GET k\r\n");
+    assert_eq!(server.read_all(&text) + &server.read_all(&redis), "\n$-1\r\n");
 
-        assert_eq!(server.ask(&client, "SET lock a b NX\nGET lock"), "Success\na b NX\n");
-        let address = server.frontend.common().clients.values().next().unwrap().address.to_string();
-        let shown = |at| {
-            server.frontend.shared.warnings(at).filter(|warning| warning.text().contains(&address))
-        };
-        assert_eq!([now, now + OPTIONS_SHOWN_FOR].map(|at| shown(at).count()), [count, 0]);
+    for (line, key, value) in [
+        (r#"SET k "hello world""#, "k", "hello world"),
+        (r#"SET 'a key' "\x41\t""#, "'a key'", "A\t"),
+        ("SET k padded  ", "k", "padded"),
+        (r#""SET" k ''"#, "k", ""),
+    ] {
+        for client in [&text, &redis] {
+            server.ask(&redis, &format!("DEL {key}"));
+            server.ask(client, line);
+            let reply = server.ask(&redis, &format!("GET {key}"));
+            assert_eq!(reply, format!("${}\r\n{value}\r\n", value.len()), "{line}");
+        }
+    }
+}
+
+#[test]
+fn a_line_without_a_meaning_to_redis_chooses_text_and_keeps_its_rest() {
+    let mut server = Server::start();
+    for value in ["sky blue", r#"{"a":1}"#, "it's"] {
+        let client = server.connect(format!("SET k {value}\r\nGET k\r\n"));
+        assert_eq!(server.read_all(&client), format!("Success\n{value}\n"));
     }
 }
 
 /// Otherwise every caller would get the lock, and it would never expire.
 #[test]
-fn a_word_with_options_is_refused_unless_a_protocol_was_chosen() {
-    let lines = "SET lock a NX EX 30\nGET lock\nSET method HTTP GET\n";
+fn a_set_with_options_is_for_redis_and_refused_once_text_is_chosen() {
+    let lines = "SET lock a NX EX 30\nGET lock\n";
     let mut server = Server::start();
-    let client = server.connect(lines);
-    let replies = server.read_all(&client);
-    let (refusal, later) = replies.split_once('\n').unwrap();
-    assert!(refusal.starts_with("ERR "), "{refusal}");
-    assert!(refusal.contains("--plain-lines redis") && refusal.contains("--plain-lines text"));
-    assert_eq!(later, "\nSuccess\n");
-    assert_eq!(server.frontend.shared.warnings(server.host.now.unwrap()).count(), 1);
+    let text = server.connect("GET lock\n");
+    assert_eq!(server.read_all(&text), "\n");
 
-    for (plain_lines, start) in [
-        (PlainLines::ChosenText, "Success\na NX EX 30\n"),
-        (PlainLines::Redis, "+OK\r\n$1\r\na\r\n"),
-    ] {
-        let mut server = Server::with(ClientLimits { plain_lines, ..Default::default() });
-        let client = server.connect(lines);
-        let replies = server.read_all(&client);
-        assert!(replies.starts_with(start), "{replies}");
-    }
+    text.write(lines);
+    let replies = server.read_all(&text);
+    assert!(
+        replies.starts_with("ERR SET has no options") && replies.ends_with("\n\n"),
+        "{replies}"
+    );
+    let redis = server.connect(lines);
+    assert_eq!(server.read_all(&redis), "+OK\r\n$1\r\na\r\n");
+}
+
+#[test]
+fn the_setting_for_text_keeps_quotes_and_options_in_a_value() {
+    let mut server =
+        Server::with(ClientLimits { plain_lines: PlainLines::Text, ..Default::default() });
+    let client = server.connect("SET k \"a b\" NX\r\nGET k\r\n");
+    assert_eq!(server.read_all(&client), "Success\n\"a b\" NX\n");
+}
+
+#[test]
+fn text_refuses_a_value_whose_second_line_would_pass_for_the_next_reply() {
+    let mut server = Server::start();
+    let client = server.connect("SET k \"a\\nSuccess\"\nGET k\nGET other\n");
+    let replies = server.read_all(&client);
+    let lines = Vec::from_iter(replies.lines());
+    assert!(
+        matches!(lines[..], ["Success", error, ""] if error.contains("line feed")),
+        "{replies}"
+    );
 }
