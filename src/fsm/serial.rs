@@ -15,7 +15,7 @@ use super::state::Fsm;
 use crate::util::format::Stored;
 
 /// The numbers that are skipped if the clock is behind them, and so can't tell how many were lost.
-const MARGIN: u64 = 1 << 40;
+pub(crate) const MARGIN: u64 = 1 << 40;
 
 /// More entries than any cluster appends in this time: 2^20 a second. Counted from 1970, that stays
 /// below 2^53 until the year 2242, so JSON holds it exactly. This is a part of the log's format.

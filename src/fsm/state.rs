@@ -15,6 +15,7 @@ use crate::request::event::Event;
 use crate::request::notification::Classes;
 use crate::request::tracking::Writer;
 use crate::request::{ElectionTimeout, Expected, Key, SessionStamp};
+use crate::types::base::key::HIDDEN;
 use crate::types::hidden::import::Mode;
 use crate::util::format::Format;
 
@@ -281,14 +282,16 @@ impl Fsm {
 
     /// An upper bound of the size of a snapshot before compression, with its head. Rows and sessions
     /// take no more there than in memory.
-    pub(crate) fn uncompressed_bytes(&self) -> u64 {
+    pub fn uncompressed_bytes(&self) -> u64 {
         /// What an item takes beside its name and its value, with a byte for the header of its piece.
         const ITEM_BYTES: u64 = 26;
         /// The head without sessions and users, and the header and the footer of the file.
         const FIXED_BYTES: u64 = 4 << 10;
 
         let saved_bytes = self.keys() * (item::OVERHEAD_BYTES - ITEM_BYTES);
-        let bytes = self.memory_bytes().saturating_sub(saved_bytes);
+        // Subscriptions, scripts and the data of a move count for no memory limit, but are stored too.
+        let hidden_bytes = self.store.totals_of(HIDDEN).memory_bytes;
+        let bytes = self.memory_bytes().saturating_sub(saved_bytes) + hidden_bytes;
         // Large items have a piece for every few of them.
         bytes + bytes / 4096 + FIXED_BYTES + self.users.size_bytes() as u64
     }

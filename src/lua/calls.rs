@@ -9,7 +9,7 @@ use bytes::BytesMut;
 
 use super::Engine;
 use super::host::{Host, Mode, Oom, Stop};
-use super::stack::RunningBatch;
+use super::stack::{Room, RunningBatch};
 use crate::acl::{Calls, Denial};
 use crate::commands::context::limits::Limits;
 use crate::commands::context::node_context::NoNode;
@@ -126,6 +126,12 @@ impl ScriptConnection {
     }
 
     fn execute_call(&self, call: Call) -> Result<Value, Stop> {
+        if let Some(read_keys) = &self.run.read_keys
+            && call.reads_other_keys()
+        {
+            read_keys.borrow_mut().add_unnamed();
+        }
+
         let calls = Calls::One(call.declaration());
         self.run.execute(Batch::of(Command::Call(call)), calls).and_then(only_value)
     }
@@ -259,7 +265,11 @@ impl Host for ScriptConnection {
     }
 
     fn is_full(&self) -> bool {
-        self.run.setting.is_full
+        self.run.setting.room == Room::NoMemory
+    }
+
+    fn stores_sources(&self) -> bool {
+        self.run.setting.room != Room::NoDisk
     }
 
     fn memory_limit_bytes(&self) -> usize {

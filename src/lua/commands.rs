@@ -128,6 +128,10 @@ impl Interpreter {
         }
     }
 
+    fn stores_sources(&self) -> Result<bool> {
+        self.sandbox.resources().ask(|host| Ok(host.stores_sources()))
+    }
+
     fn check_memory(&self) -> Result<()> {
         if self.sandbox.resources().ask(|host| Ok(host.is_full()))? {
             return refuse(OUT_OF_MEMORY);
@@ -161,7 +165,9 @@ impl Interpreter {
 
         if !self.keep_stored(&digest)? {
             let Some(source) = source else { return refuse(NO_SCRIPT) };
-            self.own(&[b"_putscript", &digest, source, b"eval"])?;
+            if self.stores_sources()? {
+                self.own(&[b"_putscript", &digest, source, b"eval"])?;
+            }
         }
         self.invoke(call, &digest, (SourceKind::Script, &digest), keys)
     }
@@ -183,7 +189,7 @@ impl Interpreter {
         let compiled = self.cache.get_mut(&digest[..]).expect("the script is compiled");
         compiled.found_in = version;
         let previous = compiled.seen_sources.replace(sources.clone());
-        if previous != Some(sources) {
+        if previous != Some(sources) && self.stores_sources()? {
             self.own(&[b"_renewscript", digest])?;
         }
         Ok(true)

@@ -51,6 +51,11 @@ pub trait Host {
     /// Whether memory was full when the script began.
     fn is_full(&self) -> bool;
 
+    /// Whether EVAL may store or renew the source of its script.
+    fn stores_sources(&self) -> bool {
+        true
+    }
+
     /// The memory that Lua may take.
     fn memory_limit_bytes(&self) -> usize {
         LEAST_MEMORY_BYTES

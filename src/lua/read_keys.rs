@@ -41,6 +41,11 @@ impl ReadKeys {
         }
     }
 
+    /// Notes that a script reads keys by a pattern, as SORT does.
+    pub fn add_unnamed(&mut self) {
+        self.name_bytes = usize::MAX;
+    }
+
     /// The last answer of the reply: the names, or a cursor other than 0 if there are too many.
     pub fn report(&self) -> Answer {
         if self.name_bytes > MAX_NAME_BYTES {

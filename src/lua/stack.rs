@@ -40,6 +40,17 @@ impl Interpreter {
     }
 }
 
+/// The room that the cluster has for more data when a batch begins.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Room {
+    #[default]
+    Enough,
+    /// Commands that add data are refused.
+    NoMemory,
+    /// The batch only reads, and the source of its script isn't stored.
+    NoDisk,
+}
+
 /// The facts that stay the same while a batch runs.
 pub struct Setting {
     pub users: Arc<Users>,
@@ -54,8 +65,7 @@ pub struct Setting {
     /// The memory of the applied keys, and its limit.
     pub used_bytes: u64,
     pub limit: MemoryLimit,
-    /// Whether memory was full at the beginning.
-    pub is_full: bool,
+    pub room: Room,
     /// The memory that Lua may take.
     pub memory_limit_bytes: usize,
     /// The version of the stored script sources, if they can't change before the script begins.

@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-pub(crate) use system::{forget_cache, is_in_memory, settle_free_space};
+pub(crate) use system::{
+    begin_to_settle_free_space, forget_cache, is_in_memory, settle_free_space,
+};
 
 /// The size of a directory's volume, as far as this user may fill it. `None` if the system doesn't tell.
 pub(crate) fn volume_bytes(dir: &Path) -> Option<u64> {
@@ -16,6 +18,7 @@ mod system {
     use std::path::Path;
 
     use rustix::fs::{Advice, fadvise, statfs, statvfs, syncfs};
+    use rustix::ioctl::{Getter, Opcode, ioctl, opcode};
 
     const BTRFS: u32 = 0x9123_683e;
     const RAMFS: u32 = 0x8584_58f6;
@@ -48,6 +51,18 @@ mod system {
         }
     }
 
+    /// Makes the free space include all changes soon. Unlike [`settle_free_space`], this flushes no file
+    /// of another program, and doesn't wait for the commit.
+    pub fn begin_to_settle_free_space(dir: &Path) {
+        const START_SYNC: Opcode = opcode::read::<u64>(0x94, 24);
+        if magic_number(dir) == Some(BTRFS)
+            && let Ok(directory) = File::open(dir)
+        {
+            // SAFETY: on btrfs, this call writes the 64-bit id of its transaction.
+            let _ = unsafe { ioctl(directory, Getter::<START_SYNC, u64>::new()) };
+        }
+    }
+
     /// Drops the cached pages of a synced file, so that the next reads come from the disk.
     pub fn forget_cache(file: &File) {
         let _ = fadvise(file, 0, None, Advice::DontNeed);
@@ -68,6 +83,8 @@ mod system {
     }
 
     pub fn settle_free_space(_dir: &Path) {}
+
+    pub fn begin_to_settle_free_space(_dir: &Path) {}
 
     pub fn forget_cache(_file: &File) {}
 }

@@ -52,7 +52,9 @@ pub(crate) use family::is_sealed;
 pub use family::sync_backup;
 pub(crate) use family::{file_id, is_unlinked, open_directory, read_exact_at, sync_file, unlock};
 pub use family::{is_standard_output, remove_file, rename, try_lock, write_all_at};
-pub(crate) use file_systems::{forget_cache, is_in_memory, settle_free_space, volume_bytes};
+pub(crate) use file_systems::{
+    begin_to_settle_free_space, forget_cache, is_in_memory, settle_free_space, volume_bytes,
+};
 pub use system::is_open_here_only;
 pub(crate) use system::{check_durability, open_direct, overwrite_in_place, reserve, zeros_from};
 
@@ -75,7 +77,7 @@ pub use family::{
     HOME_VARIABLE, Interrupts, ask_to_stop, interrupts, make_stoppable, stop_signal,
     string_from_bytes, supervise, survive_signals,
 };
-pub(crate) use family::{NULL_DEVICE, matches_wildcards, notify_service_manager};
+pub(crate) use family::{NULL_DEVICE, extend_start_timeout, matches_wildcards, notify_ready};
 pub(crate) use family::{hangup_signal, replace_process, start_over};
 pub use system::{lower_priority, raise_descriptor_limit};
 pub(crate) use system::{prefer_to_be_killed, try_optional_calls};

@@ -16,7 +16,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, kill_process, setrlimit};
-use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
+use sd_notify::NotifyState;
+use socket2::{SockRef, Socket, TcpKeepalive};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::{FileId, HANGUP, Lock, Readers};
@@ -288,17 +289,15 @@ pub fn matches_wildcards(pattern: &OsStr, name: &OsStr) -> Option<bool> {
     Some(result == 0)
 }
 
-/// Sends a message to the socket that systemd has named. A leading `@` marks an abstract name.
-pub fn notify_service_manager(socket_name: &OsStr, message: &str) -> io::Result<()> {
-    let mut path = socket_name.as_encoded_bytes().to_vec();
-    if let Some(first @ b'@') = path.first_mut() {
-        *first = 0;
-    }
+/// Tells systemd that the start may take this much longer.
+pub fn extend_start_timeout(extension: Duration) -> io::Result<()> {
+    let micros = u32::try_from(extension.as_micros()).unwrap_or(u32::MAX);
+    sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(micros)])
+}
 
-    let address = SockAddr::unix(OsString::from_vec(path))?;
-    let socket = Socket::new(Domain::UNIX, Type::DGRAM, None)?;
-    socket.set_write_timeout(Some(Duration::from_secs(5)))?;
-    socket.send_to(message.as_bytes(), &address).map(drop)
+/// Tells systemd that the start has ended.
+pub fn notify_ready() -> io::Result<()> {
+    sd_notify::notify(&[NotifyState::Ready])
 }
 
 /// The presses of Ctrl-C.

@@ -80,6 +80,8 @@ pub struct RaftCore {
     pub(super) room_bytes: u64,
     /// Number of bytes that commands may still take on the disk, as the caller says.
     pub(super) grant_bytes: u64,
+    /// The part of that grant which the writes of clients have to leave.
+    pub(super) reserved_bytes: u64,
     /// Whether the caller says that the data set must not grow, because the disk can't hold more.
     pub(super) is_full: bool,
     /// Number of terms in which this node led and stepped down because it could commit
@@ -125,6 +127,7 @@ impl RaftCore {
             is_loading: false,
             room_bytes: u64::MAX,
             grant_bytes: u64::MAX,
+            reserved_bytes: 0,
             is_full: false,
             terms_without_progress: 0,
             config,

@@ -126,6 +126,10 @@ impl Follower {
         self.response_due |= is_probe || core.durability.durable_index() >= self.verified;
         // A commit index that the leader has announced separately may have overtaken these entries.
         core.commit_to(commit.max(self.announced).min(self.verified));
+        // Until the next heartbeat, deletes could use up the reserve.
+        if core.is_down_to_reserve() {
+            self.report_delivery(core, from);
+        }
         Ok(())
     }
 
@@ -234,7 +238,8 @@ impl Follower {
 
     /// Tells the leader that its link isn't the reason why this log doesn't grow.
     pub(super) fn report_delivery(&self, core: &mut RaftCore, leader: NodeId) {
-        core.send(leader, Message::Receiving { drops_entries: self.drops_entries() });
+        let drops_entries = self.drops_entries() || core.is_down_to_reserve();
+        core.send(leader, Message::Receiving { drops_entries });
     }
 
     /// Handles the read index that this node has asked for. That index is committed, so the node

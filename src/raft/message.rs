@@ -85,7 +85,8 @@ pub enum Message {
     /// Tells the leader that its link for entries works, which the follower's log doesn't show while
     /// a large message arrives.
     Receiving {
-        /// Whether the follower has dropped entries, and still has no room for them.
+        /// Whether the follower has dropped entries, and still has no room for them. Also set if it has
+        /// only the reserved part of its grant left.
         drops_entries: bool,
     },
 }

@@ -325,7 +325,8 @@ impl Progress {
                 self.quiet_since = Some(now);
             }
             self.delivered_at = now;
-            self.drops_entries = false;
+            // A full follower may have stored the entries in its reserve. It reports with each heartbeat.
+            self.drops_entries &= !self.has_room;
         }
 
         let can_replicate = received >= self.next || self.is_probe_answered(received);

@@ -166,6 +166,7 @@ impl Leader {
             let has_waited = |(index, at)| index == progress.matched && now.since(at) >= time;
             !progress.has_room
                 && progress.drops_entries
+                && progress.matched < core.log.last().index
                 && progress.last_drop.is_some_and(has_waited)
                 && self.heard_lately(core, node, now)
         };

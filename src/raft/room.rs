@@ -97,6 +97,11 @@ impl RaftCore {
         self.log.bytes() > limit_bytes && can_shrink
     }
 
+    /// Whether only the reserved part of the grant is left.
+    pub(super) fn is_down_to_reserve(&self) -> bool {
+        self.reserved_bytes > 0 && self.grant_bytes <= self.reserved_bytes
+    }
+
     /// Whether a follower that has dropped entries would take some now. The first needs this grant.
     pub(super) fn has_regained_room(&self, dropped_bytes: u64) -> bool {
         self.room_for_commands() == usize::MAX

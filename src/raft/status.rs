@@ -162,6 +162,12 @@ impl Raft {
         self.core.grant_bytes
     }
 
+    /// What is left of the grant for the writes of clients.
+    #[inline]
+    pub(crate) fn writable_bytes(&self) -> u64 {
+        self.core.grant_bytes.saturating_sub(self.core.reserved_bytes)
+    }
+
     /// The grant that this follower needs for the first command that it has dropped, or 0.
     #[inline]
     pub(crate) fn dropped_bytes(&self) -> u64 {

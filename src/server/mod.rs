@@ -86,8 +86,8 @@ use system::service_manager::SupervisedStart;
 /// ```
 pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     crate::os::try_optional_calls();
-    let notify_socket = settings.like_redis.as_ref().and_then(|start| start.notify_socket.clone());
-    let supervised = notify_socket.map(SupervisedStart::begin).transpose()?;
+    let is_supervised = settings.like_redis.as_ref().is_some_and(|start| start.is_supervised);
+    let supervised = is_supervised.then(SupervisedStart::begin).transpose()?;
 
     settings.read_mode = system::platform::safe_read_mode(settings.read_mode);
     system::memory::check_limit(settings.memory.bytes);

@@ -30,12 +30,13 @@ mod verify;
 mod watch;
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use std::{fmt, io, thread};
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{ServerName, UnixTime};
+use rustls::{CipherSuiteCommon, SupportedCipherSuite, Tls12CipherSuite};
 use rustls::{ClientConfig, ServerConfig};
 
 pub use ca::{Authority, Holder, Issued, SavedCertificate};
@@ -269,7 +270,24 @@ impl Tls {
     reason = "ring has no post-quantum key exchange, but is much quicker to build"
 )]
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+        let mut provider = rustls::crypto::ring::default_provider();
+        for suite in &mut provider.cipher_suites {
+            if let SupportedCipherSuite::Tls12(limited) = suite {
+                *limited = Box::leak(Box::new(without_record_limit(limited)));
+            }
+        }
+        Arc::new(provider)
+    });
+    Arc::clone(&PROVIDER)
+}
+
+/// After 2^24 records, rustls changes a key of AES-GCM. TLS 1.2 can't do that, so the connection would
+/// end, and lose the reply to a write that has run. OpenSSL has no such limit either. Even after a
+/// petabyte, an attacker's chance to tell the records from random bytes stays below 2^-35.
+fn without_record_limit(suite: &Tls12CipherSuite) -> Tls12CipherSuite {
+    let common = CipherSuiteCommon { confidentiality_limit: u64::MAX, ..suite.common };
+    Tls12CipherSuite { common, ..*suite }
 }
 
 /// Seconds since 1970.

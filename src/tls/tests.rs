@@ -429,6 +429,32 @@ fn a_client_has_to_own_the_key_in_both_versions_of_tls() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_connection_of_tls_1_2_outlives_the_record_limit_of_aes_gcm() {
+    let site = Site::new();
+    let tls = site.load(false).unwrap();
+    let mut only_aes = (*provider()).clone();
+    let suite = rustls::CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256;
+    only_aes.cipher_suites.retain(|offered| offered.suite() == suite);
+    let config = ClientConfig::builder_with_provider(only_aes.into())
+        .with_protocol_versions(&[&rustls::version::TLS12])
+        .unwrap()
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(key_check::KeyCheck::new()))
+        .with_no_client_auth();
+    let client = Trust::from(Arc::new(config)).begin("far.example:1").unwrap();
+    let mut server = Session::new(ServerConnection::new(tls.accept_clients()).unwrap());
+    assert_eq!(talk_to(client, &mut server), "hello");
+
+    let mut record = Vec::new();
+    for _ in 0..(1 << 24) + 1 {
+        record.clear();
+        server.encrypt(b"+", &mut record).unwrap();
+    }
+    assert_eq!(record[0], u8::from(rustls::ContentType::ApplicationData));
+}
+
+#[test]
 fn a_client_certificate_of_the_same_ca_is_neither_a_node_nor_a_server() {
     let site = Site::new();
     let tls = site.load_demanding(site.path("ca.crt"));

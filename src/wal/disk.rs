@@ -64,6 +64,8 @@ pub trait Disk: Clone + Send + 'static {
     }
     /// Makes [`Self::free_bytes`] include all changes so far. On some file systems, that takes a sync.
     fn settle_free_bytes(&self) {}
+    /// Makes that happen soon, without a wait for other files.
+    fn begin_to_settle_free_bytes(&self) {}
     /// The size of the volume. `None` if that is unknown.
     fn volume_bytes(&self) -> Option<u64> {
         None
@@ -465,6 +467,10 @@ impl Disk for StdDisk {
 
     fn settle_free_bytes(&self) {
         os::settle_free_space(&self.shared.root);
+    }
+
+    fn begin_to_settle_free_bytes(&self) {
+        os::begin_to_settle_free_space(&self.shared.root);
     }
 
     fn volume_bytes(&self) -> Option<u64> {

@@ -586,7 +586,8 @@ fn a_line_stores_what_was_meant_or_is_refused_with_its_number() {
         "backup --check -",
     ] {
         let ran = list(line);
-        assert_eq!((ran.code, &*ran.stdout), (2, "OK\nold one\n"), "{line}");
+        assert_eq!((ran.code, &*ran.stdout), (2, "OK\n"), "{line}");
+        assert_eq!(prints(&fakes, &["get", "k"], 0), "old one\n", "{line}");
         assert!(ran.stderr.contains("line 2 "), "{line}: {ran:?}");
     }
     assert_eq!(list("set --help").code, 0);
@@ -836,6 +837,31 @@ fn a_list_selects_its_database() {
 }
 
 #[test]
+fn a_list_in_utf_16_runs_as_a_clean_one() {
+    let fakes = cluster(1);
+    let units = || "\u{feff}set k grüße\r\nget k\r\n".encode_utf16();
+    for encode in [u16::to_le_bytes, u16::to_be_bytes] {
+        let list = Vec::from_iter(units().flat_map(encode));
+        let ran = run_with(command(&fakes[0].address, &[]), &list);
+        assert_eq!((ran.code, &*ran.stdout), (0, "OK\ngrüße\n"), "{ran:?}");
+    }
+}
+
+#[test]
+fn the_values_of_a_file_in_resp_are_not_run_as_commands() {
+    let fakes = cluster(1);
+    prints(&fakes, &["set", "precious", "data"], 0);
+    let file = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$12\r\ndel precious\r\n";
+    let ran = run_with(command(&fakes[0].address, &[]), file);
+
+    assert!(
+        ran.code == 2 && ran.stderr.contains("line 1") && ran.stderr.contains("--pipe"),
+        "{ran:?}"
+    );
+    assert_eq!(prints(&fakes, &["get", "precious"], 0), "data\n");
+}
+
+#[test]
 fn a_list_ends_at_a_line_that_would_have_changed_the_later_ones() {
     let fakes = cluster(1);
     prints(&fakes, &["set", "precious", "data"], 0);
@@ -851,6 +877,8 @@ fn a_list_ends_at_a_line_that_would_have_changed_the_later_ones() {
         ("watch precious", 2),
         ("AUTH reader secret", 2),
         ("RESET", 2),
+        ("Dear customer,", 2),
+        ("set only-a-key", 2),
         ("set note 'first line", 2),
         (r#"set note "a\tb \" first line"#, 2),
     ] {

@@ -87,6 +87,20 @@ fn every_node_names_the_silent_members_and_how_many_more_may_fail() {
 }
 
 #[test]
+fn a_node_without_a_leader_names_the_voters_that_hang_with_open_connections() {
+    let mut cluster = Cluster::new(5);
+    let leader = cluster.leader().unwrap();
+    let followers: Vec<_> = (1..=5).map(id).filter(|&node| node != leader).collect();
+    cluster.paused.extend(&followers[1..]);
+    cluster.run_ms(6000);
+
+    let names = Vec::from_iter(followers[1..].iter().map(|node| format!("node{}", node.0)));
+    for node in [leader, followers[0]] {
+        assert_eq!(health(&cluster, node).silent_members, names);
+    }
+}
+
+#[test]
 fn memory_that_is_nearly_full_is_a_warning_unless_any_key_may_be_evicted() {
     for (eviction, warns) in
         [(EvictionPolicy::NoEviction, true), (EvictionPolicy::AllKeysLru, false)]

@@ -4,4 +4,6 @@
 
 pub mod processes;
 pub mod resp_client;
+#[path = "../../tools/cachecli/resp_codec.rs"]
+mod resp_codec;
 pub mod tools;

@@ -1,8 +1,10 @@
 //! A simple RESP client for tests. Replies are trees.
 
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
+
+use super::resp_codec::{self, FromReply, put_command};
 
 /// Longer than any correct reply takes.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,6 +42,20 @@ impl Reply {
     }
 }
 
+impl FromReply for Reply {
+    fn line(kind: u8, text: &[u8]) -> io::Result<Self> {
+        Ok(Self::Line(kind, text.to_vec()))
+    }
+
+    fn bulk(kind: u8, bytes: Vec<u8>) -> Self {
+        Self::Bulk(kind, bytes)
+    }
+
+    fn many(kind: u8, elements: Vec<Self>) -> Self {
+        Self::Many(kind, elements)
+    }
+}
+
 impl std::fmt::Debug for Reply {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.text())
@@ -64,26 +80,7 @@ impl RespClient {
     }
 
     pub fn receive(&mut self) -> Reply {
-        let mut line = Vec::new();
-        self.stream.read_until(b'\n', &mut line).unwrap();
-        assert!(line.ends_with(b"\r\n"), "the connection was closed: {}", line.escape_ascii());
-
-        let kind = line[0];
-        let text = line[1..line.len() - 2].to_vec();
-        let count = || std::str::from_utf8(&text).unwrap().parse::<i64>().unwrap();
-        match kind {
-            b'$' | b'=' if count() >= 0 => {
-                let mut bytes = vec![0; count() as usize + 2];
-                self.stream.read_exact(&mut bytes).unwrap();
-                bytes.truncate(count() as usize);
-                Reply::Bulk(kind, bytes)
-            }
-            b'*' | b'~' | b'>' if count() >= 0 => {
-                Reply::Many(kind, (0..count()).map(|_| self.receive()).collect())
-            }
-            b'%' => Reply::Many(kind, (0..2 * count()).map(|_| self.receive()).collect()),
-            _ => Reply::Line(kind, text),
-        }
+        resp_codec::read(&mut self.stream).expect("the connection was closed, or is silent")
     }
 
     /// Whether the server has closed the connection without sending anything more.
@@ -101,11 +98,7 @@ impl RespClient {
 
 /// Encodes a command.
 pub fn command(args: &[Vec<u8>]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
-    for arg in args {
-        bytes.extend(format!("${}\r\n", arg.len()).into_bytes());
-        bytes.extend(arg);
-        bytes.extend(b"\r\n");
-    }
+    let mut bytes = Vec::new();
+    put_command(&Vec::from_iter(args.iter().map(Vec::as_slice)), &mut bytes);
     bytes
 }

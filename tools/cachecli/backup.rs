@@ -376,7 +376,8 @@ fn set_aside_if_of_other_cluster(old: &Path, new: &Path) -> io::Result<()> {
     if let Some(other) = cluster_of(old)
         && Some(other) != cluster_of(new)
     {
-        let aside = old.with_added_extension("other-cluster");
+        // This replaces at most an earlier backup of the same cluster.
+        let aside = old.with_added_extension(format!("other-cluster-{other}"));
         os::rename(old, &aside)?;
         eprintln!(
             "cachecli: warning: {old:?} held a backup of another cluster ({other}), which is now \

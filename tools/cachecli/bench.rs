@@ -20,11 +20,12 @@ use crate::args::{Bench, Options, Protocol};
 use crate::commands::{Failure, Outcome};
 use crate::import::{Info, Server};
 use crate::load::binary::Binary;
-use crate::load::resp::{Resp, put_command};
+use crate::load::resp::Resp;
 use crate::load::wire::{Reply, Wire};
 use crate::load::{self, BeginTls, Cipher, Order, Plan, Tally, Work, histogram};
 use crate::login::Login;
 use crate::output::Shown;
+use crate::resp_codec::put_command;
 
 /// The beginning of the names of all keys that a benchmark uses. `seed` has another one.
 const PREFIX: &str = "bench:";

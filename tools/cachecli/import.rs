@@ -320,6 +320,7 @@ impl Job<'_> {
         {
             let shards = self.shards.len().max(1);
             examine::check_fit(servers, &here, shards, &source.selection, self.plan.replace)?;
+            examine::Setup::of(|args| self.writer.target.ask(0, args))?.warn_of_missing(servers);
         }
 
         if stored_mode.is_some() {

@@ -30,6 +30,7 @@ mod login;
 mod output;
 mod passwd;
 mod prompt;
+mod resp_codec;
 mod security;
 mod seed;
 mod shards;

@@ -1,11 +1,10 @@
 //! The interactive prompt. It takes the commands of the command line, one per line, and also
 //! reads them from a file or a pipe.
 
-mod state_lines;
-
-use std::io::{BufRead, IsTerminal, Read};
+use std::io::{BufRead, BufReader, IsTerminal, Read};
 use std::path::PathBuf;
 
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use raftcache::protocol::Limits;
 use raftcache::protocol::calls::{declaration_of, needs_resp};
 use raftcache::request::{Category, DATABASES};
@@ -17,10 +16,49 @@ use tokio::runtime::Runtime;
 use crate::args::{Command, Line};
 use crate::commands::{Failure, Session, done};
 use crate::{data_words, input};
-use state_lines::{LaterLines, effect_of};
 
 /// The exit code for a line that is no valid command.
 const WRONG_USAGE: u8 = 2;
+
+/// What a line asks for.
+enum Action {
+    Nothing,
+    Quit,
+    /// The following lines use this database. It is `None` if the line names no valid one.
+    Select(Option<u8>),
+    Run(Box<Line>),
+    /// The line doesn't parse, or asks for help.
+    Print(clap::Error),
+}
+
+impl Action {
+    fn of(line: &[u8]) -> Self {
+        let text = String::from_utf8_lossy(line).to_ascii_lowercase();
+        let words = text.split_whitespace().map(|word| word.trim_matches(['"', '\'']));
+        let leading_words = Vec::from_iter(words.skip_while(|&word| word == "call").take(3));
+        match leading_words[..] {
+            _ if text.trim_ascii().is_empty() => Self::Nothing,
+            ["quit" | "exit", ..] => Self::Quit,
+            ["select", number] => Self::Select(number.parse().ok().filter(|&db| db < DATABASES)),
+            ["select", ..] => Self::Select(None),
+            _ => input::parse(line).map_or_else(Self::Print, |line| Self::Run(Box::new(line))),
+        }
+    }
+
+    /// Why a list can't go on if this fails. After a refused `MULTI`, its commands would run one by one.
+    /// After a line that doesn't parse, the next ones may be data.
+    fn why_list_ends(&self) -> Option<&'static str> {
+        let changes_connection = |line: &Line| match &line.command {
+            Command::Call { words, .. } => declaration_of(words).is_some_and(needs_resp),
+            _ => false,
+        };
+        match self {
+            Self::Print(_) => Some("that line is no command"),
+            Self::Run(line) if !changes_connection(line) => None,
+            _ => Some("the next lines depend on that one"),
+        }
+    }
+}
 
 /// Executes lines until `quit` or the end of the input, and returns the exit code.
 pub fn run(runtime: &Runtime, session: &mut Session) -> u8 {
@@ -33,14 +71,18 @@ pub fn run(runtime: &Runtime, session: &mut Session) -> u8 {
 }
 
 /// Executes the lines of a file or a pipe, and returns the highest exit code. With that of the last
-/// line, a script would miss every earlier failure. A failed line ends the list only if later lines
-/// depend on it, as they do on SELECT or MULTI.
+/// line, a script would miss every earlier failure.
 fn run_list(runtime: &Runtime, session: &mut Session) -> u8 {
     let limit = Limits::default().request_bytes;
+    // Editors on Windows begin a file with a byte order mark, and PowerShell saves it as UTF-16.
+    let decoder =
+        DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(std::io::stdin());
+    let mut list = BufReader::new(decoder);
+
     let mut worst = 0;
     for number in 1.. {
         let mut line = Vec::new();
-        let read = std::io::stdin().lock().take(limit as u64 + 1).read_until(b'\n', &mut line);
+        let read = list.by_ref().take(limit as u64 + 1).read_until(b'\n', &mut line);
         if let Err(error) = read {
             eprintln!("cachecli: cannot read line {number}: {error}");
             return worst.max(WRONG_USAGE);
@@ -52,22 +94,29 @@ fn run_list(runtime: &Runtime, session: &mut Session) -> u8 {
             return worst.max(WRONG_USAGE);
         }
 
-        // Editors on Windows begin a file with an invisible byte order mark.
-        let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line);
-        let later_lines = effect_of(line);
+        let action = Action::of(&line);
         // A blank line still has its newline.
         let is_end_of_input = line.is_empty();
-        if is_end_of_input || later_lines == LaterLines::Skipped {
+        if is_end_of_input || matches!(action, Action::Quit) {
             break;
         }
-
-        let exit = execute(runtime, session, line, later_lines);
-        if exit != 0 {
-            eprintln!("cachecli: line {number} has failed with exit code {exit}");
+        if matches!(line[..], [b'*', b'0'..=b'9', ..]) {
+            eprintln!(
+                "cachecli: line {number} is in Redis' protocol, so the list ends here: send such a \
+                 file with `redis-cli --pipe`"
+            );
+            return worst.max(WRONG_USAGE);
         }
+
+        let why_list_ends = action.why_list_ends();
+        let exit = execute(runtime, session, action);
         worst = worst.max(exit);
-        if exit != 0 && later_lines != LaterLines::Independent {
-            eprintln!("cachecli: the list ends here, because the next lines depend on that one");
+        if exit == 0 {
+            continue;
+        }
+        eprintln!("cachecli: line {number} has failed with exit code {exit}");
+        if let Some(reason) = why_list_ends {
+            eprintln!("cachecli: the list ends here, because {reason}");
             break;
         }
     }
@@ -99,18 +148,14 @@ fn converse(runtime: &Runtime, session: &mut Session) -> u8 {
         match editor.readline(&prompt) {
             Ok(line) if line.trim().is_empty() => {}
             Ok(line) => {
-                let later_lines = effect_of(line.as_bytes());
-                if later_lines == LaterLines::Skipped {
+                let action = Action::of(line.as_bytes());
+                if matches!(action, Action::Quit) {
                     break;
                 }
-
-                // A valid SELECT is safe to keep, although `may_hold_password` doesn't recognise it.
-                if matches!(later_lines, LaterLines::InDatabase(Some(_)))
-                    || !may_hold_password(&line)
-                {
+                if !may_hold_password(&action, &line) {
                     let _ = editor.add_history_entry(&line);
                 }
-                exit = execute(runtime, session, line.as_bytes(), later_lines);
+                exit = execute(runtime, session, action);
             }
             // Ctrl-C discards the line, but stays in the prompt.
             Err(ReadlineError::Interrupted) => {}
@@ -127,17 +172,19 @@ fn converse(runtime: &Runtime, session: &mut Session) -> u8 {
 
 /// Commands for administrators, such as ACL SETUSER, take passwords. People also type AUTH, paste a
 /// password by accident, or try `passwd secret` and `status -a secret`.
-fn may_hold_password(line: &str) -> bool {
-    let Ok(Line { command, may_have_password: false, .. }) = input::parse(line.as_bytes()) else {
-        return true;
+fn may_hold_password(action: &Action, text: &str) -> bool {
+    let command = match action {
+        Action::Select(Some(_)) => return false,
+        Action::Run(line) if !line.may_have_password => &line.command,
+        _ => return true,
     };
     match command {
-        Command::Call { words, .. } => declaration_of(&words).is_none_or(|command| {
+        Command::Call { words, .. } => declaration_of(words).is_none_or(|command| {
             command.is_in(Category::Admin)
                 || needs_resp(command)
                 || matches!(command.name, "acl" | "config")
         }),
-        Command::Import(_) => line.contains('@'),
+        Command::Import(_) => text.contains('@'),
         _ => false,
     }
 }
@@ -164,18 +211,13 @@ fn select(session: &mut Session, db: Option<u8>) -> u8 {
 }
 
 /// Executes one line, prints its result, and returns its exit code.
-fn execute(runtime: &Runtime, session: &mut Session, line: &[u8], later_lines: LaterLines) -> u8 {
-    if let LaterLines::InDatabase(db) = later_lines {
-        return select(session, db);
-    }
-
+fn execute(runtime: &Runtime, session: &mut Session, action: Action) -> u8 {
     let output = session.options.output;
-    if line.trim_ascii().is_empty() {
-        return 0;
-    }
-    let mut line = match input::parse(line) {
-        Ok(line) => line,
-        Err(error) => {
+    let mut line = match action {
+        Action::Nothing | Action::Quit => return 0,
+        Action::Select(db) => return select(session, db),
+        Action::Run(line) => *line,
+        Action::Print(error) => {
             let _ = error.print();
             // clap also returns the help as an error, which goes to standard output.
             return if error.use_stderr() { WRONG_USAGE } else { 0 };

@@ -47,7 +47,12 @@ pub fn matches_wildcards(_pattern: &std::ffi::OsStr, _name: &std::ffi::OsStr) ->
 }
 
 /// Fails, because Windows has no systemd.
-pub fn notify_service_manager(_socket_name: &std::ffi::OsStr, _message: &str) -> io::Result<()> {
+pub fn extend_start_timeout(_extension: std::time::Duration) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+/// Fails, because Windows has no systemd.
+pub fn notify_ready() -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 

@@ -29,3 +29,20 @@ pub static PAGE: LazyLock<Response> = LazyLock::new(|| {
     );
     Response::html(document).with_header("Content-Security-Policy", policy)
 });
+
+#[cfg(test)]
+mod tests {
+    use super::SCRIPT;
+    use crate::request::warnings::CATALOGUE;
+
+    #[test]
+    fn the_page_knows_each_warning_whose_text_ends_in_its_cause() {
+        let (_, list) = SCRIPT.split_once("const ENDS_IN_CAUSE").unwrap();
+        let (list, _) = list.split_once(';').unwrap();
+        for row in CATALOGUE {
+            let causes = ["{fault}", "{reason}", "{flaw}", "{detail}"];
+            let ends_in_cause = causes.iter().any(|cause| row.rest.ends_with(cause));
+            assert_eq!(list.contains(&format!("\"{}\"", row.code)), ends_in_cause, "{}", row.code);
+        }
+    }
+}

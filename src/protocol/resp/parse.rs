@@ -314,7 +314,8 @@ fn is_space(byte: u8) -> bool {
 
 /// Appends one argument and returns its length in the line.
 fn take_arg(line: &[u8], arg: &mut Vec<u8>) -> Result<usize, ProtocolError> {
-    let is_plain = |byte: &&u8| !is_space(**byte) && !matches!(byte, b'"' | b'\'');
+    // In Redis, a vertical tab or a form feed ends no argument.
+    let is_plain = |byte: &&u8| !matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | b'"' | b'\'');
     let mut at = line.iter().take_while(is_plain).count();
     arg.extend_from_slice(&line[..at]);
     if let Some(&quote @ (b'"' | b'\'')) = line.get(at) {

@@ -47,7 +47,12 @@ fn exchanges() -> Vec<(&'static str, Request, Reply, &'static str)> {
         ("GET k\n", get("k"), item(b"two words"), "two words\n"),
         ("get k \r\n", get("k"), item(b""), "\n"),
         ("GET /foo\n", get("/foo"), one(Answer::Item(None)), "\n"),
-        ("GET k\n", get("k"), item(b"a\nb"), &format!("{HAS_LINE_FEED}\n")),
+        (
+            "GET k\n",
+            get("k"),
+            item(b"a\nb"),
+            "ERR the value has a line feed: read it with another protocol\n",
+        ),
         ("DEL k\n", delete("k"), one(Answer::Integer(1)), "Success\n"),
         ("DEL k\n", delete("k"), one(Answer::Integer(0)), "Success\n"),
         ("TTL k\n", ttl("k"), one(Answer::Ttl(Ttl::Ms(2000))), "2\n"),

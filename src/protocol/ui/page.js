@@ -27,6 +27,10 @@ const SHARD_STATES = { serving: ["good", "Serving"], down: ["bad", "Doesn't answ
 /** The free share of the disk, and the age of a backup, from which the alert rules warn. */
 const LOW_DISK = 0.15;
 const OLD_BACKUP_S = 26 * 3600;
+/** The text of a warning has its remedy behind a colon, except that these have their cause there. */
+const ENDS_IN_CAUSE = ["not_serving", "no_leader", "replacement_blocked", "awaiting_cluster", "awaiting_restore",
+  "join_refused", "client_ca_irregular", "certificate_files_unusable", "script_refused", "move_failed", "link_down",
+  "address_unresolved", "link_unencrypted"];
 const SLOW_ROWS = 10;
 const SLOW_REQUEST_CHARS = 160;
 
@@ -40,6 +44,7 @@ let lastMetrics;
 let lastStatus;
 let lastAnswerAt = 0;
 let mayReadSlowLog = true;
+let isServedWithoutLogin = false;
 
 /** @param {string} id */
 const find = (id) => /** @type {HTMLInputElement} */ (document.getElementById(id));
@@ -78,6 +83,8 @@ const duration = (seconds) => scaled(seconds * 1e6, 1000, [" µs", " ms", " s"])
 const count = (number, one, many = `${one}s`) => `${number.toLocaleString("en")} ${number === 1 ? one : many}`;
 /** @param {Status} status */
 const membersOf = ({ leader, followers }) => (leader ? [leader, ...followers] : followers);
+/** @param {Status} status */
+const sortedMembers = (status) => membersOf(status).toSorted((a, b) => a.id.localeCompare(b.id, "en", { numeric: true }));
 /** @param {Status} status @param {string[]} codes */
 const warnsOf = (status, ...codes) => status.warning_details.some(({ code }) => codes.includes(code));
 /** @param {Status} status */
@@ -123,7 +130,7 @@ function verdict(status, layout) {
   const voters = membersOf(status).filter((member) => member.voter);
   if (!leader) {
     const responding = voters.filter(({ id }) => !status.silent_members.includes(id));
-    const cause = 2 * responding.length > voters.length ? "An election is in progress." : "It is cut off, or a majority is down.";
+    const cause = 2 * responding.length > voters.length ? "An election is in progress." : "The majority doesn't respond: it is down, or this node is cut off.";
     return ["bad", `${me.id} has no leader`, `${cause} Until that ends, it serves only stale reads.`];
   }
   const own = layout?.shards.find((shard) => shard.own && (shard.slots > 0 || !shard.leaving));
@@ -144,8 +151,9 @@ function verdict(status, layout) {
 }
 
 /** @param {Warning} warning */
-function warningItem({ severity, text, remedy }) {
-  return element("li", `card ${severity}`, element("p", "", text), element("small", "", remedy));
+function warningItem({ code, severity, text, remedy }) {
+  const hasRemedy = text.includes(": ") && !ENDS_IN_CAUSE.includes(code);
+  return element("li", `card ${severity}`, element("p", "", text), hasRemedy ? "" : element("small", "", remedy));
 }
 
 /** @param {Status} status */
@@ -167,14 +175,14 @@ function stateOf({ id, state, durable_index: index }, status) {
 const linkTo = (address) =>
   /^[\w.:[\]-]+$/.test(address) ? Object.assign(element("a", "", address), { href: `//${address}/ui` }) : address;
 
-/** @param {Member} member @param {Status} status */
-function memberItem(member, status) {
+/** @param {Member} member @param {Status} status @param {[tone: string, text: string]} [shown] */
+function memberItem(member, status, shown = stateOf(member, status)) {
   const { id, client_address: address } = member;
   const isOwn = id === status.me.id && address === status.me.client_address;
   const follows = status.leader && !status.silent_members.includes(id);
   const ofOther = !member.voter ? "learner" : follows ? "follower" : "voter";
   const role = member.read_replica ? "replica" : member === status.leader ? "leader" : isOwn ? status.role : ofOther;
-  const [tone, state] = stateOf(member, status);
+  const [tone, state] = shown;
   return element("li", `card ${tone}`,
     element("div", "row", element("b", "", id), element("span", `role ${role}`, role)),
     element("small", "", isOwn ? address : linkTo(address), isOwn ? " · this node" : ""),
@@ -215,8 +223,7 @@ function showStatus(status, layout) {
   find("sharding").hidden = !layout?.shards.length;
   fill("node", `as ${status.me.id} sees it`);
   fill("warnings", ...status.warning_details.map(warningItem));
-  const members = membersOf(status).toSorted((a, b) => a.id.localeCompare(b.id, "en", { numeric: true }));
-  fill("members", ...members.map((member) => memberItem(member, status)));
+  fill("members", ...sortedMembers(status).map((member) => memberItem(member, status)));
   fill("facts", `Version ${status.version} · cluster ${status.cluster.slice(0, 8)} · format ${
     status.cluster_format} · term ${status.term} · login ${status.login}`);
   fill("account", authorization ? "Log out" : "Log in");
@@ -352,6 +359,8 @@ async function showSlowLog() {
 
 /** @param {string} denial Why the last login has failed, or "". */
 function askForLogin(denial) {
+  // The form can be left only if the node shows its status without a login.
+  find("cancel").hidden = !isServedWithoutLogin;
   [authorization, mayReadSlowLog] = ["", true];
   [find("login").hidden, find("main").hidden, find("account").hidden] = [false, true, true];
   document.title = "Log in · raftcache";
@@ -366,6 +375,12 @@ function showFailure(error) {
   const age = `What you see is from ${new Date(lastAnswerAt).toLocaleTimeString()}. Try the link of another member.`;
   showVerdict("bad", `${name} ${error instanceof Refusal ? "gives no status" : "doesn't answer"}`, `${cause} ${lastStatus ? age : ""}`);
   fill("warnings");
+  const status = lastStatus;
+  if (status) {
+    /** @type {(member: Member) => [tone: string, text: string]} */
+    const shown = ({ id }) => (id === status.me.id ? ["bad", "Gives no status"] : ["", "Progress unknown"]);
+    fill("members", ...sortedMembers(status).map((member) => memberItem(member, status, shown(member))));
+  }
   if (lastMetrics) points.push({ at: Date.now(), requests: NaN, latency: NaN, memory: NaN });
   lastMetrics = undefined;
 }
@@ -374,6 +389,7 @@ async function refresh() {
   const used = authorization;
   try {
     const status = await (await read("status")).json();
+    isServedWithoutLogin ||= !used;
     showStatus(status, await readLayout(status));
     showMetrics(parseMetrics(await (await read("metrics")).text()));
     if (mayReadSlowLog) await showSlowLog();
@@ -381,7 +397,10 @@ async function refresh() {
   } catch (error) {
     // The user may have logged in while the request was in flight.
     if (used !== authorization) return;
-    if (error instanceof Refusal && [401, 403].includes(error.status)) return askForLogin(used && error.message);
+    if (error instanceof Refusal && [401, 403].includes(error.status)) {
+      isServedWithoutLogin &&= Boolean(used);
+      return askForLogin(used && error.message);
+    }
     showFailure(error);
     find("main").className = "stale";
   }
@@ -389,6 +408,10 @@ async function refresh() {
 }
 
 find("account").onclick = () => (authorization ? location.reload() : askForLogin(""));
+find("cancel").onclick = () => {
+  find("password").value = "";
+  find("login").hidden = true;
+};
 find("login").onsubmit = (event) => {
   event.preventDefault();
   const login = new TextEncoder().encode(`${find("user").value}:${find("password").value}`);

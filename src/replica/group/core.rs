@@ -61,7 +61,7 @@ impl Core {
     pub fn new(config: Config, mut raft: Raft, fsm: Fsm) -> Self {
         // No command is appended before the journal has measured the disk.
         let is_full = false;
-        raft.set_grant(0, is_full);
+        raft.set_grant(0, 0, is_full);
 
         let applied = raft.applied();
         assert_eq!(applied.index.0, fsm.applied(), "Raft and the state start from one snapshot");

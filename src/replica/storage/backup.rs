@@ -8,7 +8,7 @@
 use std::io::{BufRead, Read};
 
 use super::replay::Replay;
-use crate::fsm::serial::most_entries_in;
+use crate::fsm::serial::{MARGIN, most_entries_in};
 use crate::fsm::{Fsm, Limits, Restore, SnapshotHead};
 use crate::raft::{
     DiskWrite, EntryId, HardState, Index, Member, Membership, SnapshotMeta, Term, WriteSeq,
@@ -165,17 +165,21 @@ pub fn plant_journal<D: Disk>(disk: &D, config: wal::Config) -> Result<Fsm> {
 /// The index at which the log of a new cluster begins, if its seed ends at the serial number
 /// `highest`, was last written at `written_ms`, and the wall clock shows `now_ms`.
 ///
-/// Versions and lock tokens follow from log indexes, and none may be given out twice. No cluster has
-/// appended 2^40 entries that its backup lacks. That margin grows with the age of the seed; otherwise
-/// two restores of one backup could begin at the same index. It applies to the clock too; otherwise
-/// the restore of a newer backup could begin below an earlier restore of an older one.
+/// Versions and lock tokens follow from log indexes, and none may be given out twice. The serial numbers
+/// of all clusters [stay behind the clock](crate::fsm::serial), so the clock alone exceeds them, and
+/// also the numbers of every earlier restore.
 pub fn first_index(highest: Index, written_ms: u64, now_ms: u64) -> Index {
-    // Without a write, log time is still 0, and no version was given out.
-    let since_backup =
-        if written_ms == 0 { 0 } else { most_entries_in(now_ms.saturating_sub(written_ms)) };
-    let by_backup = highest.0.saturating_add(since_backup);
     let by_clock = most_entries_in(now_ms);
-    Index(by_backup.max(by_clock).saturating_add(1 << 40))
+    // Without a write, log time is still 0, and no version was given out.
+    let age_ms = if written_ms == 0 { 0 } else { now_ms.saturating_sub(written_ms) };
+
+    // Version 0.8 has restored clusters ahead of the clock. Half of the clock's rate still exceeds any
+    // cluster's, and lets the clock catch up.
+    let by_seed = highest.0.saturating_add(most_entries_in(age_ms) / 2);
+
+    // A clock that is behind the seed can't tell how many entries were lost.
+    let margin = if written_ms > now_ms { MARGIN } else { 0 };
+    Index(by_seed.max(by_clock).saturating_add(margin))
 }
 
 /// The initial member of a cluster that is bootstrapped from a seed.
@@ -345,7 +349,7 @@ mod tests {
             let expected = [1, 0, 1].map(Answer::Integer).into();
             assert_eq!(fsm.query(&Batch::all(exists.into()), 0), Reply::Answers(expected));
             assert_eq!((fsm.format(), fsm.sessions()), (Format::NEWEST, 0));
-            assert_eq!(fsm.applied(), (((THEN_MS + 2 * DAY_MS) / 1000) << 20) + (1 << 40));
+            assert_eq!(fsm.applied(), ((THEN_MS + 2 * DAY_MS) / 1000) << 20);
         }
     }
 
@@ -398,35 +402,40 @@ mod tests {
     }
 
     #[test]
-    fn no_two_restores_begin_at_the_same_index() {
-        let first = first_index(Index(500), THEN_MS, THEN_MS + 1000);
-        assert_eq!(first.0, ((THEN_MS / 1000 + 1) << 20) + (1 << 40));
-        assert!(first_index(Index(500), THEN_MS, THEN_MS + 1001).0 > first.0 + 1000);
+    fn a_later_restore_begins_higher_whichever_backup_it_takes() {
+        // Each cluster's first serial number, and the time of that number.
+        let mut clusters = vec![(2, THEN_MS), (most_entries_in(THEN_MS) + 2, THEN_MS)];
+        let mut now_ms = THEN_MS;
+        for (round, pause_ms) in
+            [1000, 20_000, DAY_MS, 30 * DAY_MS].repeat(8).into_iter().enumerate()
+        {
+            now_ms += pause_ms;
+            let (first, began_ms) =
+                clusters[clusters.len() - 1 - round * round % 3 % clusters.len()];
+            let age_ms = [0, (now_ms - began_ms) / 2][round % 2];
+            let index = first_index(Index(first + age_ms), began_ms + age_ms, now_ms).0;
 
-        // The backup of a restored cluster is ahead of the clock for twelve days.
-        let [second, third] = [5, 6].map(|s| first_index(first, THEN_MS, THEN_MS + s * 1000).0);
-        assert!(second >= first.0 + (1 << 40) && third == second + (1 << 20));
-        assert_eq!(first_index(first, THEN_MS, 0).0, first.0 + (1 << 40), "a clock in 1970");
-        let in_2241_ms = 271 * 365 * DAY_MS;
-        assert!(first_index(first, THEN_MS, in_2241_ms).0 < 1 << 53);
+            // Each cluster has appended 100,000 entries a second.
+            let last_serial = |&(first, began_ms): &(u64, u64)| first + 100 * (now_ms - began_ms);
+            assert!(clusters.iter().all(|cluster| last_serial(cluster) < index), "round {round}");
+            clusters.push((index + 2, now_ms));
+        }
     }
 
     #[test]
-    fn a_later_restore_begins_higher_whichever_backup_of_a_cluster_it_takes() {
-        // The serial numbers of a cluster begin at the clock, and then fall behind it.
-        let base = most_entries_in(THEN_MS);
-        let restore = |age_ms: u64, now_ms: u64| {
-            first_index(Index(base + age_ms), THEN_MS + age_ms, THEN_MS + now_ms)
-        };
+    fn a_restore_keeps_a_margin_if_the_clock_is_behind_its_seed() {
+        let by_clock = most_entries_in(THEN_MS);
+        assert_eq!(first_index(Index(by_clock), THEN_MS, 0).0, by_clock + MARGIN);
+        assert!(first_index(Index(500), THEN_MS, THEN_MS - 1).0 > by_clock + MARGIN / 2);
 
-        let ages_ms = [0, 20_000, DAY_MS, 30 * DAY_MS];
-        for first_ms in ages_ms {
-            for second_ms in ages_ms {
-                let now_ms = first_ms.max(second_ms);
-                let earlier = restore(first_ms, now_ms);
-                let later = restore(second_ms, now_ms + 1000);
-                assert!(later.0 >= earlier.0 + (1 << 20) - 1, "{first_ms}, then {second_ms}");
-            }
-        }
+        let ahead = Index(by_clock + MARGIN);
+        let [second, third] = [5, 6].map(|s| first_index(ahead, THEN_MS, THEN_MS + s * 1000).0);
+        assert!(second > ahead.0 + (1 << 20) && third > second);
+        let day_24_ms = THEN_MS + 24 * DAY_MS;
+        let on_day_24 = first_index(ahead, THEN_MS, day_24_ms);
+        assert!(first_index(ahead, THEN_MS, day_24_ms + DAY_MS) > on_day_24);
+        assert!(first_index(on_day_24, day_24_ms, day_24_ms + DAY_MS).0 < by_clock + 3 * MARGIN);
+        let in_2241_ms = 271 * 365 * DAY_MS;
+        assert!(first_index(ahead, THEN_MS, in_2241_ms).0 < 1 << 53);
     }
 }

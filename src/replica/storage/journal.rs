@@ -198,7 +198,7 @@ impl<D: Disk> JournalWorker<D> {
                 self.full_retry = FULL_RETRY;
             }
             JournalJob::Measure => {
-                self.wal.disk().settle_free_bytes();
+                self.wal.disk().begin_to_settle_free_bytes();
                 self.note_usage_changed();
             }
         }

@@ -29,6 +29,18 @@ pub(crate) fn changes_of(request: &Request) -> Option<Changes> {
     is_change(call).then(|| changes_in(call))
 }
 
+/// About the bytes that the subscriptions of a batch add to a snapshot. Each name is stored twice.
+pub(crate) fn subscribed_bytes(batch: &Batch) -> u64 {
+    const OVERHEAD_BYTES: u64 = 64;
+    let [Command::Call(call)] = &batch.commands[..] else { return 0 };
+    if !is_change(call) {
+        return 0;
+    }
+
+    let added = topics(call.args(), &TopicKind::ALL).filter(|&(_, _, is_on)| is_on);
+    added.map(|(_, name, _)| 2 * name.len() as u64 + OVERHEAD_BYTES).sum()
+}
+
 /// Whether one of the commands of a batch sends a message.
 pub(crate) fn publishes(batch: &Batch) -> bool {
     let publishes = |call: &Call| call.definition().has(Flags::PUBLISHES);

@@ -1,7 +1,6 @@
 //! Tells systemd that the node is still starting, and then that it is ready, if `supervised` asks
 //! for that. A thread of its own sends the messages, because loading the data blocks the main thread.
 
-use std::ffi::{OsStr, OsString};
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
@@ -18,12 +17,12 @@ const EXTENSION: Duration = Duration::from_secs(60);
 pub(in crate::server) struct SupervisedStart(Sender<()>);
 
 impl SupervisedStart {
-    /// Begins to extend the timeout of the service manager that listens at this socket.
-    pub fn begin(socket: OsString) -> io::Result<Self> {
+    /// Begins to extend the timeout.
+    pub fn begin() -> io::Result<Self> {
         let (sender, ready) = channel();
         std::thread::Builder::new().name("systemd".to_owned()).spawn(move || {
-            if let Err(error) = notify(&socket, &ready) {
-                log::warn!("cannot notify systemd at {socket:?}, as `supervised` asks: {error}");
+            if let Err(error) = notify(&ready) {
+                log::warn!("cannot notify systemd, as `supervised` asks: {error}");
             }
         })?;
         Ok(Self(sender))
@@ -36,13 +35,12 @@ impl SupervisedStart {
     }
 }
 
-fn notify(socket: &OsStr, ready: &Receiver<()>) -> io::Result<()> {
-    let extension = format!("EXTEND_TIMEOUT_USEC={}\n", EXTENSION.as_micros());
+fn notify(ready: &Receiver<()>) -> io::Result<()> {
     loop {
         // A lost extension must not prevent the last message, whose failure is reported.
-        let _ = os::notify_service_manager(socket, &extension);
+        let _ = os::extend_start_timeout(EXTENSION);
         match ready.recv_timeout(INTERVAL) {
-            Ok(()) => return os::notify_service_manager(socket, "READY=1\n"),
+            Ok(()) => return os::notify_ready(),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }

@@ -600,6 +600,16 @@ mutants_of_replication_and! {
     WritesShareSeed,
     /// A subscription gets the message of a write that precedes it in its pipeline.
     OwnMessageBeforeSubscription,
+    /// The bound of a snapshot leaves out subscriptions and scripts.
+    HiddenDataUncounted,
+    /// A full cluster takes subscriptions as it takes deletes.
+    FullClusterSubscribes,
+    /// The bound that relies on compression stays in use after a snapshot has exceeded it.
+    ExceededBoundKept,
+    /// Deletes take the room of the ticks that reads need.
+    DeletesTakeReserve,
+    /// A follower doesn't report that only its reserve is left.
+    FollowerHidesReserve,
     /// A full session of format 1 keeps its small replies.
     OldSmallRepliesKept,
     /// An entry of format 1 may have a reply of 128 MiB.

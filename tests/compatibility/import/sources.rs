@@ -41,6 +41,30 @@ fn a_source_that_is_far_too_large_is_refused_before_the_first_write() {
 }
 
 #[test]
+fn users_and_notifications_that_stay_behind_are_named() {
+    let Some((theirs, mut client)) = server(REDIS_8, &[]) else { return };
+    let (_cluster, address, mut ours) = node(&[]);
+    let setup = "ACL SETUSER billing on >pw; CONFIG SET notify-keyspace-events Ex";
+    run(&mut client, setup);
+    import(&address, &[&url(&theirs)]).ends(0, &["billing", "notify-keyspace-events \"Ex\""]);
+
+    run(&mut ours, setup);
+    let log = import(&address, &[&url(&theirs)]).ends(0, &[]);
+    assert!(!log.contains("warning"), "{log}");
+}
+
+#[test]
+fn an_append_only_file_is_named_alone_and_beside_a_dump() {
+    let (cluster, address, _) = node(&[]);
+    let [aof, dump] = ["appendonly.aof", "dump.rdb"].map(|name| cluster.dir.path().join(name));
+    std::fs::write(&aof, "*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n").unwrap();
+    std::fs::write(&dump, b"REDIS0006\xff\0\0\0\0\0\0\0\0").unwrap();
+
+    import(&address, &[aof.to_str().unwrap()]).ends(1, &["append-only file", "start a Redis"]);
+    import(&address, &[dump.to_str().unwrap()]).ends(0, &["warning", "appendonly.aof"]);
+}
+
+#[test]
 fn a_user_that_may_only_replicate_is_copied_and_followed() {
     let Some((theirs, mut client)) = server(REDIS_8, &[]) else { return };
     let (_cluster, address, mut ours) = node(&[]);

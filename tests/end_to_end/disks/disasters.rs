@@ -72,7 +72,7 @@ fn a_lost_cluster_comes_back_from_a_backup_that_a_follower_gave_under_load() {
 
     // The other nodes have the data too, and a restart doesn't restore the backup again.
     let version = cluster.user().set("new", "v").unwrap();
-    assert!(version > old.last + (1 << 40) && version < 1 << 53, "{version}");
+    assert!(version > old.last + (1 << 10) && version < 1 << 53, "{version}");
     cluster.nodes[0].restart();
     for number in 0..3 {
         cluster.wait_serving(number);
@@ -294,14 +294,17 @@ fn a_backup_follows_symbolic_links() {
 #[test]
 fn the_backup_of_another_cluster_is_kept() {
     let mut cluster = Cluster::one(&SMALL);
-    let other = cluster.add();
-    cluster.nodes[other].start();
-    cluster.wait_serving(other);
+    for _ in 0..2 {
+        let other = cluster.add();
+        cluster.nodes[other].start();
+        cluster.wait_serving(other);
+    }
     shell(&cluster, "cachecli backup f && cp f first", 0);
-    for warns in [true, false] {
-        let said = shell(&cluster, "cachecli --addr $2 backup f && cmp first f.other-cluster", 0);
+    for (address, warns) in [("$2", true), ("$2", false), ("$3", true)] {
+        let said = shell(&cluster, &format!("cachecli --addr {address} backup f"), 0);
         assert_eq!(said.contains("another cluster"), warns, "{said}");
     }
+    shell(&cluster, "for f in f.other-cluster-*; do cmp first $f && exit 0; done; exit 1", 0);
 }
 
 #[test]

@@ -228,3 +228,33 @@ fn a_repair_on_a_small_volume_keeps_only_the_intact_snapshot() {
     node.start();
     node.wait_log(&format!("{newest}, to make room for the repair"));
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_node_on_a_full_btrfs_flushes_no_file_of_another_program() {
+    let Some(strace) = tools::find("mkfs.btrfs").and_then(|_| tools::find("strace")) else {
+        return;
+    };
+    let mut cluster = Cluster::empty(&["--segment-bytes", "1mb"]);
+    cluster.add();
+    if !cluster.nodes[0].use_file_system("btrfs") {
+        return tools::skip_for_kernel("btrfs needs root, a loop device and its driver");
+    }
+    cluster.nodes[0].start();
+    cluster.wait_serving(0);
+
+    let trace = cluster.dir.path().join("trace");
+    let mut command = std::process::Command::new(strace);
+    command
+        .args(["--follow-forks", "--quiet=all", "--trace=syncfs,sync,ioctl", "--output"])
+        .arg(&trace);
+    let mut tracer = command.arg(format!("--attach={}", cluster.nodes[0].pid())).spawn().unwrap();
+    write_until_full(&cluster, 0);
+    let calls = eventually("the node measures its disk", || {
+        let calls = std::fs::read_to_string(&trace).unwrap_or_default();
+        if calls.to_lowercase().contains("sync") { Ok(calls) } else { Err(calls) }
+    });
+    tracer.kill().unwrap();
+    tracer.wait().unwrap();
+    assert!(!calls.contains("syncfs"), "{calls}");
+}

@@ -4,7 +4,7 @@ use super::notifications::{check, connect, steady_cluster};
 use crate::support::processes::eventually;
 
 /// Each part begins without tracking. Client 0 tracks, 1 writes, and 2 is a target for REDIRECT.
-const MODES: [&str; 11] = [
+const MODES: [&str; 12] = [
     "0 CLIENT TRACKING ON => +OK
      0 MGET a b => *[_ _]
      0 HLEN h => :0
@@ -60,6 +60,9 @@ const MODES: [&str; 11] = [
      0 EVAL_RO \"return redis.call('strlen', 'b')\" 0 => +QUEUED
      0 EXEC => *[:0]
      0 => >[$invalidate *[$b]]",
+    "0 CLIENT TRACKING ON => +OK
+     0 EVAL_RO \"return redis.call('sort_ro', KEYS[1], 'get', 'w*')\" 1 a => *[]
+     0 => >[$invalidate _]",
     "0 CLIENT TRACKING ON => +OK
      1 XADD s 1-1 f v => $1-1
      0 XREAD BLOCK 1000 STREAMS s 0 => $1-1

@@ -145,9 +145,10 @@ fn keys_lists_each_key_once_while_slots_move_and_randomkey_reaches_all_shards() 
     });
     assert!(listings > 1);
 
-    check(client, "FLUSHALL => +OK\nRANDOMKEY => $-1\nMSET a 1 b 1 => +OK");
-    let chosen = BTreeSet::from_iter((0..60).map(|_| ask(client, "RANDOMKEY")));
-    assert_eq!(Vec::from_iter(chosen), ["$a", "$b"]);
+    check(client, "FLUSHALL => +OK\nRANDOMKEY => $-1");
+    check(client, &format!("MSET {} => +OK", numbered(20, |i| format!("{i} v"))));
+    let chosen = BTreeSet::from_iter((0..600).map(|_| ask(client, "RANDOMKEY")));
+    assert_eq!(chosen.len(), 20, "{chosen:?}");
 }
 
 #[test]

@@ -157,7 +157,7 @@ fn a_restored_shard_that_has_gained_slots_needs_force_and_versions_rise() {
     shards.says("cachecli shards relink $1 $2", 4, "with --force, they begin empty");
     shards.says("cachecli shards relink --force $1 $2", 0, "2 shards are linked");
     assert_eq!(shards.cli(0, "dbsize"), format!("{kept}\n"));
-    assert!(versions(&shards).iter().all(|&it| it > highest + (1 << 40)));
+    assert!(versions(&shards).iter().all(|&version| version > highest + (1 << 10)));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | Clients overwrite the data, and a follower restarts behind a backlog | No write fails |
 //! | [Foreign files](foreign_files) slowly fill two of three volumes, and are removed | Each node serves reads, and afterwards writes |
-//! | Faults happen, foreign files among them. In half of the seeds, the data outgrows the volumes | The invariant alone |
+//! | Faults happen, foreign files among them. In half of the seeds, the data outgrows the volumes. Some have [subscriptions and scripts](uncounted_data) | The invariant alone |
 //! | The foreign files are gone, and the volumes keep their size | Lone `DEL`s empty the data, and each node takes a `SET` |
 //!
 //! In a fifth of the seeds, all nodes share one volume, which has that much room for each of them. A node
@@ -19,6 +19,7 @@
 //! can't delete without one.
 
 mod foreign_files;
+mod uncounted_data;
 
 use raftcache::request::{Command, Key};
 use raftcache::wal::{Disk, DiskFile};
@@ -72,6 +73,8 @@ pub struct Volume {
     /// The size of most values. Every twentieth is eight times as large.
     value_bytes: u64,
     is_outgrown: bool,
+    /// Whether clients also subscribe and load scripts.
+    has_hidden_data: bool,
 }
 
 impl Volume {
@@ -124,6 +127,7 @@ impl Plan {
             is_shared,
             value_bytes: rng.random_range(8_000..30_000),
             is_outgrown: seed.is_multiple_of(2),
+            has_hidden_data: seed % 3 == 2 && !is_shared,
         };
         let data_bytes: u64 = (0..KEYS).map(|number| volume.bytes_of_value(number) + 100).sum();
         let sharers = if volume.is_shared { nodes as u64 } else { 1 };
@@ -244,6 +248,9 @@ impl World {
 
         self.begin_faults();
         let keys = if volume.is_outgrown { TOO_MANY_KEYS } else { KEYS };
+        if volume.has_hidden_data {
+            self.store_hidden_data(volume.bytes / 8);
+        }
         self.overwrite(volume, keys, Values::Random, 15 * LOAD_BYTES_PER_S);
         self.heal_all();
         self.overwrite(volume, keys, Values::Random, 8 * LOAD_BYTES_PER_S);

@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use crate::collections::{CLIENTS, numbered, start};
-use crate::load::resp::put_command;
 use crate::resp_client::Connection;
+use crate::resp_codec::put_command;
 use crate::rows::{Cell, Floor, Row, Unit, median};
 use crate::servers::ours::Cluster;
 use crate::servers::{Server, wait_for, writing};

@@ -9,8 +9,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::delay::delayed;
-use crate::load::resp::put_command;
 use crate::resp_client::Connection;
+use crate::resp_codec::put_command;
 use crate::rows::{Cell, Floor, Row, Unit};
 use crate::servers::ours::Cluster;
 use crate::servers::redis::REDIS;

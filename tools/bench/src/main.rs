@@ -59,6 +59,8 @@ mod read_replicas;
 mod readme_chart;
 mod relay;
 mod resp_client;
+#[path = "../../cachecli/resp_codec.rs"]
+mod resp_codec;
 mod restarts;
 mod rows;
 mod scale;

@@ -1,12 +1,12 @@
 //! A small client for Redis' protocol that sends one command at a time.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::ops::Range;
 
 use crate::Outcome;
-use crate::load::resp::put_command;
 use crate::load::values::{PREFIX, put_key};
+use crate::resp_codec::{self, FromReply, put_command};
 use crate::servers::PATIENCE;
 
 /// An encoded `DEL` of keys of the load generator.
@@ -90,21 +90,28 @@ impl Connection {
 
     /// Returns the next reply, as [`Connection::call`] does.
     pub fn receive(&mut self) -> Outcome<String> {
-        let mut line = String::new();
-        self.0.read_line(&mut line)?;
-        match (line.chars().next(), line.get(1..).unwrap_or_default().trim_end()) {
-            (Some('+' | ':'), rest) => Ok(rest.to_owned()),
-            (Some('$'), length) if length != "-1" => {
-                let mut value = vec![0; length.parse::<usize>()? + 2];
-                self.0.read_exact(&mut value)?;
-                value.truncate(value.len() - 2);
-                Ok(String::from_utf8_lossy(&value).into_owned())
-            }
-            (Some('*'), count) => {
-                let parts = (0..count.parse::<usize>()?).map(|_| self.receive());
-                Ok(parts.collect::<Outcome<Vec<_>>>()?.join(" "))
-            }
-            _ => Err(format!("{line:?}").into()),
+        let Joined(text) = resp_codec::read(&mut self.0)?;
+        Ok(text)
+    }
+}
+
+/// A reply as [`Connection::call`] returns it.
+struct Joined(String);
+
+impl FromReply for Joined {
+    fn line(kind: u8, text: &[u8]) -> io::Result<Self> {
+        let text = String::from_utf8_lossy(text).into_owned();
+        match kind {
+            b'+' | b':' => Ok(Self(text)),
+            _ => Err(io::Error::other(format!("{}{text}", char::from(kind)))),
         }
+    }
+
+    fn bulk(_: u8, bytes: Vec<u8>) -> Self {
+        Self(String::from_utf8_lossy(&bytes).into_owned())
+    }
+
+    fn many(_: u8, elements: Vec<Self>) -> Self {
+        Self(Vec::from_iter(elements.into_iter().map(|Self(text)| text)).join(" "))
     }
 }

@@ -10,11 +10,12 @@ use raftcache::request::call::rdb::{
 use raftcache::request::syntax::CommandError;
 
 use super::clock::Clock;
-use super::link::{Link, Reply, encode, line};
+use super::link::{Link, Reply};
 use super::position::Place;
 use super::seen::Seen;
 use super::server::Server;
 use super::{PATIENCE, pages};
+use crate::resp_codec::{put_command, read_line};
 
 /// A scan asks for so many values at once that their replies have about this size. The server keeps
 /// them all in its memory until they are read.
@@ -50,7 +51,7 @@ pub fn copy(
         report_if_cut_off(&text, converter)?;
         link.send(&[b"SYNC"])?;
     }
-    let header = line(&mut link)?;
+    let header = read_line(&mut link)?;
     let Some(refusal) = header.strip_prefix(b"-") else {
         return read_rdb(&mut link, &header, converter, progress);
     };
@@ -92,7 +93,7 @@ pub fn begin_stream(
     let place =
         Place { id: id.to_owned(), offset: offset.parse().map_err(io::Error::other)?, db: 0 };
 
-    let header = line(&mut link)?;
+    let header = read_line(&mut link)?;
     read_rdb(&mut link, &header, converter, progress)?;
     Ok((link, place))
 }
@@ -230,8 +231,8 @@ impl Scan<'_, '_> {
             if self.scope.has_expiry_times { b"PEXPIRETIME" } else { b"PTTL" };
         let mut commands = Vec::new();
         for name in names {
-            encode(&[b"DUMP", name], &mut commands);
-            encode(&[time_command, name], &mut commands);
+            put_command(&[b"DUMP", name], &mut commands);
+            put_command(&[time_command, name], &mut commands);
         }
 
         // PTTL is relative, and PEXPIRETIME is absolute. A TTL is added to the time of the request,

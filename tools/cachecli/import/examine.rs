@@ -5,12 +5,13 @@
 //! cause a warning.
 
 use std::collections::BTreeSet;
-use std::io;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use raftcache::request::call::rdb::Partial;
 use raftcache::request::shards::Slots;
 
-use super::files::Ending;
+use super::files::{Ending, LOAD_IN_REDIS};
 use super::link::{Link, Reply, joined};
 use super::selection::{Selection, Share};
 use super::server::{Info, Server};
@@ -26,6 +27,8 @@ const EMPTY_REDIS_BYTES: u64 = 2 << 20;
 
 /// The modules that Redis 8 and Valkey 9 always have.
 const BUILT_IN_MODULES: [&str; 2] = ["vectorset", "lua"];
+
+const NOTIFICATIONS: &str = "notify-keyspace-events";
 
 pub fn warn(text: impl std::fmt::Display) {
     eprintln!("cachecli: warning: {text}");
@@ -50,6 +53,43 @@ pub struct Examined {
     pub server: Server,
     /// Its reply to INFO, if it gives one.
     pub info: Option<Info>,
+    setup: Setup,
+}
+
+/// What programs rely on, but no import copies. A part is empty if the server doesn't tell it.
+pub struct Setup {
+    users: BTreeSet<String>,
+    notifications: BTreeSet<char>,
+}
+
+impl Setup {
+    pub fn of<Error>(mut ask: impl FnMut(&[&[u8]]) -> Result<Reply, Error>) -> Result<Self, Error> {
+        let users = ask(&[b"ACL", b"USERS"])?;
+        let settings = ask(&[b"CONFIG", b"GET", NOTIFICATIONS.as_bytes()])?;
+        Ok(Self {
+            users: users.elements().iter().map(|user| user.text().to_owned()).collect(),
+            notifications: settings.field(NOTIFICATIONS).text().chars().collect(),
+        })
+    }
+
+    /// Warns of what the servers have, and this setup of the cluster lacks.
+    pub fn warn_of_missing(&self, sources: &[Examined]) {
+        let setups = || sources.iter().map(|source| &source.setup);
+        let users = setups().flat_map(|setup| setup.users.difference(&self.users));
+        let users = BTreeSet::from_iter(users.filter(|&user| user != "default"));
+        if !users.is_empty() {
+            warn(format!("the source's users {users:?} stay behind: create them with ACL SETUSER"));
+        }
+
+        let is_missing = |setup: &&Self| !setup.notifications.is_subset(&self.notifications);
+        if let Some(Self { notifications, .. }) = setups().find(is_missing) {
+            let classes = String::from_iter(notifications);
+            warn(format!(
+                "the source sends keyspace notifications that this cluster may not: if your programs \
+                 wait for them, run CONFIG SET {NOTIFICATIONS} {classes:?}"
+            ));
+        }
+    }
 }
 
 impl Examined {
@@ -66,7 +106,8 @@ impl Examined {
             }
             _ => warn_of_modules(&mut link)?,
         }
-        Ok(Self { info: Info::of(&reply), server })
+        let setup = Setup::of(|args| link.ask(args))?;
+        Ok(Self { info: Info::of(&reply), server, setup })
     }
 
     pub fn used_dbs(&self) -> Option<BTreeSet<u64>> {
@@ -172,6 +213,22 @@ pub fn warn_of_eviction(here: &Info) {
     }
 }
 
+/// Warns if an RDB file has an append-only file beside it. Redis then loads only that one.
+pub fn warn_of_append_only_file(dump: &Path) {
+    let is_append_only = |path: &PathBuf| {
+        path != dump
+            && (path.ends_with("appendonlydir") || path.extension() == Some("aof".as_ref()))
+    };
+    let siblings = fs::read_dir(dump.with_file_name(".")).into_iter().flatten().flatten();
+    let mut paths = siblings.map(|entry| dump.with_file_name(entry.file_name()));
+    if let Some(found) = paths.find(is_append_only) {
+        warn(format!(
+            "the append-only file {found:?} may have later writes than {dump:?}. To import them, \
+             {LOAD_IN_REDIS}"
+        ));
+    }
+}
+
 /// Says why a file isn't all data.
 pub fn explain(partial: Partial) -> &'static str {
     match partial {
@@ -214,7 +271,7 @@ pub fn check_endings<'a>(
         if ending.further_bytes > 0 && !plan.accept_stale {
             let bytes = ending.further_bytes;
             return Err(Failure::Damaged(format!(
-                "{bytes} bytes follow the file's end, as in an AOF file"
+                "{bytes} bytes follow the data, as the later writes do in an append-only file: {LOAD_IN_REDIS}"
             )));
         }
         let share = ending.share();

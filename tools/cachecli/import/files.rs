@@ -27,6 +27,13 @@ const BACKUP_MAGIC: &[u8] = b"RAFTSNAP";
 /// the time at which Redis has saved an RDB file.
 const START_BYTES: u64 = 1024;
 
+/// The advice for an append-only file.
+pub const LOAD_IN_REDIS: &str =
+    "start a Redis with `appendonly yes` on that file, and import that server";
+
+/// An append-only file begins with a command, or with a timestamp. Its manifest names files.
+const APPEND_ONLY_STARTS: [&[u8]; 3] = [b"*", b"#TS:", b"file "];
+
 /// A file whose kind is known.
 pub struct Opened {
     input: Box<dyn BufRead + Send>,
@@ -54,6 +61,13 @@ impl Opened {
 
         let mut start = Vec::new();
         file.by_ref().take(START_BYTES).read_to_end(&mut start)?;
+        if APPEND_ONLY_STARTS.iter().any(|first| start.starts_with(first)) {
+            return Err(io::Error::other(format!(
+                "it is an append-only file or holds commands: {LOAD_IN_REDIS}, or send the commands \
+                 with `redis-cli --pipe`"
+            )));
+        }
+
         let is_backup = start.starts_with(BACKUP_MAGIC);
         let start_hash = xxh3_64(&start);
         Ok(Self { input: Box::new(Cursor::new(start).chain(file)), is_backup, start_hash })
@@ -226,9 +240,7 @@ pub fn backups_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let paths = fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.path()));
     let mut paths = paths.collect::<io::Result<Vec<_>>>()?;
     if paths.iter().any(|path| path.extension().is_some_and(|extension| extension == "manifest")) {
-        return Err(io::Error::other(
-            "it holds an append-only file: start a Redis on it, and import that",
-        ));
+        return Err(io::Error::other(format!("it holds an append-only file: {LOAD_IN_REDIS}")));
     }
 
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "backup"));

@@ -12,9 +12,7 @@ use mio::{Events, Interest, Poll, Token};
 use raftcache::client::Trust;
 use raftcache::tls::Session;
 
-/// The limits of a reply: of a line, and of the levels of its lists.
-const LINE_BYTES: u64 = 64 << 10;
-const MAX_DEPTH: usize = 16;
+use crate::resp_codec::{self, FromReply, put_command};
 
 /// A reply, or a command of a replication stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,55 +56,29 @@ impl Reply {
     pub fn ok(self) -> io::Result<Self> {
         if let Self::Error(text) = self { Err(io::Error::other(text)) } else { Ok(self) }
     }
-
-    /// Reads a reply. Its memory grows only with the bytes that arrive.
-    pub fn read(input: &mut impl BufRead, depth: usize) -> io::Result<Self> {
-        let line = line(input)?;
-        let text = String::from_utf8_lossy(&line[1..]);
-        Ok(match (line[0], text.parse::<u64>()) {
-            (b'+' | b':', _) => Self::Text(line[1..].to_vec()),
-            (b'-', _) => Self::Error(text.into_owned()),
-            (b'$' | b'*', _) if text == "-1" => Self::Nil,
-            (b'$', Ok(length)) => {
-                let mut bytes = Vec::new();
-                input.take(length).read_to_end(&mut bytes)?;
-                let mut line_end = [0; 2];
-                input.read_exact(&mut line_end)?;
-                Self::Text(bytes)
-            }
-            (b'*', Ok(count)) if depth < MAX_DEPTH => Self::List(
-                (0..count).map(|_| Self::read(input, depth + 1)).collect::<io::Result<_>>()?,
-            ),
-            _ => return Err(io::Error::other("its reply isn't in Redis' protocol")),
-        })
-    }
 }
 
-/// Reads the next line that isn't empty. Redis sends empty ones while it prepares a copy.
-pub fn line(input: &mut impl BufRead) -> io::Result<Vec<u8>> {
-    let mut line = Vec::new();
-    while line.is_empty() {
-        input.take(LINE_BYTES).read_until(b'\n', &mut line)?;
-        line.pop_if(|last| *last == b'\n').ok_or_else(|| io::Error::other("a line has no end"))?;
-        line.pop_if(|last| *last == b'\r');
+impl FromReply for Reply {
+    fn line(kind: u8, text: &[u8]) -> io::Result<Self> {
+        Ok(match kind {
+            b'-' => Self::Error(String::from_utf8_lossy(text).into_owned()),
+            b'$' | b'*' | b'_' => Self::Nil,
+            _ => Self::Text(text.to_vec()),
+        })
     }
-    Ok(line)
+
+    fn bulk(_: u8, bytes: Vec<u8>) -> Self {
+        Self::Text(bytes)
+    }
+
+    fn many(_: u8, elements: Vec<Self>) -> Self {
+        Self::List(elements)
+    }
 }
 
 /// Makes an address, with brackets around a host of IPv6.
 pub fn joined(host: &str, port: &str) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
-/// Appends a command.
-pub fn encode(args: &[&[u8]], output: &mut Vec<u8>) {
-    // Writing to memory can't fail.
-    let _ = write!(output, "*{}\r\n", args.len());
-    for arg in args {
-        let _ = write!(output, "${}\r\n", arg.len());
-        output.extend(*arg);
-        output.extend(b"\r\n");
-    }
 }
 
 pub struct Link {
@@ -254,12 +226,12 @@ impl Link {
 
     pub fn send(&mut self, args: &[&[u8]]) -> io::Result<()> {
         let mut bytes = Vec::new();
-        encode(args, &mut bytes);
+        put_command(args, &mut bytes);
         self.write(&bytes)
     }
 
     pub fn receive(&mut self) -> io::Result<Reply> {
-        Reply::read(self, 0)
+        resp_codec::read(self)
     }
 
     pub fn ask(&mut self, args: &[&[u8]]) -> io::Result<Reply> {

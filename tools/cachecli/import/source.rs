@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::clock::Clock;
 use super::cluster::Masters;
 use super::copy::Scope;
-use super::examine::{Examined, check_endings, explain};
+use super::examine::{Examined, check_endings, explain, warn_of_append_only_file};
 use super::files::{self, Checked, Opened};
 use super::nodes::Node;
 use super::selection::Selection;
@@ -205,6 +205,10 @@ impl<'a> Source<'a> {
         for partial in files.iter().filter_map(|file| file.partial) {
             self.refuse_partial(partial)?;
         }
+        for file in files.iter().filter(|file| !file.is_backup && file.partial.is_none()) {
+            warn_of_append_only_file(&file.path);
+        }
+
         let used_dbs = files.iter().flat_map(|file| &file.used_dbs).copied().collect();
         self.selection.choose_source_db(Some(&used_dbs))?;
         check_endings(self.plan, &self.selection, files.iter().map(|file| &file.ending))?;

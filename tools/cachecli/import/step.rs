@@ -1,6 +1,6 @@
 //! A step: the commands that take the cluster from one position to the next, in one transaction.
 
-use super::link::encode;
+use crate::resp_codec::put_command;
 
 /// Encoded commands.
 #[derive(Default)]
@@ -15,7 +15,7 @@ pub struct Batch {
 
 impl Batch {
     pub fn push(&mut self, args: &[&[u8]]) {
-        encode(args, &mut self.bytes);
+        put_command(args, &mut self.bytes);
         self.count += 1;
     }
 
@@ -73,7 +73,7 @@ impl Step {
 
     fn add(&mut self, db: u64, args: &[&[u8]], is_probe: bool) {
         let mut encoded = Vec::with_capacity(args.iter().map(|arg| arg.len() + 16).sum());
-        encode(args, &mut encoded);
+        put_command(args, &mut encoded);
         self.weight_bytes += encoded.len();
         self.commands.push(Command { db, encoded, is_probe });
     }

@@ -260,7 +260,7 @@ impl<'a> Target<'a> {
     fn name_failures(&mut self, batch: &Batch, replies: &[Reply]) {
         let mut rest = &batch.bytes[..];
         let mut db = String::new();
-        let commands = std::iter::from_fn(|| Reply::read(&mut rest, 0).ok());
+        let commands = std::iter::from_fn(|| crate::resp_codec::read::<Reply>(&mut rest).ok());
 
         // The first command is MULTI, which has no reply within that to EXEC.
         for (command, reply) in commands.skip(1).zip(replies) {

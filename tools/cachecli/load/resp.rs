@@ -1,7 +1,7 @@
 //! Redis' protocol, as far as GET, SET and DEL need it.
 
-use super::values::put_digits;
 use super::wire::{Reply, Wire, text};
+use crate::resp_codec::{Head, put_command};
 
 /// The settings that each connection begins with.
 #[derive(Debug, Clone, Copy, Default)]
@@ -10,22 +10,6 @@ pub struct Resp {
     pub db: u8,
     /// Whether reads may be stale.
     pub stale: bool,
-}
-
-/// Appends a command with its arguments.
-pub fn put_command(parts: &[&[u8]], output: &mut Vec<u8>) {
-    put_head(b'*', parts.len(), output);
-    for part in parts {
-        put_head(b'$', part.len(), output);
-        output.extend_from_slice(part);
-        output.extend_from_slice(b"\r\n");
-    }
-}
-
-fn put_head(kind: u8, number: usize, output: &mut Vec<u8>) {
-    output.push(kind);
-    put_digits(number as u64, 1, output);
-    output.extend_from_slice(b"\r\n");
 }
 
 impl Wire for Resp {
@@ -56,22 +40,18 @@ impl Wire for Resp {
         input: &'a [u8],
     ) -> Result<Option<(Reply<'a>, usize)>, String> {
         let Some(end) = input.iter().position(|&byte| byte == b'\n') else { return Ok(None) };
-        let (kind, line) = match &input[..end] {
-            [kind, line @ .., b'\r'] => (*kind, line),
-            other => return Err(format!("no reply of Redis: {}", text(other))),
-        };
-
+        let line = &input[..end];
         let begin = end + 1;
-        match kind {
-            b'+' | b':' => Ok(Some((Reply::Done, begin))),
-            b'-' => {
-                let (kind, message) = text(line).split_once(' ').unwrap_or((text(line), ""));
+        match line.strip_suffix(b"\r").and_then(Head::of) {
+            Some(Head::Line(b'+' | b':', _)) => Ok(Some((Reply::Done, begin))),
+            Some(Head::Line(b'-', error)) => {
+                let (kind, message) = text(error).split_once(' ').unwrap_or((text(error), ""));
                 Ok(Some((Reply::Failed { kind, message }, begin)))
             }
-            b'$' if line == b"-1" => Ok(Some((Reply::Missing, begin))),
-            b'$' => {
-                let length: usize = text(line).parse().map_err(|_| "no length".to_owned())?;
-                let end = begin + length + b"\r\n".len();
+            Some(Head::Line(b'$', _)) => Ok(Some((Reply::Missing, begin))),
+            Some(Head::Bulk(_, length)) => {
+                let length = length as usize;
+                let end = length.saturating_add(begin + b"\r\n".len());
                 let value = input.get(begin..end).map(|value| &value[..length]);
                 Ok(value.map(|value| (Reply::Value(value), end)))
             }

@@ -10,6 +10,7 @@ use crate::fsm::Fsm;
 use crate::fsm::costs::forecast::{Basis, Cost, Measuring};
 use crate::fsm::costs::growth::argument_bytes;
 use crate::fsm::entries::import_step::{READ_ONLY, is_kept_out};
+use crate::lua::stack::Room;
 use crate::replica::group::capacity::state::Capacity;
 use crate::replica::group::core::Core;
 use crate::replica::group::group::Group;
@@ -113,6 +114,14 @@ impl Group {
         pending: &mut PendingRequest,
         position: &Position,
     ) -> StageResult<Admission> {
+        // A script that only reads seldom needs an entry, so it runs on full disks too.
+        if batch_in(pending).only_reads() && !self.core.raft.majority_has_room(now.time) {
+            self.check_permission(pending)?;
+            let core = &mut self.core;
+            self.speculation.begin_scripts(core, pending, batch_in(pending), Room::NoDisk)?;
+            return self.continue_speculation(now, pending, position);
+        }
+
         let core = &mut self.core;
         let cost = cost_before_scripts(batch_in(pending));
         check_before_waiting(core, now, pending, cost)?;
@@ -130,7 +139,8 @@ impl Group {
             enforce(core, now, pending, verdict, cost)?;
         }
 
-        self.speculation.begin_scripts(core, now, pending, batch_in(pending), is_full)?;
+        let room = if is_full { Room::NoMemory } else { Room::Enough };
+        self.speculation.begin_scripts(core, pending, batch_in(pending), room)?;
         self.continue_speculation(now, pending, position)
     }
 
@@ -218,6 +228,9 @@ impl Group {
         }
 
         let core = &mut self.core;
+        let adds_data = false;
+        check_disks(core, now, adds_data)
+            .map_err(|(kind, reason)| NotTaken::error(kind, reason))?;
         let entry = self.speculation.entry(core, now, pending, batch_in(pending), reply)?;
         let cost = entry.cost;
         let verdict = match self.speculation.gives_way(&core.capacity, &core.config, pending, cost)
@@ -312,7 +325,7 @@ fn check_before_waiting(
     cost: Cost,
 ) -> StageResult {
     pending.auth.check(core.users(), &pending.request).map_err(Reply::from)?;
-    check_disks(core, now, adds_data(&pending.request, cost))
+    check_disks(core, now, adds_data(core, &pending.request, cost))
         .map_err(|(kind, reason)| NotTaken::error(kind, reason))
 }
 

@@ -140,7 +140,7 @@ impl Group {
         origin: Option<Origin>,
         cost: Cost,
     ) -> StageResult<Write> {
-        let disks = check_disks(&self.core, now, adds_data(&pending.request, cost));
+        let disks = check_disks(&self.core, now, adds_data(&self.core, &pending.request, cost));
         disks.map_err(|(kind, reason)| NotTaken::error(kind, reason))?;
 
         victims::choose_for_write(&mut self.core, now, cost.growth.likely_bytes);

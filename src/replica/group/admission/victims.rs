@@ -65,7 +65,7 @@ pub fn is_due(core: &Core, now: Now) -> bool {
     let needs_more = core.capacity.allows_eviction(&core.fsm)
         && core.capacity.is_full(&core.fsm)
         && may_choose(core)
-        && !core.raft.awaits_grant()
+        && core.raft.writable_bytes() > 0
         && core.raft.majority_takes_deletes(now.time);
     needs_more || (core.capacity.evictions.has_chosen() && !core.proposals.is_write_locked())
 }

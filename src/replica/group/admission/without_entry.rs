@@ -35,7 +35,7 @@ use crate::fsm::without_effect::always_has_effect;
 use crate::raft::{ReadId, Time};
 use crate::replica::group::group::Group;
 use crate::replica::group::requests::pending::{
-    FastPath, KeptReply, NotTaken, PendingRequest, StageResult, Wait, is_logged_write,
+    FastPath, KeptReply, NotTaken, PendingRequest, StageResult, Wait, batch_of, is_logged_write,
 };
 use crate::replica::group::time::log_clock::Now;
 use crate::request::{Batch, Reply, Request};
@@ -48,7 +48,14 @@ const LONGEST_WAIT: Duration = Duration::from_millis(100);
 const MAX_KEPT_BYTES: usize = 16 << 10;
 
 impl Group {
-    /// Returns the fast path for a request of an own client that has just arrived, if it can have one.
+    /// Whether a request only reads, and the disks of a majority are full. A full follower forwards its
+    /// scripts, and their entries would take the room that deletes need.
+    pub(crate) fn reads_on_full_disks(&self, now: Time, pending: &PendingRequest) -> bool {
+        batch_of(&pending.request).is_some_and(Batch::only_reads)
+            && !self.core.raft.majority_has_room(now)
+    }
+
+    /// Returns the fast path for a request that has just arrived, if it can have one.
     /// `last_forward` is the id of the last request that this node has forwarded.
     #[inline]
     pub(crate) fn fast_path_for(

@@ -9,6 +9,7 @@
 use super::ticket::Ticket;
 use crate::fsm::Origin;
 use crate::raft::{EntryId, Payload, Time};
+use crate::replica::group::admission::disk::NO_ROOM_FOR_ENTRY;
 use crate::replica::group::core::Core;
 use crate::replica::group::group::Group;
 use crate::request::{ErrorKind, Reply};
@@ -20,6 +21,15 @@ pub(crate) fn leader_busy() -> Reply {
 }
 
 impl Group {
+    /// The error for a read that has waited too long, if the disks have no room for the tick that it may
+    /// need.
+    pub(crate) fn lack_of_room_for_ticks(&self, now: Time) -> Option<Reply> {
+        let raft = &self.core.raft;
+        let is_full = !raft.majority_takes_deletes(now) || raft.awaits_grant();
+        let has_no_room = self.leads_with_majority(now) && is_full;
+        has_no_room.then(|| Reply::Error(ErrorKind::DiskFull, NO_ROOM_FOR_ENTRY.to_owned()))
+    }
+
     /// Whether this node leads, and a majority of the voters responds to it.
     pub(crate) fn leads_with_majority(&self, now: Time) -> bool {
         self.core.leads && !self.core.raft.leads_without_majority(now)

@@ -14,7 +14,7 @@
 //! Ordinary grants leave two segments free, which a full node grants too. As long as its keys don't
 //! grow, it also grants what the journal has allocated already, and what no snapshot can use. So
 //! deletes and expiry go on beside a foreign file, and on a volume that an earlier version has
-//! filled.
+//! filled. The end of that space is reserved for ticks, because a read of an expired key needs one.
 
 use std::time::Duration;
 
@@ -25,6 +25,9 @@ use crate::replica::group::effects::DiskUsage;
 
 /// The number of segments that only a full node grants.
 const RESERVED_SEGMENTS: u64 = 2;
+
+/// A full node keeps one of this many parts of a segment for ticks.
+const SEGMENT_PARTS_FOR_TICKS: u64 = 4;
 
 /// A turn gets one of this many parts of the grant, and more only for a command that waits. Nodes that
 /// share a volume get the same entries at the same time, and see each other's only in the next measurement.
@@ -155,7 +158,9 @@ pub struct DiskBudget {
 pub struct Grant {
     /// The size of the commands that it may append.
     pub bytes: u64,
-    /// The most that this could become through its steps. A larger command needn't wait.
+    /// The part of this that no client's write may take.
+    pub reserved_bytes: u64,
+    /// The most that the rest could become through its steps. A larger command needn't wait.
     pub reachable_bytes: u64,
 }
 
@@ -328,9 +333,15 @@ impl DiskBudget {
         let can_prepare = self.available_bytes() >= self.usage.segment_bytes;
         self.spares_disk = may_spare && has_no_segment && can_prepare;
 
-        let bytes = self.grant_bytes(situation);
-        let reachable_bytes = self.reachable_bytes(situation, bytes);
-        Decision { grant: Some(Grant { bytes, reachable_bytes }), new_step }
+        let kept_bytes = self.tick_bytes();
+        let bytes = self.grant_bytes(situation, 0);
+        let writable_bytes = self.grant_bytes(situation, kept_bytes);
+        let grant = Grant {
+            bytes,
+            reserved_bytes: bytes - writable_bytes,
+            reachable_bytes: self.reachable_bytes(situation, writable_bytes),
+        };
+        Decision { grant: Some(grant), new_step }
     }
 }
 
@@ -347,6 +358,11 @@ impl DiskBudget {
     /// the reserve for votes in a segment that a large batch has begun.
     fn prepared_bytes(&self) -> u64 {
         self.usage.segment_bytes * 9 / 4
+    }
+
+    /// The last space of a full node, which only ticks may take.
+    fn tick_bytes(&self) -> u64 {
+        self.usage.segment_bytes / SEGMENT_PARTS_FOR_TICKS
     }
 
     fn unmeasured_bytes(&self, situation: &Situation) -> u64 {
@@ -411,7 +427,8 @@ impl DiskBudget {
         beside_needed_bytes
     }
 
-    fn grant_bytes(&mut self, situation: &Situation) -> u64 {
+    /// The grant, if a full node keeps `kept_bytes` of its last space.
+    fn grant_bytes(&mut self, situation: &Situation, kept_bytes: u64) -> u64 {
         // Writes would time out while a large file is verified. A running snapshot can't wait for that.
         let is_writing = situation.sizes.running.is_some() || situation.transfers.is_receiving;
         let freed_bytes =
@@ -431,7 +448,7 @@ impl DiskBudget {
         }
 
         let growable_bytes = self.max_key_bytes.saturating_sub(key_bytes);
-        bytes.max(self.harmless_bytes(situation).min(growable_bytes))
+        bytes.max(self.harmless_bytes(situation).saturating_sub(kept_bytes).min(growable_bytes))
     }
 
     /// The log that takes no space of the next snapshot, as long as it doesn't enlarge that.
@@ -565,10 +582,14 @@ impl DiskBudget {
         }
     }
 
-    /// A full node has no room for much more log, so each segment is worth a snapshot.
+    /// A full node has no room for much more log, so what deletes can write into one segment is worth a
+    /// snapshot.
     fn worthwhile_bytes(&self, sizes: &DiskSizes) -> u64 {
         let segment_bytes = self.usage.segment_bytes;
-        if self.is_full() { segment_bytes } else { sizes.worthwhile_bytes(segment_bytes) }
+        if self.is_full() {
+            return segment_bytes - self.tick_bytes();
+        }
+        sizes.worthwhile_bytes(segment_bytes)
     }
 
     fn is_snapshot_useful(&self, situation: &Situation) -> bool {

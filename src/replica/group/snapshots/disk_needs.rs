@@ -18,7 +18,8 @@
 //! keeps the size and the log with which it began. Otherwise `first` is `bound`, and covers all of L.
 //!
 //! D + U is a true bound. F + L + G relies on the old data compressing as it did, and lets a volume
-//! hold more data than it could without compression.
+//! hold more data than it could without compression. Computed values, as of `BITOP`, can exceed it. Once
+//! a snapshot has, only D + U counts until one succeeds.
 
 /// The journal pads each batch to a multiple of this.
 pub const SECTOR_BYTES: u64 = 4096;
@@ -52,6 +53,8 @@ pub struct DiskSizes {
     /// U.
     pub unapplied_bytes: u64,
     pub running: Option<Running>,
+    /// Whether a snapshot since the newest one has exceeded its bound.
+    pub has_exceeded_bound: bool,
 }
 
 impl DiskSizes {
@@ -61,9 +64,14 @@ impl DiskSizes {
 
     /// The bound of a snapshot of the whole log.
     pub fn bound_bytes(&self) -> u64 {
+        let by_data_bytes = self.data_bytes + self.unapplied_bytes;
+        if self.has_exceeded_bound {
+            return by_data_bytes;
+        }
+
         let growth_bytes = self.data_bytes.saturating_sub(self.earlier_data_bytes);
         let by_file_bytes = self.file_bytes + self.log_bytes() + growth_bytes;
-        by_file_bytes.min(self.data_bytes + self.unapplied_bytes)
+        by_file_bytes.min(by_data_bytes)
     }
 
     /// What a snapshot fixes if it begins now.

@@ -49,6 +49,9 @@ const MAX_DOUBLINGS: u32 = 6;
 /// same thread, so each of them waits behind these.
 const PIECES_BESIDE_TRANSFER: usize = 2;
 
+/// What a file adds to each piece. The bound of a snapshot doesn't allow for the tiny pieces of tests.
+const PIECE_HEADER_BYTES: u64 = 32;
+
 /// A snapshot comes early by a random part of its limits, up to this many percent.
 const MAX_PERCENT_EARLY: u64 = 25;
 
@@ -64,6 +67,8 @@ struct OwnSnapshot {
     /// The journal's written bytes up to its last entry.
     covered_bytes: u64,
     sizes: Running,
+    /// The number of pieces that were handed out.
+    pieces: u64,
     /// The time since which it has stopped all writes.
     stops_writes_since: Option<Time>,
     /// Whether the state machine has handed out all pieces.
@@ -83,6 +88,8 @@ pub struct OwnSnapshots {
     pub disk: DiskBudget,
     /// The size of the data in the newest snapshot before compression.
     newest_data_bytes: u64,
+    /// See [`DiskSizes::has_exceeded_bound`].
+    has_exceeded_bound: bool,
     /// The index of the newest snapshot, and about its size before compression. The work of a
     /// snapshot goes by this size.
     uncompressed: Option<(Index, u64)>,
@@ -184,6 +191,7 @@ impl OwnSnapshots {
             applied_log_bytes: if is_covered { 0 } else { self.log.uncovered_bytes() },
             unapplied_bytes: self.accepted_bytes(&core.raft) - self.log.applied_bytes(),
             running: self.current.map(|own| own.sizes),
+            has_exceeded_bound: self.has_exceeded_bound,
         };
 
         // A wrong state says nothing about the size of the right one.
@@ -236,7 +244,7 @@ impl OwnSnapshots {
         let was_full = self.disk.is_full();
         let decision = self.disk.decide(&situation);
         if let Some(grant) = decision.grant {
-            core.raft.set_grant(grant.bytes, self.disk.is_full());
+            core.raft.set_grant(grant.bytes, grant.reserved_bytes, self.disk.is_full());
             core.capacity.reachable_grant_bytes = grant.reachable_bytes;
         }
         core.outputs.effects.spares_disk = self.disk.spares_disk();
@@ -279,6 +287,7 @@ impl OwnSnapshots {
         self.log.on_applied(core.applied.index);
         self.log.on_covered(self.log.applied_bytes());
         self.newest_data_bytes = core.fsm.uncompressed_bytes();
+        self.has_exceeded_bound = false;
     }
 
     /// Whether a start would take longer to apply the entries since the last snapshot than the
@@ -358,6 +367,7 @@ impl OwnSnapshots {
             data_bytes: sizes.data_bytes,
             covered_bytes: self.log.applied_bytes(),
             sizes: sizes.begin(),
+            pieces: 0,
             stops_writes_since: None,
             is_complete: false,
             is_finishing: false,
@@ -408,6 +418,7 @@ impl OwnSnapshots {
         while self.pieces_in_flight < max_in_flight {
             match core.fsm.next_snapshot_piece(core.config.snapshot_piece_keys) {
                 SnapshotProgress::Piece(piece) => {
+                    own.pieces += 1;
                     self.pieces_in_flight += 1;
                     core.outputs.effects.snapshots.push(SnapshotJob::Piece(piece));
                     // Writes may have filled more pieces. They are taken in the same turn, or they
@@ -477,7 +488,13 @@ impl OwnSnapshots {
             // This snapshot was given up, maybe because the state is wrong.
             return;
         };
+        debug_assert!(
+            size_bytes <= own.data_bytes + own.pieces * PIECE_HEADER_BYTES,
+            "a snapshot of {size_bytes} bytes exceeds the bound of {own:?}"
+        );
+
         self.abandoned = 0;
+        self.has_exceeded_bound = false;
         self.disk_worked_at = now;
         core.counts.snapshots_written += 1;
         core.counts.last_snapshot_took = now.since(own.begun);
@@ -499,6 +516,7 @@ impl OwnSnapshots {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(raft.seed() ^ now.micros());
         let retry_at = now + rng.random_range(URGENT_RETRY_DELAYS);
         if let Some(own) = self.current.take() {
+            self.has_exceeded_bound |= written_bytes > own.sizes.bound_bytes;
             self.disk.on_not_written(written_bytes, own.data_bytes, retry_at);
         }
         self.lacks_space_until = now + RETRY_DELAY;

@@ -9,7 +9,7 @@ use crate::fsm::costs::forecast::Cost;
 use crate::fsm::speculative::preview::SpeculativeState;
 use crate::fsm::speculative::preview::dry_run::DryRun;
 use crate::lua::clock::ScriptClock;
-use crate::lua::stack::{Need, Stack};
+use crate::lua::stack::{Need, Room, Stack};
 use crate::raft::{EntryId, Index, Payload, Term, Time};
 use crate::replica::group::capacity::state::Capacity;
 use crate::replica::group::config::Config;
@@ -36,8 +36,7 @@ pub(super) enum Running {
 /// The state of a batch with scripts.
 #[derive(Default)]
 pub(super) struct ScriptState {
-    /// Whether there is no memory for writes that add data.
-    pub is_full: bool,
+    pub room: Room,
     /// The only data that it may use, if there are shards.
     pub place: Option<Place>,
     pub stamp_ms: u64,

@@ -27,9 +27,8 @@ use crate::fsm::speculative::preview::{Delay, SpeculativeState};
 use crate::fsm::{Action, Fsm, Proposal, to_wall_ms};
 use crate::lua::Stop;
 use crate::lua::clock::ScriptClock;
-use crate::lua::stack::{Need, Resume, Setting, Stack};
+use crate::lua::stack::{Need, Resume, Room, Setting, Stack};
 use crate::raft::Time;
-use crate::replica::group::admission::disk::check_disks;
 use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
 use crate::replica::group::requests::pending::{NotTaken, PendingRequest, StageResult, Wait};
@@ -53,28 +52,23 @@ pub struct ScriptEntry {
 }
 
 impl Speculation {
-    /// Begins a batch with scripts, which holds back other writes. `is_full` says that there is no
-    /// memory for writes that add data.
+    /// Begins a batch with scripts, which holds back other writes.
     pub fn begin_scripts(
         &mut self,
         core: &mut Core,
-        now: Now,
         pending: &PendingRequest,
         batch: &Batch,
-        is_full: bool,
+        room: Room,
     ) -> StageResult {
         self.check_turn(pending.ticket)?;
         let write_id = write_id_of(&pending.request)?;
         check_batch(pending, batch)?;
-        let adds_data = true;
-        check_disks(core, now, adds_data)
-            .map_err(|(kind, reason)| NotTaken::error(kind, reason))?;
         self.open_stack(&core.config, batch)?;
 
         self.seed_counter += 1;
         let random = FixedState::with_seed(core.raft.seed()).hash_one(self.seed_counter);
         let seed = random.max(1);
-        let state = ScriptState { is_full, seed, write_id, ..ScriptState::default() };
+        let state = ScriptState { room, seed, write_id, ..ScriptState::default() };
         self.begin(core, pending.ticket, Running::Script(state));
         Ok(())
     }
@@ -204,7 +198,7 @@ impl Speculation {
                     speculative.seed = running.seed;
                     clock.was_read.set(false);
                     let mut setting = setting_of(core, pending, stamp_ms, clock);
-                    setting.is_full = running.is_full;
+                    setting.room = running.room;
                     // In a transaction, an earlier command may flush or evict the script sources.
                     if batch.commands.len() == 1 {
                         setting.sources_version = speculative.sources_version(&core.fsm);
@@ -333,7 +327,7 @@ pub(super) fn setting_of(
         run: (core.raft.id().0, core.config.run.0),
         used_bytes: core.fsm.memory_bytes(),
         limit: core.capacity.limit,
-        is_full: false,
+        room: Room::Enough,
         memory_limit_bytes: core.config.script_memory_bytes,
         sources_version: None,
         planted_panic: core.config.planted_panic.as_ref().map(|key| key.name.clone()),

@@ -1,11 +1,12 @@
 //! Watches whether this node can serve clients, and which members work. This is what PING, `/status`
 //! and the metrics tell balancers and operators. It refuses no request.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::directory::{MemberStates, durable_index};
 use super::problems::{Problems, unresponsive};
-use crate::raft::{Index, Message, NodeId, Raft, Term, Time};
+use crate::raft::{Index, Message, NodeId, Raft, Role, Term, Time};
 use crate::replica::group::{Group, PeerMessage};
 use crate::replica::router::forwarding::peers::Peers;
 use crate::replica::router::forwarding::relay::Path;
@@ -36,6 +37,8 @@ struct Commits {
 pub struct Monitor {
     /// The time since which this node has no path to a leader.
     pub leaderless_since: Option<Time>,
+    /// The time of each member's last message since then.
+    heard_at: BTreeMap<NodeId, Time>,
     /// Whether it has caught up since its start.
     has_caught_up: bool,
     /// Whether it has been connected with every living voter since then. This is never taken back,
@@ -53,6 +56,10 @@ impl Monitor {
     /// Notes what a message tells about the members and the log.
     pub fn on_message(&mut self, raft: &Raft, now: Time, from: NodeId, message: &PeerMessage) {
         self.members.on_message(raft, now, from, message);
+        if self.leaderless_since.is_some() && raft.membership().is_voter(from) {
+            self.heard_at.insert(from, now);
+        }
+
         match message {
             PeerMessage::Problems(problems) => self.problems.on_report(raft, now, from, problems),
             PeerMessage::Report(report) if report.leads && report.term >= self.reported_term => {
@@ -94,6 +101,9 @@ impl Monitor {
         let raft = group.raft();
         let since = self.leaderless_since.unwrap_or(now);
         self.leaderless_since = (!has_path).then_some(since);
+        if has_path && !self.heard_at.is_empty() {
+            self.heard_at.clear();
+        }
 
         if raft.is_loading() {
             self.has_caught_up = false;
@@ -160,13 +170,31 @@ impl Monitor {
     /// The members that don't respond; `None` if the leader hasn't named them.
     pub(super) fn silent(&self, group: &Group, peers: &Peers, now: Time) -> Option<Vec<NodeId>> {
         match group.raft().leader() {
-            None => Some(peers.unreachable().collect()),
+            None => {
+                let mut silent = self.silent_in_election(group.raft(), now);
+                silent.retain(|&node| peers.unreachable().all(|lost| lost != node));
+                silent.extend(peers.unreachable());
+                Some(silent)
+            }
             Some(leader) if leader == group.raft().id() => Some(group.silent_members(now)),
             Some(_) if self.reported_term == group.raft().term() => {
                 Some(self.reported_silent.clone())
             }
             Some(_) => None,
         }
+    }
+
+    /// The voters that don't answer this node's campaigns. A process that hangs keeps its connections.
+    fn silent_in_election(&self, raft: &Raft, now: Time) -> Vec<NodeId> {
+        let campaigns = matches!(raft.role(), Role::PreCandidate(_) | Role::Candidate(_));
+        let Some(since) = self.leaderless_since.filter(|_| campaigns) else { return Vec::new() };
+
+        // A node campaigns at least twice in this time.
+        let patience = 4 * raft.election_timeout();
+        let is_silent = |voter: &NodeId| {
+            *voter != raft.id() && now.since(*self.heard_at.get(voter).unwrap_or(&since)) > patience
+        };
+        raft.membership().voters().filter(is_silent).collect()
     }
 
     /// Notes the members with which this node has been connected in both directions.

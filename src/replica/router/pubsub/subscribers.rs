@@ -43,6 +43,9 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// The number of topics in one removal, and of requests at which removals wait.
 const AT_ONCE: usize = 256;
 
+/// The size of the names in one removal. It fits into the grant of a full node.
+const REMOVAL_BYTES: usize = 16 << 10;
+
 /// The steps of work after which the remaining messages wait for the next turn.
 const STEPS_PER_TURN: usize = 100_000;
 
@@ -346,7 +349,9 @@ impl Subscribers {
     }
 
     fn queue(&mut self, removal: Removal) {
-        let parts = removal.topics.chunks(AT_ONCE);
+        let longest_bytes = removal.topics.iter().map(|(_, name)| name.len()).max().unwrap_or(0);
+        let count = (REMOVAL_BYTES / longest_bytes.max(1)).clamp(1, AT_ONCE);
+        let parts = removal.topics.chunks(count);
         self.removals.extend(parts.map(|part| Removal { topics: part.to_vec(), ..removal }));
     }
 
@@ -576,7 +581,11 @@ impl Subscribers {
             _ => return,
         };
 
-        self.retry_at = now + INTERVAL;
+        // Clients whose subscriptions are refused must not hold up the removals, which free space.
+        if !removal.topics.is_empty() || number == self.instance_removal {
+            self.retry_at = now + INTERVAL;
+        }
+
         let sequence = removal.sequence;
         // A cluster whose format refuses the request has no subscriptions.
         if kind != ErrorKind::Refused {

@@ -86,7 +86,11 @@ impl Router {
         }
 
         // The fast path notes which writes were ahead of the request, so it is made on arrival.
-        if ticket.source() != RequestSource::Peer && !clients.waiters.has(ticket) {
+        let may_skip_log = match ticket.source() {
+            RequestSource::Peer => group.reads_on_full_disks(now.time, pending),
+            _ => !clients.waiters.has(ticket),
+        };
+        if may_skip_log {
             pending.fast_path = group.fast_path_for(now.time, pending, forwarding.sent.last_id());
         }
 

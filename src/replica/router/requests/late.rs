@@ -97,7 +97,9 @@ impl Router {
                 );
                 has_majority.then(|| busy_for(connection.waits_for))
             }
-            State::Reading(_) => has_majority.then(leader_busy),
+            State::Reading(_) => {
+                group.lack_of_room_for_ticks(now).or_else(|| has_majority.then(leader_busy))
+            }
             State::Appended { entry, .. } if group.is_committed(entry) => return false,
             State::Appended { entry, .. } => {
                 group.forget_write(entry);

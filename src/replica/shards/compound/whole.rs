@@ -190,7 +190,8 @@ pub async fn list_own(cx: &TaskContext, request: Request) -> ShardResult {
 pub async fn random_key(cx: &TaskContext, request: Request, seed: u64) -> ShardResult {
     let is_flush = false;
     let parts = ask_all(cx, Request::run(Command::Count { db: 0 }), is_flush).await?;
-    let mut rng = SmallRng::seed_from_u64(seed);
+    // The shard chooses its key by the same seed. With equal choices, some keys would never come.
+    let mut rng = SmallRng::seed_from_u64(!seed);
     let Ok(chosen) = parts.choose_weighted(&mut rng, ShardAnswer::count) else {
         return reply_with_names(0, Vec::new());
     };

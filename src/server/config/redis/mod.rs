@@ -89,8 +89,8 @@ pub(crate) struct LikeRedis {
     pub has_eviction_policy: bool,
     /// The value of `protected-mode`, unless that is missing or yields to our variable.
     pub protected_mode: Option<bool>,
-    /// The socket of systemd, if the node has to say when it listens.
-    pub notify_socket: Option<OsString>,
+    /// Whether the node has to tell systemd when it listens.
+    pub is_supervised: bool,
     /// The error, if this is a first start and a variable of another image demands a login.
     pub unused_password: Option<String>,
     /// What the operator has to know about settings that have no effect, or another one.
@@ -236,10 +236,10 @@ impl LikeRedis {
     fn read_supervisor(&mut self, directives: &Directives) -> Result<(), String> {
         let Some(directive) = directives.get("supervised") else { return Ok(()) };
         let choices = ["no", "auto", "systemd", "upstart"].map(|name| (name, name));
-        let socket = command_line::variable("NOTIFY_SOCKET");
+        let has_socket = command_line::variable("NOTIFY_SOCKET").is_some();
 
         match directive.choose(&choices)? {
-            "auto" | "systemd" if socket.is_some() => self.notify_socket = socket,
+            "auto" | "systemd" if has_socket => self.is_supervised = true,
             "no" | "auto" => {}
             _ => self.warnings.push(format!(
                 "{directive} has no effect: the node notifies only systemd, in a unit with \

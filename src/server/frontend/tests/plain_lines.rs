@@ -98,6 +98,7 @@ fn a_line_that_redis_accepts_has_its_effect_in_both_protocols() {
         (r#"SET k "hello world""#, "k", "hello world"),
         (r#"SET 'a key' "\x41\t""#, "'a key'", "A\t"),
         ("SET k padded  ", "k", "padded"),
+        ("SET k \x0ca\x0bb", "k", "a\x0bb"),
         (r#""SET" k ''"#, "k", ""),
     ] {
         for client in [&text, &redis] {

@@ -2,7 +2,9 @@
 //! once the files are gone.
 
 use raftcache::raft::Raft;
-use raftcache::request::{Command, ErrorKind, Reply, Request};
+use raftcache::request::{
+    Answer, Call, Command, Condition, ErrorKind, Expiry, Key, Reply, Request,
+};
 use raftcache::wal::Disk;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
@@ -42,7 +44,7 @@ fn small_write() -> Command {
 }
 
 /// Returns three idle nodes on volumes of their own, and their machines, the leader's first.
-fn three(seed: u64) -> (World, [usize; 3]) {
+pub(super) fn three(seed: u64) -> (World, [usize; 3]) {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
     let separate_volumes = 1;
     let mut plan = Plan::calm(&mut rng, 1).with_small_volumes(&mut rng, separate_volumes);
@@ -277,4 +279,74 @@ fn writes_are_refused_on_full_disks_that_report_free_bytes() {
 
     world.heal();
     world.insist_at(leader, small_write());
+}
+
+/// Returns three nodes whose disks in these roles have no room for a further delete, and their machines.
+/// Some keys expire one by one from a minute on.
+fn three_after_the_last_delete(roles: &[usize]) -> (World, [usize; 3]) {
+    let (mut world, machines) = three_with_data(1);
+    for number in 0..100 {
+        let set = Command::Set {
+            key: Key::new(format!("mortal{number}")),
+            value: "v".into(),
+            expiry: Expiry::AfterMs(60_000 + 5000 * number),
+            condition: Condition::Always,
+        };
+        world.insist_at(machines[0], set);
+    }
+    for &role in roles {
+        world.leave_free(machines[role], 0);
+        world.fill(machines[role]);
+    }
+
+    let mut refusals = 0;
+    for _ in 0..1000 {
+        if !world.succeeds_at(machines[0], Command::Clear { db: Some(1) }) {
+            refusals += 1;
+            world.pass(SECOND);
+        }
+        if refusals == 10 {
+            return (world, machines);
+        }
+    }
+    panic!("the deletes go on:\n{}", world.states());
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn deletes_leave_room_for_reading_an_expired_key_and_then_the_error_names_the_disk() {
+    for roles in [&[0, 1, 2][..], &[1, 2]] {
+        let (mut world, machines) = three_after_the_last_delete(roles);
+        let has_first_key = |world: &World| {
+            let mut states = world.processes().map(|process| process.router.group().fsm());
+            states.any(|fsm| fsm.find(&Key::new("mortal0")).is_some())
+        };
+        assert!(has_first_key(&world));
+        world.wait_for("the first expiry", 70 * SECOND, |world| !has_first_key(world));
+        for machine in machines {
+            assert!(world.succeeds_at(machine, Command::Count { db: 0 }));
+        }
+
+        world.pass(400 * SECOND);
+        let reply = world.ask(0, Request::run(Command::Count { db: 0 }));
+        let may_read = roles.len() < 3
+            && matches!(reply, Reply::Answers(_) | Reply::Error(ErrorKind::NoLeader, _));
+        assert!(may_read || matches!(reply, Reply::Error(ErrorKind::DiskFull, _)), "{reply:?}");
+    }
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_full_cluster_serves_a_script_that_only_reads_and_gives_no_useless_advice() {
+    let (mut world, machines) = three_after_the_last_delete(&[0, 1, 2]);
+    let read = Call::parse(0, &["EVAL_RO", "return redis.call('EXISTS', 'mortal99')", "0"]);
+    for machine in machines {
+        assert!(world.succeeds_at(machine, Command::Call(read.clone().unwrap())), "at {machine}");
+    }
+
+    let reply = world.ask(0, Request::run(Command::Delete(Key::new("mortal99"))));
+    assert!(
+        matches!(&reply, Reply::Error(ErrorKind::DiskFull, text) if !text.contains("keys")),
+        "{reply:?}"
+    );
 }

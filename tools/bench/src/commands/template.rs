@@ -2,10 +2,11 @@
 
 use std::cell::Cell;
 
-use crate::load::resp::{Resp, put_command};
+use crate::load::resp::Resp;
 use crate::load::values::put_digits;
 use crate::load::wire::{Reply, Wire};
 use crate::noise;
+use crate::resp_codec::{put_command, put_head};
 
 /// The size of a string's value, and of an element of a collection.
 pub const VALUE_BYTES: usize = 256;
@@ -74,12 +75,6 @@ impl Template {
 }
 
 /// Appends the line that announces an array or a string of this length.
-fn put_length(kind: u8, length: usize, output: &mut Vec<u8>) {
-    output.push(kind);
-    put_digits(length as u64, 1, output);
-    output.extend_from_slice(b"\r\n");
-}
-
 impl Wire for Template {
     fn put_setup(&self, output: &mut Vec<u8>) -> usize {
         match self.login {
@@ -109,25 +104,25 @@ impl Wire for Template {
             }
         }
 
-        put_length(b'*', self.args.len(), output);
+        put_head(b'*', self.args.len(), output);
         for arg in &self.args {
             match arg {
                 Arg::Fixed(text) => {
-                    put_length(b'$', text.len(), output);
+                    put_head(b'$', text.len(), output);
                     output.extend_from_slice(text.as_bytes());
                 }
                 Arg::Key { suffix } => {
-                    put_length(b'$', key.len() + suffix.len(), output);
+                    put_head(b'$', key.len() + suffix.len(), output);
                     output.extend_from_slice(key);
                     output.extend_from_slice(suffix.as_bytes());
                 }
                 Arg::Noise { bytes } => {
-                    put_length(b'$', *bytes, output);
+                    put_head(b'$', *bytes, output);
                     noise::put(*bytes, output);
                 }
                 Arg::Score => {
                     let digits = SCORE_DIGITS as usize;
-                    put_length(b'$', digits, output);
+                    put_head(b'$', digits, output);
                     put_digits(noise::number() % 10_u64.pow(SCORE_DIGITS), digits, output);
                 }
             }

@@ -15,10 +15,10 @@ use contestants::{Contestant, Ours, Valkey};
 
 use crate::delay::Duplex;
 use crate::load::Tally;
-use crate::load::resp::put_command;
 use crate::process::Process;
 use crate::relay::{Link, MBIT, Shape};
 use crate::resp_client::Connection;
+use crate::resp_codec::put_command;
 use crate::rows::{Cell, Floor, Row, Unit};
 use crate::scale::writers::write_during;
 use crate::servers::ours::note_new_leader;

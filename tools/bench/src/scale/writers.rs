@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::load::resp::{Resp, put_command};
+use crate::load::resp::Resp;
 use crate::load::values::{PREFIX, put_key};
 use crate::load::{Order, Tally, Work};
 use crate::resp_client::Connection;
+use crate::resp_codec::put_command;
 use crate::servers::{Speaks, run, writing};
 use crate::{Outcome, noise};
 

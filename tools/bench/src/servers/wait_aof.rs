@@ -1,7 +1,8 @@
 //! Redis' protocol for a client whose writes have to be on two disks, as they are in raftcache.
 
-use crate::load::resp::{Resp, put_command};
+use crate::load::resp::Resp;
 use crate::load::wire::{Reply, Wire};
+use crate::resp_codec::put_command;
 
 /// The client sends SET, `WAIT` and `WAITAOF` at once.
 ///

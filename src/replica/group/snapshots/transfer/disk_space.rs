@@ -2,7 +2,7 @@
 //! tells it what transfers and backups need and hold.
 
 use super::{Sending, Snapshots, TRANSFER_TIMEOUT};
-use crate::raft::Time;
+use crate::raft::{Raft, Time};
 use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
 use crate::replica::group::effects::DiskUsage;
@@ -36,8 +36,9 @@ impl Snapshots {
     /// there is more for the next turn: a command that has waited, or a snapshot.
     pub fn budget_disk(&mut self, core: &mut Core, now: Time) -> bool {
         self.waiting_offer.take_if(|(_, offered_at)| now.since(*offered_at) >= TRANSFER_TIMEOUT);
-        let awaited_bytes = core.capacity.awaited_grant_bytes.max(core.raft.dropped_bytes()).max(1);
-        let was_waiting = core.raft.grant_bytes() < awaited_bytes;
+        let awaited_bytes = core.capacity.awaited_grant_bytes;
+        let waits = |raft: &Raft| raft.awaits_grant() || raft.writable_bytes() < awaited_bytes;
+        let was_waiting = waits(&core.raft);
 
         let new_step = self.own.grant_disk_space(core, now, self.transfers());
         match new_step {
@@ -61,7 +62,7 @@ impl Snapshots {
             Some(FreeingStep::Unpin | FreeingStep::Snapshot | FreeingStep::Wait) | None => {}
         }
 
-        let may_proceed = was_waiting && core.raft.grant_bytes() >= awaited_bytes;
+        let may_proceed = was_waiting && !waits(&core.raft);
         may_proceed || new_step == Some(FreeingStep::Snapshot)
     }
 
