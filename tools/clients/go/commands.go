@@ -30,6 +30,9 @@ var writingCommands = namesIn(`
 	zrangestore zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore
 `)
 
+// These commands wait for an element to take. In a batch they don't wait, and are ordinary writes.
+var blockingPops = namesIn("blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin")
+
 func namesIn(text string) map[string]bool {
 	names := map[string]bool{}
 	for _, name := range strings.Fields(text) {
@@ -57,6 +60,52 @@ func (q *Request) withTrueKind() *Request {
 	reading := *q
 	reading.kind = read
 	return &reading
+}
+
+// kindInBatch returns what a command does in a batch. A node checks no effect there, so only the name
+// of a call counts.
+func (q *Request) kindInBatch() kind {
+	if !q.isCall() {
+		return q.kind
+	}
+	if q.isKnownRead() {
+		return read
+	}
+	name, _ := q.splitCall()
+	if writingCommands[name] || blockingPops[name] {
+		return write
+	}
+	return once
+}
+
+// kindOfBatch returns how a batch may be repeated. A node closes the connection after a stamped batch
+// that only reads. So a batch takes a stamp only if it has a known write, and is repeated without one
+// only if all its commands are known reads.
+func kindOfBatch(commands []*Request) kind {
+	result := read
+	for _, command := range commands {
+		switch command.kindInBatch() {
+		case write:
+			return write
+		case once:
+			result = once
+		}
+	}
+	return result
+}
+
+// firstWrittenKey returns the first key that a batch writes, or nil. All keys of a batch are in one
+// shard, but the client can find only the keys of known writes.
+func firstWrittenKey(commands []*Request) *Key {
+	for _, command := range commands {
+		if command.kindInBatch() != write {
+			continue
+		}
+		if key, ok := command.firstKey(); ok {
+			return &key
+		}
+	}
+	return nil
 }
 
 // keyOfShard returns a key in the shard that stores the reply to a write. A clear has none, because

@@ -27,6 +27,7 @@ type Request struct {
 	kind         kind
 	classic      bool
 	refused      error
+	writtenKey   *Key // the first key that a batch writes, or nil
 }
 
 // Encode returns the bytes to send.
@@ -258,6 +259,9 @@ type Guard struct {
 // Batch executes commands together and returns []Outcome, one for each. It is refused as
 // GuardFailed if a guard doesn't hold. The consistency applies to a batch of reads; that of
 // its commands is ignored.
+//
+// A batch also takes a Command on hashes, lists and the other collections, whose Effect is
+// ignored, and which never blocks there. A script has to be alone, and no session covers it.
 func Batch(c Consistency, guards []Guard, commands ...*Request) *Request {
 	fields := []any{len(guards)}
 	for _, guard := range guards {
@@ -265,28 +269,35 @@ func Batch(c Consistency, guards []Guard, commands ...*Request) *Request {
 	}
 	fields = append(fields, len(commands))
 	var forms []form
-	k := read
 	var refused error
+	wordCount := 0
 	for _, command := range commands {
 		encoded := command.fields
-		if command.kind == read && len(encoded) > 0 {
-			encoded = encoded[1:] // The command's own consistency is left out.
-		} else if command.kind == write {
-			k = write
-		}
-		if command.refused != nil {
+		switch {
+		case command.refused != nil:
 			refused = command.refused
-		} else if len(command.head) != 1 || command.form == list || command.classic || command.head[0] == 0x10 {
+		case command.isCall():
+			encoded = encoded[2:] // In a batch, a call has neither a consistency nor an effect.
+			wordCount += command.wordCount()
+		case len(command.head) != 1 || command.form == list || command.classic || command.head[0] == 0x10:
 			refused = &Refused{Invalid, "only single commands go into a batch"}
+		case command.kind == read:
+			encoded = encoded[1:] // The command's own consistency is left out.
 		}
 		fields = append(fields, raw(command.head), raw(encoded))
 		forms = append(forms, command.form)
 	}
+	if wordCount > callWords {
+		refused = &Refused{Invalid, fmt.Sprintf("%d words in a batch; the limit is %d", wordCount, callWords)}
+	}
+
 	q := reading(0x1e, list, c, fields...).listing(forms)
-	q.kind = k
 	if refused != nil {
 		q.refused = refused
+		return q
 	}
+	q.kind = kindOfBatch(commands)
+	q.writtenKey = firstWrittenKey(commands)
 	return q
 }
 
@@ -336,10 +347,10 @@ func OpenSession() *Request { return asking(0x01, session, read) }
 // it is sent again. The sequence numbers of a session are above 0.
 func Stamped(session, sequence uint64, of *Request) *Request {
 	q := asking(0x02, of.form, stampedWrite, session, sequence, raw(of.head), raw(of.fields)).listing(of.forms)
-	if of.kind != write {
-		q.refused = &Refused{Invalid, "only a write is stamped"}
-	} else if of.refused != nil {
+	if of.refused != nil {
 		q.refused = of.refused
+	} else if of.kind != write {
+		q.refused = &Refused{Invalid, "only a write is stamped"}
 	}
 	return q
 }

@@ -92,7 +92,7 @@ func withoutEffect(key Key, commandCount int) *Request {
 	return Batch(Linearizable, []Guard{{key, noSuchVersion}}, commands...)
 }
 
-const opMSet, opCount, opClear, opBatch = 0x1b, 0x1c, 0x1d, 0x1e
+const opMSet, opCount, opClear, opBatch, opCall = 0x1b, 0x1c, 0x1d, 0x1e, 0x20
 
 // firstKey returns the first key that a write names. With shards, that decides where it is executed.
 func (q *Request) firstKey() (Key, bool) {
@@ -107,14 +107,25 @@ func (q *Request) firstKey() (Key, bool) {
 	case opBatch:
 		fields.number(1)
 		if hasGuards := fields.number(4) > 0; !hasGuards {
-			fields.number(4)
-			opcode = byte(fields.number(1))
+			if q.writtenKey == nil {
+				return Key{}, false
+			}
+			return *q.writtenKey, true
 		}
 	}
 	if opcode == opCount || opcode == opClear {
 		return Key{}, false
 	}
 	return Key{DB: byte(fields.number(1)), Name: fields.string()}, true
+}
+
+// isCall returns whether Command has created the request.
+func (q *Request) isCall() bool { return len(q.head) == 2 && q.head[1] == opCall }
+
+// wordCount returns the number of a call's words, including its name.
+func (q *Request) wordCount() int {
+	fields := &reader{rest: q.fields[3:]}
+	return int(fields.number(4))
 }
 
 // splitCall returns the name of a call's command in lower case, and a reader of its arguments.
@@ -133,6 +144,10 @@ func (q *Request) firstKeyOfCall() (Key, bool) {
 	case "flushall", "flushdb", "publish", "spublish":
 		return Key{}, false
 	case "bitop", "lmpop", "msetex", "xgroup", "zmpop":
+		words.bytes()
+	case "blmpop", "bzmpop":
+		// The timeout and the number of keys come first.
+		words.bytes()
 		words.bytes()
 	case "xreadgroup":
 		skipOptionsOfXReadGroup(words)

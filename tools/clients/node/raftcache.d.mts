@@ -76,6 +76,7 @@ interface Calls {
 }
 
 export const request: Calls & {
+  /** A batch takes the requests on one key or database, and a `command` on a collection. */
   batch<const R extends readonly Request[]>(commands: R, guards?: Guards, options?: ReadOptions):
     Request<Outcomes<R, Refused>>;
   command(words: readonly Word[], options?: CallOptions & { effect?: 0 | 1 | 2 }): Request<CallResult>;

@@ -176,6 +176,12 @@ const EFFECTS = [READ, WRITE, ONCE];
 
 /** An opcode with its fields, the form of the reply, and whether the request can be repeated. */
 class Request {
+  /**
+   * The first key that a batch writes. Other requests have null.
+   * @type {Key | null}
+   */
+  writtenKey = null;
+
   constructor(head, fields, form, kind, classic = false) {
     Object.assign(this, { head: Buffer.from(head), fields: Buffer.concat(fields), form, kind, classic });
     if (this.fields.length > LIMITS.request) throw tooLarge('request', this.fields.length, LIMITS.request);
@@ -368,17 +374,29 @@ export const request = {
   /**
    * Executes commands together, and returns a list of their results. A command that had no effect has a Refused
    * there. A guard is `[key, version]`; if one doesn't hold, the whole batch is refused as "guard failed".
+   *
+   * A batch also takes a `command` on hashes, lists and the other collections, whose `effect` is ignored, and which
+   * never blocks there. A script has to be alone, and no session covers it.
    */
   batch: (commands, guards = [], options = {}) => {
     const command = (one) => {
+      // In a batch, a call has neither a consistency nor an effect.
+      if (isCall(one)) return Buffer.concat([one.head, one.fields.subarray(2)]);
       if (one.head.length !== 1 || !SINGLE.includes(one.head[0])) throw new TypeError('not a single command');
       // Whether reads may be stale is stated once for the batch, not for each command.
       return Buffer.concat([one.head, one.fields.subarray(one.kind === READ ? 1 : 0)]);
     };
     const guard = ([key, version]) => Buffer.concat([keyOf(key), u64(version)]);
-    const kind = commands.some((one) => one.kind === WRITE) ? WRITE : READ;
     const fields = [consistency(options), counted(guards.map(pair), guard), counted(commands, command)];
-    return new Request([0x1e], fields, listOf(commands.map((one) => one.form)), kind);
+
+    const wordCount = commands.filter(isCall).reduce((sum, call) => sum + wordCountOf(call), 0);
+    if (wordCount > LIMITS.words) {
+      throw new Refused('invalid', `${wordCount} words in a batch; the limit is ${LIMITS.words}`);
+    }
+
+    const batch = new Request([0x1e], fields, listOf(commands.map((one) => one.form)), kindOfBatch(commands));
+    batch.writtenKey = firstWrittenKey(commands);
+    return batch;
   },
   /**
    * Any command of Redis, for a pipeline; see `runCall`. It is refused if it does more than `effect` allows: 0 reads,
@@ -445,14 +463,17 @@ const NO_SUCH_VERSION = 2n ** 64n - 1n;
 /** With shards, the first one has the keys of this database. It also publishes all messages. */
 const DB_OF_FIRST_SHARD = 1;
 
-const OPCODES = { mset: 0x1b, count: 0x1c, clear: 0x1d, batch: 0x1e };
+const OPCODES = { mset: 0x1b, count: 0x1c, clear: 0x1d, batch: 0x1e, call: 0x20 };
 const FLUSHES = ['flushall', 'flushdb'];
 const PUBLISHES = ['publish', 'spublish'];
 
 /** @typedef {{ name: Buffer, db: number }} Key */
 
 /** @type {(write: Request) => boolean} */
-const isCall = (write) => write.head.length === 2;
+const isCall = (write) => write.head[1] === OPCODES.call;
+
+/** @type {(call: Request) => number} */
+const wordCountOf = (call) => call.fields.readUInt32LE(3);
 
 /** @type {(call: Request) => Buffer[]} */
 const wordsOf = (call) => new Reader(call.fields.subarray(3)).list((words) => words.bytes());
@@ -468,15 +489,12 @@ function firstKey(write) {
   if (isCall(write)) return firstKeyOfCall(write);
 
   const fields = new Reader(write.fields);
-  let [opcode] = write.head;
+  const [opcode] = write.head;
   if (opcode === OPCODES.mset) fields.u32();
   if (opcode === OPCODES.batch) {
     fields.u8();
     const hasGuards = fields.u32() > 0;
-    if (!hasGuards) {
-      fields.u32();
-      opcode = fields.u8();
-    }
+    if (!hasGuards) return write.writtenKey;
   }
   if (opcode === OPCODES.count || opcode === OPCODES.clear) return null;
   return { db: fields.u8(), name: fields.bytes() };
@@ -494,6 +512,7 @@ function firstKeyOfCall(call) {
 
   let index = 1;
   if (['bitop', 'lmpop', 'msetex', 'xgroup', 'zmpop'].includes(command)) index = 2;
+  if (['blmpop', 'bzmpop'].includes(command)) index = 3;
   if (command === 'xreadgroup') index = indexOfFirstStream(words);
   const name = words[index];
   return name === undefined || name.length > LIMITS.key ? null : { db: call.fields[2], name };
@@ -608,6 +627,9 @@ const WRITING_COMMANDS = namesIn(`
   zremrangebyscore zunionstore
 `);
 
+/** These commands wait for an element to take. In a batch they don't wait, and are ordinary writes. */
+const BLOCKING_POPS = namesIn('blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin');
+
 /** @type {(call: Request) => boolean} */
 function isKnownRead(call) {
   const name = nameOf(call);
@@ -634,6 +656,40 @@ function mayDoMore(name, effect) {
 function withTrueKind(one) {
   if (one.kind !== WRITE || !isCall(one) || !isKnownRead(one)) return one;
   return new Request(one.head, [one.fields], one.form, READ);
+}
+
+/**
+ * A node checks no effect in a batch, so only the name of a call says what it does.
+ * @type {(command: Request) => string}
+ */
+function kindInBatch(command) {
+  if (!isCall(command)) return command.kind;
+  if (isKnownRead(command)) return READ;
+  const name = nameOf(command);
+  return WRITING_COMMANDS.has(name) || BLOCKING_POPS.has(name) ? WRITE : ONCE;
+}
+
+/**
+ * A node closes the connection after a stamped batch that only reads. So a batch takes a stamp only if it has a known
+ * write, and is repeated without one only if all its commands are known reads.
+ * @type {(commands: Request[]) => string}
+ */
+function kindOfBatch(commands) {
+  const kinds = commands.map(kindInBatch);
+  if (kinds.includes(WRITE)) return WRITE;
+  return kinds.includes(ONCE) ? ONCE : READ;
+}
+
+/**
+ * All keys of a batch are in one shard, but the client can find only the keys of known writes.
+ * @type {(commands: Request[]) => Key | null}
+ */
+function firstWrittenKey(commands) {
+  for (const command of commands) {
+    const key = kindInBatch(command) === WRITE ? firstKey(command) : null;
+    if (key !== null) return key;
+  }
+  return null;
 }
 
 /**

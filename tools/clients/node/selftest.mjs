@@ -14,7 +14,7 @@ import { once } from 'node:events';
 import fs from 'node:fs';
 import net from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Client, NO_DEADLINE, OutcomeUnknown, Refused, Unreachable, request as ask } from './raftcache.mjs';
+import { Client, LIMITS, NO_DEADLINE, OutcomeUnknown, Refused, Unreachable, request as ask } from './raftcache.mjs';
 
 const GOLDEN = new URL('../../../src/protocol/binary_golden.txt', import.meta.url);
 
@@ -182,6 +182,7 @@ async function deadAddress() {
 const STORED = '01080000000700000000000000';
 const SESSION = '01080000000500000000000000';
 const NO_LEADER = '0403000000776879';
+const BUSY = '0803000000776879';
 const [UNKNOWN, EXPIRED] = ['0503000000776879', '0a03000000776879'];
 
 async function failover() {
@@ -261,6 +262,7 @@ async function releases() {
     [ask.mset([[key, 'v']]), oneStored, true],
     [ask.batch([ask.incr(key)]), oneStored, true],
     [ask.batch([ask.incr('other')], [[key, 1]]), oneStored, true],
+    [ask.batch([call('LPOP', 'k', 9)]), `01de07000001000000${large}`, true],
     [ask.clear(3), '0100000000', false],
   ]) {
     const node = await fake(SESSION, ...Array(20).fill(reply), null);
@@ -284,6 +286,66 @@ async function releases() {
     assert.equal(node.sockets.length, isPrompt ? 1 : 2);
     assert.equal(node.seen.at(-1).endsWith(release), isPrompt);
   }
+}
+
+/**
+ * A batch with calls is repeated, stamped and cancelled according to what its commands do.
+ * @type {() => Promise<void>}
+ */
+async function batchRetries() {
+  const length = ask.command(['LLEN', 'k']);
+  const push = ask.command(['LPUSH', 'k', 'v']);
+  const unknown = ask.command(['OF.A.LATER.VERSION', 'k'], { effect: 0 });
+  for (const { commands, isStamped, isRepeated } of [
+    { commands: [length, push], isStamped: true, isRepeated: true },
+    { commands: [ask.command(['LPUSH', 'k', 'v'], { effect: 0 })], isStamped: true, isRepeated: true },
+    { commands: [ask.command(['BLPOP', 'k', 0], { effect: 2 })], isStamped: true, isRepeated: true },
+    { commands: [unknown, push], isStamped: true, isRepeated: true },
+    { commands: [length, ask.get('k')], isStamped: false, isRepeated: true },
+    { commands: [length, unknown], isStamped: false, isRepeated: false },
+    { commands: [ask.command(['EVAL', 'return 1', 0])], isStamped: false, isRepeated: false },
+  ]) {
+    const lost = await (isStamped ? fake(SESSION, null) : fake(null));
+    const other = await fake(BUSY);
+    const batch = ask.batch(commands);
+    await new Client([lost.address, other.address], { session: true }).pipeline([batch]);
+    assert.equal(lost.seen.at(-1) !== batch.encode().toString('hex'), isStamped, `${batch.fields}`);
+    assert.deepEqual(other.seen, isRepeated ? lost.seen.slice(-1) : [], `${batch.fields}`);
+  }
+
+  // The cancellation has to reach the shard of the batch, and needs a command for each of its commands.
+  const key = { name: 'k', db: 3 };
+  const calls = [['ZUNION', 1, 'z'], ['BLMPOP', 0, 1, 'k', 'LEFT']].map((words) => ask.command(words, { db: 3 }));
+  const lost = await fake(SESSION, null, null);
+  const other = await fake(null);
+  await new Client([lost.address, other.address], { session: true }).pipeline([ask.batch(calls), ask.incr('n')]);
+  const cancellation = ask.batch([ask.delete(key), ask.delete(key)], [[key, 2n ** 64n - 1n]]);
+  assert.ok(other.seen[0].includes(cancellation.fields.toString('hex')));
+
+  const half = ask.command(['SADD', ...Array(LIMITS.words / 2).fill('k')]);
+  assert.throws(() => ask.batch([half, half]), { kind: 'invalid' });
+  assert.throws(() => ask.batch([ask.stamped(7, 1, push)]), TypeError);
+}
+
+/**
+ * A node takes the batches of a client with a session, whatever their commands do.
+ * @type {(address: string) => Promise<void>}
+ */
+async function batches(address) {
+  const [job, jobs] = ['node:job', 'node:jobs'];
+  const cache = new Client(address.split(','), { session: true });
+  await cache.runCall(['DEL', job, jobs]);
+  const enqueue = ask.batch([ask.command(['HSET', job, 'to', 'ada']), ask.command(['LPUSH', jobs, 1])]);
+  const stamped = ask.stamped(await cache.call(ask.openSession()), 1, enqueue);
+  assert.deepEqual(await cache.pipeline([stamped, stamped, enqueue]), [[1n, 1n], [1n, 1n], [0n, 2n]]);
+  assert.deepEqual(await cache.batch([ask.command(['HGET', job, 'to']), ask.exists(jobs)]), [Buffer.from('ada'), true]);
+
+  assert.deepEqual(await cache.batch([ask.command(['EVAL', 'return 7', 0])]), [7n]);
+  const [failed, popped] = await cache.batch([ask.command(['LPOP', job]), ask.command(['BLPOP', jobs, 0])]);
+  assert.match(failed.message, /^WRONGTYPE/);
+  assert.deepEqual(popped.map(String), [jobs, '1']);
+  await assert.rejects(cache.batch([ask.command(['NO.SUCH'])]), { kind: 'invalid' });
+  await cache.close();
 }
 
 /** A new client has yet to learn that these commands write, and must not repeat one behind a later call. */
@@ -439,10 +501,12 @@ console.log('golden bytes:', golden());
 await slips();
 await failover();
 await releases();
+await batchRetries();
 console.log('failing over: ok');
 if (process.argv[2] === '--live') {
   await live(process.argv[3]);
   await order(process.argv[3]);
+  await batches(process.argv[3]);
   console.log('live: ok at', process.argv[3]);
 }
 if (process.env.LOSING_PROXY) {

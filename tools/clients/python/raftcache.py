@@ -233,6 +233,8 @@ class Request(NamedTuple):
     form: Form
     kind: str
     classic: bool = False
+    # This is the first key that a batch writes. Other requests have None.
+    written_key: Optional[Key] = None
 
     def __repr__(self) -> str:
         # The fields may hold a password, and error reporters print variables.
@@ -435,18 +437,32 @@ def clear(db: Optional[int]) -> Request:
 def batch(commands: Iterable, guards: Iterable = (), *, stale: bool = False) -> Request:
     """Executes commands together, and returns a list of their results. A command that had no
     effect has a `Refused` there. `guards` are pairs of a key and the version that it must have;
-    if one has another, the whole batch is refused as "guard failed"."""
+    if one has another, the whole batch is refused as "guard failed".
+
+    A batch also takes a `command` on hashes, lists and the other collections, whose `effect` is
+    ignored, and which never blocks there. A script has to be alone, and no session covers it."""
     commands, guards = list(commands), [_pair(guard, "a key and its version") for guard in guards]
     fields = _count(guards) + b"".join(_key(key) + struct.pack("<Q", v) for key, v in guards)
     fields += _count(commands)
-    for command in commands:
-        if len(command.head) != 1 or not 0x11 <= command.head[0] <= 0x1D or command.head[0] in (0x1A, 0x1B):
-            raise ValueError("only single commands go into a batch")
-        # Whether reads may be stale is stated once for the batch, not for each command.
-        fields += command.head + command.fields[command.kind == READ :]
-    kind = WRITE if any(command.kind == WRITE for command in commands) else READ
+    fields += b"".join(map(_encode_in_batch, commands))
+
+    word_count = sum(_word_count(command) for command in commands if command.head == _CALL)
+    if word_count > CALL_WORDS:
+        raise Refused("invalid", f"{word_count} words in a batch; the limit is {CALL_WORDS}")
+
+    kind = _kind_of_batch(commands)
     form = _list([command.form for command in commands])
-    return Request(b"\x1e", bytes([stale]) + fields, form, kind)
+    written_key = _first_written_key(commands)
+    return Request(b"\x1e", bytes([stale]) + fields, form, kind, written_key=written_key)
+
+
+def _encode_in_batch(command: Request) -> bytes:
+    """Leaves out the consistency, which is stated once for the batch, and the effect of a call."""
+    if command.head == _CALL:
+        return command.head + command.fields[2:]
+    if len(command.head) != 1 or not 0x11 <= command.head[0] <= 0x1D or command.head[0] in (0x1A, 0x1B):
+        raise ValueError("only single commands go into a batch")
+    return command.head + command.fields[command.kind == READ :]
 
 
 def command(*words: Union[str, bytes, float], db: int = 0, stale: bool = False,
@@ -551,8 +567,7 @@ def _first_key(write: Request) -> Optional[Key]:
         fields.take(1)
         has_guards = fields.number("I") > 0
         if not has_guards:
-            fields.number("I")
-            opcode = fields.take(1)
+            return write.written_key
     if opcode in (_COUNT, _CLEAR):
         return None
     return Key(db=fields.number("B"), name=fields.data())
@@ -564,6 +579,10 @@ def _words_of(call: Request) -> Iterator[bytes]:
     return (fields.data() for _ in range(fields.number("I")))
 
 
+def _word_count(call: Request) -> int:
+    return _Reader(call.fields[3:7]).number("I")
+
+
 def _first_key_of_call(call: Request) -> Optional[Key]:
     """Knows the writes of this version. For them the key has to be right, because a cancellation in
     another shard would miss the stored reply. A wrong guess for another command only spoils a release."""
@@ -573,6 +592,10 @@ def _first_key_of_call(call: Request) -> Optional[Key]:
         return None
 
     if name in (b"bitop", b"lmpop", b"msetex", b"xgroup", b"zmpop"):
+        next(words, None)
+    if name in (b"blmpop", b"bzmpop"):
+        # The timeout and the number of keys come first.
+        next(words, None)
         next(words, None)
     if name == b"xreadgroup":
         _skip_options_of_xreadgroup(words)
@@ -667,6 +690,9 @@ _WRITING_COMMANDS = frozenset(b"""
     zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore
 """.split())  # fmt: skip
 
+# These commands wait for an element to take. In a batch they don't wait, and are ordinary writes.
+_BLOCKING_POPS = frozenset(b"blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin".split())
+
 
 def _is_known_read(call: Request) -> bool:
     words = _words_of(call)
@@ -682,6 +708,31 @@ def _with_true_kind(request: Request) -> Request:
     if request.head == _CALL and request.kind == WRITE and _is_known_read(request):
         return request._replace(kind=READ)
     return request
+
+
+def _kind_in_batch(command: Request) -> str:
+    """A node checks no effect in a batch, so only the name of a call says what it does."""
+    if command.head != _CALL:
+        return command.kind
+    if _is_known_read(command):
+        return READ
+    name = next(_words_of(command), b"").lower()
+    return WRITE if name in _WRITING_COMMANDS or name in _BLOCKING_POPS else ONCE
+
+
+def _kind_of_batch(commands: list[Request]) -> str:
+    """A node closes the connection after a stamped batch that only reads. So a batch takes a stamp
+    only if it has a known write, and is repeated without one only if all its commands are known reads."""
+    kinds = {_kind_in_batch(command) for command in commands}
+    if WRITE in kinds:
+        return WRITE
+    return ONCE if ONCE in kinds else READ
+
+
+def _first_written_key(commands: list[Request]) -> Optional[Key]:
+    """All keys of a batch are in one shard, but the client can find only the keys of known writes."""
+    keys = (_first_key(command) for command in commands if _kind_in_batch(command) == WRITE)
+    return next((key for key in keys if key is not None), None)
 
 
 def _key_of_shard(write: Request) -> Optional[Key]:

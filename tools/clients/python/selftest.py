@@ -213,6 +213,7 @@ def error_of(ask, *args, **kwargs):
 
 STORED, SESSION = "01080000000700000000000000", "01080000000500000000000000"
 NO_LEADER, UNKNOWN, EXPIRED = "0403000000776879", "0503000000776879", "0a03000000776879"
+BUSY = "0803000000776879"
 
 
 def failover():
@@ -400,11 +401,59 @@ def first_keys() -> None:
     for write, expected in [
         (rc.incr(key), key), (rc.mset({key: "v"}), key), (rc.batch([rc.delete(key)]), key),
         (rc.batch([rc.clear(0)], [(key, 1)]), key), (rc.batch([rc.clear(0)]), None), (rc.clear(3), None),
+        (rc.batch([rc.command("XINFO", "STREAM", "s"), rc.command("LPOP", "k", db=3)]), key),
         (rc.command("LPOP", "k", 9, db=3), key), (rc.command("LMPOP", 1, "k", "LEFT", db=3), key),
         (rc.command("XREADGROUP", "GROUP", "g", "c", "STREAMS", "k", ">", db=3), key),
         (rc.command("PUBLISH", "k", "v"), None), (rc.command("XREADGROUP"), None), (rc.command(), None),
     ]:  # fmt: skip
         expect(f"the key of {write.fields!r}", rc._first_key(write), expected)
+
+
+def batch_retries() -> None:
+    """A batch with calls is repeated, stamped and cancelled according to what its commands do."""
+    length, push = rc.command("LLEN", "k"), rc.command("LPUSH", "k", "v")
+    unknown = rc.command("OF.A.LATER.VERSION", "k", effect=0)
+    for commands, is_stamped, is_repeated in [
+        ([length, push], True, True),
+        ([rc.command("LPUSH", "k", "v", effect=0)], True, True),
+        ([rc.command("BLPOP", "k", 0, effect=2)], True, True),
+        ([unknown, push], True, True),
+        ([length, rc.get("k")], False, True),
+        ([length, unknown], False, False),
+        ([rc.command("EVAL", "return 1", 0)], False, False),
+    ]:
+        lost = Fake(SESSION, None) if is_stamped else Fake(None)
+        other = Fake(BUSY)
+        batch = rc.batch(commands)
+        Client([lost.address, other.address], session=True).pipeline([batch])
+        expect(f"the stamp of {batch.fields!r}", lost.seen[-1] != batch.encode(), is_stamped)
+        expect(f"the repetition of {batch.fields!r}", other.seen, lost.seen[-1:] if is_repeated else [])
+
+    # The cancellation has to reach the shard of the batch, and needs a command for each of its commands.
+    key = Key("k", 3)
+    batch = rc.batch([rc.command("ZUNION", 1, "z", db=3), rc.command("BLMPOP", 0, 1, "k", "LEFT", db=3)])
+    lost, other = Fake(SESSION, None, None), Fake(None)
+    Client([lost.address, other.address], session=True).pipeline([batch, rc.incr("n")])
+    assert rc.batch([rc.delete(key)] * 2, [(key, 2**64 - 1)]).fields in other.seen[0]
+
+    half = rc.command("SADD", *["k"] * (rc.CALL_WORDS // 2))
+    expect("too many words", error_of(rc.batch, [half, half]).kind, "invalid")
+
+
+def batches(address: str) -> None:
+    """A node takes the batches of a client with a session, whatever their commands do."""
+    job, jobs = "python:job", "python:jobs"
+    with Client(address.split(","), session=True) as cache:
+        cache.run_call("DEL", job, jobs)
+        enqueue = rc.batch([rc.command("HSET", job, "to", "ada"), rc.command("LPUSH", jobs, 1)])
+        stamped = rc.stamped(cache.call(rc.open_session()), 1, enqueue)
+        expect("a repeated batch", cache.pipeline([stamped, stamped, enqueue]), [[1, 1], [1, 1], [0, 2]])
+        expect("reads", cache.batch([rc.command("HGET", job, "to"), rc.exists(jobs)]), [b"ada", True])
+
+        expect("a script", cache.batch([rc.command("EVAL", "return 7", 0)]), [7])
+        failed, popped = cache.batch([rc.command("LPOP", job), rc.command("BLPOP", jobs, 0)])
+        expect("a failed command", (failed.message[:9], popped), ("WRONGTYPE", [jobs.encode(), b"1"]))
+        expect("an unknown command", error_of(cache.batch, [rc.command("NO.SUCH")]).kind, "invalid")
 
 
 def forked_close(address: str) -> None:
@@ -448,10 +497,12 @@ if __name__ == "__main__":
     arguments()
     first_keys()
     failover()
+    batch_retries()
     print("failing over: ok")
     if sys.argv[1:2] == ["--live"]:
         live(sys.argv[2])
         copies(sys.argv[2])
+        batches(sys.argv[2])
         print("live: ok at", sys.argv[2])
     if "LOSING_PROXY" in os.environ:
         losing = Client([os.environ["LOSING_PROXY"], sys.argv[2]], session=True)
