@@ -144,6 +144,7 @@ var roles = []string{"follower", "candidate", "leader", "learner", "joining"}
 type Options struct {
 	// Timeout limits the time for a connection and for each reply. The default of 5 s
 	// is longer than a node's own time limit. The lookup of a name doesn't count.
+	// A blocking command gets its own wait on top, and holds up the client's other requests.
 	Timeout time.Duration
 	// Session gives every write a session number, so that it can be sent again.
 	Session bool
@@ -406,7 +407,7 @@ func (c *connection) exchange(attempts []*attempt, timeout time.Duration) error 
 	for _, a := range attempts {
 		if failure == nil {
 			var outcome Outcome
-			c.SetReadDeadline(time.Now().Add(timeout))
+			c.SetReadDeadline(a.request.replyDeadline(timeout))
 			reply := &countingReader{Reader: c.input}
 			if outcome, failure = a.request.Decode(reply); failure == nil {
 				a.answered(outcome, reply.count)

@@ -28,6 +28,8 @@ type Request struct {
 	classic      bool
 	refused      error
 	writtenKey   *Key // the first key that a batch writes, or nil
+	// A blocking command may wait this long on a node. Without a limit, the time is longest.
+	wait time.Duration
 }
 
 // Encode returns the bytes to send.
@@ -337,6 +339,7 @@ func Command(db byte, c Consistency, e Effect, words ...string) *Request {
 	}
 	q := asking(0x20, callResult, []kind{read, write, once}[e], fields...)
 	q.limit("command", len(words), callWords)
+	q.wait = waitOf(words)
 	return q
 }
 
@@ -347,6 +350,7 @@ func OpenSession() *Request { return asking(0x01, session, read) }
 // it is sent again. The sequence numbers of a session are above 0.
 func Stamped(session, sequence uint64, of *Request) *Request {
 	q := asking(0x02, of.form, stampedWrite, session, sequence, raw(of.head), raw(of.fields)).listing(of.forms)
+	q.wait = of.wait
 	if of.refused != nil {
 		q.refused = of.refused
 	} else if of.kind != write {

@@ -19,7 +19,9 @@ export interface SetOptions {
   nx?: boolean; xx?: boolean; ifValue?: Bytes; ifVersion?: Integer;
 }
 export interface ClientOptions {
-  timeoutMs?: number; session?: boolean; user?: string; password?: Bytes;
+  /** A blocking command gets its own wait on top of this timeout. */
+  timeoutMs?: number;
+  session?: boolean; user?: string; password?: Bytes;
   tls?: boolean; tlsCa?: string; tlsCert?: string; tlsKey?: string;
 }
 export interface Member {

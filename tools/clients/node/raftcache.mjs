@@ -181,6 +181,8 @@ class Request {
    * @type {Key | null}
    */
   writtenKey = null;
+  /** The time for which a blocking command may wait on a node. Without a limit, it is Infinity. */
+  waitMs = 0;
 
   constructor(head, fields, form, kind, classic = false) {
     Object.assign(this, { head: Buffer.from(head), fields: Buffer.concat(fields), form, kind, classic });
@@ -407,14 +409,18 @@ export const request = {
     if (words.length > LIMITS.words) throw tooLarge('command', words.length, LIMITS.words);
     const values = words.map((word) => data('value', ['number', 'bigint'].includes(typeof word) ? `${word}` : word));
     const fields = [consistency({ stale }), u8(effect), u8(db ?? 0), u32(words.length), Buffer.concat(values)];
-    return asking(0x20, callResult, EFFECTS[effect], ...fields);
+    const call = asking(0x20, callResult, EFFECTS[effect], ...fields);
+    call.waitMs = waitMsOf(call);
+    return call;
   },
   /** Returns the number of a new session. Unused sessions expire. */
   openSession: () => asking(0x01, session, READ),
   /** Returns the same write with a session number, so that it is executed once. The sequence numbers are above 0. */
   stamped: (of, sequence, write) => {
     if (write.kind !== WRITE) throw new TypeError('only a write is stamped');
-    return asking(0x02, write.form, STAMPED, u64(of), u64(sequence), write.head, write.fields);
+    const stamped = asking(0x02, write.form, STAMPED, u64(of), u64(sequence), write.head, write.fields);
+    stamped.waitMs = write.waitMs;
+    return stamped;
   },
   join: (name, peerAddress) => asking(0x03, nothing, ONCE, data('name', name), data('name', peerAddress)),
   leave: (nameOrAddress) => asking(0x04, nothing, ONCE, data('name', nameOrAddress)),
@@ -655,7 +661,9 @@ function mayDoMore(name, effect) {
  */
 function withTrueKind(one) {
   if (one.kind !== WRITE || !isCall(one) || !isKnownRead(one)) return one;
-  return new Request(one.head, [one.fields], one.form, READ);
+  const read = new Request(one.head, [one.fields], one.form, READ);
+  read.waitMs = one.waitMs;
+  return read;
 }
 
 /**
@@ -745,10 +753,51 @@ function nameOf(call) {
   return words.u32() > 0 ? lowerCase(words.bytes()) : '';
 }
 
+// ---- Blocking commands -------------------------------------------------------
+
+/**
+ * The time for which a call may block. A node refuses an invalid timeout at once.
+ * @type {(call: Request) => number}
+ */
+function waitMsOf(call) {
+  const name = nameOf(call);
+  let ms;
+  if (name === 'xread' || name === 'xreadgroup') {
+    ms = Number(blockOption(wordsOf(call)));
+  } else if (BLOCKING_POPS.has(name)) {
+    const timeout = wordsOf(call).at(name.endsWith('mpop') ? 1 : -1);
+    ms = Math.ceil(Number(timeout) * 1000);
+  } else {
+    return 0;
+  }
+
+  if (ms === 0) return Infinity;
+  return ms > 0 ? ms : 0;
+}
+
+/**
+ * The value of the last BLOCK of XREAD or XREADGROUP, if there is one.
+ * @type {(words: Buffer[]) => Buffer | undefined}
+ */
+function blockOption(words) {
+  let timeout;
+  let index = 1;
+  while (index < words.length && lowerCase(words[index]) !== 'streams') {
+    const option = lowerCase(words[index]);
+    if (option === 'block') timeout = words[index + 1];
+    // The group or the consumer may have the name of an option.
+    index += option === 'group' ? 3 : 1;
+  }
+  return timeout;
+}
+
 // ---- The client --------------------------------------------------------------
 
 /** The time after which the next address of a name is tried beside the earlier ones. */
 const NEXT_ADDRESS_MS = 250;
+
+/** A longer timer would fire at once, so a longer wait consists of several timers. */
+const MAX_TIMER_MS = 2 ** 31 - 1;
 
 /**
  * Connects to the first address of a host that accepts. Only the resolver limits the time of the lookup, and each
@@ -837,7 +886,7 @@ class Connection {
   }
 
   /** Returns the outcome of a request, which has to be the oldest one without a reply. */
-  async receive(one, deadline = Date.now() + this.#timeoutMs) {
+  async receive(one, deadline = Date.now() + this.#timeoutMs + one.waitMs) {
     for (;;) {
       // The parts of a large reply are joined only once.
       if (this.#waiting > 0 && this.#input.length + this.#waiting >= one.expects(this.#input)) {
@@ -851,13 +900,15 @@ class Connection {
         return decoded.outcome;
       }
       if (this.#failure !== null) throw new Error(this.#failure);
-      await this.#event(`no reply in ${this.#timeoutMs} ms`, deadline - Date.now());
+      await this.#event(`no reply in ${this.#timeoutMs + one.waitMs} ms`, deadline - Date.now());
     }
   }
 
   #event(why, waitMs) {
     return new Promise((resolve, reject) => {
-      const timer = setTimeout(() => reject(new Error(why)), Math.max(0, waitMs));
+      const timer = waitMs > MAX_TIMER_MS
+        ? setTimeout(resolve, MAX_TIMER_MS)
+        : setTimeout(() => reject(new Error(why)), Math.max(0, waitMs));
       this.#wake = () => {
         clearTimeout(timer);
         resolve();
@@ -1112,6 +1163,16 @@ function giveUpBeforeWrites(attempts) {
 }
 
 /**
+ * Fails the blocking commands. If one were sent after `close`, its connection could keep the process alive for ever.
+ * @type {(attempts: Attempt[]) => void}
+ */
+function giveUpBlockingCommands(attempts) {
+  for (const attempt of unsettled(attempts)) {
+    if (attempt.request.waitMs > 0) attempt.giveUp(new Unreachable('the client was closed'));
+  }
+}
+
+/**
  * Fails the writes, so that none overtakes one that needs the session. Reads are still sent.
  * @type {(attempts: Attempt[], error: CacheError) => void}
  */
@@ -1143,7 +1204,8 @@ function removeUselessStamps(attempts) {
 /**
  * A client for the nodes at these addresses, each `host:port`. It connects when the first request needs a
  * connection. `timeoutMs` limits the time for a connection and for each reply. The default of 5 s is longer than a
- * node's own time limit. The lookup of a name doesn't count.
+ * node's own time limit. The lookup of a name doesn't count. A blocking command gets its own wait on top of that, and
+ * holds up the client's other calls.
  *
  * With a `password`, each connection logs in as `user`, or else as "default". `tls: true` uses TLS
  * and trusts the authorities that Node trusts; `tlsCa` trusts only those in this PEM file. A node's
@@ -1154,6 +1216,8 @@ export class Client {
   #addresses; #timeoutMs; #stampsWrites; #login; #secureContext;
   #at = 0; #connection = null; #session = null;
   #queue = []; #busy = false; #working = Promise.resolve(); #effects = new Map();
+  /** Whether `close` has interrupted calls that have yet to end. */
+  #isClosing = false;
 
   constructor(addresses, options = {}) {
     if (typeof addresses === 'string') throw new TypeError('the addresses have to be an array');
@@ -1173,12 +1237,13 @@ export class Client {
   /**
    * Closes the connection. If the cluster stores large replies for the client's session, this first releases them, and
    * waits briefly for that. Calls that are under way get as long to end. The promise never fails, and needn't be
-   * awaited. The client can be used again.
+   * awaited. Blocking commands that are still waiting then fail. The client can be used again.
    */
   async close() {
     if (this.#busy) await Promise.race([this.#working, sleep(RELEASE_TIMEOUT_MS, null, { ref: false })]);
     if (this.#busy) {
       // These calls still need their session, and may be repeated on a new connection.
+      this.#isClosing = true;
       this.#disconnect();
       this.#working.then(() => { if (!this.#busy) this.#disconnect(); });
       return;
@@ -1284,6 +1349,7 @@ export class Client {
       this.#queue = unfinished.concat(this.#queue);
     }
     this.#busy = false;
+    this.#isClosing = false;
   }
 
   async #settle(attempts) {
@@ -1361,6 +1427,7 @@ export class Client {
     if (!await this.#cancelWrites(connection, attempts)) return false;
 
     reopenReadsBehindWrites(attempts);
+    if (this.#isClosing) giveUpBlockingCommands(attempts);
     giveUpBeforeWrites(attempts);
     const sent = unsettled(attempts);
     const isConnected = await this.#send(connection, sent);

@@ -348,6 +348,71 @@ async function batches(address) {
   await cache.close();
 }
 
+/**
+ * Each blocking command has its timeout in its own place and unit.
+ * @type {() => Promise<void>}
+ */
+async function waitTimes() {
+  for (const [line, waitMs] of [
+    ['BLPOP a b 2', 2000],
+    ['brpop a 0.25', 250],
+    ['BLMOVE a b LEFT LEFT 2', 2000],
+    ['BRPOPLPUSH a b 2', 2000],
+    ['BZPOPMIN a 2', 2000],
+    ['BZPOPMAX a 2', 2000],
+    ['BLMPOP 2 1 a LEFT COUNT 9', 2000],
+    ['BZMPOP 2 1 a MIN', 2000],
+    ['XREAD COUNT 9 block 250 STREAMS a $', 250],
+    ['XREADGROUP GROUP streams block BLOCK 250 STREAMS a >', 250],
+    ['XREADGROUP GROUP block 9 STREAMS a >', 0],
+    ['XREAD STREAMS block 9', 0],
+    ['BLPOP a 0', Infinity],
+    ['XREAD BLOCK 0 STREAMS a $', Infinity],
+    ['BLPOP a -1', 0],
+    ['BLPOP a nan', 0],
+    ['BLPOP a soon', 0],
+    ['BLMPOP', 0],
+    ['XREAD BLOCK', 0],
+    ['LPOP a 9', 0],
+  ]) {
+    assert.equal(ask.command(line.split(' ')).waitMs, waitMs, line);
+  }
+
+  // A node that doesn't answer is still noticed once the wait is over.
+  const silent = await fake();
+  const cache = new Client([silent.address], { timeoutMs: 100 });
+  await assert.rejects(cache.runCall(['BLPOP', 'a', 0.1]), /no reply in 200 ms/);
+
+  // A read that has no limit is not repeated after `close`, or it would never end.
+  const closing = new Client([silent.address, silent.address]);
+  const read = closing.runCall(['XREAD', 'BLOCK', 0, 'STREAMS', 'a', '$']);
+  closing.close();
+  await assert.rejects(Promise.race([read, sleep(30_000)]), /the client was closed/);
+}
+
+/**
+ * Each of these commands waits for longer than the client's timeout. None of them writes before its wait ends, so a
+ * slow disk can't make the test fail.
+ * @type {(address: string) => Promise<void>}
+ */
+async function blocking(address) {
+  const stream = 'node:stream';
+  const cache = new Client(address.split(','), { timeoutMs: 500 });
+  const other = new Client(address.split(','));
+  await other.delete(stream);
+  const read = ask.command(['XREAD', 'BLOCK', 700, 'STREAMS', stream, 0]);
+  assert.deepEqual(await cache.pipeline([ask.exists(stream), read, ask.exists(stream)]), [false, null, false]);
+
+  // A client that gave up and repeated the read would have another id.
+  const clientId = await cache.runCall(['CLIENT', 'ID']);
+  const producer = sleep(700).then(() => other.runCall(['XADD', stream, '1-1', 'to', 'ada']));
+  const [[name]] = await cache.runCall(['XREAD', 'BLOCK', 0, 'STREAMS', stream, 0]);
+  assert.equal(`${name}`, stream);
+  assert.equal(await cache.runCall(['CLIENT', 'ID']), clientId);
+  await producer;
+  await Promise.all([cache.close(), other.close()]);
+}
+
 /** A new client has yet to learn that these commands write, and must not repeat one behind a later call. */
 async function order(address) {
   const jobs = 'node:jobs';
@@ -502,11 +567,13 @@ await slips();
 await failover();
 await releases();
 await batchRetries();
+await waitTimes();
 console.log('failing over: ok');
 if (process.argv[2] === '--live') {
   await live(process.argv[3]);
   await order(process.argv[3]);
   await batches(process.argv[3]);
+  await blocking(process.argv[3]);
   console.log('live: ok at', process.argv[3]);
 }
 if (process.env.LOSING_PROXY) {

@@ -31,6 +31,7 @@ a connection and a session of its own. It has no connection pool and doesn't wai
 from __future__ import annotations
 
 import itertools
+import math
 import os
 import selectors
 import socket
@@ -235,6 +236,8 @@ class Request(NamedTuple):
     classic: bool = False
     # This is the first key that a batch writes. Other requests have None.
     written_key: Optional[Key] = None
+    # A blocking command may wait this long on a node. Without a limit, the time is infinite.
+    wait_s: float = 0.0
 
     def __repr__(self) -> str:
         # The fields may hold a password, and error reporters print variables.
@@ -473,7 +476,8 @@ def command(*words: Union[str, bytes, float], db: int = 0, stale: bool = False,
         raise Refused("invalid", f"{len(words)} words; the limit is {CALL_WORDS}")
     values = (_value(str(word) if isinstance(word, (int, float)) else word) for word in words)
     fields = struct.pack("<BBBI", stale, effect, _number(db, "db"), len(words)) + b"".join(values)
-    return _admin(0x20, fields, _result, _EFFECTS[effect])
+    call = _admin(0x20, fields, _result, _EFFECTS[effect])
+    return call._replace(wait_s=_wait_s_of(call))
 
 
 def open_session() -> Request:
@@ -487,7 +491,7 @@ def stamped(session: int, sequence: int, write: Request) -> Request:
     if write.kind != WRITE:
         raise ValueError("only a write is stamped")
     fields = struct.pack("<QQ", session, sequence) + write.head + write.fields
-    return _admin(0x02, fields, write.form, STAMPED)
+    return _admin(0x02, fields, write.form, STAMPED)._replace(wait_s=write.wait_s)
 
 
 def join(name: str, peer_address: str) -> Request:
@@ -773,11 +777,54 @@ def _command_count(write: Request) -> int:
     return key_count if 1 <= key_count <= BATCH_COMMANDS else 1
 
 
+# -- Blocking commands --------------------------------------------------------
+
+
+def _wait_s_of(call: Request) -> float:
+    """Returns the time for which a call may block. A node refuses an invalid timeout at once."""
+    words = _words_of(call)
+    name = next(words, b"").lower()
+    if name in (b"xread", b"xreadgroup"):
+        timeout, units_per_second = _block_option(words), 1000
+    elif name in (b"blmpop", b"bzmpop"):
+        timeout, units_per_second = next(words, b""), 1
+    elif name in _BLOCKING_POPS:
+        timeout, units_per_second = [b"", *words][-1], 1
+    else:
+        return 0.0
+
+    try:
+        seconds = float(timeout) / units_per_second
+    except ValueError:
+        return 0.0
+    if seconds == 0:
+        return math.inf
+    return seconds if seconds > 0 else 0.0
+
+
+def _block_option(options: Iterator[bytes]) -> bytes:
+    """Returns the value of the last BLOCK of XREAD or XREADGROUP. It is empty if there is none."""
+    timeout = b""
+    for option in map(bytes.lower, options):
+        if option == b"streams":
+            break
+        if option == b"block":
+            timeout = next(options, b"")
+        # The group or the consumer may have the name of an option.
+        if option == b"group":
+            next(options, None)
+            next(options, None)
+    return timeout
+
+
 # -- The client ---------------------------------------------------------------
 
 # A forked process doesn't inherit a kqueue, and would close another file under its number. These
 # two selectors have no file of their own.
 _Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
+
+# A selector overflows after 24 days, so a longer wait consists of several.
+_MAX_SELECT_S = 24 * 3600.0
 
 
 class _Tls:
@@ -851,7 +898,7 @@ class _Connection:
 
     def receive(self, request: Request) -> Any:
         """Returns the outcome of `request`, which has to be the oldest one without a reply."""
-        return self._receive_until(request, time.monotonic() + self._timeout_s)
+        return self._receive_until(request, time.monotonic() + self._timeout_s + request.wait_s)
 
     def _receive_until(self, request: Request, deadline: float) -> Any:
         while True:
@@ -861,15 +908,18 @@ class _Connection:
                 del self._input[:length]
                 self.last_reply_bytes = length
                 return outcome
-            self._exchange(deadline)
+            if not self._exchange(deadline) and time.monotonic() >= deadline:
+                raise TimeoutError(f"no reply in {self._timeout_s + request.wait_s} s")
 
-    def _exchange(self, deadline: float) -> None:
+    def _exchange(self, deadline: float) -> bool:
+        """Writes and reads once. Returns whether the socket was ready for either."""
         writes = selectors.EVENT_WRITE if self._output else 0
         self._selector.modify(self._socket, selectors.EVENT_READ | writes)
-        ready = self._selector.select(max(0.0, deadline - time.monotonic()))
+        left_s = max(0.0, deadline - time.monotonic())
+        ready = self._selector.select(min(left_s, _MAX_SELECT_S))
         self._selector.modify(self._socket, selectors.EVENT_READ)
         if not ready:
-            raise TimeoutError(f"no reply in {self._timeout_s} s")
+            return False
         if ready[0][1] & selectors.EVENT_WRITE:
             with suppress(ssl.SSLWantReadError, ssl.SSLWantWriteError):
                 del self._output[: self._socket.send(self._output[: 1 << 18])]
@@ -877,10 +927,11 @@ class _Connection:
             try:
                 received = self._socket.recv(1 << 18)
             except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
-                return  # The TLS record is incomplete, or holds no data.
+                return True  # The TLS record is incomplete, or holds no data.
             if not received:
                 raise ConnectionError("the node closed the connection")
             self._input += received
+        return True
 
 
 # The refusals that executing a request can give. A script that ends with an error is "invalid", and
@@ -1123,6 +1174,7 @@ class Client:
 
     It connects when the first request needs a connection. `timeout_s` limits the time for a
     connection and for each reply. The default of 5 s is longer than a node's own time limit.
+    A blocking command gets its own wait on top of that, and holds up the client's other requests.
 
     With a `password`, each connection logs in as `user`, or else as "default". `tls=True` uses TLS
     and trusts the authorities of the system; `tls_ca` trusts only those in this PEM file. A node's

@@ -10,6 +10,7 @@ can change without the other.
 """
 
 import copy
+import math
 import os
 import pickle
 import socket
@@ -456,6 +457,56 @@ def batches(address: str) -> None:
         expect("an unknown command", error_of(cache.batch, [rc.command("NO.SUCH")]).kind, "invalid")
 
 
+def wait_times() -> None:
+    """Each blocking command has its timeout in its own place and unit."""
+    for line, wait_s in [
+        ("BLPOP a b 2", 2),
+        ("brpop a 0.25", 0.25),
+        ("BLMOVE a b LEFT LEFT 2", 2),
+        ("BRPOPLPUSH a b 2", 2),
+        ("BZPOPMIN a 2", 2),
+        ("BZPOPMAX a 2", 2),
+        ("BLMPOP 2 1 a LEFT COUNT 9", 2),
+        ("BZMPOP 2 1 a MIN", 2),
+        ("XREAD COUNT 9 block 250 STREAMS a $", 0.25),
+        ("XREADGROUP GROUP streams block BLOCK 250 STREAMS a >", 0.25),
+        ("XREADGROUP GROUP block 9 STREAMS a >", 0),
+        ("XREAD STREAMS block 9", 0),
+        ("BLPOP a 0", math.inf),
+        ("XREAD BLOCK 0 STREAMS a $", math.inf),
+        ("BLPOP a -1", 0),
+        ("BLPOP a nan", 0),
+        ("BLPOP a soon", 0),
+        ("BLMPOP", 0),
+        ("XREAD BLOCK", 0),
+        ("LPOP a 9", 0),
+    ]:
+        expect(line, rc.command(*line.split()).wait_s, float(wait_s))
+
+    # A node that doesn't answer is still noticed once the wait is over.
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        cache = Client([f"127.0.0.1:{silent.getsockname()[1]}"], timeout_s=0.125)
+        assert "no reply in 0.25 s" in str(error_of(cache.run_call, "BLPOP", "a", 0.125))
+
+
+def blocking(address: str) -> None:
+    """Each of these commands waits for longer than the client's timeout. None of them writes before
+    its wait ends, so a slow disk can't make the test fail."""
+    stream = "python:stream"
+    with Client(address.split(","), timeout_s=0.5) as cache, Client(address.split(",")) as other:
+        other.delete(stream)
+        read = rc.command("XREAD", "BLOCK", 700, "STREAMS", stream, 0)
+        expect("a pipeline", cache.pipeline([rc.exists(stream), read, rc.exists(stream)]), [False, None, False])
+
+        # A client that gave up and repeated the read would have another id.
+        client_id = cache.run_call("CLIENT", "ID")
+        producer = threading.Timer(0.7, other.run_call, ["XADD", stream, "1-1", "to", "ada"])
+        producer.start()
+        expect("no limit", list(cache.run_call("XREAD", "BLOCK", 0, "STREAMS", stream, 0)), [stream.encode()])
+        expect("the connection", cache.run_call("CLIENT", "ID"), client_id)
+        producer.join()
+
+
 def forked_close(address: str) -> None:
     """A child that closes its copy of a client leaves the session and the files of its parent alone."""
     with Client([address], session=True) as cache:
@@ -498,11 +549,13 @@ if __name__ == "__main__":
     first_keys()
     failover()
     batch_retries()
+    wait_times()
     print("failing over: ok")
     if sys.argv[1:2] == ["--live"]:
         live(sys.argv[2])
         copies(sys.argv[2])
         batches(sys.argv[2])
+        blocking(sys.argv[2])
         print("live: ok at", sys.argv[2])
     if "LOSING_PROXY" in os.environ:
         losing = Client([os.environ["LOSING_PROXY"], sys.argv[2]], session=True)
