@@ -235,7 +235,7 @@ class Request(NamedTuple):
     kind: str
     classic: bool = False
     # This is the first key that a batch writes. Other requests have None.
-    written_key: Optional[Key] = None
+    written_key: Key | None = None
     # A blocking command may wait this long on a node. Without a limit, the time is infinite.
     wait_s: float = 0.0
 
@@ -733,7 +733,7 @@ def _kind_of_batch(commands: list[Request]) -> str:
     return ONCE if ONCE in kinds else READ
 
 
-def _first_written_key(commands: list[Request]) -> Optional[Key]:
+def _first_written_key(commands: list[Request]) -> Key | None:
     """All keys of a batch are in one shard, but the client can find only the keys of known writes."""
     keys = (_first_key(command) for command in commands if _kind_in_batch(command) == WRITE)
     return next((key for key in keys if key is not None), None)
