@@ -9,10 +9,12 @@
 // can change without the other.
 
 import assert from 'node:assert/strict';
+import { execFileSync, spawn } from 'node:child_process';
 import dns from 'node:dns';
 import { once } from 'node:events';
 import fs from 'node:fs';
 import net from 'node:net';
+import { text as textOf } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Client, LIMITS, NO_DEADLINE, OutcomeUnknown, Refused, Unreachable, request as ask } from './raftcache.mjs';
 
@@ -413,6 +415,72 @@ async function blocking(address) {
   await Promise.all([cache.close(), other.close()]);
 }
 
+/**
+ * Returns the README's block of code with this name, for the node at this address.
+ * @type {(name: string, address: string) => string}
+ */
+function example(name, address) {
+  const readme = fs.readFileSync(new URL('README.md', import.meta.url), 'utf8');
+  const [code] = readme.split(`\`\`\`js ${name}\n`)[1].split('```');
+  const module = JSON.stringify(import.meta.resolve('./raftcache.mjs'));
+  return code.replace("'raftcache'", module).replaceAll(/127\.0\.0\.1:300\d/g, address.split(',')[0]);
+}
+
+/** @type {(code: string) => string} */
+const outputOf = (code) =>
+  execFileSync(process.execPath, ['--input-type=module', '-e', code], { encoding: 'utf8', timeout: 60_000 });
+
+/**
+ * The README's lock has rising tokens and a single holder, who releases only its own lock.
+ * @type {(address: string) => Promise<void>}
+ */
+async function readmeLock(address) {
+  const code = example('lock', address);
+  const cache = new Client(address.split(','));
+  await cache.delete('report:lock');
+  const token = () => BigInt(outputOf(code).split(' ').at(-1));
+  const first = token();
+  assert.ok(first > 0n && token() > first);
+  assert.equal(await cache.exists('report:lock'), false);
+
+  // Another client gets the lock during the work, as it would after an expiry.
+  outputOf(code.replace(/console\.log.*/, "await cache.set('report:lock', 'other');"));
+  assert.equal(outputOf(code), '');
+  assert.equal(`${(await cache.get('report:lock')).value}`, 'other');
+  await cache.delete('report:lock');
+  await cache.close();
+}
+
+/**
+ * The README's worker handles the jobs that a crash has left on its list, and then new jobs.
+ * @type {(address: string) => Promise<void>}
+ */
+async function readmeQueue(address) {
+  const [queue, taken, sent] = ['{mail}:queue', '{mail}:taken:worker-1', '{mail}:sent'];
+  const cache = new Client(address.split(','));
+  await cache.runCall(['DEL', queue, taken, sent]);
+  await cache.runCall(['LPUSH', taken, '{mail}:job:deleted']);
+  outputOf(example('producer', address));
+  const abandoned = await cache.runCall(['LMOVE', queue, taken, 'RIGHT', 'LEFT']);
+
+  const args = ['--input-type=module', '-e', example('worker', address)];
+  const worker = spawn(process.execPath, args, { stdio: ['ignore', 'pipe', 'inherit'] });
+  const output = textOf(worker.stdout);
+  try {
+    outputOf(example('producer', address));
+    const deadline = Date.now() + 60_000;
+    while (`${await cache.runCall(['GET', sent])}` !== '2') {
+      assert.ok(worker.exitCode === null && Date.now() < deadline, "the jobs weren't handled");
+      await sleep(20);
+    }
+  } finally {
+    worker.kill();
+  }
+  assert.equal(await output, 'sending mail to ada@example.com\n'.repeat(2));
+  assert.equal(await cache.runCall(['EXISTS', queue, taken, abandoned]), 0n);
+  await cache.close();
+}
+
 /** A new client has yet to learn that these commands write, and must not repeat one behind a later call. */
 async function order(address) {
   const jobs = 'node:jobs';
@@ -574,6 +642,8 @@ if (process.argv[2] === '--live') {
   await order(process.argv[3]);
   await batches(process.argv[3]);
   await blocking(process.argv[3]);
+  await readmeLock(process.argv[3]);
+  await readmeQueue(process.argv[3]);
   console.log('live: ok at', process.argv[3]);
 }
 if (process.env.LOSING_PROXY) {

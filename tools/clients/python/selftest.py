@@ -13,7 +13,9 @@ import copy
 import math
 import os
 import pickle
+import re
 import socket
+import subprocess
 import sys
 import threading
 import time
@@ -24,6 +26,7 @@ sys.dont_write_bytecode = True
 import raftcache as rc  # noqa: E402
 from raftcache import Client, Item, Key, Member, OutcomeUnknown, Refused, SetResult, Unreachable
 
+FOLDER = Path(__file__).resolve().parent
 GOLDEN = Path(__file__).resolve().parents[3] / "src" / "protocol" / "binary_golden.txt"
 
 a_and_b = rc.mset({"a": "1", "b": "2"})
@@ -507,6 +510,56 @@ def blocking(address: str) -> None:
         producer.join()
 
 
+def example(name: str, address: str) -> str:
+    """Returns the README's block of code with this name, for the node at this address."""
+    readme = (FOLDER / "README.md").read_text(encoding="utf-8")
+    code = readme.split(f"```python {name}\n")[1].split("```")[0]
+    return re.sub(r"127\.0\.0\.1:300\d", address.split(",")[0], code)
+
+
+def output_of(code: str) -> str:
+    return subprocess.check_output([sys.executable, "-B", "-c", code], cwd=FOLDER, text=True, timeout=60)
+
+
+def readme_lock(address: str) -> None:
+    """The README's lock has rising tokens and a single holder, who releases only its own lock."""
+    code = example("lock", address)
+    with Client(address.split(",")) as cache:
+        cache.delete("report:lock")
+        first, second = (int(output_of(code).split()[-1]) for _ in range(2))
+        assert 0 < first < second, (first, second)
+        expect("released", cache.exists("report:lock"), False)
+
+        # Another client gets the lock during the work, as it would after an expiry.
+        output_of(re.sub(r"print\(.*", 'cache.set("report:lock", "other")', code))
+        expect("while it is held", output_of(code), "")
+        expect("the later holder", cache.call(rc.get("report:lock")).value, b"other")
+        cache.delete("report:lock")
+
+
+def readme_queue(address: str) -> None:
+    """The README's worker handles the jobs that a crash has left on its list, and then new jobs."""
+    queue, taken, sent = "{mail}:queue", "{mail}:taken:worker-1", "{mail}:sent"
+    with Client(address.split(",")) as cache:
+        cache.run_call("DEL", queue, taken, sent)
+        cache.run_call("LPUSH", taken, "{mail}:job:deleted")
+        output_of(example("producer", address))
+        abandoned = cache.run_call("LMOVE", queue, taken, "RIGHT", "LEFT")
+
+        command = [sys.executable, "-B", "-u", "-c", example("worker", address)]
+        with subprocess.Popen(command, cwd=FOLDER, stdout=subprocess.PIPE, text=True) as worker:
+            try:
+                output_of(example("producer", address))
+                deadline = time.monotonic() + 60
+                while cache.run_call("GET", sent) != b"2":
+                    assert worker.poll() is None and time.monotonic() < deadline, "the jobs weren't handled"
+                    time.sleep(0.02)
+            finally:
+                worker.kill()
+            expect("the mails", worker.communicate()[0], "sending mail to ada@example.com\n" * 2)
+        expect("what is left", cache.run_call("EXISTS", queue, taken, abandoned), 0)
+
+
 def forked_close(address: str) -> None:
     """A child that closes its copy of a client leaves the session and the files of its parent alone."""
     with Client([address], session=True) as cache:
@@ -556,6 +609,8 @@ if __name__ == "__main__":
         copies(sys.argv[2])
         batches(sys.argv[2])
         blocking(sys.argv[2])
+        readme_lock(sys.argv[2])
+        readme_queue(sys.argv[2])
         print("live: ok at", sys.argv[2])
     if "LOSING_PROXY" in os.environ:
         losing = Client([os.environ["LOSING_PROXY"], sys.argv[2]], session=True)
