@@ -5,7 +5,7 @@ use crate::types::Args;
 
 /// The commands and subcommands that only Redis has, without those of modules, and the advice for
 /// a client that sends one.
-const MISSING_COMMANDS: [(&str, &str); 17] = [
+const MISSING_COMMANDS: [(&str, &str); 16] = [
     (
         "sync psync replconf",
         "raftcache has no replicas of Redis: `cachecli export` writes an RDB file, and `cachecli \
@@ -39,7 +39,6 @@ const MISSING_COMMANDS: [(&str, &str); 17] = [
     ("script|debug", "use redis.log in the script, with CONFIG SET loglevel debug"),
     ("debug|object", "use OBJECT ENCODING and MEMORY USAGE"),
     ("debug|reload debug|loadaof debug|restart", "restart the node; it keeps its data"),
-    ("xnack", "use XCLAIM with IDLE to hand an entry to another consumer"),
     (
         "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrem vsetattr vsim",
         NO_MODULES,
@@ -77,7 +76,7 @@ pub fn is_only_in_redis(name: &str) -> bool {
 pub fn is_missing(name: &str) -> bool {
     const WITHOUT_ADVICE: &str = "arcount ardel ardelrange arget argetrange argrep arinfo arinsert \
         arlastitems arlen armget armset arnext arop arring arscan arseek arset clusterscan commandlog \
-        hotkeys increx trimslots vrange xcfgset xidmprecord";
+        hotkeys increx trimslots vrange";
     advice_for_command(name.as_bytes()).is_some()
         || WITHOUT_ADVICE.split(' ').any(|known| known == name)
 }

@@ -223,12 +223,17 @@ impl Codec for BinaryCodec {
             _ => decode::decode(opcode, input, &self.limits),
         };
 
-        // The frame was intact, so the connection can continue after an operation is refused.
-        if let Err(ProtocolError::Malformed(why @ (operation::UNKNOWN | operation::INVALID))) =
-            request
-        {
+        // The frame was intact, so the connection can continue after these errors.
+        let refusal = match request {
+            Err(error @ ProtocolError::NotInBatch { .. }) => Some(error.to_string()),
+            Err(ProtocolError::Malformed(
+                why @ (operation::UNKNOWN | operation::INVALID | decode::STAMPED_READ),
+            )) => Some(why.0.to_owned()),
+            _ => None,
+        };
+        if let Some(reason) = refusal {
             self.reply_formats.push_back(ReplyFormat::One);
-            return Ok(Some(Decoded::Reply(Reply::Error(ErrorKind::Invalid, why.0.to_owned()))));
+            return Ok(Some(Decoded::Reply(Reply::Error(ErrorKind::Invalid, reason))));
         }
 
         let Some((request, format)) = request? else { return Ok(None) };

@@ -107,6 +107,9 @@ impl CallCodec {
         if call.args.is_empty() {
             return Err("the command has no name".to_owned());
         }
+        if call.session.is_some() && call.allowed != Effect::Write {
+            return Err(format!("a stamped call needs effect 1, and has {}", call.allowed as u8));
+        }
         if call.db >= DATABASES {
             return Err("no such database".to_owned());
         }

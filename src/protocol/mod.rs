@@ -57,6 +57,23 @@ impl Limits {
     }
 }
 
+/// Why a batch can't run a Redis command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Misfit {
+    /// No command has its name.
+    #[error("is unknown")]
+    Unknown,
+    /// The command doesn't take its arguments, or the database doesn't exist.
+    #[error("has a wrong number of arguments, or a wrong database")]
+    Arguments,
+    /// The command isn't one of a value type.
+    #[error(
+        "doesn't fit into a batch: for strings and keys, use the protocol's own requests, such as \
+         SET and EXPIRE, and send other commands alone"
+    )]
+    Kind,
+}
+
 /// Why input is invalid, or a request can't be sent. Invalid input closes the connection, because
 /// the codec can't tell where the next request begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -80,6 +97,16 @@ pub enum ProtocolError {
     /// A RESP argument begins with this byte instead of `$`.
     #[error("expected '$', got '{}'", .0.escape_ascii())]
     NoBulk(u8),
+    /// A batch has a Redis command that it can't run. The connection stays open.
+    #[error("command {position} of the batch, '{name}', {reason}")]
+    NotInBatch {
+        /// The position of the command, counted from 1.
+        position: u32,
+        /// The name of the command, or a question mark.
+        name: &'static str,
+        /// What is wrong with the command.
+        reason: Misfit,
+    },
     /// The protocol has no encoding for this request or reply.
     #[error("this protocol does not support it")]
     Unspoken,

@@ -59,7 +59,9 @@ pub use call::Call;
 #[cfg(feature = "server")]
 pub use encodings::encoding_of;
 #[cfg(feature = "server")]
-pub(crate) use hash::put_shifted;
+pub(crate) use {
+    hash::put_shifted as put_shifted_field, stream::put_shifted as put_shifted_stream_row,
+};
 
 /// Returns the commands that clients can call.
 pub fn definitions() -> impl Iterator<Item = &'static Definition> {

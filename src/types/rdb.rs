@@ -140,11 +140,12 @@ fn open_intact<S>(payload: &[u8], sink: S) -> Outcome<Decoder<&[u8], S>> {
 fn dump(args: &Args, data: &Data) -> Outcome {
     let Some(object) = data.object(&args[1])? else { return Ok(Value::Null) };
     let dialect =
-        if data.format.has(Stored::ActiveTimesInDump) { Dialect::Redis } else { Dialect::Common };
+        if data.format.has(Stored::ActiveTimesInDump) { Dialect::Dump } else { Dialect::Common };
     let body = write::value(dialect, data, &object.content)?;
     let version = match body[0] {
         code::HASH_TTL_2 => REDIS_7_4,
         code::STREAM_3 => REDIS_7_2,
+        code::STREAM_5 => REDIS_8_8,
         _ => REDIS_7_0,
     };
     Ok(Value::Bytes(seal(body, version).into()))

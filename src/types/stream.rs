@@ -2,15 +2,17 @@
 //!
 //! ```text
 //! COUNTERS  |              → last id, highest deleted id, entries added, last serial
+//! PRODUCERS | see `producers`
 //! GROUPS    | name         → serial, last delivered id, entries read
 //! CONSUMERS | group, name  → serial, time seen, time active
 //! NAMES     | consumer     → name
-//! PENDING   | group, id    → consumer, time of delivery, deliveries
+//! PENDING   | group, id    → consumer, time of delivery, deliveries, serial of its release
 //! OWNED     | consumer, id →
 //! ENTRIES   | id           → count, (length, field or value) …
 //! ```
 //!
-//! Rows refer to a group or a consumer by its serial. All times are Unix times. The entries come
+//! Rows refer to a group or a consumer by its serial. An entry that XNACK has released has its group in
+//! place of a consumer. All times are Unix times. The entries come
 //! last, because a tree that grows at its end has full leaves.
 
 mod claims;
@@ -19,6 +21,8 @@ mod groups;
 mod id;
 mod info;
 mod layout;
+mod producers;
+mod releases;
 mod removal;
 #[cfg(test)]
 mod tests;
@@ -30,7 +34,7 @@ pub(super) use layout::{Consumer, Counters, Group, Pending, StreamEntry};
 use super::base::args::Args;
 use super::base::data::{Data, Outcome};
 use super::base::definition::Code::{Change, Query};
-use super::base::definition::{Definition, Reach, UNBOUNDED};
+use super::base::definition::{ALL_ROWS, Definition, Reach, UNBOUNDED};
 use super::base::facts::commands;
 use super::base::reply::{count, ok};
 use super::base::syntax::{SYNTAX, wrong_arity};
@@ -38,6 +42,10 @@ use super::base::value::Value;
 use crate::types::collection::Kind::Stream;
 use crate::types::collection::Rows;
 use crate::util::format::{Format, Stored};
+pub(super) use producers::ProducerSettings;
+#[cfg(feature = "server")]
+pub(crate) use producers::put_shifted;
+use producers::{Message, Naming};
 use removal::{Policy, Removal};
 
 commands! {
@@ -52,16 +60,21 @@ commands! {
     "xackdel" -6 [WRITES_HIT] [Write Stream Fast] [UPDATE_AND_DELETE.at(1)] =>
         Change(removal::xackdel), visits: |args| removal::most_visited(args, 3), event: None;
     /// Adds an entry at the end of a stream.
-    "XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] \
+    "XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid] \
      [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]"
     "xadd" -5 [GROWS] [Write Stream Fast] [UPDATE.at(1)] =>
-        Change(xadd), visits: TrimOptions::most_visited,
+        Change(xadd), visits: TrimOptions::most_visited, event: None,
+        options_since: TrimOptions::first_format,
         removes: TrimOptions::most_removed, reach: TrimOptions::reach;
     /// Finds idle pending entries, and gives them to a consumer.
     "XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]"
     "xautoclaim" -6 [WRITES_HIT] [Write Stream Fast] [DELETE_IF.at(1)] => Change(claims::xautoclaim),
         uses_reserve: true, visits: claims::most_visited_to_claim, event: None,
         returns: Some(claims::most_claimed);
+    /// Sets how many ids of each producer a stream remembers, and for how long.
+    "XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]"
+    "xcfgset" -2 [] [Write Stream Fast] [UPDATE.at(1)], since: Format::V7 =>
+        Change(producers::xcfgset), uses_reserve: true, removes: ALL_ROWS, event: None;
     /// Gives pending entries to a consumer.
     "XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] \
      [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]"
@@ -96,6 +109,10 @@ commands! {
     "XGROUP SETID key group <id | $> [ENTRIESREAD entries-read]"
     "xgroup|setid" -5 [] [Write Stream] [UPDATE.at(2)] => Change(groups::setid),
         uses_reserve: true, event: Some("xgroup-setid");
+    /// Records that a producer has added an existing entry under an id.
+    "XIDMPRECORD key pid iid stream-id"
+    "xidmprecord" 5 [GROWS] [Write Stream Fast] [UPDATE.at(1)], since: Format::V7 =>
+        Change(producers::xidmprecord), event: None;
     /// Describes the consumers of a group.
     "XINFO CONSUMERS key group"
     "xinfo|consumers" 4 [] [Read Stream] [READ.at(2)] => Query(info::consumers),
@@ -112,6 +129,10 @@ commands! {
     "XLEN key"
     "xlen" 2 [] [Read Stream Fast] [INSPECT.at(1)] =>
         Query(|args, data| Ok(count(StreamEntry::all(data.get(&args[1], Stream)?).len())));
+    /// Takes pending entries from their consumers, so that others can claim them at once.
+    "XNACK key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE]"
+    "xnack" -7 [] [Write Stream Fast] [UPDATE.at(1)], since: Format::V7 =>
+        Change(releases::xnack), uses_reserve: true, visits: Args::len, event: None;
     /// Describes the entries that a group has read but not acknowledged.
     "XPENDING key group [[IDLE min-idle-time] start end count [consumer]]"
     "xpending" -3 [] [Read Stream] [READ.at(1)] => Query(info::xpending),
@@ -190,6 +211,7 @@ struct TrimOptions {
     limit: Option<usize>,
     policy: Option<Policy>,
     needs_stream: bool,
+    naming: Option<Naming>,
     /// The position of the first argument that isn't an option.
     end: usize,
 }
@@ -224,12 +246,24 @@ impl TrimOptions {
                         Some(unsigned(args, i, "ERR The LIMIT argument must be >= 0.")?);
                 }
                 b"nomkstream" if args.is(0, "xadd") => options.needs_stream = true,
+                b"idmp" | b"idmpauto" if let Some(naming) = Naming::at(args, i, format) => {
+                    naming.check(args, options.naming)?;
+                    options.naming = Some(naming);
+                    i = naming.last_position();
+                }
                 arg if takes_policy && let Some(policy) = Policy::named(arg) => {
                     options.policy = Some(policy);
                 }
                 _ => return Ok(Self { end: i, ..options }),
             }
             i += 1;
+        }
+    }
+
+    fn first_format(args: &Args) -> Format {
+        match Self::parse(args, Format::NEWEST) {
+            Ok(Self { naming: Some(_), .. }) => Format::V7,
+            _ => Format::OLDEST,
         }
     }
 
@@ -310,6 +344,11 @@ fn xadd(args: &Args, data: &mut Data) -> Outcome {
     let options = TrimOptions::parse(args, data.format)?;
     let wanted = args.get(options.end).filter(|arg| arg != b"*");
     let wanted = wanted.map(Id::parse_new).transpose()?;
+    if wanted.is_some() && options.naming.is_some() {
+        return Err(
+            format!("{SYNTAX}, IDMP/IDMPAUTO can be used only with auto-generated IDs").into()
+        );
+    }
     options.check(args)?;
     let fields = args.from(options.end + 1);
     if fields.len() == 0 || fields.len() % 2 == 1 {
@@ -328,6 +367,13 @@ fn xadd(args: &Args, data: &mut Data) -> Outcome {
         return Ok(Value::Null);
     }
 
+    let now_ms = data.clock_ms;
+    let message = options.naming.map(|naming| naming.message(args, options.end + 1));
+    if let Some(id) = message.as_ref().and_then(|message| message.find(stream, now_ms)) {
+        Message::count_duplicate(data.edit(&args[1], Stream));
+        return Ok(id.reply());
+    }
+
     let counters = Counters::of(stream);
     let exhausted = "ERR The stream has exhausted the last possible ID, unable to add more items";
     let id = counters.last.next().ok_or(exhausted)?.max(lowest);
@@ -343,10 +389,13 @@ fn xadd(args: &Args, data: &mut Data) -> Outcome {
     Counters { last: id, added: counters.added.saturating_add(1), ..counters }.save(stream);
     StreamEntry::insert(stream, id, fields);
     trim.apply(stream);
+    producers::forget_some_expired(stream, now_ms);
+    if let Some(message) = message {
+        message.record(stream, id, now_ms);
+    }
 
-    // Once a command calls `notify`, its default event is no longer sent, so `xadd` is repeated here.
+    data.notify(&args[1], "xadd");
     if trim.len() > 0 {
-        data.notify(&args[1], "xadd");
         data.notify(&args[1], "xtrim");
     }
     Ok(id.reply())

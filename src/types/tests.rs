@@ -150,6 +150,6 @@ fn a_call_needs_the_newest_format_exactly_if_it_works_only_there() {
         }
     }
 
-    let with_newer_options: [&str; 0] = [];
+    let with_newer_options = ["xadd"];
     assert_eq!(Vec::from_iter(newer), with_newer_options);
 }

@@ -243,6 +243,10 @@ table! {
         SeededWrites = V7,
         /// The payload of DUMP has the active times of a stream's consumers.
         ActiveTimesInDump = V7,
+        /// XADD knows IDMP and IDMPAUTO.
+        IdempotentProducers = V7,
+        /// RESTORE keeps a stream's released entries without a consumer, and its settings for producers.
+        ReleasedEntriesRestored = V7,
     }
 }
 

@@ -333,3 +333,36 @@ fn cachecli_sends_arguments_with_one_dash_in_their_order() {
         cli(&cluster, line, 0, expected);
     }
 }
+
+#[test]
+fn a_request_that_does_not_fit_gets_a_status_and_the_connection_goes_on() {
+    let cluster = Cluster::one(&[]);
+    let framed = |bytes: &[u8]| [&(bytes.len() as u32).to_le_bytes(), bytes].concat();
+    let words = |line: &str| {
+        let words = Vec::from_iter(line.split(' ').map(|word| framed(word.as_bytes())));
+        [&[0][..], &(words.len() as u32).to_le_bytes(), &words.concat()].concat()
+    };
+    let batch = |line: &str| {
+        let head = b"\0\0\0\0\0\x02\0\0\0\x1f\x20";
+        [&head[..], &words("LLEN q"), b"\x1f\x20", &words(line)].concat()
+    };
+    let plain = |line| [&b"\x1e"[..], &framed(&batch(line))].concat();
+    let stamped = |request: &[&[u8]]| {
+        [&b"\x1f\x02"[..], &framed(&[&[1; 16][..], &request.concat()].concat())].concat()
+    };
+
+    for (request, error) in [
+        (plain("PEXPIRE job 5"), "command 2 of the batch, 'pexpire', doesn't fit into a batch"),
+        (plain("HSET job"), "'hset', has a wrong number of arguments"),
+        (plain("NOSUCH job"), "command 2 of the batch, '?', is unknown"),
+        (stamped(&[b"\x1e", &batch("LLEN q")]), "only a write can be stamped"),
+        (stamped(&[b"\x1f\x20\0\0", &words("GET n")]), "needs effect 1, and has 0"),
+        (stamped(&[b"\x1f\x20\0\x02", &words("INCR n")]), "needs effect 1, and has 2"),
+    ] {
+        let echo =
+            [&b"\x1f\x20"[..], &framed(&[&b"\0\0"[..], &words("ECHO next")].concat())].concat();
+        let replies = exchange(&cluster.nodes[0].address, [request, echo].concat());
+        assert!(replies.starts_with('\x02') && replies.contains(error), "{error}: {replies:?}");
+        assert!(replies.ends_with("next"), "{replies:?}");
+    }
+}

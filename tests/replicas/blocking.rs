@@ -414,3 +414,21 @@ fn a_blocked_claim_gets_an_entry_once_that_is_idle() {
         assert!(cluster.raft(nodes[0]).last().index.0 <= last + 4, "the waiter polls the log");
     }
 }
+
+#[test]
+fn a_blocked_claim_gets_a_released_entry_at_its_next_look() {
+    for at in [0, 1] {
+        let (mut cluster, nodes) = three();
+        run(&mut cluster, "XGROUP CREATE s g 0 MKSTREAM");
+        run(&mut cluster, "XADD s 1 f v");
+        run(&mut cluster, "XREADGROUP GROUP g ada STREAMS s >");
+        let line = "XREADGROUP GROUP g bob BLOCK 0 CLAIM 60000 STREAMS s >";
+        let waiter = block(&mut cluster, nodes[at], line);
+
+        cluster.run_ms(20);
+        let released_ms = cluster.now_ms;
+        assert_eq!(run(&mut cluster, "XNACK s g FAIL IDS 1 1"), "1");
+        assert!(told(&mut cluster, waiter).starts_with("s 1-0 f v"));
+        assert!(cluster.now_ms - released_ms < 250);
+    }
+}

@@ -119,6 +119,8 @@ logs! {
     lost_serials,
     seeded_writes,
     active_times_in_dump,
+    idempotent_producers,
+    released_entries_restored,
 }
 
 /// A session stores neither a large reply nor the error that replaces it. So in format 1, the limit

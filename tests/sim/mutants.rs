@@ -508,6 +508,8 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::OldRelinkSkipsSerials, "replicas", "replay::lost_serials"),
     (Mutant::OldWritesSeeded, "replicas", "replay::seeded_writes"),
     (Mutant::OldDumpHasActiveTimes, "replicas", "replay::active_times_in_dump"),
+    (Mutant::OldAddKnowsProducers, "replicas", "replay::idempotent_producers"),
+    (Mutant::OldRestoreKeepsReleases, "replicas", "replay::released_entries_restored"),
 ];
 
 /// Builds a test target with the hooks, and returns the path of its binary.

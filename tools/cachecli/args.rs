@@ -547,11 +547,21 @@ fn share(text: &str) -> Result<f64, String> {
     }
 }
 
+/// The advice for a command of Redis that this tool doesn't run.
+fn advice_for(name: &str) -> Option<&'static str> {
+    use raftcache::protocol::{calls, resp};
+
+    if resp::find_declaration(name.as_bytes()).is_some_and(calls::needs_resp) {
+        return Some("this command changes its connection: use a Redis client, such as redis-cli");
+    }
+    calls::advice_for_command(name.as_bytes())
+}
+
 /// Adds a tip to some errors. Most surplus arguments come from values with spaces, or are options
 /// in the syntax of Redis.
 pub fn with_tip(mut error: clap::Error) -> clap::Error {
     if let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand)
-        && let Some(advice) = raftcache::protocol::calls::advice_for_command(name.as_bytes())
+        && let Some(advice) = advice_for(name)
     {
         error.remove(ContextKind::SuggestedSubcommand);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![advice.into()]));
@@ -594,6 +604,8 @@ mod tests {
     fn an_argument_too_many_is_explained() {
         let tip = |line: &[&str]| with_tip(Line::try_parse_from(line).unwrap_err()).to_string();
         assert!(tip(&["set", "k", "hello", "world"]).contains("in quotes: 'hello world'"));
+        assert!(tip(&["multi"]).contains("use a Redis client"));
+        assert!(tip(&["monitor"]).contains("use a Redis client"));
         assert!(tip(&["set", "k", "v", "EX", "10"]).contains("add --ttl 10s"));
         assert!(tip(&["set", "k", "v", "KEEPTTL"]).contains("the option is --keep-ttl"));
         assert!(!tip(&["set", "k", "v", "--frobnicate"]).contains("quotes"));

@@ -26,6 +26,9 @@ const HELP_OR_DATA: &str = "\
 
 const HELP_OR_HOST: &str = "-h asks for help, and takes no host: write --addr HOST:PORT\n";
 
+const SEVERAL_KEYS: &str =
+    "exists takes one key: to count several keys, write `call exists KEY...`\n";
+
 const PORT_WARNING: &str = "\
 cachecli: warning: -p and the number after it are sent as data. For a port, put -p before the \
 command. If it is data, put -- before -p";
@@ -70,6 +73,11 @@ pub fn arrange(program: &Command, mut args: Vec<OsString>) -> Result<Arranged, c
     let leading = leading_words(command, &words);
     if words.len() > leading && words[..leading].contains(&OsStr::new("-h")) {
         return Err(clap::Error::raw(ErrorKind::InvalidValue, HELP_OR_DATA));
+    }
+
+    let key_count = words.iter().filter(|word| !is_like_short_option(word)).count();
+    if command.get_name() == "exists" && key_count > 1 {
+        return Err(clap::Error::raw(ErrorKind::TooManyValues, SEVERAL_KEYS));
     }
 
     // A word for which the command has no place stays an option, as in `get k -h`.

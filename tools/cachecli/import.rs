@@ -190,12 +190,13 @@ pub async fn run(session: &mut Session, plan: &Import) -> Outcome {
         check_floor(&mut client_of(&session.options, shard)).await?;
     }
 
+    let format = session.client.version().await?.format;
     let options = &session.options;
     let addresses =
         options.addr.iter().cloned().chain(members.into_iter().map(|member| member.client_address));
     let style = ProgressStyle::with_template("{spinner} {bytes} {wide_bar} {msg}");
     let progress = ProgressBar::no_length().with_style(style.expect("the template is valid"));
-    let writer = Writer::new(Target::new(options, addresses.collect()), progress.clone());
+    let writer = Writer::new(Target::new(options, addresses.collect()), format, progress.clone());
 
     let job = Job { plan, options, shards, is_paused, writer };
     let outcome = crate::backup::on_own_thread(|| job.run());

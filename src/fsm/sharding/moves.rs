@@ -22,7 +22,7 @@ use crate::request::Key;
 use crate::request::shards::{SLOTS, ShardState, Slots, slot_of};
 use crate::types::base::key::{HIDDEN, MAX_TIME_MS};
 use crate::types::collection::{Kind, Row, Rows};
-use crate::types::{Content, Object, put_shifted};
+use crate::types::{Content, Object, put_shifted_field, put_shifted_stream_row};
 use crate::util::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
 use crate::util::format::Stored;
 
@@ -342,9 +342,11 @@ impl Fsm {
                     _ if kind == Kind::String => Rows::empty_tree(),
                     _ => Rows::default(),
                 };
+                let shift = |expiry_ms| to_own_time(&head, expiry_ms);
                 each_row(Reader::new(bytes), |row| match kind {
-                    // The fields of a hash have expiry times of their own.
-                    Kind::Hash => put_shifted(&mut rows, row, |ms| to_own_time(&head, ms)),
+                    // Fields, and the ids of producers, have expiry times of their own.
+                    Kind::Hash => put_shifted_field(&mut rows, row, shift),
+                    Kind::Stream => put_shifted_stream_row(&mut rows, row, shift),
                     _ => _ = rows.put(row.name, row.value),
                 });
                 (head, Content::Rows(kind, rows))

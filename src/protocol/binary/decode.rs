@@ -107,12 +107,12 @@ use super::{
     ALL_DATABASES, FrameResult, MAX_ARGS, MAX_CHANGE_BYTES, MAX_LEFT_OUT, ReplyFormat,
     has_consistency, op,
 };
-use crate::protocol::calls::{Effect, Standalone};
-use crate::protocol::{Decoded, Limits, ProtocolError};
+use crate::protocol::calls::{Effect, Standalone, declaration_of};
+use crate::protocol::{Decoded, Limits, Misfit, ProtocolError};
 use crate::request::security::{MAX_PASSWORD_BYTES, Password};
 use crate::request::{
     Batch, Call, Command, Condition, Consistency, DATABASES, ErrorKind, Expiry, Guard, Key,
-    Operation, Reply, Request, SessionStamp, operation,
+    Operation, Reply, Request, SessionStamp,
 };
 use crate::util::encoding::{Malformed, Reader, Wire};
 
@@ -123,6 +123,9 @@ const MIN_GUARD_BYTES: usize = 1 + 4 + 8;
 const MIN_KEY_BYTES: usize = 1 + 4;
 const MIN_PAIR_BYTES: usize = MIN_KEY_BYTES + 4;
 
+/// The error for a stamp on a request that changes nothing.
+pub(super) const STAMPED_READ: Malformed = Malformed("only a write can be stamped");
+
 /// Takes a request with an opcode of 0x0F to 0x1E off the front of `input`. Any other opcode is an
 /// error, and so is 0x16.
 pub(super) fn decode(opcode: u8, input: &mut BytesMut, limits: &Limits) -> FrameResult {
@@ -131,7 +134,7 @@ pub(super) fn decode(opcode: u8, input: &mut BytesMut, limits: &Limits) -> Frame
     }
     let Some(body) = take_frame(input, 1, limits)? else { return Ok(None) };
 
-    let mut fields = Fields { reader: Reader::new(body), limits, arg_count: 0 };
+    let mut fields = Fields { reader: Reader::new(body), limits, arg_count: 0, command_count: 0 };
     let decoded = match opcode {
         op::PING => (Request::Ping, ReplyFormat::One),
         _ => fields.run(opcode, None)?,
@@ -166,7 +169,7 @@ pub(super) fn decode_extended(input: &mut BytesMut, limits: &Limits) -> FrameRes
     let opcode_bytes = 2;
     let Some(body) = take_frame(input, opcode_bytes, limits)? else { return Ok(None) };
 
-    let mut fields = Fields { reader: Reader::new(body), limits, arg_count: 0 };
+    let mut fields = Fields { reader: Reader::new(body), limits, arg_count: 0, command_count: 0 };
     let one = |request| (request, ReplyFormat::One);
     let decoded = match opcode {
         op::SESSION => one(Request::OpenSession),
@@ -221,7 +224,7 @@ pub(super) fn decode_call(
 ) -> Result<Option<Standalone>, ProtocolError> {
     let is_stamped = input[1] == op::STAMPED;
     let Some(body) = take_frame(input, 2, limits)? else { return Ok(None) };
-    let mut fields = Fields { reader: Reader::new(body), limits, arg_count: 0 };
+    let mut fields = Fields { reader: Reader::new(body), limits, arg_count: 0, command_count: 0 };
 
     let mut session = None;
     if is_stamped {
@@ -230,10 +233,10 @@ pub(super) fn decode_call(
     }
 
     let consistency = fields.consistency()?;
-    let allowed = match (fields.reader.u8()?, is_stamped) {
-        (0, false) => Effect::Read,
-        (1, _) => Effect::Write,
-        (2, false) => Effect::Other,
+    let allowed = match fields.reader.u8()? {
+        0 => Effect::Read,
+        1 => Effect::Write,
+        2 => Effect::Other,
         _ => return Err(Malformed("invalid effect").into()),
     };
     let db = fields.reader.u8()?;
@@ -278,12 +281,24 @@ pub(super) fn check_databases(request: Request) -> Decoded {
     Decoded::Reply(Reply::Error(ErrorKind::Invalid, "no such database".to_owned()))
 }
 
+/// The error for a Redis command that a batch can't run.
+fn misfit(db: u8, args: &[Bytes], position: u32) -> ProtocolError {
+    let Some(command) = declaration_of(args) else {
+        return ProtocolError::NotInBatch { position, name: "?", reason: Misfit::Unknown };
+    };
+    let has_valid_arguments = command.fits(args.len()) && db < DATABASES;
+    let reason = if has_valid_arguments { Misfit::Kind } else { Misfit::Arguments };
+    ProtocolError::NotInBatch { position, name: command.name, reason }
+}
+
 /// Reads the fields of a frame and checks the limit of each.
 struct Fields<'a> {
     reader: Reader,
     limits: &'a Limits,
     /// The number of arguments that were read.
     arg_count: usize,
+    /// The number of commands of a batch that were begun.
+    command_count: u32,
 }
 
 impl Fields<'_> {
@@ -391,8 +406,9 @@ impl Fields<'_> {
                     return Err(ProtocolError::UnknownOpcode(opcode));
                 }
                 let db = self.reader.u8()?;
-                let call = Call::parse(db, &self.args()?);
-                Command::Call(call.map_err(|_| operation::INVALID)?)
+                let args = self.args()?;
+                let call = Call::parse(db, &args);
+                Command::Call(call.map_err(|_| misfit(db, &args, self.command_count))?)
             }
             op::CLEAR => {
                 let db = self.reader.u8()?;
@@ -411,6 +427,7 @@ impl Fields<'_> {
     fn batch_commands(&mut self) -> Result<Vec<Command>, ProtocolError> {
         let mut parts = 0;
         self.list(MIN_COMMAND_BYTES, |fields| {
+            fields.command_count += 1;
             let opcode = fields.reader.u8()?;
             let command = fields.command(opcode)?;
 
@@ -442,7 +459,7 @@ impl Fields<'_> {
         };
         let batch = Batch { guards, commands };
         if session.is_some() && !batch.is_write() {
-            return Err(Malformed("only a write can be stamped").into());
+            return Err(STAMPED_READ.into());
         }
 
         let is_list = matches!(opcode, op::MGET | op::MSET | op::BATCH);

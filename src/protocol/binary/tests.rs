@@ -445,8 +445,6 @@ fn fields_must_fill_their_frame_exactly() {
     // A name that is not UTF-8.
     malformed("1f04 05000000 01000000 ff");
     malformed("03 01000000 ff 00000000");
-    // A read with a stamp.
-    malformed("1f02 17000000 0100000000000000 0100000000000000 11 00 00 00000000");
 }
 
 #[test]

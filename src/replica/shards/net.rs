@@ -26,6 +26,7 @@ use crate::request::shards::{Health, ShardId, ShardState, WitnessView};
 use crate::request::{Reply, Request};
 use crate::types::Unblock;
 use crate::types::hidden::sources::ScriptSources;
+use crate::util::format::Format;
 
 /// The pause before a request that had no effect is sent again.
 pub const RETRY_AFTER: Duration = Duration::from_millis(5);
@@ -215,6 +216,11 @@ impl Net {
 
     pub fn link_mut(&mut self, shard: ShardId) -> Option<&mut Link> {
         self.links.get_mut(&shard)
+    }
+
+    /// The format that a shard had when it last answered a probe. It may be higher by now.
+    pub fn format_of(&self, shard: ShardId) -> Option<Format> {
+        Some(self.probes.get(&shard)?.survey.as_ref()?.format)
     }
 
     /// Whether a shard has ever answered a probe of this node.

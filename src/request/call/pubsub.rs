@@ -37,8 +37,8 @@ pub(crate) fn subscribed_bytes(batch: &Batch) -> u64 {
         return 0;
     }
 
-    let added = topics(call.args(), &TopicKind::ALL).filter(|&(_, _, is_on)| is_on);
-    added.map(|(_, name, _)| 2 * name.len() as u64 + OVERHEAD_BYTES).sum()
+    let added = changes_in(call).into_iter().filter(|&(_, is_on)| is_on);
+    added.map(|((_, name), _)| 2 * name.len() as u64 + OVERHEAD_BYTES).sum()
 }
 
 /// Whether one of the commands of a batch sends a message.

@@ -6,6 +6,7 @@ use super::{DAMAGED, Data, Outcome, Sink, ValuePart, ensure, open};
 use crate::types::collection::{Kind, Name, Rows};
 use crate::types::stream::{Consumer, Group, GroupProgress, Id, Pending, StreamEntry};
 use crate::types::{Content, hash, list, set, sorted_set};
+use crate::util::format::Stored;
 
 /// Returns the value in a payload, or `None` for a hash whose fields have all expired.
 pub fn value(data: &Data, payload: &[u8]) -> Outcome<Option<Content>> {
@@ -47,6 +48,8 @@ pub fn cost(part: ValuePart) -> (usize, usize) {
         | ValuePart::Pending(_)
         | ValuePart::Owned(_)
         | ValuePart::Released(_) => (3, 0),
+        // Format 6 has read these settings for free.
+        ValuePart::ProducerSettings(_) => (0, 0),
     };
     (rows, (14 * rows + bytes) * 9 / 8)
 }
@@ -69,12 +72,17 @@ impl Builder<'_> {
         &mut self.rows
     }
 
+    /// Returns a pending entry that no consumer has listed yet, and counts it as listed.
+    fn take_unowned(&mut self, id: Id) -> Outcome<Pending> {
+        let pending = Pending::find(&self.rows, self.group, id);
+        let pending = pending.filter(|pending| pending.owner == 0).ok_or(DAMAGED)?;
+        self.unowned -= 1;
+        Ok(pending)
+    }
+
     /// Gives a pending entry to the last consumer.
     fn assign(&mut self, id: Id) -> Outcome<()> {
-        let pending =
-            Pending::find(&self.rows, self.group, id).filter(|pending| pending.owner == 0);
-        pending.ok_or(DAMAGED)?.give(&mut self.rows, self.group, self.consumer);
-        self.unowned -= 1;
+        self.take_unowned(id)?.give(&mut self.rows, self.group, self.consumer);
         Ok(())
     }
 }
@@ -83,6 +91,7 @@ impl Sink for Builder<'_> {
     fn take(&mut self, part: ValuePart) -> Outcome<()> {
         let stream = &mut self.rows;
         let group = self.group;
+        let has_releases = self.data.format.has(Stored::ReleasedEntriesRestored);
         match part {
             ValuePart::String(bytes) => self.string = Some(Bytes::copy_from_slice(bytes)),
             ValuePart::Element(element) => list::push_back(self.rows_of(Kind::List), element),
@@ -114,8 +123,13 @@ impl Sink for Builder<'_> {
                 self.consumer = Consumer::touch(stream, group, name, seen_ms, Some(active_ms));
             }
             ValuePart::Owned(id) => self.assign(id)?,
-            // XNACK has left this entry without a consumer. Each pending entry needs one here, so it gets
-            // the consumer with the empty name, which is also what XPENDING shows in Redis.
+            ValuePart::ProducerSettings(settings) if has_releases => settings.save(stream),
+            ValuePart::ProducerSettings(_) => {}
+            ValuePart::Released(id) if has_releases => {
+                let pending = self.take_unowned(id)?;
+                Pending::release(&mut self.rows, group, id, pending.deliveries);
+            }
+            // In format 6, each pending entry needs a consumer. XPENDING of Redis shows the empty name too.
             ValuePart::Released(id) => {
                 self.consumer =
                     Consumer::touch(stream, group, b"", self.data.unix_ms() as i64, None);

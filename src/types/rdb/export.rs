@@ -29,6 +29,8 @@ pub enum Dialect {
     Redis,
     /// Valkey from 9.0 on.
     Valkey,
+    /// Redis, in whichever version a single value needs.
+    Dump,
 }
 
 /// The contents of a file.
@@ -68,7 +70,7 @@ impl Writer {
     pub fn new(dialect: Dialect) -> Self {
         let magic = match dialect {
             Dialect::Common => b"REDIS0010",
-            Dialect::Redis => b"REDIS0012",
+            Dialect::Redis | Dialect::Dump => b"REDIS0012",
             Dialect::Valkey => b"VALKEY080",
         };
         Self {

@@ -12,7 +12,7 @@ use super::packed::{Block, decompress, text};
 use super::{
     DAMAGED, DELETED, MAX_EXPIRY_MS, MAX_STRING_BYTES, Outcome, SAME_FIELDS, TOO_LARGE, ensure,
 };
-use crate::types::stream::{Counters, Id, Pending};
+use crate::types::stream::{Counters, Id, Pending, ProducerSettings};
 
 /// A block has room for more than the longest string.
 const MAX_BLOCK_BYTES: usize = 2 * MAX_STRING_BYTES;
@@ -59,6 +59,8 @@ pub enum ValuePart<'a> {
     Owned(Id),
     /// A pending entry that XNACK has taken from its consumer.
     Released(Id),
+    /// The settings of a stream for its producers, unless they are the usual ones.
+    ProducerSettings(ProducerSettings),
 }
 
 /// The receiver of a value. An error of it ends the decoding.
@@ -216,9 +218,13 @@ impl<R: Read, S: Sink> Decoder<R, S> {
         self.repeat(|this| this.group(code))?;
 
         if code >= STREAM_4 {
-            // The settings, the recent ids and the counters of idempotent producers are dropped.
+            // The recent ids and the counters of idempotent producers are dropped.
             let recent_id = |this: &mut Self| this.string().and_then(|_| this.id()).map(drop);
-            let _settings = (self.number()?, self.number()?);
+            let settings =
+                ProducerSettings { duration_s: self.number()?, most_ids: self.number()? };
+            if settings.is_valid() && settings != ProducerSettings::USUAL {
+                self.sink.take(ValuePart::ProducerSettings(settings))?;
+            }
             self.repeat(|this| this.string().and_then(|_| this.repeat(recent_id)))?;
             let _counters = (self.number()?, self.number()?);
         }
@@ -287,7 +293,12 @@ impl<R: Read, S: Sink> Decoder<R, S> {
             let id = this.raw_id()?;
             let delivered_ms = this.time()?;
             let deliveries = this.number()? as i64;
-            this.sink.take(ValuePart::Pending(Pending { id, owner: 0, delivered_ms, deliveries }))
+            this.sink.take(ValuePart::Pending(Pending {
+                id,
+                delivered_ms,
+                deliveries,
+                ..Pending::default()
+            }))
         })?;
 
         self.repeat(|this| {

@@ -1,5 +1,5 @@
 //! Encodes a value in the simplest form that Redis 7.0 reads. The active times of a stream's consumers
-//! need Redis 7.2, and hash fields with expiry times need Redis 7.4.
+//! need Redis 7.2, hash fields with expiry times need Redis 7.4, and released entries Redis 8.8.
 
 use bytes::BufMut;
 
@@ -7,7 +7,10 @@ use super::export::Dialect;
 use super::packed::Listpack;
 use super::{Data, MAX_EXPIRY_MS, Outcome, SAME_FIELDS, code};
 use crate::types::collection::{Kind, Rows, joined};
-use crate::types::stream::{BLOCK_BYTES, BLOCK_ENTRIES, Counters, Group, Id, StreamEntry};
+use crate::types::stream::{
+    BLOCK_BYTES, BLOCK_ENTRIES, Consumer, Counters, Group, Id, Pending, ProducerSettings,
+    StreamEntry,
+};
 use crate::types::{Content, hash, set, sorted_set};
 
 /// Returns the code of a value, followed by its encoding.
@@ -87,9 +90,14 @@ impl Encoder<'_> {
     fn stream(&mut self, stream: &Rows, dialect: Dialect) -> Outcome<()> {
         // Without active times, a consumer was last active when it was last seen.
         let mut consumers = Group::all(stream).flat_map(|group| group.consumers(stream));
-        let has_active_times = dialect != Dialect::Common
-            && consumers.any(|consumer| consumer.active_ms != consumer.seen_ms);
-        self.code(if has_active_times { code::STREAM_3 } else { code::STREAM_2 });
+        let has_released = |group: Group| group.as_owner().pending(stream, ..).len() > 0;
+        let code = match dialect {
+            Dialect::Common => code::STREAM_2,
+            Dialect::Dump if Group::all(stream).any(has_released) => code::STREAM_5,
+            _ if consumers.any(|consumer| consumer.active_ms != consumer.seen_ms) => code::STREAM_3,
+            _ => code::STREAM_2,
+        };
+        self.code(code);
 
         self.number(blocks(stream).count() as u64);
         for entries in blocks(stream) {
@@ -100,27 +108,53 @@ impl Encoder<'_> {
         self.number(StreamEntry::all(stream).len() as u64);
         self.id(last).id(StreamEntry::first_id(stream)).id(deleted).number(added as u64);
 
-        self.each(Group::all(stream), |out, group| {
-            out.string(group.name)?;
-            // Redis stores -1 if the number of entries that the group has read is unknown.
-            out.id(group.last).number(group.read.unwrap_or(-1) as u64);
-            out.each(group.pending(stream, ..), |out, pending| {
-                out.raw(&pending.id.0.to_be_bytes())?;
-                out.bytes.put_i64_le(pending.delivered_ms);
-                out.number(pending.deliveries as u64);
-                Ok(())
-            })?;
-            out.each(group.consumers(stream), |out, consumer| {
-                out.string(consumer.name)?;
-                out.bytes.put_i64_le(consumer.seen_ms);
-                if has_active_times {
-                    out.bytes.put_i64_le(consumer.active_ms);
-                }
-                out.each(consumer.pending(stream, ..), |out, pending| {
-                    out.raw(&pending.id.0.to_be_bytes())
-                })
-            })
-        })
+        self.each(Group::all(stream), |out, group| out.group(stream, group, code))?;
+        if code == code::STREAM_5 {
+            // There are no producers, and their two counters are 0.
+            let ProducerSettings { duration_s, most_ids } = ProducerSettings::USUAL;
+            self.number(duration_s).number(most_ids).number(0).number(0).number(0);
+        }
+        Ok(())
+    }
+
+    fn group(&mut self, stream: &Rows, group: Group, code: u8) -> Outcome<()> {
+        self.string(group.name)?;
+        // Redis stores -1 if the number of entries that the group has read is unknown.
+        self.id(group.last).number(group.read.unwrap_or(-1) as u64);
+        self.each(group.pending(stream, ..), |out, pending| {
+            out.raw(&pending.id.0.to_be_bytes())?;
+            out.bytes.put_i64_le(pending.delivered_ms);
+            out.number(pending.deliveries as u64);
+            Ok(())
+        })?;
+
+        // Only the newest encoding has entries without a consumer. In the others, they go to the consumer
+        // with the empty name, which sorts first.
+        let mut released = Vec::from_iter(group.as_owner().pending(stream, ..));
+        let mut adopted =
+            if code == code::STREAM_5 { Vec::new() } else { std::mem::take(&mut released) };
+        let mut consumers = Vec::from_iter(group.consumers(stream));
+        if !adopted.is_empty() && consumers.first().is_none_or(|first| !first.name.is_empty()) {
+            consumers.insert(0, Consumer::default());
+        }
+
+        let put_id = |out: &mut Self, pending: Pending| out.raw(&pending.id.0.to_be_bytes());
+        self.each(consumers.into_iter(), |out, consumer| {
+            out.string(consumer.name)?;
+            out.bytes.put_i64_le(consumer.seen_ms);
+            if code != code::STREAM_2 {
+                out.bytes.put_i64_le(consumer.active_ms);
+            }
+            let mut owned = std::mem::take(&mut adopted);
+            owned.extend(consumer.pending(stream, ..));
+            out.each(owned.into_iter(), put_id)
+        })?;
+
+        if code == code::STREAM_5 {
+            released.sort_unstable_by_key(|pending| pending.released);
+            self.each(released.into_iter(), put_id)?;
+        }
+        Ok(())
     }
 
     /// Writes one block of a stream, which has at least one entry. Each entry refers to the id of
@@ -178,7 +212,7 @@ impl Encoder<'_> {
     fn each<T>(
         &mut self,
         mut items: impl ExactSizeIterator<Item = T>,
-        write: impl Fn(&mut Self, T) -> Outcome<()>,
+        mut write: impl FnMut(&mut Self, T) -> Outcome<()>,
     ) -> Outcome<()> {
         self.number(items.len() as u64);
         items.try_for_each(|item| write(self, item))

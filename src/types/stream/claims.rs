@@ -1,7 +1,7 @@
 //! XCLAIM and XAUTOCLAIM, which move pending entries to another consumer.
 
 use super::delivery::Delivery;
-use super::info::idle_ms;
+use super::info::is_idle;
 use super::*;
 
 /// The number of entries that XAUTOCLAIM claims without COUNT.
@@ -110,7 +110,7 @@ pub fn xclaim(args: &Args, data: &mut Data) -> Outcome {
         // An id that is named again sees its earlier claim.
         let given = delivery.given.get(&id).copied();
         let old = match given.or(Pending::find(stream, group.serial, id)) {
-            Some(old) if idle_ms(data, old.delivered_ms) >= min_idle_ms => old,
+            Some(old) if is_idle(data, old, min_idle_ms) => old,
             None if is_forced => Pending { id, deliveries: 1, ..Pending::default() },
             _ => continue,
         };
@@ -166,7 +166,7 @@ pub fn xautoclaim(args: &Args, data: &mut Data) -> Outcome {
         data.spend(2)?;
         match StreamEntry::find(stream, pending.id) {
             None => delivery.gone.push(pending.id),
-            Some(_) if idle_ms(data, pending.delivered_ms) < min_idle_ms => {}
+            Some(_) if !is_idle(data, pending, min_idle_ms) => {}
             Some(entry) => {
                 // JUSTID doesn't count as a delivery.
                 let added_deliveries = i64::from(!only_ids);

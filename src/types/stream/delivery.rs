@@ -279,6 +279,7 @@ impl<'a> Delivery<'a> {
         data.spend(4)?;
         let new = self.given.entry(old.id).or_insert(old);
         new.delivered_ms = self.now_ms;
+        new.released = 0;
         new.deliveries = old.deliveries.saturating_add(added);
         Ok(new)
     }
@@ -315,7 +316,10 @@ impl<'a> Delivery<'a> {
         let is_idle = |pending: &Pending| idle_ms(data, pending.delivered_ms) >= min_idle_ms;
         let mut idle = Vec::from_iter(all.filter(is_idle));
         data.spend(idle.len())?;
-        idle.sort_unstable_by_key(|pending| (pending.delivered_ms, pending.id));
+        // Released entries come first, in the order of their release.
+        idle.sort_unstable_by_key(|pending| {
+            (!pending.is_released(), pending.released, pending.delivered_ms, pending.id)
+        });
 
         let with_entry = |pending: Pending| Some((pending, StreamEntry::find(stream, pending.id)?));
         let mut claimed = Vec::new();

@@ -93,6 +93,7 @@ pub fn destroy(args: &Args, data: &mut Data) -> Outcome {
     for consumer in group.consumers(stream) {
         consumer.spend(data, stream)?;
     }
+    data.spend(2 * group.as_owner().pending(stream, ..).len())?;
     group.remove(data.edit(&args[2], Stream));
     Ok(count(true))
 }

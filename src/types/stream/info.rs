@@ -9,6 +9,11 @@ pub fn idle_ms(data: &Data, since_ms: i64) -> i64 {
     (data.unix_ms() as i64).saturating_sub(since_ms).max(0)
 }
 
+/// Whether an entry may be claimed, because it is released, or has been idle for this long.
+pub fn is_idle(data: &Data, pending: Pending, min_idle_ms: i64) -> bool {
+    pending.is_released() || idle_ms(data, pending.delivered_ms) >= min_idle_ms
+}
+
 fn describe(data: &Data, facts: impl IntoIterator<Item = (&'static str, Value)>) -> Outcome {
     data.map(facts.into_iter().map(|(name, value)| (name.as_bytes(), value)))
 }
@@ -41,10 +46,10 @@ pub fn xpending(args: &Args, data: &Data) -> Outcome {
 
     let reply = |pending: Pending| -> Outcome<Option<Value>> {
         data.spend(1)?;
-        let idle_ms = idle_ms(data, pending.delivered_ms);
-        if idle_ms < min_idle_ms {
+        if !is_idle(data, pending, min_idle_ms) {
             return Ok(None);
         }
+        let idle_ms = if pending.is_released() { -1 } else { idle_ms(data, pending.delivered_ms) };
         pending_reply(data, stream, pending, idle_ms).map(Some)
     };
     data.list(all.map(reply).filter_map(Result::transpose).take(limit))
@@ -113,7 +118,7 @@ pub fn stream(args: &Args, data: &Data) -> Outcome {
     let counters = Counters::of(stream);
     let mut entries = StreamEntry::all(stream);
     let blocks = entries.len().div_ceil(BLOCK_ENTRIES);
-    // There is no radix tree and no idempotent producer here, but clients expect those facts.
+    // There is no radix tree here, but clients expect those facts.
     let mut facts = vec![
         ("length", count(entries.len())),
         ("radix-tree-keys", count(blocks)),
@@ -123,9 +128,8 @@ pub fn stream(args: &Args, data: &Data) -> Outcome {
         ("entries-added", Integer(counters.added)),
         ("recorded-first-entry-id", StreamEntry::first_id(stream).reply()),
     ];
-    facts.extend(["idmp-duration", "idmp-maxsize"].map(|name| (name, Integer(100))));
-    let unused = ["pids-tracked", "iids-tracked", "iids-added", "iids-duplicates"];
-    facts.extend(unused.map(|name| (name, Integer(0))));
+    facts
+        .extend(producers::facts(data, stream)?.map(|(name, value)| (name, Integer(value as i64))));
 
     if let Some(limit) = full_limit {
         let groups = Group::all(stream).map(|group| full_group(data, stream, group, limit));
@@ -170,7 +174,7 @@ fn full_group(data: &Data, stream: &Rows, group: Group, limit: usize) -> Outcome
         ("entries-read", group.read.map_or(Null, Integer)),
         ("lag", GroupProgress::of(stream).lag(group).map_or(Null, Integer)),
         ("pel-count", count(pending.len())),
-        ("nacked-count", Integer(0)),
+        ("nacked-count", count(group.as_owner().pending(stream, ..).len())),
         ("pending", data.list(pending.take(limit))?),
         ("consumers", data.list(consumers)?),
     ];

@@ -17,18 +17,18 @@ const OWNED: u8 = 5;
 const ENTRIES: u8 = 6;
 
 /// Copying a short field or value takes about as long as copying this many bytes.
-const ELEMENT_BYTES: usize = 32;
+pub const ELEMENT_BYTES: usize = 32;
 
 /// An iterator that knows its length, and can be read from both ends.
 pub trait Sequence<T>: DoubleEndedIterator<Item = T> + ExactSizeIterator + Clone {}
 impl<I: DoubleEndedIterator + ExactSizeIterator + Clone> Sequence<I::Item> for I {}
 
-fn numbers<const N: usize>(mut value: &[u8]) -> [u64; N] {
+pub fn numbers<const N: usize>(mut value: &[u8]) -> [u64; N] {
     std::array::from_fn(|_| take_varint(&mut value))
 }
 
 /// Writes a row with up to six numbers.
-fn put_numbers(stream: &mut Rows, name: Name, numbers: &[u64]) {
+pub fn put_numbers(stream: &mut Rows, name: Name, numbers: &[u64]) {
     let mut value = [0; 60];
     let mut rest = &mut value[..];
     for &number in numbers {
@@ -77,7 +77,7 @@ pub struct Counters {
     pub deleted: Id,
     /// The number of entries that were ever added.
     pub added: i64,
-    /// The serial of the newest group or consumer.
+    /// The serial of the newest group, consumer or release.
     pub serial: u64,
 }
 
@@ -255,7 +255,13 @@ impl<'a> Group<'a> {
             let name = name.to_vec();
             Consumer { group, serial, name: &name, ..Consumer::default() }.remove(stream);
         }
+        self.as_owner().remove(stream);
         stream.remove(Name::new(GROUPS, 0, self.name));
+    }
+
+    /// The owner of the group's released entries. No reply lists it among the consumers.
+    pub fn as_owner(self) -> Consumer<'static> {
+        Consumer { group: self.serial, serial: self.serial, ..Consumer::default() }
     }
 
     pub fn consumers(self, stream: &Rows) -> impl Sequence<Consumer<'_>> {
@@ -355,12 +361,30 @@ pub struct Pending {
     pub owner: u64,
     pub delivered_ms: i64,
     pub deliveries: i64,
+    /// The serial of the XNACK that has released it; 0 while it has a consumer.
+    pub released: u64,
 }
 
 impl Pending {
     fn decode(id: Id, value: &[u8]) -> Self {
-        let [owner, delivered_ms, deliveries] = numbers(value);
-        Self { id, owner, delivered_ms: delivered_ms as i64, deliveries: deliveries as i64 }
+        let [owner, delivered_ms, deliveries, released] = numbers(value);
+        Self {
+            id,
+            owner,
+            delivered_ms: delivered_ms as i64,
+            deliveries: deliveries as i64,
+            released,
+        }
+    }
+
+    pub fn is_released(self) -> bool {
+        self.released > 0
+    }
+
+    /// Takes an entry from its consumer, or makes it pending without one.
+    pub fn release(stream: &mut Rows, group: u64, id: Id, deliveries: i64) {
+        let released = Counters::new_serial(stream);
+        Self { id, deliveries, released, ..Self::default() }.give(stream, group, group);
     }
 
     pub fn find(stream: &Rows, group: u64, id: Id) -> Option<Self> {
@@ -377,8 +401,9 @@ impl Pending {
     pub fn give(self, stream: &mut Rows, group: u64, owner: u64) {
         Self::remove(stream, group, self.id);
         let id = &self.id.0.to_be_bytes();
-        let value = [owner, self.delivered_ms as u64, self.deliveries as u64];
-        put_numbers(stream, Name::new(PENDING, group, id), &value);
+        let value = [owner, self.delivered_ms as u64, self.deliveries as u64, self.released];
+        let length = if self.is_released() { 4 } else { 3 };
+        put_numbers(stream, Name::new(PENDING, group, id), &value[..length]);
         stream.put(Name::new(OWNED, owner, id), &[]);
     }
 

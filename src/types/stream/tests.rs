@@ -152,3 +152,116 @@ fn a_policy_states_its_visits_and_spends_in_proportion_to_the_stream() {
 
     assert_eq!(call("XADD s KEEPREF MAXLEN 5 * a b").visited_rows(), 0);
 }
+
+/// The counts of XINFO STREAM: producers, remembered ids, added ids and duplicates.
+fn producer_counts(keys: &mut Keys) -> String {
+    let info = keys.run("XINFO STREAM s");
+    let words = Vec::from_iter(info.split(' '));
+    let after = |name| words[words.iter().position(|word| *word == name).unwrap() + 1];
+    ["pids-tracked", "iids-tracked", "iids-added", "iids-duplicates"].map(after).join(" ")
+}
+
+fn row_count(keys: &Keys) -> usize {
+    let Content::Rows(_, rows) = keys.find(b"s").unwrap().content else { panic!("no stream") };
+    rows.len()
+}
+
+#[test]
+fn a_repeated_id_adds_nothing_until_it_expires() {
+    let mut keys = Keys::default();
+    keys.context.now_ms = 1000;
+    keys.check(
+        "XADD s IDMP p one * a 1 => 1000-0
+         XADD s IDMP q one * a 1 => 1000-1
+         XADD s MAXLEN 0 IDMP p one * a 2 => 1000-0
+         XLEN s => 2
+         XDEL s 1000-0 => 1",
+    );
+
+    keys.context.now_ms = 100_999;
+    keys.check("XADD s IDMP p one * a 1 => 1000-0");
+    assert_eq!(producer_counts(&mut keys), "2 2 2 2");
+
+    keys.context.now_ms = 101_000;
+    assert_eq!(producer_counts(&mut keys), "0 0 2 2");
+    keys.check("XADD s IDMP p one * a 1 => 101000-0");
+    assert_eq!(producer_counts(&mut keys), "1 1 3 2");
+}
+
+#[test]
+fn plain_adds_remove_the_expired_ids() {
+    let mut keys = Keys::default();
+    for number in 0..40 {
+        keys.run(&format!("XADD s MAXLEN 0 IDMP p{number} id * a 1"));
+    }
+    let rows_with_ids = row_count(&keys);
+
+    keys.context.now_ms += 100_000;
+    for _ in 0..10 {
+        keys.run("XADD s MAXLEN 0 * a 1");
+    }
+    assert_eq!(row_count(&keys), rows_with_ids - 3 * 40);
+}
+
+#[test]
+fn a_producer_keeps_its_newest_ids_and_only_a_changed_setting_forgets_them() {
+    let mut keys = Keys::default();
+    keys.context.now_ms = 5;
+    keys.check(
+        "XADD s * a 0 => 5-0
+         XCFGSET s IDMP-MAXSIZE 2 => OK
+         XADD s IDMP q one * a 1 => 5-1
+         XADD s IDMP p one * a 1 => 5-2
+         XADD s IDMP p two * a 1 => 5-3
+         XADD s IDMP p three * a 1 => 5-4
+         XCFGSET s IDMP-MAXSIZE 2 IDMP-DURATION 100 => OK
+         XADD s IDMP q one * a 1 => 5-1
+         XADD s IDMP p two * a 1 => 5-3
+         XADD s IDMP p one * a 1 => 5-5
+         XCFGSET s IDMP-DURATION 101 => OK
+         XADD s IDMP p one * a 1 => 5-6
+         XADD s IDMPAUTO p * a 1 b 2 => 5-7
+         XADD s IDMPAUTO p * b 2 a 1 => 5-7
+         XADD s IDMPAUTO p * a 2 b 1 => 5-8",
+    );
+}
+
+#[test]
+fn an_id_expires_by_log_time_whatever_the_wall_clock_does() {
+    let mut keys = Keys::default();
+    keys.check("XADD s IDMP p one * a 1 => 0-1");
+    keys.context.offset_ms = 500_000;
+    keys.check("XADD s IDMP p one * a 1 => 0-1");
+
+    keys.context.offset_ms = -100_000;
+    keys.context.now_ms = 100_000;
+    keys.check("XADD s IDMP p one * a 1 => 0-2");
+}
+
+#[test]
+fn an_id_keeps_its_ttl_in_a_shard_with_another_log_time() {
+    let mut keys = Keys::default();
+    keys.check("XADD s IDMP p one * a 1 => 0-1");
+    let Content::Rows(_, rows) = keys.find(b"s").unwrap().content else { panic!("no stream") };
+    let mut moved = crate::types::collection::Rows::default();
+    rows.iter().for_each(|row| super::put_shifted(&mut moved, row, |ms| ms + 7));
+
+    let args = crate::types::Args::of(["XADD", "s", "IDMP", "p", "one"].map(str::as_bytes).into_iter());
+    let message = super::Naming::ById(3).message(&args, 0);
+    assert_eq!(moved.len(), rows.len());
+    assert_eq!([100_006, 100_007].map(|ms| message.find(&moved, ms).is_some()), [true, false]);
+}
+
+#[test]
+fn released_entries_are_claimed_first_in_the_order_of_their_release() {
+    let mut keys = stream_with_group(4, 3);
+    keys.context.now_ms = 10_000;
+    keys.run("XCLAIM s g ada 0 1 JUSTID");
+    keys.check(
+        "XNACK s g FAIL IDS 3 3 2 4 => 2
+         XPENDING s g - + 9 => [[1-0 ada 0 1] [2-0  -1 1] [3-0  -1 1]]
+         XREADGROUP GROUP g bob COUNT 1 CLAIM 9000 STREAMS s > => [s [[3-0 [a b] 10000 1]]]
+         XAUTOCLAIM s g bob 9000 - JUSTID => [0-0 [2-0] []]
+         XPENDING s g => [3 1-0 3-0 [[ada 1] [bob 2]]]",
+    );
+}

@@ -658,4 +658,8 @@ mutants_of_replication_and! {
     OldWritesSeeded,
     /// A DUMP of format 6 has the active times of consumers.
     OldDumpHasActiveTimes,
+    /// XADD knows IDMP and IDMPAUTO in format 6 too.
+    OldAddKnowsProducers,
+    /// RESTORE leaves released entries without a consumer in format 6 too.
+    OldRestoreKeepsReleases,
 }

@@ -11,8 +11,8 @@ use crate::templates::{self, Template};
 
 /// For WATCH, a key has changed if its data has. Redis ignores changes of the groups and counters of
 /// a stream, and counts some commands that leave the data as it was.
-const UNWATCHED: &str =
-    "XGROUP XREADGROUP XCLAIM XAUTOCLAIM XACK XACKDEL XDELEX XSETID LTRIM PFCOUNT HSETEX";
+const UNWATCHED: &str = "XGROUP XREADGROUP XCLAIM XAUTOCLAIM XACK XACKDEL XDELEX XSETID LTRIM PFCOUNT HSETEX \
+     XNACK XCFGSET XIDMPRECORD";
 
 /// The mark of a template, and the arguments of a command.
 pub type MarkedCommand<'a> = (&'a str, Vec<String>);
@@ -269,4 +269,43 @@ fn payloads_pass_to_and_from_redis_and_valkey() {
             }
         }
     }
+}
+
+/// The ids of new entries come from the clocks, so each is compared by the order of its first reply.
+#[test]
+fn idempotent_producers_add_the_same_entries_as_in_redis() {
+    let Some(redis) = Redis::of(REDIS_8) else { return };
+    let (_cluster, address) = follower();
+    let mut clients = [&address, &redis.address].map(|address| RespClient::to(address));
+    let rng = &mut SmallRng::seed_from_u64(1);
+
+    let mut commands = vec![exact("XADD s 1 a b"), exact("XCFGSET s IDMP-MAXSIZE 3")];
+    for _ in 0..1000 {
+        let producer = rng.random_range(0..3);
+        let id = rng.random_range(0..5);
+        commands.push(exact(&match rng.random_range(0..40) {
+            0 => format!("XCFGSET s IDMP-MAXSIZE {}", id + 1),
+            1 => format!("XIDMPRECORD s p{producer} {id} 1"),
+            2..10 => format!("XADD s IDMPAUTO p{producer} * field {id}"),
+            _ => format!("XADD s IDMP p{producer} {id} * field value"),
+        }));
+    }
+
+    let [ours, theirs] = clients.each_mut().map(|client| {
+        let mut ids = Vec::new();
+        let mut texts = Vec::from_iter(pipeline(client, &commands).iter().map(Reply::text));
+        for text in texts.iter_mut().filter(|text| text.starts_with('$')) {
+            if !ids.contains(text) {
+                ids.push(text.clone());
+            }
+            *text = format!("entry {:?}", ids.iter().position(|id| id == text));
+        }
+        assert!((200..900).contains(&ids.len()), "some adds are repetitions, and some aren't");
+
+        let info = ask(client, "XINFO STREAM s");
+        let facts = elements(&info).chunks(2).filter(|fact| fact[0].text().contains("ids-"));
+        texts.extend(facts.map(|fact| fact[1].text()));
+        texts
+    });
+    assert_eq!(ours, theirs);
 }

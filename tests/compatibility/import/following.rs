@@ -148,6 +148,9 @@ fn following_takes_costly_and_rewritten_commands_and_notices_a_flush() {
     let running = Import::follow(address, &theirs);
     running.signal("-STOP");
     run(&mut client, &["SET tmp value; RENAME tmp k"; 40].join(";"));
+    run(&mut client, &["XADD jobs IDMP p one * a 1; XADD jobs IDMPAUTO p * a 2"; 2].join(";"));
+    run(&mut client, &["XADD jobs IDMP p two MAXLEN ~ 1000 * a 3"; 2].join(";"));
+    run(&mut client, "XCFGSET jobs IDMP-MAXSIZE 5; XGROUP CREATE jobs g 0");
     run(&mut client, "XADD s MAXLEN ~ 9 LIMIT 5 1 limit 1; MULTI; FUNCTION DELETE lib");
     client.ask(&["FUNCTION", "LOAD", LIBRARY]);
     run(&mut client, "EXEC; SET last 1");

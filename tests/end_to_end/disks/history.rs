@@ -483,7 +483,8 @@ fn a_cluster_that_panics_in_the_middle_of_a_batch_comes_back_with_all_acknowledg
     compact(&cluster, &cluster.nodes[0]);
     let leader = cluster.wait_leader();
     let client = &mut RespClient::to(&cluster.nodes[leader].address);
-    client.send(b"SET first v\r\nSET poison v\r\nSET last v\r\n");
+    // The text protocol gives each write its own entry.
+    client.send(b"SET first v\nSET poison v\nSET last v\n");
 
     // A supervisor starts the nodes again, and each of them crashes at that entry.
     let panic = "has panicked while it applied entry ";

@@ -1,9 +1,12 @@
 //! Shards that run different versions, or have different formats.
 
+use std::io::{BufRead, BufReader};
 use std::ops::Range;
+use std::process::Stdio;
 
 use super::*;
 use crate::shards::Shards;
+use crate::support::processes::cachecli_command;
 
 /// The numbers of the nodes of two shards with three nodes each.
 const FIRST: Range<usize> = 0..3;
@@ -29,15 +32,6 @@ fn roll(shards: &mut Shards, numbers: Range<usize>, binary: &Path, load: &Load) 
         wait_ready(&shards.all, number);
         load.wait_for(100);
     }
-    shards.all.nodes[..SECOND.end].iter().for_each(application::assert_works);
-}
-
-/// Adds the node `c` as a shard and removes it again, so that both shards give and take slots.
-fn move_slots_to_and_from(shards: &Shards, c: &Node) {
-    shards.cli(0, &format!("shards add --yes {}", c.address));
-    assert!(c.user().status().unwrap().keys > 0);
-    shards.all.nodes.iter().for_each(application::assert_works);
-    shards.cli(0, "shards remove c");
     shards.all.nodes[..SECOND.end].iter().for_each(application::assert_works);
 }
 
@@ -96,6 +90,9 @@ pub(super) fn move_slots_between_versions() {
 pub(super) fn move_slots_between_formats() {
     let (mut shards, new) = (start(3), Path::new(CACHED));
     let load = Load::start(&shards.all, "load", 6);
+    let third = start_third(&mut shards, &released("cached"));
+    shards.cli(0, &format!("shards add --yes {}", shards.all.nodes[third].address));
+    assert!(shards.all.nodes[third].user().status().unwrap().keys > 0);
     roll(&mut shards, SECOND, new, &load);
     eventually("shard b is upgraded", || {
         let mut user = shards.all.nodes[SECOND.start].user();
@@ -103,8 +100,19 @@ pub(super) fn move_slots_between_formats() {
     });
     wait_for_format(&shards.all.nodes[SECOND], Format::NEWEST);
     wait_for_format(&shards.all.nodes[FIRST], Format::FLOOR);
-    let third = start_third(&mut shards, &released("cached"));
-    move_slots_to_and_from(&shards, &shards.all.nodes[third]);
+    shards.cli(0, "shards remove c");
+    shards.all.nodes[..SECOND.end].iter().for_each(application::assert_works);
+
+    // The shard in the newer format gives no slots, and keeps serving them.
+    let mut removal = cachecli_command();
+    removal.args(["--addr", &shards.all.nodes[0].address, "shards", "remove", "b"]);
+    let mut removal = removal.stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(removal.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let refusal = lines.find(|line| line.contains("waiting:")).unwrap();
+    assert!(refusal.contains("run `cachecli upgrade`"), "{refusal}");
+    removal.kill().unwrap();
+    removal.wait().unwrap();
+    shards.all.nodes[..SECOND.end].iter().for_each(application::assert_works);
 
     // A shard in the older format gets no command about its clients, whatever its version is.
     let not_reached = "CLIENT UNPAUSE => -UNKNOWN no answer from shard first;";
@@ -113,6 +121,8 @@ pub(super) fn move_slots_between_formats() {
     crate::shards::check(&mut shards.client(1), not_reached);
     assert!(shards.cli(0, "upgrade").contains(&upgraded()));
     wait_for_format(&shards.all.nodes[..third], Format::NEWEST);
+    shards.cli(0, "shards remove b");
+    shards.add(1);
     verify(&shards, &load.stop());
 }
 

@@ -31,15 +31,19 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Runs a script, and writes its log to a new file.
-    pub fn record(path: &Path, script: fn(&mut Self)) {
-        let mut recorder = Self {
+    pub fn new() -> Self {
+        Self {
             fsm: Fsm::new(Limits::default()),
             bytes: Vec::new(),
             entries: Vec::new(),
             stamp_ms: START_MS,
             last_write: None,
-        };
+        }
+    }
+
+    /// Runs a script, and writes its log to a new file.
+    pub fn record(path: &Path, script: fn(&mut Self)) {
+        let mut recorder = Self::new();
         script(&mut recorder);
         recorder.end_section();
 

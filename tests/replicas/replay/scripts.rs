@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raftcache::fsm::Action;
 use raftcache::request::security::Rule;
 use raftcache::request::shards::{Change, Map, Move, Shard, ShardId, Slots, slot_of};
-use raftcache::request::{Call, Command, Key, SecurityChange};
+use raftcache::request::{Answer, Call, Command, Key, Reply, SecurityChange, Value};
 use raftcache::util::encoding::Wire;
 use raftcache::util::format::Format;
 
@@ -193,6 +193,36 @@ pub fn active_times_in_dump(log: &mut Recorder) {
         log.call("XGROUP CREATECONSUMER stream group idle");
         let dump = Command::Call(Call::parse(0, &["DUMP", "stream"]).unwrap());
         log.run(vec![increment("count"), dump]);
+    });
+}
+
+/// The options are errors in format 6.
+pub fn idempotent_producers(log: &mut Recorder) {
+    log.around(Format::V7, |log| {
+        fill_stream(log);
+        for _ in 0..2 {
+            log.call("XADD stream IDMP producer first * field value");
+            log.call("XADD stream IDMPAUTO producer * field value");
+        }
+    });
+    log.call("XIDMPRECORD stream producer second 1-1");
+    log.call("XNACK stream group SILENT IDS 2 2-1 3-1 FORCE");
+    log.call("XCFGSET stream IDMP-MAXSIZE 1");
+}
+
+/// In format 6, the released entry goes to a consumer with the empty name.
+pub fn released_entries_restored(log: &mut Recorder) {
+    let mut source = Recorder::new();
+    source.bootstrap(Format::V7);
+    fill_stream(&mut source);
+    source.call("XNACK stream group FAIL IDS 1 1-1");
+    let dump = source.run(vec![Command::Call(Call::parse(0, &["DUMP", "stream"]).unwrap())]);
+    let Reply::Answers(answers) = dump else { panic!("{dump:?}") };
+    let [Answer::Value(Value::Bytes(payload))] = &answers[..] else { panic!("{answers:?}") };
+
+    log.around(Format::V7, |log| {
+        let restore = Call::parse(0, &[&b"RESTORE"[..], b"stream", b"0", payload, b"REPLACE"]);
+        log.run(vec![Command::Call(restore.unwrap())]);
     });
 }
 

@@ -8,7 +8,7 @@ use raftcache::request::call::rdb::downgraded;
 
 use super::link::{Link, Reply};
 use super::position::{Place, Position, Progress};
-use super::translate::{exact_trim, restorable};
+use super::translate::{as_executed, restorable};
 use super::writer::Writer;
 use super::{ended, field_expiry};
 use crate::commands::Failure;
@@ -187,7 +187,13 @@ impl Stream {
 
         writer.counts.commands += 1;
         match (name, &args[..]) {
-            (b"xadd" | b"xtrim", _) => writer.target.push(db, &exact_trim(args)),
+            (b"xadd" | b"xtrim", _) => {
+                if let Some(args) = as_executed(args) {
+                    writer.target.push(db, &args);
+                }
+            }
+            // No import has the ids of producers.
+            (b"xidmprecord", _) => {}
             (b"restore", [_, key, _, payload, options @ ..]) => {
                 let payload = restorable(self.place.db, key, payload).map_err(ended)?;
                 writer.target.push(db, &[&args[..3], &[&payload], options].concat());

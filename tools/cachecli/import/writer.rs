@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 
 use indicatif::ProgressBar;
-use raftcache::request::DATABASES;
 use raftcache::request::call::ImportMode;
 use raftcache::request::call::rdb::{Key, MAX_TIME_MS, Product, Record};
+use raftcache::request::{DATABASES, Format};
 
 use super::clock::Clock;
 use super::examine::warn;
@@ -86,13 +86,14 @@ pub struct Writer<'a> {
     /// The database in which the replication stream begins.
     pub stream_db: u64,
     pub progress: ProgressBar,
+    format: Format,
     current: Current,
     /// While a source is followed, the cluster's functions after the import's last change of them.
     libraries: Option<Reply>,
 }
 
 impl<'a> Writer<'a> {
-    pub fn new(target: Target<'a>, progress: ProgressBar) -> Self {
+    pub fn new(target: Target<'a>, format: Format, progress: ProgressBar) -> Self {
         let run = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ());
         Self {
             target,
@@ -109,6 +110,7 @@ impl<'a> Writer<'a> {
             counts: Counts::default(),
             stream_db: 0,
             progress,
+            format,
             current: Current::None,
             libraries: None,
         }
@@ -220,6 +222,11 @@ impl<'a> Writer<'a> {
     /// Adds a command that builds the current key, and sends the step once it is full. A large key is
     /// built under a temporary name, whose TTL each full step renews.
     fn add(&mut self, args: &[&[u8]], memory_bytes: usize) -> Result<(), Failure> {
+        // RESTORE ignores these parts of a stream in format 6 too.
+        if self.format < Format::V7 && matches!(args, [b"XCFGSET" | b"XNACK", ..]) {
+            return Ok(());
+        }
+
         let has_expired = match args {
             [b"HSETEX", _, b"PXAT", ms, ..] => {
                 self.has_passed(str::from_utf8(ms).ok().and_then(|ms| ms.parse().ok()))

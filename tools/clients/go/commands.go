@@ -25,9 +25,9 @@ var writingCommands = namesIn(`
 	incrby incrbyfloat increx linsert lmove lmpop lpop lpush lpushx lrem lset ltrim move mset
 	msetex msetnx persist pexpire pexpireat pfadd pfmerge psetex publish rename renamenx restore
 	rpop rpoplpush rpush rpushx sadd sdiffstore set setbit setex setnx setrange sinterstore smove
-	sort spop spublish srem sunionstore unlink xack xackdel xadd xautoclaim xclaim xdel xdelex
-	xgroup xreadgroup xsetid xtrim zadd zdiffstore zincrby zinterstore zmpop zpopmax zpopmin
-	zrangestore zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore
+	sort spop spublish srem sunionstore unlink xack xackdel xadd xautoclaim xcfgset xclaim xdel xdelex
+	xgroup xidmprecord xnack xreadgroup xsetid xtrim zadd zdiffstore zincrby zinterstore zmpop zpopmax
+	zpopmin zrangestore zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore
 `)
 
 // These commands wait for an element to take. In a batch they don't wait, and are ordinary writes.

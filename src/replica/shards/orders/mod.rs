@@ -74,7 +74,7 @@ pub async fn execute(cx: &TaskContext, order: Order) -> ShardResult {
         Order::Details => answer(&cx.look(facts::details).await),
         Order::Common => answer(&cx.look(facts::common).await),
         Order::Owner(id) => answer(&cx.look(move |group| group.fsm().owner_of_session(id)).await),
-        Order::Pick(count) => answer(&cx.look(move |group| slots::pick(group, count)).await?),
+        Order::Pick(count) => answer(&slots::pick(cx, count).await?),
         Order::Copy(id, bytes) => answer(&slots::copy(cx, id, bytes).await?),
         Order::CountKeys(slot) => {
             let count = cx.look(move |group| slots::count_keys(group, slot as usize)).await;

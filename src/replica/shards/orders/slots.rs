@@ -7,10 +7,12 @@ use bytes::Bytes;
 use crate::fsm::sharding::moves::Departure;
 use crate::replica::group::Group;
 use crate::replica::shards::errors::{ShardResult, refused};
+use crate::replica::shards::health::Members;
 use crate::replica::shards::task::{TaskContext, run_call};
-use crate::request::Value;
-use crate::request::shards::{Change, MAX_SLOT_BYTES, Move, Slots, Stage};
+use crate::request::shards::{Change, MAX_SLOT_BYTES, Move, Order, ShardId, Slots, Stage, Survey};
+use crate::request::{Reply, Value};
 use crate::types::hidden::scripts;
+use crate::util::format::Format;
 
 /// The size up to which slots share a move.
 const MOVE_BYTES: u64 = 4 << 20;
@@ -25,8 +27,43 @@ const IMPORTING: &str = "an import is unfinished";
 const FENCED: &str =
     "the source shard was rolled back to an old copy: run `cachecli shards relink`";
 
+/// Chooses the slots for a move, unless all shards that may become its target have a lower format.
+pub async fn pick(cx: &TaskContext, count: u32) -> ShardResult<(Slots, u64)> {
+    let map = cx.shard_state().map.clone();
+    let mut refusal = None;
+    for (target, _) in map.excesses().filter(|&(_, excess)| excess < 0) {
+        if cx.net().is_down(target.id) {
+            continue;
+        }
+        refusal = refusal_for_format(cx, target.id).await.unwrap_or_default();
+        if refusal.is_none() {
+            break;
+        }
+    }
+
+    if let Some(refusal) = refusal {
+        return Err(refusal);
+    }
+    cx.look(move |group| choose(group, count)).await
+}
+
+/// The error if a shard has a lower format than this one, so that it could misread the values.
+async fn refusal_for_format(cx: &TaskContext, target: ShardId) -> ShardResult<Option<Reply>> {
+    let own = cx.look(|group| group.fsm().format()).await;
+    let known = cx.net().format_of(target);
+    if own <= Format::FLOOR || known.is_some_and(|known| known >= own) {
+        return Ok(None);
+    }
+
+    let (Survey { format, .. }, _): (Survey, Members) =
+        cx.order(target, Order::SurveyWithStates(cx.own())).await?;
+    let reason =
+        || format!("the source has {own}, and a target only {format}: run `cachecli upgrade`");
+    Ok((format < own).then(|| refused(reason())))
+}
+
 /// Chooses at most `count` slots, from the highest one downwards. Returns them with their size.
-pub fn pick(group: &Group, count: u32) -> ShardResult<(Slots, u64)> {
+fn choose(group: &Group, count: u32) -> ShardResult<(Slots, u64)> {
     let fsm = group.fsm();
     let own = fsm.shard_state().ok_or_else(|| refused("this cluster is not a shard"))?;
     if fsm.is_importing() {
@@ -79,6 +116,9 @@ fn open_move(group: &Group, id: u64) -> ShardResult<Move> {
 /// move permanently.
 pub async fn copy(cx: &TaskContext, id: u64, bytes: u64) -> ShardResult<()> {
     let target = cx.look(move |group| open_move(group, id)).await?.target;
+    if let Some(refusal) = refusal_for_format(cx, target).await? {
+        return Err(refusal);
+    }
 
     // A shard gets the stored scripts with its first slots. Later ones reach all shards as they arrive.
     if cx.shard_state().map.slots_of(target).is_empty() {

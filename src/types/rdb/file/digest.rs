@@ -148,7 +148,7 @@ impl Sink for Digester {
             ValuePart::Counters(counters) => self.last_id(&text(counters.last)),
             ValuePart::Group { name, last, .. } => self.group(name, &text(last)),
             ValuePart::Consumer { name, .. } => self.consumer = name.to_vec(),
-            ValuePart::Pending(_) => {}
+            ValuePart::Pending(_) | ValuePart::ProducerSettings(_) => {}
             ValuePart::Owned(id) => self.pending(&self.consumer.clone(), &text(id)),
             ValuePart::Released(id) => self.pending(b"", &text(id)),
         }

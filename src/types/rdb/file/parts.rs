@@ -148,10 +148,16 @@ impl Sink for ValueCommands<'_> {
                 self.send(&[b"XGROUP", b"CREATECONSUMER", key, &self.group.clone(), name])
             }
             ValuePart::Owned(id) => self.claim(id),
-            // An entry without a consumer goes to the one with the empty name.
+            ValuePart::ProducerSettings(settings) => {
+                let seconds = &digits(settings.duration_s);
+                let count = &digits(settings.most_ids);
+                self.send(&[b"XCFGSET", key, b"IDMP-DURATION", seconds, b"IDMP-MAXSIZE", count])
+            }
+            // An entry needs a consumer to become pending, so it passes the one with the empty name.
             ValuePart::Released(id) => {
                 self.consumer.clear();
-                self.claim(id)
+                self.claim(id)?;
+                self.send(&[b"XNACK", key, &self.group.clone(), b"FAIL", b"IDS", b"1", &text(id)])
             }
         }
     }

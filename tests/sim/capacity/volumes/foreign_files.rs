@@ -2,9 +2,7 @@
 //! once the files are gone.
 
 use raftcache::raft::Raft;
-use raftcache::request::{
-    Answer, Call, Command, Condition, ErrorKind, Expiry, Key, Reply, Request,
-};
+use raftcache::request::{Call, Command, Condition, ErrorKind, Expiry, Key, Reply, Request};
 use raftcache::wal::Disk;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
