@@ -19,6 +19,7 @@ use crate::types::base::limit_errors::{TOO_MANY_KEYS_TO_LIST, TOO_MANY_KEYS_TO_S
 use crate::types::collection::Kind;
 use crate::types::{Args, Route, commands};
 use crate::util::encoding::parse_i64;
+use crate::util::format::Feature;
 
 /// Redis calls a string up to this length embedded.
 const EMBEDDED_BYTES: usize = 44;
@@ -198,8 +199,9 @@ const MAX_KEYS_IN_TRANSACTION: u32 = 10_000;
 /// The maximum number of keys that one SCAN examines.
 const MAX_SCAN_COUNT: i64 = 100_000;
 
-/// Memory that the state machine counts for a key in addition to its name and value, in bytes.
-const ITEM_BYTES: usize = 72;
+/// The charge of a short string besides its name and value, and its weight, which counts in format 6.
+const ITEM_CHARGE_BYTES: usize = 27;
+const ITEM_WEIGHT_BYTES: usize = 72;
 
 const ONLY_EXPIRED: &str = "ERR RANDOMKEY has met only keys that have just expired: retry later";
 
@@ -495,7 +497,8 @@ fn memory_usage(call: &mut Invocation<'_>) -> PlanResult {
         return Err(SYNTAX);
     }
 
-    let bytes = call[2].len() + ITEM_BYTES;
+    let has_charges = call.node.node_settings().format.has(Feature::ChargedMemory);
+    let bytes = call[2].len() + if has_charges { ITEM_CHARGE_BYTES } else { ITEM_WEIGHT_BYTES };
     peek(call, 2, ByteRange::NONE, move |Peeked { answer, length, .. }, out| match answer {
         Answer::Collection(collection) => out.integer(collection.memory_bytes as i64),
         Answer::Item(Some(_)) => out.integer((length + bytes) as i64),

@@ -169,7 +169,7 @@ impl Fsm {
         Unfinished {
             hash_before: self.contents_hash(),
             keys_before: self.keys(),
-            memory_bytes_before: self.memory_bytes(),
+            size_before: self.size(),
             events_before: self.store.events.count(),
             progress,
             exchange: Exchange::default(),

@@ -7,11 +7,13 @@
 //! ```text
 //! head     | cluster format u8 | from format 2 on: has a secret u8, and if so the secret u128 |
 //!          | applied u64 | log_time_ms u64 | contents hash u64 |
-//!          | 16 x (keys u64, memory_bytes u64, hash u64), from format 3 on 17 x | sessions |
+//!          | 16 x (keys u64, weight u64, hash u64), from format 3 on 17 x |
+//!          | from format 7 on: charge of the keys u64 | sessions |
 //!          | from format 2 on, unless it is 0: the byte 2, wall offset i64 |
 //!          | from format 2 on, if there are any: the byte 3, memory settings |
 //!          | from format 2 on, if it was set: the byte 4, election timeout in ms u32 |
 //!          | from format 6 on, unless it is 0: the byte 5, base of serial numbers u64 |
+//!          | from format 7 on, unless it is 0: the byte 6, weight that the volumes hold u64 |
 //!          | from format 2 on, if they were ever changed: users, owners of sessions |
 //! piece    | number of items u32 | item …
 //! item     | database u8 | expiry time in ms u64 | version u64 |
@@ -25,7 +27,7 @@
 //! The encoding of sessions is described at [`Sessions::encode`]. The expiry time 2^64-1 means that
 //! the key doesn't expire. The order of items has no meaning and differs between nodes.
 //!
-//! [`Restore`] stores the items as they arrive, and so computes their number, memory and hash
+//! [`Restore`] stores the items as they arrive, and so computes their number, weight and hash
 //! again. If these differ from the head, the snapshot is damaged and is refused. [`Check`] does
 //! the same without storing them, and [`Export`] also turns them into an RDB file.
 //!
@@ -45,7 +47,7 @@ pub use restore::{Check, Restore, RestoreError};
 use super::data::database::Totals;
 use super::data::hasher::Hasher;
 use super::data::item::Item;
-use super::data::walk::{Piece, SnapshotProgress, encode_item};
+use super::data::walk::{Piece, SnapshotProgress, encode_item, encode_rows};
 use super::entries::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 use super::entries::memory::MemorySettings;
 use super::serial::most_entries_in;
@@ -67,6 +69,8 @@ const HAS_MEMORY_SETTINGS: u8 = 3;
 const HAS_ELECTION_TIMEOUT: u8 = 4;
 /// Announces the base of serial numbers in the same way.
 const HAS_SERIAL_BASE: u8 = 5;
+/// Announces the rest of the memory settings in the same way.
+const HAS_VOLUME_LIMIT: u8 = 6;
 
 /// The number of databases in a head.
 fn databases_in(format: Format) -> usize {
@@ -90,6 +94,8 @@ pub struct SnapshotHead {
     /// [`Fsm::contents_hash`] at that index.
     pub contents_hash: u64,
     totals: [Totals; HIDDEN as usize + 1],
+    /// The charge of the keys in the version that has taken the snapshot, or 0. Nothing checks it.
+    charge_bytes: u64,
     sessions: Sessions,
     users: Arc<Users>,
 }
@@ -115,9 +121,10 @@ impl SnapshotHead {
         self.wall_offset_ms
     }
 
-    /// The memory that the keys count for.
+    /// The memory that the keys count for: their charge if it is known, and otherwise their weight.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        self.totals.iter().fold(0, |sum, totals| sum.saturating_add(totals.memory_bytes))
+        let weights = self.totals.iter().map(|totals| totals.size.weight_bytes);
+        if self.charge_bytes > 0 { self.charge_bytes } else { weights.fold(0, u64::saturating_add) }
     }
 
     /// The users at the index of the snapshot.
@@ -218,8 +225,11 @@ impl SnapshotHead {
 
         for totals in &self.totals[..databases_in(self.format)] {
             buffer.put_u64_le(totals.keys);
-            buffer.put_u64_le(totals.memory_bytes);
+            buffer.put_u64_le(totals.size.weight_bytes);
             buffer.put_u64_le(totals.hash);
+        }
+        if self.format.has(Stored::Charges) {
+            buffer.put_u64_le(self.charge_bytes);
         }
         self.sessions.encode(buffer);
 
@@ -234,6 +244,9 @@ impl SnapshotHead {
         }
         if self.serial_base != 0 {
             (HAS_SERIAL_BASE, self.serial_base).encode(buffer);
+        }
+        if let Some(settings) = self.memory_settings.filter(|settings| settings.volume_bytes != 0) {
+            (HAS_VOLUME_LIMIT, settings.volume_bytes).encode(buffer);
         }
         if !self.users.is_initial() {
             self.users.encode(buffer);
@@ -254,13 +267,14 @@ impl SnapshotHead {
         let mut totals = [Totals::default(); HIDDEN as usize + 1];
         for totals in &mut totals[..databases_in(format)] {
             totals.keys = reader.u64()?;
-            totals.memory_bytes = reader.u64()?;
+            totals.size.weight_bytes = reader.u64()?;
             totals.hash = reader.u64()?;
         }
+        let charge_bytes = if format.has(Stored::Charges) { reader.u64()? } else { 0 };
         let mut sessions = Sessions::decode(&mut reader)?;
 
         let mut wall_offset_ms = 0;
-        let mut memory_settings = None;
+        let mut memory_settings: Option<MemorySettings> = None;
         let mut election_timeout = None;
         let mut serial_base = 0;
         if format.has(Stored::SnapshotSections) {
@@ -271,6 +285,13 @@ impl SnapshotHead {
                 serial_base =
                     decode_section::<u64>(&bytes, &mut reader, HAS_SERIAL_BASE)?.unwrap_or(0);
             }
+        }
+
+        if let Some(settings) = &mut memory_settings
+            && format.has(Stored::Charges)
+        {
+            settings.volume_bytes =
+                decode_section(&bytes, &mut reader, HAS_VOLUME_LIMIT)?.unwrap_or(0);
         }
 
         let mut users = Arc::default();
@@ -298,6 +319,7 @@ impl SnapshotHead {
             election_timeout,
             contents_hash,
             totals,
+            charge_bytes,
             sessions,
             users,
         })
@@ -322,18 +344,19 @@ impl Piece {
     pub fn encode(&self, buffer: &mut Vec<u8>) {
         let count = u32::try_from(self.keys()).expect("the size of a piece is limited");
         buffer.put_u32_le(count);
-        buffer.extend_from_slice(&self.encoded);
 
+        let mut rest = &self.records[..];
+        while let Some((&db, records)) = rest.split_first() {
+            let item = Item::small(records);
+            encode_item(buffer, db, item);
+            rest = &records[item.record_bytes()..];
+        }
         for (db, allocation) in &self.large {
             encode_item(buffer, *db, Item::large(allocation));
         }
         for part in &self.trees {
             buffer.extend_from_slice(&part.item);
-            buffer.put_u32_le(part.ranks.len() as u32);
-            for row in part.rows.range(part.ranks.clone()) {
-                buffer.put_u32_le(row.encoded_len() as u32);
-                row.encode(buffer);
-            }
+            encode_rows(buffer, &part.rows, part.ranks.clone());
         }
     }
 }
@@ -347,8 +370,9 @@ impl Fsm {
 
         let mut totals = [Totals::default(); HIDDEN as usize + 1];
         for (totals, db) in totals.iter_mut().zip(0..) {
-            *totals = self.store.totals_of(db);
+            *totals = self.store.totals_of(db).canonical();
         }
+        let has_charge = self.format.has(Stored::Charges);
         SnapshotHead {
             format: self.format,
             secret: self.store.hasher().secret(),
@@ -360,6 +384,7 @@ impl Fsm {
             election_timeout: self.election_timeout,
             contents_hash: self.contents_hash(),
             totals,
+            charge_bytes: if has_charge { self.store.size().charge_bytes } else { 0 },
             users: Arc::clone(&self.users),
             sessions: self.sessions.clone(),
         }

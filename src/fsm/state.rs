@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::data::footprint::Footprint;
 use super::data::lookups::Lookups;
 use super::data::store::{DefragCursor, Store, UsedKey};
 use super::data::{hash, item};
@@ -17,7 +18,7 @@ use crate::request::tracking::Writer;
 use crate::request::{ElectionTimeout, Expected, Key, SessionStamp};
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::import::Mode;
-use crate::util::format::Format;
+use crate::util::format::{Feature, Format};
 
 /// The maximum number of expired keys that an entry removes, and of idle sessions. All nodes must
 /// use the same number, so changing it means changing the format of the log.
@@ -45,7 +46,7 @@ pub(super) fn contents_hash(
 pub(super) struct Unfinished {
     pub hash_before: u64,
     pub keys_before: u64,
-    pub memory_bytes_before: u64,
+    pub size_before: Footprint,
     /// The number of recorded events that belong to earlier entries.
     pub events_before: usize,
     pub progress: ExecutionState,
@@ -271,17 +272,43 @@ impl Fsm {
         self.sessions.memory_bytes()
     }
 
-    /// The memory that keys and sessions take. It is computed from the state by a formula, so it is
-    /// the same on all nodes. The result is close to what the allocator really uses, and not lower.
-    pub fn memory_bytes(&self) -> u64 {
-        match &self.unfinished {
-            Some(entry) => entry.memory_bytes_before,
-            None => self.store.totals().memory_bytes + self.sessions.memory_bytes(),
+    /// The size of the keys and the sessions. It follows from the state, so it is the same on all nodes of
+    /// one version.
+    #[inline]
+    pub fn size(&self) -> Footprint {
+        if let Some(entry) = &self.unfinished {
+            return entry.size_before;
         }
+        let mut size = self.store.size();
+        size += Footprint::exactly(self.sessions.memory_bytes());
+        size
+    }
+
+    /// The memory that the keys and the sessions count for. In format 6 that is their weight, which a node of
+    /// version 0.8 needs.
+    pub fn memory_bytes(&self) -> u64 {
+        let size = self.size();
+        if self.format.has(Feature::ChargedMemory) { size.charge_bytes } else { size.weight_bytes }
+    }
+
+    /// How much of the memory limit the data set uses. The weight counts as far as its own limit leaves
+    /// less room, so one comparison checks both limits.
+    #[inline]
+    pub fn used_bytes(&self) -> u64 {
+        self.used_bytes_without(Footprint::default())
+    }
+
+    /// The same once some items are removed.
+    #[inline]
+    pub fn used_bytes_without(&self, removed: Footprint) -> u64 {
+        let size = self.size() - removed;
+        let further_bytes =
+            self.memory_settings.map_or(0, |settings| settings.further_weight_bytes());
+        size.charge_bytes.max(size.weight_bytes.saturating_sub(further_bytes))
     }
 
     /// An upper bound of the size of a snapshot before compression, with its head. Rows and sessions
-    /// take no more there than in memory.
+    /// take no more there than they weigh.
     pub fn uncompressed_bytes(&self) -> u64 {
         /// What an item takes beside its name and its value, with a byte for the header of its piece.
         const ITEM_BYTES: u64 = 26;
@@ -290,8 +317,8 @@ impl Fsm {
 
         let saved_bytes = self.keys() * (item::OVERHEAD_BYTES - ITEM_BYTES);
         // Subscriptions, scripts and the data of a move count for no memory limit, but are stored too.
-        let hidden_bytes = self.store.totals_of(HIDDEN).memory_bytes;
-        let bytes = self.memory_bytes().saturating_sub(saved_bytes) + hidden_bytes;
+        let hidden_bytes = self.store.totals_of(HIDDEN).size.weight_bytes;
+        let bytes = self.size().weight_bytes.saturating_sub(saved_bytes) + hidden_bytes;
         // Large items have a piece for every few of them.
         bytes + bytes / 4096 + FIXED_BYTES + self.users.size_bytes() as u64
     }

@@ -76,7 +76,7 @@ pub struct Setting {
 
 /// The value with which the stack is resumed.
 pub enum Resume {
-    Begin(Vec<Command>, Setting),
+    Begin(Vec<Command>, Box<Setting>),
     /// The result of a [`Need`]. After a pause, the reply means nothing.
     With(Result<Reply, Stop>),
 }
@@ -182,7 +182,7 @@ impl Stack {
                     read_keys: wants_read_keys.then(|| ReadKeys::new(&commands).into()),
                     yielder: yielder.into(),
                     slice: shared.clone(),
-                    setting,
+                    setting: *setting,
                 });
                 let result = answer(&mut engine, commands, &run);
                 next = yielder.suspend(Need::Batch(result));

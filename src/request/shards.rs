@@ -9,7 +9,7 @@ pub mod relink;
 
 use bytes::Bytes;
 
-pub use facts::{Details, Health, Overview, Settings, SlotSize, Survey};
+pub use facts::{Details, Health, Overview, Room, Settings, SlotSize, Survey};
 #[cfg(feature = "server")]
 pub(crate) use place::Place;
 
@@ -33,6 +33,9 @@ pub const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same sl
 
 /// The reason with which a node refuses a request for another shard that it doesn't reach.
 pub const UNREACHABLE: &str = "a shard doesn't serve, not applied: retry later";
+
+/// The weight up to which slots share a move.
+pub const MOVE_BYTES: u64 = 4 << 20;
 
 /// The size of the largest slot that moves, unless its shard is removed by force.
 pub const MAX_SLOT_BYTES: u64 = 64 << 20;
@@ -91,6 +94,8 @@ pub enum Order {
     ForClientsElsewhere(ClientCommand),
     /// Has all nodes of this shard execute a command, and returns their tally.
     ForClientsOfShard(ClientCommand),
+    /// Returns the shard's [`Room`]. It needs format 7.
+    Room,
 }
 
 /// An entry of the log that concerns shards.
@@ -187,6 +192,7 @@ impl Order {
             self,
             Self::Report
                 | Self::Details
+                | Self::Room
                 | Self::Common
                 | Self::Change(Change::Link { .. } | Change::Map(..) | Change::Pause(_))
         )
@@ -237,6 +243,7 @@ wire_enum! { Order, "unknown order";
     17 (Order::SurveyWithStates(asker)) asker;
     18 (Order::ForClientsElsewhere(command)) command;
     19 (Order::ForClientsOfShard(command)) command;
+    20 (Order::Room);
 }
 
 wire_enum! { Change, "unknown change of a shard";

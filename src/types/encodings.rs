@@ -12,7 +12,7 @@ pub fn encoding_of(kind: Kind, rows: &Rows) -> Encoding {
     let is_small = || members().len() <= members::SMALL && members().all(members::is_short);
     // A row counts for ten bytes and an eighth more than an element of a listpack.
     let list_bytes =
-        || (rows.totals().memory_bytes as usize * 8 / 9).saturating_sub(10 * rows.len());
+        || (rows.totals().weight_bytes as usize * 8 / 9).saturating_sub(10 * rows.len());
 
     match kind {
         Kind::Hash => hash::encoding(rows),

@@ -14,7 +14,7 @@ mod field;
 #[cfg(test)]
 mod tests;
 
-pub(super) use field::{Field, encoding, fields, insert, value};
+pub(super) use field::{Field, Serials, encoding, fields, insert, value};
 
 pub(super) use expiry::MAX_UNIX_MS;
 #[cfg(feature = "server")]
@@ -157,7 +157,7 @@ fn named_value<'a>(args: &Args, data: &'a Data) -> Outcome<Option<&'a [u8]>> {
 fn all_fields<'a>(args: &Args, data: &'a Data) -> Outcome<impl Iterator<Item = Field<'a>>> {
     let hash = data.get(&args[1], Hash)?;
     data.spend(hash.due(data.now_ms).len())?;
-    Ok(fields(hash, data.now_ms))
+    Ok(fields(hash, data.now_ms, data.format))
 }
 
 fn hmget(args: &Args, data: &Data) -> Outcome {
@@ -173,11 +173,12 @@ fn hset(args: &Args, data: &mut Data) -> Outcome {
     // Dropping one old value never takes long, so the usual call saves a look-up.
     spend_values(data, &args[1], args.from(4).step_by(2))?;
     let now_ms = data.now_ms;
+    let mut serials = Serials::new(data.format);
     let hash = edit_to_add(data, &args[1])?;
 
     let mut added = 0_usize;
     for (name, value) in args.pairs(2) {
-        let is_new = put(hash, Field { name, value, expiry_ms: None }, now_ms);
+        let is_new = put(hash, Field { name, value, expiry_ms: None }, now_ms, &mut serials);
         added += usize::from(is_new);
     }
     Ok(count(added))
@@ -238,7 +239,9 @@ fn change_number<T: ToString>(
 
     let text = new.to_string();
     let expiry_ms = old.and_then(|old| old.expiry_ms);
-    put(edit_to_add(data, key)?, Field { name, value: text.as_bytes(), expiry_ms }, now_ms);
+    let field = Field { name, value: text.as_bytes(), expiry_ms };
+    let mut serials = Serials::new(data.format);
+    put(edit_to_add(data, key)?, field, now_ms, &mut serials);
     Ok(new)
 }
 

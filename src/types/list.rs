@@ -19,7 +19,7 @@ use super::base::reply::{count, ok};
 use super::base::syntax::{SYNTAX, wrong_arity};
 use super::base::value::Value;
 use crate::types::collection::Kind::List;
-use crate::types::collection::{Name, Row, Rows};
+use crate::types::collection::{LIST_STEP, Name, Row, Rows};
 use End::{Left, Right};
 
 commands! {
@@ -96,13 +96,6 @@ commands! {
 /// The first position in a new list. Eight million pushes at either end fit into four bytes.
 const ORIGIN: i64 = 1 << 31;
 
-/// The distance between pushed elements. At a million pushes a second, positions last 1,000 years.
-const STEP: i64 = 256;
-
-fn name(position: i64) -> Name<'static> {
-    Name::new(u8::from(position >= 0), position.cast_unsigned(), &[])
-}
-
 fn position(row: Row) -> i64 {
     row.name.number.cast_signed()
 }
@@ -129,13 +122,13 @@ impl End {
     }
 
     fn row(self, list: &Rows) -> Option<Row<'_>> {
-        self.walk(list.iter()).next()
+        list.at(if self == Left { 0 } else { list.len().saturating_sub(1) })
     }
 
     fn push(self, list: &mut Rows, element: &[u8]) {
-        let step = if self == Left { -STEP } else { STEP };
+        let step = if self == Left { -LIST_STEP } else { LIST_STEP };
         let next = self.row(list).map_or(ORIGIN, |row| position(row).wrapping_add(step));
-        list.put(name(next), element);
+        list.put(Name::in_list(next), element);
     }
 
     fn remove(self, list: &mut Rows, elements: usize) {
@@ -178,7 +171,7 @@ fn pop_one(data: &mut Data, key: &[u8], end: End) -> Outcome {
     let Some(row) = end.row(data.get(key, List)?) else { return Ok(Value::Null) };
     let reply = data.bulk(Some(row.value))?;
     let position = position(row);
-    data.edit(key, List).remove(name(position));
+    data.edit(key, List).remove(Name::in_list(position));
     data.notify(key, if end == Left { "lpop" } else { "rpop" });
     Ok(reply)
 }
@@ -190,7 +183,8 @@ fn pop_many(data: &mut Data, key: &[u8], end: End, wanted: usize) -> Outcome<Opt
         return Ok(None);
     }
 
-    let reply = data.list(end.walk(list.iter()).take(wanted).map(|row| row.value))?;
+    let ranks = if end == Left { 0..wanted } else { list.len().saturating_sub(wanted)..list.len() };
+    let reply = data.list(end.walk(list.range(ranks)).map(|row| row.value))?;
     if wanted > 0 {
         end.remove(data.edit(key, List), wanted);
         data.notify(key, if end == Left { "lpop" } else { "rpop" });
@@ -241,7 +235,7 @@ fn lset(args: &Args, data: &mut Data) -> Outcome {
 
     let old = at(list, args.integer(2)?).ok_or("ERR index out of range")?;
     data.spend_bytes(old.value.len())?;
-    let name = name(position(old));
+    let name = Name::in_list(position(old));
     data.edit(&args[1], List).put(name, &args[3]);
     Ok(ok())
 }
@@ -342,7 +336,7 @@ fn lrem(args: &Args, data: &mut Data) -> Outcome {
     let found: Vec<_> =
         found.into_iter().filter_map(|index| list.at(index)).map(position).collect();
     for &position in &found {
-        data.edit(&args[1], List).remove(name(position));
+        data.edit(&args[1], List).remove(Name::in_list(position));
     }
     Ok(count(found.len()))
 }
@@ -368,7 +362,7 @@ fn linsert(args: &Args, data: &mut Data) -> Outcome {
     list.cut(moved);
     for element in elements {
         position = position.wrapping_add(step);
-        list.put(name(position), &element);
+        list.put(Name::in_list(position), &element);
     }
     Ok(count(list.len()))
 }
@@ -386,8 +380,8 @@ fn find_room(list: &Rows, index: usize) -> (Range<usize>, i64, i64) {
         let gaps = moved.len() as i64 + 2;
         let after = list.at(moved.end).map(position);
         let before = list.range(0..moved.start).next_back().map(position);
-        let before = before.unwrap_or(after.unwrap_or(ORIGIN).wrapping_sub(gaps * STEP));
-        let step = after.map_or(STEP, |after| after.wrapping_sub(before) / gaps);
+        let before = before.unwrap_or(after.unwrap_or(ORIGIN).wrapping_sub(gaps * LIST_STEP));
+        let step = after.map_or(LIST_STEP, |after| after.wrapping_sub(before) / gaps);
         if step >= least_step {
             return (moved, before, step);
         }
@@ -420,7 +414,7 @@ mod tests {
     #[test]
     fn a_queue_keeps_its_order_when_positions_become_negative() {
         let mut list = Rows::default();
-        list.put(name(STEP), b"d");
+        list.put(Name::in_list(LIST_STEP), b"d");
         for element in [b"c", b"b", b"a"] {
             Left.push(&mut list, element);
         }

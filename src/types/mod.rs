@@ -59,6 +59,8 @@ pub use call::Call;
 #[cfg(feature = "server")]
 pub use encodings::encoding_of;
 #[cfg(feature = "server")]
+pub(crate) use stream::FIELD_NAMES_BYTES;
+#[cfg(feature = "server")]
 pub(crate) use {
     hash::put_shifted as put_shifted_field, stream::put_shifted as put_shifted_stream_row,
 };

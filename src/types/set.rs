@@ -230,7 +230,11 @@ fn union(data: &Data, sets: Vec<&Rows>) -> Outcome<Rows> {
     }
 
     let mut result = Rows::default();
-    sets.into_iter().flat_map(Rows::iter).for_each(|row| _ = result.put(row.name, &[]));
+    // A clone keeps only one packed set unpacked at a time.
+    for set in sets {
+        let set = set.clone();
+        set.iter().for_each(|row| _ = result.put(row.name, &[]));
+    }
     Ok(result)
 }
 

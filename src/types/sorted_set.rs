@@ -28,7 +28,7 @@ use super::base::reply::count;
 use super::base::syntax::{SYNTAX, wrong_arity};
 use super::base::value::Value;
 use crate::types::collection::Kind::SortedSet;
-use crate::types::collection::{Name, Row, Rows};
+use crate::types::collection::{Name, Row, Rows, SCORES};
 use Order::{Ascending, Descending};
 use combine::Operator::{Difference, Intersection, Union};
 use range::By;
@@ -179,8 +179,6 @@ commands! {
         Change(|args, data| combine::store(args, data, Union));
 }
 
-const SCORES: u8 = 1;
-
 /// A member with its score, which is never NaN.
 type ScoredMember<'a> = (&'a [u8], f64);
 
@@ -254,11 +252,8 @@ pub(super) fn insert(set: &mut Rows, member: &[u8], score: f64) -> bool {
 
 /// Is [`insert`] for a caller that knows the old score.
 fn replace(set: &mut Rows, member: &[u8], old: Option<f64>, new: f64) -> bool {
-    if let Some(old) = old {
-        set.remove(ordered((member, old)));
-    }
-    set.put(ordered((member, new)), &[]);
-    set.put(Name::member(member), &score::to_bytes(new))
+    set.put_scored(old.map(score::to_number), ordered((member, new)));
+    old.is_none()
 }
 
 /// Makes a sorted set of distinct members.
@@ -297,15 +292,7 @@ fn remove_ranks(data: &mut Data, key: &[u8], ranks: Range<usize>) -> Outcome<()>
         return Ok(());
     }
 
-    let set = data.edit(key, SortedSet);
-    if 2 * rows.len() == set.len() {
-        // No member is left, so none has to be looked up.
-        set.cut(0..set.len());
-    } else {
-        set.remove_range(rows, |set, name| {
-            set.remove(Name::member(name.bytes));
-        });
-    }
+    data.edit(key, SortedSet).cut_scored(rows);
     Ok(())
 }
 
@@ -426,9 +413,7 @@ fn zrem(args: &Args, data: &mut Data) -> Outcome {
     let mut removed = 0;
     for member in args.from(2) {
         let Some(score) = score_of(data.get(&args[1], SortedSet)?, member) else { continue };
-        let set = data.edit(&args[1], SortedSet);
-        set.remove(Name::member(member));
-        set.remove(ordered((member, score)));
+        data.edit(&args[1], SortedSet).remove_scored(ordered((member, score)));
         removed += 1;
     }
     Ok(Value::Integer(removed))

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! COUNTERS  |              → last id, highest deleted id, entries added, last serial
-//! PRODUCERS | see `producers`
+//! PRODUCERS | see `producers`, and `field_names` for the next row
 //! GROUPS    | name         → serial, last delivered id, entries read
 //! CONSUMERS | group, name  → serial, time seen, time active
 //! NAMES     | consumer     → name
@@ -17,6 +17,7 @@
 
 mod claims;
 mod delivery;
+mod field_names;
 mod groups;
 mod id;
 mod info;
@@ -42,6 +43,8 @@ use super::base::value::Value;
 use crate::types::collection::Kind::Stream;
 use crate::types::collection::Rows;
 use crate::util::format::{Format, Stored};
+#[cfg(feature = "server")]
+pub(crate) use field_names::FIELD_NAMES_BYTES;
 pub(super) use producers::ProducerSettings;
 #[cfg(feature = "server")]
 pub(crate) use producers::put_shifted;
@@ -128,7 +131,7 @@ commands! {
     /// Counts the entries of a stream.
     "XLEN key"
     "xlen" 2 [] [Read Stream Fast] [INSPECT.at(1)] =>
-        Query(|args, data| Ok(count(StreamEntry::all(data.get(&args[1], Stream)?).len())));
+        Query(|args, data| Ok(count(StreamEntry::bare(data.get(&args[1], Stream)?, ..).len())));
     /// Takes pending entries from their consumers, so that others can claim them at once.
     "XNACK key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE]"
     "xnack" -7 [] [Write Stream Fast] [UPDATE.at(1)], since: Format::V7 =>
@@ -305,19 +308,19 @@ impl TrimOptions {
     /// Plans the trim that follows once the entry `new` is added, and spends for it.
     fn trim(&self, data: &Data, stream: &Rows, new: Option<Id>) -> Outcome<Removal> {
         let Some(keep) = self.keep else { return Ok(Removal::default()) };
-        let entries = StreamEntry::all(stream);
+        let entries = StreamEntry::bare(stream, ..);
         let len = entries.len() + usize::from(new.is_some());
         let excess = match keep {
             Keep::Newest(kept) => len.saturating_sub(kept),
             Keep::From(id) if new.is_some_and(|new| new < id) => len,
-            Keep::From(id) => entries.len() - StreamEntry::range(stream, id..).len(),
+            Keep::From(id) => entries.len() - StreamEntry::bare(stream, id..).len(),
         };
         let wanted = if self.is_approximate { self.roughly(stream, excess, len) } else { excess };
 
         // In place of the entries that ACKED keeps, MAXLEN removes later ones.
         let candidates = if matches!(keep, Keep::Newest(_)) { len } else { excess };
         let stored = StreamEntry::last(stream, entries.len());
-        let oldest = stored.chain(new.map(|id| StreamEntry { id, body: &[] })).take(candidates);
+        let oldest = stored.chain(new.map(StreamEntry::without_body)).take(candidates);
         Removal::of_oldest(data, stream, oldest, wanted, self.policy.unwrap_or_default())
     }
 
@@ -327,7 +330,8 @@ impl TrimOptions {
             Some(0) => usize::MAX,
             limit => limit.unwrap_or(USUAL_TRIM_ENTRIES),
         };
-        let entry_bytes = StreamEntry::all(stream).next().map_or(0, |oldest| oldest.body.len());
+        let entry_bytes =
+            StreamEntry::bare(stream, ..).next().map_or(0, |oldest| oldest.body.len());
         let block_entries = (BLOCK_BYTES / (entry_bytes + 1)).clamp(1, BLOCK_ENTRIES);
         let in_blocks =
             |count: usize| if count < len { count - count % block_entries } else { len };
@@ -385,9 +389,10 @@ fn xadd(args: &Args, data: &mut Data) -> Outcome {
 
     // The trim is planned before the edit, because it can exceed the budget.
     let trim = options.trim(data, stream, Some(id))?;
+    let format = data.format;
     let stream = data.edit(&args[1], Stream);
     Counters { last: id, added: counters.added.saturating_add(1), ..counters }.save(stream);
-    StreamEntry::insert(stream, id, fields);
+    StreamEntry::insert(stream, id, fields, format);
     trim.apply(stream);
     producers::forget_some_expired(stream, now_ms);
     if let Some(message) = message {

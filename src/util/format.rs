@@ -167,6 +167,13 @@ features! {
     RandomKeys = V7,
     /// The reply to a forwarded script can name the undeclared keys that it has read.
     ReportedReads = V7,
+    /// The memory limit applies to the charge of the keys. Members report their volumes, for the limit of the
+    /// weight, and shards tell both sizes.
+    ChargedMemory = V7,
+    /// A key may have more than 64 KiB.
+    LongKeys = V7,
+    /// An import may build a stream with XCFGSET and XNACK.
+    ImportedReleases = V7,
 }
 
 table! {
@@ -247,6 +254,12 @@ table! {
         IdempotentProducers = V7,
         /// RESTORE keeps a stream's released entries without a consumer, and its settings for producers.
         ReleasedEntriesRestored = V7,
+        /// A hash keeps the order of up to 512 fields, and one scan returns all of them.
+        LargerSmallHashes = V7,
+        /// The entries of a stream refer to lists of field names that the stream stores once.
+        SharedFieldNames = V7,
+        /// The head of a snapshot has the charge of the keys, and the limit for their weight.
+        Charges = V7,
     }
 }
 

@@ -15,5 +15,8 @@ mod serving;
 mod shards;
 #[path = "../support/mod.rs"]
 mod support;
+#[expect(dead_code, reason = "other suites use the rest")]
+#[path = "../support/templates.rs"]
+mod templates;
 mod upgrades;
 mod wire;

@@ -215,7 +215,7 @@ impl Client for Binary {
     }
 
     fn reply_to_long_key(&self) -> &'static str {
-        ""
+        "\x03\0\0\0\0\x03\0\0\0\0"
     }
 
     fn reply_to_long_value(&self) -> &'static str {
@@ -296,7 +296,7 @@ impl Client for Classic {
     }
 
     fn reply_to_long_key(&self) -> &'static str {
-        ""
+        Binary.reply_to_long_key()
     }
 
     fn reply_to_long_value(&self) -> &'static str {

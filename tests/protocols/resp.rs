@@ -326,7 +326,7 @@ impl Client for Resp2 {
     }
 
     fn reply_to_long_key(&self) -> &'static str {
-        "-ERR 65537 bytes of key exceed the limit of 65536\r\n$-1\r\n"
+        "$-1\r\n$-1\r\n"
     }
 
     fn reply_to_long_value(&self) -> &'static str {
@@ -369,7 +369,7 @@ impl Client for Resp3 {
     }
 
     fn reply_to_long_key(&self) -> &'static str {
-        "-ERR 65537 bytes of key exceed the limit of 65536\r\n_\r\n"
+        "_\r\n_\r\n"
     }
 
     fn reply_to_long_value(&self) -> &'static str {

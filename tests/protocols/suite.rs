@@ -168,7 +168,7 @@ pub fn large() -> Bytes {
 }
 
 /// The length of the longest key.
-pub const KEY_BYTES: usize = 64 << 10;
+pub const KEY_BYTES: usize = 256 << 10;
 
 /// The length of the longest value.
 pub const VALUE_BYTES: usize = 16 << 20;

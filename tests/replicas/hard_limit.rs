@@ -83,6 +83,11 @@ fn used_bytes(cluster: &Cluster) -> u64 {
     cluster.nodes[&cluster.leader().unwrap()].router.group().fsm().memory_bytes()
 }
 
+/// The weight, which has the memory limit too while no node has measured its volume.
+fn weight_bytes(cluster: &Cluster) -> u64 {
+    cluster.nodes[&cluster.leader().unwrap()].router.group().fsm().size().weight_bytes
+}
+
 fn evicted(cluster: &Cluster) -> u64 {
     cluster.nodes.values().map(|node| node.router.counts().evicted).sum()
 }
@@ -164,7 +169,7 @@ fn a_full_cache_opens_sessions_up_to_half_of_the_reserve() {
     let Reply::SessionOpened { session } = replies[0] else { panic!("{:?}", replies[0]) };
     assert!(is_out_of_memory(&replies[ATTEMPTS - 1]));
     let half_bytes = LIMIT_BYTES + RESERVE_BYTES / 2;
-    assert!((half_bytes - 1000..=half_bytes).contains(&used_bytes(&cluster)));
+    assert!((half_bytes - 1000..=half_bytes).contains(&weight_bytes(&cluster)));
 
     let delete = Request::Run {
         batch: Batch::of(Command::Delete(Key::new("page0"))),
@@ -456,7 +461,7 @@ fn writes_go_on_while_keys_are_evicted_down_to_a_lowered_limit() {
     done(&mut cluster, [together(keys.collect())]);
     lower_limit(&mut cluster, LIMIT_BYTES);
     assert_eq!(done(&mut cluster, [set("new", "v")]), 1);
-    assert!(used_bytes(&cluster) > CEILING_BYTES, "the write has waited for all evictions");
+    assert!(weight_bytes(&cluster) > CEILING_BYTES, "the write has waited for all evictions");
 }
 
 #[test]

@@ -67,6 +67,7 @@ mod users;
 mod waiting;
 mod waiting_reads;
 mod watches;
+mod weights;
 mod windows;
 mod without_entry;
 mod wrong_disks;

@@ -121,6 +121,9 @@ logs! {
     active_times_in_dump,
     idempotent_producers,
     released_entries_restored,
+    larger_small_hashes,
+    shared_field_names,
+    weights_in_sessions,
 }
 
 /// A session stores neither a large reply nor the error that replaces it. So in format 1, the limit

@@ -178,7 +178,7 @@ fn the_status_warns_of_a_script_at_a_limit_but_not_of_one_with_an_error() {
     assert_eq!(fail_thrice("error('mistake')", "mistake"), 0);
     assert_eq!(fail_thrice("redis.call('FLUSHALL')", "not applied"), 0);
     assert_eq!(fail_thrice("return ('x'):rep(2^25)", "over 20 MiB"), 1);
-    assert_eq!(fail_thrice("redis.call('SET', ('x'):rep(1e5), 1)", "not applied"), 2);
+    assert_eq!(fail_thrice("redis.call('SET', ('x'):rep(1e6), 1)", "not applied"), 2);
     assert_eq!(fail_thrice("while true do end", "ran for more than"), 3);
 }
 

@@ -480,6 +480,10 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::ExceededBoundKept, "sim", "a_flush_is_taken_after_computed"),
     (Mutant::DeletesTakeReserve, "sim", "deletes_leave_room"),
     (Mutant::FollowerHidesReserve, "sim", "deletes_leave_room"),
+    (Mutant::WeightUnlimited, "replicas", "weights::the_smallest_volume"),
+    (Mutant::SmallVolumeEvicts, "replicas", "weights::a_volume_that_becomes"),
+    (Mutant::UnpackingUncounted, "replicas", "weights::writes_that_unpack"),
+    (Mutant::ScriptsAddOnlyWeight, "replicas", "weights::a_script_that_replaces"),
     (Mutant::ClearKeepsSession, "own_clients", "a_clear_with_an_unknown"),
     (Mutant::ReadRepeatedBehindWrite, "own_clients", "random_pipelines"),
     (Mutant::RestoreBelowEarlierRestore, "lib", "a_later_restore_begins_higher"),
@@ -510,6 +514,9 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::OldDumpHasActiveTimes, "replicas", "replay::active_times_in_dump"),
     (Mutant::OldAddKnowsProducers, "replicas", "replay::idempotent_producers"),
     (Mutant::OldRestoreKeepsReleases, "replicas", "replay::released_entries_restored"),
+    (Mutant::OldHashesLarger, "replicas", "replay::larger_small_hashes"),
+    (Mutant::OldEntriesShareNames, "replicas", "replay::shared_field_names"),
+    (Mutant::EntriesShowCharge, "replicas", "replay::weights_in_sessions"),
 ];
 
 /// Builds a test target with the hooks, and returns the path of its binary.

@@ -359,14 +359,15 @@ fn no_crash_of_a_node_that_frees_itself_loses_a_write() {
         let mut node = Node::open(&disk, NEVER);
         node.run_ms(1000);
         assert!(disk.used_bytes() < used_bytes - DATA_BYTES, "the node has freed itself");
-        let state_hash = node.status().state_hash;
 
         for at in (0..=disk.operations()).step_by(few_or_all(7, 1)) {
             for crash in [Crash::Lost, Crash::Kept, Crash::Killed, Crash::Torn(at as u64)] {
                 let context = format!("{snapshots}, {crash:?} after {at}: {}", disk.operation(at));
                 let mut node = Node::open(&disk.image(at, crash), NEVER);
-                assert_eq!(node.get((writes - 1) % KEYS), Some(value(writes - 1)), "{context}");
-                assert_eq!(node.status().state_hash, state_hash, "{context}");
+                for seed in writes - KEYS..writes {
+                    assert_eq!(node.get(seed % KEYS), Some(value(seed)), "{context}");
+                }
+                assert_eq!(node.status().keys, KEYS, "{context}");
             }
         }
     }

@@ -51,6 +51,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use raftcache::client::Error;
 use raftcache::request::call::ImportMode;
 use raftcache::request::shards::{Map, Shard};
+use raftcache::util::format::Format;
 use serde_json::json;
 
 use crate::across;
@@ -190,7 +191,8 @@ pub async fn run(session: &mut Session, plan: &Import) -> Outcome {
         check_floor(&mut client_of(&session.options, shard)).await?;
     }
 
-    let format = session.client.version().await?.format;
+    // If the cluster doesn't tell its format, it still refuses what it can't store.
+    let format = session.client.version().await.map_or(Format::NEWEST, |version| version.format);
     let options = &session.options;
     let addresses =
         options.addr.iter().cloned().chain(members.into_iter().map(|member| member.client_address));
@@ -423,7 +425,7 @@ impl Job<'_> {
         }
         Failure::Condition(format!(
             "{failure} The data doesn't fit, so only some of its keys are imported: raise maxmemory, \
-             and import it again. {BOTH_CHOICES}"
+             or enlarge the volume if `cachecli status` names one, and import it again. {BOTH_CHOICES}"
         ))
     }
 

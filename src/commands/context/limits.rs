@@ -3,7 +3,7 @@
 /// The largest sizes of requests and replies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// The name of a key.
+    /// The name of a key. A stored key has a lower limit.
     pub key_bytes: usize,
     /// A value.
     pub value_bytes: usize,
@@ -20,7 +20,7 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            key_bytes: 64 << 10,
+            key_bytes: 16 << 20,
             value_bytes: 16 << 20,
             name_bytes: 1 << 10,
             batch_commands: 10_000,

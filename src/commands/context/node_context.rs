@@ -79,6 +79,10 @@ pub struct NodeInfo {
     pub usage: ProcessUsage,
     /// The largest size that the data set has had since the start, in bytes.
     pub peak_memory_bytes: u64,
+    /// The present weight of the data set.
+    pub weight_bytes: u64,
+    /// The limit for that weight, or 0 if there is none.
+    pub weight_limit_bytes: u64,
     /// The memory limit and eviction policy that are in force.
     pub memory: MemoryLimit,
     /// Number of keys that this node evicted.

@@ -268,6 +268,8 @@ fn memory(InfoFacts { node, status, .. }: &InfoFacts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
         ("maxmemory_policy", &node.memory.eviction.name()),
         ("used_memory_dataset", &used_bytes),
+        ("raft_weight", &node.weight_bytes),
+        ("raft_weight_limit", &node.weight_limit_bytes),
         ("mem_fragmentation_ratio", &format_args!("{ratio:.2}")),
         ("mem_fragmentation_bytes", &resident_bytes.saturating_sub(used_bytes)),
         ("mem_clients_normal", &node.buffered_bytes),

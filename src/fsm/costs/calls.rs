@@ -14,15 +14,15 @@
 use super::demand::{Demand, Keys, SHORT_REPLY_BYTES, STEP};
 use super::forecast::{Forecast, Growth, Measuring, Reserve, Sum};
 use super::sizes::{Addition, Bound, LEAST_ROW_BYTES, MAX_BYTES, SMALL_BYTES, Size, SizeChange};
-use crate::fsm::data::item::OVERHEAD_BYTES;
+use crate::fsm::data::item::{Item, OVERHEAD_BYTES};
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
 use crate::fsm::execution::call::ROW_COST_BYTES;
 use crate::fsm::execution::view::View;
 use crate::fsm::state::Fsm;
 use crate::request::{Access, Call, Category, Key};
-use crate::types::base::members::SMALL;
+use crate::types::base::members::SMALL_HASH;
 use crate::types::hidden::{import, outbox, subscriptions};
-use crate::types::{Budget, Content, Flags, Reach};
+use crate::types::{Budget, Content, FIELD_NAMES_BYTES, Flags, Reach};
 
 /// The memory that an argument is expected to take in a row, besides its bytes and its length.
 const LIKELY_ARG_BYTES: u64 = 16;
@@ -69,7 +69,7 @@ const STEPS_FOR_STRING: u64 = 96;
 const WORK_PER_BITMAP_BYTE: u64 = 4;
 
 /// The most rows that the live fields of a small hash have: one for each value and each expiry time.
-const SMALL_HASH_ROWS: u64 = 2 * SMALL as u64;
+const SMALL_HASH_ROWS: u64 = 2 * SMALL_HASH as u64;
 
 /// What the elements of a type cost.
 struct Prices {
@@ -93,11 +93,12 @@ impl Prices {
     /// A member may come with its distance, its hash and its position.
     const GEO: Self = Self { reply_bytes_per_row: 160, ..Self::USUAL };
 
-    /// An empty field of an entry is stored in one byte, takes five in a reply, and may cost a step.
+    /// An empty field of an entry is stored in one byte, takes five in a reply, and may cost a step. An
+    /// empty value can bring a shared name with it.
     const STREAM: Self = Self {
         steps_per_row: 8,
-        reply_bytes_per_row: 256,
-        reply_bytes_per_byte: 5,
+        reply_bytes_per_row: 256 + FIELD_NAMES_BYTES as u64,
+        reply_bytes_per_byte: 10,
         work_per_reply_byte: STEP / 5 + 2 * PASSES_OVER_BYTES,
     };
 
@@ -167,6 +168,8 @@ impl Forecast {
             let mut change = by_args;
             // A small collection may become a tree, and then counts for up to `SMALL_BYTES`.
             sum.cost.growth.max_bytes += change.added.bytes + SMALL_BYTES;
+            // A packed one may be unpacked.
+            sum.cost.growth.max_bytes += fsm.find(key).map_or(0, Item::unpacking_bytes);
             change.added.likely_bytes = likely_bytes;
 
             if delivered_rows > 0 {

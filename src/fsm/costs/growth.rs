@@ -24,8 +24,8 @@ impl Action {
     }
 }
 
-/// Estimates how many bytes a batch adds to the data set, in the units of
-/// [`Fsm::memory_bytes`](crate::fsm::Fsm::memory_bytes), as if all of its keys were new. Reads,
+/// Estimates how many bytes a batch adds to the data set, by their
+/// [weight](crate::fsm::data::item), as if all of its keys were new. Reads,
 /// deletes and changes of an expiry time count as 0, because they must be possible when memory is
 /// full.
 pub fn growth_bytes(batch: &Batch) -> u64 {

@@ -27,7 +27,8 @@ use crate::fsm::entries::command::{Action, Proposal};
 use crate::fsm::state::Fsm;
 use crate::request::command::offsets_between;
 use crate::request::{Access, Batch, Call, Command, Key, Many, Verb};
-use crate::types::{Content, Flags};
+use crate::types::collection::Kind;
+use crate::types::{FIELD_NAMES_BYTES, Flags};
 
 /// The size that stands for a reply that would take too long to measure. Sums of it can't overflow.
 const HUGE_BYTES: usize = 64 << 20;
@@ -379,8 +380,7 @@ impl ReplyForecast<'_> {
 
     /// The size that a key of any type may have when the request runs.
     fn key_bytes(&self, key: &Key) -> usize {
-        self.measure(key, |item| item.memory_bytes() as usize)
-            .max(self.unapplied(key).total_bytes())
+        self.measure(key, readable_bytes).max(self.unapplied(key).total_bytes())
     }
 
     /// The size of the keys whose content a call may store in another.
@@ -401,13 +401,13 @@ impl ReplyForecast<'_> {
         if keys.len() > MAX_LISTED_KEYS {
             return HUGE_BYTES;
         }
-        keys.iter().map(|(key, _)| self.measure(key, |item| item.memory_bytes() as usize)).sum()
+        keys.iter().map(|(key, _)| self.measure(key, readable_bytes)).sum()
     }
 
     /// The size of this many average elements of a stored collection.
     fn elements_bytes(&self, key: &Key, count: usize) -> usize {
         self.measure(key, |item| {
-            let bytes = item.memory_bytes() as usize;
+            let bytes = readable_bytes(item);
             if item.string_len() > 0 {
                 return 0;
             }
@@ -415,8 +415,7 @@ impl ReplyForecast<'_> {
                 return bytes;
             }
 
-            let Content::Rows(_, rows) = item.object().content else { return 0 };
-            (bytes / rows.len().max(1)).saturating_mul(count).min(bytes)
+            (bytes / item.count_rows().max(1)).saturating_mul(count).min(bytes)
         })
     }
 
@@ -485,4 +484,10 @@ impl ReplyForecast<'_> {
 /// The size of `count` keys, given the size of the first [`MAX_LISTED_KEYS`] of them.
 fn extrapolate(first_bytes: usize, count: usize) -> usize {
     first_bytes.saturating_mul(count.max(MAX_LISTED_KEYS)) / MAX_LISTED_KEYS
+}
+
+/// The size of a stored value with the field names that the entries of a stream share.
+fn readable_bytes(item: Item) -> usize {
+    let entries = if item.kind() == Kind::Stream { item.count_rows() } else { 0 };
+    item.weight_bytes() as usize + entries * FIELD_NAMES_BYTES
 }

@@ -16,7 +16,7 @@ use crate::fsm::data::item::Item;
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
 use crate::request::Key;
-use crate::types::collection::{Kind, Rows};
+use crate::types::collection::Kind;
 use crate::util::encoding::digest;
 
 /// No bound for a key or a command is higher, so that sums of bounds can't overflow.
@@ -35,7 +35,7 @@ pub(super) const ANY_KEY: u64 = 0;
 /// Upper bounds on a value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Bound {
-    /// Its memory.
+    /// Its weight, which is never below its memory.
     pub bytes: u64,
     /// Its length, if it is a string.
     pub string_bytes: u64,
@@ -60,7 +60,7 @@ impl Bound {
         if item.form() == Form::PLAIN {
             return Self::of_string(item.string_len() as u64);
         }
-        let bytes = item.memory_bytes();
+        let bytes = item.weight_bytes();
         if item.is_lent() {
             return Self::of_memory(bytes);
         }
@@ -68,14 +68,15 @@ impl Bound {
             return Self { bytes, ..Self::of_string(item.string_len() as u64) };
         }
 
-        let (rows, longest_row_bytes) = match item.tree {
-            Some(tree) => (tree.len(), tree.longest_row_bytes()),
-            None => (Rows::count_flat(item.value()), item.value().len()),
+        let longest_row_bytes = match item.tree {
+            Some(tree) => tree.longest_row_bytes(),
+            None if item.form().is_tree() => bytes as usize,
+            None => item.value_len(),
         };
         Self {
             bytes,
             string_bytes: 0,
-            rows: rows as u64,
+            rows: item.count_rows() as u64,
             longest_row_bytes: longest_row_bytes as u64,
         }
     }

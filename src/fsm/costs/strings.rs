@@ -8,7 +8,7 @@ use super::calls::growth_by_args;
 use super::demand::{Demand, Keys, SHORT_REPLY_BYTES};
 use super::forecast::{Forecast, Growth, Measuring, Reserve, Sum};
 use super::sizes::{ANY_KEY, Addition, Bound, KeySizes, SMALL_BYTES, Size, SizeChange};
-use crate::fsm::data::item::{DEADLINE_BYTES, OVERHEAD_BYTES};
+use crate::fsm::data::item::{DEADLINE_BYTES, MAX_HEAD_GROWTH_BYTES, OVERHEAD_BYTES};
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::command::{DECIMAL_BYTES, INTEGER_BYTES};
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
@@ -120,7 +120,7 @@ impl Forecast {
     ) {
         // The zeros in front of a SETRANGE depend on the stored string, so `follow_part` adds them.
         let likely_bytes = growth_of(command) - gap_bytes(command);
-        let by_args = Growth { likely_bytes, max_bytes: likely_bytes + DEADLINE_BYTES };
+        let by_args = Growth { likely_bytes, max_bytes: likely_bytes + MAX_HEAD_GROWTH_BYTES };
         sum.cost.work_bytes += likely_bytes;
 
         match command {
@@ -301,5 +301,5 @@ fn clearing_bytes(fsm: &Fsm, only: Option<u8>) -> u64 {
     let cleared = (0..DATABASES).filter(|&db| only.is_none_or(|only| only == db));
     let small = cleared.filter(|&db| fsm.store.is_cleared_key_by_key(db));
     let totals = small.map(|db| fsm.store.totals_of(db));
-    totals.map(|totals| totals.keys * COMMAND_COST_BYTES as u64 + totals.memory_bytes).sum()
+    totals.map(|totals| totals.keys * COMMAND_COST_BYTES as u64 + totals.size.weight_bytes).sum()
 }

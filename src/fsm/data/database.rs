@@ -1,10 +1,11 @@
 //! One database: its keys, their expiry times and its totals.
 //!
 //! A [`Database`] has a hash table ([`Slots`]), an expiry index and three totals: the number of
-//! keys, their memory and their hash. Each write updates the totals, so reading them is cheap. They
+//! keys, their size and their hash. Each write updates the totals, so reading them is cheap. They
 //! depend only on the stored items, so they are equal on all nodes.
 
 use super::expiry::{ExpiryEntry, ExpiryIndex};
+use super::footprint::Footprint;
 use super::hash_table::{ItemPosition, Slots};
 use super::hasher::Hasher;
 use super::item::{Item, NEVER};
@@ -16,8 +17,8 @@ use crate::request::DATABASES;
 pub struct Totals {
     /// The number of keys, including expired keys that are not removed yet.
     pub keys: u64,
-    /// The memory that the keys take.
-    pub memory_bytes: u64,
+    /// Their size.
+    pub size: Footprint,
     /// The sum of the items' hashes, modulo 2^64. It doesn't depend on the order of the items.
     pub hash: u64,
 }
@@ -26,18 +27,23 @@ impl Totals {
     /// The totals of a single item with this hash.
     #[inline]
     pub(in crate::fsm) fn of(item: Item, hash: u64) -> Self {
-        Self { keys: 1, memory_bytes: item.memory_bytes(), hash }
+        Self { keys: 1, size: Footprint::of(item), hash }
+    }
+
+    /// The totals as a snapshot has them, which is without the charge.
+    pub(in crate::fsm) fn canonical(self) -> Self {
+        Self { size: Footprint { charge_bytes: 0, ..self.size }, ..self }
     }
 
     pub(in crate::fsm) fn add(&mut self, other: Self) {
         self.keys += other.keys;
-        self.memory_bytes += other.memory_bytes;
+        self.size += other.size;
         self.hash = self.hash.wrapping_add(other.hash);
     }
 
     fn subtract(&mut self, other: Self) {
         self.keys -= other.keys;
-        self.memory_bytes -= other.memory_bytes;
+        self.size -= other.size;
         self.hash = self.hash.wrapping_sub(other.hash);
     }
 
@@ -45,7 +51,7 @@ impl Totals {
     pub(in crate::fsm) fn include(&mut self, db: usize, other: Self) {
         if db < DATABASES.into() {
             self.keys = self.keys.saturating_add(other.keys);
-            self.memory_bytes = self.memory_bytes.saturating_add(other.memory_bytes);
+            self.size += other.size;
         }
         self.hash = self.hash.wrapping_add(other.hash);
     }
@@ -145,7 +151,7 @@ impl Database {
         if let Some(entry) = share.member_expiry {
             self.member_expiry.insert(entry);
         }
-        *self.slots.memory_bytes_mut(found) += share.totals.memory_bytes;
+        *self.slots.size_mut(found) += share.totals.size;
     }
 
     /// Removes an item from the totals and the index, before it changes or is deleted.
@@ -158,6 +164,6 @@ impl Database {
         if let Some(entry) = share.member_expiry {
             self.member_expiry.remove(entry);
         }
-        *self.slots.memory_bytes_mut(found) -= share.totals.memory_bytes;
+        *self.slots.size_mut(found) -= share.totals.size;
     }
 }

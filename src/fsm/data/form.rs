@@ -2,19 +2,19 @@
 //!
 //! ```text
 //! flat | the leaf with all rows …                 | expiry |
-//! tree | hash of the rows u64 | their memory u64  | expiry |
+//! tree | hash of the rows u64 | their weight u64  | expiry |
 //!
 //! expiry, only if a member expires | earliest expiry time u64 | time when no member is left u64 |
 //! ```
 //!
-//! So the record alone gives the hash, the memory and the expiry times of its key, even while a
+//! So the record alone gives the hash, the weight and the expiry times of its key, even while a
 //! worker thread has the tree.
 
 use std::borrow::Cow;
 
 use crate::types::collection::{DEADLINES, Kind, Rows, Totals};
 
-const PAIR_BYTES: usize = 16;
+pub(super) const PAIR_BYTES: usize = 16;
 
 /// Five bits that say what the value of a record is. They are 0 for a plain string.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl Form {
         let pair = |a: u64, b: u64| [a.to_le_bytes(), b.to_le_bytes()].concat();
         let (mut bits, mut value) = match rows.flat().filter(|_| kind != Kind::String) {
             Some(leaf) => (0, Cow::Borrowed(leaf)),
-            None => (Self::TREE, pair(rows.totals().hash, rows.totals().memory_bytes).into()),
+            None => (Self::TREE, pair(rows.totals().hash, rows.totals().weight_bytes).into()),
         };
 
         let timed = if kind == Kind::Hash { rows.section(DEADLINES) } else { 0..0 };
@@ -82,8 +82,8 @@ impl Form {
 
     /// The totals in the value of a tree.
     pub fn totals(self, value: &[u8]) -> Totals {
-        let [hash, memory_bytes] = last_pair(self.body(value));
-        Totals { hash, memory_bytes }
+        let [hash, weight_bytes] = last_pair(self.body(value));
+        Totals { hash, weight_bytes }
     }
 }
 

@@ -31,12 +31,12 @@ use smallvec::SmallVec;
 use self::leaf::{Leaf, LeafEntry};
 use self::occupied::Occupied;
 pub(crate) use self::usage::Sampled;
+use super::footprint::Footprint;
 use super::hasher::Hasher;
 use super::heap::{COMPACTION_STEPS_PER_WRITE, CompactionStep, Heap, Location};
 use super::item::{Item, NewItem};
 use super::key_hash::{KeyHash, SLOTS};
 use super::prefetched::Prefetched;
-use crate::request::shards::SlotSize;
 use crate::types::collection::Rows;
 
 /// A leaf is split when the average number of items per leaf exceeds this.
@@ -78,8 +78,7 @@ fn locate_rank(key_counts: impl Iterator<Item = usize>, mut rank: usize) -> Opti
 struct Slot {
     leaves: SmallVec<Leaf, 1>,
     keys: usize,
-    /// The memory of its items, as the totals of the database count it.
-    memory_bytes: u64,
+    size: Footprint,
 }
 
 impl Slot {
@@ -183,15 +182,14 @@ impl Slots {
         Some(ItemPosition { slot, leaf, position })
     }
 
-    /// The number of keys in a slot, and their memory.
-    pub fn size_of(&self, slot: usize) -> SlotSize {
-        let Slot { keys, memory_bytes, .. } = self.slots[slot];
-        SlotSize { keys: keys as u64, memory_bytes }
+    /// The number of keys in a slot, and their size.
+    pub fn size_of(&self, slot: usize) -> (usize, Footprint) {
+        (self.slots[slot].keys, self.slots[slot].size)
     }
 
-    /// The memory of the slot that an item is in, which the database keeps up to date.
-    pub fn memory_bytes_mut(&mut self, found: ItemPosition) -> &mut u64 {
-        &mut self.slots[found.slot].memory_bytes
+    /// The size of the slot that an item is in, which the database keeps up to date.
+    pub fn size_mut(&mut self, found: ItemPosition) -> &mut Footprint {
+        &mut self.slots[found.slot].size
     }
 
     /// The item at a position.
@@ -251,9 +249,20 @@ impl Slots {
     }
 
     /// Changes the expiry time and the version of an item.
-    pub fn set_deadline(&mut self, found: ItemPosition, deadline_ms: u64, version: u64) {
-        let item = self.leaf(found).entries[found.position].item();
-        self.heap.set_deadline(item, deadline_ms, version);
+    pub fn set_deadline(
+        &mut self,
+        key_hash: KeyHash,
+        found: ItemPosition,
+        deadline_ms: u64,
+        version: u64,
+    ) {
+        let entry = &mut self.slots[found.slot].leaves[found.leaf].entries[found.position];
+        let old = entry.item();
+        let location = self.heap.set_deadline(old, deadline_ms, version);
+        *entry = LeafEntry::new(key_hash, location);
+        if location != old {
+            self.compact(COMPACTION_STEPS_PER_WRITE);
+        }
     }
 
     /// Takes the rows of a tree out, or stores them again.

@@ -21,7 +21,8 @@ mod holes;
 
 use std::sync::Arc;
 
-use super::item::{Item, LARGE_BYTES, NewItem, mark_removed, set_deadline};
+use super::item::{Item, LARGE_BYTES, NewItem};
+use super::record::mark_removed;
 use crate::types::collection::{Garbage, Relocation, Rows};
 use holes::{Hole, Holes};
 
@@ -275,13 +276,22 @@ impl Heap {
         self.add(new_item)
     }
 
-    /// Changes the expiry time and the version of an item.
-    pub fn set_deadline(&mut self, at: Location, deadline_ms: u64, version: u64) {
+    /// Changes the expiry time and the version of an item, and returns its new location.
+    pub fn set_deadline(&mut self, at: Location, deadline_ms: u64, version: u64) -> Location {
+        let item = self.get(at);
+        let Some(head) = item.head_with(deadline_ms, version) else {
+            // The head of a tree is always wide, so this item is all in its record.
+            let old = item.bytes_from_start()[..item.record_bytes()].to_vec();
+            return self
+                .replace(at, &NewItem { deadline_ms, version, ..Item::small(&old).shared() });
+        };
+
         let record = match at.is_large() {
             true => Arc::make_mut(self.large_mut(at)),
             false => self.small_mut(at),
         };
-        set_deadline(record, deadline_ms, version);
+        head.write(record);
+        at
     }
 
     /// Replaces the rows of a large item.
@@ -422,7 +432,7 @@ impl Heap {
 
         let mut pages = 0;
         if let Some(tree) = self.trees.pop().flatten() {
-            pages = tree.totals().memory_bytes as usize / PAGE_BYTES;
+            pages = tree.totals().weight_bytes as usize / PAGE_BYTES;
             tree.discard(&mut self.garbage);
         }
         self.large.pop()?;

@@ -1,32 +1,30 @@
-//! The layout of a key with its value in memory.
+//! A key with its value, as its [record](super::record) holds it, and the two measures of its size.
 //!
-//! ```text
-//! | expiry time u64 | version u64 | length u32 | name … | length u32 | value … |
-//! | content hash u64, only if the value has at least HASHED_BYTES |
-//! ```
-//!
-//! A [`snapshot`](crate::fsm::snapshot) has the same bytes, without the content hash. The database is
-//! not stored in the record, because each database has a [`heap`](super::heap) of its own.
-//!
-//! The length of the name has 26 bits. The next five are the [`Form`] of the value.
+//! - The *weight* follows from the canonical form, which hashes and snapshots have. It is a part of the
+//!   state, and bounds the size in a snapshot.
+//! - The *charge* is the memory that this version needs. It depends only on the item too, but no stored or
+//!   hashed byte may depend on it. It is never above the weight.
 //!
 //! The content hash of a large value is stored, so that replacing the value or changing its expiry
-//! time doesn't require reading all of it.
+//! time doesn't require reading all of it. A packed collection begins with a summary of its canonical value:
+//!
+//! ```text
+//! flat | content hash u64 | length of the leaf u16 | packed rows … |
+//! tree | its canonical value, which is its totals  | packed rows … |
+//! ```
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use byteorder::{ByteOrder, LittleEndian};
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 
-use super::form::{Form, last_pair};
+use super::form::{Form, PAIR_BYTES, last_pair};
 use super::hash;
-use crate::types::collection::{Kind, Rows, joined, joined_len};
+pub use super::record::NEVER;
+use super::record::{Head, Record};
+use crate::types::collection::{Kind, Rows, Shape, joined, joined_len};
 use crate::types::{Content, Object};
-
-/// The expiry time of a key that doesn't expire. A key is absent when its expiry time is not later
-/// than the current time, so this value needs no special case.
-pub const NEVER: u64 = u64::MAX;
 
 /// Records of this size or more have an allocation of their own, which replies and snapshots can
 /// share.
@@ -35,33 +33,34 @@ pub const LARGE_BYTES: usize = 4096;
 /// The content hash is stored for values of this size or more.
 pub const HASHED_BYTES: usize = 256;
 
-// The offsets of the fields in a record.
-const VERSION: usize = 8;
-const NAME_LENGTH: usize = 16;
-const NAME: usize = 20;
-
-const LENGTH_BYTES: usize = 4;
 const HASH_BYTES: usize = 8;
+const FLAT_SUMMARY_BYTES: usize = HASH_BYTES + size_of::<u16>();
 
-/// A bit in the length of the name. It marks a record whose item was deleted or moved.
-const REMOVED_FLAG: u32 = 1 << 31;
-
-/// The number of bits for the length of a name.
+/// The number of bits for the length of a name in a snapshot. The next five are the [`Form`].
 pub const NAME_BITS: u32 = 26;
 
-/// The memory that a tree takes besides its rows. A part of the format of snapshots.
+/// The weight of a tree besides its rows. A part of the format of snapshots.
 const TREE_BYTES: u64 = 128;
+
+/// The charge of an item besides its record: its part of the hash table.
+const TABLE_BYTES: u64 = 16;
+
+/// The charge of an expiry time, for its entry in the expiry index. With its bytes in the record, it is its
+/// weight.
+const INDEX_BYTES: u64 = 18;
 
 // Makes the hash of a name differ from hashes of other things with the same bytes.
 const NAME_SEED: u64 = 1;
 
-/// The memory that an item takes besides its name and value: its header, its part of the hash
-/// table, and its share of the holes. Snapshots contain totals that depend on this number, so
-/// changing it means changing their format.
+/// The weight of an item besides its name and value. A part of the format of snapshots.
 pub const OVERHEAD_BYTES: u64 = 72;
 
-/// The memory that an expiry time takes, for its entry in the expiry index.
+/// The weight of an expiry time. A part of that format too.
 pub const DEADLINE_BYTES: u64 = 24;
+
+/// The most that a write adds to the weight or the charge of an item, besides its name and value: an
+/// expiry time, a wide head and a stored hash.
+pub const MAX_HEAD_GROWTH_BYTES: u64 = 48;
 
 /// The hash of a name without a secret.
 pub fn name_hash(name: &[u8]) -> u64 {
@@ -85,105 +84,137 @@ pub struct NewItem<'a> {
     pub version: u64,
     /// The form of the value.
     pub form: Form,
-    /// The rows, if the form is that of a tree.
+    /// Whether the value is that of a packed collection.
+    pub is_packed: bool,
+    /// The rows of a tree that isn't packed.
     pub tree: Option<&'a Rows>,
     /// A large record with these contents, which a new key can share.
     pub record: Option<&'a Arc<[u8]>>,
 }
 
 impl NewItem<'_> {
+    #[inline(always)]
+    fn head(&self) -> Head {
+        Head {
+            form: self.form,
+            is_packed: self.is_packed,
+            deadline_ms: self.deadline_ms,
+            version: self.version,
+            saved_bytes: self.tree.map_or(0, |tree| tree.saved_bytes(self.form.kind())),
+            name_bytes: self.name.len(),
+            value_bytes: self.value.len(),
+        }
+    }
+
     /// The length of the item's record.
+    #[inline]
     pub fn record_bytes(&self) -> usize {
-        let hash = if self.value.len() >= HASHED_BYTES { HASH_BYTES } else { 0 };
-        NAME + self.name.len() + LENGTH_BYTES + self.value.len() + hash
+        let hash_bytes = hash_bytes(self.value.len(), self.is_packed);
+        self.head().len() + self.name.len() + self.value.len() + hash_bytes
     }
 
     /// Writes the record. The slice must have the length [`NewItem::record_bytes`].
     pub fn write(&self, record: &mut [u8]) {
-        let length = |bytes: &[u8]| {
-            let length =
-                u32::try_from(bytes.len()).ok().filter(|length| length & REMOVED_FLAG == 0);
-            length.expect("the limits on names and values are far below 2 GiB")
-        };
         assert!(self.name.len() >> NAME_BITS == 0, "no request has room for such a name");
+        let head = self.head();
+        head.write(record);
 
-        let form = u32::from(self.form.0) << NAME_BITS;
-        set_deadline(record, self.deadline_ms, self.version);
-        LittleEndian::write_u32(&mut record[NAME_LENGTH..], length(self.name) | form);
-        let (name, rest) = record[NAME..].split_at_mut(self.name.len());
+        let (name, rest) = record[head.len()..].split_at_mut(self.name.len());
         name.copy_from_slice(self.name);
-
-        LittleEndian::write_u32(rest, length(self.value));
-        let (value, hash) = rest[LENGTH_BYTES..].split_at_mut(self.value.len());
+        let (value, hash) = rest.split_at_mut(self.value.len());
         value.copy_from_slice(self.value);
         if !hash.is_empty() {
             LittleEndian::write_u64(hash, content_hash(self.name, self.value));
         }
     }
+
+    /// The value of the item's packed form, if it is a small collection that isn't packed yet. `known`
+    /// has its packed rows, if a command has edited them in that form.
+    pub(super) fn packed_value(&self, known: Option<&[u8]>) -> Option<Vec<u8>> {
+        let kind = self.form.kind();
+        let is_small = || match self.tree {
+            Some(tree) => tree.is_small_tree(kind),
+            None => Rows::is_worth_packing(kind, self.value),
+        };
+        if self.is_packed || self.form.is_timed() || !is_small() {
+            return None;
+        }
+
+        let unpacked_bytes = self.tree.map_or(self.value.len(), Rows::size_bytes);
+        let mut packed = Vec::with_capacity(PAIR_BYTES + known.map_or(unpacked_bytes, <[u8]>::len));
+        if self.tree.is_some() {
+            packed.extend_from_slice(self.value);
+        } else {
+            packed.put_u64_le(content_hash(self.name, self.value));
+            packed.put_u16_le(self.value.len() as u16);
+        }
+
+        match (known, self.tree) {
+            (Some(rows), _) => packed.extend_from_slice(rows),
+            (None, Some(tree)) => tree.pack_tree(kind, &mut packed)?,
+            (None, None) => Rows::pack_flat(kind, self.value, &mut packed)?,
+        }
+        (self.tree.is_some() || packed.len() < unpacked_bytes).then_some(packed)
+    }
 }
 
-/// Changes the expiry time and the version in a record.
-pub fn set_deadline(record: &mut [u8], deadline_ms: u64, version: u64) {
-    LittleEndian::write_u64(record, deadline_ms);
-    LittleEndian::write_u64(&mut record[VERSION..], version);
-}
-
-/// Marks a record whose item was deleted or moved.
-pub fn mark_removed(record: &mut [u8]) {
-    record[NAME - 1] |= (REMOVED_FLAG >> 24) as u8;
+/// The length of the content hash behind a value.
+#[inline(always)]
+fn hash_bytes(value_bytes: usize, is_packed: bool) -> usize {
+    if value_bytes >= HASHED_BYTES && !is_packed { HASH_BYTES } else { 0 }
 }
 
 /// A stored key with its value, expiry time and version. It refers to a record in the heap, which
 /// other records may follow.
 #[derive(Debug, Clone, Copy)]
 pub struct Item<'a> {
-    record: &'a [u8],
+    record: Record<'a>,
     /// The allocation, if the item has one of its own.
     allocation: Option<&'a Arc<[u8]>>,
-    /// The rows of a tree, unless a call has borrowed them.
+    /// The rows of a tree, unless they are packed, or a call has borrowed them.
     pub(in crate::fsm) tree: Option<&'a Rows>,
 }
 
 impl<'a> Item<'a> {
     /// A small item, whose record is at the beginning of these bytes.
     pub fn small(record: &'a [u8]) -> Self {
-        Self { record, allocation: None, tree: None }
+        Self { record: Record(record), allocation: None, tree: None }
     }
 
     /// A large item, which has this allocation of its own.
     pub fn large(allocation: &'a Arc<[u8]>) -> Self {
-        Self { record: allocation, allocation: Some(allocation), tree: None }
+        Self { record: Record(allocation), allocation: Some(allocation), tree: None }
     }
 
     /// The record, and any others that follow it. This reads none of them.
     #[inline(always)]
     pub(super) fn bytes_from_start(self) -> &'a [u8] {
-        self.record
+        self.record.0
     }
 
     /// The log time at which the key expires, or [`NEVER`].
     #[inline(always)]
     pub fn deadline_ms(self) -> u64 {
-        LittleEndian::read_u64(self.record)
+        self.record.deadline_ms()
     }
 
     /// The version that the last write has given to the item.
     #[inline(always)]
     pub fn version(self) -> u64 {
-        LittleEndian::read_u64(&self.record[VERSION..])
+        self.record.version()
     }
 
     /// The key's name.
     #[inline(always)]
     pub fn name(self) -> &'a [u8] {
-        &self.record[NAME..][..self.name_length()]
+        let [start, end, _] = self.record.offsets();
+        &self.record.0[start..end]
     }
 
     /// The form of the value.
     #[inline(always)]
     pub fn form(self) -> Form {
-        let form_and_length = LittleEndian::read_u32(&self.record[NAME_LENGTH..]) & !REMOVED_FLAG;
-        Form((form_and_length >> NAME_BITS) as u8)
+        self.record.form()
     }
 
     /// The type of the value.
@@ -206,33 +237,70 @@ impl<'a> Item<'a> {
 
     /// Returns this item in the form in which another store can insert it.
     pub(in crate::fsm) fn shared(self) -> NewItem<'a> {
-        let form = self.form();
         NewItem {
             name: self.name(),
-            value: self.value(),
+            value: self.stored_value(),
             deadline_ms: self.deadline_ms(),
             version: self.version(),
-            form,
+            form: self.form(),
+            is_packed: self.is_packed(),
             tree: self.tree,
-            record: self.allocation().filter(|_| !form.is_tree()),
+            record: self.allocation().filter(|_| !self.has_tree()),
         }
+    }
+
+    #[inline(always)]
+    pub(in crate::fsm) fn is_packed(self) -> bool {
+        self.record.is_packed()
+    }
+
+    /// Whether the item's rows are stored beside its record.
+    #[inline(always)]
+    pub(in crate::fsm) fn has_tree(self) -> bool {
+        self.form().is_tree() && !self.is_packed()
     }
 
     /// Whether a call has taken the item's tree, so that [`Self::object`] is not available.
     pub(in crate::fsm) fn is_lent(self) -> bool {
-        self.form().is_tree() && self.tree.is_none()
+        self.has_tree() && self.tree.is_none()
     }
 
-    /// A copy of what the key holds, which shares a tree or a large string.
+    /// A copy of what the key holds, which shares a tree or a large record.
     pub(crate) fn object(self) -> Object {
         let content = match self.form() {
             Form::PLAIN => Content::String(self.value_bytes()),
-            form if form.is_tree() => {
-                Content::Rows(form.kind(), self.tree.expect("no call has the tree now").clone())
-            }
-            form => Content::Rows(form.kind(), Rows::from_flat(form.body(self.value()))),
+            form => Content::Rows(form.kind(), self.rows()),
         };
         Object { content, expiry_ms: Some(self.deadline_ms()).filter(|&ms| ms != NEVER) }
+    }
+
+    /// The rows of an item that isn't a plain string.
+    #[inline]
+    pub(in crate::fsm) fn rows(self) -> Rows {
+        let form = self.form();
+        let packed = || self.share(self.packed_rows());
+        match (self.is_packed(), form.is_tree()) {
+            (true, true) => {
+                Rows::from_packed_tree(form.kind(), packed(), form.totals(self.value()))
+            }
+            (true, false) => Rows::from_packed_flat(form.kind(), packed(), self.value_len()),
+            (false, true) => self.tree.expect("no call has the tree now").clone(),
+            (false, false) => Rows::from_flat(form.body(self.value())),
+        }
+    }
+
+    /// The number of those rows, or 0 while they are lent.
+    pub(in crate::fsm) fn count_rows(self) -> usize {
+        let is_tree = self.form().is_tree();
+        if self.is_packed() {
+            return Shape { kind: self.kind(), is_tree }.count_rows(self.packed_rows());
+        }
+        if is_tree { self.tree.map_or(0, Rows::len) } else { Rows::count_flat(self.value()) }
+    }
+
+    fn packed_rows(self) -> &'a [u8] {
+        let summary_bytes = if self.form().is_tree() { PAIR_BYTES } else { FLAT_SUMMARY_BYTES };
+        &self.stored_value()[summary_bytes..]
     }
 
     /// The earliest expiry time of a member, or [`NEVER`].
@@ -248,29 +316,50 @@ impl<'a> Item<'a> {
         self.deadline_ms().min(members_ms)
     }
 
-    /// The bytes that the record has as its value; see [`Item::form`].
     #[inline(always)]
-    pub fn value(self) -> &'a [u8] {
-        let rest = &self.record[self.value_start() - LENGTH_BYTES..];
-        &rest[LENGTH_BYTES..][..LittleEndian::read_u32(rest) as usize]
+    fn stored_value(self) -> &'a [u8] {
+        let [_, start, end] = self.record.offsets();
+        &self.record.0[start..end]
     }
 
-    /// The value for a reply. A small value is copied, and a large one shares the item's
-    /// allocation.
-    pub fn value_bytes(self) -> Bytes {
-        let value = self.value();
-        match self.allocation {
-            Some(allocation) if value.len() >= LARGE_BYTES => {
-                let start = self.value_start();
-                Bytes::from_owner(Arc::clone(allocation)).slice(start..start + value.len())
-            }
-            _ => Bytes::copy_from_slice(value),
+    /// The canonical value; see [`Item::form`]. That of a packed flat collection isn't stored.
+    #[inline(always)]
+    pub fn value(self) -> &'a [u8] {
+        debug_assert!(!self.is_packed() || self.form().is_tree(), "the leaf has to be unpacked");
+        if self.is_packed() { &self.stored_value()[..PAIR_BYTES] } else { self.stored_value() }
+    }
+
+    /// The length of the canonical value.
+    #[inline(always)]
+    pub fn value_len(self) -> usize {
+        match (self.is_packed(), self.form().is_tree()) {
+            (false, _) => self.stored_value().len(),
+            (true, false) => LittleEndian::read_u16(&self.stored_value()[HASH_BYTES..]).into(),
+            (true, true) => PAIR_BYTES,
         }
     }
 
-    /// The encoding of the item in a snapshot.
-    pub fn encoded(self) -> &'a [u8] {
-        &self.record[..self.value_start() + self.value().len()]
+    /// The value for a reply.
+    pub fn value_bytes(self) -> Bytes {
+        self.share(self.value())
+    }
+
+    /// Copies a small part of the record, and lets a large one share the item's allocation.
+    #[inline]
+    fn share(self, part: &[u8]) -> Bytes {
+        match self.allocation {
+            Some(allocation) if part.len() >= LARGE_BYTES => {
+                Bytes::from_owner(Arc::clone(allocation)).slice_ref(part)
+            }
+            _ => Bytes::copy_from_slice(part),
+        }
+    }
+
+    /// The head with this expiry time and version, if it has the length of the present one.
+    pub(super) fn head_with(self, deadline_ms: u64, version: u64) -> Option<Head> {
+        let head = Head { deadline_ms, version, ..self.record.head() };
+        let [name_start, ..] = self.record.offsets();
+        (head.len() == name_start).then_some(head)
     }
 
     /// The item's allocation, if it has one of its own.
@@ -285,22 +374,40 @@ impl<'a> Item<'a> {
 
     /// Whether the item was deleted or moved.
     pub fn is_removed(self) -> bool {
-        LittleEndian::read_u32(&self.record[NAME_LENGTH..]) & REMOVED_FLAG != 0
+        self.record.is_removed()
     }
 
     /// The length of the record.
+    #[inline(always)]
     pub fn record_bytes(self) -> usize {
-        let length = self.value().len();
-        self.value_start() + length + if length >= HASHED_BYTES { HASH_BYTES } else { 0 }
+        let [_, start, end] = self.record.offsets();
+        end + hash_bytes(end - start, self.is_packed())
     }
 
-    /// The memory that the item takes, by a formula that is the same on all nodes.
+    /// The item's weight; see the [module](self).
     #[inline(always)]
-    pub fn memory_bytes(self) -> u64 {
+    pub fn weight_bytes(self) -> u64 {
         let expiry_bytes = if self.deadline_ms() == NEVER { 0 } else { DEADLINE_BYTES };
-        let rows = || TREE_BYTES + self.form().totals(self.value()).memory_bytes;
+        let rows = || TREE_BYTES + self.form().totals(self.value()).weight_bytes;
         let tree = if self.form().is_tree() { rows() } else { 0 };
-        OVERHEAD_BYTES + expiry_bytes + tree + (self.name_length() + self.value().len()) as u64
+        OVERHEAD_BYTES + expiry_bytes + tree + (self.name().len() + self.value_len()) as u64
+    }
+
+    /// The item's charge; see the [module](self).
+    #[inline(always)]
+    pub fn charge_bytes(self) -> u64 {
+        if self.has_tree() {
+            return self.weight_bytes() - self.record.saved_bytes();
+        }
+        let expiry_bytes = if self.deadline_ms() == NEVER { 0 } else { INDEX_BYTES };
+        TABLE_BYTES + expiry_bytes + self.record_bytes() as u64
+    }
+
+    /// The most that the charge rises if a write unpacks a tree, besides what the write adds.
+    #[inline]
+    pub(in crate::fsm) fn unpacking_bytes(self) -> u64 {
+        let is_packed_tree = self.is_packed() && self.form().is_tree();
+        if is_packed_tree { self.weight_bytes() - self.charge_bytes() } else { 0 }
     }
 
     /// The item's part of the state hash.
@@ -310,27 +417,23 @@ impl<'a> Item<'a> {
         hash::words([self.content_hash(), place, self.deadline_ms(), self.version()])
     }
 
-    /// The hash of the name and the value.
+    /// The hash of the name and the canonical value.
     #[inline(always)]
     pub(in crate::fsm) fn content_hash(self) -> u64 {
+        if self.is_packed() && !self.form().is_tree() {
+            return LittleEndian::read_u64(self.stored_value());
+        }
         match self.value() {
             value if value.len() < HASHED_BYTES => content_hash(self.name(), value),
-            value => LittleEndian::read_u64(&self.record[self.value_start() + value.len()..]),
+            _ => LittleEndian::read_u64(&self.record.0[self.record.offsets()[2]..]),
         }
-    }
-
-    fn name_length(self) -> usize {
-        (LittleEndian::read_u32(&self.record[NAME_LENGTH..]) % (1 << NAME_BITS)) as usize
-    }
-
-    fn value_start(self) -> usize {
-        NAME + self.name_length() + LENGTH_BYTES
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fsm::data::record::mark_removed;
 
     fn record(name: &str, value: &[u8], deadline_ms: u64, version: u64) -> Arc<[u8]> {
         let new_item =
@@ -353,10 +456,26 @@ mod tests {
                 assert_eq!((item.deadline_ms(), item.version()), (5, 7));
                 assert_eq!(item.value_bytes(), value);
                 assert_eq!(item.record_bytes(), record.len());
-                assert_eq!(item.memory_bytes(), OVERHEAD_BYTES + DEADLINE_BYTES + 4 + size as u64);
+                assert_eq!(item.weight_bytes(), OVERHEAD_BYTES + DEADLINE_BYTES + 4 + size as u64);
                 assert_eq!(item.content_hash(), content_hash(b"name", &value), "{size}");
             }
         }
+    }
+
+    #[test]
+    fn numbers_and_lengths_of_all_sizes_are_kept_and_the_charge_stays_below_the_weight() {
+        for deadline_ms in [0, (1 << 48) - 1, 1 << 48, NEVER] {
+            for version in [0, (1 << 55) - 1, 1 << 55, u64::MAX] {
+                for name in ["".to_owned(), "n".repeat(4095), "n".repeat(4096)] {
+                    let record = record(&name, b"", deadline_ms, version);
+                    let item = Item::small(&record);
+                    assert_eq!((item.deadline_ms(), item.version()), (deadline_ms, version));
+                    assert_eq!((item.name(), item.record_bytes()), (name.as_bytes(), record.len()));
+                    assert!(item.charge_bytes() <= item.weight_bytes());
+                }
+            }
+        }
+        assert_eq!(record("name", b"value", NEVER, 1 << 52).len(), 11 + 4 + 5);
     }
 
     #[test]

@@ -17,6 +17,7 @@
 
 pub mod database;
 pub mod expiry;
+pub mod footprint;
 pub mod form;
 pub mod hash;
 pub mod hash_table;
@@ -27,6 +28,7 @@ pub mod key_hash;
 pub(crate) mod lookups;
 mod objects;
 mod prefetched;
+mod record;
 mod removals;
 pub mod store;
 pub mod walk;

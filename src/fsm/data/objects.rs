@@ -35,7 +35,7 @@ impl Store {
             Some(walk) => walk.needs(key.db, item, slots.last_snapshot(found)),
             None => false,
         };
-        if item.form().is_tree() && !is_needed {
+        if item.has_tree() && !is_needed {
             self.database_mut(key.db)?.slots.set_tree(found, None);
         }
         Some(object)
@@ -46,7 +46,7 @@ impl Store {
         if let Content::Rows(_, rows) = &object.content
             && let Some(slots) = self.database_mut(key.db).map(|database| &mut database.slots)
             && let Some(found) = slots.find(slots.key_hash(&key.name), &key.name)
-            && slots.get(found).form().is_tree()
+            && slots.get(found).has_tree()
         {
             slots.set_tree(found, Some(rows));
         }
@@ -75,7 +75,8 @@ impl Store {
             Content::Rows(kind, rows) => {
                 let (form, value) = Form::of(kind, &rows);
                 let tree = form.is_tree().then_some(&rows);
-                self.put_at(key.db, place, &NewItem { value: &value, form, tree, ..item });
+                let item = NewItem { value: &value, form, tree, ..item };
+                self.put_rows_at(key.db, place, &item, rows.packed_bytes());
             }
         }
     }

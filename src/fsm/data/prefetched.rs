@@ -6,6 +6,7 @@ use std::ops::Range;
 use super::hasher::Hasher;
 use super::key_hash::KeyHash;
 use crate::request::expected::Few;
+use crate::types::base::key::KEY_BYTES;
 
 /// A longer name isn't remembered, because copying and comparing it would save little.
 const LONGEST_NAME_BYTES: usize = 256;
@@ -27,6 +28,8 @@ impl Prefetched {
     /// Hashes names, and remembers them in place of the earlier ones.
     pub fn replace(&mut self, names: &[&[u8]], hasher: &Hasher) -> Few<KeyHash> {
         self.names.clear();
+        // A lookup can have a name of megabytes.
+        self.names.shrink_to(KEY_BYTES);
         self.hashes.clear();
         self.taken = 0;
 

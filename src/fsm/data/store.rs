@@ -23,6 +23,8 @@ use bytes::Bytes;
 
 use super::database::{Database, Totals};
 use super::expiry::{ExpiryEntry, ExpiryIndex};
+use super::footprint::Footprint;
+use super::form::Form;
 use super::hash_table::ItemPosition;
 use super::hasher::Hasher;
 use super::heap::COMPACTION_STEPS_PER_WRITE;
@@ -33,7 +35,7 @@ use super::removals::Removals;
 use super::walk::{Piece, Walk};
 use crate::request::event::{Event, Events};
 use crate::request::notification::{ALL_SHARDS, Classes, SETTING};
-use crate::request::shards::{ShardState, SlotSize};
+use crate::request::shards::ShardState;
 use crate::request::tracking::Writer;
 use crate::request::{DATABASES, Expected, Key, max_answer_bytes};
 use crate::types::base::key::HIDDEN;
@@ -200,6 +202,31 @@ impl Store {
 
     /// Does what [`Self::put`] does. If the place of the name is given, it isn't looked up again.
     pub(super) fn put_at(&mut self, db: u8, place: Option<KeyLocation>, new_item: &NewItem) {
+        if new_item.form == Form::PLAIN {
+            return self.put_record(db, place, new_item);
+        }
+        self.put_rows_at(db, place, new_item, None);
+    }
+
+    /// Does the same for a collection, which is packed if it is small. `known` has its packed rows, if
+    /// they exist already.
+    pub(super) fn put_rows_at(
+        &mut self,
+        db: u8,
+        place: Option<KeyLocation>,
+        new_item: &NewItem,
+        known: Option<&[u8]>,
+    ) {
+        if db != HIDDEN
+            && let Some(value) = &new_item.packed_value(known)
+        {
+            let packed = NewItem { value, is_packed: true, tree: None, record: None, ..*new_item };
+            return self.put_record(db, place, &packed);
+        }
+        self.put_record(db, place, new_item);
+    }
+
+    fn put_record(&mut self, db: u8, place: Option<KeyLocation>, new_item: &NewItem) {
         let is_setting = db == HIDDEN && self.cache_setting(new_item);
         if !is_setting && self.notifies() {
             self.notify_if_due(db, new_item.name);
@@ -276,7 +303,7 @@ impl Store {
         let Some(found) = database.slots.find(key_hash, &key.name) else { return };
 
         unregister(database, key.db, key_hash, found, self.walk.as_mut());
-        database.slots.set_deadline(found, deadline_ms, version);
+        database.slots.set_deadline(key_hash, found, deadline_ms, version);
         database.register(key.db, key_hash, found);
         self.note_change(key.db, &key.name, Event::Changed);
     }
@@ -299,7 +326,7 @@ impl Store {
 
         let item = self.database(db)?.slots.choose(0, 0)?;
         let name = item.name().to_vec();
-        let freed_bytes = item.memory_bytes();
+        let freed_bytes = item.weight_bytes();
 
         // One event stands for all keys.
         let events = std::mem::take(&mut self.events);
@@ -311,7 +338,7 @@ impl Store {
     /// Whether [`Self::clear_some`] removes single keys, because the database is small.
     pub(crate) fn is_cleared_key_by_key(&self, db: u8) -> bool {
         let totals = self.totals_of(db);
-        totals.keys <= SMALL_DATABASE_KEYS && totals.memory_bytes <= SMALL_DATABASE_BYTES
+        totals.keys <= SMALL_DATABASE_KEYS && totals.size.weight_bytes <= SMALL_DATABASE_BYTES
     }
 
     /// Frees memory of cleared databases and cancelled snapshots, about as much as `budget_keys`
@@ -411,8 +438,8 @@ impl Store {
             .map_or(0, |database| database.totals.keys - database.count_ended(now_ms) as u64)
     }
 
-    /// The size of a slot of database 0, with the keys that have expired but are not removed yet.
-    pub fn size_of_slot(&self, slot: usize) -> SlotSize {
+    /// The number and the size of the keys in a slot of database 0, with those that have expired but are not removed yet.
+    pub fn size_of_slot(&self, slot: usize) -> (usize, Footprint) {
         self.database(0).map(|database| database.slots.size_of(slot)).unwrap_or_default()
     }
 
@@ -452,6 +479,16 @@ impl Store {
     /// The totals of a database.
     pub fn totals_of(&self, db: u8) -> Totals {
         self.database(db).map(|database| database.totals).unwrap_or_default()
+    }
+
+    /// The size of all keys of clients.
+    #[inline]
+    pub fn size(&self) -> Footprint {
+        let mut sum = self.unloaded.size;
+        for database in self.databases.iter().take(DATABASES.into()).flatten() {
+            sum += database.totals.size;
+        }
+        sum
     }
 
     /// The totals of all databases together.
@@ -535,7 +572,7 @@ mod tests {
             store.set_deadline(&key(3, name), NEVER, 3);
         }
         assert_eq!(store.totals().keys, 6);
-        assert_eq!(store.totals().memory_bytes, 6 * (72 + 1 + 5) + 3 * 24);
+        assert_eq!(store.totals().size.weight_bytes, 6 * (72 + 1 + 5) + 3 * 24);
 
         for name in ["a", "b", "c"] {
             assert!(store.remove(3, name.as_bytes()));

@@ -25,11 +25,11 @@ use bytes::BufMut;
 
 use super::database::Database;
 use super::hash_table::Cursor;
-use super::item::Item;
+use super::item::{Item, NAME_BITS};
 use crate::request::shards::{Slots, slot_of};
 use crate::types::collection::Rows;
 
-/// A piece is full when its items count this much memory. This limits the time to encode it.
+/// A piece is full when its items weigh this much. This limits the time to encode it.
 const PIECE_BYTES: u64 = 1 << 20;
 
 /// A part of a snapshot: some items. It can be sent to another thread.
@@ -39,8 +39,8 @@ pub struct Piece {
     bytes: u64,
     /// The memory of items that only this piece keeps.
     retained_bytes: u64,
-    /// The small items, already encoded.
-    pub(in crate::fsm) encoded: Vec<u8>,
+    /// The records of the small items, each after the number of its database.
+    pub(in crate::fsm) records: Vec<u8>,
     /// The large items, by reference, with their databases.
     pub(in crate::fsm) large: Vec<(u8, Arc<[u8]>)>,
     /// Parts of trees.
@@ -64,10 +64,13 @@ impl Piece {
 
     fn push(&mut self, db: u8, item: Item) {
         self.keys += 1;
-        self.bytes += item.memory_bytes();
+        self.bytes += item.weight_bytes();
         match item.allocation() {
             Some(allocation) => self.large.push((db, Arc::clone(allocation))),
-            None => encode_item(&mut self.encoded, db, item),
+            None => {
+                self.records.push(db);
+                self.records.extend_from_slice(&item.bytes_from_start()[..item.record_bytes()]);
+            }
         }
     }
 }
@@ -151,7 +154,7 @@ impl Pieces {
         let mut count = 0;
         for row in rest.rows.range(rest.ranks.clone()).take(max_rows) {
             let was_full = piece.bytes >= PIECE_BYTES;
-            piece.bytes += row.memory_bytes();
+            piece.bytes += row.weight_bytes();
             if was_full {
                 break;
             }
@@ -176,8 +179,8 @@ impl Pieces {
         if self.filling.bytes >= PIECE_BYTES {
             // A piece that grew step by step would touch twice as many new pages. They take most of
             // the time of a large `DEL` during a snapshot.
-            let encoded = Vec::with_capacity(self.filling.encoded.capacity());
-            let next = Piece { encoded, ..Piece::default() };
+            let records = Vec::with_capacity(self.filling.records.capacity());
+            let next = Piece { records, ..Piece::default() };
             self.full.push_back(std::mem::replace(&mut self.filling, next));
         }
     }
@@ -198,9 +201,9 @@ impl Walk {
         // The walk may have a large item already, in a piece that shares its memory.
         let is_shared =
             item.allocation().is_some_and(|allocation| Arc::strong_count(allocation) > 1);
-        if (must_be_taken || is_shared) && !item.form().is_tree() {
-            self.pieces.filling.retained_bytes += item.memory_bytes();
-            self.pieces.retained_bytes += item.memory_bytes();
+        if (must_be_taken || is_shared) && !item.has_tree() {
+            self.pieces.filling.retained_bytes += item.charge_bytes();
+            self.pieces.retained_bytes += item.charge_bytes();
         }
 
         if must_be_taken {
@@ -221,7 +224,7 @@ impl Walk {
             && let Some(tree) = trees.get_mut(&(db, name.to_vec()))
             && tree.retained_bytes == 0
         {
-            tree.retained_bytes = tree.rest.rows.totals().memory_bytes;
+            tree.retained_bytes = tree.rest.rows.totals().weight_bytes;
             *retained_bytes += tree.retained_bytes;
         }
     }
@@ -234,7 +237,7 @@ impl Walk {
     /// The memory that only the walk keeps, without pieces that were returned.
     pub fn retained_bytes(&self) -> u64 {
         let cleared_bytes: u64 =
-            self.cleared.iter().map(|cleared| cleared.database.totals.memory_bytes).sum();
+            self.cleared.iter().map(|cleared| cleared.database.totals.size.charge_bytes).sum();
         cleared_bytes + self.pieces.retained_bytes
     }
 }
@@ -245,8 +248,32 @@ pub(super) fn is_old(db: u8, item: Item, version: u64, arrived: &Slots) -> bool 
         && (arrived.ranges().is_empty() || db != 0 || !arrived.has(slot_of(item.name())))
 }
 
-/// Appends an item in the encoding of a piece.
+/// Appends an item in the encoding of a piece. That of a packed tree has all its rows.
 pub(in crate::fsm) fn encode_item(buffer: &mut Vec<u8>, db: u8, item: Item) {
     buffer.put_u8(db);
-    buffer.extend_from_slice(item.encoded());
+    buffer.put_u64_le(item.deadline_ms());
+    buffer.put_u64_le(item.version());
+    buffer.put_u32_le(item.name().len() as u32 | u32::from(item.form().0) << NAME_BITS);
+    buffer.extend_from_slice(item.name());
+    buffer.put_u32_le(item.value_len() as u32);
+    if !item.is_packed() {
+        return buffer.extend_from_slice(item.value());
+    }
+
+    let rows = item.rows();
+    if let Some(leaf) = rows.flat() {
+        buffer.extend_from_slice(leaf);
+    } else {
+        buffer.extend_from_slice(item.value());
+        encode_rows(buffer, &rows, 0..rows.len());
+    }
+}
+
+/// Appends some rows of a tree in the encoding of a piece.
+pub(in crate::fsm) fn encode_rows(buffer: &mut Vec<u8>, rows: &Rows, ranks: Range<usize>) {
+    buffer.put_u32_le(ranks.len() as u32);
+    for row in rows.forward(ranks) {
+        buffer.put_u32_le(row.encoded_len() as u32);
+        row.encode(buffer);
+    }
 }

@@ -51,6 +51,7 @@ const WALL_OFFSET: u8 = 6;
 const UPDATE_MEMORY: u8 = 7;
 const CONFIGURE: u8 = 8;
 const CONFIGURE_WITH_TIMEOUT: u8 = 9;
+const UPDATE_MEMORY_WITH_VOLUME: u8 = 10;
 const SCRIPT: u8 = 16;
 const SHARD: u8 = 17;
 const SCRIPT_WITH_SEED: u8 = 18;
@@ -92,8 +93,8 @@ pub enum Action {
     },
     /// Sets the offset: the wall clock minus log time, in milliseconds.
     SetWallOffset(i64),
-    /// Gives the cluster its first memory settings. Later, it changes the flags and the machine's
-    /// limit in them, and with each flag its value.
+    /// Gives the cluster its first memory settings. Later, it changes the flags and the limits of
+    /// machines and volumes in them, and with each flag its value.
     UpdateMemory(MemorySettings),
     /// Changes the settings of the cluster, for CONFIG SET.
     Configure(SettingsChange),
@@ -237,6 +238,9 @@ impl Proposal {
             Action::OpenSession(DEFAULT_USER_ID) => buffer.put_u8(OPEN_SESSION),
             Action::OpenSession(user) => (OPEN_SESSION_OF_USER, *user).encode(buffer),
             Action::SetWallOffset(offset_ms) => (WALL_OFFSET, *offset_ms).encode(buffer),
+            Action::UpdateMemory(settings) if settings.volume_bytes != 0 => {
+                (UPDATE_MEMORY_WITH_VOLUME, *settings, settings.volume_bytes).encode(buffer);
+            }
             Action::UpdateMemory(settings) => (UPDATE_MEMORY, *settings).encode(buffer),
             Action::Configure(change) => match change.election_timeout {
                 None => (CONFIGURE, change.memory).encode(buffer),
@@ -287,6 +291,10 @@ fn decode_action(reader: &mut Reader) -> Result<Action, Malformed> {
         OPEN_SESSION_OF_USER => Action::OpenSession(reader.u64()?),
         WALL_OFFSET => Action::SetWallOffset(reader.i64()?),
         UPDATE_MEMORY => Action::UpdateMemory(Wire::decode(reader)?),
+        UPDATE_MEMORY_WITH_VOLUME => {
+            let settings = Wire::decode(reader)?;
+            Action::UpdateMemory(MemorySettings { volume_bytes: reader.u64()?, ..settings })
+        }
         CONFIGURE => Action::Configure(SettingsChange {
             memory: Wire::decode(reader)?,
             election_timeout: None,

@@ -2,7 +2,11 @@
 
 use super::import_step::step_of;
 use crate::request::{Batch, Command, Condition, DATABASES, Key, MAX_PARTS, Many, Verb, many};
-pub use crate::types::base::key::GROWN_VALUE_BYTES;
+use crate::types::Flags;
+pub use crate::types::base::key::{GROWN_VALUE_BYTES, KEY_BYTES};
+
+/// The longest key that version 0.8 stores, and so a cluster in format 6.
+pub const FORMAT_6_KEY_BYTES: usize = 64 << 10;
 
 /// The maximum number of keys that a `Scan` looks at, whatever it asks for. It continues to the end
 /// of the leaf in which it reaches this number. A part of the log's format, because entries with
@@ -28,7 +32,7 @@ pub const PATTERN_BYTES: usize = 1 << 10;
 /// nodes may differ in them. The limits on sessions must be the same on all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// The maximum length of a key's name.
+    /// The maximum length of the name of a key that a command may store. Format 6 allows less.
     pub key_bytes: usize,
     /// The maximum length of a value.
     pub value_bytes: usize,
@@ -79,7 +83,7 @@ impl SessionLimits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            key_bytes: 64 << 10,
+            key_bytes: KEY_BYTES,
             value_bytes: 16 << 20,
             batch_commands: MAX_PARTS,
             batch_bytes: 32 << 20,
@@ -97,12 +101,12 @@ impl Limits {
         // its own, so it takes the long way.
         match &batch.commands[..] {
             [Command::Get(key)] if batch.guards.is_empty() => {
-                return self.check_key(key).map(|_| ());
+                return self.check_key(key, KeyUse::Finds).map(|_| ());
             }
             [Command::Set { key, value, condition: Condition::Always, .. }]
                 if batch.guards.is_empty() =>
             {
-                let bytes = self.check_key(key)? + self.check_value(value)?;
+                let bytes = self.check_key(key, KeyUse::Stores)? + self.check_value(value)?;
                 return check_limit("bytes in a batch", bytes, self.batch_bytes);
             }
             [call @ Command::Call(_)] if batch.guards.is_empty() && step_of(call).is_none() => {
@@ -119,7 +123,7 @@ impl Limits {
 
         let mut bytes = 0;
         for guard in &batch.guards {
-            bytes += self.check_key(&guard.key)?;
+            bytes += self.check_key(&guard.key, KeyUse::Finds)?;
         }
         for command in &batch.commands {
             bytes += self.check_command(command)?;
@@ -134,14 +138,15 @@ impl Limits {
         if let Command::Many(many) = command {
             let [name_bytes, value_bytes] = many.longest();
             check_db(many.db())?;
-            check_limit("bytes of key", name_bytes, self.key_bytes)?;
+            self.check_name(name_bytes, KeyUse::of(command))?;
             check_limit("bytes of value", value_bytes, self.value_bytes)?;
             return Ok(many.content_bytes());
         }
 
         if let Command::Call(call) = command {
-            for (key, _) in call.named_keys() {
-                self.check_key(key)?;
+            let key_use = KeyUse::of(command);
+            for (key, access) in call.named_keys() {
+                self.check_key(key, if access.writes() { key_use } else { KeyUse::Finds })?;
             }
             return call.args().from(0).map(|arg| self.check_value(arg)).sum();
         }
@@ -155,7 +160,8 @@ impl Limits {
 
         let mut bytes = 0;
         let mut result = Ok(());
-        command.each_key(&mut |key| match self.check_key(key) {
+        let key_use = KeyUse::of(command);
+        command.each_key(&mut |key| match self.check_key(key, key_use) {
             Ok(length) => bytes += length,
             Err(reason) => result = Err(reason),
         });
@@ -169,15 +175,41 @@ impl Limits {
         result.map(|()| bytes)
     }
 
-    fn check_key(&self, key: &Key) -> Result<usize, String> {
+    fn check_key(&self, key: &Key, key_use: KeyUse) -> Result<usize, String> {
         check_db(key.db)?;
-        check_limit("bytes of key", key.name.len(), self.key_bytes)?;
+        self.check_name(key.name.len(), key_use)?;
         Ok(key.name.len())
+    }
+
+    fn check_name(&self, bytes: usize, key_use: KeyUse) -> Result<(), String> {
+        let limit = if key_use == KeyUse::Stores { self.key_bytes } else { self.value_bytes };
+        check_limit("bytes of key", bytes, limit)
     }
 
     fn check_value(&self, value: &[u8]) -> Result<usize, String> {
         check_limit("bytes of value", value.len(), self.value_bytes)?;
         Ok(value.len())
+    }
+}
+
+/// What a command may do with a key that is absent. One with a longer name than the limit always is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum KeyUse {
+    Finds,
+    Stores,
+}
+
+impl KeyUse {
+    fn of(command: &Command) -> Self {
+        let stores = |step: &Command| match step {
+            Command::Call(call) => {
+                call.definition().has(Flags::GROWS) || call.definition().uses_reserve
+            }
+            Command::Many(many) => many.verb() == Verb::Set,
+            Command::Delete(_) | Command::Expire { .. } | Command::ExpireOnly { .. } => false,
+            _ => step.is_write(),
+        };
+        if command.steps().iter().any(stores) { Self::Stores } else { Self::Finds }
     }
 }
 
@@ -299,22 +331,32 @@ mod tests {
         };
 
         let only = Only::IfAny;
-        let with_key: [&dyn Fn(usize) -> Command; 10] = [
-            &|n| Command::Deadline(name(n)),
+        let with_key: [&dyn Fn(usize) -> Command; 7] = [
             &|n| append(n, 0),
             &|n| Command::SetRange { key: name(n), offset: 0, value: bytes(0) },
             &|n| Command::IncrementFloat { key: name(n), by: bytes(0) },
-            &|n| Command::ExpireOnly { key: name(n), expiry: Expiry::AtMs(1), only },
             &|n| Command::Rename { from: name(n), to: name(0), replace: true },
             &|n| Command::Rename { from: name(0), to: name(n), replace: true },
             &|n| Command::Copy { from: name(0), to: name(n), replace: true },
-            &|n| when(vec![(n, 0)], vec![]),
             &|n| when(vec![], vec![append(0, 0), append(n, 0)]),
         ];
         for with_key in with_key {
             assert_eq!(limited(with_key(4)), Ok(()));
             let reason = "5 bytes of key exceed the limit of 4";
             assert_eq!(limited(with_key(5)), Err(reason.to_owned()), "{:?}", with_key(5));
+        }
+
+        // A key that can't be stored is absent, and its name is limited like a value.
+        let finding_key: [&dyn Fn(usize) -> Command; 4] = [
+            &|n| Command::Deadline(name(n)),
+            &|n| Command::Delete(name(n)),
+            &|n| Command::ExpireOnly { key: name(n), expiry: Expiry::AtMs(1), only },
+            &|n| when(vec![(n, 0)], vec![]),
+        ];
+        for with_key in finding_key {
+            assert_eq!(limited(with_key(8)), Ok(()));
+            let reason = "9 bytes of key exceed the limit of 8";
+            assert_eq!(limited(with_key(9)), Err(reason.to_owned()), "{:?}", with_key(9));
         }
 
         let with_value: [&dyn Fn(usize) -> Command; 6] = [
@@ -371,7 +413,7 @@ mod tests {
         assert_eq!(check(vec![set(4, 8, Condition::Always), Command::Clear { db: None }]), Ok(()));
 
         let refused = |commands, reason: &str| assert_eq!(check(commands), Err(reason.to_owned()));
-        refused(vec![Command::Get(Key::new("12345"))], "5 bytes of key exceed the limit of 4");
+        refused(vec![set(5, 0, Condition::Always)], "5 bytes of key exceed the limit of 4");
         let value = "9 bytes of value exceed the limit of 8";
         refused(vec![set(1, 9, Condition::Always)], value);
         refused(vec![set(1, 1, Condition::IfValue(vec![0; 9].into()))], value);

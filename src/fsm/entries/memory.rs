@@ -6,7 +6,7 @@
 //! ```
 
 use crate::request::{MemoryLimit, MemoryValues};
-use crate::util::encoding::{Malformed, Reader, WireEnum, wire_structs};
+use crate::util::encoding::{Malformed, Reader, Wire, WireEnum};
 
 /// The memory settings of the cluster, and what they were derived from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,10 +18,20 @@ pub struct MemorySettings {
     pub flags: MemoryValues,
     /// The limit of the smallest machine that can hold the data set.
     pub machine_bytes: u64,
+    /// The weight that the smallest volume holds, or 0 while that is unknown, as it is before format 7. It is
+    /// encoded apart from the other fields.
+    pub volume_bytes: u64,
 }
 
-wire_structs! {
-    MemorySettings { values, flags, machine_bytes }
+impl Wire for MemorySettings {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        (self.values, self.flags, self.machine_bytes).encode(buffer);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        let (values, flags, machine_bytes) = Wire::decode(reader)?;
+        Ok(Self { values, flags, machine_bytes, volume_bytes: 0 })
+    }
 }
 
 impl MemorySettings {
@@ -37,16 +47,28 @@ impl MemorySettings {
         MemoryLimit { bytes, eviction: self.values.eviction }
     }
 
-    /// Takes over the flags and the machine's limit of a leader's entry. A value changes only with
+    /// The limit for the weight of the data set.
+    pub fn weight_limit_bytes(&self) -> u64 {
+        self.limit().bytes.max(self.volume_bytes)
+    }
+
+    /// By how much that exceeds the memory limit.
+    #[inline]
+    pub(crate) fn further_weight_bytes(&self) -> u64 {
+        self.volume_bytes.saturating_sub(self.limit().bytes)
+    }
+
+    /// Takes over the flags and the limits of machines and volumes from a leader's entry. A value changes only with
     /// its flag, because a CONFIG SET may have been applied since the leader proposed the entry.
-    pub(in crate::fsm) fn updated(mut self, Self { flags, machine_bytes, .. }: Self) -> Self {
+    pub(in crate::fsm) fn updated(mut self, new: Self) -> Self {
+        let flags = new.flags;
         if flags.bytes != self.flags.bytes {
             self.values.bytes = flags.bytes;
         }
         if flags.eviction != self.flags.eviction {
             self.values.eviction = flags.eviction;
         }
-        Self { flags, machine_bytes, ..self }
+        Self { values: self.values, ..new }
     }
 
     /// The part of the state hash. It is a part of the format.
@@ -60,11 +82,7 @@ impl MemorySettings {
         });
         let policies = u16::from_le_bytes(policies).into();
 
-        crate::fsm::data::hash::words([
-            bytes(self.values),
-            bytes(self.flags),
-            policies,
-            self.machine_bytes,
-        ])
+        let words = [bytes(self.values), bytes(self.flags), policies, self.machine_bytes];
+        crate::fsm::data::hash::words(words) ^ self.volume_bytes
     }
 }

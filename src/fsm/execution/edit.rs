@@ -133,7 +133,7 @@ impl Execution<'_> {
         let item = self.view().find_live(from).ok_or(Failure::NoSuchKey)?;
         let object = item.object();
         // The copy of a tree shares its rows, so only the record counts.
-        let copied_bytes = item.value().len();
+        let copied_bytes = item.value_len();
 
         if !replace && self.view().find_live(to).is_some() {
             return Ok(Answer::Integer(0));

@@ -36,7 +36,7 @@ impl<'a> View<'a> {
     /// The size of the stored values that an operation goes through.
     fn scanned_bytes(&self, operation: &Operation) -> usize {
         let keys = if operation.definition().scans_values { operation.keys() } else { &[] };
-        keys.iter().filter_map(|key| self.find_live(key)).map(|item| item.value().len()).sum()
+        keys.iter().filter_map(|key| self.find_live(key)).map(Item::value_len).sum()
     }
 }
 

@@ -36,6 +36,8 @@ pub struct View<'a> {
     pub offset_ms: i64,
     /// The cluster format, which decides the options that calls know. A new view has the newest.
     pub(in crate::fsm) format: Format,
+    /// Whether a collection's memory is its charge. An entry's answers may be stored, and have the weight.
+    pub(in crate::fsm) shows_charge: bool,
     /// The size of the strings in chunks that were read. Other large strings are shared, not copied.
     pub(in crate::fsm) joined_bytes: Cell<usize>,
     /// The length of the names that scans have looked at.
@@ -57,6 +59,7 @@ impl<'a> View<'a> {
             grace_ms,
             offset_ms,
             format: Format::NEWEST,
+            shows_charge: false,
             joined_bytes: Cell::new(0),
             scanned_bytes: Cell::new(0),
             beneath: None,
@@ -210,7 +213,8 @@ impl<'a> View<'a> {
             }
             Content::Rows(kind, rows) => {
                 let encoding = encoding_of(kind, &rows);
-                let memory_bytes = item.memory_bytes();
+                let memory_bytes =
+                    if self.shows_charge { item.charge_bytes() } else { item.weight_bytes() };
                 return Answer::Collection(Collection { kind, encoding, version, memory_bytes });
             }
             Content::String(value) => value,

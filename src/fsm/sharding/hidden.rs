@@ -54,7 +54,14 @@ impl Fsm {
 
     /// The size of a slot of database 0.
     pub(crate) fn size_of_slot(&self, slot: usize) -> SlotSize {
-        self.store.size_of_slot(slot)
+        let (keys, size) = self.store.size_of_slot(slot);
+        SlotSize { keys: keys as u64, memory_bytes: size.weight_bytes }
+    }
+
+    /// The memory that a slot of database 0 takes.
+    pub(crate) fn charge_of_slot(&self, slot: usize) -> u64 {
+        let (_, size) = self.store.size_of_slot(slot);
+        size.charge_bytes
     }
 
     pub(super) fn store_shard_state(&mut self, shard_state: &ShardState) {

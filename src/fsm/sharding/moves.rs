@@ -347,6 +347,7 @@ impl Fsm {
                     // Fields, and the ids of producers, have expiry times of their own.
                     Kind::Hash => put_shifted_field(&mut rows, row, shift),
                     Kind::Stream => put_shifted_stream_row(&mut rows, row, shift),
+                    Kind::SortedSet => _ = rows.put_of_sorted_set(row),
                     _ => _ = rows.put(row.name, row.value),
                 });
                 (head, Content::Rows(kind, rows))

@@ -15,7 +15,7 @@ use crate::fsm::entries::command::MAX_TIME_MS;
 use crate::fsm::entries::limits::Limits;
 use crate::fsm::state::Fsm;
 use crate::types::base::key::HIDDEN;
-use crate::types::collection::{self, Row, Rows};
+use crate::types::collection::{self, Kind, Row, Rows};
 use crate::util::encoding::{Malformed, Reader};
 
 /// Each item has a database, an expiry time, a version, and the lengths of its name and its value.
@@ -105,6 +105,8 @@ impl Restore {
         for (db, &totals) in self.head.totals.iter().enumerate() {
             fsm.store.unloaded.include(db, totals);
         }
+        let size = &mut fsm.store.unloaded.size;
+        size.charge_bytes = size.weight_bytes.min(self.head.memory_bytes());
         fsm
     }
 
@@ -149,7 +151,7 @@ impl Restore {
         let applied = self.head.applied;
         let mismatch = |what| Err(RestoreError::Mismatch { applied, what });
         for (expected, db) in self.head.totals.iter().zip(0..) {
-            let found = totals_of(db);
+            let found = totals_of(db).canonical();
             if found.keys != expected.keys {
                 return mismatch("numbers of keys");
             }
@@ -265,7 +267,10 @@ impl Decoder {
             let row = Row::decode(encoded).ok_or(Malformed("a row ends early"))?;
             totals.add(row);
             if self.builds_trees {
-                let is_new = rows.put(row.name, row.value);
+                let is_new = match item.form.kind() {
+                    Kind::SortedSet => rows.put_of_sorted_set(row),
+                    _ => rows.put(row.name, row.value),
+                };
                 if !is_new {
                     return Err(Malformed("a row appears twice"));
                 }

@@ -30,8 +30,9 @@ pub struct Changes {
     pub parts: usize,
     /// The number of keys that DEL and UNLINK have removed.
     pub(crate) deleted_keys: usize,
-    /// The memory that they add to the data set.
-    pub growth_bytes: i64,
+    /// The weight that they add to the data set, and the charge if a limit applies to that.
+    pub(super) added_weight_bytes: i64,
+    pub(super) added_charge_bytes: i64,
     /// The keys that the script has opened for writing.
     pub keys: Vec<Key>,
     /// The length of their names.
@@ -46,7 +47,7 @@ pub struct Changes {
     pub(super) affects_unopened_keys: bool,
     /// Whether one of them has freed memory, or is allowed to use the reserve.
     pub(super) takes_something: bool,
-    /// The part of `growth_bytes` that comes from commands which are not allowed to use it.
+    /// The part of the added weight that comes from commands which are not allowed to use it.
     pub(super) plain_bytes: i64,
     /// The memory that single commands have freed.
     pub(super) freed_bytes: i64,
@@ -57,6 +58,11 @@ pub struct Changes {
 }
 
 impl Changes {
+    /// The most by which they bring the data set closer to a limit.
+    pub fn growth_bytes(&self) -> u64 {
+        self.added_weight_bytes.max(self.added_charge_bytes).max(0) as u64
+    }
+
     /// Whether no command has had an effect.
     pub(crate) fn is_empty(&self) -> bool {
         self.commands.is_empty() && self.packed.is_none()
@@ -128,8 +134,7 @@ impl Changes {
 
     /// The cost of an entry that makes these changes.
     pub(crate) fn cost(&self, reserve: Reserve) -> Cost {
-        let likely_bytes = self.growth_bytes.max(0) as u64;
-        let growth = Growth { likely_bytes, max_bytes: self.peak_bytes };
+        let growth = Growth { likely_bytes: self.growth_bytes(), max_bytes: self.peak_bytes };
         let work_bytes = (COMMAND_COST_BYTES + self.work_bytes + self.bytes) as u64;
         Cost { growth, basis: Basis::Final, reserve, work_bytes, may_exceed_limit: false }
     }

@@ -23,6 +23,7 @@ use foldhash::fast::FixedState;
 use hashbrown::hash_map;
 
 pub use super::changes::Changes;
+use crate::fsm::data::footprint::Footprint;
 use crate::fsm::data::lookups::Lookups;
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::command::{Action, Proposal};
@@ -35,6 +36,7 @@ use crate::fsm::state::Fsm;
 use crate::request::{Batch, Command, Condition, Expected, Guard, Key, MAX_PARTS, Reply};
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::scripts;
+use crate::util::format::Feature;
 
 /// The speculative state is rebuilt after this many entries. Otherwise it would come to hold a
 /// second copy of a busy collection.
@@ -348,12 +350,12 @@ impl SpeculativeState {
             self.progress.seed = self.seed;
         }
 
-        let before_bytes = self.store.totals().memory_bytes;
+        let before = self.store.size();
         let mut execution = self.execution(fsm, self.seen + 1, max_bytes);
         let reply = execution.run(batch);
         let Execution { mut progress, work_bytes, .. } = execution;
 
-        let added_bytes = self.count_changes(before_bytes, work_bytes);
+        let added_bytes = self.count_changes(fsm, before, work_bytes);
         if added_bytes < 0 {
             self.changes.freed_bytes += added_bytes.abs();
         }
@@ -385,12 +387,16 @@ impl SpeculativeState {
         fsm.is_applying() || matches!(self.progress.long_call, Some(LongCall::Running))
     }
 
-    /// Counts the work of the last commands, and the memory that they have added. Returns the latter.
-    fn count_changes(&mut self, before_bytes: u64, work_bytes: usize) -> i64 {
-        let added_bytes = self.store.totals().memory_bytes as i64 - before_bytes as i64;
-        self.changes.growth_bytes += added_bytes;
-        self.changes.peak_bytes =
-            self.changes.peak_bytes.max(self.changes.growth_bytes.max(0) as u64);
+    /// Counts the work of the last commands, and the size that they have added. Returns the added weight.
+    fn count_changes(&mut self, fsm: &Fsm, before: Footprint, work_bytes: usize) -> i64 {
+        let after = self.store.size();
+        let added_bytes = after.weight_bytes as i64 - before.weight_bytes as i64;
+        self.changes.added_weight_bytes += added_bytes;
+        if fsm.format.has(Feature::ChargedMemory) {
+            self.changes.added_charge_bytes +=
+                after.charge_bytes as i64 - before.charge_bytes as i64;
+        }
+        self.changes.peak_bytes = self.changes.peak_bytes.max(self.changes.growth_bytes());
         self.changes.work_bytes += work_bytes;
         added_bytes
     }

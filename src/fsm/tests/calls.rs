@@ -43,6 +43,9 @@ pub fn any_command(rng: &mut SmallRng) -> Option<Command> {
         7 => Command::Append { key: from, value: "1".into() },
         8..=13 => Command::Expire { key: from, expiry: Expiry::AfterMs(rng.random_range(0..40)) },
         14..=16 => Command::Get(from),
+        17 => call(&format!("RPUSH list:1 {}", many("#", 100))),
+        18 => call(&format!("ZADD zset:1 {}", many("# member#", 60))),
+        19 => call(&format!("ZADD zset:1 {}", many(&format!("# {}#", "long".repeat(20)), 30))),
         _ => Command::Call(Call::parse(0, &templates::ALL.choose(rng)?.draw(rng, 0.2)).ok()?),
     })
 }
@@ -94,6 +97,9 @@ fn random_calls_never_panic_and_neither_jobs_nor_snapshots_change_a_result() {
                 plain.fsm.contents_hash(),
                 "seed {seed}: {command:?}"
             );
+            let size = plain.fsm.size();
+            assert_eq!(other.size(), size, "seed {seed}: {command:?}");
+            assert!(size.charge_bytes <= size.weight_bytes, "seed {seed}: {command:?}");
 
             if is_complete {
                 let encoded = pieces.drain(..).rev().map(|piece: Piece| {

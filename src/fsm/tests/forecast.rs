@@ -46,7 +46,7 @@ pub fn large_command(rng: &mut SmallRng) -> Option<Command> {
 /// The memory of each key that the commands use.
 fn sizes(fsm: &Fsm) -> Vec<u64> {
     templates::keys()
-        .map(|name| fsm.find(&key(&name)).map_or(0, |item| item.memory_bytes()))
+        .map(|name| fsm.find(&key(&name)).map_or(0, |item| item.weight_bytes()))
         .collect()
 }
 

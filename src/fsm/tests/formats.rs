@@ -90,7 +90,7 @@ fn memory_settings_are_in_the_state_hash_and_in_snapshots() {
 
     let mut fsm = node_of(Format::V2, None).fsm;
     let flags = MemoryValues { bytes: Some(7), eviction: NoEviction };
-    let first = MemorySettings { values: flags, flags, machine_bytes: 9 };
+    let first = MemorySettings { values: flags, flags, machine_bytes: 9, volume_bytes: 0 };
     let with_policy = MemoryValues { eviction: AllKeysLru, ..flags };
     let mut hashes = vec![fsm.contents_hash()];
     let mut is_used = false;

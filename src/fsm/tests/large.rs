@@ -62,7 +62,7 @@ fn a_command_on_many_keys_is_limited_and_not_nested() {
     let text = |length: usize| "x".repeat(length);
     for (command, what) in [
         (of(Verb::Delete, &million), "1000001 keys"),
-        (of(Verb::Get, &[text(1), text(65_537)]), "65537 bytes of key"),
+        (of(Verb::Set, &[text(262_145), text(1)]), "262145 bytes of key"),
         (of(Verb::Set, &[text(1), text((16 << 20) + 1)]), "bytes of value"),
         (of(Verb::Get, &vec![text(65_536); 513]), "bytes in a batch"),
     ] {

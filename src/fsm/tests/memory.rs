@@ -43,7 +43,7 @@ fn only_writes_that_need_memory_are_refused() {
     assert!(!node.fsm.fits(growth, 1, 77), "pending proposals count");
     assert!(!node.fsm.fits(growth, u64::MAX, 77));
     node.apply(1, write);
-    assert_eq!(node.fsm.memory_bytes(), 77, "the estimate was exact");
+    assert_eq!(node.fsm.size().weight_bytes, 77, "the estimate was exact");
 
     let fits =
         |action: &Action, limit: u64| node.fsm.fits(node.fsm.growth(action).likely_bytes, 0, limit);
@@ -68,9 +68,11 @@ fn a_command_needs_no_more_memory_than_estimated() {
         if let Action::Run { session, .. } = &mut proposal.action {
             *session = None;
         }
-        let bound = fsm.memory_bytes() + fsm.growth(&proposal.action).max_bytes;
+        let before = fsm.size();
+        let bound = fsm.growth(&proposal.action).max_bytes;
         fsm.apply(index, &proposal);
-        assert!(fsm.memory_bytes() <= bound, "{index}: {proposal:?}");
+        let growth = fsm.size() - before;
+        assert!(growth.weight_bytes.max(growth.charge_bytes) <= bound, "{index}: {proposal:?}");
     }
 }
 

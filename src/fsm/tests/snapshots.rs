@@ -132,7 +132,7 @@ fn a_snapshot_includes_a_database_that_is_cleared_later() {
     node.run(1, set("1", "new", Expiry::Never));
     node.run(1, Command::Clear { db: None });
     node.run(1, set("2", "new", Expiry::Never));
-    assert!(retained_bytes(&node.fsm) >= 1000 * (72 + 3));
+    assert!(retained_bytes(&node.fsm) >= 1000 * (27 + 3));
 
     let pieces = rest_of_snapshot(&mut node.fsm, 10);
     assert_eq!(retained_bytes(&node.fsm), 0);

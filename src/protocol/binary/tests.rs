@@ -410,7 +410,7 @@ fn decode_error(hex: &str) -> ProtocolError {
 fn impossible_lengths_end_the_connection() {
     let over = |hex| assert!(matches!(decode_error(hex), ProtocolError::OverLimit { .. }), "{hex}");
     over("01 ffffffff");
-    over("01 01000100");
+    over("01 01000001");
     over("01 01000000 61 ffffffff");
     over("01 01000000 61 01000001");
     over("02 00000080");

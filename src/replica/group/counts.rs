@@ -1,5 +1,7 @@
 //! The counters and gauges of a node, for INFO and the metrics.
 
+use crate::fsm::Fsm;
+
 use std::time::Duration;
 
 use crate::request::event::SubscriberCounts;
@@ -36,6 +38,10 @@ pub struct Counts {
     pub tracked: Tracked,
     /// The largest size that its data set has had, in bytes.
     pub peak_memory_bytes: u64,
+    /// The present weight of the data set.
+    pub weight_bytes: u64,
+    /// The limit for that weight, or 0 if there is none.
+    pub weight_limit_bytes: u64,
     /// Number of expired keys that it has deleted.
     pub expired: u64,
     /// Number of expired fields of hashes that it has deleted.
@@ -92,5 +98,15 @@ impl Counts {
     pub(in crate::replica::group) fn count_lookup(&mut self, is_found: bool) {
         self.hits += u64::from(is_found);
         self.misses += u64::from(!is_found);
+    }
+}
+
+impl Counts {
+    /// Follows the size of the data set.
+    pub(super) fn note_size(&mut self, fsm: &Fsm) {
+        self.peak_memory_bytes = self.peak_memory_bytes.max(fsm.memory_bytes());
+        self.weight_bytes = fsm.size().weight_bytes;
+        let limit_bytes = fsm.memory_settings().map(|settings| settings.weight_limit_bytes());
+        self.weight_limit_bytes = limit_bytes.filter(|&bytes| bytes != u64::MAX).unwrap_or(0);
     }
 }

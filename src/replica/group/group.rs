@@ -86,7 +86,7 @@ impl Group {
         let snapshots = Snapshots::new(newest, &fsm);
         let memory = Memory::new(&config);
         let mut core = Core::new(config, raft, fsm);
-        core.counts.peak_memory_bytes = core.fsm.memory_bytes();
+        core.counts.note_size(&core.fsm);
         core.capacity.follow(&core.fsm, core.applied.index);
 
         Self {
@@ -338,7 +338,8 @@ impl Group {
         self.tasks.take_next_steps(core, now.time, &self.memory, stops);
         self.replacements.take_next_steps(core, now.time);
         self.passwords.compare_with_members(core, now);
-        memory_reports::report_or_propose_settings(core, &mut self.memory, now);
+        let disk = self.snapshots.own.disk.usage();
+        memory_reports::report_or_propose_settings(core, &mut self.memory, disk, now);
         ticks::tick(core, awaited_ms, now);
         victims::evict(core, now);
 
@@ -414,7 +415,7 @@ impl Group {
     /// Follows what applying may have changed: the data's size, the lag and the cluster's settings.
     fn adapt_to_applied_state(&mut self, now: Time) {
         let core = &mut self.core;
-        core.counts.peak_memory_bytes = core.counts.peak_memory_bytes.max(core.fsm.memory_bytes());
+        core.counts.note_size(&core.fsm);
         core.capacity.follow(&core.fsm, core.applied.index);
         self.snapshots.outgrown.stop_replica_if_too_small(core);
         self.lag.measure_and_react(core, now);

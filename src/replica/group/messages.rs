@@ -147,13 +147,15 @@ pub struct MasterChoice {
     pub master: NodeId,
 }
 
-/// The memory flags of a node, and the limit of its machine.
+/// The memory flags of a node, and the limits of its machine and its volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryReport {
     /// The flags that the node was started with.
     pub flags: MemoryValues,
     /// The largest data set that its machine can hold, in bytes.
     pub machine_bytes: u64,
+    /// The largest weight that its volume holds, or 0 while that is unknown, and before format 7.
+    pub volume_bytes: u64,
 }
 
 /// The reply to a forwarded request, and what the leader had applied.

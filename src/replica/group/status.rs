@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::auth::key_rotation;
-use super::capacity::headroom;
 use super::capacity::settings::explain_too_small;
+use super::capacity::{headroom, volumes};
 use super::config::Config;
 use super::counts::Counts;
 use super::effects::Effects;
@@ -390,10 +390,12 @@ impl Group {
 
         let MemoryLimit { bytes: limit_bytes, eviction } = self.core.capacity.limit;
         let percent_of_limit = |bytes: u64| bytes.saturating_mul(100) / limit_bytes.max(1);
-        let percent = percent_of_limit(self.core.fsm.memory_bytes());
+        let percent = percent_of_limit(self.core.fsm.used_bytes());
         // A cache that may evict any key is meant to be full.
         let may_refuse = eviction == EvictionPolicy::NoEviction || eviction.is_volatile();
-        if percent >= MEMORY_WARNING_PERCENT && may_refuse {
+        if may_refuse && let Some(limit_bytes) = volumes::binding_limit(&self.core.fsm) {
+            warnings.push(warnings::weight_nearly_full(limit_bytes));
+        } else if may_refuse && percent >= MEMORY_WARNING_PERCENT {
             warnings.push(warnings::memory_nearly_full(percent));
         }
         let sessions_percent = percent_of_limit(self.core.fsm.sessions_bytes());
@@ -435,6 +437,11 @@ impl Group {
             warnings.push(warnings::events_never_sent(letters));
         }
         warnings
+    }
+
+    /// The notice about a volume that limits the data set. It isn't in the status, so it fires no alert.
+    pub fn volume_notice(&self) -> Option<Warning> {
+        self.memory.volume_notice(&self.core.raft, &self.core.fsm)
     }
 
     pub(crate) fn version(&self) -> Version {

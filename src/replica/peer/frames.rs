@@ -54,6 +54,7 @@ const SENTINEL: u8 = 55;
 const CLIENT_COMMAND: u8 = 56;
 const CLIENT_ANSWER: u8 = 57;
 const CHAINED_FORWARD: u8 = 58;
+const MEMORY_WITH_VOLUME: u8 = 59;
 const STATE_ASK: u8 = 64;
 const STATE_ANSWER: u8 = 65;
 const STATE_VERDICT: u8 = 66;
@@ -214,7 +215,7 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
         PeerMessage::RunQuestion(number) => (INSTANCE_QUESTION, *number).encode(buffer),
         PeerMessage::RunAnswer(number) => (INSTANCE_ANSWER, *number).encode(buffer),
         PeerMessage::ReadKeys(hashes) => (READ_KEYS, hashes.clone()).encode(buffer),
-        PeerMessage::Memory(report) => (MEMORY, *report).encode(buffer),
+        PeerMessage::Memory(report) => report.encode(buffer),
         PeerMessage::Problems(problems) => (PROBLEMS, problems.clone()).encode(buffer),
         PeerMessage::Applied(index) => (APPLIED, *index).encode(buffer),
         PeerMessage::Clients(list) => {
@@ -393,7 +394,9 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
         INSTANCE_QUESTION => PeerMessage::RunQuestion(reader.u64()?),
         INSTANCE_ANSWER => PeerMessage::RunAnswer(reader.u64()?),
         READ_KEYS => PeerMessage::ReadKeys(decode_list(reader, MAX_READ_KEYS)?),
-        MEMORY => PeerMessage::Memory(Wire::decode(reader)?),
+        tag @ (MEMORY | MEMORY_WITH_VOLUME) => {
+            PeerMessage::Memory(MemoryReport::decode_fields(tag, reader)?)
+        }
         PROBLEMS => PeerMessage::Problems(decode_list(reader, 2 * AcknowledgedIndexes::LIMIT)?),
         APPLIED => PeerMessage::Applied(Wire::decode(reader)?),
         CLIENTS => PeerMessage::Clients(ClientList::decode(reader)?.into()),
@@ -474,6 +477,11 @@ wire_enum! { SnapshotMessage, "unknown message about a snapshot";
     51 (SnapshotMessage::RequestSnapshot { since }) since;
 }
 
+wire_enum! { MemoryReport, "unknown report of memory";
+    45 (MemoryReport { flags, machine_bytes, volume_bytes: 0 }) flags, machine_bytes;
+    59 (MemoryReport { flags, machine_bytes, volume_bytes }) flags, machine_bytes, volume_bytes;
+}
+
 wire_enum! { Option<ClockReading>, "unknown kind of clock reading";
     0 (None);
     1 (Some(ClockReading { estimate_ms: None, wall_ms })) wall_ms = decode_number;
@@ -489,7 +497,6 @@ wire_enum! { Option<MasterChoice>, "unknown kind of choice";
 wire_structs! {
     HeartbeatResponse { round, matched, received, durable, has_room, is_serving }
     EntryId { term, index }
-    MemoryReport { flags, machine_bytes }
     Inquiry { term, run, was_cut_off, ids = decode_ascending }
     Acknowledged { entry, run }
     Report { term, leads, wants_reply, evidence, witnesses = decode_nodes, last, voters = decode_nodes, runs = decode_nodes, silent = decode_nodes }

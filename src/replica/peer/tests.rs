@@ -335,7 +335,7 @@ fn the_bytes_of_format_2_do_not_change() {
         ("password tag", PeerMessage::PasswordTag(7)),
         ("removed", PeerMessage::Removed),
         ("wall clock", PeerMessage::WallClock(WallReading { offset_ms: -2, is_doubted: true })),
-        ("memory", PeerMessage::Memory(MemoryReport { flags, machine_bytes: 9 })),
+        ("memory", PeerMessage::Memory(MemoryReport { flags, machine_bytes: 9, volume_bytes: 0 })),
         ("key proofs", PeerMessage::KeyProofs(binding.prove(Side::Dialer, &ring))),
     ] {
         lines.push(format!("{name}: {}", hex(&encoded(&frame))));

@@ -10,7 +10,7 @@ use crate::util::format::Format;
 pub struct SlotSize {
     /// The number of its keys.
     pub keys: u64,
-    /// Their memory.
+    /// Their weight.
     pub memory_bytes: u64,
 }
 
@@ -43,6 +43,18 @@ impl Details {
         }
         sum
     }
+}
+
+/// The sizes that [`Details`] and a report lack, because format 6 has only one measure.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Room {
+    /// The weight of the data set.
+    pub weight_bytes: u64,
+    /// The limit for that weight.
+    pub weight_limit_bytes: u64,
+    /// The memory that each slot takes.
+    pub charges: Vec<u64>,
 }
 
 /// The settings that each shard has for itself, and that should be the same in all.
@@ -171,6 +183,7 @@ wire_options!(Settings Survey);
 
 wire_structs! {
     SlotSize { keys, memory_bytes }
+    Room { weight_bytes, weight_limit_bytes, charges }
     Details { lineage, received, sizes, is_in_doubt, is_paused, is_held }
     Settings { policy, notified, notifies_all_shards }
     Survey {

@@ -142,6 +142,12 @@ catalogue! {
         ", and writes are refused at the limit: delete keys, raise --max-memory-bytes, or let \
          any key be evicted"
         => "Raise --max-memory-bytes, delete keys, or set a maxmemory-policy such as allkeys-lru.";
+    WeightNearlyFull = weight_nearly_full(limit_bytes), Warning:
+        "the data set is nearly too heavy for the volumes"
+        ", and writes are refused at a weight of {limit_bytes} bytes: enlarge the smallest volume, \
+         delete keys, or let any key be evicted"
+        => "Enlarge the volume that the leader's notice names, delete keys, or set a maxmemory-policy such \
+            as allkeys-lru. More memory doesn't help.";
     SessionsTakeMemory = sessions_take_memory(percent), Warning:
         "sessions take {percent} % of the memory limit"
         ", and no eviction frees that: let clients close properly and live longer, or raise the limit"
@@ -176,6 +182,16 @@ catalogue! {
         " the data set to {limit_bytes} bytes, although maxmemory is {maxmemory}: give it more \
          memory, or raise its --max-memory-bytes"
         => "Give that member more memory, raise its --max-memory-bytes, or lower maxmemory.";
+    VolumeTooSmall = volume_too_small(name, limit_bytes, weight_bytes), Warning:
+        "the volume of {name} is too small"
+        ": a third of its space is {limit_bytes} bytes, and the data set weighs {weight_bytes}; enlarge \
+         it, remove other files from it, or delete keys"
+        => "Enlarge that member's volume, remove other files from it, or shrink the data set.";
+    VolumeLimitsData = volume_limits_data(name, limit_bytes), Notice:
+        "the volume of {name} limits"
+        " the weight of the data set to {limit_bytes} bytes, although the memory has room: enlarge it"
+        => "The cluster evicts keys or refuses writes before it reaches maxmemory. To hold more, enlarge \
+            the volumes.";
 
     // Joining and bootstrapping
     NotJoined = not_joined(), Warning:

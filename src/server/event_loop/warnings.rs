@@ -18,6 +18,7 @@ impl Periodic {
         all.extend(self.history.as_ref().and_then(|history| history.warning()));
         all.extend(self.directory.warnings(&self.settings.data_dir, group));
         all.extend(self.risks.warnings(&self.settings, group, self.peers.has_remote_peer()));
+        all.extend(group.volume_notice());
         if let Some(watch) = &mut self.like_redis {
             all.extend(watch.warnings(group.fsm()));
         }

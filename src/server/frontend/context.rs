@@ -218,6 +218,8 @@ impl NodeContext for ConnectionContext<'_> {
             clients_limit: common.limits.connections as u64,
             usage: ProcessUsage::default(),
             peak_memory_bytes: counts.peak_memory_bytes,
+            weight_bytes: counts.weight_bytes,
+            weight_limit_bytes: counts.weight_limit_bytes,
             buffered_bytes: self.shared.budget.usage().buffered_bytes as u64,
             client_settings: ClientSettings {
                 idle_timeout_s: common.limits.idle_timeout.as_secs() as u32,

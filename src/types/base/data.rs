@@ -227,8 +227,7 @@ impl<'a> Data<'a> {
 
     /// Counts all rows of a collection, with their bytes.
     pub fn spend_all(&self, rows: &Rows) -> Outcome<()> {
-        let bytes = rows.flat().map_or_else(|| rows.totals().memory_bytes as usize, <[u8]>::len);
-        self.spend_bytes(rows.len() * ROW_BYTES + bytes)
+        self.spend_bytes(rows.len() * ROW_BYTES + rows.size_bytes())
     }
 
     /// Counts a row of this size.

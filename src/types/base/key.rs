@@ -64,3 +64,6 @@ pub fn to_wall_ms(log_ms: u64, offset_ms: i64) -> u64 {
 pub fn to_log_ms(wall_ms: u64, offset_ms: i64) -> u64 {
     wall_ms.saturating_sub_signed(offset_ms).min(MAX_TIME_MS)
 }
+
+/// The longest name of a stored key. A scan takes a whole leaf of keys, and an entry expires dozens.
+pub const KEY_BYTES: usize = 256 << 10;

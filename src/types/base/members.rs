@@ -10,10 +10,17 @@ use super::limit_errors::SCAN_PATTERN_TOO_LONG;
 use super::syntax::{SYNTAX, parse_cursor};
 use super::value::Value;
 use crate::types::collection::{Kind, MEMBERS, Name, Row, Rows};
+use crate::util::format::{Format, Stored};
 
 /// Up to this many members, Redis keeps a collection in a compact form. Users' programs rely on
 /// what follows from that: one scan returns all members, and they have an order.
 pub const SMALL: usize = 128;
+
+/// The same for the fields of a hash, from format 7 on.
+pub const SMALL_HASH: usize = 512;
+
+/// The weight of that many fields with the longest names and values of Redis' compact form.
+const SMALL_HASH_BYTES: usize = SMALL_HASH * 161;
 
 const MAX_PATTERN_BYTES: usize = 1024;
 
@@ -22,11 +29,21 @@ pub fn is_short(bytes: &[u8]) -> bool {
     bytes.len() <= 64
 }
 
+/// The most fields that any small hash has.
+pub fn most_small_fields(format: Format) -> usize {
+    if format.has(Stored::LargerSmallHashes) { SMALL_HASH } else { SMALL }
+}
+
+/// The number of fields up to which this hash is small.
+pub fn small_fields(hash: &Rows, format: Format) -> usize {
+    if hash.size_bytes() <= SMALL_HASH_BYTES { most_small_fields(format) } else { SMALL }
+}
+
 /// The members that one call of HSCAN, SSCAN or ZSCAN has found.
 #[derive(Default)]
 pub struct Page<'a> {
     pub rows: Vec<Row<'a>>,
-    /// Whether the collection is [`SMALL`], so that the caller has to sort the rows.
+    /// Whether the collection is small, so that the caller has to sort the rows.
     pub is_whole: bool,
     /// Whether the call has the option NOVALUES.
     pub omits_values: bool,
@@ -83,7 +100,8 @@ impl<'a> Page<'a> {
         let mut pattern = pattern.map(Pattern::new);
         let len = rows.section(MEMBERS).end;
         // As in Redis, a small collection is returned at once. Expired members don't count.
-        page.is_whole = len <= SMALL + rows.due(data.now_ms).len();
+        let small_len = if kind == Kind::Hash { small_fields(rows, data.format) } else { SMALL };
+        page.is_whole = len <= small_len + rows.due(data.now_ms).len();
         let start = if page.is_whole { 0 } else { rows.rank(Name::new(MEMBERS, cursor, &[])) };
 
         let mut seen = 0;

@@ -8,12 +8,17 @@
 //! that they become a B+ tree, and stay one. Its nodes are shared between clones and copied when
 //! they are written, so a clone for a snapshot or a worker thread costs nothing.
 //!
+//! Between two commands, a small collection of either form is [packed](packed).
+//!
 //! The shape of a tree differs between nodes, so no result and no limit may depend on it.
 
 mod chunks;
 mod leaf;
+mod packed;
 mod row;
 mod rows;
+mod scores;
+mod sums;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -23,10 +28,13 @@ pub use chunks::{CHUNK_BYTES, chunk_name, joined, joined_len};
 pub use chunks::{joined_part, overwrite};
 #[cfg(feature = "server")]
 pub(crate) use leaf::CACHE_LINE_BYTES;
-pub use row::{DEADLINES, MEMBERS, Name, Row, put_varint, take_varint};
 #[cfg(feature = "server")]
-pub use rows::Totals;
+pub use packed::Shape;
+pub use row::{DEADLINES, LIST_STEP, MEMBERS, Name, Row, put_varint, take_varint};
 pub use rows::{Iter, Rows};
+pub use scores::SCORES;
+#[cfg(feature = "server")]
+pub use sums::Totals;
 #[cfg(feature = "server")]
 pub use tree::Garbage;
 #[cfg(feature = "server")]

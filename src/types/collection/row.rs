@@ -16,6 +16,10 @@ pub const MEMBERS: u8 = 0;
 /// bytes are the member. At that time, the store removes the row and the member.
 pub const DEADLINES: u8 = 15;
 
+/// The distance between the positions of pushed elements of a list. At a million pushes a second, positions
+/// last 1,000 years.
+pub const LIST_STEP: i64 = 256;
+
 /// The most that a row with a short name takes in a leaf, besides its bytes and its value.
 const HEAD_BYTES: usize = 12;
 
@@ -37,8 +41,14 @@ impl<'a> Name<'a> {
     }
 
     /// The name of a member. Its number is a digest of 32 bits, which is the cursor of a scan.
+    #[inline]
     pub fn member(member: &'a [u8]) -> Self {
         Self::new(MEMBERS, digest(member) >> 32, member)
+    }
+
+    /// The name of a list's element. The negative positions have the lower section.
+    pub fn in_list(position: i64) -> Self {
+        Self::new(u8::from(position >= 0), position.cast_unsigned(), &[])
     }
 
     fn number_bytes(self) -> usize {
@@ -62,8 +72,9 @@ impl<'a> Row<'a> {
         xxh3_64_with_seed(self.value, name.wrapping_add(self.name.section.into()))
     }
 
-    /// The memory that the row counts for in a tree, with an eighth for free space and inner nodes.
-    pub fn memory_bytes(self) -> u64 {
+    /// The row's *weight* in a tree, which bounds its size in memory and in a snapshot. It has an eighth
+    /// for free space and inner nodes.
+    pub fn weight_bytes(self) -> u64 {
         (HEAD_BYTES + self.name.bytes.len() + self.value.len()) as u64 * 9 / 8
     }
 
@@ -75,6 +86,7 @@ impl<'a> Row<'a> {
     }
 
     /// Appends the encoding, which doesn't say where the value ends.
+    #[inline]
     pub fn encode(self, buffer: &mut impl bytes::BufMut) {
         buffer.put_u8(self.name.section << 4 | self.name.number_bytes() as u8);
         buffer.put_uint_le(self.name.number, self.name.number_bytes());

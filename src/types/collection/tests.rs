@@ -211,7 +211,7 @@ fn a_large_tree_is_freed_in_steps() {
 fn a_growing_leaf_has_little_free_space() {
     let mut leaf = leaf::Leaf::default();
     for at in 0..60 {
-        assert!(leaf.splice(at..at, Some(Row { name: chunk_name(at), value: &[0; 30] })));
-        assert!(leaf.0.capacity() - leaf.0.len() < 128);
+        assert!(leaf.splice(at..at, Some(Row { name: chunk_name(at), value: &[0; 30] }.into())));
+        assert!(leaf.bytes.capacity() - leaf.bytes.len() < 128);
     }
 }

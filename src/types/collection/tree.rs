@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::leaf::{LEAF_BYTES, Leaf, size_of_row};
+use super::leaf::{LEAF_BYTES, Leaf, SharedName, StoredRow, size_of_row};
 use super::row::{Name, Row};
+use super::sums::Sums;
 #[cfg(feature = "server")]
 pub use relocation::Relocation;
 pub use root::Root;
@@ -99,7 +100,8 @@ impl Separator {
         let common = before.bytes.iter().zip(after.bytes).take_while(|(a, b)| a == b).count();
         let is_tied = (before.section, before.number) == (after.section, after.number);
         let length = if is_tied { common + 1 } else { 0 };
-        Self { section: after.section, number: after.number, bytes: after.bytes[..length].into() }
+        let bytes = after.bytes[..length.min(after.bytes.len())].into();
+        Self { section: after.section, number: after.number, bytes }
     }
 }
 
@@ -123,10 +125,12 @@ pub struct Edit<'a> {
     pub name: Name<'a>,
     /// The new value, or `None` to remove the row.
     pub value: Option<&'a [u8]>,
-    /// Whether the rows have totals. Otherwise hashing the old row would be wasted.
-    pub has_totals: bool,
-    /// The hash and the memory of the row that had this name. Both are 0 without totals.
-    pub old: Option<(u64, u64)>,
+    /// The copy of the name's bytes that the row shares with another.
+    pub shared: Option<&'a SharedName>,
+    /// The sums of a tree, from which the old row is taken. A flat collection has none.
+    pub sums: Option<&'a mut Sums>,
+    /// Whether a row had this name.
+    pub existed: bool,
 }
 
 impl Node {
@@ -194,7 +198,7 @@ impl Node {
     /// How full the node is. A full one gives [`LEAF_BYTES`].
     fn fill(&self) -> usize {
         match self {
-            Self::Leaf(leaf) => leaf.0.len(),
+            Self::Leaf(leaf) => leaf.bytes.len(),
             Self::Inner(inner) => inner.children.len() * (LEAF_BYTES / FANOUT),
         }
     }
@@ -298,16 +302,16 @@ impl Edit<'_> {
         children[at].load();
         let siblings = self.descend(Arc::make_mut(&mut children[at].node));
 
-        // The descent has set `self.old`, if the row existed. An overwrite adds one and removes one.
+        // The descent has set `self.existed`. An overwrite adds one and removes one.
         let moved_rows: usize = siblings.iter().map(|sibling| sibling.rows).sum();
         children[at].rows += usize::from(self.value.is_some());
-        children[at].rows -= usize::from(self.old.is_some()) + moved_rows;
+        children[at].rows -= usize::from(self.existed) + moved_rows;
         if moved_rows > 0 {
             let last = at + siblings.len();
             children.splice(at + 1..at + 1, siblings);
             // The last sibling has the remainder of the split, which may be small enough to merge.
             rebalance(children, last);
-        } else if self.old.is_some() {
+        } else if self.existed {
             rebalance(children, at);
         }
 
@@ -330,16 +334,17 @@ impl Edit<'_> {
     /// Writes the row into a leaf. Returns the siblings that were split off, if any.
     fn write(&mut self, leaf: &mut Leaf) -> Vec<Child> {
         let found = leaf.find(self.name);
-        self.old = if found.is_empty() {
-            None
-        } else if self.has_totals {
-            let old = leaf.row(found.start);
-            Some((old.hash(), old.memory_bytes()))
-        } else {
-            Some((0, 0))
-        };
+        self.existed = !found.is_empty();
+        if self.existed
+            && let Some(sums) = &mut self.sums
+        {
+            let mut old = Sums::default();
+            old.add(leaf.row(found.start));
+            sums.subtract(old);
+        }
 
-        let new = self.value.map(|value| Row { name: self.name, value });
+        let row = self.value.map(|value| Row { name: self.name, value });
+        let new = row.map(|row| StoredRow { row, shared: self.shared });
         let has_fitted = leaf.splice(found.clone(), new);
         let Some(new) = new.filter(|_| !has_fitted) else { return Vec::new() };
 
@@ -365,12 +370,9 @@ fn shorten(root: &mut Root) {
     }
 }
 
-/// Removes the rows of these ranks from a tree. There is at least one, and all of them exist.
+/// Removes the rows of these ranks from a tree. There is at least one, all of them exist, and
+/// another row stays.
 pub fn cut(root: &mut Root, ranks: Range<usize>) {
-    if ranks.len() == root.len() {
-        *root = Root::of(Leaf::default());
-        return;
-    }
     cut_below(root.make_mut(), ranks);
     shorten(root);
 }
@@ -416,7 +418,7 @@ fn cut_below(node: &mut Node, ranks: Range<usize>) {
 }
 
 /// Spreads the rows of a full leaf and a new row over several leaves.
-fn split(leaf: Leaf, old: Range<usize>, new: Row) -> Vec<Leaf> {
+fn split(leaf: Leaf, old: Range<usize>, new: StoredRow) -> Vec<Leaf> {
     // A queue grows at its ends, and so leaves full leaves behind.
     if old.end == 0 {
         return vec![Leaf::of(&[new]), trimmed(leaf)];
@@ -425,7 +427,7 @@ fn split(leaf: Leaf, old: Range<usize>, new: Row) -> Vec<Leaf> {
         return vec![trimmed(leaf), Leaf::of(&[new])];
     }
 
-    let mut rows: Vec<Row> = leaf.rows().collect();
+    let mut rows: Vec<StoredRow> = leaf.stored_rows().collect();
     rows.splice(old, [new]);
 
     let mut rest = &rows[..];
@@ -440,10 +442,10 @@ fn split(leaf: Leaf, old: Range<usize>, new: Row) -> Vec<Leaf> {
 }
 
 /// The number of first rows that fit into `room` bytes of a leaf, and at least 1.
-fn fitting_rows(rows: &[Row], mut room: usize) -> usize {
+fn fitting_rows<'a>(rows: &[impl Into<StoredRow<'a>> + Copy], mut room: usize) -> usize {
     let mut count: usize = 0;
     for &row in rows {
-        let Some(left) = room.checked_sub(size_of_row(row)) else { break };
+        let Some(left) = room.checked_sub(size_of_row(row.into().in_leaf())) else { break };
         room = left;
         count += 1;
     }
@@ -451,7 +453,7 @@ fn fitting_rows(rows: &[Row], mut room: usize) -> usize {
 }
 
 fn trimmed(mut leaf: Leaf) -> Leaf {
-    leaf.0.shrink_to_fit();
+    leaf.bytes.shrink_to_fit();
     leaf
 }
 
@@ -478,7 +480,7 @@ fn rebalance(children: &mut Vec<Child>, at: usize) {
     left.rows += right.rows;
     left.node = Arc::new(match (&*left.node, &*right.node) {
         (Node::Leaf(a), Node::Leaf(b)) => {
-            Node::Leaf(Leaf::of(&a.rows().chain(b.rows()).collect::<Vec<_>>()))
+            Node::Leaf(Leaf::of(&a.stored_rows().chain(b.stored_rows()).collect::<Vec<_>>()))
         }
         (Node::Inner(a), Node::Inner(b)) => {
             let mut both = [&a.children[..], &b.children].concat();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::field::{Field, edit_to_add, find, put, remove, spend_values, value};
+use super::field::{Field, Serials, edit_to_add, find, put, remove, spend_values, value};
 use crate::types::base::answer::Failure;
 use crate::types::base::args::Args;
 use crate::types::base::data::{Data, Outcome};
@@ -130,7 +130,8 @@ fn set_expiry_times(
         }
 
         let value = &old.value.to_vec();
-        put(data.edit(key, Hash), Field { name, value, expiry_ms }, now_ms);
+        let mut serials = Serials::new(data.format);
+        put(data.edit(key, Hash), Field { name, value, expiry_ms }, now_ms, &mut serials);
         data.notify(key, if expiry_ms.is_some() { "hexpire" } else { "hpersist" });
         Some(CHANGED)
     };
@@ -155,11 +156,12 @@ pub fn hsetex(args: &Args, data: &mut Data) -> Outcome {
     let new_ms = expiry.and_then(|expiry| expiry_time(data, expiry));
     if new_ms.is_none_or(|new_ms| new_ms > now_ms) {
         let keeps_ttl = expiry == Some(Expiry::Keep);
+        let mut serials = Serials::new(data.format);
         let hash = edit_to_add(data, &args[1])?;
         for (name, value) in pairs {
             let old_ms = || find(hash, name, now_ms)?.expiry_ms;
             let expiry_ms = if keeps_ttl { old_ms() } else { new_ms };
-            put(hash, Field { name, value, expiry_ms }, now_ms);
+            put(hash, Field { name, value, expiry_ms }, now_ms, &mut serials);
         }
     } else if existing_fields > 0 {
         // The new values would expire at once.

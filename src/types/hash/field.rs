@@ -4,9 +4,10 @@ use smallvec::SmallVec;
 
 use crate::types::base::answer::Encoding;
 use crate::types::base::data::{Data, Outcome};
-use crate::types::base::members::{SMALL, is_short};
+use crate::types::base::members::{is_short, most_small_fields, small_fields};
 use crate::types::collection::Kind::Hash;
 use crate::types::collection::{DEADLINES, MEMBERS, Name, Row, Rows, put_varint, take_varint};
+use crate::util::format::Format;
 
 /// A field of a hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,12 +57,30 @@ pub fn serial(mut encoded: &[u8]) -> u64 {
     take_varint(&mut encoded) >> 1
 }
 
-/// The serial for a new field. A hash that isn't small keeps no order.
-fn next_serial(hash: &Rows) -> u64 {
-    if hash.len() >= 2 * SMALL || hash.section(MEMBERS).len() >= SMALL {
-        return 0;
+/// Gives out the serials for the new fields of one command, which removes no field meanwhile.
+pub struct Serials {
+    format: Format,
+    /// The next serial, once it is known. Finding it can mean visiting all fields.
+    next: Option<u64>,
+}
+
+impl Serials {
+    pub fn new(format: Format) -> Self {
+        Self { format, next: None }
     }
-    hash.in_section(MEMBERS).map(|row| serial(row.value) + 1).max().unwrap_or(0)
+
+    /// The serial for a new field. A hash that isn't small keeps no order.
+    fn take(&mut self, hash: &Rows) -> u64 {
+        let small_len = small_fields(hash, self.format);
+        if hash.len() >= 2 * small_len || hash.section(MEMBERS).len() >= small_len {
+            return 0;
+        }
+
+        let after_highest = || hash.highest_leading_number().map_or(0, |number| (number >> 1) + 1);
+        let serial = self.next.unwrap_or_else(after_highest);
+        self.next = Some(serial + 1);
+        serial
+    }
 }
 
 /// The number of live fields.
@@ -71,12 +90,12 @@ pub fn live_len(hash: &Rows, now_ms: u64) -> usize {
 }
 
 /// The live fields, in the order of replies. This also visits the due ones.
-pub fn fields(hash: &Rows, now_ms: u64) -> impl Iterator<Item = Field<'_>> {
+pub fn fields(hash: &Rows, now_ms: u64, format: Format) -> impl Iterator<Item = Field<'_>> {
     let is_live = move |&row: &Row| Field::of(row).is_live(now_ms);
     let mut rows = hash.in_section(MEMBERS).filter(is_live);
 
     // All rows of a small hash move to `sorted`, so one half of the chain is always empty.
-    let is_small = live_len(hash, now_ms) <= SMALL;
+    let is_small = live_len(hash, now_ms) <= small_fields(hash, format);
     let mut sorted = if is_small { rows.by_ref().collect() } else { Vec::new() };
     sorted.sort_by_key(|row| serial(row.value));
     rows.chain(sorted).map(Field::of)
@@ -96,15 +115,15 @@ pub fn value<'a>(hash: &'a Rows, name: &[u8], now_ms: u64) -> Option<&'a [u8]> {
 }
 
 /// Writes a field of a hash that is being built. Returns whether it is new.
-pub fn insert(hash: &mut Rows, field: Field) -> bool {
+pub fn insert(hash: &mut Rows, field: Field, serials: &mut Serials) -> bool {
     let old_len = hash.section(MEMBERS).len();
-    put(hash, field, 0);
+    put(hash, field, 0, serials);
     hash.section(MEMBERS).len() > old_len
 }
 
 /// Writes a field. Returns whether it was absent or due, in which case the rows have to come from
 /// [`edit_to_add`].
-pub fn put(hash: &mut Rows, field: Field, now_ms: u64) -> bool {
+pub fn put(hash: &mut Rows, field: Field, now_ms: u64, serials: &mut Serials) -> bool {
     let name = Name::member(field.name);
     let old = hash.get(name).map(|value| (Field::of(Row { name, value }), serial(value)));
     let old_ms = old.and_then(|(old, _)| old.expiry_ms);
@@ -120,7 +139,7 @@ pub fn put(hash: &mut Rows, field: Field, now_ms: u64) -> bool {
     }
 
     // A live field keeps its place in the order of replies.
-    hash.put(name, &field.encode(serial.unwrap_or_else(|| next_serial(hash))));
+    hash.put(name, &field.encode(serial.unwrap_or_else(|| serials.take(hash))));
     serial.is_none()
 }
 
@@ -150,7 +169,7 @@ pub fn remove(hash: &mut Rows, name: &[u8], now_ms: u64) -> bool {
 pub fn edit_to_add<'a>(data: &'a mut Data, key: &[u8]) -> Outcome<&'a mut Rows> {
     let hash = data.get(key, Hash)?;
     let due = hash.due(data.now_ms);
-    if !due.is_empty() && live_len(hash, data.now_ms) < SMALL {
+    if !due.is_empty() && live_len(hash, data.now_ms) < most_small_fields(data.format) {
         data.spend_all(hash)?;
         data.edit(key, Hash).remove_range(due, |hash, due| {
             hash.remove(Name::member(due.bytes));

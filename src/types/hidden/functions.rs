@@ -165,7 +165,7 @@ fn put(args: &Args, data: &mut Data) -> Outcome {
             }
         }
 
-        if rows.totals().memory_bytes > MAX_BYTES as u64 {
+        if rows.totals().weight_bytes > MAX_BYTES as u64 {
             return Err(LIBRARIES_TOO_LARGE.into());
         }
     }

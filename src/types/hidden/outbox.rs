@@ -80,7 +80,7 @@ pub fn waiting_in(rows: &Rows) -> Range<u64> {
 pub(super) fn post(args: &Args, data: &mut Data, is_shard: bool) -> Option<Outcome> {
     let rows = data.get(OUTBOX.as_bytes(), Kind::Set).ok()?;
     let number = rows.at(rows.len().checked_sub(1)?)?.name.number;
-    if rows.totals().memory_bytes as usize + args.size_bytes() > OUTBOX_BYTES {
+    if rows.totals().weight_bytes as usize + args.size_bytes() > OUTBOX_BYTES {
         return Some(Err(OUTBOX_FULL.into()));
     }
 

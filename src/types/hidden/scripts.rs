@@ -195,7 +195,7 @@ fn next_serial(rows: &Rows) -> u64 {
 
 /// The memory that a source takes with its row in `EVICTABLE`.
 fn evictable_size(mut mark: Row) -> u64 {
-    mark.memory_bytes() + take_varint(&mut mark.value)
+    mark.weight_bytes() + take_varint(&mut mark.value)
 }
 
 /// A script is close to being evicted once the newer ones take half of either limit.
@@ -262,7 +262,7 @@ fn put(args: &Args, data: &mut Data) -> Outcome {
     rows.put(new.name, new.value);
     if is_permanent {
         // Evictable sources don't count towards the limit of the permanent ones.
-        if old.totals().memory_bytes + new.memory_bytes() > MAX_LOADED_BYTES + evictable_bytes {
+        if old.totals().weight_bytes + new.weight_bytes() > MAX_LOADED_BYTES + evictable_bytes {
             return Err(SCRIPTS_TOO_LARGE.into());
         }
         if let Some(eviction_row) = eviction_row {
@@ -270,9 +270,9 @@ fn put(args: &Args, data: &mut Data) -> Outcome {
         }
     } else {
         let mut value = Vec::new();
-        put_varint(&mut value, new.memory_bytes());
+        put_varint(&mut value, new.weight_bytes());
         rows.put(Name::new(EVICTABLE, next_serial(old), digest), &value);
-        evictable_bytes += new.memory_bytes();
+        evictable_bytes += new.weight_bytes();
 
         // `evictable` has only the old sources, so `>=` leaves room for the new one, which always stays.
         while (evictable.len() >= MAX_EVICTABLE || evictable_bytes > MAX_EVICTABLE_BYTES)

@@ -83,6 +83,9 @@ const KEY: &[u8] = KEYS[0].as_bytes();
 const PATTERNS: u8 = TopicKind::Pattern as u8;
 const SUBSCRIPTIONS: u8 = 3;
 
+/// The longest name of a channel.
+const MAX_CHANNEL_BYTES: usize = 64 << 10;
+
 /// The size of the rows at which no subscription is added. A part of the log's format.
 const MAX_BYTES: u64 = 128 << 20;
 
@@ -125,7 +128,7 @@ impl TopicKind {
     pub(crate) fn check(self, name: &[u8]) -> Outcome<()> {
         match self {
             Self::Pattern if name.len() > 1 << 10 => Err(CHANNEL_PATTERN_TOO_LONG.into()),
-            _ if name.len() > 64 << 10 => Err(CHANNEL_TOO_LONG.into()),
+            _ if name.len() > MAX_CHANNEL_BYTES => Err(CHANNEL_TOO_LONG.into()),
             _ => Ok(()),
         }
     }
@@ -268,7 +271,7 @@ fn change(args: &Args, data: &mut Data) -> Outcome {
         if patterns > MAX_PATTERNS {
             return Err(format!("ERR a cluster has at most {MAX_PATTERNS} patterns").into());
         }
-        if rows.totals().memory_bytes >= MAX_BYTES {
+        if rows.totals().weight_bytes >= MAX_BYTES {
             let limit = MAX_BYTES >> 20;
             return Err(format!("ERR the cluster's subscriptions have reached {limit} MiB").into());
         }

@@ -15,6 +15,7 @@ pub fn value(data: &Data, payload: &[u8]) -> Outcome<Option<Content>> {
         data,
         kind: Kind::Stream,
         rows: Rows::default(),
+        serials: hash::Serials::new(data.format),
         string: None,
         group: 0,
         consumer: 0,
@@ -58,6 +59,7 @@ struct Builder<'a> {
     data: &'a Data<'a>,
     kind: Kind,
     rows: Rows,
+    serials: hash::Serials,
     string: Option<Bytes>,
     /// The serials of the last group and the last consumer.
     group: u64,
@@ -102,9 +104,17 @@ impl Sink for Builder<'_> {
             ValuePart::Field { name, value, expiry_ms } => {
                 let expiry_ms = expiry_ms.map(|ms| self.data.to_log_ms(ms));
                 let field = hash::Field { name, value, expiry_ms };
-                ensure(hash::insert(self.rows_of(Kind::Hash), field))?;
+                self.kind = Kind::Hash;
+                ensure(hash::insert(&mut self.rows, field, &mut self.serials))?;
             }
-            ValuePart::Entry(id, elements) => StreamEntry::insert(stream, id, elements.iter()),
+            ValuePart::Entry(id, elements) => {
+                StreamEntry::insert(
+                    stream,
+                    id,
+                    elements.iter().map(AsRef::as_ref),
+                    self.data.format,
+                );
+            }
             ValuePart::Counters(counters) => counters.save(stream),
             ValuePart::Group { name, last, read } => {
                 ensure(Group::find(stream, name).is_none())?;

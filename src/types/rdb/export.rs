@@ -17,6 +17,7 @@ use crate::types::base::key::HIDDEN;
 use crate::types::collection::Kind;
 use crate::types::hash;
 use crate::types::hidden::functions;
+use crate::util::format::Format;
 
 const UNLIMITED: &str = "no value in memory exceeds the unlimited budget";
 
@@ -75,7 +76,7 @@ impl Writer {
         };
         Self {
             dialect,
-            context: CallContext::default(),
+            context: CallContext { format: Format::NEWEST, ..CallContext::default() },
             only_db: None,
             db: None,
             pending: magic.into(),
@@ -91,7 +92,7 @@ impl Writer {
 
     /// Goes on with data of the log time `now_ms`, when the wall clock is `offset_ms` ahead.
     pub(crate) fn at(self, now_ms: u64, offset_ms: i64) -> Self {
-        Self { context: CallContext { now_ms, offset_ms, ..CallContext::default() }, ..self }
+        Self { context: CallContext { now_ms, offset_ms, ..self.context }, ..self }
     }
 
     /// Adds a key unless it has expired. Of the hidden database, it adds only the libraries.
@@ -160,7 +161,7 @@ impl Writer {
 
 /// Whether a key has expired, or all its fields have.
 fn has_expired(object: &Object, now_ms: u64) -> bool {
-    let has_no_field = |rows| hash::fields(rows, now_ms).next().is_none();
+    let has_no_field = |rows| hash::fields(rows, now_ms, Format::NEWEST).next().is_none();
     object.expiry_ms.is_some_and(|expiry_ms| expiry_ms <= now_ms)
         || matches!(&object.content, Content::Rows(Kind::Hash, rows) if has_no_field(rows))
 }

@@ -19,6 +19,7 @@ use crc::{Digest, Table};
 use super::read::{Decoder, Sink, ValuePart};
 use super::{CHECKSUM, DAMAGED, Outcome, REDIS_8_8, TOO_LARGE, VALKEY_9};
 use super::{build, code, ensure, memory_limit, open_intact, seal};
+use crate::types::base::key::KEY_BYTES;
 use crate::types::slots::slot_of;
 use parts::ValueCommands;
 use version_15::{COMPACT_HASHES, HAS_COMPACT, HASH_TEMPLATE, REDIS_8_10};
@@ -31,9 +32,6 @@ pub use version_15::downgraded;
 /// The limits of a collection that becomes a RESTORE: in the file, and in memory.
 const WHOLE_BYTES: u64 = 256 << 10;
 const WHOLE_MEMORY_BYTES: usize = 1 << 20;
-
-/// The longest name that a node accepts.
-const KEY_BYTES: usize = 64 << 10;
 
 // These are the types that raftcache doesn't have, and the records that aren't keys.
 const MODULE: u8 = 7;
@@ -378,7 +376,7 @@ impl Converter<'_> {
             }
             _ if key.name.len() > KEY_BYTES => {
                 input.value(code)?;
-                "its name has more than 64 KiB".to_owned()
+                "its name has more than 256 KiB".to_owned()
             }
             _ => match self.convert(key, code, &mut input) {
                 Err(error) if error == TOO_LARGE => "a value has more than 16 MiB".to_owned(),

@@ -208,7 +208,7 @@ fn random_values_survive_a_round_trip_and_their_memory_is_estimated() {
 
         if let Some(Object { content: Content::Rows(_, rows), .. }) = keys.find(b"k") {
             let ratio = estimate(&dump(keys).unwrap()).memory_bytes as f64
-                / rows.totals().memory_bytes as f64;
+                / rows.totals().weight_bytes as f64;
             assert!((0.7..2.0).contains(&ratio), "{ratio}");
         }
     }

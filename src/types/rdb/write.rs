@@ -58,7 +58,7 @@ struct Encoder<'a> {
 impl Encoder<'_> {
     fn hash(&mut self, hash: &Rows, dialect: Dialect) -> Outcome<()> {
         let data = self.data;
-        let fields = || hash::fields(hash, data.now_ms);
+        let fields = || hash::fields(hash, data.now_ms, data.format);
         let unix_ms = |log_ms| data.to_unix_ms(log_ms).min(MAX_EXPIRY_MS);
         let earliest_ms = fields().filter_map(|field| field.expiry_ms).min().map(unix_ms);
 

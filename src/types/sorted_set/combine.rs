@@ -1,5 +1,6 @@
 //! Unions, intersections and differences. A source may also be a set, whose scores count as 1.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use super::{ScoredMember, collect, ordered, parse_score, reply, score};
@@ -48,6 +49,13 @@ impl<'a> CombineInput<'a> {
     }
 }
 
+/// The members of a result with their scores. Those from packed sources are copies.
+type Combined<'a> = Vec<(Cow<'a, [u8]>, f64)>;
+
+fn borrowed<'a>(entries: &'a Combined) -> impl Iterator<Item = ScoredMember<'a>> {
+    entries.iter().map(|(member, score)| (&member[..], *score))
+}
+
 /// Joins the score so far with that of the next source.
 type Aggregate = fn(f64, f64) -> f64;
 
@@ -61,13 +69,13 @@ fn or_zero(score: f64) -> f64 {
 
 pub fn list(args: &Args, data: &Data, operator: Operator) -> Outcome {
     let (mut entries, with_scores) = combine(args, data, operator, CombineOutput::List)?;
-    entries.sort_unstable_by_key(|&entry| ordered(entry));
-    reply(data, entries.into_iter(), with_scores)
+    entries.sort_unstable_by(|a, b| ordered((&a.0, a.1)).cmp(&ordered((&b.0, b.1))));
+    reply(data, borrowed(&entries), with_scores)
 }
 
 pub fn store(args: &Args, data: &mut Data, operator: Operator) -> Outcome {
     let (entries, _) = combine(args, data, operator, CombineOutput::Store)?;
-    let set = collect(data, entries)?;
+    let set = collect(data, borrowed(&entries))?;
     Ok(super::store(data, &args[1], set))
 }
 
@@ -93,7 +101,7 @@ fn combine<'a>(
     data: &'a Data,
     operator: Operator,
     output: CombineOutput,
-) -> Outcome<(Vec<ScoredMember<'a>>, bool)> {
+) -> Outcome<(Combined<'a>, bool)> {
     let first_key = if output == CombineOutput::Store { 3 } else { 2 };
     let mut sources = open_sources(args, data, first_key)?;
     let keys = sources.len();
@@ -139,7 +147,7 @@ fn combine<'a>(
     }
     // The rounding of a sum depends on its order, and Redis begins with the smallest source.
     if operator != Operator::Difference {
-        sources.sort_by_cached_key(|source| source.members().len());
+        sources.sort_by_cached_key(|source| source.rows.section(MEMBERS).len());
     }
 
     let entries = match operator {
@@ -155,19 +163,25 @@ fn union<'a>(
     data: &Data,
     sources: &[CombineInput<'a>],
     aggregate: Aggregate,
-) -> Outcome<Vec<ScoredMember<'a>>> {
+) -> Outcome<Combined<'a>> {
     let mut scores = BTreeMap::new();
     for source in sources {
-        for Row { name, value } in source.members() {
-            data.spend_row(name.bytes.len())?;
+        let mut add = |Row { name, value }: Row, member: Cow<'a, [u8]>| {
             let score = or_zero(source.score(value));
-            scores
-                .entry(name)
-                .and_modify(|total| *total = aggregate(*total, score))
-                .or_insert(score);
+            let total = scores.entry((name.number, member));
+            total.and_modify(|total| *total = aggregate(*total, score)).or_insert(score);
+            data.spend_row(name.bytes.len())
+        };
+
+        if source.rows.is_packed() {
+            let rows = source.rows.clone();
+            rows.in_section(MEMBERS)
+                .try_for_each(|row| add(row, row.name.bytes.to_vec().into()))?;
+        } else {
+            source.members().try_for_each(|row| add(row, row.name.bytes.into()))?;
         }
     }
-    Ok(scores.into_iter().map(|(name, score)| (name.bytes, score)).collect())
+    Ok(scores.into_iter().map(|((_, member), score)| (member, score)).collect())
 }
 
 /// The members of the first source that all other sources have or, without an aggregate, that all
@@ -177,7 +191,7 @@ fn select<'a>(
     sources: &[CombineInput<'a>],
     aggregate: Option<Aggregate>,
     limit: usize,
-) -> Outcome<Vec<ScoredMember<'a>>> {
+) -> Outcome<Combined<'a>> {
     let mut entries = Vec::new();
     'members: for Row { name, value } in sources[0].members() {
         data.spend_row(name.bytes.len())?;
@@ -191,7 +205,7 @@ fn select<'a>(
             }
         }
 
-        entries.push((name.bytes, score));
+        entries.push((name.bytes.into(), score));
         if entries.len() == limit {
             break;
         }

@@ -3,8 +3,6 @@
 use std::fmt;
 use std::sync::LazyLock;
 
-use smallvec::SmallVec;
-
 use crate::types::base::data::Outcome;
 use crate::types::base::reply::Element;
 use crate::types::base::value::Value;
@@ -20,11 +18,6 @@ pub fn to_number(score: f64) -> u64 {
 
 pub fn from_number(number: u64) -> f64 {
     f64::from_bits(if number < SIGN { !number } else { number ^ SIGN })
-}
-
-pub fn to_bytes(score: f64) -> SmallVec<u8, 8> {
-    let bits = if score == 0.0 { 0 } else { score.to_bits() };
-    SmallVec::inline_with_length(bits.to_be_bytes(), 8 - bits.trailing_zeros() as usize / 8)
 }
 
 pub fn from_bytes(bytes: &[u8]) -> f64 {

@@ -20,7 +20,9 @@ fn scores_of_every_exponent_survive_their_text_and_their_rows() {
             let size = f64::from_bits(exponent << 52 | fraction);
             for score in [size, -size] {
                 assert_eq!(parse_score(Score(score).to_string().as_bytes()), Some(score));
-                assert_eq!(score::from_bytes(&score::to_bytes(score)), score);
+                let mut set = crate::types::collection::Rows::default();
+                super::insert(&mut set, b"member", score);
+                assert_eq!(super::score_of(&set, b"member"), Some(score));
                 assert_eq!(score::from_number(score::to_number(score)), score);
                 assert!(score::to_number(score) < score::to_number(score.next_up()));
             }

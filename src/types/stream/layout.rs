@@ -3,10 +3,12 @@
 use std::ops::{Bound, Range, RangeBounds};
 
 use super::Id;
+use super::field_names::{self, FieldNames, put_bytes, take_bytes};
 use crate::types::base::data::{Data, Outcome};
 use crate::types::base::reply::Element;
 use crate::types::base::value::Token;
 use crate::types::collection::{Name, Row, Rows, put_varint, take_varint};
+use crate::util::format::{Format, Stored};
 
 const COUNTERS: Name = Name::new(0, 0, &[]);
 const GROUPS: u8 = 1;
@@ -112,8 +114,10 @@ impl Counters {
 #[derive(Clone, Copy)]
 pub struct StreamEntry<'a> {
     pub id: Id,
-    /// The number of fields and values, and each of them after its length.
+    /// The number of fields and values, and each of them after its length. That number is even. An odd one
+    /// stands for a list of field names, and only the values follow it.
     pub body: &'a [u8],
+    lists: FieldNames<'a>,
 }
 
 impl<'a> StreamEntry<'a> {
@@ -125,8 +129,14 @@ impl<'a> StreamEntry<'a> {
         take(Name::new(ENTRIES, id.ms(), &bytes[7 + zeros..]))
     }
 
+    /// An entry that isn't stored yet.
+    pub fn without_body(id: Id) -> Self {
+        Self { id, body: &[], lists: FieldNames::default() }
+    }
+
     pub fn find(stream: &'a Rows, id: Id) -> Option<Self> {
-        Self::with_name(id, |name| stream.get(name)).map(|body| Self { id, body })
+        let body = Self::with_name(id, |name| stream.get(name))?;
+        Some(Self { id, body, lists: FieldNames::of(stream) })
     }
 
     pub fn all(stream: &'a Rows) -> impl Sequence<Self> {
@@ -134,46 +144,77 @@ impl<'a> StreamEntry<'a> {
     }
 
     pub fn range(stream: &'a Rows, ids: impl RangeBounds<Id>) -> impl Sequence<Self> {
+        let lists = FieldNames::of(stream);
+        Self::bare(stream, ids).map(move |entry| Self { lists, ..entry })
+    }
+
+    /// The same entries without their shared names, for a caller that needs only ids and sizes.
+    pub fn bare(stream: &'a Rows, ids: impl RangeBounds<Id>) -> impl Sequence<Self> {
         let rank = |id| Self::with_name(id, |name| stream.rank(name));
         stream.range(narrow(ids, rank, || stream.len())).map(Self::decode)
     }
 
-    /// The last `count` entries, oldest first. Over many, this is faster than a range.
+    /// The last `count` entries, oldest first, and [bare](Self::bare). Over many, this is faster than a range.
     pub fn last(stream: &'a Rows, count: usize) -> impl Iterator<Item = Self> {
         stream.forward(stream.len() - count..stream.len()).map(Self::decode)
     }
 
     fn decode(Row { name, value }: Row<'a>) -> Self {
         let sequence = big_endian(name.bytes.get(1..).unwrap_or_default());
-        Self { id: Id::new(name.number, sequence as u64), body: value }
+        Self { body: value, ..Self::without_body(Id::new(name.number, sequence as u64)) }
     }
 
     /// The id of the oldest entry, or zero.
     pub fn first_id(stream: &'a Rows) -> Id {
-        Self::all(stream).next().map_or(Id::ZERO, |entry| entry.id)
+        Self::bare(stream, ..).next().map_or(Id::ZERO, |entry| entry.id)
+    }
+
+    /// The list of field names that the entry shares.
+    fn shared_names(self) -> Option<&'a [u8]> {
+        let head = take_varint(&mut { self.body });
+        (head % 2 == 1).then(|| self.lists.list(head / 2))
     }
 
     /// Each field, followed by its value.
     pub fn elements(self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         let mut rest = self.body;
-        let count = self.body.len().min(take_varint(&mut rest) as usize);
-        (0..count).map(move |_| {
-            let length = take_varint(&mut rest) as usize;
-            rest.split_off(..length).unwrap_or_default()
+        let own_count = take_varint(&mut rest) as usize;
+        let mut names = self.shared_names();
+        let count = match &mut names {
+            Some(names) => 2 * self.body.len().min(take_varint(names) as usize),
+            None => self.body.len().min(own_count),
+        };
+
+        (0..count).map(move |place| match &mut names {
+            Some(names) if place % 2 == 0 => take_bytes(names),
+            _ => take_bytes(&mut rest),
         })
     }
 
     /// Spends for the fields and values of the entry, which can be very many.
     pub fn reply(self, data: &Data) -> Outcome<Self> {
-        data.spend_bytes(self.elements().len() * ELEMENT_BYTES).map(|()| self)
+        let names_bytes = self.shared_names().map_or(0, <[u8]>::len);
+        data.spend_bytes(self.elements().len() * ELEMENT_BYTES + names_bytes).map(|()| self)
     }
 
-    pub fn insert(stream: &mut Rows, id: Id, elements: impl ExactSizeIterator<Item: AsRef<[u8]>>) {
+    pub fn insert<'e>(
+        stream: &mut Rows,
+        id: Id,
+        elements: impl ExactSizeIterator<Item = &'e [u8]> + Clone,
+        format: Format,
+    ) {
         let mut body = Vec::with_capacity(256);
-        put_varint(&mut body, elements.len() as u64);
-        for element in elements {
-            put_varint(&mut body, element.as_ref().len() as u64);
-            body.extend_from_slice(element.as_ref());
+        let mut list = None;
+        if format.has(Stored::SharedFieldNames) {
+            list = field_names::find_or_add(stream, elements.clone().step_by(2), &mut body);
+            body.clear();
+        }
+
+        put_varint(&mut body, list.map_or(elements.len() as u64, |number| 2 * number + 1));
+        for (place, element) in elements.enumerate() {
+            if list.is_none() || place % 2 == 1 {
+                put_bytes(&mut body, element);
+            }
         }
         Self::with_name(id, |name| stream.put(name, &body));
     }

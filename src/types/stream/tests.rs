@@ -29,7 +29,8 @@ fn ids_rise_and_idle_times_are_not_negative_when_the_clock_goes_back() {
 }
 
 #[test]
-fn a_rough_trim_removes_whole_blocks_and_an_emptied_stream_keeps_one_row() {
+fn a_rough_trim_removes_whole_blocks_and_an_emptied_stream_keeps_only_its_counters_and_field_names()
+{
     let mut keys = Keys::default();
     for _ in 0..450 {
         keys.run("XADD s 1-* a b");
@@ -48,7 +49,7 @@ fn a_rough_trim_removes_whole_blocks_and_an_emptied_stream_keeps_one_row() {
     );
 
     let content = keys.find(b"s").unwrap().content;
-    assert!(matches!(content, Content::Rows(Kind::Stream, rows) if rows.len() == 1));
+    assert!(matches!(content, Content::Rows(Kind::Stream, rows) if rows.len() == 2));
 }
 
 /// Makes the stream `s` with the ids from 1 to `len`, and the group `g`, which has read `read`.
@@ -246,7 +247,8 @@ fn an_id_keeps_its_ttl_in_a_shard_with_another_log_time() {
     let mut moved = crate::types::collection::Rows::default();
     rows.iter().for_each(|row| super::put_shifted(&mut moved, row, |ms| ms + 7));
 
-    let args = crate::types::Args::of(["XADD", "s", "IDMP", "p", "one"].map(str::as_bytes).into_iter());
+    let args =
+        crate::types::Args::of(["XADD", "s", "IDMP", "p", "one"].map(str::as_bytes).into_iter());
     let message = super::Naming::ById(3).message(&args, 0);
     assert_eq!(moved.len(), rows.len());
     assert_eq!([100_006, 100_007].map(|ms| message.find(&moved, ms).is_some()), [true, false]);

@@ -610,6 +610,14 @@ mutants_of_replication_and! {
     DeletesTakeReserve,
     /// A follower doesn't report that only its reserve is left.
     FollowerHidesReserve,
+    /// Only the charge of the keys has a limit.
+    WeightUnlimited,
+    /// A volume that is too small for the data set lowers its limit.
+    SmallVolumeEvicts,
+    /// The bound of a write leaves out that it may unpack its key.
+    UnpackingUncounted,
+    /// A script's growth leaves out the charge.
+    ScriptsAddOnlyWeight,
     /// A full session of format 1 keeps its small replies.
     OldSmallRepliesKept,
     /// An entry of format 1 may have a reply of 128 MiB.
@@ -662,4 +670,10 @@ mutants_of_replication_and! {
     OldAddKnowsProducers,
     /// RESTORE leaves released entries without a consumer in format 6 too.
     OldRestoreKeepsReleases,
+    /// A hash is small up to 512 fields in format 6 too.
+    OldHashesLarger,
+    /// The entries of a stream share their field names in format 6 too.
+    OldEntriesShareNames,
+    /// The answers of an entry have the charge of a collection.
+    EntriesShowCharge,
 }

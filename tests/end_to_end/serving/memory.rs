@@ -292,3 +292,25 @@ fn a_node_returns_the_memory_between_the_rows_of_remaining_collections() {
         mib => Err(format!("{mib} of {full_mib} MiB")),
     });
 }
+
+/// Sets of numbers weigh nine times their memory, and their snapshots would outgrow this volume.
+#[test]
+fn a_cache_of_packed_sets_takes_writes_on_the_smallest_volume_for_its_memory_limit() {
+    if !disk::is_permitted() {
+        return;
+    }
+    let flags =
+        ["--max-memory-bytes=8mb", "--max-memory-policy=allkeys-lru", "--segment-bytes=256kb"];
+    // That is three times the limit, and 16 segments.
+    let cluster = Cluster::on_disks(&[Some("28m")], &flags);
+    let client = &mut RespClient::to(&cluster.nodes[0].address);
+    let rng = &mut <rand::rngs::SmallRng as rand::SeedableRng>::seed_from_u64(1);
+    for number in 0..6000 {
+        let members = rand::seq::index::sample(rng, 30_000, 500).into_iter();
+        let members = String::from_iter(members.map(|member| format!(" {member}")));
+        assert_eq!(ask(client, &format!("SADD set{number}{members}")), ":500", "{number}");
+    }
+
+    cluster.nodes[0].wait_warning("the volume of node1 limits");
+    assert!(ask(client, "DBSIZE")[1..].parse::<u64>().unwrap() > 800);
+}

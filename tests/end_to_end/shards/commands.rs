@@ -113,7 +113,7 @@ fn commands_on_several_slots_are_split_or_refused() {
              SELECT 0 => +OK
              DEL a b => :2",
         );
-        check(client, &format!("MSET b 1 {{a}}{} 1 => -ERR\nEXISTS b => :0", "x".repeat(70_000)));
+        check(client, &format!("MSET b 1 {{a}}{} 1 => -ERR\nEXISTS b => :0", "x".repeat(270_000)));
         check(client, &format!("MSET {} => +OK", numbered(12_000, |i| format!("{i} {i}"))));
         assert!(ask(client, &format!("MGET {keys}")).replace('$', "") == format!("*[{keys}]"));
         let Reply::Many(_, all) = client.ask(&["KEYS", "*"]) else { panic!() };

@@ -154,6 +154,35 @@ fn add_and_remove_refuse_what_does_not_fit_unless_forced() {
 }
 
 #[test]
+fn add_checks_the_memory_and_the_weight_each_against_its_own_limit() {
+    if !crate::support::processes::disk::is_permitted() {
+        return;
+    }
+    let mut shards = Shards::start(2, 1, &["--segment-bytes=256kb"]);
+    let small = &mut shards.all.nodes[1];
+    small.kill9();
+    fs::remove_dir_all(&small.data_dir).unwrap();
+    small.use_disk_of("30m");
+    small.start();
+    small.wait_warning("shards add");
+
+    // The half of these keys that moves takes 1.3 MB, and weighs 11.5 MB.
+    let [first, second] = &mut [0, 1].map(|shard| shards.client(shard));
+    let members = String::from_iter((0..500).map(|member| format!(" {}", 10_000 + member)));
+    (0..2400).for_each(|number| check(first, &format!("SADD {number}{members} => :500")));
+    check(second, "CONFIG SET maxmemory 6mb => +OK");
+    shards.says("cachecli shards add --yes $2", 4, "shard b would need a weight of 1");
+
+    // Now it takes 0.8 MB, and weighs 7.2 MB. A move needs 4 MiB more, or it would wait for ever.
+    (0..900).for_each(|number| check(first, &format!("DEL {number} => :1")));
+    check(second, "CONFIG SET maxmemory 3mb => +OK");
+    shards.says("cachecli shards add --yes $2", 4, "shard b would need 4.");
+    check(second, "CONFIG SET maxmemory 6mb => +OK");
+    shards.add(1);
+    check(second, "DBSIZE => :1500");
+}
+
+#[test]
 fn tls_is_required_only_if_the_tunnels_have_it_and_is_allowed_again_without_them() {
     let mut shards = Shards::start(2, 1, &[]);
     shell(

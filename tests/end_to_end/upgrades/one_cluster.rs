@@ -1,9 +1,14 @@
 //! One cluster whose nodes run different versions.
 
-use raftcache::request::{Reply, Request};
+use raftcache::client::Client;
+use raftcache::request::{Batch, Call, Command, Key, Reply, Request};
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::support::processes::churn::{Data, SMALL_FILES};
+use crate::templates;
 
 /// Starts three nodes of the release, with the application's data.
 fn start() -> Rollout {
@@ -53,6 +58,60 @@ pub(super) fn rebuild_each_other() {
     rollout.expect([RELEASE, VERSION, RELEASE], Format::FLOOR);
     rollout.verify();
 }
+
+/// Sends random writes in a session, whose stored replies are a part of the state hash. Only this version
+/// packs collections, and a GET of one answers with the size that MEMORY USAGE shows.
+pub(super) fn change_small_collections() {
+    let mut rollout = start();
+    rollout.cluster.nodes[1].program = CACHED.into();
+    let rng = &mut SmallRng::seed_from_u64(1);
+    let keys = Vec::from_iter(templates::keys().map(Key::new));
+    let call =
+        |words: &[String]| Call::parse(0, words).ok().filter(Call::is_write).map(Command::Call);
+
+    for leader in ["node1", "node2", "node1"] {
+        // After its restart, the node has packed what it found in its snapshot.
+        rollout.cluster.nodes[1].restart();
+        wait_ready(&rollout.cluster, 1);
+        cli(CACHECLI, &rollout.cluster.nodes[0], &format!("transfer {leader}"), 0);
+
+        let mut user = rollout.cluster.user();
+        user.client = Client::new([&rollout.cluster.nodes[0].address]).with_session();
+        let mut stored_count = 0;
+        for _ in 0..1500 {
+            let [from, to] = [(); 2].map(|()| keys.choose(rng).unwrap().clone());
+            let (start, pattern) = *FILLINGS.choose(rng).unwrap();
+            let added =
+                (0..rng.random_range(1..140)).map(|at| pattern.replace('#', &at.to_string()));
+            let filling = start.to_owned() + &String::from_iter(added);
+            let write = match rng.random_range(0..20) {
+                0 => call(&Vec::from_iter(filling.split(' ').map(String::from))),
+                1 => call(&["SPOP", "set:0", "3"].map(String::from)),
+                2 => Some(Command::Copy { from: from.clone(), to, replace: true }),
+                _ => call(&templates::ALL.choose(rng).unwrap().draw(rng, 0.0)),
+            };
+
+            let batch = Batch::all(write.into_iter().chain([Command::Get(from)]).collect());
+            let run = async |client: &mut Client| {
+                client.run_batch(batch.clone(), Consistency::Linearizable).await
+            };
+            stored_count += usize::from(batch.is_write() && user.ask(run).is_ok());
+        }
+        assert!(stored_count > 500, "{stored_count}");
+        rollout.cluster.assert_equal_state_hashes();
+    }
+    rollout.expect([RELEASE, VERSION, RELEASE], Format::FLOOR);
+    rollout.verify();
+}
+
+/// The beginning of a command that fills a collection, and its arguments for each element.
+const FILLINGS: [(&str, &str); 5] = [
+    ("SADD set:0", " # 00#"),
+    ("HSET hash:0", " # -# field# #"),
+    ("ZADD zset:0", " # member#"),
+    ("ZADD zset:1", " -#.5 a-member-that-has-more-than-sixty-four-bytes-and-is-therefore-shared-#"),
+    ("RPUSH list:0", " 100000000#"),
+];
 
 /// Asks each node of a mixed cluster for the upgrade, under a leader of each version.
 pub(super) fn refuse_the_upgrade() {

@@ -22,6 +22,12 @@ fn each_version_rebuilds_a_node_of_the_other() {
 
 #[test]
 #[ignore = "needs the previous release: run `make upgrades`"]
+fn both_versions_keep_the_same_collections_and_stored_replies() {
+    one_cluster::change_small_collections();
+}
+
+#[test]
+#[ignore = "needs the previous release: run `make upgrades`"]
 fn both_versions_bootstrap_a_cluster_with_a_password_together_and_change_its_node_key() {
     (0..2).for_each(bootstrap_together);
 }

@@ -226,6 +226,43 @@ pub fn released_entries_restored(log: &mut Recorder) {
     });
 }
 
+/// In format 6, the fields after the 128th have no order, and a scan takes several calls.
+pub fn larger_small_hashes(log: &mut Recorder) {
+    log.around(Format::V7, |log| {
+        log.run(vec![Command::Delete(key("hash"))]);
+        let pairs = Vec::from_iter((0..520).map(|number| format!("field{number} {number}")));
+        for added in [&pairs[..200], &pairs[200..]] {
+            log.call(&format!("HSET hash {}", added.join(" ")));
+            let scan = Call::parse(0, &["HSCAN", "hash", "0", "NOVALUES"]).unwrap();
+            log.run(vec![increment("count"), Command::Call(scan)]);
+        }
+    });
+}
+
+/// In format 6, each entry has its own field names.
+pub fn shared_field_names(log: &mut Recorder) {
+    log.around(Format::V7, |log| {
+        fill_stream(log);
+        for number in 0..20 {
+            log.call(&format!("XADD stream 4-* field{number} value other value"));
+        }
+        log.call(&format!("XADD stream 5-* {} value", "n".repeat(300)));
+    });
+}
+
+/// A stored reply has the weight of a packed collection in every format, and a copy has its hash.
+pub fn weights_in_sessions(log: &mut Recorder) {
+    log.around(Format::V7, |log| {
+        for count in [20, 500] {
+            let members = Vec::from_iter((0..count).map(|number| number.to_string())).join(" ");
+            log.call(&format!("SADD set {members}"));
+            let copy = Command::Copy { from: key("set"), to: key("copy"), replace: true };
+            log.run(vec![copy, Command::Get(key("copy")), Command::Delete(key("set"))]);
+            log.call("SPOP copy 5");
+        }
+    });
+}
+
 const FIRST: ShardId = 1;
 const SECOND: ShardId = 2;
 

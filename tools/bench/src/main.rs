@@ -65,6 +65,7 @@ mod restarts;
 mod rows;
 mod scale;
 mod servers;
+mod shapes;
 mod shards;
 mod slow_disk;
 mod snapshots;
@@ -245,6 +246,7 @@ fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
         rows.extend(restarts::measure(settings)?);
     }
     rows.extend(collections::measure(settings)?);
+    rows.extend(shapes::measure(settings)?);
     rows.extend(applications::measure(settings)?);
     rows.extend(import::measure(settings)?);
     rows.extend(history::measure(settings)?);

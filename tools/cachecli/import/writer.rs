@@ -7,9 +7,11 @@
 use std::collections::BTreeSet;
 
 use indicatif::ProgressBar;
+use raftcache::fsm::entries::limits::FORMAT_6_KEY_BYTES;
 use raftcache::request::call::ImportMode;
 use raftcache::request::call::rdb::{Key, MAX_TIME_MS, Product, Record};
 use raftcache::request::{DATABASES, Format};
+use raftcache::util::format::Feature;
 
 use super::clock::Clock;
 use super::examine::warn;
@@ -211,6 +213,10 @@ impl<'a> Writer<'a> {
             self.lose_key(key, "the databases are 0 to 15");
             return None;
         }
+        if !self.format.has(Feature::LongKeys) && key.name.len() > FORMAT_6_KEY_BYTES {
+            self.lose_key(key, "its name has more than 64 KiB, which needs `cachecli upgrade`");
+            return None;
+        }
         Some(db)
     }
 
@@ -223,7 +229,9 @@ impl<'a> Writer<'a> {
     /// built under a temporary name, whose TTL each full step renews.
     fn add(&mut self, args: &[&[u8]], memory_bytes: usize) -> Result<(), Failure> {
         // RESTORE ignores these parts of a stream in format 6 too.
-        if self.format < Format::V7 && matches!(args, [b"XCFGSET" | b"XNACK", ..]) {
+        if !self.format.has(Feature::ImportedReleases)
+            && matches!(args, [b"XCFGSET" | b"XNACK", ..])
+        {
             return Ok(());
         }
 

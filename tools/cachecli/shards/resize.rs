@@ -57,7 +57,8 @@ pub async fn add(
         let known = named.iter().chain([&first]);
         let touched = touched::ask(options, &planned, known, is_forced).await?;
         if !is_forced {
-            fit::check(&touched, &planned)?;
+            let known = named.iter_mut().chain([&mut first]);
+            fit::check(options, &touched, known, &planned).await?;
         }
         warn_of_other_databases(&first);
     }
@@ -226,7 +227,7 @@ pub async fn remove(options: &Options, name: &str, is_forced: bool) -> Outcome {
     if planned != first.map() {
         let touched = touched::ask(options, &planned, [&first].into_iter(), is_forced).await?;
         if !is_forced {
-            fit::check(&touched, &planned)?;
+            fit::check(options, &touched, [&mut first].into_iter(), &planned).await?;
         }
     }
 

@@ -89,7 +89,7 @@ var kinds = map[Kind]string{
 func (k Kind) String() string { return kinds[k] }
 
 const (
-	keyBytes, valueBytes, nameBytes = 64 << 10, 16 << 20, 1 << 10
+	keyBytes, valueBytes, nameBytes = 16 << 20, 16 << 20, 1 << 10
 	requestBytes, replyBytes        = 32 << 20, 64 << 20
 	batchCommands                   = 10_000
 	passwordBytes                   = 4 << 10

@@ -39,7 +39,7 @@ import { promisify, types } from 'node:util';
 export const NO_DEADLINE = -1n;
 
 export const LIMITS = {
-  key: 64 << 10, value: 16 << 20, name: 1 << 10, commands: 10_000, request: 32 << 20, reply: 64 << 20,
+  key: 16 << 20, value: 16 << 20, name: 1 << 10, commands: 10_000, request: 32 << 20, reply: 64 << 20,
   password: 4 << 10, words: 250_000, levels: 16,
 };
 

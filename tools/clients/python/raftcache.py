@@ -47,7 +47,7 @@ from typing import Any, Callable, Iterable, NamedTuple, Optional, Union
 NO_DEADLINE = -1
 """The result of `ttl` for a key without a deadline."""
 
-KEY_BYTES, VALUE_BYTES, NAME_BYTES = 64 << 10, 16 << 20, 1 << 10
+KEY_BYTES, VALUE_BYTES, NAME_BYTES = 16 << 20, 16 << 20, 1 << 10
 PASSWORD_BYTES, CALL_WORDS, RESULT_LEVELS = 4 << 10, 250_000, 16
 BATCH_COMMANDS, REQUEST_BYTES, REPLY_BYTES = 10_000, 32 << 20, 64 << 20
 

@@ -81,9 +81,9 @@ impl ExpiryPart for Chunk {
     }
 
     fn insert(&mut self, entry: ExpiryEntry) {
-        // A chunk that was split off has no room, and doubling its size could exceed the maximum.
+        // Doubling the capacity would leave a quarter of the memory unused.
         if self.0.len() == self.0.capacity() {
-            self.0.reserve_exact(CHUNK_ENTRIES - self.0.len());
+            self.0.reserve_exact((CHUNK_ENTRIES / 4).min(CHUNK_ENTRIES - self.0.len()));
         }
         self.0.insert(self.position(entry), entry);
     }
@@ -99,7 +99,9 @@ impl ExpiryPart for Chunk {
     }
 
     fn split_off(&mut self, width: usize) -> Self {
-        Self(self.0.split_off(width))
+        let later = self.0.split_off(width);
+        self.0.shrink_to_fit();
+        Self(later)
     }
 
     fn append(&mut self, next: Self) {

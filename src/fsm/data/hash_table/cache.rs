@@ -95,7 +95,7 @@ impl Slots {
         }
 
         for item in items {
-            let lines = (item.name().len() + item.value().len()) / CACHE_LINE_BYTES + 2;
+            let lines = item.record_bytes() / CACHE_LINE_BYTES + 2;
             request_lines(item.bytes_from_start(), FIRST_LINES..lines.min(MOST_LINES));
         }
     }

@@ -105,9 +105,9 @@ mod tests {
         let mut clone = tree(&store).clone();
         assert_eq!(count_moves(&mut store), [0; 501]);
 
-        // After this write, the two trees share all leaves but one, which has two rows.
+        // After this write, the two trees share all leaves but one, which has four rows.
         clone.put(Name::new(0, 0, &[]), &[1; ROW_BYTES]);
-        assert_eq!(count_moves(&mut store).iter().sum::<usize>(), 2);
+        assert_eq!(count_moves(&mut store).iter().sum::<usize>(), 4);
     }
 
     #[test]

@@ -25,7 +25,7 @@ impl Store {
     /// Begins a walk over the current state, whose highest version is `applied`. Cancels an earlier
     /// walk.
     pub fn begin_walk(&mut self, applied: u64) {
-        let begun_bytes = self.totals().memory_bytes;
+        let begun_bytes = self.size().charge_bytes;
         self.end_walk();
         self.last_snapshot = self.last_snapshot.wrapping_add(1);
         self.walk = Some(Walk {
@@ -52,7 +52,7 @@ impl Store {
     #[inline]
     pub fn walk_growth_bytes(&self) -> u64 {
         let Some(walk) = &self.walk else { return 0 };
-        let shrunk_bytes = walk.begun_bytes.saturating_sub(self.totals().memory_bytes);
+        let shrunk_bytes = walk.begun_bytes.saturating_sub(self.size().charge_bytes);
         walk.retained_bytes().saturating_sub(shrunk_bytes)
     }
 
@@ -99,9 +99,9 @@ impl Store {
             let old = items.filter(|&item| is_old(db, item, *applied, arrived));
 
             // The items are scattered in memory. Reading all lengths first lets the CPU load the
-            // items in parallel. Each item takes one more byte, for the number of its database.
+            // items in parallel.
             let small = old.clone().filter(|item| item.allocation().is_none());
-            pieces.filling.encoded.reserve(small.map(|item| 1 + item.encoded().len()).sum());
+            pieces.filling.records.reserve(small.map(|item| 1 + item.record_bytes()).sum());
             for item in old {
                 pieces.push(db, item);
             }

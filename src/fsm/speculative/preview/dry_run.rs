@@ -77,12 +77,12 @@ impl SpeculativeState {
             }
         }
 
-        let before_bytes = self.store.totals().memory_bytes;
+        let before = self.store.size();
         let mut execution = self.execution(fsm, self.seen + 1, max_bytes);
         let reply = execution.run(&run.batch);
         let Execution { progress, work_bytes, .. } = execution;
         self.progress = progress;
-        self.count_changes(before_bytes, work_bytes);
+        self.count_changes(fsm, before, work_bytes);
 
         let Some(mut reply) = reply else {
             let job = self.progress.long_call.as_mut().and_then(LongCall::take_job);

@@ -23,8 +23,8 @@ use crate::replica::group::requests::proposals::Proposals;
 use crate::replica::group::time::log_clock::Now;
 
 /// The reason for refusing a write for which there is no memory.
-pub const OUT_OF_MEMORY: &str =
-    "out of memory, not applied: delete keys or raise --max-memory-bytes";
+pub const OUT_OF_MEMORY: &str = "out of memory, not applied: delete keys or raise --max-memory-bytes, \
+    unless cachecli status names a volume as the limit";
 
 /// The leader's decision on a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +85,7 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> M
     }
 
     let limit_bytes = core.capacity.limit.bytes;
-    let used_bytes = core.fsm.memory_bytes();
+    let used_bytes = core.fsm.used_bytes();
     let pending = core.capacity.backlog.growth();
     let worst_total_bytes = used_bytes + pending.max_bytes + max_bytes;
     if worst_total_bytes <= limit_bytes {

@@ -26,6 +26,7 @@ pub use super::read_reports::MAX_READ_KEYS;
 use super::read_reports::ReadReports;
 use super::reuse::ReuseCounts;
 use crate::fsm::Fsm;
+use crate::fsm::data::footprint::Footprint;
 use crate::fsm::data::hash_table::Sampled;
 use crate::fsm::data::item::{Item, NEVER};
 use crate::fsm::data::store::UsedKey;
@@ -78,7 +79,7 @@ struct Victim {
     key: Key,
     hash: u64,
     version: u64,
-    memory_bytes: u64,
+    size: Footprint,
 }
 
 /// The victims of an entry that is not applied yet.
@@ -86,7 +87,7 @@ struct Victim {
 struct ProposedVictims {
     entry: EntryId,
     hashes: Vec<u64>,
-    bytes: u64,
+    size: Footprint,
 }
 
 /// Chooses victims, and knows those that are not deleted yet.
@@ -115,8 +116,8 @@ pub struct Evictions {
     victim_hashes: HashSet<u64, FixedState>,
     /// The hashes of the keys that were spared since memory last sufficed.
     spared: BTreeSet<u64>,
-    /// The memory that the victims take.
-    pub victim_bytes: u64,
+    /// The size of the victims.
+    pub victims: Footprint,
     /// Number of keys that were deleted because this node chose them.
     pub evicted: u64,
 }
@@ -144,7 +145,7 @@ impl Evictions {
             in_flight: VecDeque::new(),
             victim_hashes: HashSet::default(),
             spared: BTreeSet::new(),
-            victim_bytes: 0,
+            victims: Footprint::default(),
             evicted: 0,
         }
     }
@@ -297,7 +298,7 @@ impl Evictions {
 
             self.victims_left -= 1;
             self.victim_hashes.insert(victim.hash);
-            self.victim_bytes += victim.memory_bytes;
+            self.victims += victim.size;
             self.names_bytes += victim.key.name.len();
             self.chosen.push(victim);
             return true;
@@ -362,7 +363,7 @@ impl Evictions {
                     key: Key { db, name: Bytes::copy_from_slice(item.name()) },
                     hash,
                     version: item.version(),
-                    memory_bytes: item.memory_bytes(),
+                    size: Footprint::of(item),
                 });
             }
         }
@@ -421,10 +422,13 @@ impl Evictions {
         let chosen = std::mem::take(&mut self.chosen);
         self.names_bytes = 0;
         let hashes: Vec<u64> = chosen.iter().map(|victim| victim.hash).collect();
-        let bytes = chosen.iter().map(|victim| victim.memory_bytes).sum();
+        let mut size = Footprint::default();
+        for victim in &chosen {
+            size += victim.size;
+        }
         match entry {
-            Some(entry) => self.in_flight.push_back(ProposedVictims { entry, hashes, bytes }),
-            None => self.forget_victims(&hashes, bytes),
+            Some(entry) => self.in_flight.push_back(ProposedVictims { entry, hashes, size }),
+            None => self.forget_victims(&hashes, size),
         }
     }
 
@@ -465,12 +469,12 @@ impl Evictions {
             proposed.entry.index <= entry.index || proposed.entry.term < entry.term
         };
         while let Some(proposed) = self.in_flight.pop_front_if(is_over) {
-            self.forget_victims(&proposed.hashes, proposed.bytes);
+            self.forget_victims(&proposed.hashes, proposed.size);
         }
     }
 
-    fn forget_victims(&mut self, hashes: &[u64], bytes: u64) {
-        self.victim_bytes -= bytes;
+    fn forget_victims(&mut self, hashes: &[u64], size: Footprint) {
+        self.victims -= size;
         for hash in hashes {
             self.victim_hashes.remove(hash);
         }

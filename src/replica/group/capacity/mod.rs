@@ -14,6 +14,7 @@
 //! | `reuse` | how the LFU policies learn to rank keys |
 //! | `read_reports` | how a follower tells the leader which keys were read |
 //! | `settings` | the limit and the policy of the cluster |
+//! | `volumes` | the limit for the weight |
 
 pub(super) mod backlog;
 pub(super) mod copy_on_write;
@@ -25,3 +26,4 @@ mod read_reports;
 mod reuse;
 pub(super) mod settings;
 pub(super) mod state;
+pub(super) mod volumes;

@@ -8,6 +8,7 @@
 //! - All members have the same new value for a flag.
 //! - The limit of the smallest machine has changed. A machine that is too small for the present
 //!   data set doesn't count, because adding or shrinking a machine must never evict keys.
+//! - The same has happened to the [volumes](super::volumes).
 //!
 //! Read replicas don't count for any of this. One whose machine is too small stops serving; see
 //! `snapshots/outgrown.rs`.
@@ -19,6 +20,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::state::Capacity;
+use super::volumes;
 use crate::fsm::{Fsm, MemorySettings};
 use crate::raft::{EntryId, NodeId, Raft, Term, Time};
 use crate::replica::group::config::Config;
@@ -50,7 +52,7 @@ impl Memory {
         let bytes = config.default_memory_bytes.is_none().then_some(config.memory.bytes);
         let flags = MemoryValues { bytes, eviction: config.memory.eviction };
         Self {
-            own: MemoryReport { flags, machine_bytes: config.machine_limit_bytes },
+            own: MemoryReport { flags, machine_bytes: config.machine_limit_bytes, volume_bytes: 0 },
             reports: BTreeMap::new(),
             proposed: EntryId::ZERO,
             last_term: Term(0),
@@ -86,6 +88,11 @@ impl Memory {
         self.next_at = now + INTERVAL;
     }
 
+    /// Notes the weight that this node's volume holds.
+    pub fn set_own_volume(&mut self, volume_bytes: u64) {
+        self.own.volume_bytes = volume_bytes;
+    }
+
     /// Returns the report for the leader. A follower keeps no reports of other members.
     pub fn take_own_report(&mut self) -> MemoryReport {
         self.reports.clear();
@@ -108,12 +115,16 @@ impl Memory {
             values: self.own.flags,
             flags: self.own.flags,
             machine_bytes: self.own.machine_bytes.max(capacity.limit.bytes),
+            volume_bytes: 0,
         };
 
         let members = raft.membership().iter().map(|(node, _)| node);
         let counted = members.filter(|&node| counts_for_settings(raft, node));
         let reports: Vec<_> = counted.map(|node| self.report_of(raft, node)).collect();
-        let new = by_reports(old.unwrap_or(first), &reports, capacity.held_bytes(fsm));
+        let mut new = by_reports(old.unwrap_or(first), &reports, needed_bytes(fsm, capacity));
+
+        let limits = reports.iter().map(|report| report.map_or(0, |report| report.volume_bytes));
+        new.volume_bytes = volumes::smallest(&new, limits, held_weight_bytes(fsm, capacity));
         (old != Some(new)).then_some(new)
     }
 
@@ -135,6 +146,7 @@ impl Memory {
     /// follower knows only its own report.
     pub fn warnings(&self, raft: &Raft, fsm: &Fsm, capacity: &Capacity) -> Vec<Warning> {
         let Some(settings) = fsm.memory_settings() else { return Vec::new() };
+        let weight_bytes = fsm.size().weight_bytes;
         let mut warnings = Vec::new();
         for (node, member) in raft.membership().iter() {
             let Some(report) = self.report_of(raft, node) else { continue };
@@ -155,11 +167,47 @@ impl Memory {
             {
                 warnings.push(warnings::machine_limits_memory(name, report.machine_bytes, bytes));
             }
+
+            if volumes::is_too_small(&settings, report.volume_bytes, weight_bytes) {
+                warnings.push(warnings::volume_too_small(name, report.volume_bytes, weight_bytes));
+            }
         }
 
         warnings.sort();
         warnings
     }
+
+    /// Names the smallest volume while it limits the data set. Only the leader knows which that is.
+    pub fn volume_notice(&self, raft: &Raft, fsm: &Fsm) -> Option<Warning> {
+        let limit_bytes = volumes::binding_limit(fsm)?;
+        if raft.leader() != Some(raft.id()) {
+            return None;
+        }
+
+        let members = raft.membership().iter().filter(|&(node, _)| counts_for_settings(raft, node));
+        let volumes = members.filter_map(|(node, member)| {
+            let bytes = self.report_of(raft, node)?.volume_bytes;
+            (bytes != 0).then_some((bytes, &member.name))
+        });
+        let (_, name) = volumes.min()?;
+        Some(warnings::volume_limits_data(name, limit_bytes))
+    }
+}
+
+/// The weight of the data set once the pending writes are applied.
+fn held_weight_bytes(fsm: &Fsm, capacity: &Capacity) -> u64 {
+    fsm.size().weight_bytes.saturating_add(capacity.backlog.growth().likely_bytes)
+}
+
+/// The memory limit below which keys would be evicted. It is also the limit for the weight, unless the
+/// volumes hold more.
+fn needed_bytes(fsm: &Fsm, capacity: &Capacity) -> u64 {
+    let weight_bytes = held_weight_bytes(fsm, capacity);
+    let volume_bytes = fsm.memory_settings().map_or(0, |settings| settings.volume_bytes);
+    if volume_bytes < weight_bytes.min(capacity.limit.bytes) {
+        return weight_bytes;
+    }
+    capacity.held_bytes(fsm)
 }
 
 fn counts_for_settings(raft: &Raft, node: NodeId) -> bool {
@@ -196,7 +244,7 @@ pub fn explain_too_small(
     name: &str,
     machine_bytes: u64,
 ) -> Option<Warning> {
-    let held_bytes = capacity.held_bytes(fsm);
+    let held_bytes = needed_bytes(fsm, capacity);
     let is_too_small = fsm.memory_settings()?.is_too_small(machine_bytes, held_bytes);
     is_too_small.then(|| warnings::machine_too_small(name, machine_bytes, held_bytes))
 }
@@ -242,7 +290,8 @@ mod tests {
     use crate::request::EvictionPolicy::{AllKeysLru, NoEviction};
 
     const FLAGS: MemoryValues = MemoryValues { bytes: None, eviction: NoEviction };
-    const OLD: MemorySettings = MemorySettings { values: FLAGS, flags: FLAGS, machine_bytes: 100 };
+    const OLD: MemorySettings =
+        MemorySettings { values: FLAGS, flags: FLAGS, machine_bytes: 100, volume_bytes: 0 };
 
     #[test]
     fn the_smallest_machine_counts_unless_the_cluster_holds_more() {
@@ -256,7 +305,8 @@ mod tests {
             ([Some(99), Some(400), Some(400)], 100, 100, "the smallest machine has shrunk"),
             ([Some(50), Some(50), Some(50)], 60, 100, "all machines are too small"),
         ] {
-            let report = |machine_bytes| MemoryReport { flags: FLAGS, machine_bytes };
+            let report =
+                |machine_bytes| MemoryReport { flags: FLAGS, machine_bytes, volume_bytes: 0 };
             let new = by_reports(OLD, &machines.map(|bytes| bytes.map(report)), held_bytes);
             assert_eq!(new, MemorySettings { machine_bytes: expected, ..OLD }, "{why}");
         }
@@ -265,7 +315,11 @@ mod tests {
     #[test]
     fn each_flag_is_taken_over_once_all_members_have_it() {
         let report = |bytes, eviction| {
-            Some(MemoryReport { flags: MemoryValues { bytes, eviction }, machine_bytes: 100 })
+            Some(MemoryReport {
+                flags: MemoryValues { bytes, eviction },
+                machine_bytes: 100,
+                volume_bytes: 0,
+            })
         };
         let both = report(Some(7), AllKeysLru);
         let policy = report(None, AllKeysLru);

@@ -46,7 +46,7 @@ impl Capacity {
     /// Otherwise a start in a smaller container would evict keys that the operator never meant to
     /// give up.
     pub fn follow(&mut self, fsm: &Fsm, applied: Index) {
-        let used_bytes = fsm.memory_bytes();
+        let used_bytes = fsm.used_bytes();
         if let Some(limit) = fsm.memory_settings().map(|settings| settings.limit()) {
             if limit.eviction != self.limit.eviction {
                 self.evictions.set_policy(limit.eviction);
@@ -65,7 +65,7 @@ impl Capacity {
         }
     }
 
-    /// The size of the data set once the pending writes are applied.
+    /// The memory of the data set once the pending writes are applied.
     pub fn held_bytes(&self, fsm: &Fsm) -> u64 {
         fsm.memory_bytes().saturating_add(self.backlog.growth().likely_bytes)
     }
@@ -85,7 +85,7 @@ impl Capacity {
         let has_keys = fsm.has_evictable_keys(self.limit.eviction.is_volatile());
         // The keys of an entry that is applied in part can be evicted once it is finished.
         let may_find_keys = !self.is_eviction_stuck(applied) || fsm.is_applying();
-        self.evictions.victim_bytes > 0 || (has_keys && may_find_keys)
+        self.evictions.victims.weight_bytes > 0 || (has_keys && may_find_keys)
     }
 
     /// Whether the last search for a victim has failed, and no entry was applied since.
@@ -95,14 +95,15 @@ impl Capacity {
 
     /// Whether the data set can grow by this many bytes within its limit, once the victims are gone.
     pub fn fits(&self, fsm: &Fsm, growth_bytes: u64) -> bool {
-        let limit_bytes = self.limit.bytes.saturating_add(self.evictions.victim_bytes);
-        fsm.fits(growth_bytes, self.backlog.wanted_bytes.unwrap_or(0), limit_bytes)
+        let added_bytes = growth_bytes.saturating_add(self.backlog.wanted_bytes.unwrap_or(0));
+        let used_bytes = fsm.used_bytes_without(self.evictions.victims);
+        growth_bytes == 0 || used_bytes.saturating_add(added_bytes) <= self.limit.bytes
     }
 
     /// By how much the data set would exceed its limit after the write that waits, if any.
     pub fn lacking_bytes(&self, fsm: &Fsm) -> u64 {
         let wanted_bytes = self.backlog.wanted_bytes.unwrap_or(0);
-        fsm.memory_bytes().saturating_add(wanted_bytes).saturating_sub(self.limit.bytes)
+        fsm.used_bytes().saturating_add(wanted_bytes).saturating_sub(self.limit.bytes)
     }
 
     /// Whether the data set is at its limit, or would be after the write that waits.

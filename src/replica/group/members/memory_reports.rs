@@ -3,16 +3,27 @@
 
 use crate::fsm::Action;
 use crate::replica::group::capacity::settings::Memory;
+use crate::replica::group::capacity::volumes;
 use crate::replica::group::core::Core;
+use crate::replica::group::effects::DiskUsage;
 use crate::replica::group::messages::PeerMessage;
 use crate::replica::group::time::log_clock::Now;
+use crate::util::format::Feature;
 
 /// As a follower, sends this node's report. As the leader, proposes settings that have changed.
-pub fn report_or_propose_settings(core: &mut Core, memory: &mut Memory, now: Now) {
+pub fn report_or_propose_settings(
+    core: &mut Core,
+    memory: &mut Memory,
+    disk: &DiskUsage,
+    now: Now,
+) {
     if !memory.is_due(core.raft.term(), now.time) || !core.is_current() || core.fault.is_some() {
         return;
     }
 
+    if core.fsm.format().has(Feature::ChargedMemory) {
+        memory.set_own_volume(volumes::limit_of(disk));
+    }
     if core.leads {
         // The new settings are computed from the applied ones, so only one entry is in flight.
         if memory.proposed > core.applied {

@@ -347,6 +347,11 @@ impl DiskBudget {
 
 /// The sizes.
 impl DiskBudget {
+    /// The last measurement.
+    pub fn usage(&self) -> &DiskUsage {
+        &self.usage
+    }
+
     /// The free bytes, with those of the history and of unfinished snapshots. A node that doesn't know
     /// them is never low on space.
     pub fn available_bytes(&self) -> u64 {

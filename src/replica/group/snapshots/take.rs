@@ -134,7 +134,7 @@ impl OwnSnapshots {
     fn is_journal_large(&self, core: &Core) -> bool {
         let uncompressed_bytes = self.uncompressed.map_or(0, |(_, bytes)| bytes);
         let last_bytes = self.newest.map_or(0, |newest| newest.size_bytes.max(uncompressed_bytes));
-        let max_bytes = core.capacity.limit.bytes.max(core.fsm.memory_bytes()) / 2;
+        let max_bytes = core.capacity.limit.bytes.max(core.fsm.size().weight_bytes) / 2;
         let limit_bytes = core.config.snapshot_log_bytes.max(last_bytes.min(max_bytes));
         let limit_bytes = limit_bytes - limit_bytes / 100 * self.percent_early;
         self.log.uncovered_bytes() > limit_bytes

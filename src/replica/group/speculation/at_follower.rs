@@ -95,7 +95,7 @@ impl Speculation {
         let place = place_of(&core.fsm, batch);
         let clock = Rc::<ScriptClock>::default();
         let setting = setting_of(core, pending, at_ms, &clock);
-        let mut input = Resume::Begin(batch.commands.clone(), setting);
+        let mut input = Resume::Begin(batch.commands.clone(), Box::new(setting));
 
         // A script whose result is of no use still runs to its end, which keeps the Lua state.
         let mut needs_leader = false;

@@ -47,7 +47,7 @@ pub fn check_sizes(fsm: &Fsm, batch: &Batch) -> Result<(), Stop> {
 /// Whether the running batch has added more than memory can be found for. It then has to stop,
 /// because the speculative state itself takes that memory on the leader.
 pub fn is_too_large(capacity: &Capacity, fsm: &Fsm, speculative: &SpeculativeState) -> bool {
-    let used_bytes = capacity.held_bytes(fsm);
+    let used_bytes = fsm.used_bytes().saturating_add(capacity.backlog.growth().likely_bytes);
     speculative.changes.peak_bytes > capacity.hard_limit.room_for_speculation(used_bytes)
 }
 

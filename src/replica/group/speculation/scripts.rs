@@ -203,7 +203,7 @@ impl Speculation {
                     if batch.commands.len() == 1 {
                         setting.sources_version = speculative.sources_version(&core.fsm);
                     }
-                    Resume::Begin(batch.commands.clone(), setting)
+                    Resume::Begin(batch.commands.clone(), Box::new(setting))
                 }
                 // The script is resumed with an error instead of being dropped, because Lua may
                 // need further turns to free its memory.

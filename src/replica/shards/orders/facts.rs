@@ -4,8 +4,8 @@ use crate::replica::group::Group;
 use crate::request::MemberInfo;
 use crate::request::released::Terms;
 use crate::request::shards::{
-    Change, Details, FIRST_NAME, Map, Node, Overview, Report, SLOTS, Settings, Shard, ShardId,
-    ShardState, Slots, Survey,
+    Change, Details, FIRST_NAME, Map, Node, Overview, Report, Room, SLOTS, Settings, Shard,
+    ShardId, ShardState, Slots, Survey,
 };
 use crate::types::hidden::outbox::{OUTBOX, waiting_in};
 
@@ -102,6 +102,16 @@ pub fn details(group: &Group) -> Details {
         is_in_doubt: marks.doubt.is_some(),
         is_paused: marks.is_paused,
         is_held: marks.holds.iter().any(|hold| hold.until_ms > fsm.log_time_ms()),
+    }
+}
+
+pub fn room(group: &Group) -> Room {
+    let fsm = group.fsm();
+    let limit_bytes = fsm.memory_settings().map(|settings| settings.weight_limit_bytes());
+    Room {
+        weight_bytes: fsm.size().weight_bytes,
+        weight_limit_bytes: limit_bytes.unwrap_or(group.memory_limit().bytes),
+        charges: (0..SLOTS).map(|slot| fsm.charge_of_slot(slot)).collect(),
     }
 }
 

@@ -72,6 +72,7 @@ pub async fn execute(cx: &TaskContext, order: Order) -> ShardResult {
         }
         Order::Report => answer(&cx.look(facts::report).await),
         Order::Details => answer(&cx.look(facts::details).await),
+        Order::Room => answer(&cx.look(facts::room).await),
         Order::Common => answer(&cx.look(facts::common).await),
         Order::Owner(id) => answer(&cx.look(move |group| group.fsm().owner_of_session(id)).await),
         Order::Pick(count) => answer(&slots::pick(cx, count).await?),

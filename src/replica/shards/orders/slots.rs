@@ -9,13 +9,12 @@ use crate::replica::group::Group;
 use crate::replica::shards::errors::{ShardResult, refused};
 use crate::replica::shards::health::Members;
 use crate::replica::shards::task::{TaskContext, run_call};
-use crate::request::shards::{Change, MAX_SLOT_BYTES, Move, Order, ShardId, Slots, Stage, Survey};
+use crate::request::shards::{
+    Change, MAX_SLOT_BYTES, MOVE_BYTES, Move, Order, ShardId, Slots, Stage, Survey,
+};
 use crate::request::{Reply, Value};
 use crate::types::hidden::scripts;
 use crate::util::format::Format;
-
-/// The size up to which slots share a move.
-const MOVE_BYTES: u64 = 4 << 20;
 
 /// The most memory that a list of the names in a slot may take.
 const MAX_LISTED_BYTES: usize = 16 << 20;

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use super::{Child, Node};
-use crate::types::collection::leaf::Leaf;
 
 /// A larger block stays in place, because it shares few of its pages with other blocks.
 const MAX_MOVED_BYTES: usize = 64 << 10;
@@ -97,7 +96,7 @@ impl Relocation {
     fn move_node(&mut self, node: &mut Arc<Node>) {
         let size_of_child = |child: &Child| size_of::<Child>() + child.low.name().bytes.len();
         let node_bytes = match &**node {
-            Node::Leaf(leaf) => leaf.0.capacity(),
+            Node::Leaf(leaf) => leaf.bytes.capacity(),
             Node::Inner(inner) => inner.children.iter().map(size_of_child).sum(),
         };
         if node_bytes > MAX_MOVED_BYTES {
@@ -106,12 +105,7 @@ impl Relocation {
 
         self.charge(node_bytes);
         let copy = match &**node {
-            // A clone would lose the spare capacity, so the next write would move the leaf again.
-            Node::Leaf(leaf) => {
-                let mut bytes = Vec::with_capacity(node_bytes);
-                bytes.extend_from_slice(&leaf.0);
-                Node::Leaf(Leaf(bytes))
-            }
+            Node::Leaf(leaf) => Node::Leaf(leaf.moved()),
             Node::Inner(inner) => Node::Inner(inner.clone()),
         };
         self.old_nodes.push(std::mem::replace(node, Arc::new(copy)));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::Node;
 use crate::types::collection::leaf::Leaf;
+use crate::types::collection::packed::Packed;
 
 /// The root of a tree. Most collections are one small leaf, which lives only as long as a command. It
 /// is cheaper to copy that for a rare clone than to allocate a shared node for each command.
@@ -12,6 +13,8 @@ use crate::types::collection::leaf::Leaf;
 pub enum Root {
     Owned(Node),
     Shared(Arc<Node>),
+    /// It is unpacked when its node is first needed.
+    Packed(Box<Packed>),
 }
 
 impl Deref for Root {
@@ -22,6 +25,7 @@ impl Deref for Root {
         match self {
             Self::Owned(node) => node,
             Self::Shared(node) => node,
+            Self::Packed(packed) => packed.unpacked(),
         }
     }
 }
@@ -37,6 +41,7 @@ impl Root {
         match self {
             Self::Owned(node) => node,
             Self::Shared(node) => Arc::make_mut(node),
+            Self::Packed(_) => unreachable!("the rows were unpacked for the write"),
         }
     }
 
@@ -50,6 +55,7 @@ impl Root {
         match std::mem::replace(self, Self::of(Leaf::default())) {
             Self::Owned(node) => Arc::new(node),
             Self::Shared(node) => node,
+            Self::Packed(packed) => Arc::new(Node::Leaf(packed.into_leaf())),
         }
     }
 }

@@ -62,7 +62,7 @@ impl Cache {
         self.apply(&Batch::of(set), now);
 
         let Node { fsm, evictions } = &mut self.leader;
-        while fsm.memory_bytes() - evictions.victim_bytes > self.limit_bytes {
+        while fsm.used_bytes_without(evictions.victims) > self.limit_bytes {
             assert!(evictions.choose_victim(fsm, now));
         }
         if let Some(batch) = evictions.batch() {
