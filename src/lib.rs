@@ -51,7 +51,7 @@
 //! | see the four modules alone survive a power cut | `tests/wal/a_write.rs` |
 //! | get an overview of the rest | `src/docs/internals/design.md` |
 //! | find the file that answers a question | `src/docs/internals/code-map.md` |
-//! | look up one of the project's own names | `src/docs/reference/glossary.md` |
+//! | look up one of the project's own names | `src/docs/reference/glossary.md`, and the end of this page |
 //! | add a command or a flag | `src/docs/internals/contributing.md` |
 //!
 //! # For programs
@@ -100,6 +100,34 @@
 //!
 //! `tests/repository/tidy.rs` checks these rules and finer ones, such as that `fsm` doesn't import
 //! `raft`. The folder `docs` has the manual.
+//!
+//! # Names in the source
+//!
+//! The manual's glossary has the terms that users meet too.
+//!
+//! | name | meaning |
+//! |---|---|
+//! | acknowledged indexes | The last index that each member has acknowledged, by which nodes detect a stale disk |
+//! | call | A command that the log stores as its arguments, such as any command on a collection. In `lifecycle`, a connection by which a node contacts an address |
+//! | closed | A node or key ring is closed if other nodes have to prove a password to join |
+//! | `deadline_ms` | The expiry time of a key or a field, in milliseconds |
+//! | `Found` | The request of `cachecli bootstrap` |
+//! | guard | A security setting of one node, or a precondition of a batch. The Rust API has both names |
+//! | inquiry | A follower's question to the leader about forwarded requests that have no reply |
+//! | key ring | A node's node key, and during a rotation also the next key |
+//! | mutant | A rule that is broken on purpose, to prove that a test notices |
+//! | pinned | A blocking `XREAD` is pinned once each `$` is replaced by an id. The log is pinned while it is kept for a follower |
+//! | router, group | The two parts of a node without its sockets, disks and clocks. The router keeps each connection's requests in order, and owns the group, which has Raft and the data |
+//! | row | A name with its value in a `collection`. An element of a Redis type takes one or more rows |
+//! | `Run` | In `group` and between nodes, one process instance of a node, known by a random number |
+//! | seed | The file from which a restored node bootstraps its cluster. In tests, the number from which all randomness follows |
+//! | session | In `commands`, the state of one connection |
+//! | `standing` | In a `Report`, the replicated state of a shard: its slots and its copy of the map |
+//! | step | In an import, one transaction that also stores the position in the source |
+//! | task | In `shards`, a future for work that takes several requests to shards |
+//! | ticket | The id of a request: the number of its connection, and its sequence number on that connection |
+//! | waiter, attempt | A client in a blocking command, and one execution of that command for it |
+//! | watermark | The offset up to which a segment is known to be synced |
 
 #![cfg_attr(not(feature = "server"), expect(dead_code, reason = "the server uses the rest"))]
 
