@@ -2,6 +2,9 @@
 //!
 //! The node asks on the port for nodes, as a newcomer would, because its own group may not run,
 //! or may belong to another cluster. The member passes the question on to its leader.
+//!
+//! So `--rebuild` also moves a node to the cluster that its `--join` names. That is refused if this
+//! cluster is at the address of one of the node's own peers, which may just have lost its disk.
 
 use std::io;
 use std::time::Duration;

@@ -7,6 +7,9 @@
 //! The data set can be far above its limit, because an operator has lowered that, or because an
 //! earlier version has let it grow. The reserve then counts from the *base*: the smallest size that
 //! the data set has had since. Each node follows the base, so a failover grants no new reserve.
+//!
+//! The stored replies of sessions have limits of their own, and so does a slot that moves in from
+//! another shard.
 
 use crate::fsm::costs::forecast::Reserve;
 

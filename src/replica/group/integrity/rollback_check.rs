@@ -23,6 +23,9 @@
 //! | Only entries of the leader's own term are noted. | Only those count for a commit, and a follower that has stored one has stored that term too. |
 //! | A node records that its disk is stale. | The acknowledged indexes may be gone at its next start. |
 //! | A leader stops counting a node that reports less on its disk than it had acknowledged. | A machine that is restored with its memory continues as the same process instance. |
+//!
+//! The manual lists the copies that go unnoticed. Two of them follow from these steps: nodes store the
+//! acknowledged indexes only at intervals, and the only voter of a cluster waits for no peer at its start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

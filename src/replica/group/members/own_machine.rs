@@ -3,6 +3,8 @@
 //! A self-starting node creates a cluster whenever its data directory is empty. After the loss of its
 //! disk, it would do so beside the other machines of its old cluster, unless those reach it in time. So
 //! while it is the only member, it takes no node and no shard of another machine.
+//!
+//! Repairs and rebuilds are exempt from this rule.
 
 use crate::replica::group::core::Core;
 use crate::replica::group::requests::pending::{NotTaken, StageResult};

@@ -15,6 +15,8 @@
 //!
 //! A read replica answers requests for votes like any node, because it may have missed the entry that
 //! promoted it.
+//!
+//! Other shards never send requests through a read replica.
 
 use super::disk_probe::DiskProbe;
 use super::joining::{finish_when_committed, no_member};

@@ -52,7 +52,8 @@ const PIECES_BESIDE_TRANSFER: usize = 2;
 /// What a file adds to each piece. The bound of a snapshot doesn't allow for the tiny pieces of tests.
 const PIECE_HEADER_BYTES: u64 = 32;
 
-/// A snapshot comes early by a random part of its limits, up to this many percent.
+/// A snapshot comes early by a random part of its limits, up to this many percent, so that the nodes
+/// seldom take their snapshots at the same time.
 const MAX_PERCENT_EARLY: u64 = 25;
 
 /// A snapshot of this node's own state that is not finished.
