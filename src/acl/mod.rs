@@ -13,6 +13,9 @@
 //! A new leader proposes only after it has applied the first entry of its term, because until then
 //! it might not know the last change of permissions. So a change waits only for a majority.
 //!
+//! While a node loads a snapshot, it accepts the passwords in that snapshot, and answers `LOADING`
+//! to other passwords.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `user` | one user: passwords, commands, patterns |

@@ -10,6 +10,10 @@
 //!
 //! The record has salted hashes of the node's last password, and of the last 16 other passwords that its
 //! user has gained. It survives a rebuild and `cached recover`, but not a restore.
+//!
+//! In a cluster without authentication, the members without a password give the node key to any
+//! node that asks. So the cluster rotates that key whenever a member starts with a password, and
+//! whenever a member leaves.
 
 use super::users::Users;
 use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash, Rule, SecurityChange};
