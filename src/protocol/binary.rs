@@ -6,6 +6,33 @@
 //!
 //! `binary_golden.txt` pins the bytes. Clients in other languages are tested against it, too.
 //!
+//! Opcode `16` will never be used, because a TLS connection begins with that byte.
+//!
+//! # Cancelling a write
+//!
+//! A client that pipelines stamped writes can learn which of them have run, and then repeat them in
+//! order. This is optional: a client may instead let such writes fail.
+//!
+//! A write with status 5 or no reply may have been refused, or may still be in flight. So if another
+//! write also lacks its outcome or has to be sent again, the client first sends a *cancellation* for
+//! each write that lacks its outcome. A cancellation is the batch that releases stored replies, with
+//! these differences:
+//!
+//! - It has the stamp and the first key of the write. For PUBLISH and SPUBLISH, it has a key of
+//!   database 1, because the first shard has both the channels and that database. **With a key of
+//!   another shard, the write could be executed twice.**
+//! - It repeats its DEL once for each command of a BATCH, and for each key of MSET, DEL or UNLINK.
+//!   For a CALL with more than 10,000 keys, it has one DEL. With another count, a follower may answer
+//!   with status 5 instead of the stored reply.
+//!
+//! | the cancellation gets | the write | what to do |
+//! |---|---|---|
+//! | status 13 | has had no effect, and never will | Send it with a new number, unless a later write may have run |
+//! | any other result, or status 2 | was executed | Send it again unchanged, which returns its stored reply |
+//! | any other status | may have been executed | Send the cancellation to another node, or report an unknown outcome. Don't send the write |
+//!
+//! A clear isn't cancelled. Cancellations fail if `rename-command` disables DEL.
+//!
 //! The rest of this text is the reference for programmers of clients,
 //! `src/docs/reference/binary-protocol.md`.
 //!

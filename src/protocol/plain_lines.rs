@@ -4,6 +4,21 @@
 //! no effect: the text protocol splits such a line as Redis does, or refuses it. The lines that have
 //! arrived are searched for a sign of either side, before the first is executed. PING has the same reply
 //! in both, so as the first line it needs no search.
+//!
+//! By default, the first row that applies decides:
+//!
+//! | the connection begins with | it speaks |
+//! |---|---|
+//! | `PING` | not decided yet |
+//! | `JOIN`, `LEAVE` or `HELP` | text |
+//! | a command that only Redis knows, such as `INFO` or `SELECT` | Redis |
+//! | `SET`, `GET`, `DEL`, `TTL`, `EXPIRE` or `AUTH`, if such a command or RESP has arrived behind it | Redis |
+//! | a line that only the text protocol accepts, such as `SET color sky blue` | text |
+//! | a SET with options, a line that ends in `\r\n`, or a line behind which more than 64 KiB follow without a pause | Redis |
+//! | any other line | text |
+//!
+//! After a first line that writes, the node waits until the client has been silent for a moment, so
+//! that it sees the `ECHO` which `redis-cli --pipe` sends after a small file.
 
 use super::resp::split_args;
 use super::text::MAX_LINE_BYTES;

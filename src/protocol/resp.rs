@@ -1,7 +1,10 @@
 //! RESP, the protocol of Redis: the server's side of one connection.
 //!
 //! The codec is a parser, which finds the arguments of each command, and a session of `commands`,
-//! which does everything else. The rest of this page is the reference for users.
+//! which does everything else. `replica/router/requests/backpressure.rs` and
+//! `server/frontend/pipeline/replies.rs` decide how much of a pipeline runs at a time.
+//!
+//! The rest of this page is the reference for users.
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/use/connect.md"))]
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/use/errors.md"))]

@@ -22,6 +22,22 @@
 //! REPLICAS 1f 12 | length
 //! ```
 //!
+//! | request | what it does |
+//! |---|---|
+//! | JOIN | Adds a node, or changes the address of a member |
+//! | LEAVE | Removes a member permanently |
+//! | MEMBERS, REPLICAS | List the members, or the read replicas |
+//! | TRANSFER | Hands leadership to a member, or with an empty name to the most caught-up voter |
+//! | STATUS, VERSION | Return the node's state, or its version and formats |
+//! | UPGRADE | Raises the cluster format |
+//! | REPLACE | Replaces a member by a waiting node |
+//! | FOUND | Lets a waiting node bootstrap its cluster without up to 30 addresses of its `--join` list |
+//! | PROBLEMS | Lists the problems of the members that the node knows of |
+//! | PROMOTE | Makes a read replica a voter |
+//!
+//! UPGRADE and the requests that only read can always be sent again. The other requests, and SECURE, can be
+//! sent again only after a reply that says "not applied".
+//!
 //! `info.rs` has the payloads of MEMBERS, REPLICAS, STATUS, VERSION and PROBLEMS. The payload of UPGRADE is the
 //! old and the new format, a `u8` each, which are equal if there was nothing to do. The other replies are empty.
 //!
@@ -57,6 +73,7 @@
 //! payload  i64 number of deleted users
 //! ```
 //!
+//! SECURITY returns the security settings. SECURE changes them or the users, and its fields have at most 16 KiB.
 //! The counts are those of the node that replies, and include the client that asks. A *hash* is the 32
 //! bytes of a password's SHA-256. The Rust client sends these requests with `security` and `secure`.
 //!
@@ -99,6 +116,8 @@
 //!
 //! - An unknown type or number, or keys or arguments that don't suit the command, get status 2 for the
 //!   whole request. The connection stays open.
+//! - An operation can be a command of a BATCH. One that writes can be STAMPED, and keeps its consistency field.
+//!   Its reply is a result, as for CALL.
 //! - Only the Rust client sends operations: `Client::run_operation`.
 
 use bytes::{Buf, Bytes, BytesMut};

@@ -1,4 +1,10 @@
 //! Decides from the head of a request whether its client is let in.
+//!
+//! A 401 asks for Basic, or for Bearer if the request has `X-Requested-With`, so that a browser
+//! opens no dialog. With that header, a wrong password is refused even while the right one is
+//! optional.
+//!
+//! A browser is recognised by `Accept-Language` or `Origin`, but `fetch` in Node.js is exempt.
 
 use core::net::IpAddr;
 use std::task::ready;

@@ -3,6 +3,8 @@
 //! Until it is complete, the body stays in the connection's buffer, after its head. There the
 //! limits on memory and time apply to it. Chunks are moved together in that buffer, so each byte is
 //! moved at most once, and the lines between chunks take no memory.
+//!
+//! In a pipeline, `Expect: 100-continue` is answered after the earlier requests.
 
 use bytes::{Buf, Bytes, BytesMut};
 

@@ -1,4 +1,9 @@
 //! The headers `If-Match` and `If-None-Match`. The ETag of a key is its version in quotes.
+//!
+//! Every GET and HEAD that would get 200 checks `If-Match`, and then `If-None-Match`. A weak ETag
+//! matches only in `If-None-Match`. Keys have no dates or ranges, so `If-Modified-Since`,
+//! `If-Unmodified-Since` and `If-Range` are ignored. A condition on a write that supports none gets
+//! 400.
 
 use super::head::Head;
 use super::response::{Response, bad_request};

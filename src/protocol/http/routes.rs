@@ -3,6 +3,9 @@
 //! A [`Route`] is found from the head alone, because it decides how large the body can be. A request
 //! without a route gets its response once its body has arrived, so that the connection can
 //! continue. If that body is large, the response is sent at once and the connection is closed.
+//!
+//! The body of a write is the whole value. So a request with `Content-Range` gets 400, and one with
+//! `Content-Encoding` gets 415.
 
 use std::borrow::Cow;
 
