@@ -1,4 +1,9 @@
 //! Lets the commands that were made for one cluster reach all its shards.
+//!
+//! `upgrade` checks all shards, and raises the format of the first shard last. `tls require` checks
+//! that each node has a certificate, and reaches each other shard with it. `tls allow` also works
+//! if the shards don't reach each other. `can-stop` doesn't rely on a member that serves no keys
+//! because of its `--shard`.
 
 use std::collections::BTreeMap;
 

@@ -7,6 +7,9 @@
 //! ```text
 //! zcount k -inf --db 1 +inf    becomes    call zcount k --db 1 -- -inf +inf
 //! ```
+//!
+//! `-h` asks for help where it can't be data, as in `hset -h` and `get k -h`. It is data in `set k
+//! -h` and `del k -h`. `get -hot` and `hset -h f v` are refused.
 
 use std::any::TypeId;
 use std::ffi::{OsStr, OsString};

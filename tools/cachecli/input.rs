@@ -2,6 +2,13 @@
 //!
 //! People quote as in a shell, as in `redis-cli`, or not at all. A line whose quotes have more than
 //! one such reading is refused, because a guess could store another value than was meant.
+//!
+//! | to store | write | refused |
+//! |---|---|---|
+//! | Spaces or quotes | `'{"a": 1}'`, `"it's"`, `"{\"a\": 1}"` | A quote inside a word: `{"a":1}` |
+//! | A backslash | `C:\new`, `'C:\new'`, `"C:\\new"` | Other escapes than `\"` and `\\` in double quotes: `"C:\new"` |
+//! | A dash | `'-'` | `-`, except on a terminal |
+//! | The name of a long option | `set k -- --help` | `set k --help`, `set k '--help'` |
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;

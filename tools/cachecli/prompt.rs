@@ -1,5 +1,7 @@
 //! The interactive prompt. It takes the commands of the command line, one per line, and also
 //! reads them from a file or a pipe.
+//!
+//! A file may begin with a byte order mark, also in UTF-16.
 
 use std::io::{BufRead, BufReader, IsTerminal, Read};
 use std::path::PathBuf;

@@ -1,6 +1,9 @@
 //! The cluster's clock, by which an import decides what has expired.
 //!
 //! The wall clock of this machine may be wrong. If it were ahead, living keys would be dropped.
+//!
+//! The clock is read with INFO or TIME. If the user may run neither command, the import warns and
+//! uses the clock of this machine.
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 

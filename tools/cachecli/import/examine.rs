@@ -3,6 +3,10 @@
 //! If the data is known to be stale or incomplete, the import fails, unless the user accepts that
 //! with `--accept-stale`. Facts that a source doesn't report, and those that may merely surprise,
 //! cause a warning.
+//!
+//! It warns if the source is a connected replica, has a module or another eviction policy, has
+//! users or keyspace notifications that the cluster lacks, may not fit, or doesn't answer INFO. It
+//! also warns if an append-only file lies beside an RDB file, because that may have later writes.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

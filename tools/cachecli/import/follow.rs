@@ -3,6 +3,9 @@
 //! The import is a success only if the cluster then has exactly the data of the source. So it ends
 //! only once the source's keys have been left alone for a while, and a new connection to its address
 //! shows the same replication stream. It also watches for writes of other clients to the cluster.
+//!
+//! Pings, messages and expiry at the source don't delay the end. If the import can't use INFO, it
+//! waits for a longer silence instead of checking the stream.
 
 use std::io;
 use std::time::{Duration, Instant};
