@@ -1,4 +1,7 @@
 //! MULTI, WATCH and EXEC, and the queue of a transaction. `exec.rs` writes the replies.
+//!
+//! A node answers no heartbeat while it encodes the reply to a transaction. That is why
+//! transactions are limited: a million commands could cause an election.
 
 use std::collections::BTreeSet;
 

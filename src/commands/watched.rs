@@ -1,4 +1,7 @@
 //! The keys that a connection watches.
+//!
+//! If WATCH fails, the next EXEC returns nil, unless UNWATCH, RESET or the DISCARD of a transaction
+//! comes first. MOVED doesn't have this effect, because the client starts over at the other node.
 
 use std::collections::BTreeMap;
 

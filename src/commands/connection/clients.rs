@@ -2,6 +2,10 @@
 //!
 //! A node executes the last three itself, and then has the other nodes execute them; see
 //! `replica/shards/client_commands.rs`.
+//!
+//! A command with the id of one of the node's own clients isn't sent on. A silent node causes no
+//! error if another node has the client with that id. A node answers a pause only once its clients'
+//! earlier writes have ended, and counts the pause from the time at which it receives it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -3,6 +3,10 @@
 //! Each shard appears with its leader as the master, and its other voters and its read replicas as
 //! replicas. A node without a cluster port is left out. As in Redis, SLOTS also leaves out a replica that
 //! doesn't serve, and NODES and SHARDS mark it.
+//!
+//! `replica/router/requests/cluster_port.rs` decides which requests a follower redirects. It serves
+//! a transaction that follows WATCH or only reads. After a MOVED in the same pipeline, the first
+//! returns nil, and the second gets MOVED.
 
 use std::fmt::Write;
 use std::task::Poll;

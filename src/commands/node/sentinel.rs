@@ -6,6 +6,9 @@
 //!
 //! Only read replicas are listed as replicas. Every voter says at its usual port that it is a master,
 //! and clients such as Predis fail if a listed replica does that.
+//!
+//! A node that has named other voters for lack of a leader sends `+switch-master` once it serves
+//! again, even if the master hasn't changed.
 
 use std::sync::Arc;
 use std::task::Poll;
