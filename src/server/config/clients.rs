@@ -45,10 +45,9 @@ pub struct ClientFlags {
     /// Number of threads that serve connections.
     ///
     /// They read requests and write replies. With 1, the default, the thread that orders requests does
-    /// that too. Given free cores, more threads serve about twice as many pipelined requests, and
-    /// three to eight times as many from a thousand clients. But they give up the order between
-    /// connections: a read may pass an unconfirmed SUBSCRIBE, so that Celery hangs, and a worker that
-    /// has just closed its connection may still pop a job.
+    /// that too. More threads take that work off the ordering thread, if there are free cores. But
+    /// they give up the order between connections: a read may pass an unconfirmed SUBSCRIBE, so that
+    /// Celery hangs, and a worker that has just closed its connection may still pop a job.
     #[arg(long, env = "CACHED_IO_THREADS", value_name = "COUNT",
           value_parser = value_parser!(u8).range(1..=64))]
     io_threads: Option<u8>,
