@@ -3,6 +3,11 @@
 # optimization. Without the tools for that, they are a build of the profile `lto`. The file BUILD
 # beside them says which. TARGET is cargo's directory.
 #
+# It builds an instrumented `cached`, runs the training on up to six nodes at free ports on loopback,
+# and builds both binaries with the recorded profile. C code, such as Lua's, gets no profile. A failed
+# training fails the build. llvm-profdata may be in rustup's toolchain, in PATH, or in
+# target/servers/llvm/bin, where `.ci/install all` puts it.
+#
 # A second run neither compiles nor trains, unless the sources, the commit or the training changed.
 set -euo pipefail
 mkdir -p "$1"

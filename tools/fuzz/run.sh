@@ -2,6 +2,9 @@
 # run.sh FOLDER [TARGET…]: builds the fuzzer in FOLDER, and runs these targets or all of them. Each
 # keeps its corpus, its findings and its log in FOLDER/runs/TARGET, and stops at its first finding.
 #
+# The targets start from inputs that our encoders make. They check round trips, the size of
+# allocations, and that a result doesn't depend on how the input is split.
+#
 #   FUZZ_SECONDS  the time for each target; 300 by default
 #   INPUT         a file to replay instead, with one target
 #   FUZZ_FLAGS    further flags for libFuzzer, such as '-minimize_crash=1 -runs=100000' with INPUT

@@ -11,6 +11,9 @@
 //!
 //! Each revision names the one that it replaces, so a deposed coordinator changes nothing.
 //!
+//! `cachecli shards` only edits the map. Once the map is stored, its moves run whenever their shards
+//! answer. So the command has to finish all its checks before it edits the map.
+//!
 //! A shard that misses the decision waits for it, because a timer could make two owners. There is
 //! no balancing by load, and there are no parallel moves: one move at a time, by the number of
 //! slots, is easy to abort.
