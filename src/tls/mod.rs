@@ -1,5 +1,10 @@
 //! TLS: the certificate of a node, the checks of other certificates, and encryption.
 //!
+//! Handshakes run on a separate thread, so they don't hold up requests. When many clients connect at
+//! once, the node first finishes the handshakes that it has begun. A client can resume its TLS session
+//! for up to 12 hours, until the node restarts or loads a new certificate. Sessions are never resumed
+//! between nodes, or with `--tls-client-ca`.
+//!
 //! | file | what it does |
 //! |---|---|
 //! | `pem` | reads certificates and keys from files |

@@ -2,6 +2,10 @@
 //!
 //! The node's own certificate and the clients' CA are loaded independently. Otherwise a fault in the
 //! node's files would keep a withdrawn CA in force.
+//!
+//! New files are accepted only if a trial handshake succeeds, and if they break no rule that the old
+//! files kept. A renewed chain may end with an expired cross-signature if the rest leads to the same CA
+//! as before. The node then logs a warning until that signature is removed.
 
 use std::sync::Arc;
 

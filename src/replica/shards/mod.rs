@@ -42,6 +42,21 @@
 //! or rolled back to an old copy, the shard is *fenced*: it stops serving the slots that another
 //! shard might own by now. `types/slots/shard_state.rs` has the rules.
 //!
+//! # Checks of `relink` and of a shard's name
+//!
+//! `relink` refuses shards of different clusters, but an empty cluster that never had shards can
+//! replace any shard. A first shard that was rolled back to a copy without keys and shards counts as
+//! such a cluster. `relink` also refuses while a shard that wasn't named contacts a named one or is
+//! linked with it, and if a shard would stop requiring its password or TLS. With `--force`, it drops
+//! an absent shard that has no slots. A restored copy never changes the original shards, even before
+//! it is relinked.
+//!
+//! A new node compares its `--shard` with its cluster's name by logging in as a client. It sends its
+//! password only over TLS, so without node certificates it may be unable to compare. It then logs that,
+//! and joins anyway.
+//!
+//! # Files
+//!
 //! | file | content |
 //! |---|---|
 //! | `errors` | the replies with which this layer refuses a request, and the meaning of the errors that a shard returns |
