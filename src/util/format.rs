@@ -7,6 +7,48 @@
 //! In `replica/group/members`, `migrate.rs` raises old data to the floor, and `upgrade.rs` raises the
 //! number further. `wal/identity.rs` keeps older versions away from newer files.
 //!
+//! The code asks for a row of these tables with `format.has(…)`:
+//!
+//! | table | a row is | it stays |
+//! |---|---|---|
+//! | `Feature` | Something that nodes send or do only above the floor, because the previous release doesn't know it | Until the floor has it. The build then fails until the row and its gates are deleted |
+//! | `Stored` | Something that decides how stored data is read, or what a stored entry does | For ever, because logs of every format are applied again |
+//!
+//! # Changing what is stored or sent
+//!
+//! **Anything new asks for the cluster format first.** A new command names its format in its spec,
+//! as `since`, and a new option of an old call as `options_since`. Older entries may hold that
+//! option's arguments, and have failed on them. So the function knows the option only if
+//! `Data::format` has its row of `Stored`. Everything else gets a row in one of the two tables.
+//! Collect changes and raise `Format::NEWEST` rarely, because each new number is an upgrade for
+//! every user.
+//!
+//! Prefer a decision at the leader to a rule in apply. A limit that the leader checks can change in
+//! any release, while a rule in apply stays for ever. Each new row of `Stored` brings its recorded
+//! log in `tests/replicas/replay.rs`, and a mutant.
+//!
+//! # Adding a format
+//!
+//! Add a format only if the newest is frozen, and is the floor. All changes until the next release
+//! share it.
+//!
+//! 1. In this file, add its constant, point `Format::NEWEST` at it, and name its version in
+//!    `readers`.
+//! 2. Add the format to `src/docs/internals/formats.md`, and its features to the changelog's list
+//!    of what the floor lacks.
+//!
+//! # Raising the floor
+//!
+//! A release freezes its new format, which then becomes the floor:
+//!
+//! 1. Add an archive of its data to `tests/replicas/released.rs`, which says what that holds.
+//!    Record what tests need of the old floor now, because only a binary that still runs a format
+//!    can write it.
+//! 2. Point `Format::FLOOR` at the new format. Delete each row of `Feature` that the build then
+//!    refuses, with its gates and the fallbacks behind them.
+//! 3. Update the number of the floor's calls in `src/commands/tests.rs`. A test there names each
+//!    command whose `since` can go.
+//!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/internals/formats.md"))]
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operate/upgrade.md"))]
 

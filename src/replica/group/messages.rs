@@ -1,4 +1,20 @@
 //! What nodes tell each other.
+//!
+//! # Adding a message
+//!
+//! An older node closes the connection at a message that it doesn't know. So a new message needs a
+//! format that isn't frozen. Paths are below `src`, except for those in `tests`.
+//!
+//! 1. Add a `Feature` of that format to the table in `util/format.rs`.
+//! 2. Add a variant to `PeerMessage` in this file.
+//! 3. Give it an unused number, and encode and decode it in `replica/peer/frames.rs`, with a limit
+//!    on each length. Add it to the diagram in `replica/peer.rs`, and to `replica/peer/tests.rs`.
+//! 4. Handle it in `replica/group/group.rs`, or for the router in
+//!    `replica/router/forwarding/from_peers.rs`. It may be lost or late.
+//! 5. Send it only if the applied format has the feature. Each sender has to ask
+//!    `format.has(Feature::…)` itself.
+//! 6. List it in `tests/sim/old_version.rs`, so that simulated old nodes refuse it. Test its effect
+//!    in `tests/replicas`, and run `make sim upgrades`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,21 @@
 //!
 //! This folder reads the files that flags name. It listens on no port, and writes nothing.
 //!
+//! # Adding a flag
+//!
+//! `--listen-sentinel` is an example to search for.
+//!
+//! 1. Add a field to `Flags` in `flags.rs`, or to one of its groups, such as `ClientFlags` in
+//!    `clients.rs`. Give it a variable `CACHED_…` and a `help_heading`. Its doc comment is its
+//!    help, whose first paragraph has to fit on one line of `cached -h`.
+//! 2. Add its value to `Settings`, and an example to `EXAMPLES`, in `settings.rs`. Set the value in
+//!    `Settings::try_from` in this file. If the flag names a file, also add it to `named_files`, so
+//!    that a rebuild doesn't move that file.
+//! 3. Read it from `settings` in `server`, and pass it to the pure layers as a value.
+//! 4. If Redis has such a setting, change its row in `redis/table.rs`. If most installations need
+//!    it, add it to `cached.env` and the chart in `tools/dist`.
+//! 5. Run `make docs`, and write its range into its new row of `src/docs/reference/flags.md`.
+//!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/reference/flags.md"))]
 #![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/reference/configuration.md"))]
 

@@ -13,6 +13,16 @@
 //! No test sleeps for a fixed time and hopes that something has happened. It waits for an event,
 //! with a deadline that only a broken cluster misses. If a test fails, the logs of all nodes are
 //! printed.
+//!
+//! A new rule gets a deterministic test first. A test with real processes has to pass on a machine
+//! of any speed:
+//!
+//! | rule | how |
+//! |---|---|
+//! | Establish the premise, and assert it | `outrun_absent_nodes` makes a snapshot necessary, and `wait_restored` fails if the node needed none |
+//! | Hold a passing state, instead of catching it | `Cut::SnapshotsAt` stops a transfer halfway, and `hold_leader` prevents elections |
+//! | Shorten only the timeout that is meant to expire | `set_patiently` writes the setup under a short request timeout |
+//! | Assume nothing about the machine | `tools::find_version` finds a tool or skips, and `command_for` starts our programs without the user's settings |
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

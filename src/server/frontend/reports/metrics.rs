@@ -4,6 +4,18 @@
 //! Requests and their durations are counted in plain integers, because each front end counts its
 //! own. The ordering thread and the disk thread record their durations in histograms with a lock.
 //! Names, help texts and the state of the node are added when the metrics are read.
+//!
+//! # Adding a metric
+//!
+//! `shards_down` is an example to search for.
+//!
+//! 1. If the figure comes from a pure layer, add a field to `Counts` in `group`, and set it where
+//!    the figure is known.
+//! 2. Register it in this file, with a sentence of help. It gets the prefix `raftcache_`. End its
+//!    name with its unit, such as `_seconds` or `_bytes`.
+//! 3. Check its value in a test, and run `make docs`. If it appears only after some event, cause
+//!    that in `all_metrics` of `tests/compatibility/manual.rs`.
+//! 4. If operators have to act on it, add a rule to `tools/dist/alerts.yml`.
 
 use std::fmt;
 use std::sync::Arc;
