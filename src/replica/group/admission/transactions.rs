@@ -9,6 +9,9 @@
 //! too, because the entry might be applied in part. A retry in a session, or the repeated step of
 //! an import, passes without a dry run. It would run on its own effects, and be called refused
 //! although it has succeeded.
+//!
+//! The sizes of the keys don't bound a command such as SCAN, RANDOMKEY, XINFO or SORT with a
+//! pattern. So a transaction that writes and has such a command always gets a dry run.
 
 use crate::acl::Calls;
 use crate::commands::answer_limits;

@@ -13,6 +13,10 @@
 //!   as down.
 //! - While the entry isn't applied, a node doesn't try to lead such a member, but follows it. So if
 //!   a majority has gone back, it elects an old leader, which replaces the entry.
+//!
+//! A node marks its `identity` file before it stores the entry that raises the format, or a
+//! snapshot of the new format. The handshake and the request to upgrade don't wait for the number,
+//! because they are needed before it is known or raised.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

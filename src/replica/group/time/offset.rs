@@ -19,6 +19,9 @@
 //! | For that rule, untrusted clocks don't raise the offset while a trusted one objects. | Absolute expiry times would pass early. A lower offset only lets keys live longer. |
 //! | For that rule, a follower's reading counts only if the follower has responded to a heartbeat of the last second. | A follower that gets log time late takes the delay for an error of the offset. |
 //! | A leader whose clock differs by more than 1 s from a majority that agrees within 1 s, or by more than 10 s from any majority, corrects log time towards the majority's clocks. | It would otherwise pull log time away from them, and they would change the offset again and again. |
+//!
+//! An error of 2 to 10 s is corrected after about a heartbeat. If round trips take more than a
+//! second, only the slow correction of log time remains for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

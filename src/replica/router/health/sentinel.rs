@@ -22,6 +22,9 @@
 //! reaches, unless no voter would remain. Only GET-MASTER-ADDR-BY-NAME and MASTER name a stand-in, and only
 //! on a connection that wasn't told a master or a stand-in before. Otherwise clients such as Redisson would
 //! take each stand-in for a failover.
+//!
+//! Before a node without a leader names stand-ins, it names no master, so most clients ask their
+//! next sentinel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
