@@ -586,7 +586,9 @@ fn a_line_stores_what_was_meant_or_is_refused_with_its_number() {
         "backup --check -",
     ] {
         let ran = list(line);
-        assert_eq!((ran.code, &*ran.stdout), (2, "OK\n"), "{line}");
+        // A line that asks for the standard input parses, so the list goes on after its refusal.
+        let printed = if line.ends_with(" -") { "OK\nold one\n" } else { "OK\n" };
+        assert_eq!((ran.code, &*ran.stdout), (2, printed), "{line}");
         assert_eq!(prints(&fakes, &["get", "k"], 0), "old one\n", "{line}");
         assert!(ran.stderr.contains("line 2 "), "{line}: {ran:?}");
     }

@@ -251,7 +251,7 @@ async fn errors_tell_refused_from_unknown() {
     let result = client.set(key("a"), "1".into()).await;
     assert!(matches!(result, Err(Error::Unknown(_))), "{result:?}");
     fakes[0].set_mode(Mode::Serve);
-    let too_long = Bytes::from(vec![0; (64 << 10) + 1]);
+    let too_long = Bytes::from(vec![0; (16 << 20) + 1]);
     let result = client.get(Key::new(too_long)).await;
     assert!(matches!(result, Err(Error::Refused(ErrorKind::Invalid, _))), "{result:?}");
     assert_eq!(client.get(key("a")).await, Ok(None), "the connection can still be used");

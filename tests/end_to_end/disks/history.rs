@@ -392,15 +392,20 @@ fn a_received_snapshot_leaves_a_gap_with_the_states_on_both_sides_in_reach() {
 fn damage_to_the_history_stops_no_node() {
     let mut cluster = Cluster::one(&KEEPING);
     compact(&cluster, &cluster.nodes[0]);
+
+    // A running node may delete the damaged files before a tool sees them.
+    cluster.nodes[0].kill9();
     let folder = cluster.nodes[0].data_dir.join("history");
     for (path, bytes) in contents(&folder) {
         fs::write(path, noise(bytes.len() / 2, 1)).unwrap();
     }
-    cluster.nodes[0].restart();
+    says(&cluster, "cached history --data-dir node1", 0, "this file is left out");
+
+    cluster.nodes[0].start();
     cluster.wait_serving(0);
     let index = cluster.user().set_at_index("k", "v");
     let rewind = format!("cached rewind --data-dir node1 --before {} --uncommitted", index + 1);
-    says(&cluster, &format!("{rewind} f"), 0, "this file is left out");
+    says(&cluster, &format!("{rewind} f"), 0, "the backup is complete");
 
     // Now the files can't even be moved there.
     fs::remove_dir_all(&folder).and_then(|()| File::create(&folder)).unwrap();

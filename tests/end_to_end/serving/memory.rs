@@ -311,6 +311,9 @@ fn a_cache_of_packed_sets_takes_writes_on_the_smallest_volume_for_its_memory_lim
         assert_eq!(ask(client, &format!("SADD set{number}{members}")), ":500", "{number}");
     }
 
-    cluster.nodes[0].wait_warning("the volume of node1 limits");
+    eventually("a notice names the volume", || {
+        let status = cluster.nodes[0].http_get("/status");
+        if status.contains("the volume of node1 limits") { Ok(()) } else { Err(status) }
+    });
     assert!(ask(client, "DBSIZE")[1..].parse::<u64>().unwrap() > 800);
 }

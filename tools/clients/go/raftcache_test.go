@@ -331,7 +331,7 @@ func TestFailingOver(t *testing.T) {
 	isUnreachable("all gone", write(client(plain, deadAddress(t), deadAddress(t))))
 	// A request that exceeds a limit is refused before it is sent, also inside a batch.
 	var refused *Refused
-	for _, tooLong := range []*Request{Get(key(strings.Repeat("k", 65537)), Stale), Batch(Stale, nil, Delete(key(strings.Repeat("k", 65537))))} {
+	for _, tooLong := range []*Request{Get(key(strings.Repeat("k", keyBytes+1)), Stale), Batch(Stale, nil, Delete(key(strings.Repeat("k", keyBytes+1))))} {
 		_, err = client(plain, deadAddress(t)).Do(tooLong)
 		expect(t, "too long", errors.As(err, &refused) && refused.Kind == Invalid, true)
 	}

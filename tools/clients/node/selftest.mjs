@@ -237,7 +237,7 @@ async function failover() {
   assert.deepEqual(other.seen, []);
   await assert.rejects(use([await deadAddress(), await deadAddress()], {}, write), Unreachable);
   // A request that exceeds a limit is refused before it is sent.
-  assert.throws(() => ask.get('k'.repeat(65537)), { name: 'Refused', kind: 'invalid' });
+  assert.throws(() => ask.get('k'.repeat((16 << 20) + 1)), { name: 'Refused', kind: 'invalid' });
   // A call is stamped once it turns out to write, and is never repeated if it does even more.
   const [greater, nil, call] = ['1400000000', '010100000000', (cache) => cache.runCall(['SPOP', 's'])];
   assert.equal(await use([fake(greater, SESSION, null), fake(nil)], { session: true }, call), null);

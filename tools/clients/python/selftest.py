@@ -269,7 +269,7 @@ def failover():
     expect("denied later", (type(error_of(cache.set, "a", "1")), other.seen), (OutcomeUnknown, []))
     assert "the login failed" in str(error_of(client(Fake(None), password="pw").ping))
     # A request that exceeds a limit is refused before it is sent.
-    expect("too long", error_of(rc.get, b"k" * 65537).kind, "invalid")
+    expect("too long", error_of(rc.get, b"k" * (rc.KEY_BYTES + 1)).kind, "invalid")
     # A node that doesn't answer.
     silent = socket.create_server(("127.0.0.1", 0))
     cache = Client(["127.0.0.1:%d" % silent.getsockname()[1]], timeout_s=0.1)
