@@ -353,6 +353,7 @@ fn a_request_that_does_not_fit_gets_a_status_and_the_connection_goes_on() {
 
     for (request, error) in [
         (plain("PEXPIRE job 5"), "command 2 of the batch, 'pexpire', doesn't fit into a batch"),
+        (plain("PUBLISH news 1"), "command 2 of the batch, 'publish', doesn't fit into a batch"),
         (plain("HSET job"), "'hset', has a wrong number of arguments"),
         (plain("NOSUCH job"), "command 2 of the batch, '?', is unknown"),
         (stamped(&[b"\x1e", &batch("LLEN q")]), "only a write can be stamped"),

@@ -426,8 +426,10 @@ impl Fields<'_> {
                 }
                 let db = self.reader.u8()?;
                 let args = self.args()?;
-                let call = Call::parse(db, &args);
-                Command::Call(call.map_err(|_| misfit(db, &args, self.command_count))?)
+                // No client may name the hidden keys of a command such as PUBLISH.
+                let call = Call::parse(db, &args).ok();
+                let call = call.filter(|call| call.definition().hidden.is_empty());
+                Command::Call(call.ok_or_else(|| misfit(db, &args, self.command_count))?)
             }
             op::CLEAR => {
                 let db = self.reader.u8()?;
