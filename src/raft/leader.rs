@@ -15,7 +15,7 @@
 //! read index with the reserved id 0. The leader then sends it the commit index whenever its whole
 //! log is committed. Other followers get no additional message.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::core::RaftCore;
@@ -41,6 +41,11 @@ pub struct Leader {
     pub(super) rounds: Rounds,
     /// The id of the last request for a read index that this node has made for its own clients.
     pub(super) last_own_read: ReadId,
+    /// The own reads that wait for a commit in place of a round, each with the index of the first entry
+    /// that was sent after it had arrived.
+    pub(super) reads_before_entries: VecDeque<(ReadId, Index)>,
+    /// The end of the log in the previous turn. No follower has a later entry yet.
+    pub(super) previous_last: Index,
     /// The time at which to send the next heartbeats.
     pub(super) heartbeat_due: Time,
     /// The time of the next [`Leader::sample_commit`].
@@ -84,6 +89,8 @@ impl Leader {
             started_at: now,
             rounds: Rounds::default(),
             last_own_read: ReadId(0),
+            reads_before_entries: VecDeque::new(),
+            previous_last: noop,
             heartbeat_due: now,
             commit_sample_due: now,
             last_commit_sample: noop,
@@ -248,6 +255,9 @@ impl Leader {
         core.held_by_all = self.held_by_all(core, now);
         self.forget_removed_members(core, now);
         self.advance_transfer(core, now);
+
+        // This comes last, because the steps above may append an entry and send it at once.
+        self.previous_last = core.log.last().index;
     }
 
     /// Moves the commit index to the last entry that a majority has on disk, if that entry is of

@@ -244,13 +244,19 @@ impl Raft {
         self.core.reads.add()
     }
 
+    /// Does the same for a read that has to wait for the commit of a write anyway. A leader may then
+    /// let a commit confirm it, in place of a heartbeat round.
+    pub fn read_behind_write(&mut self) -> ReadId {
+        self.core.reads.add_behind_write()
+    }
+
     /// The id that [`Raft::read`] would return. It stays the same until a read has received it, so
     /// its read index is valid for everything that has arrived by now.
     pub(crate) fn next_read(&self) -> ReadId {
         self.core.reads.next()
     }
 
-    /// Whether [`Raft::read`] has returned this id, so that its read index will come.
+    /// Whether [`Raft::read`] has returned this id or a later one, so that its read index will come.
     pub(crate) fn has_requested_read(&self, id: ReadId) -> bool {
         self.core.reads.is_requested(id)
     }

@@ -8,6 +8,7 @@
 //! | The leader is the only voter, or it has a [lease](super::lease). | nothing |
 //! | The leader and the follower that asks are a majority. | nothing beyond that request |
 //! | A majority responds to a heartbeat [round](super::rounds) that began after the read arrived. | a round trip |
+//! | An entry is committed that was first sent after the read arrived. | nothing, for a read that waits for a write |
 //!
 //! A follower asks after its reads have arrived, and its request carries its term. So the request is
 //! as good as a response to a heartbeat, but *only for those reads*: it may have been delayed for any
@@ -15,8 +16,11 @@
 //!
 //! A round for reads goes only to as many voters as a majority needs, and to the quickest ones. If
 //! they are late, all voters are asked. The regular heartbeats keep their own schedule, because the
-//! other members rely on them. Appends don't serve as rounds: a follower answers them only after its
-//! sync, so reads would wait for disks.
+//! other members rely on them. Appends serve as rounds only in a turn whose reads all wait for a write
+//! anyway: a follower answers an append after its sync, so other reads would wait for disks.
+//!
+//! The commit of the write that a read waits for proves nothing, if that write was sent earlier. Its
+//! responses may have been delayed while a new leader acknowledged other writes.
 
 use std::time::Duration;
 
@@ -67,11 +71,12 @@ impl Leader {
 
     /// Confirms the new reads that need no round, and starts a round for the others if one is due.
     pub(super) fn serve_reads(&mut self, core: &mut RaftCore, now: Time) {
-        if let Some(id) = core.reads.outstanding()
-            && id > self.last_own_read
+        self.add_own_reads(core, now);
+        while let Some(&(id, index)) = self.reads_before_entries.front()
+            && index <= core.commit()
         {
-            self.last_own_read = id;
-            self.rounds.add(ReadRequest { node: core.config.id, id });
+            self.reads_before_entries.pop_front();
+            core.reads.confirm(id, index);
         }
         if !self.has_committed_in_term(core) {
             return;
@@ -91,6 +96,30 @@ impl Leader {
         // The regular heartbeats of this turn serve as a round, too.
         if self.read_round_at(core).is_some_and(|at| at <= now) && now < self.heartbeat_due {
             self.start_read_round(core, now);
+        }
+    }
+
+    /// Lets the new reads of this node's clients wait for a round, or for an entry of this turn.
+    fn add_own_reads(&mut self, core: &RaftCore, now: Time) {
+        let first_unsent = self.previous_last.next();
+        let Some(id) = core.reads.outstanding() else { return };
+        let request = ReadRequest { node: core.config.id, id };
+
+        if id > self.last_own_read {
+            let can_wait_for_entry = first_unsent <= core.log.last().index
+                && core.reads.are_behind_writes_after(self.last_own_read)
+                && !self.can_serve_reads(core, now);
+            if can_wait_for_entry {
+                self.reads_before_entries.push_back((id, first_unsent));
+            } else {
+                self.rounds.add(request);
+            }
+            self.last_own_read = id;
+        }
+
+        // The commit may take long, and the regular heartbeats are sent anyway.
+        if now >= self.heartbeat_due && !self.reads_before_entries.is_empty() {
+            self.rounds.add(request);
         }
     }
 

@@ -19,13 +19,15 @@ use super::time::Time;
 
 /// The reads of this node's clients, whatever its role.
 ///
-/// Invariants: `confirmed <= requested <= next`, and both parts of `waiting` increase.
+/// Invariants: `confirmed <= requested <= next` and `urgent <= requested`, and both parts of `waiting` increase.
 #[derive(Debug, Clone)]
 pub struct Reads {
     /// The id of the next read.
     next: ReadId,
     /// The last id that was given to a read.
     requested: ReadId,
+    /// The last id that was given to a read which waits for no write.
+    urgent: ReadId,
     /// The last id that has a read index.
     confirmed: ReadId,
     /// Reads that wait until their read index is applied.
@@ -50,6 +52,7 @@ impl Reads {
         Self {
             next: ReadId(start.0 + 1),
             requested: start,
+            urgent: start,
             confirmed: start,
             waiting: VecDeque::new(),
             sent_request: None,
@@ -58,8 +61,19 @@ impl Reads {
 
     /// Adds a read. All reads until [`Reads::end_turn`] get the same id.
     pub fn add(&mut self) -> ReadId {
+        self.urgent = self.next;
+        self.add_behind_write()
+    }
+
+    /// Adds a read that has to wait for the commit of a write anyway.
+    pub fn add_behind_write(&mut self) -> ReadId {
         self.requested = self.next;
         self.next
+    }
+
+    /// Whether all reads with a later id than this are confirmed, or wait for a write.
+    pub fn are_behind_writes_after(&self, id: ReadId) -> bool {
+        self.urgent <= id.max(self.confirmed)
     }
 
     /// The id that the next read will get.
@@ -72,9 +86,9 @@ impl Reads {
         self.requested == self.next
     }
 
-    /// Whether a read has received this id, so that its read index will come.
+    /// Whether the read index for this id will come without a wait for a commit.
     pub fn is_requested(&self, id: ReadId) -> bool {
-        id <= self.requested
+        id <= self.urgent
     }
 
     /// Ends a turn. The next read gets a new id.

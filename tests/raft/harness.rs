@@ -226,8 +226,13 @@ impl Cluster {
 
     /// Adds a linearizable read to a node.
     pub fn read(&mut self, id: NodeId) -> ReadId {
+        self.read_by(id, Raft::read)
+    }
+
+    /// Adds a linearizable read to a node, with one of Raft's calls for that.
+    pub fn read_by(&mut self, id: NodeId, add: fn(&mut Raft) -> ReadId) -> ReadId {
         let must_see = self.safety.acknowledged;
-        let read = self.raft(id).read();
+        let read = add(self.raft(id));
         self.node(id).reads.push(PendingRead { id: read, must_see });
         read
     }

@@ -16,6 +16,7 @@
 //! | `drop [...]`, `duplicate [...]`, `reverse [...]` | loses, duplicates or reorders the selected packets |
 //! | `cut A B`, `cut-one-way A B`, `heal` | cuts the link in both directions, or only that from A to B; restores all links |
 //! | `propose N TEXT...`, `read N [count=K]` | sends clients' writes and reads to a node |
+//! | `pipeline N [TEXT...]` | sends writes and then a read in one turn; without a write, the read follows an earlier one |
 //! | `transfer N TO`, `change N [add= promote= remove=] [force=true]` | transfers leadership, changes a member |
 //! | `link-lost N TO`, `snapshot-ended N TO` | tells a node that a link is lost, or that a snapshot is no longer in flight |
 //! | `compact N [at=I]` | takes a snapshot and deletes the entries before it |
@@ -25,7 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use goldenscript::{Command, Context, Runner};
-use raftcache::raft::{Change, Entry, EntryId, HardState, Index, NodeId, Payload, Term};
+use raftcache::raft::{Change, Entry, EntryId, HardState, Index, NodeId, Payload, Raft, Term};
 
 use super::arguments::{Args, settings};
 use super::disk::Disk;
@@ -124,6 +125,15 @@ impl Script {
                     let name = self.read_names.name(id, read);
                     self.record(format!("{id} receives read {name}"));
                 }
+                self.step(id, |_| ());
+            }
+            "pipeline" => {
+                for text in args.positional[1..].iter().cloned() {
+                    self.cluster.raft(id).propose(text.into())?;
+                }
+                let read = self.cluster.read_by(id, Raft::read_behind_write);
+                let name = self.read_names.name(id, read);
+                self.record(format!("{id} receives read {name} behind a write"));
                 self.step(id, |_| ());
             }
             "transfer" => {
@@ -314,7 +324,7 @@ impl Runner for Script {
             "deliver" | "drop" | "duplicate" | "reverse" | "cut" | "cut-one-way" | "heal" => {
                 self.control_network(name, &args)?;
             }
-            "propose" | "read" | "transfer" | "link-lost" | "snapshot-ended" => {
+            "propose" | "read" | "pipeline" | "transfer" | "link-lost" | "snapshot-ended" => {
                 self.send_requests(name, &args)?;
             }
             "change" => self.change(&args)?,

@@ -250,8 +250,8 @@ impl Group {
     }
 
     fn ask_for_read_index(&mut self, read_id: ReadId) {
-        // Raft begins a new id only after it has been asked for the last one.
-        if self.core.raft.next_read() == read_id {
+        // The read index of a later id is valid for this one, too.
+        if !self.core.raft.has_requested_read(read_id) {
             self.core.raft.read();
         }
     }

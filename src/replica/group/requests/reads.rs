@@ -5,7 +5,7 @@ use super::ticket::{RequestSource, Ticket};
 use super::watches;
 use crate::acl::AuthContext;
 use crate::fsm::listing::Listing;
-use crate::raft::ReadId;
+use crate::raft::{EntryId, ReadId};
 use crate::replica::group::core::Core;
 use crate::replica::group::group::Group;
 use crate::replica::group::time::log_clock::Now;
@@ -17,6 +17,16 @@ impl Group {
     #[inline]
     pub(crate) fn read_index(&mut self) -> ReadId {
         self.core.raft.read()
+    }
+
+    /// Does the same for a read that follows the write with this entry.
+    #[inline]
+    pub(crate) fn read_index_behind(&mut self, write: EntryId) -> ReadId {
+        if write > self.core.applied {
+            self.core.raft.read_behind_write()
+        } else {
+            self.read_index()
+        }
     }
 
     /// Takes the read indexes that this turn has applied. Returns false if the state can't be read,

@@ -43,8 +43,10 @@ pub fn begin_read(group: &mut Group, connection: &RouterConnection, place: usize
         connection.counts().reading > 0 && earlier.next().is_some_and(|read| read.read_id.is_some())
     };
     let uses_read_index = is_linearizable || follows_linearizable();
-    let read_id = uses_read_index.then(|| pending.read_id.unwrap_or_else(|| group.read_index()));
-    State::Reading(Read { read_id, after: connection.last_write, stamp_ms: 0 })
+    let after = connection.last_write;
+    let read_id =
+        uses_read_index.then(|| pending.read_id.unwrap_or_else(|| group.read_index_behind(after)));
+    State::Reading(Read { read_id, after, stamp_ms: 0 })
 }
 
 /// The read index or the entry that a read still needs.
