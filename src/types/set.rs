@@ -264,6 +264,11 @@ enum Membership {
 
 /// The members of the first set that all other sets have, or that all of them lack.
 fn select(data: &Data, sets: &[&Rows], wanted: Membership) -> Outcome<Rows> {
+    // Only the second set gets every lookup, and unpacking thousands would take too much memory.
+    if let Some(second) = sets.get(1) {
+        second.expect_lookups(sets[0].len());
+    }
+
     let mut result = Rows::default();
     for Row { name, .. } in sets[0].iter() {
         if is_selected(data, name, &sets[1..], wanted)? {

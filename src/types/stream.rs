@@ -264,13 +264,27 @@ impl TrimOptions {
     }
 
     fn first_format(args: &Args) -> Format {
+        if !Self::may_have(args, &["idmp", "idmpauto"]) {
+            return Format::OLDEST;
+        }
         match Self::parse(args, Format::NEWEST) {
             Ok(Self { naming: Some(_), .. }) => Format::V7,
             _ => Format::OLDEST,
         }
     }
 
+    /// Whether any argument is one of these rare options. Admission asks for them several times, and this
+    /// is far cheaper than parsing.
+    #[inline]
+    fn may_have(args: &Args, options: &[&str]) -> bool {
+        args.from(2).any(|arg| options.iter().any(|name| arg.eq_ignore_ascii_case(name.as_bytes())))
+    }
+
+    /// The policy, if it may be another than the default.
     fn policy_of(args: &Args) -> Option<Policy> {
+        if !Self::may_have(args, &["delref", "acked"]) {
+            return None;
+        }
         Self::parse(args, Format::NEWEST).ok()?.policy
     }
 
@@ -315,23 +329,32 @@ impl TrimOptions {
             Keep::From(id) if new.is_some_and(|new| new < id) => len,
             Keep::From(id) => entries.len() - StreamEntry::bare(stream, id..).len(),
         };
-        let wanted = if self.is_approximate { self.roughly(stream, excess, len) } else { excess };
+        let stored_count = entries.len();
+        let wanted = if self.is_approximate { self.roughly(entries, excess, len) } else { excess };
+        let policy = self.policy.unwrap_or_default();
+        if wanted == 0 && policy == Policy::KeepReferences {
+            return Ok(Removal::default());
+        }
 
         // In place of the entries that ACKED keeps, MAXLEN removes later ones.
         let candidates = if matches!(keep, Keep::Newest(_)) { len } else { excess };
-        let stored = StreamEntry::last(stream, entries.len());
+        let stored = StreamEntry::last(stream, stored_count);
         let oldest = stored.chain(new.map(StreamEntry::without_body)).take(candidates);
-        Removal::of_oldest(data, stream, oldest, wanted, self.policy.unwrap_or_default())
+        Removal::of_oldest(data, stream, oldest, wanted, policy)
     }
 
     /// The number of entries that a trim with `~` removes, if `excess` of `len` are too many.
-    fn roughly(&self, stream: &Rows, excess: usize, len: usize) -> usize {
+    fn roughly<'a>(
+        &self,
+        mut entries: impl Iterator<Item = StreamEntry<'a>>,
+        excess: usize,
+        len: usize,
+    ) -> usize {
         let limit = match self.limit {
             Some(0) => usize::MAX,
             limit => limit.unwrap_or(USUAL_TRIM_ENTRIES),
         };
-        let entry_bytes =
-            StreamEntry::bare(stream, ..).next().map_or(0, |oldest| oldest.body.len());
+        let entry_bytes = entries.next().map_or(0, |oldest| oldest.body.len());
         let block_entries = (BLOCK_BYTES / (entry_bytes + 1)).clamp(1, BLOCK_ENTRIES);
         let in_blocks =
             |count: usize| if count < len { count - count % block_entries } else { len };

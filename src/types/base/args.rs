@@ -1,7 +1,7 @@
 //! The arguments of a command, and the parsers for those that several commands have in common.
 
 use std::borrow::Cow;
-use std::ops::{Index, Range};
+use std::ops::{Deref, Index, Range};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -14,6 +14,22 @@ const LENGTH_BYTES: usize = 4;
 
 /// No name of a command or an option is this long.
 const KEYWORD_BYTES: usize = 24;
+
+/// The result of [`Args::keyword`].
+#[derive(Clone, PartialEq, Eq)]
+pub struct Keyword {
+    bytes: [u8; KEYWORD_BYTES],
+    length: usize,
+}
+
+impl Deref for Keyword {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        &self.bytes[..self.length]
+    }
+}
 
 /// The place of an argument in a buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,10 +157,14 @@ impl Args {
     }
 
     /// The beginning of argument `i` in lower case, to match it with the names of options.
-    pub fn keyword(&self, i: usize) -> SmallVec<u8, KEYWORD_BYTES> {
-        let mut arg = SmallVec::from(&self[i][..self[i].len().min(KEYWORD_BYTES)]);
-        arg.make_ascii_lowercase();
-        arg
+    #[inline]
+    pub fn keyword(&self, i: usize) -> Keyword {
+        let arg = &self[i];
+        let mut bytes = [0; KEYWORD_BYTES];
+        for (lower, byte) in bytes.iter_mut().zip(arg) {
+            *lower = byte.to_ascii_lowercase();
+        }
+        Keyword { bytes, length: arg.len().min(KEYWORD_BYTES) }
     }
 
     /// The beginning of argument `i`, for the text of an error.

@@ -440,8 +440,11 @@ impl Pending {
 
     /// Saves the entry for a consumer, and takes it from any other.
     pub fn give(self, stream: &mut Rows, group: u64, owner: u64) {
-        Self::remove(stream, group, self.id);
         let id = &self.id.0.to_be_bytes();
+        if let Some(old) = Self::find(stream, group, self.id) {
+            stream.remove(Name::new(OWNED, old.owner, id));
+        }
+
         let value = [owner, self.delivered_ms as u64, self.deliveries as u64, self.released];
         let length = if self.is_released() { 4 } else { 3 };
         put_numbers(stream, Name::new(PENDING, group, id), &value[..length]);

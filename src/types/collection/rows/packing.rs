@@ -17,6 +17,9 @@ use crate::types::collection::{Kind, MEMBERS, Name, Row, take_varint};
 /// for its hash. With more, unpacking them for that hash would double the time of a write.
 const PACKED_FLAT_ROWS: RangeInclusive<usize> = 3..=32;
 
+/// Unpacking a collection takes about as long as this many lookups in its packed form.
+const LOOKUPS_PER_UNPACKING: usize = 128;
+
 impl Rows {
     /// Opens what [`Rows::pack_flat`] made of a leaf of this length.
     pub fn from_packed_flat(kind: Kind, packed: Bytes, leaf_bytes: usize) -> Self {
@@ -75,6 +78,13 @@ impl Rows {
     pub(crate) fn highest_leading_number(&self) -> Option<u64> {
         let known = self.packed().and_then(Packed::highest_serial);
         known.or_else(|| self.in_section(MEMBERS).map(|row| take_varint(&mut { row.value })).max())
+    }
+
+    /// Prepares for this many calls of [`Self::get`]. For many, unpacking is faster than searching.
+    pub(crate) fn expect_lookups(&self, count: usize) {
+        if let Some(packed) = self.packed().filter(|_| count > LOOKUPS_PER_UNPACKING) {
+            packed.unpacked();
+        }
     }
 
     /// Prepares the rows for a write to their leaves.
