@@ -67,14 +67,15 @@ impl Fsm {
             }
             Action::Scripted { batch, reply, seed, write_id } => {
                 self.last_work_bytes = 0;
+                let start = || ExecutionState::of_script(*seed);
                 if !self.is_applying() {
-                    self.unfinished = Some(self.begin_entry(ExecutionState::of_script(*seed)));
+                    self.unfinished = may_pause(batch).then(|| self.begin_entry(start()));
                     self.advance_log_time(proposal.stamp_ms);
                 }
 
                 // The script has run on the leader, and the batch only repeats its writes. So the client
                 // gets the reply that is stored in the entry, and not the answers of the batch.
-                let reply = match self.run(index, batch, None, max_bytes)? {
+                let reply = match self.run_from(start, index, batch, None, max_bytes)? {
                     Reply::GuardFailed => Reply::GuardFailed,
                     _ => decode_reply(&mut Reader::new(reply.clone())).unwrap_or_else(|_| {
                         Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned())
@@ -166,9 +167,10 @@ impl Fsm {
     }
 
     fn begin_entry(&self, progress: ExecutionState) -> Unfinished {
+        let totals = self.store.totals();
         Unfinished {
-            hash_before: self.contents_hash(),
-            keys_before: self.keys(),
+            hash_before: self.contents_hash_with(totals.hash),
+            keys_before: totals.keys,
             size_before: self.size(),
             events_before: self.store.events.count(),
             progress,
@@ -356,6 +358,18 @@ impl Fsm {
         &mut self,
         index: u64,
         batch: &Batch,
+        record_as: Option<SessionStamp>,
+        max_bytes: usize,
+    ) -> Option<Reply> {
+        self.run_from(ExecutionState::default, index, batch, record_as, max_bytes)
+    }
+
+    /// Does the same. A batch that can't pause begins with the state that `start` returns.
+    fn run_from(
+        &mut self,
+        start: impl FnOnce() -> ExecutionState,
+        index: u64,
+        batch: &Batch,
         mut record_as: Option<SessionStamp>,
         max_bytes: usize,
     ) -> Option<Reply> {
@@ -368,6 +382,8 @@ impl Fsm {
             execution.max_work_bytes = max_bytes;
             execution.short_rows = max_bytes / ROW_COST_BYTES;
             record_as = record_as.or(entry.record_as);
+        } else {
+            execution.progress = start();
         }
 
         let reply = execution.run(batch);

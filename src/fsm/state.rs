@@ -395,8 +395,12 @@ impl Fsm {
         if let Some(entry) = &self.unfinished {
             return entry.hash_before;
         }
+        self.contents_hash_with(self.store.totals().hash)
+    }
 
-        let keys = self.store.totals().hash ^ self.store.hasher().salt();
+    /// The same between two entries, given the hash of all keys.
+    pub(super) fn contents_hash_with(&self, keys_hash: u64) -> u64 {
+        let keys = keys_hash ^ self.store.hasher().salt();
         let time = (self.log_time_ms, self.wall_offset_ms);
         let settings = (self.memory_settings, self.election_timeout);
         contents_hash(

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 
-use super::Engine;
+use super::convert::scalar_in;
 use super::host::{Host, Mode, Oom, Stop};
 use super::stack::{Room, RunningBatch};
+use super::{Engine, SHORT_REPLY_BYTES};
 use crate::acl::{Calls, Denial};
 use crate::commands::context::limits::Limits;
 use crate::commands::context::node_context::NoNode;
@@ -151,7 +152,7 @@ impl ScriptConnection {
             Ok(Plan::DelayedReply(..) | Plan::Pending) => None,
         };
 
-        let mut tokens = BytesMut::new();
+        let mut tokens = BytesMut::with_capacity(SHORT_REPLY_BYTES);
         let out = &mut ReplyWriter { bytes: &mut tokens, dialect: Dialect::Tokens };
         while let Some((Request::Run { batch, .. }, continuation)) = next_request.take() {
             match (self.submit(spec, batch)?, continuation) {
@@ -167,7 +168,7 @@ impl ScriptConnection {
                 (Ok(reply), _) => write_error(&reply, out),
             }
         }
-        stop_at_limit(value_of(tokens.freeze()))
+        stop_at_limit(scalar_in(&tokens).unwrap_or_else(|| value_of(tokens.freeze())))
     }
 
     /// Whether a command is refused, because it needs memory and there is none.
@@ -261,7 +262,7 @@ impl Host for ScriptConnection {
     }
 
     fn sources_version(&self) -> Option<u64> {
-        self.run.setting.sources_version
+        self.run.setting.sources_version.get()
     }
 
     fn is_full(&self) -> bool {

@@ -33,6 +33,15 @@ pub fn one_line(text: &[u8]) -> String {
     String::from_utf8_lossy(&text[..text.len().min(MAX_LINE_BYTES)]).replace(['\r', '\n'], " ")
 }
 
+/// The value of an encoded reply, if that needs no allocation.
+pub fn scalar_in(mut tokens: &[u8]) -> Option<Value> {
+    match Token::take(&mut tokens)? {
+        Token::Null => Some(Value::Null),
+        Token::Integer(number) => Some(Value::Integer(number)),
+        _ => None,
+    }
+}
+
 /// The string at an index, which has to stay there while the result is used.
 pub unsafe fn string_at<'a>(state: *mut lua_State, index: c_int) -> &'a [u8] {
     let mut length = 0;

@@ -61,6 +61,9 @@ use crate::request::{Call, Value};
 /// all garbage, so it is made only at half as much again.
 const MAX_KEPT_BYTES: usize = 16 << 20;
 
+/// The buffer for a reply begins with this capacity, so that a short reply needs one allocation.
+pub(crate) const SHORT_REPLY_BYTES: usize = 64;
+
 /// A Lua state with the script sources that it has compiled. It is made at first use.
 #[derive(Default)]
 pub struct Engine(Option<Interpreter>);

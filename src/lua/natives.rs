@@ -14,7 +14,7 @@ use mlua::{BorrowedBytes, Result, Table};
 
 use super::convert::{push_reply, to_args};
 use super::host::{Host, Mode, Stop};
-use super::resource_limits::{LimitedState, NO_BUFFERS, ResourceLimits, set_interval};
+use super::resource_limits::{LARGE_BYTES, LimitedState, NO_BUFFERS, ResourceLimits, set_interval};
 use crate::request::Value;
 use crate::types::Args;
 use crate::util::encoding::digest;
@@ -100,8 +100,13 @@ unsafe fn command(
     // be raised, and nothing replaces it during `push_reply`.
     unsafe {
         let resources = ResourceLimits::of(state);
-        resources.tick();
-        let ask = |args| resources.ask(|host| run(host, args, resources.mode.get()));
+        let ask = |args: Args| {
+            // The host reads its clock for each command that it runs, but not for one that it refuses.
+            if args.size_bytes() >= LARGE_BYTES {
+                resources.tick();
+            }
+            resources.ask(|host| run(host, args, resources.mode.get()))
+        };
         resources.reply.set(match to_args(state) {
             Ok(args) => ask(args).map_or(Value::Null, Value::packed),
             Err(error) => Value::Error(error.to_owned()),

@@ -33,7 +33,7 @@ const SMALL_BYTES: usize = 256;
 
 /// An instruction is slow only on a large string or table. So the instructions between two hooks,
 /// times the bytes of the largest block, are at most `INTERVAL_BYTES`.
-const LARGE_BYTES: usize = 64 << 10;
+pub const LARGE_BYTES: usize = 64 << 10;
 const INTERVAL_BYTES: usize = 4 << 20;
 const MAX_INTERVAL: usize = 100;
 
@@ -62,7 +62,7 @@ pub struct ResourceLimits {
     collect_at_bytes: Cell<usize>,
     steps: Cell<u8>,
     ticks_for_memory: Cell<bool>,
-    main: *mut lua_State,
+    pub(super) main: *mut lua_State,
     /// The allocator of `mlua`, with its argument.
     inner_allocate: ffi::lua_Alloc,
     inner_argument: *mut c_void,

@@ -21,6 +21,7 @@ use super::read_keys::ReadKeys;
 use super::{Engine, calls};
 use crate::acl::{AuthContext, Calls, Denial, DisabledCommands, Users};
 use crate::request::{Answer, Batch, Command, Declaration, MemoryLimit, Reply};
+use crate::types::hidden::scripts;
 
 const STACK_BYTES: usize = 8 << 20;
 
@@ -68,8 +69,8 @@ pub struct Setting {
     pub room: Room,
     /// The memory that Lua may take.
     pub memory_limit_bytes: usize,
-    /// The version of the stored script sources, if they can't change before the script begins.
-    pub sources_version: Option<u64>,
+    /// The version of the stored script sources, until a command of the batch may have changed them.
+    pub sources_version: Cell<Option<u64>>,
     /// The name of a command that is to panic, in a test.
     pub planted_panic: Option<Bytes>,
 }
@@ -137,6 +138,9 @@ impl RunningBatch {
     /// Executes commands on the speculative state. `calls` names the command of Redis that they
     /// stand for.
     pub fn execute(&self, batch: Batch, calls: Calls) -> Result<Reply, Stop> {
+        if batch.commands.iter().any(may_change_sources) {
+            self.setting.sources_version.set(None);
+        }
         self.suspend(Need::Reply(batch, AuthContext { calls, ..self.setting.auth }))
     }
 
@@ -210,6 +214,11 @@ impl Drop for Stack {
     }
 }
 
+fn may_change_sources(command: &Command) -> bool {
+    matches!(command, Command::Call(call)
+        if call.is_write() && call.definition().hidden == scripts::HIDDEN)
+}
+
 fn stopped() -> Resume {
     Resume::With(Err(Stop(String::new())))
 }
@@ -226,7 +235,7 @@ fn answer(
     commands: Vec<Command>,
     run: &Rc<RunningBatch>,
 ) -> Result<Vec<Answer>, Stop> {
-    let mut answers = Vec::new();
+    let mut answers = Vec::with_capacity(commands.len());
     let mut bytes = 0;
     for (command, called) in commands.into_iter().zip(run.setting.auth.calls.of_each_command()) {
         let calls = called.map_or(Calls::Implied, Calls::One);

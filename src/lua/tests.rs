@@ -322,3 +322,14 @@ fn a_verbatim_string_without_its_text_is_ignored() {
         return {1, 2, verbatim_string={7}} => [1 2]",
     );
 }
+
+/// Without these ticks, a script could copy many megabytes between two turns of its node.
+#[test]
+fn each_command_with_large_arguments_ticks() {
+    let mut leader = Leader { max_ticks: Some(100), ..Leader::default() };
+    leader.check(
+        "return 1 => 1
+        local s = ('x'):rep(40000) for _ = 1, 200 do redis.pcall('nosuch', s) end return 1 => 1
+        local s = ('x'):rep(40000) for _ = 1, 200 do redis.pcall('nosuch', s, s) end => STOP time",
+    );
+}

@@ -5,7 +5,9 @@ use raftcache::protocol::resp::find_declaration;
 use raftcache::raft::NodeId;
 use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::security::{KeyAccess, Rule, SecurityChange};
-use raftcache::request::{Answer, Call, Command, ErrorKind, EvictionPolicy, Key, Reply, Request};
+use raftcache::request::{
+    Answer, Batch, Call, Command, Consistency, ErrorKind, EvictionPolicy, Key, Reply, Request,
+};
 
 use crate::cluster::{Cluster, id};
 use crate::{error, get, increment, is_stored, set, value};
@@ -268,4 +270,133 @@ fn refusals_wait_for_no_write_that_frees_nothing() {
         send(&mut cluster, leader, vec![call("PUBLISH news text"), set("new", &"x".repeat(2000))]);
     assert_eq!(error(&cluster.wait_for(asked[1])).0, ErrorKind::OutOfMemory);
     assert_eq!(cluster.reply(asked[0]), None);
+}
+
+fn eval(source: &str) -> Request {
+    Request::run(Command::Call(Call::parse(0, &["EVAL", source, "0"]).unwrap()))
+}
+
+const COUNT: &str = "return redis.call('INCR', 'n')";
+
+/// Checks that the scripts of a pipeline at the leader get the replies that they get one by one, and
+/// returns the number of their entries.
+#[track_caller]
+fn count_entries_of_scripts(memory_bytes: u64, sources: &[&str]) -> u64 {
+    let mut alone = start(memory_bytes);
+    let mut bundled = start(memory_bytes);
+    let leader = alone.leader().unwrap();
+    let expected = Vec::from_iter(sources.iter().map(|source| alone.call(leader, 1, eval(source))));
+
+    let pipeline = sources.iter().map(|source| eval(source)).collect();
+    let (replies, entries) = run_counted(&mut bundled, leader, pipeline);
+    assert_eq!(replies, expected);
+    let counts = [alone, bundled].map(|mut cluster| value(&cluster.call(leader, 1, get("n"))));
+    assert_eq!(counts[0], counts[1]);
+    entries
+}
+
+#[test]
+fn scripts_share_an_entry_and_keep_their_own_errors_and_databases() {
+    let fails = "redis.call('INCR', 'n') error('no')";
+    let selects = "redis.call('SELECT', 1) return redis.call('INCR', 'n')";
+    assert_eq!(count_entries_of_scripts(1 << 30, &[COUNT, fails, selects, "return +", COUNT]), 1);
+}
+
+#[test]
+fn a_script_that_is_stopped_voids_no_other_script_of_its_pipeline() {
+    let stopped = "redis.call('INCR', 'n') local t = {} t[1] = t return t";
+    assert_eq!(count_entries_of_scripts(1 << 30, &[COUNT, stopped, COUNT]), 2);
+}
+
+#[test]
+fn scripts_that_take_long_or_have_large_replies_get_their_own_entries() {
+    let slow = "for i = 1, 3e6 do end return redis.call('INCR', 'n')";
+    let large = "redis.call('INCR', 'n') return string.rep('x', 600000)";
+    for source in [slow, large] {
+        assert_eq!(count_entries_of_scripts(1 << 30, &[source, source]), 2, "{source}");
+    }
+}
+
+#[test]
+fn a_script_behind_the_one_that_fills_the_memory_is_refused() {
+    let fills = "return redis.call('SET', 'large', string.rep('x', 100000))";
+    count_entries_of_scripts(SMALL_LIMIT_BYTES, &[COUNT, fills, COUNT]);
+}
+
+#[test]
+fn a_blocked_reader_gets_an_entry_that_the_next_script_removes() {
+    let mut cluster = start(1 << 30);
+    let [leader, follower, _] = cluster.roles();
+    let reader = send(&mut cluster, follower, vec![call("XREAD BLOCK 0 STREAMS s 0")])[0];
+    cluster.run_ms(50);
+
+    let sources = ["redis.call('XADD', 's', 1, 'f', 'v')", "redis.call('DEL', 's')"];
+    run(&mut cluster, leader, sources.map(eval).into());
+    let reply = cluster.wait_for(reader);
+    assert!(matches!(&reply, Reply::Answers(answers) if matches!(answers[..], [Answer::Value(_)])));
+
+    // A library that writes to streams would run each script twice, so bundles pause.
+    assert_eq!(run_counted(&mut cluster, leader, vec![eval(COUNT); 3]).1, 3);
+    cluster.run_ms(1000);
+    assert_eq!(run_counted(&mut cluster, leader, vec![eval(COUNT); 3]).1, 1);
+}
+
+#[test]
+fn a_script_that_may_make_a_stream_of_another_key_shares_no_entry() {
+    let creates = "redis.call('INCR', 'n') return redis.call('SET', 'a', 1)";
+    for copies in ["return redis.call('RENAME', 'a', 'b')", "return redis.call('COPY', 'a', 'b')"] {
+        assert_eq!(count_entries_of_scripts(1 << 30, &[creates, copies, COUNT]), 3, "{copies}");
+    }
+}
+
+/// A split would run it twice, and its library would remember the first run.
+#[test]
+fn a_function_with_local_variables_runs_once() {
+    let mut cluster = start(1 << 30);
+    let leader = cluster.leader().unwrap();
+    let library = "#!lua name=l\nlocal n = 0 redis.register_function('f', function() \
+                   n = n + 1 redis.call('XADD', 's', '*', 'f', 'v') redis.call('SET', 'n', n) end)";
+    let load = Call::parse(0, &["FUNCTION", "LOAD", library]).unwrap();
+    cluster.call(leader, 1, Request::run(Command::Call(load)));
+
+    run(&mut cluster, leader, vec![call("FCALL f 0"); 2]);
+    assert_eq!(value(&cluster.call(leader, 1, get("n"))).as_deref(), Some("2"));
+}
+
+#[test]
+fn a_former_leader_forwards_the_scripts_of_a_bundle_one_by_one() {
+    let mut cluster = start(1 << 30);
+    let [leader, successor, _] = cluster.roles();
+    cluster.send(leader, 1, Request::Transfer { to: Some(format!("node{}", successor.0)) });
+    cluster.run_until("the handover begins", |cluster| cluster.raft(leader).is_transferring());
+
+    let stopped = "local t = {} t[1] = t return t";
+    run(&mut cluster, leader, vec![eval(COUNT), eval(stopped), eval(COUNT)]);
+    assert_eq!(cluster.leader(), Some(successor));
+    assert_eq!(value(&cluster.call(leader, 1, get("n"))).as_deref(), Some("2"));
+}
+
+#[test]
+fn a_script_sees_that_an_earlier_command_of_its_batch_has_flushed_its_source() {
+    let mut cluster = start(1 << 30);
+    let leader = cluster.leader().unwrap();
+    let by_digest = || call("EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0");
+    cluster.call(leader, 1, eval("return 1"));
+    let known = cluster.call(leader, 1, by_digest());
+
+    let commands = [by_digest(), call("SCRIPT FLUSH"), by_digest()].map(|request| match request {
+        Request::Run { mut batch, .. } => batch.commands.remove(0),
+        other => panic!("{other:?}"),
+    });
+    let names = ["evalsha", "script|flush", "evalsha", "exec"];
+    let calls = names.map(|name| (find_declaration(name.as_bytes()).unwrap(), 1));
+    let auth = AuthContext { calls: Calls::Many(calls.to_vec().into()), ..AuthContext::default() };
+    let ticket = Ticket { connection: 7, number: 1 << 32 };
+    let batch = Batch::all(commands.into());
+    let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
+    cluster.input(leader, Input::Request { ticket, request, auth });
+
+    let Reply::Answers(answers) = cluster.wait_for((leader, ticket)) else { panic!() };
+    assert_eq!(Reply::Answers(answers[..1].to_vec()), known);
+    assert!(format!("{:?}", answers[2]).contains("NOSCRIPT"), "{answers:?}");
 }

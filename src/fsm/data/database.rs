@@ -70,7 +70,8 @@ struct Share {
 ///
 /// Invariants: each item with an [end](Item::end_ms) has one entry with that time: in `expiry` if its
 /// key has an expiry time, and otherwise in `emptying`. `member_expiry` has one for each item whose
-/// members have expiry times, and `totals` covers exactly the items in `slots`.
+/// members have expiry times, and `totals` covers exactly the items in `slots`. A scratch store
+/// keeps neither the indexes nor the hash.
 #[derive(Debug)]
 pub struct Database {
     pub(super) slots: Slots,
@@ -131,6 +132,11 @@ impl Database {
     /// Reads the share of an item, in one pass over its record.
     fn share_of(&self, db: u8, key_hash: KeyHash, found: ItemPosition) -> Share {
         let item = self.slots.get(found);
+        if self.slots.hasher.is_for_scratch {
+            let totals = Totals::of(item, 0);
+            return Share { totals, expiry: None, is_volatile: false, member_expiry: None };
+        }
+
         let entry_at =
             |deadline_ms| (deadline_ms != NEVER).then_some(ExpiryEntry { deadline_ms, key_hash });
         Share {

@@ -152,7 +152,7 @@ impl Slots {
             slots,
             groups: vec![0; SLOTS / GROUP_SLOTS],
             occupied: Occupied::none(),
-            heap: Heap::default(),
+            heap: if hasher.is_for_scratch { Heap::for_scratch() } else { Heap::default() },
             moved_items: 0,
             hasher,
             prefetched: RefCell::default(),

@@ -3,6 +3,9 @@
 //! With a secret, names are hashed by SipHash-1-3. A secret seed for [`hash::bytes`] would not be
 //! enough, because some inputs of that function collide whatever the seed is. Without a secret, all
 //! results are those of format 1.
+//!
+//! No node or client sees the hashes of the speculative state's scratch store. So its keys share a few
+//! slots, which stay in the CPU cache, and it has no state hash.
 
 use siphasher::sip::SipHasher13;
 use siphasher::sip128;
@@ -19,13 +22,20 @@ pub struct Hasher {
     /// Seeds the state hash; 0 without a secret. Clients can see the state hash, so this is derived
     /// from the secret in a way that can't be reversed.
     salt: u64,
+    /// Whether these are the functions of a scratch store.
+    pub(in crate::fsm) is_for_scratch: bool,
 }
 
 impl Hasher {
     /// The functions for a cluster with this secret.
     pub fn new(secret: Option<Secret>) -> Self {
         let salt = |Secret(key)| sip128::SipHasher13::new_with_key(&key.to_le_bytes()).hash(b"").h1;
-        Self { secret, salt: secret.map_or(0, salt) }
+        Self { secret, salt: secret.map_or(0, salt), is_for_scratch: false }
+    }
+
+    /// The functions for a scratch store in the same cluster.
+    pub(in crate::fsm) fn for_scratch(self) -> Self {
+        Self { is_for_scratch: true, ..self }
     }
 
     /// The secret of the cluster.
@@ -48,7 +58,8 @@ impl Hasher {
 
     /// Where the key with this name is stored.
     pub fn key_hash(&self, name: &[u8]) -> KeyHash {
-        KeyHash::new(name, self.name_hash(name))
+        let hash = self.name_hash(name);
+        if self.is_for_scratch { KeyHash::in_few_slots(hash) } else { KeyHash::new(name, hash) }
     }
 
     /// An item's part of the state hash.

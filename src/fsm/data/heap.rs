@@ -133,6 +133,8 @@ pub struct Heap {
     pub(super) garbage: Garbage,
     /// Whether memory is scarce, so that compaction begins early.
     pub(super) is_tight: bool,
+    /// Holes up to this total size cause no compaction.
+    tolerated_holes_bytes: usize,
     /// The unused indexes of `large`.
     free_numbers: Vec<usize>,
     /// The size of all blocks, and of their holes.
@@ -163,6 +165,11 @@ pub(super) struct LargeCursor {
 }
 
 impl Heap {
+    /// Creates the heap of a scratch store. Its items leave before moving them would pay.
+    pub fn for_scratch() -> Self {
+        Self { tolerated_holes_bytes: BLOCK_BYTES / HOLES_DIVISOR, ..Self::default() }
+    }
+
     /// The item at a location.
     pub fn get(&self, at: Location) -> Item<'_> {
         if at.is_large() {
@@ -366,7 +373,9 @@ impl Heap {
     /// Selects the block with the most holes, if there are too many holes in total.
     fn choose_block_to_compact(&self) -> Option<(usize, usize)> {
         let divisor = if self.is_tight { TIGHT_HOLES_DIVISOR } else { HOLES_DIVISOR };
-        if self.holes_bytes * divisor <= self.used_bytes {
+        if self.holes_bytes * divisor <= self.used_bytes
+            || self.holes_bytes <= self.tolerated_holes_bytes
+        {
             return None;
         }
 

@@ -18,6 +18,11 @@ impl KeyHash {
         Self((slot_of(name) as u64) << HASH_BITS | hash)
     }
 
+    /// Takes the slot from the hash too, as one of the first 64.
+    pub(super) fn in_few_slots(hash: u64) -> Self {
+        Self(hash >> 8)
+    }
+
     /// The slot and the hash as one number.
     pub fn bits(self) -> u64 {
         self.0

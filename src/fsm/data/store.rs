@@ -87,6 +87,8 @@ pub struct Store {
     /// Whether no listener needs [`Event::Changed`] and [`Event::Removed`].
     pub(in crate::fsm) omits_changes: bool,
     pub(in crate::fsm) events: Events,
+    /// The number of changes of keys since this store was made. It isn't a part of the state.
+    pub(in crate::fsm) change_count: u64,
     pub(crate) lookups: Lookups,
     pub(in crate::fsm) removals: Removals,
     /// A copy of the hidden setting for keyspace notifications.
@@ -119,6 +121,7 @@ pub struct Store {
 
 impl Store {
     fn note_change(&mut self, db: u8, name: &[u8], event: impl FnOnce(Key) -> Event) {
+        self.change_count += 1;
         if db == HIDDEN {
             self.update_grace(name);
         }
@@ -294,6 +297,20 @@ impl Store {
         }
         self.note_change(db, name, Event::Removed);
         true
+    }
+
+    /// Takes a key out of a scratch store. That is no change of the key, so nothing records it.
+    pub(in crate::fsm) fn discard(&mut self, key: &Key) {
+        let Some(database) = self.database_mut(key.db) else { return };
+        let KeyLocation { key_hash, found: Some(found) } = look_up(database, &key.name) else {
+            return;
+        };
+
+        database.unregister(key.db, key_hash, found);
+        database.slots.remove(found);
+        if key.db == HIDDEN {
+            self.update_grace(&key.name);
+        }
     }
 
     /// Changes the expiry time and the version of an existing key.

@@ -85,6 +85,8 @@ pub struct SpeculativeState {
     pub(crate) seed: u64,
     /// The number of the last opened keys that the present batch was the first to use.
     new_keys: usize,
+    /// The scratch store's count of changes when the present batch began.
+    changes_before_batch: u64,
     garbage: Vec<Garbage>,
     /// The changes of the running script.
     pub changes: Changes,
@@ -120,8 +122,10 @@ impl SpeculativeState {
         if self.keys.is_empty() {
             self.emptied_at = fsm.applied;
             let hasher = fsm.store.hasher();
-            if self.store.hasher().secret() != hasher.secret() {
-                self.store.set_hasher(*hasher);
+            let own = self.store.hasher();
+            if !own.is_for_scratch || own.secret() != hasher.secret() {
+                self.store.set_hasher(hasher.for_scratch());
+                self.store.omits_changes = true;
                 // The secret keeps clients from choosing keys whose hashes collide.
                 self.keys = Uses::with_hasher(FixedState::with_seed(hasher.name_hash(b"")));
             }
@@ -130,14 +134,9 @@ impl SpeculativeState {
     }
 
     fn drop_keys_until(&mut self, index: u64) {
-        // These keys only leave the scratch store, and some have the values of a discarded script.
-        let events = std::mem::take(&mut self.store.events);
-        let removals = std::mem::take(&mut self.store.removals);
         for (key, _) in self.keys.extract_if(|_, last| last.index <= index) {
-            self.store.remove(key.db, &key.name);
+            self.store.discard(&key);
         }
-        self.store.events = events;
-        self.store.removals = removals;
         // Each call passes the whole table, which a large script may have enlarged.
         self.keys.shrink_to(4 * self.keys.len().max(256));
     }
@@ -287,9 +286,10 @@ impl SpeculativeState {
         for key in opened {
             // If an empty entry counted as a change, each attempt to take a held lock would need an
             // entry because the attempt before it has one.
-            let earlier = self.keys.get(&key).filter(|_| has_empty_entry && is_known);
-            let changed_at = earlier.map_or(self.seen, |earlier| earlier.changed_at);
-            self.keys.insert(key, Use { index: self.seen, changed_at, is_known });
+            let ended = Use { index: self.seen, changed_at: self.seen, is_known };
+            let last = self.keys.entry(key).or_insert(ended);
+            let changed_at = if has_empty_entry && is_known { last.changed_at } else { self.seen };
+            *last = Use { changed_at, ..ended };
         }
         if is_discarded {
             self.drop_keys_until(self.released_at);
@@ -302,10 +302,9 @@ impl SpeculativeState {
         if self.changes.keys.len() > MAX_PARTS {
             return;
         }
-        self.store.events.0 = None;
         for key in self.changes.keys.drain(..) {
             self.keys.remove(&key);
-            self.store.remove(key.db, &key.name);
+            self.store.discard(&key);
         }
     }
 
@@ -347,6 +346,7 @@ impl SpeculativeState {
             if let Some(events) = &mut self.store.events.0 {
                 events.clear();
             }
+            self.changes_before_batch = self.store.change_count;
             self.progress.seed = self.seed;
         }
 
@@ -371,8 +371,9 @@ impl SpeculativeState {
         };
 
         self.seed = progress.seed;
-        // Each effect emits an event, and the events were cleared when the batch began.
-        let has_effect = self.store.events.count() > 0;
+        // Any other effect, such as a message, emits an event. They were cleared when the batch began.
+        let has_effect =
+            self.store.change_count > self.changes_before_batch || self.store.events.count() > 0;
         if has_effect {
             self.changes.add(batch, &reply);
             self.changes.takes_something |= added_bytes < 0 || may_use_reserve;

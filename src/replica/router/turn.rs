@@ -145,7 +145,7 @@ impl Router {
 
     /// Handles an input, together with those of the next ones that can form a bundle with it.
     fn take_input(&mut self, now: Now, mut input: Input, rest: &mut Drain<Input>) {
-        self.bundles.gather(&self.group, &self.clients, &mut input, rest);
+        self.bundles.gather(&self.group, now, &self.clients, &mut input, rest);
         self.prefetch.before(&self.group, &input, rest.as_slice());
 
         match input {

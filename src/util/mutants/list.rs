@@ -618,6 +618,12 @@ mutants_of_replication_and! {
     UnpackingUncounted,
     /// A script's growth leaves out the charge.
     ScriptsAddOnlyWeight,
+    /// The commit of a write confirms the reads behind it, even if it was sent before they arrived.
+    EarlierWriteConfirmsRead,
+    /// A script that is stopped fails the other scripts of its bundle.
+    StoppedScriptVoidsBundle,
+    /// Scripts share an entry although one of them writes to a stream.
+    BundledScriptsWriteStreams,
     /// A full session of format 1 keeps its small replies.
     OldSmallRepliesKept,
     /// An entry of format 1 may have a reply of 128 MiB.

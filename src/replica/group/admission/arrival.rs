@@ -7,8 +7,13 @@ use crate::request::{ErrorKind, Request};
 
 impl Group {
     /// Checks a new request. Returns an error if it is invalid, or if this node can't handle it at
-    /// the moment. A join request may start a probe already here.
-    pub(crate) fn admit(&mut self, request: &Request) -> Result<(), (ErrorKind, String)> {
+    /// the moment. A join request may start a probe already here. `is_checked` says that a batch is
+    /// known to be within the limits.
+    pub(crate) fn admit(
+        &mut self,
+        request: &Request,
+        is_checked: bool,
+    ) -> Result<(), (ErrorKind, String)> {
         if let Some(fault) = &self.core.fault {
             return Err((ErrorKind::NotServing, fault.clone()));
         }
@@ -22,6 +27,7 @@ impl Group {
         }
 
         match request {
+            Request::Run { .. } if is_checked => Ok(()),
             Request::Run { batch, .. } => {
                 self.core.fsm.check(batch).map_err(|reason| (ErrorKind::Invalid, reason))
             }

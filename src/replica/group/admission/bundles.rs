@@ -15,6 +15,7 @@ use crate::replica::group::group::Group;
 use crate::replica::group::requests::pending::{NotTaken, PendingRequest, StageResult, batch_of};
 use crate::replica::group::requests::ticket::Ticket;
 use crate::replica::group::time::log_clock::Now;
+use crate::request::Batch;
 
 /// With less room for keys, eviction may fail to make room for several small writes at once.
 const LEAST_EVICTABLE_BYTES: u64 = 8 << 20;
@@ -25,6 +26,15 @@ impl Group {
         self.core.leads && are_slots_settled(&self.core)
     }
 
+    /// Whether the same holds for a bundle of scripts. With shards, each script has a slot of its own.
+    /// Near the memory limit, one script may cross it, and the next one has to see that.
+    pub(crate) fn may_bundle_scripts(&self, now: Now) -> bool {
+        self.may_append_bundle()
+            && !self.core.fsm.is_sharded()
+            && has_memory_for_small_writes(&self.core)
+            && now.time >= self.speculation.bundles_paused_until
+    }
+
     /// Whether any leader could take a bundle whole.
     pub(crate) fn may_forward_bundle(&self, ticket: Ticket) -> bool {
         let has_room = self.core.raft.has_room() && has_memory_for_small_writes(&self.core);
@@ -32,13 +42,28 @@ impl Group {
     }
 
     /// Checks that a bundle of an own client can go to the node that executes it.
-    pub(super) fn check_bundle(&self, pending: &PendingRequest, executor: NodeId) -> StageResult {
-        let stays_whole = if executor == self.core.raft.id() {
+    pub(super) fn check_bundle(
+        &mut self,
+        pending: &PendingRequest,
+        executor: NodeId,
+    ) -> StageResult {
+        let is_executor = executor == self.core.raft.id();
+        let stays_whole = if batch_of(&pending.request).is_some_and(Batch::has_script) {
+            is_executor && will_serve_slots(&self.core, pending) && !self.core.fsm.is_sharded()
+        } else if is_executor {
             will_serve_slots(&self.core, pending)
         } else {
             self.may_forward_bundle(pending.ticket)
         };
-        if stays_whole { Ok(()) } else { Err(NotTaken::Split) }
+        if stays_whole {
+            return Ok(());
+        }
+
+        // The first script gets the bundle's ticket, and must not continue the bundle's run.
+        if self.is_running(pending.ticket) {
+            self.speculation.abandon(&mut self.core);
+        }
+        Err(NotTaken::Split)
     }
 }
 

@@ -12,7 +12,7 @@
 //! | `arrival` | refuses a new request that is invalid, or that this node can't take |
 //! | `administration` | takes the requests that aren't batches, such as a JOIN |
 //! | `route` | finds the node that executes a request |
-//! | `bundles` | has a bundle split if its writes might have different outcomes |
+//! | `bundles`, `script_bundles` | has a bundle split if its writes might have different outcomes |
 //! | `without_entry` | answers a write that changes nothing |
 //! | `prepare` | admits a write by its estimate, or after its scripts or its dry run |
 //! | `estimate`, `transactions` | the cost of a write, and whether a transaction may exceed a limit |
@@ -33,6 +33,7 @@ mod own_removals;
 mod prepare;
 mod propose;
 pub(crate) mod route;
+mod script_bundles;
 mod transactions;
 pub(super) mod victims;
 mod without_entry;

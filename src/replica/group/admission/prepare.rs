@@ -72,10 +72,20 @@ impl Group {
         }
         check_last_cost(&mut self.core, now, pending, position)?;
 
-        if batch_of(&pending.request).is_some_and(Batch::has_script) {
-            self.admit_scripts(now, pending, position)
-        } else {
-            self.admit_by_estimate(now, pending, position)
+        if !batch_of(&pending.request).is_some_and(Batch::has_script) {
+            return self.admit_by_estimate(now, pending, position);
+        }
+        if !position.is_own_bundle {
+            return self.admit_scripts(now, pending, position);
+        }
+
+        // Memory may have filled since the bundle was made, and a refusal may be due to one script.
+        if !self.may_bundle_scripts(now) {
+            return Err(NotTaken::Split);
+        }
+        match self.admit_scripts(now, pending, position) {
+            Err(NotTaken::Answered(Reply::Error(..))) => Err(NotTaken::Split),
+            admission => admission,
         }
     }
 
@@ -124,11 +134,11 @@ impl Group {
 
         let core = &mut self.core;
         let cost = cost_before_scripts(batch_in(pending));
+        let verdict = verdict_or_split(core, now, cost, position)?;
         check_before_waiting(core, now, pending, cost)?;
 
         // In a full cache, a script may still read and remove. Its own commands are refused one by
         // one.
-        let verdict = check_write(core, now, cost);
         let is_full = verdict == MemoryDecision::Refuse;
         if is_full {
             await_own_removals(pending, position)?;
@@ -154,6 +164,9 @@ impl Group {
     ) -> StageResult<Admission> {
         let admission = if self.speculation.is_dry_run() {
             self.admit_after_dry_run(now, pending)
+        } else if position.is_own_bundle {
+            let result = self.admit_after_scripts(now, pending, position);
+            self.check_bundled_scripts(now, result)
         } else {
             self.admit_after_scripts(now, pending, position)
         };

@@ -163,7 +163,8 @@ impl Group {
         let expiry = self.wall_clocks.check_absolute_expiry(&self.core, now, batch, None);
         expiry.map_err(|reason| NotTaken::error(ErrorKind::Refused, reason))?;
 
-        let write = Write { omitted_reply, ..Write::of(pending, origin, cost) };
+        // The entry doesn't show where a script ends, so `cached rewind` must not stop within it.
+        let write = Write { omitted_reply, is_bundle: false, ..Write::of(pending, origin, cost) };
         self.append_write(now, write, proposal.action, proposal.stamp_ms)
     }
 

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::acl::Calls;
 use crate::lua::Stop;
 use crate::raft::Time;
 use crate::request::warnings::{self, Warning};
@@ -40,7 +41,12 @@ struct RefusedScript {
 impl Refusals {
     /// Notes that a batch was stopped at a limit. A transaction counts for its first script.
     #[cold]
-    pub fn note(&mut self, now: Time, batch: &Batch, Stop(error): &Stop) {
+    pub fn note(&mut self, now: Time, calls: &Calls, batch: &Batch, Stop(error): &Stop) {
+        // The scripts of a bundle run again, and then count by themselves.
+        if calls.is_bundle() {
+            return;
+        }
+
         let Some(name) = batch.commands.iter().find_map(name_of) else { return };
         let place = self.0.iter().position(|script| script.name == name);
         let mut script = place.and_then(|place| self.0.remove(place)).unwrap_or_default();
@@ -89,7 +95,8 @@ mod tests {
 
     fn refuse(refusals: &mut Refusals, seconds: u64, command: &str, script: &str) {
         let batch = Batch::of(Command::Call(Call::parse(0, &[command, script, "0"]).unwrap()));
-        refusals.note(Time::from_millis(1000 * seconds), &batch, &Stop("ERR too large".into()));
+        let stop = Stop("ERR too large".into());
+        refusals.note(Time::from_millis(1000 * seconds), &Calls::Implied, &batch, &stop);
     }
 
     fn texts(refusals: &Refusals, seconds: u64) -> Vec<String> {

@@ -124,6 +124,8 @@ pub struct Speculation {
     pub(super) seed_counter: u64,
     pub(super) attempts: Attempts,
     pub(super) refusals: Refusals,
+    /// The time from which scripts may share an entry again.
+    pub bundles_paused_until: Time,
 }
 
 impl Speculation {
@@ -146,6 +148,11 @@ impl Speculation {
     pub fn is_turn_full(&self) -> bool {
         self.turn.is_dry_run_budget_spent
             || self.stack.as_ref().is_some_and(|stack| stack.slice.left.get().is_zero())
+    }
+
+    /// Whether the running batch has taken longer than scripts get in a turn.
+    pub fn has_run_long(&self, config: &Config) -> bool {
+        self.stopwatch.spent > slice_of(config)
     }
 
     /// Notes that the node has proposed its own entries, unless a batch is running.

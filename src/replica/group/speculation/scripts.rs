@@ -25,9 +25,9 @@ use crate::acl::{AuthContext, Calls};
 use crate::fsm::costs::forecast::{Cost, Measuring, Reserve};
 use crate::fsm::speculative::preview::{Delay, SpeculativeState};
 use crate::fsm::{Action, Fsm, Proposal, to_wall_ms};
-use crate::lua::Stop;
 use crate::lua::clock::ScriptClock;
 use crate::lua::stack::{Need, Resume, Room, Setting, Stack};
+use crate::lua::{SHORT_REPLY_BYTES, Stop};
 use crate::raft::Time;
 use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
@@ -41,7 +41,7 @@ use crate::request::{
 };
 
 /// A larger reply is left out of its entry, if no other node needs it.
-const MAX_NEEDLESS_REPLY_BYTES: usize = 1 << 20;
+pub const MAX_NEEDLESS_REPLY_BYTES: usize = 1 << 20;
 
 /// The entry of a batch whose scripts have finished.
 pub struct ScriptEntry {
@@ -133,7 +133,7 @@ impl Speculation {
         match proposal_of(core, &mut self.speculative, batch, running, &stored_reply) {
             Ok((proposal, cost)) => Ok(ScriptEntry { proposal, cost, omitted_reply }),
             Err(stop) => {
-                self.refusals.note(now.time, batch, &stop);
+                self.refusals.note(now.time, &pending.auth.calls, batch, &stop);
                 Err(refusal(batch, stop))
             }
         }
@@ -165,7 +165,7 @@ impl Speculation {
         };
         let refuse = |stop| refusal(batch, stop);
         let mut refuse_at_limit = |stop| {
-            refusals.note(now.time, batch, &stop);
+            refusals.note(now.time, &pending.auth.calls, batch, &stop);
             refusal(batch, stop)
         };
         let limit = time_limit(&core.config);
@@ -175,8 +175,12 @@ impl Speculation {
 
         loop {
             // The stack asks for the next batch when this one has finished.
-            let is_done = matches!(running.need, Some(Need::Batch(_)));
-            if !is_done && stack.slice.is_over() {
+            let is_over = match running.need {
+                None => stack.slice.left.get().is_zero(),
+                Some(Need::Batch(_)) => false,
+                Some(Need::Turn | Need::Reply(..)) => stack.slice.is_over(),
+            };
+            if is_over {
                 // The clock was read when this turn began, so the slice is charged ahead of it.
                 stopwatch.spent += slice_of(&core.config);
                 stopwatch.counted_until = Some(now.time + slice_of(&core.config));
@@ -199,10 +203,7 @@ impl Speculation {
                     clock.was_read.set(false);
                     let mut setting = setting_of(core, pending, stamp_ms, clock);
                     setting.room = running.room;
-                    // In a transaction, an earlier command may flush or evict the script sources.
-                    if batch.commands.len() == 1 {
-                        setting.sources_version = speculative.sources_version(&core.fsm);
-                    }
+                    setting.sources_version.set(speculative.sources_version(&core.fsm));
                     Resume::Begin(batch.commands.clone(), Box::new(setting))
                 }
                 // The script is resumed with an error instead of being dropped, because Lua may
@@ -275,6 +276,7 @@ fn run_and_count(
     let result = speculative.run(&core.fsm, commands, core.config.applied_bytes_per_turn);
     let lookups = speculative.lookups().end();
     core.count_lookups(now, &lookups, commands, auth);
+    speculative.lookups().reuse(lookups);
 
     // A write with an effect counts as a use when the script's entry is applied.
     if result.is_ok() && speculative.changes.bytes == changed_bytes_before {
@@ -329,7 +331,7 @@ pub(super) fn setting_of(
         limit: core.capacity.limit,
         room: Room::Enough,
         memory_limit_bytes: core.config.script_memory_bytes,
-        sources_version: None,
+        sources_version: None.into(),
         planted_panic: core.config.planted_panic.as_ref().map(|key| key.name.clone()),
     }
 }
@@ -341,7 +343,7 @@ fn proposal_of(
     &ScriptState { stamp_ms, seed, write_id, .. }: &ScriptState,
     answers: &Reply,
 ) -> Result<(Proposal, Cost), Stop> {
-    let mut reply = Vec::new();
+    let mut reply = Vec::with_capacity(SHORT_REPLY_BYTES);
     encode_reply(&mut reply, answers);
     let mut batch = Batch { guards: original.guards.clone(), commands: Vec::new() };
     let guard_bytes = batch.size_bytes();

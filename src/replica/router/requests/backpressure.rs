@@ -97,11 +97,12 @@ pub enum Lack {
 #[inline]
 fn share_bytes_of(group: &Group, pending: &PendingRequest) -> usize {
     // Such a bundle is likely to be split, and its writes must not exceed the leader's limit then.
-    let requests = if pending.auth.calls.is_bundle() && !group.may_forward_bundle(pending.ticket) {
-        batch_of(&pending.request).map_or(1, |batch| batch.commands.len())
-    } else {
-        1
+    let may_be_split = |batch: &&Batch| {
+        pending.auth.calls.is_bundle()
+            && (batch.has_script() || !group.may_forward_bundle(pending.ticket))
     };
+    let requests =
+        batch_of(&pending.request).filter(may_be_split).map_or(1, |batch| batch.commands.len());
     pending.request.size_bytes() + requests * REQUEST_OVERHEAD_BYTES
 }
 

@@ -16,6 +16,10 @@
 //! | No command has an absolute expiry time, or returns or tests a version. | The leader may refuse that time, and all keys of an entry get one version. |
 //! | No command returns elements, or trims without a limit. | The commands of an entry share its limits on work and replies. |
 //!
+//! Small scripts form bundles of their own, at the leader and without shards, unless their client may
+//! cache a reply or uses the cluster port. They run before they share an entry, so the last two
+//! rules are checked afterwards.
+//!
 //! The leader checks the permissions again, and for the whole bundle. If a user loses one while its
 //! bundle is in flight, all commands of that bundle are refused.
 
@@ -26,12 +30,12 @@ use smallvec::SmallVec;
 
 use super::replies::Clients;
 use crate::acl::{AuthContext, Calls};
-use crate::replica::group::requests::pending::{PendingRequest, reads_of};
-use crate::replica::group::{Group, Input, RequestSource, Ticket};
+use crate::replica::group::requests::pending::{PendingRequest, batch_of};
+use crate::replica::group::{Group, Input, Now, RequestSource, Ticket};
 use crate::request::shards::moved::Moved;
 use crate::request::shards::slot_of;
 use crate::request::{Batch, Call, Category, Command, Condition, Declaration, Key, Reply, Request};
-use crate::types::Flags;
+use crate::types::{Flags, Script};
 
 /// The largest number of commands in a bundle. It has to stay below the 64 expired keys that an
 /// entry removes, or expiry would fall behind.
@@ -60,11 +64,12 @@ impl Bundles {
     pub fn gather(
         &mut self,
         group: &Group,
+        now: Now,
         clients: &Clients,
         first: &mut Input,
         rest: &mut Drain<Input>,
     ) {
-        let count = count_sharing(group, first, rest.as_slice());
+        let count = count_sharing(group, now, clients, first, rest.as_slice());
         let Input::Request { ticket, request: Request::Run { batch, .. }, auth } = first else {
             return;
         };
@@ -177,16 +182,38 @@ fn note_call(called: &mut Vec<(&'static Declaration, u32)>, auth: &AuthContext) 
 }
 
 /// The number of inputs that can share an entry, from `first` on.
-fn count_sharing(group: &Group, first: &Input, rest: &[Input]) -> usize {
+fn count_sharing(
+    group: &Group,
+    now: Now,
+    clients: &Clients,
+    first: &Input,
+    rest: &[Input],
+) -> usize {
     let Input::Request { ticket: first_ticket, request, auth: first_auth } = first else {
         return 0;
     };
-    // Among reads, this saves the look at the limits.
-    let has_next_write = matches!(rest.first(), Some(Input::Request { ticket, request, .. })
-        if ticket.connection == first_ticket.connection && reads_of(request).is_none());
-    if !has_next_write || reads_of(request).is_some() || !may_bundle(group, *first_ticket) {
+    // Among reads, or the writes of one stream, this saves the look at the limits.
+    let Some(Input::Request { ticket: next_ticket, request: next, .. }) = rest.first() else {
+        return 0;
+    };
+    let has_next_write =
+        next_ticket.connection == first_ticket.connection && may_share(request, next);
+    if !has_next_write || first_ticket.source() != RequestSource::Client {
         return 0;
     }
+
+    let of_scripts = batch_of(request).is_some_and(Batch::has_script);
+    let may_bundle = if of_scripts {
+        group.may_bundle_scripts(now)
+            && !clients.cluster_clients.has(first_ticket.connection)
+            && !clients.trackers.awaits_cached_reply(first_ticket.connection)
+    } else {
+        group.may_forward_bundle(*first_ticket) || group.may_append_bundle()
+    };
+    if !may_bundle {
+        return 0;
+    }
+    let may_join = if of_scripts { is_small_script } else { is_quick_write };
 
     let mut streams = WrittenStreams::default();
     let mut count = 0;
@@ -198,7 +225,7 @@ fn count_sharing(group: &Group, first: &Input, rest: &[Input]) -> usize {
             break;
         }
 
-        let Some(command) = small_write_in(group, request, auth) else { break };
+        let Some(command) = small_write_in(group, request, auth, may_join) else { break };
         bytes += command.size_bytes();
         if bytes > MAX_BUNDLE_BYTES || !streams.admit(command) {
             break;
@@ -208,23 +235,28 @@ fn count_sharing(group: &Group, first: &Input, rest: &[Input]) -> usize {
     count
 }
 
-/// Whether a bundle may begin with this request.
-fn may_bundle(group: &Group, first: Ticket) -> bool {
-    first.source() == RequestSource::Client
-        && (group.may_forward_bundle(first) || group.may_append_bundle())
+/// Whether two requests are writes, and the second uses no stream of the first.
+fn may_share(first: &Request, second: &Request) -> bool {
+    let mut streams = WrittenStreams::default();
+    [first, second].into_iter().all(|request| {
+        let write = batch_of(request).filter(|batch| batch.is_write());
+        write.and_then(|batch| batch.commands.first()).is_some_and(|command| streams.admit(command))
+    })
 }
 
-/// The command of a request, if that is one small write of Redis which is valid and allowed.
+/// The command of a request, if that is one small write of Redis which is valid and allowed, and which
+/// `may_join` accepts.
 fn small_write_in<'a>(
     group: &Group,
     request: &'a Request,
     auth: &AuthContext,
+    may_join: fn(&Command) -> bool,
 ) -> Option<&'a Command> {
     let Request::Run { batch, session: None, .. } = request else { return None };
     let ([command], Calls::One(_)) = (&batch.commands[..], &auth.calls) else { return None };
 
     let is_small = batch.guards.is_empty()
-        && is_quick_write(command)
+        && may_join(command)
         && command.size_bytes() <= MAX_COMMAND_BYTES
         && !command.has_absolute_expiry();
     let is_valid = is_small
@@ -253,6 +285,16 @@ fn is_quick_write(command: &Command) -> bool {
         Command::Call(call) => is_quick_call(call),
         _ => false,
     }
+}
+
+/// Whether a command runs a script that may write, and names few keys. A function must not run a second
+/// time after a split, because its library keeps its local variables.
+fn is_small_script(command: &Command) -> bool {
+    let Command::Call(call) = command else { return false };
+    let definition = call.definition();
+    matches!(definition.script(), Some(Script::Eval | Script::EvalSha))
+        && !definition.has(Flags::READ_ONLY)
+        && call.keys().len() <= MAX_COMMANDS
 }
 
 fn is_quick_call(call: &Call) -> bool {

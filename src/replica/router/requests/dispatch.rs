@@ -78,7 +78,9 @@ impl Router {
             }
             Some(Hold::Refuse) => return clients.reply(group, ticket, hold::refusal()),
         }
-        if let Err((kind, reason)) = group.admit(&pending.request) {
+        // Each command of a bundle was checked before it joined.
+        let is_checked = self.bundles.has(pending);
+        if let Err((kind, reason)) = group.admit(&pending.request, is_checked) {
             return clients.reply(group, ticket, Reply::Error(kind, reason));
         }
         if is_too_much {
