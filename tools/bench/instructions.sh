@@ -28,6 +28,11 @@ done
 
 value=$(printf '%0100d' 0)
 script="redis.call('get',KEYS[1])return(redis.call('set',KEYS[1],ARGV[1]))"
+limiter="local count = redis.call('INCR', KEYS[1])
+    if count == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end
+    if count > tonumber(ARGV[2]) then return 0 end
+    return 1"
+limiter_digest=$(printf %s "$limiter" | sha1sum | cut -d ' ' -f 1)
 
 # Each row has its title, its requests, its clients, its pipeline and its command. The title begins
 # with the place of the node that is counted: one that is alone, or the leader or a follower of three.
@@ -45,6 +50,8 @@ all_rows=(
     "leader: GET, pipeline of 16|16000|50|16|GET key:__rand_int__"
     "leader: HGET, pipeline of 16|16000|50|16|HGET hash:__rand_int__ field"
     "leader: RPOP of an empty list|8000|50|1|RPOP list:__rand_int__"
+    "leader: limiter, 200 in flight|8000|1|200|EVALSHA $limiter_digest 1 count:__rand_int__ 9000000000000 100"
+    "leader: XADD to a capped stream|16000|50|16|XADD jobs MAXLEN ~ 10000 * field $value"
     "follower: GET, pipeline of 16|16000|50|16|GET key:__rand_int__"
 )
 mapfile -t rows < <(printf '%s\n' "${all_rows[@]}" | awk -F '|' -v only="${ONLY:-}" '
@@ -92,6 +99,9 @@ fill() {
     wait_for "the server" takes_writes
     send 16000 50 16 "SET key:__rand_int__ $value"
     send 16000 50 16 "HSET hash:__rand_int__ field $value"
+    send 16000 50 16 "XADD jobs * field $value"
+    [[ $(ask script load "$limiter") == "$limiter_digest" ]]
+    send 16000 50 16 "EVALSHA $limiter_digest 1 count:__rand_int__ 9000000000000 100"
     send_mix 100ms 50 16
 }
 
@@ -151,6 +161,9 @@ bootstrap() {
     stop_everything
 }
 
+# writes_soon COMMAND…: for the same reason, a node that delays a sync waits until the next write comes.
+writes_soon() { [[ $(timeout 3 redis-cli -h "$HOST" -p "$PORT_BASE" "$@") == OK ]]; }
+
 # lead NUMBER: makes this node the leader.
 lead() { [[ $(nodes_with_role leader) == "node$1" ]] || cli transfer "node$1" >/dev/null; }
 
@@ -169,11 +182,14 @@ measure_three() {
     start_nodes "$2"
 
     # Each node reads the file once a second, so for that long their clocks have different speeds.
-    [[ $(ask config set election-timeout-ms 10000) == OK ]]
+    wait_for "the election timeout" writes_soon config set election-timeout-ms 10000
     wait_for "the nodes" all_ready
     echo '+0 x0.0025' >"$work/clock.new"
     mv "$work/clock.new" "$work/clock"
     sleep 2
+
+    # By the slow clocks, syncs are quick. After these, no node delays one any more.
+    for _ in 1 2 3 4; do wait_for "a write" writes_soon set ready yes; done
 
     lead 1
     measure "$1" leader
@@ -199,9 +215,9 @@ else
 fi
 
 printf '%s\n' "${rows[@]%%|*}" | paste - "$work/ours" "$work/release" "$work/valkey" | awk -F '\t' '
-    BEGIN { printf "%-30s %9s %9s %6s %9s %6s\n", "", "now", "release", "ratio", "Valkey", "ratio" }
+    BEGIN { printf "%-32s %9s %9s %6s %9s %6s\n", "", "now", "release", "ratio", "Valkey", "ratio" }
     {
-        printf "%-30s %9d %9d %6.2f", $1, $2, $3, $2 / $3
+        printf "%-32s %9d %9d %6.2f", $1, $2, $3, $2 / $3
         if ($4) printf " %9d %6.2f", $4, $2 / $4
         print ""
         if ($2 > 1.03 * $3) risen = risen sprintf("%s has risen by %.0f %%.\n", $1, 100 * $2 / $3 - 100)

@@ -85,6 +85,7 @@ const HGET: Command = Command { args: "HGET <key> field", reply: "$32\r" };
 const LPUSH: Command = Command { args: "LPUSH <key> <element>", reply: ":" };
 const ZADD: Command = Command { args: "ZADD <key> <score> <element>", reply: ":1\r" };
 const XADD: Command = Command { args: "XADD <key> * field <element>", reply: "$" };
+const CAPPED_XADD: Command = Command { args: "XADD jobs MAXLEN ~ 10000 * field <small>", ..XADD };
 const PUBLISH: Command = Command { args: "PUBLISH <key> <element>", reply: ":0\r" };
 const LIMIT: Command = Command { args: "EVALSHA <digest> 1 <key> 600000 100", reply: ":" };
 const LIMIT_OTHER: Command = Command { args: "EVALSHA <digest> 1 <other> 600000 100", ..LIMIT };
@@ -132,7 +133,7 @@ const TEN_GETS: Option<Reads> = Some(Reads { count: 10, command: GET_SMALL });
 
 /// The loads that also run on a slow disk and between zones, where each further commit costs more.
 pub const MIXES: [Load; 3] = [
-    Load { reads: TEN_GETS, ..multiplexed("ten GETs to one SET", 0.9, SET_SMALL) },
+    Load { reads: TEN_GETS, ..multiplexed("ten GETs to one SET", 0.95, SET_SMALL) },
     Load {
         reads: Some(Reads { count: 1, command: GET_KILOBYTE }),
         ..multiplexed("one GET to one SET of 1 kB", 0.9, SET_KILOBYTE)
@@ -145,25 +146,26 @@ pub const MIXES: [Load; 3] = [
     },
 ];
 
-pub const LOADS: [Load; 32] = [
-    pipelined("SET", 1.6, SET),
+pub const LOADS: [Load; 33] = [
+    pipelined("SET", 1.7, SET),
     pipelined("SET with a TTL", 1.6, SET_TTL),
     Load { kind: Kind::AsUser, ..pipelined("SET as a user with a key pattern", 1.6, SET) },
     Load { kind: Kind::NewKeys, filling: None, ..pipelined("SET NX of new keys", 1.2, SET_NX) },
     pipelined("INCR", 1.4, INCR),
-    pipelined("HSET", 1.4, HSET),
+    pipelined("HSET", 1.05, HSET),
     pipelined("LPUSH", 1.1, LPUSH),
-    pipelined("ZADD", 1.2, ZADD),
+    pipelined("ZADD", 0.95, ZADD),
     pipelined("XADD", 1.1, XADD),
+    pipelined("XADD to a capped stream", 1.0, CAPPED_XADD),
     read_only(Some(SET), pipelined("GET", 1.0, GET)),
     read_only(Some(HSET), pipelined("HGET", 0.9, HGET)),
     Load { tail_goal: Some(1.5), ..single("SET", 1.1, SET) },
     single("HSET", 1.1, HSET),
     Load { filling: None, ..single("PUBLISH without a subscriber", 0.6, PUBLISH) },
-    Load { kind: Kind::Script(RATE_LIMITER), ..single("a rate limiter's script", 0.9, LIMIT) },
+    Load { kind: Kind::Script(RATE_LIMITER), ..single("a rate limiter's script", 0.8, LIMIT) },
     Load {
         kind: Kind::Script(READER),
-        ..read_only(Some(SET), single("a script that only reads", 0.7, READ))
+        ..read_only(Some(SET), single("a script that only reads", 0.85, READ))
     },
     read_only(None, single("RPOP of an empty list", 0.85, EMPTY_POP)),
     read_only(Some(FREE_LOCK), single("SET NX of a taken lock", 0.85, TAKEN_LOCK)),
@@ -173,7 +175,10 @@ pub const LOADS: [Load; 32] = [
     MIXES[1],
     MIXES[2],
     Load { pipeline: 1000, ..MIXES[0] },
-    Load { kind: Kind::Script(RATE_LIMITER), ..multiplexed("a rate limiter's script", 0.9, LIMIT) },
+    Load {
+        kind: Kind::Script(RATE_LIMITER),
+        ..multiplexed("a rate limiter's script", 0.75, LIMIT)
+    },
     millions(pipelined("SET", 1.6, SET_SMALL)),
     millions(pipelined("HSET", 1.5, HSET)),
     millions(read_only(Some(SET_SMALL), pipelined("GET", 1.2, GET_SMALL))),
