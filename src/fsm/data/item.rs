@@ -1,4 +1,4 @@
-//! A key with its value, as its [record](super::record) holds it, and the two measures of its size.
+//! A key with its value, as its record holds it, and the two measures of its size.
 //!
 //! - The *weight* follows from the canonical form, which hashes and snapshots have. It is a part of the
 //!   state, and bounds the size in a snapshot.

@@ -166,7 +166,7 @@ pub fn plant_journal<D: Disk>(disk: &D, config: wal::Config) -> Result<Fsm> {
 /// `highest`, was last written at `written_ms`, and the wall clock shows `now_ms`.
 ///
 /// Versions and lock tokens follow from log indexes, and none may be given out twice. The serial numbers
-/// of all clusters [stay behind the clock](crate::fsm::serial), so the clock alone exceeds them, and
+/// of all clusters stay behind the clock, so the clock alone exceeds them, and
 /// also the numbers of every earlier restore.
 pub fn first_index(highest: Index, written_ms: u64, now_ms: u64) -> Index {
     let by_clock = most_entries_in(now_ms);
