@@ -2,7 +2,8 @@
 //!
 //! The model is a counter, which every batch that creates the queue also increments. WATCH and EXEC both
 //! read it. An EXEC may pass only if the counter has stayed the same. It may fail only if the counter has
-//! changed, or if a node has replaced its state. An EXEC that fails has no effect.
+//! changed, or if a node has replaced its state or can't know the versions of keys. An EXEC that fails has
+//! no effect.
 
 use std::collections::BTreeMap;
 
@@ -45,6 +46,8 @@ pub struct Client {
     /// The number of replaced states before WATCH was sent.
     replaced_states: u64,
     has_written: bool,
+    /// Whether its node got the EXEC before the cluster's first write, which sets the base of all versions.
+    lacks_versions: bool,
 }
 
 #[derive(Default)]
@@ -118,6 +121,7 @@ impl World {
             creations: 0,
             replaced_states: self.replaced_states(),
             has_written: false,
+            lacks_versions: false,
         })
     }
 
@@ -154,6 +158,8 @@ impl World {
         if !self.runs(0, (client.machine, client.epoch)) {
             return;
         }
+        let process = self.machines[client.machine].process.as_ref().expect("the node runs");
+        client.lacks_versions = process.router.group().fsm().log_time_ms() == 0;
         if self.rng.random_bool(0.3) {
             self.disturb(&mut client);
         }
@@ -227,7 +233,8 @@ impl World {
             }
             (Step::Explain, Reply::Answers(answers)) => {
                 let was_created = counter_in(&answers[0]) > client.creations;
-                let was_in_doubt = self.replaced_states() > client.replaced_states;
+                let was_in_doubt =
+                    client.lacks_versions || self.replaced_states() > client.replaced_states;
                 assert!(
                     was_created || was_in_doubt,
                     "the EXEC of {client:?} had no reason to fail"
