@@ -15,6 +15,8 @@ const SECOND: Range<usize> = 3..6;
 /// Starts two shards of the release, with the application's data.
 fn start(size: usize) -> Shards {
     let shards = Shards::start_with(&released("cached"), 2, size, &COMPACTING);
+    // Until the release has applied its format, it answers SCRIPT LOAD of a built-in script without storing it.
+    wait_for_format(&shards.all.nodes, Format::FLOOR);
     application::install(&shards.all.nodes[0]);
     let add = format!("shards add --yes {}", shards.address(1));
     cli(released("cachecli"), &shards.all.nodes[0], &add, 0);
