@@ -344,7 +344,7 @@ impl Raft {
     /// full. A follower drops a command that exceeds this grant, and asks for it again once it fits. On a
     /// leader, the caller compares its commands with the grant. A follower that has only `reserved_bytes` of
     /// it left still takes commands, but reports that it takes no more deletes.
-    pub(crate) fn set_grant(&mut self, bytes: u64, reserved_bytes: u64, is_full: bool) {
+    pub fn set_grant(&mut self, bytes: u64, reserved_bytes: u64, is_full: bool) {
         self.core.grant_bytes = bytes;
         self.core.reserved_bytes = reserved_bytes;
         self.core.is_full = is_full;

@@ -179,3 +179,21 @@ fn a_follower_skips_only_forwards_and_only_to_an_entry_that_its_journal_has() {
     assert_eq!(raft.next_committed().map(|entry| entry.id.index), Some(Index(7)));
     assert_eq!(raft.last().index, Index(10), "acknowledged entries stay");
 }
+
+/// Otherwise deletes could use up the room for ticks before the next heartbeat tells the leader.
+#[test]
+fn a_follower_that_has_only_its_reserve_left_says_so_at_once() {
+    for (reserved_bytes, has_to_report) in [(1000, false), (10_000, true)] {
+        let mut raft = start(n(3), Vec::new());
+        raft.set_grant(10_000, reserved_bytes, false);
+        let append = Append { prev: EntryId::ZERO, entries: commands(1), commit: Index(0) };
+        let message = Message::Append(append);
+        raft.receive(Time::ZERO, Envelope { from: n(1), to: n(3), term: Term(1), message });
+
+        let sent = raft.ready(Time::ZERO).messages;
+        let is_report =
+            |sent: &Envelope| sent.message == Message::Receiving { drops_entries: true };
+        assert_eq!(sent.iter().any(is_report), has_to_report, "{sent:?}");
+        assert_eq!(raft.last().index, Index(1), "the reserve still takes an entry");
+    }
+}

@@ -479,7 +479,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::FullClusterSubscribes, "sim", "subscriptions_and_scripts_leave_room"),
     (Mutant::ExceededBoundKept, "sim", "a_flush_is_taken_after_computed"),
     (Mutant::DeletesTakeReserve, "sim", "deletes_leave_room"),
-    (Mutant::FollowerHidesReserve, "sim", "deletes_leave_room"),
+    (Mutant::FollowerHidesReserve, "raft", "has_only_its_reserve_left"),
     (Mutant::WeightUnlimited, "replicas", "weights::the_smallest_volume"),
     (Mutant::SmallVolumeEvicts, "replicas", "weights::a_volume_that_becomes"),
     (Mutant::UnpackingUncounted, "replicas", "weights::writes_that_unpack"),

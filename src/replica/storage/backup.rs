@@ -410,8 +410,9 @@ mod tests {
             [1000, 20_000, DAY_MS, 30 * DAY_MS].repeat(8).into_iter().enumerate()
         {
             now_ms += pause_ms;
-            let (first, began_ms) =
-                clusters[clusters.len() - 1 - round * round % 3 % clusters.len()];
+            // Two restores follow each other, and the third goes back to an original cluster.
+            let source = if round % 3 == 2 { round % 2 } else { clusters.len() - 1 };
+            let (first, began_ms) = clusters[source];
             let age_ms = [0, (now_ms - began_ms) / 2][round % 2];
             let index = first_index(Index(first + age_ms), began_ms + age_ms, now_ms).0;
 

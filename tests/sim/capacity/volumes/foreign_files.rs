@@ -315,12 +315,13 @@ fn three_after_the_last_delete(roles: &[usize]) -> (World, [usize; 3]) {
 fn deletes_leave_room_for_reading_an_expired_key_and_then_the_error_names_the_disk() {
     for roles in [&[0, 1, 2][..], &[1, 2]] {
         let (mut world, machines) = three_after_the_last_delete(roles);
-        let has_first_key = |world: &World| {
+        let has_key = |world: &World, name: &'static str| {
             let mut states = world.processes().map(|process| process.router.group().fsm());
-            states.any(|fsm| fsm.find(&Key::new("mortal0")).is_some())
+            states.any(|fsm| fsm.find(&Key::new(name)).is_some())
         };
-        assert!(has_first_key(&world));
-        world.wait_for("the first expiry", 70 * SECOND, |world| !has_first_key(world));
+        assert!(has_key(&world, "mortal0"));
+        // One tick would also fit into the room that is too small for a further delete.
+        world.wait_for("the third expiry", 80 * SECOND, |world| !has_key(world, "mortal2"));
         for machine in machines {
             assert!(world.succeeds_at(machine, Command::Count { db: 0 }));
         }
