@@ -175,12 +175,12 @@ impl Leaf {
         offset.map_or(self.bytes.len(), |&offset| u16::from_le_bytes(offset).into())
     }
 
-    #[inline]
+    #[inline(always)]
     fn try_row(&self, at: usize) -> Option<Row<'_>> {
         Row::decode(self.bytes.get(self.offset(at)..self.offset(at + 1))?)
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn row(&self, at: usize) -> Row<'_> {
         let row = self.try_row(at).expect("a leaf was written or checked here, and has this row");
         self.with_name(at, row)
