@@ -14,7 +14,7 @@ use super::demand::{Demand, Keys};
 use super::sizes::{KeySizes, Size};
 use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::fsm::state::Fsm;
-use crate::request::{Batch, Command, Key};
+use crate::request::{Batch, Command, Expected, Key, expected};
 
 /// If the sources of a write add at most this much to its bound, its size counts as known from its
 /// arguments.
@@ -189,7 +189,10 @@ impl Forecast {
         self.sizes.drop_notes(fsm.applied);
 
         let mut sum = Sum { cost: Cost::NOTHING, unsure_bytes: 0, guessed_bytes: 0 };
-        for command in &batch.commands {
+        for (place, command) in batch.commands.iter().enumerate() {
+            if place % expected::MOST == 0 {
+                prefetch_calls(fsm, &batch.commands[place..]);
+            }
             if let Some(demand) = &mut demand {
                 demand.add_tests(self.keys(fsm), command);
             }
@@ -229,5 +232,14 @@ impl Forecast {
 
     fn keys<'a>(&'a self, fsm: &'a Fsm) -> Keys<'a> {
         Keys { store: &fsm.store, sizes: &self.sizes }
+    }
+}
+
+/// Loads the keys of the next calls into the CPU caches. Unlike a SET, a call needs its key for its bound.
+#[inline]
+fn prefetch_calls(fsm: &Fsm, commands: &[Command]) {
+    if let [Command::Call(_), _, ..] = commands {
+        let calls = commands.iter().take_while(|command| matches!(command, Command::Call(_)));
+        fsm.store.prefetch(&Expected::new(calls.map_while(Command::expected_key)));
     }
 }
