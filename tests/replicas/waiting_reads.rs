@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use raftcache::raft::NodeId;
+use raftcache::raft::{Message, NodeId};
+use raftcache::replica::group::PeerMessage;
 
 use crate::cluster::Cluster;
 use crate::front_end::{Client, ONE_WAY_MS};
 use crate::members::settled;
-use crate::{is_stored, set};
+use crate::{get, is_stored, set, value};
 
 const ROUND_TRIP_MS: u64 = 2 * ONE_WAY_MS;
 
@@ -128,5 +129,34 @@ fn the_reads_of_a_node_that_is_cut_off_are_passed_on_and_fail() {
         client.run_ms(20);
         // The last reply of the pipeline waits for its fence.
         assert_eq!(client.take_replies().matches("-BUSY no leader").count(), 2, "role {role}");
+    }
+}
+
+#[test]
+fn a_read_behind_a_write_of_its_pipeline_needs_no_round() {
+    let has_heartbeat = |cluster: &Cluster| {
+        cluster.network.iter().any(|(_, _, message)| {
+            matches!(message, PeerMessage::Raft { envelope, .. }
+                if matches!(envelope.message, Message::Heartbeat(_)))
+        })
+    };
+
+    for (reader, needs_round) in [(1, false), (2, true)] {
+        let mut cluster = settled(3);
+        let leader = cluster.leader().unwrap();
+        cluster.call(leader, 1, set("k", "v"));
+        // The next regular heartbeat is far away then.
+        cluster.run_until("a heartbeat", has_heartbeat);
+        cluster.run_until("its delivery", |cluster| !has_heartbeat(cluster));
+
+        cluster.send(leader, 1, set("k", "v"));
+        let read = cluster.send(leader, reader, get("k"));
+        let mut had_round = false;
+        while cluster.reply(read).is_none() {
+            cluster.run_ms(1);
+            had_round |= has_heartbeat(&cluster);
+        }
+        assert_eq!(value(&cluster.wait_for(read)).as_deref(), Some("v"));
+        assert_eq!(had_round, needs_round, "a read of connection {reader}");
     }
 }
