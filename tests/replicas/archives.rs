@@ -29,8 +29,8 @@ use crate::blocking::show;
 use crate::together;
 
 /// The wall clocks at the first start: after the released data was written, and before its first
-/// expiry time. The sessions of version 0.6 were used less than an hour before it, so they are still
-/// open.
+/// expiry time. The sessions of versions 0.6 and 0.9 were used less than an hour before it, so they are
+/// still open.
 pub const WALL_MS: u64 = 1_800_000_000_000;
 
 thread_local! {

@@ -73,6 +73,9 @@ const VERSION_0_5: &str = "0.5-shards";
 /// The archive of a build with format 6.
 const VERSION_0_6: &str = "0.6-shards";
 
+/// The archive of a build with format 7.
+const VERSION_0_9: &str = "0.9-shards";
+
 impl Nodes {
     fn names(&mut self, node: NodeId, db: u8) -> BTreeSet<Bytes> {
         let (mut all, mut cursor) = (BTreeSet::new(), 0);
@@ -144,6 +147,8 @@ fn start(dir: &TempDir, format: Format, down: Option<&str>) -> Nodes {
 
 /// Checks an archive once it has raised itself, after a restart, after the upgrade, and after another
 /// restart. Then checks that it also raises itself without each of `n1` to `n3`, which returns later.
+///
+/// An archive of the newest format keeps that format, and has no upgrade.
 fn assert_migrates(
     name: &str,
     format: Format,
@@ -153,22 +158,24 @@ fn assert_migrates(
         nodes.run_until_format(format);
         assert_whole(nodes, dir, format);
     };
+    let running_format = format.max(Format::FLOOR);
     let dir = unpack(name);
-    check(&mut start(&dir, format, None), &dir, Format::FLOOR);
+    check(&mut start(&dir, format, None), &dir, running_format);
 
-    let mut nodes = start(&dir, Format::FLOOR, None);
-    check(&mut nodes, &dir, Format::FLOOR);
-    nodes.upgrade(Format::FLOOR);
-    check(&mut nodes, &dir, Format::NEWEST);
-    drop(nodes);
+    if running_format < Format::NEWEST {
+        let mut nodes = start(&dir, running_format, None);
+        check(&mut nodes, &dir, running_format);
+        nodes.upgrade(running_format);
+        check(&mut nodes, &dir, Format::NEWEST);
+    }
     check(&mut start(&dir, Format::NEWEST, None), &dir, Format::NEWEST);
 
     for down in ["n1", "n2", "n3"] {
         let dir = unpack(name);
         let mut nodes = start(&dir, format, Some(down));
-        check(&mut nodes, &dir, Format::FLOOR);
+        check(&mut nodes, &dir, running_format);
         nodes.start_node(&dir.path().join(down));
-        check(&mut nodes, &dir, Format::FLOOR);
+        check(&mut nodes, &dir, running_format);
     }
 }
 
@@ -308,6 +315,41 @@ fn the_data_of_version_0_6_is_whole() {
     assert_whole_before_and_after_the_upgrade(VERSION_0_6, Format::V6, 2);
 }
 
+/// This archive has the same nodes and the same kinds of data as that of version 0.6. Each shard also
+/// has the additions of format 7, in its snapshots and in the write-ahead log after them:
+///
+/// - Streams with idempotent producers, released entries and shared field names. Some streams come
+///   from RESTORE or an import. The log repeats messages that only the snapshots remember.
+/// - Hashes with more than 128 fields in their order, and keys of more than 64 KiB.
+/// - SPOP and pipelines of scripts. The shard `first` also has RANDOMKEY in a transaction.
+/// - The limit for the weight.
+///
+/// The data was written ten minutes before [`WALL_MS`]. The streams `producers:…` remember their ids
+/// for a day.
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn the_data_of_version_0_9_is_whole() {
+    assert_whole_before_and_after_the_upgrade(VERSION_0_9, Format::V7, 2);
+}
+
+/// These nodes measure no volume, so the limit can only come from the stored data.
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn the_limit_for_the_weight_of_version_0_9_is_kept() {
+    let limits = |nodes: &Nodes| -> Vec<u64> {
+        let settings = nodes.nodes.values().map(|node| node.group().fsm().memory_settings());
+        settings.map(|settings| settings.unwrap().volume_bytes).collect()
+    };
+    let dir = unpack(VERSION_0_9);
+    let mut nodes = start(&dir, Format::V7, None);
+    let in_snapshots = limits(&nodes);
+    assert!(!in_snapshots.contains(&0), "{in_snapshots:?}");
+
+    // An entry after the snapshots changes the memory limit, and repeats the limit for the weight.
+    nodes.run_until("the nodes have caught up", |node| node.group().is_current());
+    assert_eq!(limits(&nodes), in_snapshots);
+}
+
 /// Reads a file of an archive in which each line has a key and a number.
 fn numbers_by_key(dir: &TempDir, file: &str) -> Vec<(Key, u64)> {
     let text = std::fs::read_to_string(dir.path().join(file)).unwrap();
@@ -320,16 +362,20 @@ fn numbers_by_key(dir: &TempDir, file: &str) -> Vec<(Key, u64)> {
     numbers
 }
 
-/// In format 6, versions count from a base that the snapshots hold. A node that lost it would give
+/// Since format 6, versions count from a base that the snapshots hold. A node that lost it would give
 /// other versions to the keys in its write-ahead log, and lower ones to new writes.
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
-fn the_keys_of_version_0_6_keep_their_versions_and_new_ones_are_higher() {
-    let dir = unpack(VERSION_0_6);
-    let mut nodes = start(&dir, Format::V6, None);
+fn keys_keep_their_versions_and_new_ones_are_higher() {
+    assert_versions_are_kept(&unpack(VERSION_0_6), Format::V6);
+    assert_versions_are_kept(&unpack(VERSION_0_9), Format::V7);
+}
+
+fn assert_versions_are_kept(dir: &TempDir, format: Format) {
+    let mut nodes = start(dir, format, None);
     nodes.run_until("the nodes have caught up", |node| node.group().is_current());
 
-    for (key, stored) in numbers_by_key(&dir, "versions") {
+    for (key, stored) in numbers_by_key(dir, "versions") {
         assert!(stored > u64::from(u32::MAX), "the version of {key:?} is only an index: {stored}");
         for node in nodes.ids() {
             let answers = nodes.read(node, vec![Command::Get(key.clone())]);
@@ -346,12 +392,16 @@ fn the_keys_of_version_0_6_keep_their_versions_and_new_ones_are_higher() {
 
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
-fn the_sessions_of_version_0_6_execute_a_repeated_write_only_once() {
-    let dir = unpack(VERSION_0_6);
-    let mut nodes = start(&dir, Format::V6, None);
+fn stored_sessions_execute_a_repeated_write_only_once() {
+    assert_sessions_are_kept(&unpack(VERSION_0_6), Format::V6);
+    assert_sessions_are_kept(&unpack(VERSION_0_9), Format::V7);
+}
+
+fn assert_sessions_are_kept(dir: &TempDir, format: Format) {
+    let mut nodes = start(dir, format, None);
     nodes.run_until("the nodes have caught up", |node| node.group().is_current());
 
-    for (key, session) in numbers_by_key(&dir, "sessions") {
+    for (key, session) in numbers_by_key(dir, "sessions") {
         let increment = |sequence| Request::Run {
             batch: Batch::of(Command::Increment { key: key.clone(), by: 1 }),
             consistency: Consistency::Linearizable,
@@ -371,6 +421,7 @@ fn the_sessions_of_version_0_6_execute_a_repeated_write_only_once() {
 fn read_replicas_and_promoted_voters_keep_their_roles() {
     assert_roles_are_kept(&unpack(VERSION_0_5), Format::V5);
     assert_roles_are_kept(&unpack(VERSION_0_6), Format::V6);
+    assert_roles_are_kept(&unpack(VERSION_0_9), Format::V7);
 }
 
 /// The role of `n5` comes from the snapshots, and that of `n6` from the write-ahead log.
@@ -404,7 +455,7 @@ fn assert_roles_are_kept(dir: &TempDir, format: Format) {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_backups_of_shards_have_each_slot_and_each_key_once() {
-    for name in ["0.3-shards", VERSION_0_4, VERSION_0_5, VERSION_0_6] {
+    for name in ["0.3-shards", VERSION_0_4, VERSION_0_5, VERSION_0_6, VERSION_0_9] {
         assert_backups_of_shards_are_whole(&unpack(name));
     }
 }
