@@ -261,8 +261,7 @@ bench bench-release: RELEASED = $(abspath $(TARGET))/released/$(RELEASE)-optimiz
 bench: bench-build ## compare with Redis, Valkey, memcached and etcd, if they are installed
 ## QUICK=1 is a short try; ROUNDS=8 runs more rounds
 ## ONLY=commands measures one table, to which TLS=1 adds TLS
-## ONLY=zones, links, replicas, scale or large-failover gives further ones
-## ONLY=growth or stability does too
+## ONLY=zones, links, replicas, scale, large-failover or stability gives others
 ## PROFILE=release or PROGRAMS=folder measures another than the packaged build
 	@CACHED='$(UNDER_TEST)/cached' CACHECLI='$(UNDER_TEST)/cachecli' QUICK='$(QUICK)' ONLY='$(ONLY)' \
 		TLS='$(TLS)' ROUNDS='$(ROUNDS)' \

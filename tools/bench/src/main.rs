@@ -14,7 +14,7 @@
 //! RELEASED           the directory with an optimized build of the last release; optional
 //! NODE_PACKAGES      the directory in which BullMQ is installed; optional
 //! WORK               an empty directory on the disk to measure
-//! RESULTS            the directory for the table, the JSON files and the README's chart
+//! RESULTS            the directory for the table, the JSON file and the README's chart
 //! QUICK              if set, the run is too short for figures and only shows that it works
 //! ONLY               measures only the rows whose title contains this text, such as "commands";
 //!                    `|` separates several texts
@@ -25,7 +25,6 @@
 //! These measurements run only if `ONLY` is their name:
 //!
 //! ```text
-//! growth             writes to growth.json how the cost of a request grows
 //! stability          counts the elections in an hour of slow syncs and pauses
 //! replicas           measures what a read replica costs the writes
 //! zones              puts a round trip of 1 ms between the nodes
@@ -43,7 +42,6 @@ mod delay;
 mod durability;
 mod facts;
 mod failover;
-mod growth;
 mod history;
 mod import;
 mod large_delete;
@@ -86,7 +84,6 @@ use std::time::Duration;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 
-use growth::Growth;
 use rows::Row;
 use servers::ours::Binaries;
 
@@ -284,23 +281,17 @@ fn run() -> Outcome<()> {
     let named: serde_json::Map<_, _> = named.collect();
     let write = |name, text: &str| fs::write(settings.results.join(name), text);
     fs::create_dir_all(&settings.results)?;
-    if settings.wants_long("growth") {
-        let growths = growth::measure(&settings)?;
-        let json = growths.iter().map(Growth::json).collect::<Vec<_>>();
-        write("growth.json", &format!("{:#}\n", json!({ "facts": named, "growth": json })))?;
-    }
-    if settings.only != "growth" {
-        let rows = measure(&settings)?;
-        let table = table::render(&facts, &rows);
-        println!("{table}");
-        let json = rows.iter().map(Row::json).collect::<Vec<_>>();
-        write("results.md", &table)?;
-        write("results.json", &format!("{:#}\n", json!({ "facts": named, "rows": json })))?;
 
-        let peers = [fact("etcd"), fact("valkey")];
-        if let Some(chart) = readme_chart::render(&rows, &caption, &peers) {
-            write("readme.svg", &chart)?;
-        }
+    let rows = measure(&settings)?;
+    let table = table::render(&facts, &rows);
+    println!("{table}");
+    let json = rows.iter().map(Row::json).collect::<Vec<_>>();
+    write("results.md", &table)?;
+    write("results.json", &format!("{:#}\n", json!({ "facts": named, "rows": json })))?;
+
+    let peers = [fact("etcd"), fact("valkey")];
+    if let Some(chart) = readme_chart::render(&rows, &caption, &peers) {
+        write("readme.svg", &chart)?;
     }
     Ok(())
 }

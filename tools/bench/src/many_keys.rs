@@ -1,5 +1,4 @@
-//! Measures the cost of a million keys: memory, disk space, the time to add a node,
-//! and the memory that is left after most keys are deleted.
+//! Measures the memory of a million keys, and the memory that is left after most keys are deleted.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -11,11 +10,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::load::Work;
 use crate::resp_client::{Connection, Deletion};
 use crate::rows::{Cell, Floor, Row, Unit};
 use crate::servers::ours::Cluster;
-use crate::servers::{Server, filling, redis, run, wait_for, writing};
+use crate::servers::{Server, filling, redis, wait_for};
 use crate::table::number;
 use crate::{Outcome, Settings};
 
@@ -31,53 +29,10 @@ const SETTLING: Duration = Duration::from_secs(10);
 const STAYS: u64 = 10;
 
 /// The titles of the rows. The number of keys is put in front.
-pub const TITLES: [&str; 4] = [
+pub const TITLES: [&str; 2] = [
     "keys of 100 B: resident memory per node",
-    "keys of 100 B: disk per node",
-    "keys: a fourth node joins while writes go on",
     "keys, then 90 % deleted: resident memory per node",
 ];
-
-/// A server that goes through all measurements: raftcache or redis.
-trait Subject {
-    fn server(&self) -> &Server;
-    /// Adds a node, and returns the time until it is a voter. `None` if the server has no such
-    /// thing.
-    fn join(&mut self, keys: u64) -> Outcome<Option<Duration>>;
-}
-
-impl Subject for Cluster {
-    fn server(&self) -> &Server {
-        &self.server
-    }
-
-    /// Adds the node while clients write.
-    fn join(&mut self, keys: u64) -> Outcome<Option<Duration>> {
-        let (speaks, addresses) = (self.server.speaks, self.server.addresses.clone());
-        let work = Work { clients: 10, ..writing(0..keys, VALUE_BYTES, Duration::from_secs(6)) };
-        let time = thread::scope(|scope| {
-            let load = scope.spawn(|| run(speaks, &addresses, &work));
-            let begun = Instant::now();
-            self.add()?;
-            self.wait_for_newest_voter()?;
-            let time = begun.elapsed();
-            load.join().expect("the generator does not panic")?;
-            Outcome::Ok(time)
-        })?;
-        self.wait_until_ready()?;
-        Ok(Some(time))
-    }
-}
-
-impl Subject for Server {
-    fn server(&self) -> &Server {
-        self
-    }
-
-    fn join(&mut self, _: u64) -> Outcome<Option<Duration>> {
-        Ok(None)
-    }
-}
 
 /// Kills a node and starts it again. Returns the time until it has answered a read.
 pub fn time_restart(server: &mut Server, node: usize) -> Outcome<Duration> {
@@ -92,11 +47,11 @@ pub fn time_restart(server: &mut Server, node: usize) -> Outcome<Duration> {
 pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     let dir = settings.dir.join("many-keys");
     let keys = settings.many_keys;
-    let mut ours = Cluster::start(&settings.binaries, &dir.join("ours"), 3, &[])?;
-    let mut rows = TITLES.map(|title| row(title, keys));
-    live_through(&mut ours, &dir.join("ours/node1"), settings, &mut rows)?;
+    let ours = Cluster::start(&settings.binaries, &dir.join("ours"), 3, &[])?;
+    let mut rows = [row(TITLES[0], keys, 1.0), row(TITLES[1], keys, 1.5)];
+    live_through(&ours.server, keys, &mut rows)?;
     match redis::REDIS.start_volatile(&dir.join("redis")) {
-        Ok(mut redis) => live_through(&mut redis, &dir.join("redis"), settings, &mut rows)?,
+        Ok(redis) => live_through(&redis, keys, &mut rows)?,
         Err(why) => {
             let missing = Cell { note: Some(why.to_string()), ..Cell::of(&ours.server) };
             let missing = Cell { name: "redis, no persistence".to_owned(), ..missing };
@@ -113,42 +68,29 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     Ok(rows.into())
 }
 
-fn row(title: &str, keys: u64) -> Row {
-    let (unit, floor) = match title {
-        _ if title == TITLES[0] => (Unit::Megabytes, Some(Floor::Maximum(1.0))),
-        _ if title == TITLES[1] => (Unit::Megabytes, None),
-        _ if title == TITLES[2] => (Unit::Milliseconds, None),
-        _ => (Unit::Megabytes, Some(Floor::Maximum(1.5))),
-    };
-    Row { title: format!("{} {title}", number(keys as f64)), unit, floor, cells: Vec::new() }
+fn row(title: &str, keys: u64, highest_ratio: f64) -> Row {
+    Row {
+        title: format!("{} {title}", number(keys as f64)),
+        unit: Unit::Megabytes,
+        floor: Some(Floor::Maximum(highest_ratio)),
+        cells: Vec::new(),
+    }
 }
 
-/// Adds a cell to every row.
-fn live_through(
-    subject: &mut dyn Subject,
-    data: &Path,
-    settings: &Settings,
-    rows: &mut [Row; 4],
-) -> Outcome<()> {
-    let [memory, disk, join, deleted] = rows;
-    eprintln!("{}: {} keys", subject.server().name, settings.many_keys);
-    write_json(subject.server(), 0..settings.many_keys)?;
-    memory.cells.push(Cell::of(subject.server()).with(subject.server().resident_mb()?));
-    // Redis has a file only after this command, which a node refuses.
-    let _ = Connection::open(subject.server().addresses[0])?.call(&["SAVE"]);
-    // The size on the disk rises and falls between two snapshots.
-    let (mut sizes, part) = (Cell::of(subject.server()), settings.many_keys / 10);
-    for first in (0..30).map(|step| step % 10 * part) {
-        write_json(subject.server(), first..first + part)?;
-        sizes.rounds.push(bytes_below(data)? as f64 / 1e6);
+/// Adds a cell to both rows.
+fn live_through(server: &Server, keys: u64, rows: &mut [Row; 2]) -> Outcome<()> {
+    let [memory, deleted] = rows;
+    eprintln!("{}: {keys} keys", server.name);
+    write_json(server, 0..keys)?;
+    memory.cells.push(Cell::of(server).with(server.resident_mb()?));
+
+    // Overwritten keys fragment the memory before the deletion.
+    for _ in 0..3 {
+        write_json(server, 0..keys)?;
     }
-    disk.cells.push(sizes);
-    if let Some(time) = subject.join(settings.many_keys)? {
-        join.cells.push(Cell::of(subject.server()).with(time.as_secs_f64() * 1e3));
-    }
-    delete_most(subject.server(), settings.many_keys)?;
+    delete_most(server, keys)?;
     thread::sleep(SETTLING);
-    deleted.cells.push(Cell::of(subject.server()).with(subject.server().resident_mb()?));
+    deleted.cells.push(Cell::of(server).with(server.resident_mb()?));
     Ok(())
 }
 
