@@ -52,6 +52,9 @@ pub struct Config {
     /// The number of bytes of entries that may wait for the node's own disk. Above that it accepts
     /// no more commands, and a leader looks for a successor.
     pub disk_lag_bytes: usize,
+    /// The number of bytes of entries beyond the tail that a follower keeps in memory until it has
+    /// applied them. Above that it drops further commands.
+    pub backlog_bytes: usize,
 }
 
 impl Config {
@@ -71,12 +74,18 @@ impl Config {
             inflight_bytes: 4 * MIB,
             log_tail_bytes: 16 * MIB,
             disk_lag_bytes: 64 * MIB,
+            backlog_bytes: 64 * MIB,
         }
     }
 
-    /// The number of bytes of entries in memory above which a node accepts no more commands.
+    /// The number of bytes of entries in memory above which a leader accepts no more commands.
     pub(super) fn log_limit_bytes(&self) -> usize {
         self.log_tail_bytes + self.disk_lag_bytes
+    }
+
+    /// The number of bytes of entries in memory above which a follower accepts no more commands.
+    pub(super) fn backlog_limit_bytes(&self) -> usize {
+        self.log_tail_bytes + self.backlog_bytes
     }
 
     /// Sets the shortest election timeout, and the other times in the proportions of the defaults.

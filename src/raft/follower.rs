@@ -97,7 +97,7 @@ impl Follower {
 
         // Entries for which memory or the disk has no room are dropped, and asked for again later.
         let is_probe = entries.is_empty();
-        let has_backlog = core.backlog_exceeds(core.config.log_limit_bytes());
+        let has_backlog = core.backlog_exceeds(core.config.backlog_limit_bytes());
         let count = Self::count_that_fit(core, &entries, has_backlog);
         if let Some(entry) = entries.get(count) {
             self.dropped = Some(Dropped {

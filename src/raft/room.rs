@@ -7,8 +7,8 @@
 //! leader or connection would add to its memory.
 //!
 //! A follower may also apply entries more slowly than they arrive. It first takes longer turns.
-//! With 80 MiB in memory it drops further commands, and asks for them again when an eighth of that
-//! is free.
+//! With 80 MiB in memory, or less on a small machine, it drops further commands. It asks for them again
+//! when an eighth of that is free.
 //!
 //! The caller keeps disk space for snapshots, and *grants* the log a number of bytes. A follower drops
 //! a command that exceeds the grant. Votes, no-ops and membership changes need none.
@@ -63,7 +63,7 @@ impl RaftCore {
         let memory_limit = if self.is_loading {
             self.config.log_tail_bytes
         } else {
-            self.config.log_limit_bytes()
+            self.config.backlog_limit_bytes()
         };
         disk_bytes.min(memory_limit.saturating_sub(self.log.bytes()))
     }
@@ -107,7 +107,7 @@ impl RaftCore {
         self.room_for_commands() == usize::MAX
             && !self.disk_lags()
             && dropped_bytes <= self.grant_bytes
-            && !self.backlog_exceeds(self.config.log_limit_bytes() / 8 * 7)
+            && !self.backlog_exceeds(self.config.backlog_limit_bytes() / 8 * 7)
     }
 
     /// What the entries that are not yet on the disk will take there.

@@ -65,6 +65,7 @@ pub fn settings(id: NodeId, args: &Args) -> Outcome<Config> {
     config.append_bytes = limit("append", config.append_bytes)?;
     config.inflight_bytes = limit("window", config.inflight_bytes)?;
     config.disk_lag_bytes = limit("lag", config.disk_lag_bytes)?;
+    config.backlog_bytes = config.disk_lag_bytes;
     if let Some(length) = args.number("promise")? {
         config.promise = Duration::from_millis(length);
         config.longest_promise = config.longest_promise.max(config.promise);

@@ -20,6 +20,7 @@ const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 fn start(id: NodeId, entries: Vec<Entry>) -> Raft {
     let config = Config {
         log_tail_bytes: LIMIT_BYTES / 2,
+        backlog_bytes: LIMIT_BYTES / 2,
         disk_lag_bytes: LIMIT_BYTES / 2,
         append_bytes: APPEND_BYTES,
         inflight_bytes: 4 * APPEND_BYTES,

@@ -51,7 +51,7 @@ fn only_entries_that_agree_with_the_leader_are_committed() {
 /// in memory.
 #[test]
 fn a_node_that_applies_nothing_does_not_fill_its_memory() {
-    let config = Config { log_tail_bytes: 1000, disk_lag_bytes: 2000, ..Config::new(n(1), 7) };
+    let config = Config { log_tail_bytes: 1000, backlog_bytes: 2000, ..Config::new(n(1), 7) };
     let mut raft = follower_with(config, 3);
     raft.suspend();
     for _ in 0..100 {

@@ -405,6 +405,7 @@ fn raft_config(plan: &Plan, node: NodeId, seed: u64) -> raft::Config {
         inflight_bytes: plan.inflight_bytes(),
         log_tail_bytes: plan.log_tail_bytes,
         disk_lag_bytes: plan.disk_lag_bytes,
+        backlog_bytes: plan.disk_lag_bytes,
         ..raft::Config::new(node, seed)
     }
 }

@@ -344,6 +344,45 @@ fn under_mixed_values() {
     live_under(Load { clients: 4, pipeline: 10, value_bytes: 10_000, is_mixed: true });
 }
 
+/// A follower once kept 64 MiB of the leader's entries in memory, however small its machine was.
+#[test]
+#[ignore = "takes long: run `make verify ONLY=small`"]
+fn under_a_backlog_a_follower_fits_the_least_memory() {
+    const MACHINE_BYTES: u64 = LIMIT_BYTES + LIMIT_BYTES / 8 + 24 * MIB;
+    if !is_permitted() {
+        return;
+    }
+    let load = Load { clients: 4, pipeline: 100, value_bytes: 300, is_mixed: false };
+    let writers = Writers::new(load);
+    let mut cluster = Cluster::empty(&["--max-memory-bytes=48mb", "--request-timeout-ms=60000"]);
+    for number in 0..3 {
+        if number == 0 {
+            cluster.add()
+        } else {
+            cluster.add_joining()
+        };
+        cluster.nodes[number].use_disk_of("1g");
+        cluster.nodes[number].show_memory(MACHINE_BYTES);
+        cluster.nodes[number].start_afresh();
+        cluster.wait_voter(number);
+    }
+    cluster.hold_leader();
+
+    // The leader's log is too short for a snapshot, so the follower gets all that it has missed as entries.
+    let address = cluster.nodes[0].address.clone();
+    writers.during(&address, |wait_for_writes| wait_for_writes(load.keys()));
+    cluster.wait_caught_up();
+    cluster.nodes[2].kill9();
+    writers.during(&address, |wait_for_writes| wait_for_writes(load.keys()));
+    cluster.nodes[2].start();
+    cluster.wait_caught_up();
+
+    let follower = &cluster.nodes[2];
+    assert!(!follower.log().contains("received the leader's snapshot"));
+    let peak_bytes = follower.peak_own_bytes();
+    assert!((LIMIT_BYTES / 2..MACHINE_BYTES).contains(&peak_bytes), "{peak_bytes}");
+}
+
 #[test]
 fn the_start_and_the_status_say_that_a_machine_is_too_small_for_its_limit() {
     if !is_permitted() {

@@ -37,9 +37,10 @@ impl Headroom {
         usual.min(usize::try_from(self.0 / divisor).unwrap_or(usize::MAX))
     }
 
-    /// Limits the applied entries that stay in memory.
+    /// Limits the applied entries that stay in memory, and the entries that a follower hasn't applied.
     pub fn fit_raft(self, config: &mut raft::Config) {
         config.log_tail_bytes = self.share(config.log_tail_bytes, 32);
+        config.backlog_bytes = self.share(config.backlog_bytes, 8);
     }
 
     /// The budget for the buffers of clients, whose `usual` size needs a headroom of twice as much.
@@ -112,6 +113,19 @@ mod tests {
         assert_eq!(sizes(1024, 512), [16, 64, 64, 8]);
         assert_eq!(sizes(256, 192), [2, 8, 8, 2]);
         assert_eq!(sizes(256, 1024), [0, 2, 2, 2]);
+    }
+
+    /// A follower that caught up from the leader's log was killed for lack of memory at each start.
+    #[test]
+    fn a_follower_keeps_as_many_unapplied_entries_as_a_leader() {
+        for (headroom_mib, backlog_mib) in [(32, 4), (512, 64), (4096, 64)] {
+            let headroom = Headroom(headroom_mib * MIB);
+            let mut raft = raft::Config::new(NodeId(1), 1);
+            let mut group = Config::new("a", MIB);
+            headroom.fit_raft(&mut raft);
+            headroom.fit_group(&mut group);
+            assert_eq!([raft.backlog_bytes, group.max_backlog_bytes], [backlog_mib << 20; 2]);
+        }
     }
 
     #[test]
