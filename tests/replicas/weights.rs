@@ -94,6 +94,23 @@ fn the_smallest_volume_limits_the_weight_and_a_notice_names_it() {
     }
 }
 
+/// The status once advised more memory here, which held no further key.
+#[test]
+fn the_volume_is_named_even_if_the_memory_is_nearly_full_too() {
+    let mut roomy = with_space(Format::V7, EvictionPolicy::NoEviction, [ROOMY_BYTES; 3]);
+    let roomy_count = add_sets(&mut roomy, "s", 300);
+    let space_bytes = 3 * size(&roomy).weight_bytes * 97 / 100;
+
+    let mut cluster = with_space(Format::V7, EvictionPolicy::NoEviction, [space_bytes; 3]);
+    assert!(add_sets(&mut cluster, "s", 300) < roomy_count);
+    assert!(size(&cluster).charge_bytes > LIMIT_BYTES * 9 / 10);
+
+    let leader = cluster.leader().unwrap();
+    let shown = warnings(&mut cluster, leader);
+    assert!(shown.contains("too heavy") && !shown.contains("memory"), "{shown}");
+    assert!(cluster.nodes[&leader].router.group().volume_notice().is_some());
+}
+
 #[test]
 fn a_volume_that_becomes_too_small_evicts_nothing_and_keeps_the_limit_from_rising() {
     let mut cluster = with_space(Format::V7, EvictionPolicy::AllKeysLru, [3 << 20; 3]);

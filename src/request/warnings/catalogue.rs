@@ -139,13 +139,13 @@ catalogue! {
     // Memory
     MemoryNearlyFull = memory_nearly_full(percent), Warning:
         "memory is {percent} % full"
-        ", and writes are refused at the limit: delete keys, raise --max-memory-bytes, or let \
-         any key be evicted"
+        ", and writes are refused at the limit once no key can be evicted: delete keys, raise \
+         --max-memory-bytes, or let any key be evicted"
         => "Raise --max-memory-bytes, delete keys, or set a maxmemory-policy such as allkeys-lru.";
     WeightNearlyFull = weight_nearly_full(limit_bytes), Warning:
         "the data set is nearly too heavy for the volumes"
-        ", and writes are refused at a weight of {limit_bytes} bytes: enlarge the smallest volume, \
-         delete keys, or let any key be evicted"
+        ", and writes are refused at a weight of {limit_bytes} bytes once no key can be evicted: \
+         enlarge the smallest volume, delete keys, or let any key be evicted"
         => "Enlarge the volume that the leader's notice names, delete keys, or set a maxmemory-policy such \
             as allkeys-lru. More memory doesn't help.";
     SessionsTakeMemory = sessions_take_memory(percent), Warning:

@@ -54,14 +54,15 @@ pub fn smallest(
     counted.min().unwrap_or(settings.volume_bytes)
 }
 
-/// The limit for the weight, if the weight is near it while the memory has more room.
+/// The limit for the weight, if the weight is near it, and nearer than the charge is to the memory limit.
 pub fn binding_limit(fsm: &Fsm) -> Option<u64> {
     let settings = fsm.memory_settings()?;
     let size = fsm.size();
-    let is_near = |bytes: u64, limit_bytes: u64| bytes >= limit_bytes - limit_bytes / NEAR_DIVISOR;
+    let limit_bytes = settings.weight_limit_bytes();
+    let is_near = size.weight_bytes >= limit_bytes - limit_bytes / NEAR_DIVISOR;
 
-    let binds = settings.volume_bytes != 0
-        && is_near(size.weight_bytes, settings.weight_limit_bytes())
-        && !is_near(size.charge_bytes, settings.limit().bytes);
-    binds.then(|| settings.weight_limit_bytes())
+    let weight_share = size.weight_bytes as f64 / limit_bytes as f64;
+    let charge_share = size.charge_bytes as f64 / settings.limit().bytes as f64;
+    let binds = settings.volume_bytes != 0 && is_near && weight_share > charge_share;
+    binds.then_some(limit_bytes)
 }
