@@ -208,7 +208,7 @@ fn initial_voters(
     // the caller.
     let how_to_join = match refusal(answers) {
         Some(reason) => format!("have that address in --join, and mend this: {reason}"),
-        None => "add that address to --join".to_owned(),
+        None => "add that address to --join unless it is there".to_owned(),
     };
     if let Some(reason) = called(caller, &how_to_join).or_else(|| find_problem(own, answers)) {
         return Err(Decision::Wait(reason));

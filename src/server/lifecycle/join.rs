@@ -261,9 +261,10 @@ impl Joiner {
             Ok(Found::NotYet) => Err(denied(format!("{address} has no leader, or is busy"))),
             Ok(Found::Name(_) | Found::NoCluster) => Ok(()),
             Err(error) => {
-                self.log_once(Err(format!(
+                // This is usual with a password, because a node without a certificate doesn't log in.
+                self.log_once(Ok(format!(
                     "joining without a check that {address} belongs to shard {own}, because this node \
-                     may not ask it ({error})"
+                     may not ask it as a client ({error})"
                 )));
                 Ok(())
             }

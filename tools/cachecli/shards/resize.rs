@@ -15,7 +15,7 @@ use crate::args::Options;
 use crate::commands::{Failure, Outcome, Session, done};
 
 const RAISE_FORMAT: &str =
-    "; to raise the older format, start its nodes with this version, and run `cachecli upgrade`";
+    "to raise the older format, start its nodes with this version, and run `cachecli upgrade`";
 
 const RESTRICTIONS: &str = "While the cluster has more than one shard:
 - In database 0, a transaction, a script, or a command such as RENAME or BRPOP needs all its keys in
@@ -164,17 +164,23 @@ fn obstacle(first: &Contact, new: &Contact, new_count: usize) -> Option<String> 
         return Some(format!("a cluster has at most {MAX_SHARDS} shards"));
     }
 
-    // A new shard inherits the eviction policy and the requirement of TLS. All other settings have to be equal.
     let own = first.terms();
     let theirs = new.terms();
+    if theirs.format != own.format {
+        return Some(format!(
+            "it has {}, and the cluster has {}; {RAISE_FORMAT}",
+            theirs.format, own.format
+        ));
+    }
+
+    // A new shard inherits the eviction policy and the requirement of TLS. All other settings have to be equal.
     let mut inherited = theirs;
     inherited.policy = own.policy;
     inherited.requires_tls = own.requires_tls;
     if inherited != own || (theirs.requires_tls && !own.requires_tls) {
-        let advice = if own.format == theirs.format { "" } else { RAISE_FORMAT };
         let theirs = &new.report().settings;
         let own = &first.report().settings;
-        return Some(format!("it has {theirs}; the cluster has {own}{advice}"));
+        return Some(format!("it has {theirs}; the cluster has {own}"));
     }
     None
 }
