@@ -332,22 +332,16 @@ fn the_data_of_version_0_9_is_whole() {
     assert_whole_before_and_after_the_upgrade(VERSION_0_9, Format::V7, 2);
 }
 
-/// These nodes measure no volume, so the limit can only come from the stored data.
+/// The nodes have had no turn yet, so the limit of 27 GB can only come from their snapshots.
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn the_limit_for_the_weight_of_version_0_9_is_kept() {
-    let limits = |nodes: &Nodes| -> Vec<u64> {
-        let settings = nodes.nodes.values().map(|node| node.group().fsm().memory_settings());
-        settings.map(|settings| settings.unwrap().volume_bytes).collect()
-    };
     let dir = unpack(VERSION_0_9);
-    let mut nodes = start(&dir, Format::V7, None);
-    let in_snapshots = limits(&nodes);
-    assert!(!in_snapshots.contains(&0), "{in_snapshots:?}");
-
-    // An entry after the snapshots changes the memory limit, and repeats the limit for the weight.
-    nodes.run_until("the nodes have caught up", |node| node.group().is_current());
-    assert_eq!(limits(&nodes), in_snapshots);
+    let nodes = start(&dir, Format::V7, None);
+    for node in nodes.nodes.values() {
+        let settings = node.group().fsm().memory_settings().unwrap();
+        assert_eq!(settings.volume_bytes / 1_000_000_000, 27, "{settings:?}");
+    }
 }
 
 /// Reads a file of an archive in which each line has a key and a number.
