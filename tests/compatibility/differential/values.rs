@@ -271,7 +271,7 @@ fn payloads_pass_to_and_from_redis_and_valkey() {
     }
 }
 
-/// The ids of new entries come from the clocks, so each is compared by the order of its first reply.
+/// Each id of a new entry is compared by the order of its first reply.
 #[test]
 fn idempotent_producers_add_the_same_entries_as_in_redis() {
     let Some(redis) = Redis::of(REDIS_8) else { return };
@@ -279,13 +279,14 @@ fn idempotent_producers_add_the_same_entries_as_in_redis() {
     let mut clients = [&address, &redis.address].map(|address| RespClient::to(address));
     let rng = &mut SmallRng::seed_from_u64(1);
 
-    let mut commands = vec![exact("XADD s 1 a b"), exact("XCFGSET s IDMP-MAXSIZE 3")];
+    // Redis counts the duration from the time in an entry's id, so its next sweep would forget a low one.
+    let mut commands = vec![exact("XADD s 9999999999999 a b"), exact("XCFGSET s IDMP-MAXSIZE 3")];
     for _ in 0..1000 {
         let producer = rng.random_range(0..3);
         let id = rng.random_range(0..5);
         commands.push(exact(&match rng.random_range(0..40) {
             0 => format!("XCFGSET s IDMP-MAXSIZE {}", id + 1),
-            1 => format!("XIDMPRECORD s p{producer} {id} 1"),
+            1 => format!("XIDMPRECORD s p{producer} {id} 9999999999999"),
             2..10 => format!("XADD s IDMPAUTO p{producer} * field {id}"),
             _ => format!("XADD s IDMP p{producer} {id} * field value"),
         }));
