@@ -59,7 +59,7 @@ pub fn parse(text: &str) -> Vec<Template> {
     lines().filter(|line| choice(line).is_none()).map(template).collect()
 }
 
-/// All keys that templates use.
+/// All keys for which a placeholder such as `$key` can stand.
 pub fn keys() -> impl Iterator<Item = String> {
     TYPES.into_iter().flat_map(|kind| (0..3).map(move |number| format!("{kind}:{number}")))
 }

@@ -260,9 +260,8 @@ fn live_on_disk_of(disk_bytes: u64, load: Load) {
     );
 }
 
-/// A follower once stored all that the leader sent during its replay, and had no room for a snapshot then.
-fn restart_follower_with_default_flags(load: Load) {
-    let writers = Writers::new(load);
+/// Starts three voters on the machines that `equip` gives them. The first one keeps its leadership.
+fn three_with_default_disk_flags(equip: impl Fn(&mut Node)) -> Cluster {
     let mut cluster = Cluster::empty(&["--max-memory-bytes=48mb", "--request-timeout-ms=60000"]);
     for number in 0..3 {
         if number == 0 {
@@ -270,12 +269,20 @@ fn restart_follower_with_default_flags(load: Load) {
         } else {
             cluster.add_joining()
         };
-        // By default, such a volume has segments of 2 MiB.
-        cluster.nodes[number].use_disk_of(&(SMALL_DISK_BYTES + 16 * 2 * MIB).to_string());
+        equip(&mut cluster.nodes[number]);
         cluster.nodes[number].start_afresh();
         cluster.wait_voter(number);
     }
     cluster.hold_leader();
+    cluster
+}
+
+/// A follower once stored all that the leader sent during its replay, and had no room for a snapshot then.
+fn restart_follower_with_default_flags(load: Load) {
+    let writers = Writers::new(load);
+    // By default, such a volume has segments of 2 MiB.
+    let disk_size = (SMALL_DISK_BYTES + 16 * 2 * MIB).to_string();
+    let mut cluster = three_with_default_disk_flags(|node| node.use_disk_of(&disk_size));
 
     let address = cluster.nodes[0].address.clone();
     writers.during(&address, |wait_for_writes| {
@@ -354,19 +361,10 @@ fn under_a_backlog_a_follower_fits_the_least_memory() {
     }
     let load = Load { clients: 4, pipeline: 100, value_bytes: 300, is_mixed: false };
     let writers = Writers::new(load);
-    let mut cluster = Cluster::empty(&["--max-memory-bytes=48mb", "--request-timeout-ms=60000"]);
-    for number in 0..3 {
-        if number == 0 {
-            cluster.add()
-        } else {
-            cluster.add_joining()
-        };
-        cluster.nodes[number].use_disk_of("1g");
-        cluster.nodes[number].show_memory(MACHINE_BYTES);
-        cluster.nodes[number].start_afresh();
-        cluster.wait_voter(number);
-    }
-    cluster.hold_leader();
+    let mut cluster = three_with_default_disk_flags(|node| {
+        node.use_disk_of("1g");
+        node.show_memory(MACHINE_BYTES);
+    });
 
     // The leader's log is too short for a snapshot, so the follower gets all that it has missed as entries.
     let address = cluster.nodes[0].address.clone();
