@@ -54,7 +54,8 @@ prepare_systemd() {
 run_build_stage() {
     if [[ -d $stage ]]; then return; fi
     mkdir "$stage"
-    sed -En "/^WORKDIR .source/,/^FROM.*slim/ { s,^RUN ,,; T; s, /(unpacked|rclone|redis), $stage/\1,g; p }" tools/dist/Containerfile |
+    sed -En '/^WORKDIR .source/,/^FROM.*slim/ s,^RUN ,,p' tools/dist/Containerfile |
+        sed -E "s, /(unpacked|rclone|redis), $stage/\1,g; s, target/, $target/,g" |
         while read -r line; do sh -ec "$line" </dev/null >/dev/null; done
     install -D -t "$stage/etc/ssl/certs" /etc/ssl/certs/ca-certificates.crt
 }
