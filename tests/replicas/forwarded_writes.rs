@@ -61,26 +61,33 @@ fn pipelines_at_followers_notice_only_a_pause_whenever_the_leader_crashes() {
 }
 
 /// The second write arrives at any moment of the election, also when the follower knows the next
-/// leader but can't tell yet that the first write was lost.
+/// leader but can't tell yet that the first write was lost. In format 6, only the follower keeps the
+/// order, because the second write doesn't name the first.
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_write_waits_behind_one_whose_outcome_is_not_known_yet() {
     for pause_ms in (90..170).step_by(2) {
-        let mut cluster = settled(3);
-        cluster.fsync_ms = 7;
-        let [leader, one, another] = cluster.roles();
-        let send = |cluster: &mut Cluster| {
-            [one, another].map(|node| cluster.send(node, 1, increment(&node.to_string())))
-        };
-        cluster.cut_links.extend([(one, leader), (another, leader)]);
-        let first = send(&mut cluster);
-        cluster.run_ms(2);
-        cluster.crash_process(leader);
-        cluster.run_ms(pause_ms);
-        let second = send(&mut cluster);
-        for (asked, count) in [(first, 1), (second, 2)] {
-            assert_eq!(asked.map(|it| cluster.wait_for(it)), [count; 2].map(integer), "{pause_ms}");
-        }
+        write_twice_around_a_crash(settled(3), pause_ms);
+        write_twice_around_a_crash(without_chained_forwards(), pause_ms);
+    }
+}
+
+/// Sends each follower a write that is lost with the leader, and another one after a pause. Checks
+/// that they take effect in this order.
+fn write_twice_around_a_crash(mut cluster: Cluster, pause_ms: u64) {
+    cluster.fsync_ms = 7;
+    let [leader, one, another] = cluster.roles();
+    let send = |cluster: &mut Cluster| {
+        [one, another].map(|node| cluster.send(node, 1, increment(&node.to_string())))
+    };
+    cluster.cut_links.extend([(one, leader), (another, leader)]);
+    let first = send(&mut cluster);
+    cluster.run_ms(2);
+    cluster.crash_process(leader);
+    cluster.run_ms(pause_ms);
+    let second = send(&mut cluster);
+    for (asked, count) in [(first, 1), (second, 2)] {
+        assert_eq!(asked.map(|it| cluster.wait_for(it)), [count; 2].map(integer), "{pause_ms}");
     }
 }
 
