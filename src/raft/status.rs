@@ -10,6 +10,9 @@ use super::ready::Fault;
 use super::time::Time;
 use crate::util::format::Format;
 
+/// A smaller grant counts as none. The entries that a leader proposes by itself need about this much.
+const LEAST_GRANT_BYTES: u64 = 128;
+
 impl Raft {
     /// Whether this node leads, and can't commit more before a follower has acknowledged more.
     pub fn awaits_followers(&self) -> bool {
@@ -178,7 +181,7 @@ impl Raft {
     /// Whether the log can't continue without a larger grant.
     #[inline]
     pub(crate) fn awaits_grant(&self) -> bool {
-        self.grant_bytes() < self.dropped_bytes().max(1)
+        self.grant_bytes() < self.dropped_bytes().max(LEAST_GRANT_BYTES)
     }
 
     /// The configuration in use: the latest one in the log, committed or not.

@@ -12,6 +12,7 @@ use raftcache::request::{
 use raftcache::server::lifecycle::handle::holdings;
 
 use crate::cluster::{Cluster, id};
+use crate::full_disk::measure_disk;
 use crate::members::settled;
 use crate::{error, is_stored, set, set_for};
 
@@ -267,12 +268,34 @@ fn a_lock_is_granted_once_right_after_all_clocks_were_set_back() {
         set_clocks(&mut cluster, [-8000; 3]);
         cluster.run_ms(delay_ms);
 
-        let expiry = Expiry::AtMs(cluster.now().wall_ms - 8000 + 5000);
-        let condition = Condition::IfAbsent;
-        let lock = Command::Set { key: Key::new("lock"), value: "v".into(), expiry, condition };
-        let replies = [1, 2].map(|client| cluster.call(leader, client, Request::run(lock.clone())));
-        assert_eq!(replies.each_ref().map(is_stored), [true, false], "{count} nodes");
+        assert_eq!(lock_twice(&mut cluster, leader), [true, false], "{count} nodes");
     }
+}
+
+/// Lets two clients, whose clocks are 8 s behind, ask for a lock that ends in 5 s. Returns which got it.
+fn lock_twice(cluster: &mut Cluster, node: NodeId) -> [bool; 2] {
+    let expiry = Expiry::AtMs(cluster.now().wall_ms - 8000 + 5000);
+    let condition = Condition::IfAbsent;
+    let lock = Command::Set { key: Key::new("lock"), value: "v".into(), expiry, condition };
+    [1, 2].map(|client| is_stored(&cluster.call(node, client, Request::run(lock.clone()))))
+}
+
+#[test]
+fn a_lock_does_not_overtake_an_offset_that_had_no_room_on_the_disk() {
+    let mut cluster = settled(1);
+    let leader = cluster.leader().unwrap();
+    assert!(is_stored(&cluster.call(leader, 1, set("started", "v"))));
+    cluster.run_ms(2500);
+
+    measure_disk(&mut cluster, leader, 1 << 20);
+    cluster.run_ms(10);
+    set_clocks(&mut cluster, [-8000; 3]);
+    cluster.run_ms(100);
+    measure_disk(&mut cluster, leader, 1 << 30);
+    assert_eq!(lock_twice(&mut cluster, leader), [false, false]);
+
+    cluster.run_ms(1000);
+    assert_eq!(lock_twice(&mut cluster, leader), [true, false]);
 }
 
 /// Otherwise absolute expiry times would pass early, although a synchronised clock says otherwise.

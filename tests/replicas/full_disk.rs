@@ -506,10 +506,15 @@ fn a_disk_that_is_too_small_gets_a_smaller_snapshot_soon_after_the_data_has_shru
 }
 
 /// Reports that a node's disk has this much free space, and nothing to delete.
-fn measure_disk(cluster: &mut Cluster, node: NodeId, free_bytes: u64) {
+fn disk_usage(cluster: &Cluster, node: NodeId, free_bytes: u64) -> DiskUsage {
     let mut usage = usage_with_previous_snapshot(cluster, node, free_bytes);
     usage.previous_snapshot_bytes = 0;
     usage.written_bytes = cluster.nodes[&node].written_bytes;
+    usage
+}
+
+pub fn measure_disk(cluster: &mut Cluster, node: NodeId, free_bytes: u64) {
+    let usage = disk_usage(cluster, node, free_bytes);
     cluster.input(node, Input::DiskUsage(Box::new(usage)));
 }
 
@@ -581,6 +586,41 @@ fn a_snapshot_that_is_hardly_smaller_does_not_end_a_refusal() {
     assert_eq!(cluster.nodes[&small].files.begun, 5);
 }
 
+/// A foreign file fills every volume, which also changes the limit for the weight. Each journal has so
+/// much of its segment left. Checks that the leader stays, and returns whether it stored that limit.
+fn stores_new_limit_with(unused_bytes: u64) -> bool {
+    let mut cluster = settled(3);
+    let nodes @ [leader, ..] = cluster.roles();
+    let began = term(&cluster, leader);
+    let mut limit_with = |free_bytes| {
+        for node in nodes {
+            let mut usage = disk_usage(&cluster, node, free_bytes);
+            usage.unused_bytes = unused_bytes;
+            cluster.input(node, Input::DiskUsage(Box::new(usage)));
+        }
+        cluster.run_ms(5000);
+
+        assert_eq!(term(&cluster, leader), began, "with {unused_bytes} unused bytes");
+        assert_eq!(value(&cluster.call(leader, 1, get("k"))), None);
+        cluster.nodes[&leader].router.group().fsm().memory_settings().unwrap().volume_bytes
+    };
+
+    let first_limit = limit_with(3 << 10);
+    assert_eq!(limit_with(3 << 30), 1 << 30);
+    first_limit == 1 << 10
+}
+
+/// A leader that proposed an entry which no follower can store would have to step down, and so would
+/// the next one.
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_leader_without_a_grant_proposes_its_settings_only_once_there_is_space() {
+    // The grant begins beyond 8 KiB of padding. The steps are smaller than the entry, so one of them
+    // leaves a grant that is too small for it.
+    let stored = Vec::from_iter((8000..8500).step_by(50).map(stores_new_limit_with));
+    assert_eq!((stored.first(), stored.last()), (Some(&false), Some(&true)));
+}
+
 /// Otherwise the leader would fill its own disk again and again.
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
@@ -597,6 +637,7 @@ fn a_leader_that_is_low_on_space_takes_no_smaller_snapshot_for_a_follower() {
     cluster.run_ms(15_000);
     assert_eq!(cluster.leader(), Some(leader));
     assert_eq!(newest_snapshot(&cluster, leader), refused);
+    assert_eq!(cluster.nodes[&small].files.begun, 5, "the follower no longer ignores the offer");
 }
 
 /// A follower is silent for seconds while it verifies a large file.

@@ -152,6 +152,16 @@ impl Core {
     /// Proposes an entry of the node's own, which is stamped with the current log time. Returns
     /// `None` if the log takes no entry now.
     pub fn propose(&mut self, now: Now, action: Action) -> Option<EntryId> {
+        // Followers without a grant drop the entry, and the leader then steps down. If each of them
+        // proposed it in turn, the elections would never end.
+        if self.raft.awaits_grant() {
+            return None;
+        }
+        self.propose_admitted(now, action)
+    }
+
+    /// Does the same for an entry that has passed a check of the grant, even if none is left by now.
+    pub fn propose_admitted(&mut self, now: Now, action: Action) -> Option<EntryId> {
         if self.proposals.is_write_locked() {
             return None;
         }

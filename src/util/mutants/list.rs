@@ -560,6 +560,12 @@ mutants_of_replication_and! {
     HardlySmallerEndsRefusal,
     /// A leader that is low on space takes a smaller snapshot for a follower.
     SmallerSnapshotIgnoresDisk,
+    /// A leader proposes entries of its own although it has no grant.
+    OwnEntryIgnoresGrant,
+    /// A leader proposes entries of its own although its grant is smaller than they are.
+    TinyGrantCounts,
+    /// A write with an absolute expiry time overtakes an offset that the log couldn't take.
+    UnproposedOffsetOvertaken,
     /// A full node that has deleted its oversized entry still lets other voters campaign first.
     FullVoterGoesLast,
     /// A start doesn't know the memberships in the part of the log that it leaves on the disk.

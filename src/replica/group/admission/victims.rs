@@ -82,7 +82,8 @@ pub fn evict(core: &mut Core, now: Now) {
 /// Proposes an entry that deletes the chosen victims, if there are any.
 fn propose(core: &mut Core, now: Now) {
     let Some(batch) = core.capacity.evictions.batch() else { return };
-    let proposed = core.propose(now, Action::Run { batch, session: None });
+    // The write for which they were chosen may have taken the rest of the grant.
+    let proposed = core.propose_admitted(now, Action::Run { batch, session: None });
     if proposed.is_none() {
         core.capacity.evictions.no_victims_at = Some(core.applied);
     }

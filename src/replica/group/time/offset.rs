@@ -18,6 +18,7 @@
 //! | The offset also changes when a majority's clocks agree within 0.5 s that it is wrong by 2 to 10 s. Untrusted clocks count at once, and no write is refused. | A lock with an absolute expiry time could end at once, and be granted twice. Smaller errors are left to the slow correction of log time. |
 //! | For that rule, untrusted clocks don't raise the offset while a trusted one objects. | Absolute expiry times would pass early. A lower offset only lets keys live longer. |
 //! | For that rule, a follower's reading counts only if the follower has responded to a heartbeat of the last second. | A follower that gets log time late takes the delay for an error of the offset. |
+//! | If the log can't take a new offset now, as on a full disk, the leader refuses absolute expiry times until it has. | A write could otherwise enter the log first, and get the old offset. |
 //! | A leader whose clock differs by more than 1 s from a majority that agrees within 1 s, or by more than 10 s from any majority, corrects log time towards the majority's clocks. | It would otherwise pull log time away from them, and they would change the offset again and again. |
 //!
 //! An error of 2 to 10 s is corrected after about a heartbeat. If round trips take more than a
@@ -69,6 +70,8 @@ pub struct WallClocks {
     agreement: Option<(i64, Time)>,
     /// The entry by which this node has last proposed an offset.
     proposed: EntryId,
+    /// The offset that this node couldn't propose at its last reading, although it led.
+    unproposed_ms: Option<i64>,
     /// This node's last reading of the offset, and when the next one is due.
     last_offset_ms: i64,
     next_at: Time,
@@ -98,8 +101,7 @@ impl WallClocks {
     }
 
     /// Sends this node's reading to all voters, and tells the log clock how far it can trust this
-    /// node's wall clock. As the leader, also corrects the offset; a follower's proposal just
-    /// fails.
+    /// node's wall clock. As the leader, also corrects the offset.
     pub fn share_and_correct_offset(&mut self, core: &mut Core, now: Now) {
         if !core.is_current() {
             return;
@@ -138,17 +140,22 @@ impl WallClocks {
             .or_else(|| own_error_ms(own, agreed, AGREEMENT_MS))
             .unwrap_or(0);
 
+        self.unproposed_ms = None;
         if let Some(offset_ms) = agreed_far_off(&core.fsm, &core.raft, trusted.into_iter())
             .or_else(|| agreed_slightly_off(&core.fsm, &core.raft, precise.into_iter()))
+            && core.leads
             && self.proposed <= core.applied
-            && let Some(entry) = core.propose(now, Action::SetWallOffset(offset_ms))
         {
-            self.proposed = entry;
+            match core.propose(now, Action::SetWallOffset(offset_ms)) {
+                Some(entry) => self.proposed = entry,
+                None => self.unproposed_ms = Some(offset_ms),
+            }
         }
     }
 
     /// Refuses a write with an absolute expiry time while a majority's clocks agree that the offset
-    /// is far off. Untrusted clocks count here: they may be right, and a refusal loses no data.
+    /// is far off. Untrusted clocks count here: they may be right, and a refusal loses no data. It also
+    /// refuses one that would overtake a new offset.
     pub fn check_absolute_expiry(
         &self,
         core: &Core,
@@ -167,7 +174,8 @@ impl WallClocks {
         let others = self.readings.iter().filter(|&(&node, _)| node != core.raft.id());
         let readings = others.map(|(_, &(_, reading))| reading).chain(own);
         let offsets = readings.map(|reading| reading.offset_ms);
-        let Some(offset_ms) = agreed_far_off(&core.fsm, &core.raft, offsets) else { return Ok(()) };
+        let far_off_ms = agreed_far_off(&core.fsm, &core.raft, offsets);
+        let Some(offset_ms) = far_off_ms.or(self.unproposed_ms) else { return Ok(()) };
         Err(format!(
             "the cluster's time is {} s off its nodes' clocks, not applied: use a TTL instead of \
              an absolute expiry time, or retry when the cluster's time is corrected, within ten \

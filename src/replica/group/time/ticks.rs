@@ -179,9 +179,6 @@ fn take_round_size(core: &mut Core, now: Now) -> usize {
 fn propose_ticks(core: &mut Core, now: Now, count: usize) -> Option<Index> {
     let mut last_tick = None;
     for _ in 0..count {
-        if core.raft.awaits_grant() {
-            break;
-        }
         let Some(entry) = core.propose(now, Action::Tick) else { break };
         last_tick = Some(entry.index);
     }
