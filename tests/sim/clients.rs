@@ -600,6 +600,14 @@ impl World {
                 self.clients[client].set_session(None);
             }
             Reply::Error(ErrorKind::Invalid, why) => panic!("client {client}: {waiting:?}: {why}"),
+            // After the clocks were set back, this may last for ten minutes. So the client gives up.
+            Reply::Error(ErrorKind::Refused, why)
+                if waiting.is_retry && why.starts_with("the cluster's time is") =>
+            {
+                self.trace.count("retries refused for a wrong time");
+                self.clients[client].sequence += 1;
+                self.record(&waiting, None);
+            }
             Reply::Error(_, _) if waiting.is_retry => return self.unknown(client, waiting),
             // The history doesn't get this request, so the checkers notice if it has had an effect.
             Reply::Error(ErrorKind::Refused, why) if why.starts_with("MOVED ") => {

@@ -59,6 +59,27 @@ fn no_key_expires_early_if_nodes_with_wrong_clocks_restart_during_an_election() 
     assert!(world.trace.count_of("crashes with an old clock note") > 0);
 }
 
+/// Checks that a seed passes, and that it still has the situation which its trace counts by this name.
+fn assert_passes_with(seed: u64, situation: &str) {
+    let mut world = World::new(seed, false);
+    world.run();
+    assert!(world.trace.count_of(situation) > 0, "seed {seed} has no {situation}");
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_retry_with_an_absolute_expiry_time_may_be_refused_while_the_clocks_are_untrusted() {
+    assert_passes_with(1_799_519_723_088, "retries refused for a wrong time");
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
+fn a_shard_that_was_upgraded_alone_leaves_once_the_first_shard_is_upgraded() {
+    for seed in [2_001_799_519_723_117, 2_001_799_519_723_206] {
+        assert_passes_with(seed, "upgrades finished for a move");
+    }
+}
+
 /// The snapshot comes in tiny chunks, and each lost one costs a second.
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]

@@ -86,6 +86,12 @@ impl Shards {
             && map.is_balanced()
             && self.wanted.iter().all(has_map)
     }
+
+    /// Whether the map tells the operator to raise the format of a shard.
+    fn awaits_upgrade(&self) -> bool {
+        let first = self.committed.get(&0);
+        first.is_some_and(|(_, state)| state.map.problem.ends_with("run `cachecli upgrade`"))
+    }
 }
 
 impl World {
@@ -148,8 +154,17 @@ impl World {
     }
 
     fn wait_for_balance(&mut self) {
-        let is_balanced =
-            self.run_until(self.now + 2 * TIMEOUT_US, |world| world.shards.is_balanced());
+        let mut until = self.now + 2 * TIMEOUT_US;
+        self.run_until(until, |world| world.shards.is_balanced() || world.shards.awaits_upgrade());
+
+        // Faults may have stopped the upgrade after one shard, whose slots then can't move to another.
+        if !self.shards.is_balanced() && self.shards.awaits_upgrade() {
+            self.trace.count("upgrades finished for a move");
+            self.in_each_shard(Self::finish_upgrade);
+            until = self.now + 2 * TIMEOUT_US;
+        }
+
+        let is_balanced = self.run_until(until, |world| world.shards.is_balanced());
         let Shards { wanted, committed, .. } = &self.shards;
         assert!(is_balanced, "no balance with the shards {wanted:?}: {committed:?}");
     }
