@@ -505,7 +505,7 @@ fn a_disk_that_is_too_small_gets_a_smaller_snapshot_soon_after_the_data_has_shru
     crate::all_agree(&mut cluster);
 }
 
-/// Reports that a node's disk has this much free space, and nothing to delete.
+/// The measurement of a disk that has this much free space, and nothing to delete.
 fn disk_usage(cluster: &Cluster, node: NodeId, free_bytes: u64) -> DiskUsage {
     let mut usage = usage_with_previous_snapshot(cluster, node, free_bytes);
     usage.previous_snapshot_bytes = 0;
@@ -513,6 +513,7 @@ fn disk_usage(cluster: &Cluster, node: NodeId, free_bytes: u64) -> DiskUsage {
     usage
 }
 
+/// Reports that a node's disk has this much free space, and nothing to delete.
 pub fn measure_disk(cluster: &mut Cluster, node: NodeId, free_bytes: u64) {
     let usage = disk_usage(cluster, node, free_bytes);
     cluster.input(node, Input::DiskUsage(Box::new(usage)));
