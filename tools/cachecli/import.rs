@@ -258,15 +258,7 @@ impl Job<'_> {
     fn run(mut self) -> Outcome {
         let start = Instant::now();
         let plan = self.plan;
-        let Some(path) = &plan.source else {
-            // This is `--finish`. An empty position means that no import is in progress.
-            self.writer.target.reset_to_stored()?;
-            if self.writer.target.position.is_empty() {
-                return Ok(done("no import was unfinished, and no import is in progress now"));
-            }
-            self.writer.finish()?;
-            return Ok(done("the import has ended as it is; no import is in progress now"));
-        };
+        let Some(path) = &plan.source else { return self.repeat_while_overtaken(Self::finish) };
 
         let selection = plan.selection(self.options, &self.shards)?;
         let mut source = Source::open(path, plan, selection, &self.writer.progress)?;
@@ -284,6 +276,55 @@ impl Job<'_> {
             return verify::run(source, &node, clock, &self.writer.progress);
         }
 
+        self.repeat_while_overtaken(|job| job.import(&mut source))?;
+        self.conclude(start)
+    }
+
+    /// Runs an attempt that reads the stored position and continues from there. A step that a killed
+    /// process had sent can arrive in between. The attempt has then written nothing, and is repeated.
+    fn repeat_while_overtaken<T>(
+        &mut self,
+        mut attempt: impl FnMut(&mut Self) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let start = Instant::now();
+        let mut has_warned = false;
+        loop {
+            self.writer.target.wait_for_rest()?;
+            let result = attempt(self);
+            if !self.writer.target.is_overtaken {
+                return result;
+            }
+
+            if start.elapsed() > PATIENCE {
+                let reason = "another `cachecli import` is still writing: stop it first";
+                return Err(Failure::Condition(reason.to_owned()));
+            }
+            if !has_warned {
+                has_warned = true;
+                examine::warn(format!(
+                    "writes of another `cachecli import` still arrive; trying again for up to \
+                     {PATIENCE:?}"
+                ));
+            }
+            self.writer = self.writer.renewed();
+        }
+    }
+
+    /// Executes `--finish`.
+    fn finish(&mut self) -> Outcome {
+        // An empty position means that no import is in progress.
+        self.writer.target.reset_to_stored()?;
+        if self.writer.target.position.is_empty() {
+            return Ok(done("no import was unfinished, and no import is in progress now"));
+        }
+
+        self.writer.finish()?;
+        Ok(done("the import has ended as it is; no import is in progress now"))
+    }
+
+    /// Copies or follows the source.
+    fn import(&mut self, source: &mut Source) -> Result<(), Failure> {
+        let plan = self.plan;
         if let Some(fingerprint) = source.fingerprint() {
             self.writer.next.set_fingerprint(fingerprint);
         }
@@ -297,17 +338,16 @@ impl Job<'_> {
             (false, _) => ImportMode::Copy,
         };
 
-        let resume_at = self.begin(&source)?;
+        let resume_at = self.begin(source)?;
         let addresses = self.writer.target.addresses.clone();
         let _heartbeat = Heartbeat::start(self.options.clone(), addresses, self.writer.next.run);
         let result = match &source.kind {
             Kind::Servers(servers, _) if plan.follow => {
-                Follower::new(plan, &source, &servers[0], &mut self.writer).run(resume_at)
+                Follower::new(plan, source, &servers[0], &mut self.writer).run(resume_at)
             }
-            _ => self.copy(&mut source),
+            _ => self.copy(source),
         };
-        result.map_err(|failure| self.give_up(failure))?;
-        self.conclude(start)
+        result.map_err(|failure| self.give_up(failure))
     }
 
     /// Stores the first position, or returns the place at which `--follow` continues.

@@ -1,14 +1,16 @@
-//! Stand-ins for what no real server does on demand: a load balancer, and a source with scripted replies.
+//! Stand-ins for what no real server does on demand: a load balancer, a network that delays a
+//! command, and a source with scripted replies.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 
 use crc::{CRC_64_REDIS, Crc};
 use rand::{SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 
 use crate::differential::Redis;
+use crate::support::processes::eventually;
 
 /// An address that passes each new connection on to one of its servers, chosen at random.
 pub struct Balancer {
@@ -45,6 +47,84 @@ impl Balancer {
 
     pub fn url(&self) -> String {
         format!("redis://{}", self.address)
+    }
+}
+
+/// An address that leads to a node, and can hold back a command, even beyond the death of its client.
+pub struct Gate {
+    pub address: String,
+    state: Arc<(Mutex<GateState>, Condvar)>,
+}
+
+#[derive(Default)]
+struct GateState {
+    /// A word of the commands to hold back. There is none while the gate is open.
+    word: Option<&'static str>,
+    /// The number of such commands that may still pass.
+    passes: usize,
+    is_holding: bool,
+}
+
+impl Gate {
+    pub fn before(node: &str) -> Self {
+        let listener = TcpListener::bind((node.split(':').next().unwrap(), 0)).unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let gate = Self { address, state: Arc::default() };
+
+        let node = node.to_owned();
+        let state = Arc::clone(&gate.state);
+        thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                let server = TcpStream::connect(&node).unwrap();
+                pass_on(&server, &client);
+                let state = Arc::clone(&state);
+                thread::spawn(move || Self::forward(client, server, &state));
+            }
+        });
+        gate
+    }
+
+    fn forward(
+        mut client: TcpStream,
+        mut server: TcpStream,
+        (state, opened): &(Mutex<GateState>, Condvar),
+    ) {
+        let mut buffer = vec![0; 1 << 20];
+        while let Ok(length @ 1..) = client.read(&mut buffer) {
+            let text = String::from_utf8_lossy(&buffer[..length]);
+            let mut state = state.lock().unwrap();
+            if state.word.is_some_and(|word| text.contains(word)) {
+                if state.passes > 0 {
+                    state.passes -= 1;
+                } else {
+                    state.is_holding = true;
+                    state = opened.wait_while(state, |state| state.word.is_some()).unwrap();
+                }
+            }
+            drop(state);
+
+            let _ = server.write_all(&buffer[..length]);
+        }
+    }
+
+    /// Holds back the commands with this word, once `passes` of them have passed.
+    pub fn close_for(&self, word: &'static str, passes: usize) {
+        *self.state.0.lock().unwrap() = GateState { word: Some(word), passes, is_holding: false };
+    }
+
+    pub fn is_holding(&self) -> bool {
+        self.state.0.lock().unwrap().is_holding
+    }
+
+    pub fn wait_until_holding(&self) {
+        eventually("a command is held back", || {
+            self.is_holding().then_some(()).ok_or(String::new())
+        });
+    }
+
+    pub fn open(&self) {
+        *self.state.0.lock().unwrap() = GateState::default();
+        self.state.1.notify_all();
     }
 }
 

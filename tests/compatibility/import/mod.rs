@@ -7,6 +7,7 @@ mod clocks;
 mod counts;
 mod doubles;
 mod following;
+mod late_steps;
 mod lost_tools;
 mod repetitions;
 mod sources;
@@ -111,6 +112,21 @@ fn node(flags: &[&str]) -> (Cluster, String, RespClient) {
     let address = cluster.nodes[0].address.clone();
     let client = RespClient::to(&address);
     (cluster, address, client)
+}
+
+/// Starts two shards of one node each.
+fn two_shards() -> Cluster {
+    let mut cluster = Cluster::one(&[]);
+    cluster.add();
+    cluster.nodes[1].flags.push("--shard=b".to_owned());
+    cluster.nodes[1].start();
+    cluster.nodes[1].wait_warning("shards add");
+
+    let mut command = cachecli_command();
+    command.args(["--addr", &cluster.nodes[0].address, "shards", "add", "--yes"]);
+    let output = command.arg(&cluster.nodes[1].address).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    cluster
 }
 
 fn save(client: &mut RespClient) -> PathBuf {
@@ -300,11 +316,7 @@ fn an_import_that_does_not_fit_evicts_nothing_and_lets_eviction_go_on() {
 #[test]
 fn two_shards_take_an_import_follow_a_server_and_are_exported() {
     let Some((theirs, mut client)) = server(REDIS_8, &[]) else { return };
-    let mut cluster = Cluster::one(&[]);
-    cluster.add();
-    cluster.nodes[1].flags.push("--shard=b".to_owned());
-    cluster.nodes[1].start();
-    cluster.nodes[1].wait_warning("shards add");
+    let mut cluster = two_shards();
     let ([first, second], dir) =
         (&[0, 1].map(|it| cluster.nodes[it].address.clone()), cluster.dir.path().to_owned());
     let cli = |line: String| {
@@ -312,7 +324,6 @@ fn two_shards_take_an_import_follow_a_server_and_are_exported() {
         let output = command.current_dir(&dir).args(line.split(' ')).output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
     };
-    cli(format!("--addr {first} shards add --yes {second}"));
     fill_large(&mut client);
     run(&mut client, "HPERSIST hash FIELDS 1 f1");
     for key in ["list", "set", "zset", "hash", "stream"] {

@@ -223,7 +223,10 @@ impl<'a, 'b> Follower<'a, 'b> {
             Some(place) => self.resume(place, None)?,
             None => self.first_copy()?,
         };
+
+        // After a restart, this step takes the import over. Nothing is read until that has succeeded.
         stream.store(self.writer)?;
+        self.writer.target.settle()?;
 
         let mut interrupts = Interrupts::new();
         let mut received_at = Instant::now();

@@ -14,7 +14,8 @@ use raftcache::replica::group::TransferWindow;
 
 use super::examine::warn;
 use super::link::{Link, Reply};
-use super::position::Position;
+use super::position::{Position, Progress};
+use super::server::SHORT_PATIENCE;
 use super::step::{Batch, Step};
 use super::{PATIENCE, PAUSE};
 use crate::args::Options;
@@ -73,6 +74,10 @@ pub struct Target<'a> {
     pub addresses: Vec<String>,
     link: Option<Link>,
     has_connected: bool,
+    /// Whether a step of this target is known to be stored.
+    has_stored_step: bool,
+    /// Whether the first step was skipped, because a step of another process had come before it.
+    pub is_overtaken: bool,
     /// The position after all steps that were sent, and after those that are known to be stored.
     pub position: String,
     pub stored: String,
@@ -95,6 +100,8 @@ impl<'a> Target<'a> {
             addresses,
             link: None,
             has_connected: false,
+            has_stored_step: false,
+            is_overtaken: false,
             position: String::new(),
             stored: String::new(),
             filling: Step::default(),
@@ -104,6 +111,11 @@ impl<'a> Target<'a> {
             has_lost_reply: false,
             may_have_client_deletion: false,
         }
+    }
+
+    /// A target for the same nodes that has sent nothing.
+    pub fn renewed(&self) -> Self {
+        Self::new(self.options, self.addresses.clone())
     }
 
     /// The address of the node that is in use.
@@ -235,16 +247,20 @@ impl<'a> Target<'a> {
         self.has_lost_reply = true;
         self.stored = self.state()?.position;
         if self.stored == self.position {
+            self.has_stored_step = true;
             return Ok(());
         }
 
-        // The cluster also skips the first step of `--follow` if it has keys.
-        let was_first = Position::parse(&self.position).is_some_and(|position| position.step == 0);
-        if was_first && Position::parse(&self.stored).is_none() {
+        // The cluster also skips the step that begins a new `--follow` if it has keys.
+        let was_beginning = Position::parse(&self.position)
+            .is_some_and(|position| position.step == 0 && position.progress == Progress::Copying);
+        if was_beginning && Position::parse(&self.stored).is_none() {
             return Err(refused(
                 "--follow needs a cluster without keys in any database: `cachecli flushall` deletes them",
             ));
         }
+
+        self.is_overtaken = !self.has_stored_step;
         Err(refused("another command has ended this import, or has taken it over"))
     }
 
@@ -255,6 +271,7 @@ impl<'a> Target<'a> {
         let is_living = |&place: &usize| replies.get(place).is_none_or(|ttl| !has_expired(ttl));
         self.may_have_client_deletion |= batch.probes.iter().any(is_living);
         self.stored = step.to;
+        self.has_stored_step = true;
     }
 
     fn name_failures(&mut self, batch: &Batch, replies: &[Reply]) {
@@ -293,6 +310,25 @@ impl<'a> Target<'a> {
             }),
             _ => Err(refused("the reply to IMPORT STATE is invalid")),
         }
+    }
+
+    /// Waits for up to [`SHORT_PATIENCE`] until all shards rest at the same position. The cluster may
+    /// still run the steps that a killed process had sent. A step of this process could then come
+    /// first in only some shards, which would leave them at different positions for good.
+    pub fn wait_for_rest(&mut self) -> Result<(), Failure> {
+        let start = Instant::now();
+        let mut previous = String::new();
+        while start.elapsed() < SHORT_PATIENCE {
+            let position = self.state()?.position;
+            let is_common = Position::parse(&position).is_some();
+            if position.is_empty() || (is_common && position == previous) {
+                break;
+            }
+
+            previous = position;
+            std::thread::sleep(PAUSE);
+        }
+        Ok(())
     }
 
     /// Drops the pending commands, and goes to the stored position. Returns its number of failures.

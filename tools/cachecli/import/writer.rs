@@ -118,6 +118,11 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// A writer for the same cluster that has sent and counted nothing.
+    pub fn renewed(&self) -> Self {
+        Self::new(self.target.renewed(), self.format, self.progress.clone())
+    }
+
     /// What the source has to make of its keys.
     pub fn product(&self) -> Product {
         if self.replaces { Product::Replacements } else { Product::Additions }
