@@ -69,7 +69,7 @@ use position::{Place, Position};
 use selection::{Selection, Share};
 pub use server::{Info, Server};
 use source::{Kind, Source, Stop};
-use target::Target;
+use target::{TAKEN_OVER, Target};
 use writer::{KeyCounts, Writer};
 
 /// How long to wait for a silent source, or for a cluster without a leader.
@@ -287,24 +287,11 @@ impl Job<'_> {
         mut attempt: impl FnMut(&mut Self) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let start = Instant::now();
-        let mut has_warned = false;
         loop {
             self.writer.target.wait_for_rest()?;
             let result = attempt(self);
-            if !self.writer.target.is_overtaken {
+            if !self.writer.target.is_overtaken || start.elapsed() > PATIENCE {
                 return result;
-            }
-
-            if start.elapsed() > PATIENCE {
-                let reason = "another `cachecli import` is still writing: stop it first";
-                return Err(Failure::Condition(reason.to_owned()));
-            }
-            if !has_warned {
-                has_warned = true;
-                examine::warn(format!(
-                    "writes of another `cachecli import` still arrive; trying again for up to \
-                     {PATIENCE:?}"
-                ));
             }
             self.writer = self.writer.renewed();
         }
@@ -485,7 +472,14 @@ impl Job<'_> {
         const INCOMPLETE: u8 = 4;
 
         self.writer.check_libraries()?;
-        let failures_in_cluster = self.writer.target.state()?.failures;
+
+        // Once another command has ended the import, the cluster no longer counts what spoils it.
+        let state = self.writer.target.state()?;
+        if state.position != self.writer.target.position {
+            return Err(Failure::Condition(TAKEN_OVER.to_owned()));
+        }
+
+        let failures_in_cluster = state.failures;
         self.writer.finish()?;
         if self.writer.next.mode == ImportMode::Merge
             && let Ok(reply) = self.writer.target.ask(0, &[b"INFO", b"memory"])

@@ -87,19 +87,21 @@ impl Gate {
     fn forward(
         mut client: TcpStream,
         mut server: TcpStream,
-        (state, opened): &(Mutex<GateState>, Condvar),
+        (state, changed): &(Mutex<GateState>, Condvar),
     ) {
         let mut buffer = vec![0; 1 << 20];
         while let Ok(length @ 1..) = client.read(&mut buffer) {
             let text = String::from_utf8_lossy(&buffer[..length]);
+            let holds = |state: &GateState| {
+                state.passes == 0 && state.word.is_some_and(|word| text.contains(word))
+            };
             let mut state = state.lock().unwrap();
+            while holds(&state) {
+                state.is_holding = true;
+                state = changed.wait(state).unwrap();
+            }
             if state.word.is_some_and(|word| text.contains(word)) {
-                if state.passes > 0 {
-                    state.passes -= 1;
-                } else {
-                    state.is_holding = true;
-                    state = opened.wait_while(state, |state| state.word.is_some()).unwrap();
-                }
+                state.passes -= 1;
             }
             drop(state);
 
@@ -110,6 +112,7 @@ impl Gate {
     /// Holds back the commands with this word, once `passes` of them have passed.
     pub fn close_for(&self, word: &'static str, passes: usize) {
         *self.state.0.lock().unwrap() = GateState { word: Some(word), passes, is_holding: false };
+        self.state.1.notify_all();
     }
 
     pub fn is_holding(&self) -> bool {

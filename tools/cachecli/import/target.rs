@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use raftcache::client::{Error, dialled};
 use raftcache::replica::group::TransferWindow;
@@ -15,7 +15,6 @@ use raftcache::replica::group::TransferWindow;
 use super::examine::warn;
 use super::link::{Link, Reply};
 use super::position::{Position, Progress};
-use super::server::SHORT_PATIENCE;
 use super::step::{Batch, Step};
 use super::{PATIENCE, PAUSE};
 use crate::args::Options;
@@ -32,6 +31,15 @@ const LEAST_WINDOW_BYTES: u64 = 4 * BATCH_BYTES as u64;
 
 /// A key counts as expired if it has at most this much time left, because the clocks may differ.
 const CLOCK_MARGIN_MS: i64 = 2000;
+
+/// A position rests if it hasn't changed for this long.
+const REST: Duration = Duration::from_secs(1);
+
+/// If the position still moves after this long, a running process moves it, and not a killed one.
+const REST_PATIENCE: Duration = Duration::from_secs(10);
+
+/// The error for a position that another process has changed.
+pub const TAKEN_OVER: &str = "another command has ended this import, or has taken it over";
 
 /// The beginnings of the errors that another attempt wouldn't change.
 const FINAL: [&str; 9] = [
@@ -261,7 +269,7 @@ impl<'a> Target<'a> {
         }
 
         self.is_overtaken = !self.has_stored_step;
-        Err(refused("another command has ended this import, or has taken it over"))
+        Err(refused(TAKEN_OVER))
     }
 
     fn confirm(&mut self, Sent { step, batch, .. }: Sent, replies: &[Reply]) {
@@ -312,21 +320,27 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Waits for up to [`SHORT_PATIENCE`] until all shards rest at the same position. The cluster may
-    /// still run the steps that a killed process had sent. A step of this process could then come
-    /// first in only some shards, which would leave them at different positions for good.
+    /// Waits until the stored position rests, and fails if it keeps moving. The cluster may still run
+    /// the steps of a killed process, or another process may be running. A step of this process could
+    /// then come first in only some shards, which would leave them at different positions for good.
     pub fn wait_for_rest(&mut self) -> Result<(), Failure> {
         let start = Instant::now();
-        let mut previous = String::new();
-        while start.elapsed() < SHORT_PATIENCE {
-            let position = self.state()?.position;
-            let is_common = Position::parse(&position).is_some();
-            if position.is_empty() || (is_common && position == previous) {
-                break;
+        let mut position = self.state()?.position;
+        let mut moved_at = Instant::now();
+        while !position.is_empty() && moved_at.elapsed() < REST {
+            std::thread::sleep(PAUSE);
+            let present = self.state()?.position;
+            if present == position {
+                continue;
             }
 
-            previous = position;
-            std::thread::sleep(PAUSE);
+            if start.elapsed() > REST_PATIENCE {
+                return Err(refused(
+                    "another `cachecli import` is still writing: stop it, and repeat this command",
+                ));
+            }
+            position = present;
+            moved_at = Instant::now();
         }
         Ok(())
     }
