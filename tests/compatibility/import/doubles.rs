@@ -92,16 +92,14 @@ impl Gate {
         let mut buffer = vec![0; 1 << 20];
         while let Ok(length @ 1..) = client.read(&mut buffer) {
             let text = String::from_utf8_lossy(&buffer[..length]);
-            let holds = |state: &GateState| {
-                state.passes == 0 && state.word.is_some_and(|word| text.contains(word))
-            };
             let mut state = state.lock().unwrap();
-            while holds(&state) {
+            while state.word.is_some_and(|word| text.contains(word)) {
+                if state.passes > 0 {
+                    state.passes -= 1;
+                    break;
+                }
                 state.is_holding = true;
                 state = changed.wait(state).unwrap();
-            }
-            if state.word.is_some_and(|word| text.contains(word)) {
-                state.passes -= 1;
             }
             drop(state);
 

@@ -24,7 +24,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use crate::differential::values::{exact, pipeline};
 use crate::differential::{REDIS_8, Redis, Release, VALKEY_9, ask, follower};
 use crate::export::{LIBRARY, contents, fill, numbered, run};
-use crate::support::processes::{Cluster, cachecli_command, eventually, send_signal};
+use crate::support::processes::{self, Cluster, cachecli_command, eventually, send_signal};
 use crate::support::resp_client::RespClient;
 
 /// A running `cachecli import`, whose output goes to a file.
@@ -122,10 +122,9 @@ fn two_shards() -> Cluster {
     cluster.nodes[1].start();
     cluster.nodes[1].wait_warning("shards add");
 
-    let mut command = cachecli_command();
-    command.args(["--addr", &cluster.nodes[0].address, "shards", "add", "--yes"]);
-    let output = command.arg(&cluster.nodes[1].address).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    let first = &cluster.nodes[0].address;
+    let second = &cluster.nodes[1].address;
+    processes::run("cachecli", &["--addr", first, "shards", "add", "--yes", second], 0);
     cluster
 }
 
