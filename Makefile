@@ -22,6 +22,8 @@ run runfollower1 runfollower2 cluster: PROFILE = optimized
 node%: PROFILE = optimized
 # The tiers of tests that `make test-all` runs.
 TIERS     = first second
+# The state for incremental builds slows a first build down. Plain `cargo test` keeps that state.
+export CARGO_INCREMENTAL ?= 0
 
 TARGET    = $(or $(CARGO_TARGET_DIR),target)
 FOLDER_OF = $(TARGET)/$(if $(filter dev test,$(1)),debug,$(1))

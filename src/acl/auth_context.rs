@@ -11,12 +11,11 @@ use std::time::Duration;
 
 use super::user::{Denial, User};
 use super::users::{Login, Users};
-use crate::request::operation::definitions;
+use crate::request::operation;
 use crate::request::security::{KeyAccess, SecurityChange};
 use crate::request::shards::Order;
 use crate::request::{Access, Batch, Call, Category, Command, Declaration, Expiry, Request, Verb};
 use crate::types::Flags;
-use crate::util::format::{Feature, Format};
 
 /// The sender of a request, and the commands that it has called.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -93,14 +92,6 @@ impl AuthContext {
             absent_through: None,
             wants_read_keys: false,
         }
-    }
-
-    /// Clears the fields that a node of this format wouldn't know.
-    pub(crate) fn lower_to(&mut self, format: Format) {
-        if !format.has(Feature::WatchesAtLeader) {
-            self.absent_through = None;
-        }
-        self.wants_read_keys &= format.has(Feature::ReportedReads);
     }
 
     /// The call and the timeout of a request that may block. A transaction never does.
@@ -230,7 +221,7 @@ fn meaning_of(command: &Command) -> (&'static Declaration, KeyAccess) {
         Command::Copy { .. } => (COPY, KeyAccess::READ),
         // The steps of these two commands are authorised one by one.
         Command::When { .. } | Command::Chain { .. } => (EXISTS, KeyAccess::INSPECT),
-        Command::Operation(operation) => (&operation.definition().declaration, KeyAccess::ALL),
+        Command::Operation(_) => (&operation::DECLARATION, KeyAccess::ALL),
         Command::Call(call) => (call.declaration(), KeyAccess::ALL),
         Command::Many(many) => match many.verb() {
             Verb::Get => (GET, KeyAccess::READ),
@@ -274,11 +265,10 @@ impl User {
             || self.commands().any(|command| !is_harmless(command.name))
     }
 
-    /// The native commands, the operations and the calls that the user may run.
+    /// The native commands, INCREX and the calls that the user may run.
     fn commands(&self) -> impl Iterator<Item = &'static Declaration> {
-        let operations = definitions().map(|definition| &definition.declaration);
         let calls = crate::types::definitions().map(|definition| &definition.declaration);
-        let all = NATIVE_COMMANDS.iter().copied().chain(operations).chain(calls);
+        let all = NATIVE_COMMANDS.iter().copied().chain([&operation::DECLARATION]).chain(calls);
         all.filter(|command| self.may_run(command))
     }
 
@@ -413,9 +403,7 @@ impl User {
                 tests.iter().try_for_each(|test| self.check_key(&test.key.name, needed))?;
                 then.iter().try_for_each(|step| self.check_keys(step, only_inspects))
             }
-            Command::Operation(operation) => operation
-                .accesses()
-                .try_for_each(|(key, access)| self.check_key(&key.name, access.into())),
+            Command::Operation(increx) => self.check_key(&increx.key.name, Access::MODIFY.into()),
             Command::Call(call) => {
                 if call.reads_other_keys() {
                     self.check_reads_all_keys()?;

@@ -178,7 +178,7 @@ impl Client {
         self.integer(Command::Increment { key, by }).await
     }
 
-    /// Executes an operation such as INCREX, which [`Operation::parse`] builds from the command's
+    /// Executes INCREX, which [`Operation::parse`] builds from the command's
     /// arguments. An error reply becomes [`Error::Refused`].
     pub async fn run_operation(&mut self, operation: Operation) -> Result<Value, Error> {
         value_of(self.call(Request::run(Command::Operation(operation))).await?)

@@ -19,7 +19,6 @@ use crate::types::base::limit_errors::{TOO_MANY_KEYS_TO_LIST, TOO_MANY_KEYS_TO_S
 use crate::types::collection::Kind;
 use crate::types::{Args, Route, commands};
 use crate::util::encoding::parse_i64;
-use crate::util::format::Feature;
 
 /// Redis calls a string up to this length embedded.
 const EMBEDDED_BYTES: usize = 44;
@@ -62,7 +61,7 @@ commands! {
         }
 
         let db = call.state.settings.db;
-        let pattern = Some(call.bytes(1));
+        let pattern = call.bytes(1);
         let search = KeysScan { db, pattern, found: Vec::new(), max_bytes: call.limits.reply_bytes };
         Ok(Plan::Request(search.step(0, 0, call.state.settings.consistency)))
     }, answer_limit: Some(|answers| match answers {
@@ -132,7 +131,7 @@ commands! {
         let db = call.state.settings.db;
         let seed = call.state.rng.random();
         if call.state.is_in_transaction() {
-            let shape = ReplyShape::of(move |answer, out| write_random(answer, seed, out));
+            let shape = ReplyShape::of(write_random);
             return execute(Command::RandomKey { db, seed }, shape);
         }
         Ok(Plan::Request(random_step(db, seed, call.state.settings.consistency)))
@@ -199,9 +198,8 @@ const MAX_KEYS_IN_TRANSACTION: u32 = 10_000;
 /// The maximum number of keys that one SCAN examines.
 const MAX_SCAN_COUNT: i64 = 100_000;
 
-/// The charge of a short string besides its name and value, and its weight, which counts in format 6.
+/// The charge of a short string besides its name and value.
 const ITEM_CHARGE_BYTES: usize = 27;
-const ITEM_WEIGHT_BYTES: usize = 72;
 
 const ONLY_EXPIRED: &str = "ERR RANDOMKEY has met only keys that have just expired: retry later";
 
@@ -366,10 +364,10 @@ pub fn fall_back_to_scans(batch: &mut Batch) {
 }
 
 /// The state of KEYS. A node answers the first step of a client with [all keys](crate::fsm::listing).
-/// Further steps follow only in a script, which holds back all writes, and at a node of version 0.8.
+/// Further steps follow only in a script, which holds back all writes.
 struct KeysScan {
     db: u8,
-    pattern: Option<Bytes>,
+    pattern: Bytes,
     found: Vec<Bytes>,
     max_bytes: usize,
 }
@@ -378,7 +376,7 @@ impl KeysScan {
     /// Returns the next step. The keys found so far take `bytes`. Each step is as consistent as the
     /// first, because it may go to another shard.
     fn step(mut self, cursor: u64, bytes: usize, consistency: Consistency) -> PlanStep {
-        let pattern = self.pattern.clone();
+        let pattern = Some(self.pattern.clone());
         let scan = Command::Scan { db: self.db, cursor, count: KEYS_PER_STEP, pattern };
         let resume = move |answers: &[Answer], out: &mut ReplyWriter<'_>| {
             let [answer @ Answer::Names { cursor, names }] = answers else { return mismatch(out) };
@@ -402,19 +400,17 @@ fn random_step(db: u8, seed: u64, consistency: Consistency) -> PlanStep {
             let next_seed = SmallRng::seed_from_u64(seed).random();
             return Some(random_step(db, next_seed, consistency));
         }
-        write_random(answer, seed, out);
+        write_random(answer, out);
         None
     };
     let request = batch_request(vec![Command::RandomKey { db, seed }], consistency);
     (request, Continuation::Then(0, Box::new(resume)))
 }
 
-/// Writes the reply to RANDOMKEY. In format 6, the answer may come from a scan, with several names.
-fn write_random(answer: &Answer, seed: u64, out: &mut ReplyWriter<'_>) {
+/// Writes the reply to RANDOMKEY.
+fn write_random(answer: &Answer, out: &mut ReplyWriter<'_>) {
     match answer {
-        Answer::Names { names, .. } if !names.is_empty() => {
-            out.bulk(&names[(seed % names.len() as u64) as usize]);
-        }
+        Answer::Names { names, .. } if let Some(name) = names.first() => out.bulk(name),
         Answer::Names { cursor: 1.., .. } => out.error(ONLY_EXPIRED),
         _ => out.null(),
     }
@@ -497,8 +493,7 @@ fn memory_usage(call: &mut Invocation<'_>) -> PlanResult {
         return Err(SYNTAX);
     }
 
-    let has_charges = call.node.node_settings().format.has(Feature::ChargedMemory);
-    let bytes = call[2].len() + if has_charges { ITEM_CHARGE_BYTES } else { ITEM_WEIGHT_BYTES };
+    let bytes = call[2].len() + ITEM_CHARGE_BYTES;
     peek(call, 2, ByteRange::NONE, move |Peeked { answer, length, .. }, out| match answer {
         Answer::Collection(collection) => out.integer(collection.memory_bytes as i64),
         Answer::Item(Some(_)) => out.integer((length + bytes) as i64),

@@ -84,7 +84,7 @@ pub static ALL: LazyLock<Vec<Spec>> = LazyLock::new(|| {
         transaction::COMMANDS,
     ];
     let mut all = planned.concat();
-    all.extend(operation::definitions().map(of_operation));
+    all.push(increx());
     all.extend(types::definitions().map(of_call));
 
     let first_word = |spec: &Spec| spec.declaration.name.split('|').next();
@@ -105,12 +105,10 @@ fn plan_call(call: &mut Invocation<'_>) -> PlanResult {
     execute(call.as_command()?, ReplyShape::Bulk)
 }
 
-fn of_operation(definition: &operation::Definition) -> Spec {
-    let declaration = definition.declaration;
-    let usage = definition.usage.replace("KEY", "key");
-    let syntax = format!("{} {usage}", declaration.name.to_uppercase()).leak();
-    let mut facts = CommandFacts::new(declaration, syntax, definition.id.0.name());
-    facts.flags.set(Flags::GROWS, definition.code.grows());
+fn increx() -> Spec {
+    let syntax = format!("INCREX {}", operation::USAGE.replace("KEY", "key")).leak();
+    let mut facts = CommandFacts::new(operation::DECLARATION, syntax, "string");
+    facts.flags.insert(Flags::GROWS);
 
     Spec::new(facts, |call| {
         let args: Vec<_> = (0..call.len()).map(|i| call.bytes(i)).collect();

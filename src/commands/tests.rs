@@ -32,7 +32,7 @@ fn every_command_is_found_by_its_name() {
 #[test]
 fn the_floor_has_only_the_calls_that_were_released_with_it() {
     let count = types::all().filter(|call| call.since <= Format::FLOOR).count();
-    assert_eq!(count, 196, "the row of a new call needs `since: Format::V7`");
+    assert_eq!(count, 199, "the row of a new call needs `since: Format::V8`");
 }
 
 /// After the floor has risen, this names the rows whose `since` can go.

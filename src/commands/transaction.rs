@@ -145,8 +145,8 @@ fn exec(call: &mut Invocation<'_>) -> PlanResult {
     {
         return Ok(Plan::Pending);
     }
-    // A follower applies the acknowledged writes first. In format 6 it could otherwise miss that a
-    // watched key was created and deleted, and the leader can't tell that after a large flush.
+    // A follower applies the acknowledged writes first. It could otherwise miss that a watched key was
+    // created and deleted, and the leader can't tell that after a large flush.
     if call.state.guards_absent_key() && call.node.catch_up().is_pending() {
         return Ok(Plan::Pending);
     }

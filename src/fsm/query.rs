@@ -5,7 +5,6 @@ use super::execution::view::View;
 use super::state::Fsm;
 use crate::request::shards::elsewhere;
 use crate::request::{Batch, Command, Key, Reply};
-use crate::util::format::Feature;
 
 impl Fsm {
     /// Answers a batch that only reads, as of log time `at_ms` or the current log time, whichever
@@ -37,10 +36,9 @@ impl Fsm {
     pub(super) fn view(&self, at_ms: u64) -> View<'_> {
         debug_assert!(!self.is_applying(), "a read must not see a part of an entry");
         let now_ms = self.log_time_ms.max(at_ms);
-        let shows_charge = self.format.has(Feature::ChargedMemory);
         View {
             format: self.format,
-            shows_charge,
+            shows_charge: true,
             ..View::new(&self.store, now_ms, self.wall_offset_ms)
         }
     }

@@ -18,7 +18,7 @@ use crate::request::tracking::Writer;
 use crate::request::{ElectionTimeout, Expected, Key, SessionStamp};
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::import::Mode;
-use crate::util::format::{Feature, Format};
+use crate::util::format::Format;
 
 /// The maximum number of expired keys that an entry removes, and of idle sessions. All nodes must
 /// use the same number, so changing it means changing the format of the log.
@@ -284,11 +284,9 @@ impl Fsm {
         size
     }
 
-    /// The memory that the keys and the sessions count for. In format 6 that is their weight, which a node of
-    /// version 0.8 needs.
+    /// The memory that the keys and the sessions count for.
     pub fn memory_bytes(&self) -> u64 {
-        let size = self.size();
-        if self.format.has(Feature::ChargedMemory) { size.charge_bytes } else { size.weight_bytes }
+        self.size().charge_bytes
     }
 
     /// How much of the memory limit the data set uses. The weight counts as far as its own limit leaves

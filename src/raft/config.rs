@@ -32,8 +32,8 @@ pub struct Config {
     pub election_timeout_min: Duration,
     /// The longest election timeout. Each timeout is chosen at random between the two.
     pub election_timeout_max: Duration,
-    /// How long this node, as a leader, asks its voters to vote for no other node after a
-    /// heartbeat. Its lease is nine tenths of this. As a follower, it also waits this long for a
+    /// How long this node, as a leader with a lease, asks its voters to vote for no other node after
+    /// a heartbeat. Its lease is nine tenths of this. As a follower, it also waits this long for a
     /// closed link to the leader to come back.
     pub promise: Duration,
     /// The longest promise that this node gives or asks for. It keeps one of this length after each

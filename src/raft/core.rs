@@ -38,8 +38,6 @@ pub struct RaftCore {
     pub(super) configurations: Configurations,
     /// This node's promise to a leader not to vote for another node.
     pub(super) promise: Promise,
-    /// Whether this node's heartbeats ask for promises when it leads.
-    pub(super) asks_for_promises: bool,
     /// The reads that this node's clients wait for.
     pub(super) reads: Reads,
     /// The time at which the election timeout expires. A promise can delay the election further.
@@ -101,7 +99,6 @@ impl RaftCore {
             reads: Reads::starting_at(rng.random()),
             // The node may have promised a leader not to vote just before it restarted.
             promise: Promise::at_start(config.longest_promise, now, false),
-            asks_for_promises: true,
             was_member: membership.contains(config.id),
             configurations: Configurations::new(base.index, membership),
             log: Log::new(base),

@@ -18,6 +18,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use super::config::ReadMode;
 use super::core::RaftCore;
 use super::entry::{Index, NodeId, Payload};
 use super::leadership_transfer::Transfer;
@@ -337,7 +338,9 @@ impl Leader {
         let commit = self.has_committed_in_term(core).then_some(core.commit());
         let round = self.rounds.start(now, core.config.election_timeout_max, commit, overdue_at);
 
-        let promise = if core.asks_for_promises { core.config.promise } else { Duration::ZERO };
+        // Only a lease relies on promises, and they delay a failover.
+        let has_lease = core.config.read_mode == ReadMode::Lease;
+        let promise = if has_lease { core.config.promise } else { Duration::ZERO };
         for &node in receivers {
             let heartbeat = Heartbeat { round, commit: core.commit(), promise };
             core.send(node, Message::Heartbeat(heartbeat));

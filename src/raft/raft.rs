@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::candidate::{Candidate, PreCandidate};
-use super::config::{Config, ReadMode};
+use super::config::Config;
 use super::core::RaftCore;
 use super::durability::{Recovered, WriteSeq};
 use super::entry::{Entry, EntryId, Index, NodeId, Payload, Term};
@@ -406,12 +406,6 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role {
             leader.forget_promises(now);
         }
-    }
-
-    /// Notes that all members wait for a closed link by themselves; see
-    /// [`failover`](super::failover). From now on, only a leader with a lease asks for promises.
-    pub fn rely_on_patience(&mut self) {
-        self.core.asks_for_promises = self.core.config.read_mode == ReadMode::Lease;
     }
 
     /// Notes that no snapshot is in flight to a node any more. The node's next response shows

@@ -64,9 +64,9 @@
 //!        30 withdraw            connection u64
 //!        31 inquiry             term u64, instance u64, was cut off u8,
 //!                               count u32, ascending id u64 …
-//!        32 forward             id u64, term u64, timeout in µs u64, connection u64, request
-//!        33 reply to 32         id u64, applied id, reply
-//!        34 forward             as 32, then user u64, fingerprint of the password u64, calls,
+//!        33 reply to 34 or 58   id u64, applied id, reply
+//!        34 forward             id u64, term u64, timeout in µs u64, connection u64, request,
+//!                               user u64, fingerprint of the password u64, calls,
 //!                               instance u64, ended id u64
 //!        35 password tag        tag u64
 //!        36 key proofs          count u32, 32 bytes … (only after a challenge)
@@ -82,7 +82,7 @@
 //!        44 keys that were read count u32, hash u64 …
 //!        45 memory              --max-memory-bytes: 0 | 1, bytes u64; policy u8,
 //!                               limit of the machine u64
-//!        46 pass on             addressee u128, then kind and payload of 30 to 34
+//!        46 pass on             addressee u128, then kind and payload of 30 to 34, or 58
 //!        47 passed on           sender u128, then the same
 //!        48 snapshot offer      last id, size u64
 //!        49 snapshot request    last id, offset u64
@@ -95,6 +95,8 @@
 //!        56 client command      number u64, then 0 kill, filter | 1 unblock, id u64, as error u8
 //!                               | 2 pause, ms u64, writes only u8 | 3 unpause
 //!        57 answer to 56        number u64, front ends u32, count u64, is found u8
+//!        58 chained forward     as 34, then id of the write that it follows u64
+//!        59 memory with volume  as 45, then weight that the volume holds u64
 //!        64 ask for state hash  index u64, 0
 //!        65 state hash          index u64, 0 | 1, hash u64
 //!        66 hash of majority    index u64, 0 | 1, hash u64

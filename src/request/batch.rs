@@ -3,7 +3,7 @@
 use super::command::{self, Command, Key};
 use super::many::Many;
 use crate::types::Flags;
-use crate::util::format::{Feature, Format, Stored};
+use crate::util::format::{Format, Stored};
 
 #[cfg(doc)]
 use super::Reply;
@@ -35,9 +35,6 @@ pub const UNPACKED_PARTS: usize = 10_000;
 ///
 /// Only the node that admits a batch checks it. Every node applies an entry with up to 2²⁰ commands.
 pub const MAX_PARTS: usize = 110_000;
-
-/// The number of keys from which RANDOMKEY chooses if it has to be a scan.
-const LOWERED_CHOICES: u32 = 64;
 
 /// The maximum size of the answers to a batch with writes. The reply to any batch that stays within
 /// it can be sent between nodes, and to a client of RESP. A part of the log's format.
@@ -79,19 +76,6 @@ impl Batch {
     /// The cluster format that the batch needs; [`Format::OLDEST`] if every cluster runs it.
     pub fn format(&self) -> Format {
         self.commands.iter().map(Command::format).fold(Format::OLDEST, Format::max)
-    }
-
-    /// Replaces each RANDOMKEY by a scan, if a log or a node of this format wouldn't know it.
-    #[inline]
-    pub(crate) fn lower_to(&mut self, format: Format) {
-        if format.has(Feature::RandomKeys) {
-            return;
-        }
-        for command in &mut self.commands {
-            if let Command::RandomKey { db, .. } = *command {
-                *command = Command::Scan { db, cursor: 0, count: LOWERED_CHOICES, pattern: None };
-            }
-        }
     }
 
     /// The number of guards and commands, with the [parts](Command::parts) of each.

@@ -62,7 +62,7 @@ pub use reply::{decode_reply, encode_reply};
 
 use super::{
     Batch, Command, Condition, Consistency, DATABASES, Expiry, Guard, Key, Only, Operation,
-    RebuildReason, Request, SessionStamp, Test,
+    RebuildReason, Request, SessionStamp, Test, operation,
 };
 use crate::util::encoding::{
     Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, wire_structs,
@@ -330,12 +330,10 @@ wire_enum! { Command, "unknown command";
 
 impl Wire for Operation {
     fn encode(&self, buffer: &mut Vec<u8>) {
-        self.definition().encoded_id().encode(buffer);
-        buffer.put_u32_le(self.keys().len() as u32);
-        for key in self.keys() {
-            key.encode(buffer);
-        }
-        self.arguments().encode(buffer);
+        let key_count = 1u32;
+        (operation::ID, key_count).encode(buffer);
+        self.key.encode(buffer);
+        self.encoded_options().encode(buffer);
     }
 
     /// An operation that this version doesn't know makes its whole entry unreadable. The node then

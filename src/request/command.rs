@@ -10,7 +10,7 @@ use super::call::Call;
 pub use super::condition::{Condition, Only, Test};
 pub use super::key::{DATABASES, Expiry, Key};
 use super::many::{Many, Verb};
-use super::operation::Operation;
+use super::operation::{self, Operation};
 use crate::types::collection::Kind;
 use crate::util::format::Format;
 
@@ -161,8 +161,7 @@ pub enum Command {
         /// The commands.
         then: Vec<Command>,
     },
-    /// Executes a command that is declared in [`operation`](super::operation). It can't be a part
-    /// of a `When` or a `Chain`. The answer is [`Answer::Value`].
+    /// Executes INCREX. It can't be a part of a `When` or a `Chain`. The answer is [`Answer::Value`].
     Operation(Operation),
     /// Does the same with many keys. It can't be a part of a condition. It always goes through the
     /// log, even if it only reads, because only an entry can take several turns.
@@ -288,9 +287,9 @@ impl Command {
             | Self::Rename { .. }
             | Self::Copy { .. }
             | Self::Clear { .. }
+            | Self::Operation(_)
             | Self::Many(_) => true,
             Self::When { then, .. } | Self::Chain { then, .. } => then.iter().any(Self::is_write),
-            Self::Operation(operation) => operation.is_write(),
             Self::Call(call) => call.is_write(),
         }
     }
@@ -311,7 +310,7 @@ impl Command {
             Self::Set { expiry, .. }
             | Self::Expire { expiry, .. }
             | Self::ExpireOnly { expiry, .. } => Some(*expiry),
-            Self::Operation(operation) => operation.expiry(),
+            Self::Operation(operation) => Some(operation.expiry()),
             _ => None,
         };
         matches!(self, Self::Call(call) if call.has_absolute_expiry())
@@ -338,7 +337,7 @@ impl Command {
             Self::Many(_) => "batch",
             Self::When { .. } => "when",
             Self::Chain { .. } => "chain",
-            Self::Operation(operation) => operation.definition().declaration.name,
+            Self::Operation(_) => operation::DECLARATION.name,
             Self::Call(call) => call.declaration().name,
         }
     }
@@ -350,7 +349,7 @@ impl Command {
             Self::When { then, .. } | Self::Chain { then, .. } => {
                 then.iter().map(Self::format).fold(Format::OLDEST, Format::max)
             }
-            // New commands are calls, or are replaced by `Batch::lower_to` for an older format.
+            // All new commands are calls.
             _ => Format::OLDEST,
         }
     }
@@ -371,12 +370,8 @@ impl Command {
             | Self::IncrementFloat { key, .. }
             | Self::Append { key, .. }
             | Self::Peek { key, .. }
-            | Self::SetRange { key, .. } => see(key),
-            Self::Operation(operation) => {
-                for key in operation.keys() {
-                    see(key);
-                }
-            }
+            | Self::SetRange { key, .. }
+            | Self::Operation(Operation { key, .. }) => see(key),
             Self::Call(call) => {
                 for (key, _) in call.keys() {
                     see(key);
@@ -487,7 +482,6 @@ impl Command {
             }
             Self::Append { value, .. } | Self::SetRange { value, .. } => see(value),
             Self::IncrementFloat { by, .. } => see(by),
-            Self::Operation(operation) => see(operation.arguments()),
             Self::Scan { pattern: Some(pattern), .. }
             | Self::ScanKind { pattern: Some(pattern), .. } => see(pattern),
             Self::When { tests, then } | Self::Chain { tests, then } => {

@@ -335,7 +335,6 @@ impl Request {
     pub fn format(&self) -> Format {
         match self {
             Self::Run { batch, .. } => batch.format(),
-            Self::Shards(order) => order.format(),
             _ => Format::OLDEST,
         }
     }

@@ -20,7 +20,6 @@ pub use crate::types::slots::{
     Stage, WitnessView, slot_of,
 };
 use crate::util::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
-use crate::util::format::{Feature, Format, Gated};
 
 /// The name of the first shard.
 pub const FIRST_NAME: &str = "first";
@@ -65,8 +64,6 @@ pub enum Order {
     Pick(u32),
     /// Copies the slots of the open move with this id and size to its target.
     Copy(u64, u64),
-    /// Returns the node's [`Survey`], for the shard with this id. Only version 0.8 sends this.
-    Survey(ShardId),
     /// Returns the node's [`Overview`].
     Overview,
     /// Returns linearizable [`Details`].
@@ -81,20 +78,18 @@ pub enum Order {
     Keys(u32, u64),
     /// Returns the named connections of the shard's node with this id, as far as they are known.
     Clients(u128),
-    /// Returns what [`Order::Survey`] does, and the read replicas of the shard that serve. Only
-    /// version 0.8 sends this.
-    SurveyWithReplicas(ShardId),
     /// Returns the node's [`Overview`], with the read replicas behind the voters of each shard, and the
     /// states of the members.
     OverviewWithReplicas,
-    /// Returns what [`Order::Survey`] does, all read replicas, and the states of the members.
-    SurveyWithStates(ShardId),
+    /// Returns the node's [`Survey`] for the shard with this id, the read replicas, and the states of
+    /// the members.
+    Survey(ShardId),
     /// Has all other nodes execute a command that this node has executed, and returns their
     /// [`Tally`](super::client_command::Tally).
     ForClientsElsewhere(ClientCommand),
     /// Has all nodes of this shard execute a command, and returns their tally.
     ForClientsOfShard(ClientCommand),
-    /// Returns the shard's [`Room`]. It needs format 7.
+    /// Returns the shard's [`Room`].
     Room,
 }
 
@@ -176,16 +171,6 @@ impl Order {
         }
     }
 
-    /// The lowest format whose nodes know it.
-    pub fn format(&self) -> Format {
-        match self {
-            Self::ForClientsElsewhere(_) | Self::ForClientsOfShard(_) => {
-                Feature::ClientCommandsEverywhere.first_format()
-            }
-            _ => Format::OLDEST,
-        }
-    }
-
     /// Whether an administrator may give it. The others are for nodes.
     pub fn is_for_operators(&self) -> bool {
         matches!(
@@ -230,7 +215,6 @@ wire_enum! { Order, "unknown order";
     4 (Order::Owner(session)) session;
     5 (Order::Pick(count)) count;
     6 (Order::Copy(id, bytes)) id, bytes;
-    7 (Order::Survey(asker)) asker;
     8 (Order::Overview);
     9 (Order::Details);
     10 (Order::Relayed);
@@ -238,9 +222,8 @@ wire_enum! { Order, "unknown order";
     12 (Order::CountKeys(slot)) slot;
     13 (Order::Keys(slot, count)) slot, count;
     14 (Order::Clients(node)) node;
-    15 (Order::SurveyWithReplicas(asker)) asker;
     16 (Order::OverviewWithReplicas);
-    17 (Order::SurveyWithStates(asker)) asker;
+    17 (Order::Survey(asker)) asker;
     18 (Order::ForClientsElsewhere(command)) command;
     19 (Order::ForClientsOfShard(command)) command;
     20 (Order::Room);

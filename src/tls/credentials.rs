@@ -20,7 +20,7 @@ use x509_parser::x509::X509Version;
 use super::key_check::KeyCheck;
 use super::pem::{PemFile, complete, parse};
 use super::verify::{Peer, Verifier, flaw_of_server, is_issuer, names, reason};
-use super::{Session, TlsError, TlsFlags, now_s, provider};
+use super::{Session, TlsError, now_s, provider};
 
 const UNUSABLE_KEY: &str = "is unusable, or belongs to another certificate: use RSA with 2048, 3072 \
                             or 4096 bits, P-256, P-384 or Ed25519, for example from `openssl \
@@ -41,18 +41,6 @@ pub struct Files {
 }
 
 impl Files {
-    pub fn read(flags: &TlsFlags, intermediates: Option<&Path>) -> Result<Self, TlsError> {
-        let (Some(certificate), Some(key)) = (&flags.tls_cert, &flags.tls_key) else {
-            return Err(TlsError("TLS needs both --tls-cert and --tls-key".to_owned()));
-        };
-
-        let mut files = Self::read_pair(certificate, key)?;
-        files.ca = flags.tls_ca.as_deref().map(PemFile::read).transpose()?;
-        // Most chains need no such file, so it may be missing.
-        files.intermediates = intermediates.and_then(|path| PemFile::read(path).ok());
-        Ok(files)
-    }
-
     /// Reads only a certificate and its key.
     pub fn read_pair(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
         let certificate = PemFile::read(certificate)?;

@@ -1,13 +1,15 @@
 //! Tests of loading, reloading, the handshake between nodes, and the certificates of clients.
 
 use std::fs;
+use std::path::PathBuf;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConnection, ServerConnection};
+use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 
 use super::pem::{fields, sequence};
+use super::watch::Watch;
 use super::*;
 
 /// A directory with a CA, and the files of one node.

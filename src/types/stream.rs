@@ -67,7 +67,6 @@ commands! {
      [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]"
     "xadd" -5 [GROWS] [Write Stream Fast] [UPDATE.at(1)] =>
         Change(xadd), visits: TrimOptions::most_visited, event: None,
-        options_since: TrimOptions::first_format,
         removes: TrimOptions::most_removed, reach: TrimOptions::reach;
     /// Finds idle pending entries, and gives them to a consumer.
     "XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]"
@@ -76,7 +75,7 @@ commands! {
         returns: Some(claims::most_claimed);
     /// Sets how many ids of each producer a stream remembers, and for how long.
     "XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]"
-    "xcfgset" -2 [] [Write Stream Fast] [UPDATE.at(1)], since: Format::V7 =>
+    "xcfgset" -2 [] [Write Stream Fast] [UPDATE.at(1)] =>
         Change(producers::xcfgset), uses_reserve: true, removes: ALL_ROWS, event: None;
     /// Gives pending entries to a consumer.
     "XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] \
@@ -114,7 +113,7 @@ commands! {
         uses_reserve: true, event: Some("xgroup-setid");
     /// Records that a producer has added an existing entry under an id.
     "XIDMPRECORD key pid iid stream-id"
-    "xidmprecord" 5 [GROWS] [Write Stream Fast] [UPDATE.at(1)], since: Format::V7 =>
+    "xidmprecord" 5 [GROWS] [Write Stream Fast] [UPDATE.at(1)] =>
         Change(producers::xidmprecord), event: None;
     /// Describes the consumers of a group.
     "XINFO CONSUMERS key group"
@@ -134,7 +133,7 @@ commands! {
         Query(|args, data| Ok(count(StreamEntry::bare(data.get(&args[1], Stream)?, ..).len())));
     /// Takes pending entries from their consumers, so that others can claim them at once.
     "XNACK key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE]"
-    "xnack" -7 [] [Write Stream Fast] [UPDATE.at(1)], since: Format::V7 =>
+    "xnack" -7 [] [Write Stream Fast] [UPDATE.at(1)] =>
         Change(releases::xnack), uses_reserve: true, visits: Args::len, event: None;
     /// Describes the entries that a group has read but not acknowledged.
     "XPENDING key group [[IDLE min-idle-time] start end count [consumer]]"
@@ -263,26 +262,12 @@ impl TrimOptions {
         }
     }
 
-    fn first_format(args: &Args) -> Format {
-        if !Self::may_have(args, &["idmp", "idmpauto"]) {
-            return Format::OLDEST;
-        }
-        match Self::parse(args, Format::NEWEST) {
-            Ok(Self { naming: Some(_), .. }) => Format::V7,
-            _ => Format::OLDEST,
-        }
-    }
-
-    /// Whether any argument is one of these rare options. Admission asks for them several times, and this
-    /// is far cheaper than parsing.
-    #[inline]
-    fn may_have(args: &Args, options: &[&str]) -> bool {
-        args.from(2).any(|arg| options.iter().any(|name| arg.eq_ignore_ascii_case(name.as_bytes())))
-    }
-
     /// The policy, if it may be another than the default.
     fn policy_of(args: &Args) -> Option<Policy> {
-        if !Self::may_have(args, &["delref", "acked"]) {
+        // Admission asks for this several times, and a search is far cheaper than parsing.
+        let is_rare_policy =
+            |arg: &[u8]| arg.eq_ignore_ascii_case(b"delref") || arg.eq_ignore_ascii_case(b"acked");
+        if !args.from(2).any(is_rare_policy) {
             return None;
         }
         Self::parse(args, Format::NEWEST).ok()?.policy

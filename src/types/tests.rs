@@ -143,13 +143,11 @@ fn a_call_needs_the_newest_format_exactly_if_it_works_only_there() {
         } else if call.format() > Format::FLOOR {
             assert!(matches!(old, Value::Error(_)), "{args:?}: {old:?}");
             newer.insert(call.declaration().name);
-        } else if call.declaration().name == "dump" {
-            // Its payload depends on the format, and a recorded log pins both forms.
         } else if !matches!((&old, &new), (Value::Error(_), Value::Error(_))) {
             assert_eq!(format!("{old:?}"), format!("{new:?}"), "{args:?}");
         }
     }
 
-    let with_newer_options = ["xadd"];
+    let with_newer_options: [&str; 0] = [];
     assert_eq!(Vec::from_iter(newer), with_newer_options);
 }

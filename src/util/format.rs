@@ -43,9 +43,10 @@
 //!
 //! 1. Add an archive of its data to `tests/replicas/released.rs`, which says what that holds.
 //!    Record what tests need of the old floor now, because only a binary that still runs a format
-//!    can write it.
+//!    can write it. The Git history of `tests/sim/recordings.tar.gz` has the simulator's recorder.
 //! 2. Point `Format::FLOOR` at the new format. Delete each row of `Feature` that the build then
-//!    refuses, with its gates and the fallbacks behind them.
+//!    refuses, with its gates and the fallbacks behind them. A leader of the release may still run
+//!    the old floor, so check that it stores nothing new because of what a follower sends.
 //! 3. Update the number of the floor's calls in `src/commands/tests.rs`. A test there names each
 //!    command whose `since` can go.
 //!
@@ -98,12 +99,14 @@ impl Format {
     pub const V6: Self = Self(6);
     /// The format that version 0.9 has added.
     pub const V7: Self = Self(7);
+    /// The format that version 0.10 has added.
+    pub const V8: Self = Self(8);
     /// The lowest valid format.
     pub const OLDEST: Self = Self::V1;
     /// The lowest format in which a cluster runs: the newest one of the previous release.
-    pub const FLOOR: Self = Self::V6;
+    pub const FLOOR: Self = Self::V7;
     /// The highest format that this version reads. New clusters start with it.
-    pub const NEWEST: Self = Self::V7;
+    pub const NEWEST: Self = Self::V8;
 
     /// Whether this format has a feature.
     ///
@@ -125,6 +128,7 @@ impl Format {
             Self::V5 => "0.5 or later",
             Self::V6 => "0.6 or later",
             Self::V7 => "0.9 or later",
+            Self::V8 => "0.10 or later",
             _ => "a later version",
         }
     }
@@ -192,31 +196,7 @@ macro_rules! features {
     };
 }
 
-features! {
-    /// A follower waits for a closed link by itself, so only a leader with a lease asks for promises.
-    /// Without those, followers of 0.8 would depose a leader whose links were only reset.
-    PatientFollowers = V7,
-    /// A link or a tunnel without certificates is encrypted too. This depends only on the format that
-    /// the dialling node reads, and not on its cluster's format.
-    SealedLinks = V7,
-    /// CLIENT KILL, UNBLOCK, PAUSE and UNPAUSE reach the clients of all nodes and shards.
-    ClientCommandsEverywhere = V7,
-    /// A forwarded request names the unanswered write of its connection that it follows.
-    ChainedForwards = V7,
-    /// A forwarded EXEC names the version up to which its watched keys have stayed absent.
-    WatchesAtLeader = V7,
-    /// RANDOMKEY has a command of its own, in place of a scan.
-    RandomKeys = V7,
-    /// The reply to a forwarded script can name the undeclared keys that it has read.
-    ReportedReads = V7,
-    /// The memory limit applies to the charge of the keys. Members report their volumes, for the limit of the
-    /// weight, and shards tell both sizes.
-    ChargedMemory = V7,
-    /// A key may have more than 64 KiB.
-    LongKeys = V7,
-    /// An import may build a stream with XCFGSET and XNACK.
-    ImportedReleases = V7,
-}
+features! {}
 
 table! {
     /// Something that decides how stored data is read, or what a stored entry does. Logs of every

@@ -213,3 +213,12 @@ fn the_worker_handles_the_jobs_that_a_crash_has_left_on_its_list_and_then_new_jo
     let left = "EXISTS {mail}:queue {mail}:taken:worker-1 {mail}:job:1 {mail}:job:2";
     assert_eq!(ask(&mut client, left).text(), ":0");
 }
+
+/// Cargo removes from the copied lock file what the package doesn't need.
+#[test]
+fn a_program_with_only_the_client_builds_neither_clap_nor_rcgen() {
+    let locked = fs::read_to_string(PACKAGE.join("Cargo.lock")).unwrap();
+    let is_built = |name| locked.contains(&format!("name = \"{name}\""));
+    assert!(is_built("rustls"));
+    assert!(!is_built("clap") && !is_built("rcgen"));
+}

@@ -203,8 +203,8 @@ fn status_is_one_table_over_all_nodes() {
         let expected = format!("n{number} {address} 127.0.0.1:400{number} {rest}");
         assert_eq!(rows[number].join(" "), expected, "{table}");
     };
-    row(1, "leader 3 100 100 3.0 MiB 1 2.0 KiB 0 0.9.7 6");
-    row(2, "follower 3 100 97 3.0 MiB 1 2.0 KiB 3 0.9.7 6");
+    row(1, "leader 3 100 100 3.0 MiB 1 2.0 KiB 0 0.9.7 7");
+    row(2, "follower 3 100 97 3.0 MiB 1 2.0 KiB 3 0.9.7 7");
     row(3, "unreachable - - - - - - - - -");
     assert!(
         table.contains(&format!("warning: n3: unreachable: {}: ", fakes[2].address)),
@@ -213,7 +213,7 @@ fn status_is_one_table_over_all_nodes() {
     let json = prints(&fakes[..1], &[GIVING_UP, "status", "--output", "json"], 0);
     assert!(json.contains("\"lag\":3") && json.contains("\"role\":\"unreachable\""), "{json}");
     let members = prints(&fakes[..1], &[GIVING_UP, "members"], 0);
-    assert!(members.lines().nth(1).unwrap().ends_with("voter  leader  0.9.7    6"), "{members}");
+    assert!(members.lines().nth(1).unwrap().ends_with("voter  leader  0.9.7    7"), "{members}");
     for (command, columns) in [("status", 11), ("members", 5)] {
         let raw = prints(&fakes[..1], &[command, "--output", "raw"], 0);
         assert!(raw.lines().all(|line| line.split('\t').count() == columns), "{raw}");
@@ -224,7 +224,7 @@ fn status_is_one_table_over_all_nodes() {
 fn import_is_refused_below_the_floor_unless_the_node_catches_up() {
     let fakes = cluster(1);
     let import = ["import", "absent.rdb"];
-    let advice = "has format 5, and this command needs format 6: run `cachecli upgrade`";
+    let advice = "has format 5, and this command needs format 7: run `cachecli upgrade`";
     fakes[0].state.lock().unwrap().format = Format::V5;
     let ran = run(&fakes, &import);
     assert!(ran.code == 4 && ran.stderr.contains(advice), "{ran:?}");
@@ -239,9 +239,9 @@ fn import_is_refused_below_the_floor_unless_the_node_catches_up() {
 fn upgrade_tells_scripts_whether_it_has_changed_the_format() {
     let fakes = cluster(1);
     let check = prints(&fakes, &["upgrade", "--check", "--output", "json"], 0);
-    assert_eq!(check.trim(), r#"{"changed":false,"from":6,"to":7}"#);
+    assert_eq!(check.trim(), r#"{"changed":false,"from":7,"to":8}"#);
     let done = prints(&fakes, &["upgrade", "--output", "json"], 0);
-    assert_eq!(done.trim(), r#"{"changed":true,"from":6,"to":7}"#);
+    assert_eq!(done.trim(), r#"{"changed":true,"from":7,"to":8}"#);
 }
 
 /// A node that lost its data may have bootstrapped a cluster of its own at its old address.

@@ -497,8 +497,8 @@ fn a_hello_of_another_version_is_refused() {
 #[test]
 fn no_connection_leads_to_or_from_a_node_that_does_not_read_the_floor() {
     run(async {
-        const REASON: &str = "runs 0.5.0, which can't read format 6: start it with 0.6 or later";
-        let old = Peer { program: reader_of(Format::V5), ..peer(B, Some(CLUSTER)) };
+        const REASON: &str = "runs 0.6.0, which can't read format 7: start it with 0.9 or later";
+        let old = Peer { program: reader_of(Format::V6), ..peer(B, Some(CLUSTER)) };
         let a = Node::start(A, CLUSTER).await;
 
         for to in [Some(A), None] {
@@ -750,8 +750,8 @@ async fn start_unreading_peer(own: Peer) -> (JoinHandle<Stream>, SocketAddr) {
 
         let proofs = binding.prove(Side::Acceptor, &ring(CLUSTER, &[KEY]));
         talk.send(Step::Proofs(proofs)).await.unwrap();
-        if own.program == Program::current() {
-            talk = talk.seal(&hello).await.unwrap();
+        if own.program.reads >= Format::FLOOR {
+            talk = talk.seal().await.unwrap();
         }
         talk.send(Step::Welcome(Welcome::Accepted(own).encode().into())).await.unwrap();
         talk.stream

@@ -6,7 +6,7 @@ use std::time::Duration;
 use raftcache::raft::{Message, NodeId, ReadMode};
 use raftcache::replica::group::{Input, PeerMessage};
 use raftcache::request::{ElectionTimeout, Reply, Request, SettingsChange};
-use raftcache::util::format::{Format, Program};
+use raftcache::util::format::Program;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
@@ -74,9 +74,8 @@ fn a_leader_whose_process_crashes_is_replaced_at_once() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_leader_that_has_asked_for_promises_is_replaced_when_they_have_expired() {
-    let in_old_format = settled_with(3, |cluster| cluster.format = Format::FLOOR);
     let five_with_leases = settled_with(5, |cluster| cluster.read_mode = ReadMode::Lease);
-    for mut cluster in [with_leases(), five_with_leases, in_old_format] {
+    for mut cluster in [with_leases(), five_with_leases] {
         for _ in 0..20 {
             let (took_ms, terms) = replace_leader(&mut cluster);
             // The last heartbeat was sent up to 25 ms before the crash.
@@ -141,25 +140,6 @@ fn a_refusal_counts_only_if_the_leaders_own_connections_have_closed() {
         cluster.run_ms(21);
     }
     assert_eq!((cluster.leader(), cluster.raft(one).term()), (Some(leader), term));
-}
-
-/// Such followers would depose a leader without promises as soon as its links are reset.
-#[test]
-fn a_leader_asks_for_promises_while_a_follower_may_run_the_previous_release() {
-    for (format, promise_ms) in [(Format::FLOOR, 100), (Format::NEWEST, 0)] {
-        let mut cluster = settled_with(3, |cluster| cluster.format = format);
-        let promise = |cluster: &Cluster| {
-            cluster.network.iter().find_map(|(_, _, message)| match message {
-                PeerMessage::Raft { envelope, .. } => match envelope.message {
-                    Message::Heartbeat(heartbeat) => Some(heartbeat.promise),
-                    _ => None,
-                },
-                _ => None,
-            })
-        };
-        cluster.run_until("a heartbeat", |cluster| promise(cluster).is_some());
-        assert_eq!(promise(&cluster), Some(Duration::from_millis(promise_ms)));
-    }
 }
 
 #[test]

@@ -169,8 +169,17 @@ fn reply_to_forward(
     term: Term,
     number: u64,
 ) -> Reply {
-    let (request, timeout) = (increment("n"), Duration::from_secs(3));
-    let forward = Forward { id: number, term, timeout, connection: 1, request, author: None };
+    let forward = Forward {
+        id: number,
+        term,
+        timeout: Duration::from_secs(3),
+        connection: 1,
+        request: increment("n"),
+        auth: Default::default(),
+        run: Default::default(),
+        ended_id: 0,
+        follows: None,
+    };
     let message = PeerMessage::Forward(forward);
     let now = cluster.now();
     let node = cluster.nodes.get_mut(&to).unwrap();

@@ -1,6 +1,7 @@
 //! Journals in a format below the floor. Their first leader raises the format, and no write precedes
 //! that entry.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use raftcache::fsm::{Action, Proposal};
@@ -16,6 +17,7 @@ use crate::cluster::{Cluster, WALL_MS, first_journal, id};
 use crate::health::availability;
 use crate::memory::limits;
 use crate::old_version::release;
+use crate::weights::note_space;
 use crate::{error, get, increment, is_stored, set, value, warnings};
 
 /// A format without an entry that names it, and a format with one.
@@ -256,7 +258,7 @@ fn a_default_limit_grows_to_hold_the_data_of_format_1() {
     assert_raised(&mut cluster);
 
     let fsm = cluster.nodes[&id(1)].router.group().fsm();
-    let held_bytes = fsm.memory_bytes();
+    let held_bytes = fsm.used_bytes();
     assert_eq!(fsm.keys(), 100);
 
     // The limit doesn't go on growing with the data.
@@ -297,6 +299,8 @@ struct OldLeader {
     prev: EntryId,
     /// The no-op of its term, which is its last entry.
     noop: EntryId,
+    /// The volumes that its followers have reported.
+    volumes: RefCell<Vec<u64>>,
 }
 
 impl OldLeader {
@@ -308,7 +312,7 @@ impl OldLeader {
             cluster.input(node, Input::PeerConnected(Self::ID, release(Format::FLOOR)));
         }
         let prev = cluster.raft(id(1)).last();
-        Self { prev, noop: EntryId::new(2, prev.index.0 + 1) }
+        Self { prev, noop: EntryId::new(2, prev.index.0 + 1), volumes: RefCell::default() }
     }
 
     fn send(&self, cluster: &mut Cluster, to: NodeId, message: Message) {
@@ -335,6 +339,9 @@ impl OldLeader {
 
             for (from, _, message) in cluster.network.clone() {
                 assert!(!matches!(message, PeerMessage::Forward(_)), "{message:?}");
+                if let PeerMessage::Memory(report) = message {
+                    self.volumes.borrow_mut().push(report.volume_bytes);
+                }
                 if let PeerMessage::Raft { envelope, .. } = message
                     && let Message::ReadIndex(request) = envelope.message
                 {
@@ -366,8 +373,9 @@ fn a_follower_of_an_old_leader_serves_reads_and_advises_the_transfer_that_raises
         assert_eq!(value(&old.call(&mut cluster, follower, get("old"))).as_deref(), Some("kept"));
         assert_eq!(availability(&cluster, follower), Availability::Loading);
         let advice = format!(
-            "this node takes no writes until its cluster is raised from {format} to {}: let a \
-             voter of this version lead, with `cachecli transfer node1`",
+            "this node takes no writes until its cluster is raised from {format} to {}: run \
+             `cachecli upgrade` or, if a member is down, let a voter of this version lead with \
+             `cachecli transfer node1`",
             Format::FLOOR
         );
         assert!(warnings(&mut cluster, follower).contains(&advice));
@@ -385,4 +393,23 @@ fn a_follower_of_an_old_leader_serves_reads_and_advises_the_transfer_that_raises
             assert!(!warnings(&mut cluster, node).contains("takes no writes"));
         }
     }
+}
+
+/// The old leader would store the limit for the weight, and its own snapshots would then lose that.
+#[test]
+fn a_follower_reports_its_volume_only_after_the_raise() {
+    let mut cluster = start(Format::V6, 2);
+    let old = OldLeader::connect(&mut cluster);
+    for node in [id(1), id(2)] {
+        note_space(&mut cluster, node, 3 << 30);
+    }
+    old.lead_for_ms(&mut cluster, 3000);
+    let volumes = old.volumes.take();
+    assert!(!volumes.is_empty() && volumes.iter().all(|&bytes| bytes == 0), "{volumes:?}");
+
+    old.send(&mut cluster, id(1), Message::TimeoutNow);
+    assert_raised(&mut cluster);
+    cluster.run_ms(2000);
+    let settings = cluster.nodes[&id(2)].router.group().fsm().memory_settings().unwrap();
+    assert_eq!(settings.volume_bytes, 1 << 30);
 }

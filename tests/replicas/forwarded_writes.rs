@@ -3,7 +3,6 @@
 use raftcache::raft::NodeId;
 use raftcache::replica::group::{Input, LeaderReply, PeerMessage, Ticket};
 use raftcache::request::{Answer, Command, ErrorKind, Key, Reply, Request};
-use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::members::settled;
@@ -61,24 +60,25 @@ fn pipelines_at_followers_notice_only_a_pause_whenever_the_leader_crashes() {
 }
 
 /// The second write arrives at any moment of the election, also when the follower knows the next
-/// leader but can't tell yet that the first write was lost. In format 6, only the follower keeps the
-/// order, because the second write doesn't name the first.
+/// leader but can't tell yet that the first write was lost. Without a chain, only the follower keeps
+/// the order.
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_write_waits_behind_one_whose_outcome_is_not_known_yet() {
     for pause_ms in (90..170).step_by(2) {
-        write_twice_around_a_crash(settled(3), pause_ms);
-        write_twice_around_a_crash(without_chained_forwards(), pause_ms);
+        write_twice_around_a_crash(1, pause_ms);
+        write_twice_around_a_crash(UNCHAINED, pause_ms);
     }
 }
 
 /// Sends each follower a write that is lost with the leader, and another one after a pause. Checks
 /// that they take effect in this order.
-fn write_twice_around_a_crash(mut cluster: Cluster, pause_ms: u64) {
+fn write_twice_around_a_crash(connection: u64, pause_ms: u64) {
+    let mut cluster = settled(3);
     cluster.fsync_ms = 7;
     let [leader, one, another] = cluster.roles();
     let send = |cluster: &mut Cluster| {
-        [one, another].map(|node| cluster.send(node, 1, increment(&node.to_string())))
+        [one, another].map(|node| cluster.send(node, connection, increment(&node.to_string())))
     };
     cluster.cut_links.extend([(one, leader), (another, leader)]);
     let first = send(&mut cluster);
@@ -135,23 +135,19 @@ fn a_write_is_not_sent_again_if_a_snapshot_may_have_hidden_its_entry() {
     assert_eq!(value(&cluster.call(third, 1, get("n"))).as_deref(), Some("1"));
 }
 
-/// Returns a cluster in whose format a forwarded write can overtake one that was lost.
-pub fn without_chained_forwards() -> Cluster {
-    let mut cluster = Cluster::with(3, |cluster| cluster.format = Format::V6);
-    cluster.run_ms(500);
-    cluster
-}
+/// A connection whose forwarded writes don't name the one before them, so that they can overtake it.
+pub const UNCHAINED: u64 = Ticket::OWN;
 
 /// The link breaks for a moment, and the leader stays.
 #[test]
 fn a_lost_write_is_not_sent_again_after_a_later_one_has_taken_effect() {
-    let mut cluster = without_chained_forwards();
+    let mut cluster = settled(3);
     let [leader, follower, third] = cluster.roles();
     cluster.cut_links.insert((follower, leader));
-    let first = cluster.send(follower, 1, set("k", "first"));
+    let first = cluster.send(follower, UNCHAINED, set("k", "first"));
     cluster.run_ms(2);
     cluster.cut_links.clear();
-    assert!(is_stored(&cluster.call(follower, 1, set("k", "second"))));
+    assert!(is_stored(&cluster.call(follower, UNCHAINED, set("k", "second"))));
     cluster.crash_process(leader);
     assert_eq!(error(&cluster.wait_for(first)).0, ErrorKind::NoLeader);
     assert_eq!(value(&cluster.call(third, 1, get("k"))).as_deref(), Some("second"));

@@ -5,7 +5,7 @@ use raftcache::replica::group::{Input, PeerMessage};
 use raftcache::request::{Availability, ErrorKind};
 
 use crate::cluster::Cluster;
-use crate::forwarded_writes::{Counter, integer, without_chained_forwards};
+use crate::forwarded_writes::{Counter, UNCHAINED, integer};
 use crate::health::availability;
 use crate::members::settled;
 use crate::tiers::few_or_all;
@@ -193,10 +193,11 @@ fn a_loss_behind_the_relay_is_noticed_although_the_path_stays() {
 #[test]
 fn a_lost_write_that_a_later_one_has_overtaken_is_reported_as_not_applied() {
     for fsync_ms in [1, 60] {
-        let mut cluster = without_chained_forwards();
+        let mut cluster = settled(3);
         cluster.fsync_ms = fsync_ms;
         let [leader, follower, _] = cluster.roles();
-        let asked = ["first", "second"].map(|text| cluster.send(follower, 1, set("k", text)));
+        let asked =
+            ["first", "second"].map(|text| cluster.send(follower, UNCHAINED, set("k", text)));
         intercept(&mut cluster, |it| matches!(it, PeerMessage::Forward(_)));
         cluster.input(follower, Input::LinkLost(leader));
         assert_eq!(error(&cluster.wait_for(asked[0])).0, ErrorKind::NoLeader);

@@ -6,7 +6,6 @@ use raftcache::replica::group::{DiskUsage, Input};
 use raftcache::request::{
     Answer, Call, Command, ErrorKind, EvictionPolicy, Key, MemoryLimit, Reply, Request, Value,
 };
-use raftcache::util::format::Format;
 
 use crate::cluster::Cluster;
 use crate::collections::{call, fill};
@@ -16,18 +15,21 @@ const LIMIT_BYTES: u64 = 256 << 10;
 const RESERVE_BYTES: u64 = 64 << 10;
 const ROOMY_BYTES: u64 = 1 << 40;
 
-fn report_space(cluster: &mut Cluster, node: NodeId, bytes: u64) {
+pub fn note_space(cluster: &mut Cluster, node: NodeId, bytes: u64) {
     let mut usage = DiskUsage::default();
     usage.free_bytes = Some(bytes);
     usage.segment_bytes = 4096;
     usage.written_bytes = cluster.nodes[&node].written_bytes;
     cluster.input(node, Input::DiskUsage(Box::new(usage)));
+}
+
+fn report_space(cluster: &mut Cluster, node: NodeId, bytes: u64) {
+    note_space(cluster, node, bytes);
     cluster.run_ms(2100);
 }
 
-fn with_space(format: Format, eviction: EvictionPolicy, spaces: [u64; 3]) -> Cluster {
+fn with_space(eviction: EvictionPolicy, spaces: [u64; 3]) -> Cluster {
     let mut cluster = Cluster::with(3, |cluster| {
-        cluster.format = format;
         cluster.memory = MemoryLimit { bytes: LIMIT_BYTES, eviction };
         cluster.memory_reserve_bytes = RESERVE_BYTES;
     });
@@ -60,23 +62,21 @@ fn assert_near(bytes: u64, limit_bytes: u64) {
 }
 
 #[test]
-fn the_limit_applies_to_the_weight_until_format_7() {
-    let mut old = with_space(Format::V6, EvictionPolicy::NoEviction, [ROOMY_BYTES; 3]);
-    let old_count = add_sets(&mut old, "s", 300);
-    assert_near(size(&old).weight_bytes, LIMIT_BYTES);
+fn the_limit_applies_to_the_charge_on_roomy_volumes() {
+    let mut cluster = with_space(EvictionPolicy::NoEviction, [ROOMY_BYTES; 3]);
+    add_sets(&mut cluster, "s", 300);
+    assert_near(size(&cluster).charge_bytes, LIMIT_BYTES);
+    assert!(size(&cluster).weight_bytes > 7 * LIMIT_BYTES);
 
-    let mut new = with_space(Format::V7, EvictionPolicy::NoEviction, [ROOMY_BYTES; 3]);
-    assert!(add_sets(&mut new, "s", 300) > 7 * old_count);
-    assert_near(size(&new).charge_bytes, LIMIT_BYTES);
-    let leader = new.leader().unwrap();
-    assert!(!warnings(&mut new, leader).contains("volume"));
-    assert!(new.nodes[&leader].router.group().volume_notice().is_none());
+    let leader = cluster.leader().unwrap();
+    assert!(!warnings(&mut cluster, leader).contains("volume"));
+    assert!(cluster.nodes[&leader].router.group().volume_notice().is_none());
 }
 
 #[test]
 fn the_smallest_volume_limits_the_weight_and_a_notice_names_it() {
     for eviction in [EvictionPolicy::NoEviction, EvictionPolicy::AllKeysLru] {
-        let mut cluster = with_space(Format::V7, eviction, [ROOMY_BYTES, ROOMY_BYTES, 3 << 20]);
+        let mut cluster = with_space(eviction, [ROOMY_BYTES, ROOMY_BYTES, 3 << 20]);
         let [leader, _, small] = cluster.roles();
         let taken = add_sets(&mut cluster, "s", 150);
         cluster.run_ms(100);
@@ -97,11 +97,11 @@ fn the_smallest_volume_limits_the_weight_and_a_notice_names_it() {
 /// The status once advised more memory here, which held no further key.
 #[test]
 fn the_volume_is_named_even_if_the_memory_is_nearly_full_too() {
-    let mut roomy = with_space(Format::V7, EvictionPolicy::NoEviction, [ROOMY_BYTES; 3]);
+    let mut roomy = with_space(EvictionPolicy::NoEviction, [ROOMY_BYTES; 3]);
     let roomy_count = add_sets(&mut roomy, "s", 300);
     let space_bytes = 3 * size(&roomy).weight_bytes * 97 / 100;
 
-    let mut cluster = with_space(Format::V7, EvictionPolicy::NoEviction, [space_bytes; 3]);
+    let mut cluster = with_space(EvictionPolicy::NoEviction, [space_bytes; 3]);
     assert!(add_sets(&mut cluster, "s", 300) < roomy_count);
     assert!(size(&cluster).charge_bytes > LIMIT_BYTES * 9 / 10);
 
@@ -113,7 +113,7 @@ fn the_volume_is_named_even_if_the_memory_is_nearly_full_too() {
 
 #[test]
 fn a_volume_that_becomes_too_small_evicts_nothing_and_keeps_the_limit_from_rising() {
-    let mut cluster = with_space(Format::V7, EvictionPolicy::AllKeysLru, [3 << 20; 3]);
+    let mut cluster = with_space(EvictionPolicy::AllKeysLru, [3 << 20; 3]);
     let [leader, other, shrunk] = cluster.roles();
     add_sets(&mut cluster, "s", 100);
     let before = size(&cluster);
@@ -137,7 +137,7 @@ fn a_volume_that_becomes_too_small_evicts_nothing_and_keeps_the_limit_from_risin
 
 #[test]
 fn a_smaller_machine_does_not_lower_the_limit_for_the_weight() {
-    let mut cluster = with_space(Format::V7, EvictionPolicy::AllKeysLru, [300 << 10; 3]);
+    let mut cluster = with_space(EvictionPolicy::AllKeysLru, [300 << 10; 3]);
     add_sets(&mut cluster, "s", 25);
     let before = size(&cluster);
     assert!(before.charge_bytes < LIMIT_BYTES / 4 && before.weight_bytes > LIMIT_BYTES / 2);
@@ -152,7 +152,7 @@ fn a_smaller_machine_does_not_lower_the_limit_for_the_weight() {
 
 #[test]
 fn writes_that_unpack_their_keys_stay_within_the_hard_limit() {
-    let mut cluster = with_space(Format::V7, EvictionPolicy::NoEviction, [ROOMY_BYTES; 3]);
+    let mut cluster = with_space(EvictionPolicy::NoEviction, [ROOMY_BYTES; 3]);
     let leader = cluster.leader().unwrap();
     let count = add_sets(&mut cluster, "s", 200);
     assert_eq!(count, 200);
@@ -169,7 +169,7 @@ fn writes_that_unpack_their_keys_stay_within_the_hard_limit() {
 
 #[test]
 fn a_script_that_replaces_weight_by_memory_is_refused_in_a_full_cache() {
-    let mut cluster = with_space(Format::V7, EvictionPolicy::NoEviction, [ROOMY_BYTES; 3]);
+    let mut cluster = with_space(EvictionPolicy::NoEviction, [ROOMY_BYTES; 3]);
     let leader = cluster.leader().unwrap();
     let count = add_sets(&mut cluster, "s", 300);
 
@@ -182,26 +182,24 @@ fn a_script_that_replaces_weight_by_memory_is_refused_in_a_full_cache() {
 }
 
 #[test]
-fn a_key_of_256_kib_needs_format_7_and_a_longer_one_is_absent() {
-    for (format, most_bytes) in [(Format::V6, 64 << 10), (Format::V7, 256 << 10)] {
-        let mut cluster = Cluster::with(3, |cluster| cluster.format = format);
-        cluster.run_ms(500);
-        let [_, follower, _] = cluster.roles();
-        let mut ask = |request| cluster.call(follower, 1, request);
-        let longest = "k".repeat(most_bytes);
-        let too_long = longest.clone() + "k";
+fn a_key_of_256_kib_is_stored_and_a_longer_one_is_absent() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_ms(500);
+    let [_, follower, _] = cluster.roles();
+    let mut ask = |request| cluster.call(follower, 1, request);
+    let longest = "k".repeat(256 << 10);
+    let too_long = longest.clone() + "k";
 
-        let reply = ask(set(&longest, "v"));
-        assert!(is_stored(&reply), "{format:?}: {reply:?}");
-        for write in [set(&too_long, "v"), call(&format!("LMOVE a {too_long} LEFT LEFT"))] {
-            assert!(matches!(ask(write), Reply::Error(ErrorKind::Invalid, _)));
-        }
-        for (request, answer) in [
-            (get(&too_long), Answer::Item(None)),
-            (Request::run(Command::Delete(Key::new(too_long.clone()))), Answer::Integer(0)),
-            (call(&format!("HDEL {too_long} field")), Answer::Value(Value::Integer(0))),
-        ] {
-            assert_eq!(ask(request), Reply::Answers(vec![answer]));
-        }
+    let reply = ask(set(&longest, "v"));
+    assert!(is_stored(&reply), "{reply:?}");
+    for write in [set(&too_long, "v"), call(&format!("LMOVE a {too_long} LEFT LEFT"))] {
+        assert!(matches!(ask(write), Reply::Error(ErrorKind::Invalid, _)));
+    }
+    for (request, answer) in [
+        (get(&too_long), Answer::Item(None)),
+        (Request::run(Command::Delete(Key::new(too_long.clone()))), Answer::Integer(0)),
+        (call(&format!("HDEL {too_long} field")), Answer::Value(Value::Integer(0))),
+    ] {
+        assert_eq!(ask(request), Reply::Answers(vec![answer]));
     }
 }

@@ -638,7 +638,7 @@ fn comparisons_of_formats_are_found() {
     ] {
         assert!(compares_format(line), "{line}");
     }
-    for line in ["since: Format::V7 => Query(find)", "if format >= Format::FLOOR {"] {
+    for line in ["since: Format::V8 => Query(find)", "if format >= Format::FLOOR {"] {
         assert!(!compares_format(line), "{line}");
     }
 }

@@ -122,7 +122,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::RefusalDespiteOpenLinks, "replicas", "a_refusal_counts_only"),
     (Mutant::OwnModeShortensPromise, "replicas", "while_the_lease_holds"),
     (Mutant::LeaseWithoutPromises, "replicas", "while_the_lease_holds"),
-    (Mutant::NoPromisesInOldFormat, "replicas", "may_run_the_previous_release"),
+    (Mutant::VolumeReportedBeforeRaise, "replicas", "reports_its_volume_only"),
     (Mutant::LeaseFromAnswer, "raft", "stories"),
     (Mutant::LeaseOutlivesPromise, "raft", "stories"),
     (Mutant::LeaseAfterTimeoutNow, "raft", "stories"),

@@ -1,8 +1,7 @@
 //! Two rules on order that linearizability doesn't demand, but on which applications rely.
 //!
 //! *No holes:* a client keeps sending SETs on one connection, and begins a new pipeline after each error.
-//! If a SET is refused for lack of a leader, no later one of its pipeline takes effect. In format 6, a SET
-//! that was forwarded is exempt, because a link can lose it and deliver the next.
+//! If a SET is refused for lack of a leader, no later one of its pipeline takes effect.
 //!
 //! *No overtaking:* once a node has appended or forwarded a SET, another client deletes that key at
 //! the same node. If the SET takes effect, the DEL must not be answered before it without an entry.
@@ -13,7 +12,6 @@ use raftcache::fsm::{Action, Proposal};
 use raftcache::raft::{Entry, Message, Payload};
 use raftcache::replica::group::{Effects, PeerMessage, Ticket};
 use raftcache::request::{Answer, Batch, Command, ErrorKind, Key, Reply, Request};
-use raftcache::util::format::Feature;
 use rand::RngExt;
 
 use super::collections::input_for;
@@ -28,8 +26,6 @@ const FIRST_CONNECTION: u64 = 1 << 55;
 struct Pipelined {
     /// The number of the first SET of its pipeline.
     first_of_pipeline: u64,
-    /// Whether it was forwarded in format 6.
-    is_exempt: bool,
     /// An earlier SET that was refused while this one was in the node.
     follows_hole: Option<u64>,
 }
@@ -87,19 +83,6 @@ impl Order {
         race.delete.is_none().then(|| key.clone())
     }
 
-    fn exempt(&mut self, connection: u64, batch: &Batch) {
-        for command in &batch.commands {
-            let Command::Set { value, .. } = command else { continue };
-            let Some(number) = str::from_utf8(value).ok().and_then(|text| text.parse().ok()) else {
-                continue;
-            };
-            let ticket = Ticket { connection, number };
-            if let Some(set) = self.pipelined.get_mut(&ticket) {
-                set.is_exempt = true;
-            }
-        }
-    }
-
     /// Checks the replies of one turn. Returns the number of writes that were refused behind a hole.
     fn check_replies(&mut self, replies: &[(Ticket, Reply)]) -> usize {
         let mut refused_later = 0;
@@ -120,7 +103,7 @@ impl Order {
                 continue;
             };
             self.first_of_pipeline.remove(&ticket.connection);
-            if *kind != ErrorKind::NoLeader || set.is_exempt {
+            if *kind != ErrorKind::NoLeader {
                 continue;
             }
 
@@ -213,17 +196,11 @@ impl World {
             return;
         }
 
-        let process = self.machines[machine].process.as_ref().expect("it has taken the turn");
-        let is_chained = process.router.group().fsm().format().has(Feature::ChainedForwards);
-
         let mut commands = Vec::new();
         for (_, message) in &effects.messages {
             let message = if let PeerMessage::PassOn(_, inner) = message { inner } else { message };
             let PeerMessage::Forward(forward) = message else { continue };
             let Request::Run { batch, .. } = &forward.request else { continue };
-            if !is_chained {
-                self.order.exempt(forward.connection, batch);
-            }
             commands.extend(batch.commands.iter().cloned());
         }
         commands.extend(commands_in(effects.write.iter().flat_map(|write| &write.entries)));

@@ -1,5 +1,5 @@
-//! The directories of simulated clusters in the formats below the floor. Version 0.8 has recorded
-//! them, and this version can't make new ones.
+//! The directories of simulated clusters in the formats below the floor. Version 0.9 has recorded
+//! those of format 6, and version 0.8 the others. This version can't make new ones.
 //!
 //! Each cluster has data of all kinds that its format has, in a snapshot and in the log after it,
 //! and was killed under load. Except in the recording with shards, each node has another tail: a
@@ -56,12 +56,13 @@ pub struct Recording {
     pub shards: usize,
 }
 
-pub const OF_EACH_FORMAT: [Recording; 5] = [
+pub const OF_EACH_FORMAT: [Recording; 6] = [
     Recording { name: "format-1", format: Format::V1, shards: 1 },
     Recording { name: "format-2", format: Format::V2, shards: 1 },
     Recording { name: "format-3", format: Format::V3, shards: 1 },
     Recording { name: "format-4", format: Format::V4, shards: 1 },
     Recording { name: "format-5", format: Format::V5, shards: 1 },
+    Recording { name: "format-6", format: Format::V6, shards: 1 },
 ];
 
 /// After two interrupted upgrades, two nodes have different node keys, and the third has none.

@@ -11,7 +11,6 @@ use raftcache::acl::{AuthContext, Calls};
 use raftcache::protocol::resp::find_declaration;
 use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{Answer, Batch, Command, Consistency, Guard, Key, Reply, Request};
-use raftcache::util::format::Feature;
 use rand::RngExt;
 
 use super::collections::{call, input_for, script};
@@ -106,14 +105,11 @@ impl World {
         self.send_as_watcher(client, Step::Watch, batch, calls, Consistency::Linearizable);
     }
 
-    /// Connects to any node. In format 6, the leader doesn't check the watches of other nodes.
+    /// Connects to any node.
     fn new_watcher(&mut self) -> Option<Client> {
         let machine = self.enter_any_machine();
         let process = self.machines[machine].process.as_ref()?;
         let epoch = process.epoch;
-        if !process.router.group().fsm().format().has(Feature::WatchesAtLeader) {
-            return None;
-        }
         Some(Client {
             connection: FIRST_CONNECTION + self.next_number(),
             machine,

@@ -206,11 +206,11 @@ impl Fake {
             (Request::Version, _) => {
                 let format = state.format;
                 state.format = state.next_format.take().unwrap_or(format);
-                let program = Program { version: "0.9.7".to_owned(), reads: Format(7) };
+                let program = Program { version: "0.9.7".to_owned(), reads: Format::NEWEST };
                 Reply::Version(Box::new(Version { program, format }))
             }
             (Request::Upgrade { .. }, _) => {
-                Reply::Upgrade(Upgrade { from: state.format, to: Format(7) })
+                Reply::Upgrade(Upgrade { from: state.format, to: Format::NEWEST })
             }
             (Request::Login { .. }, Mode::RefuseLogins) => {
                 Reply::Error(ErrorKind::WrongPassword, "wrong".to_owned())

@@ -6,9 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::builder::{FalseyValueParser, OsStringValueParser, StyledStr, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{
-    Arg, ArgMatches, Args as Group, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
-};
+use clap::{Args as Group, CommandFactory, Parser, Subcommand, ValueEnum};
 use raftcache::client::Trust;
 use raftcache::request::operation;
 use raftcache::server::config::variables;
@@ -277,8 +275,12 @@ pub enum Command {
         #[arg(long)]
         version: Option<u64>,
     },
-    #[command(flatten)]
-    Operation(Words),
+    /// Adds to a number within bounds, and sets its TTL
+    #[command(after_help = "Put -- before a key that begins with a dash.")]
+    Increx {
+        #[arg(help = operation::USAGE, allow_negative_numbers = true, value_parser = raw_bytes())]
+        args: Vec<Bytes>,
+    },
     /// Run any command of Redis; `call` is optional: hset user:1 name Ada
     ///
     /// `command list` names the commands. After the first argument, a word with one dash is data,
@@ -429,44 +431,6 @@ pub enum TlsPolicy {
     Require,
     /// Accept nodes with and without a certificate
     Allow,
-}
-
-/// The name and the arguments of a command that [`operation`] declares. Each is a subcommand.
-#[derive(Debug)]
-pub struct Words(pub Vec<Bytes>);
-
-impl Subcommand for Words {
-    fn augment_subcommands(parent: clap::Command) -> clap::Command {
-        parent.subcommands(operation::definitions().map(|definition| {
-            let words = Arg::new("ARGS").num_args(0..).allow_negative_numbers(true);
-            clap::Command::new(definition.declaration.name)
-                .about(definition.declaration.summary.trim_end_matches('.'))
-                .after_help("Put -- before a key that begins with a dash.")
-                .arg(words.value_parser(raw_bytes()).help(definition.usage))
-        }))
-    }
-
-    fn augment_subcommands_for_update(parent: clap::Command) -> clap::Command {
-        Self::augment_subcommands(parent)
-    }
-
-    fn has_subcommand(name: &str) -> bool {
-        operation::find(name.as_bytes()).is_some()
-    }
-}
-
-impl FromArgMatches for Words {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let missing = || clap::Error::new(ErrorKind::MissingSubcommand);
-        let (name, matches) = matches.subcommand().ok_or_else(missing)?;
-        let arguments = matches.get_many::<Bytes>("ARGS").into_iter().flatten().cloned();
-        Ok(Self([name.to_owned().into()].into_iter().chain(arguments).collect()))
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        *self = Self::from_arg_matches(matches)?;
-        Ok(())
-    }
 }
 
 #[derive(Debug, Clone, Group)]

@@ -13,7 +13,7 @@ use raftcache::request::{
 };
 use serde_json::{Value, json};
 
-use crate::args::{Command, Options, Output, TlsPolicy, Words};
+use crate::args::{Command, Options, Output, TlsPolicy};
 use crate::failover::KnownMembers;
 use crate::output::{self, Shown, item_json};
 use crate::{
@@ -272,9 +272,10 @@ impl Session {
                 let value = across::run_call(self, &words, consistency(stale)).await?;
                 Ok(Shown::result(&value).exiting(u8::from(value == request::Value::Null)))
             }
-            Command::Operation(Words(words)) => {
-                let words = self.with_keys(words)?;
-                let usage = |why| Failure::Usage(format!("{why}; see {} --help", text(&words[0])));
+            Command::Increx { mut args } => {
+                args.insert(0, "increx".into());
+                let words = self.with_keys(args)?;
+                let usage = |why| Failure::Usage(format!("{why}; see increx --help"));
                 let operation = Operation::parse(self.options.db, &words).map_err(usage)?;
                 Ok(Shown::result(&self.client.run_operation(operation).await?))
             }

@@ -51,7 +51,6 @@ use indicatif::{ProgressBar, ProgressStyle};
 use raftcache::client::Error;
 use raftcache::request::call::ImportMode;
 use raftcache::request::shards::{Map, Shard};
-use raftcache::util::format::Format;
 use serde_json::json;
 
 use crate::across;
@@ -191,14 +190,12 @@ pub async fn run(session: &mut Session, plan: &Import) -> Outcome {
         check_floor(&mut client_of(&session.options, shard)).await?;
     }
 
-    // If the cluster doesn't tell its format, it still refuses what it can't store.
-    let format = session.client.version().await.map_or(Format::NEWEST, |version| version.format);
     let options = &session.options;
     let addresses =
         options.addr.iter().cloned().chain(members.into_iter().map(|member| member.client_address));
     let style = ProgressStyle::with_template("{spinner} {bytes} {wide_bar} {msg}");
     let progress = ProgressBar::no_length().with_style(style.expect("the template is valid"));
-    let writer = Writer::new(Target::new(options, addresses.collect()), format, progress.clone());
+    let writer = Writer::new(Target::new(options, addresses.collect()), progress.clone());
 
     let job = Job { plan, options, shards, is_paused, writer };
     let outcome = crate::backup::on_own_thread(|| job.run());

@@ -44,7 +44,7 @@ impl Shown {
         Self { table, raw: item.value.to_vec(), json, exit: 0 }
     }
 
-    /// The reply of an operation. If that is a single value, raw output is exactly its bytes.
+    /// The reply of a Redis command. If that is a single value, raw output is exactly its bytes.
     pub fn result(value: &request::Value) -> Self {
         let raw = match value {
             request::Value::Bytes(bytes) => bytes.to_vec(),
@@ -108,7 +108,7 @@ impl Shown {
     }
 }
 
-/// A line for each number or text in the reply of an operation. `null` stands for an absent one.
+/// A line for each number or text in the reply of a Redis command. `null` stands for an absent one.
 fn lines(value: &request::Value, null: &str) -> Vec<u8> {
     match (value, value.text()) {
         (request::Value::Null, _) => format!("{null}\n").into(),

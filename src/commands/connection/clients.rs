@@ -24,7 +24,6 @@ use crate::request::syntax::{CommandError, SYNTAX};
 use crate::types::Unblock;
 use crate::types::commands;
 use crate::util::encoding::parse_i64;
-use crate::util::format::Feature;
 
 /// CLIENT KILL keeps this much of an address. No client's address is as long, so none matches a longer one.
 const ADDRESS_BYTES: usize = 128;
@@ -66,7 +65,7 @@ commands! {
         let length = parse_timeout(call, 2)?;
         call.node.pause(Some(Pause { length, writes_only }));
         let command = ClientCommand::Pause { length_ms: length.as_millis() as u64, writes_only };
-        continue_elsewhere(call, ExecutedHere { command, count: 0, write: write_ok })
+        continue_elsewhere(ExecutedHere { command, count: 0, write: write_ok })
     };
     /// Unblocks a client that waits in a blocking command.
     "CLIENT UNBLOCK client-id [TIMEOUT | ERROR]"
@@ -84,14 +83,14 @@ commands! {
             return call.reply(|out| out.integer(was_blocked.into()));
         }
         let command = ClientCommand::Unblock { id, as_error: how == Unblock::Error };
-        continue_elsewhere(call, ExecutedHere { command, count: 0, write: write_count })
+        continue_elsewhere(ExecutedHere { command, count: 0, write: write_count })
     };
     /// Ends CLIENT PAUSE.
     "CLIENT UNPAUSE"
     "client|unpause" 2 [LOCAL AT_EXEC NO_SCRIPT] [Admin Connection] => |call| {
         call.node.pause(None);
         let command = ClientCommand::Unpause;
-        continue_elsewhere(call, ExecutedHere { command, count: 0, write: write_ok })
+        continue_elsewhere(ExecutedHere { command, count: 0, write: write_ok })
     };
 }
 
@@ -244,14 +243,11 @@ fn client_kill(call: &mut Invocation<'_>) -> PlanResult {
     if is_found {
         return call.reply(|out| write(count, out));
     }
-    continue_elsewhere(call, ExecutedHere { command: ClientCommand::Kill(filter), count, write })
+    continue_elsewhere(ExecutedHere { command: ClientCommand::Kill(filter), count, write })
 }
 
 /// Plans the rest of a command that this node has executed: the other nodes execute it too.
-fn continue_elsewhere(call: &Invocation<'_>, executed: ExecutedHere) -> PlanResult {
-    if !call.node.node_settings().format.has(Feature::ClientCommandsEverywhere) {
-        return call.reply(|out| (executed.write)(executed.count, out));
-    }
+fn continue_elsewhere(executed: ExecutedHere) -> PlanResult {
     let request = Order::ForClientsElsewhere(executed.command.clone()).into();
     Ok(Plan::Request((request, Continuation::OtherNodes(Box::new(executed)))))
 }

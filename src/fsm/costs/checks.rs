@@ -3,12 +3,10 @@
 use super::forecast;
 use super::growth::Growth;
 use crate::fsm::entries::command::Action;
-use crate::fsm::entries::limits::{FORMAT_6_KEY_BYTES, Limits};
 use crate::fsm::execution::answer_size;
 use crate::fsm::execution::view::View;
 use crate::fsm::state::Fsm;
 use crate::request::{Batch, Reply};
-use crate::util::format::Feature;
 
 impl Fsm {
     /// Whether a write that may add `growth_bytes` stays within the memory limit, if writes that
@@ -34,11 +32,7 @@ impl Fsm {
     /// the client, whose request fails with `ErrorKind::Invalid`. Entries of the log are not
     /// checked again.
     pub fn check(&self, batch: &Batch) -> Result<(), String> {
-        if self.format.has(Feature::LongKeys) {
-            return self.limits.check(batch);
-        }
-        let key_bytes = self.limits.key_bytes.min(FORMAT_6_KEY_BYTES);
-        Limits { key_bytes, ..self.limits.clone() }.check(batch)
+        self.limits.check(batch)
     }
 
     /// Returns the error for a batch whose answers would exceed a limit if it were applied now.

@@ -16,7 +16,8 @@ use crate::fsm::execution::edit::WHOLE_STRING_BYTES;
 use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::fsm::state::Fsm;
 use crate::request::answer::ANSWER_BYTES;
-use crate::request::{Command, DATABASES, Expiry, Key, Verb};
+use crate::request::operation::NUMBER_BYTES;
+use crate::request::{Command, DATABASES, Expiry, Key, Operation, Verb};
 use crate::types::base::args::most_positions;
 
 /// The memory that a command without nested ones adds, as if all of its keys were new.
@@ -35,10 +36,9 @@ pub(super) fn growth_of(command: &Command) -> u64 {
         Command::Copy { to, .. } => OVERHEAD_BYTES + to.name.len() as u64,
         // The difference between the lengths of both names.
         Command::Rename { from, to, .. } => to.name.len().saturating_sub(from.name.len()) as u64,
-        Command::Operation(operation) => operation.growth_bytes().map_or(0, |bytes| {
-            let written = operation.accesses().filter(|(_, access)| access.writes());
-            bytes + written.map(|(key, _)| OVERHEAD_BYTES + key.name.len() as u64).sum::<u64>()
-        }),
+        Command::Operation(Operation { key, .. }) => {
+            OVERHEAD_BYTES + key.name.len() as u64 + NUMBER_BYTES
+        }
         Command::Many(many) if many.verb() == Verb::Set => {
             OVERHEAD_BYTES * many.count() as u64 + many.content_bytes() as u64
         }
@@ -88,11 +88,9 @@ impl KeySizes {
                     source.likely_bytes.saturating_sub(self.of(store, to).likely_bytes);
                 self.note_replacement(to, source.most, Addition { likely_bytes, ..expected });
             }
-            Command::Operation(operation) if operation.is_write() => {
+            Command::Operation(Operation { key, .. }) => {
                 let added = Addition { bytes, string_bytes: bytes, ..expected };
-                for key in operation.keys() {
-                    self.note(key, SizeChange { added, ..SizeChange::default() });
-                }
+                self.note(key, SizeChange { added, ..SizeChange::default() });
             }
             // There are too many keys to note each, so any key may now have the longest value.
             Command::Many(many) if many.verb() == Verb::Set => {
@@ -149,12 +147,10 @@ impl Forecast {
                 // The copy of a tree shares its rows, but removing them again is work.
                 sum.cost.work_bytes += likely_bytes;
             }
-            Command::Operation(operation) if operation.is_write() => {
+            Command::Operation(Operation { key, .. }) => {
                 let reserve = if likely_bytes > 0 { Reserve::None } else { Reserve::Whole };
-                for key in operation.keys() {
-                    sum.add(by_args, reserve);
-                    sum.cost.work_bytes += self.size(fsm, key).likely_string_bytes();
-                }
+                sum.add(by_args, reserve);
+                sum.cost.work_bytes += self.size(fsm, key).likely_string_bytes();
             }
             Command::Many(many) => {
                 sum.cost.work_bytes += (many.count() * COMMAND_COST_BYTES) as u64;
@@ -170,7 +166,6 @@ impl Forecast {
             | Command::Deadline(_)
             | Command::Count { .. }
             | Command::CountExpiring { .. }
-            | Command::Operation(_)
             | Command::Delete(_) => {}
             Command::Clear { db } => sum.cost.work_bytes += clearing_bytes(fsm, *db),
             Command::Scan { .. } | Command::ScanKind { .. } | Command::RandomKey { .. } => {
@@ -225,16 +220,13 @@ impl<'a> Demand<'a> {
                 self.reset_one_time_costs(from);
                 self.reset_one_time_costs(to);
             }
-            Command::Operation(operation) => {
-                let value_bytes: u64 =
-                    operation.keys().iter().map(|key| keys.string_bytes(key)).sum();
-                let grown_bytes = value_bytes + operation.growth_bytes().unwrap_or(0);
+            Command::Operation(Operation { key, .. }) => {
+                let value_bytes = keys.string_bytes(key);
+                let grown_bytes = value_bytes + NUMBER_BYTES;
                 self.is_unbounded |= grown_bytes > GROWN_VALUE_BYTES as u64;
-                self.altered_bytes += grown_bytes * operation.keys().len() as u64;
+                self.altered_bytes += grown_bytes;
                 self.answer_bytes += value_bytes + SHORT_REPLY_BYTES;
-                for key in operation.keys() {
-                    self.reset_one_time_costs(key);
-                }
+                self.reset_one_time_costs(key);
             }
             Command::Many(many) if many.verb() == Verb::Get => {
                 for read in Command::all_of(many) {

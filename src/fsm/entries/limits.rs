@@ -5,9 +5,6 @@ use crate::request::{Batch, Command, Condition, DATABASES, Key, MAX_PARTS, Many,
 use crate::types::Flags;
 pub use crate::types::base::key::{GROWN_VALUE_BYTES, KEY_BYTES};
 
-/// The longest key that version 0.8 stores, and so a cluster in format 6.
-pub const FORMAT_6_KEY_BYTES: usize = 64 << 10;
-
 /// The maximum number of keys that a `Scan` looks at, whatever it asks for. It continues to the end
 /// of the leaf in which it reaches this number. A part of the log's format, because entries with
 /// writes can contain scans.
@@ -32,7 +29,7 @@ pub const PATTERN_BYTES: usize = 1 << 10;
 /// nodes may differ in them. The limits on sessions must be the same on all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// The maximum length of the name of a key that a command may store. Format 6 allows less.
+    /// The maximum length of the name of a key that a command may store.
     pub key_bytes: usize,
     /// The maximum length of a value.
     pub value_bytes: usize,

@@ -16,9 +16,10 @@ use crate::fsm::entries::command::DECIMAL_BYTES;
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
 use crate::request::answer::ANSWER_BYTES;
 use crate::request::command::offsets_between;
-use crate::request::{Batch, Category, Command, Key, Verb};
+use crate::request::operation::NUMBER_BYTES;
+use crate::request::{Batch, Category, Command, Key, Operation, Verb};
 
-/// The most that an operation answers besides the values of its keys, such as an error.
+/// The most that INCREX answers besides the value of its key, such as an error.
 const OPERATION_BYTES: usize = 256;
 
 /// The size that is counted for a scan: ten thousand names of more than 150 bytes.
@@ -36,9 +37,7 @@ pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
     let most_bytes = |step: &Command| match step {
         Command::Get(_) => GROWN_VALUE_BYTES,
         Command::Peek { .. } => GROWN_VALUE_BYTES + 2 * ANSWER_BYTES,
-        Command::Operation(operation) => {
-            operation.keys().len() * GROWN_VALUE_BYTES + OPERATION_BYTES
-        }
+        Command::Operation(_) => GROWN_VALUE_BYTES + OPERATION_BYTES,
         Command::Many(many) if many.verb() == Verb::Get => {
             many.count() * (ANSWER_BYTES + GROWN_VALUE_BYTES)
         }
@@ -97,12 +96,9 @@ impl LargestSizes<'_> {
                 return 2 * ANSWER_BYTES + if is_from_start { part_bytes } else { self.of(key) };
             }
             Command::Scan { .. } | Command::ScanKind { .. } => return SCAN_BYTES,
-            Command::Operation(operation) => {
-                let bytes: usize = operation.keys().iter().map(|key| self.of(key)).sum();
-                let grown = bytes + operation.growth_bytes().unwrap_or(0) as usize;
-                for key in operation.keys() {
-                    self.raise(key, grown);
-                }
+            Command::Operation(Operation { key, .. }) => {
+                let bytes = self.of(key);
+                self.raise(key, bytes + NUMBER_BYTES as usize);
                 return bytes + OPERATION_BYTES;
             }
             Command::Many(many) if many.verb() == Verb::Get => {

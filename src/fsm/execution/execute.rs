@@ -352,11 +352,8 @@ impl<'a> Execution<'a> {
 
     /// Begins or continues a command. Returns `None` if it pauses; a failure is an answer.
     fn execute(&mut self, command: &Command) -> Option<Answer> {
-        // An operation counts towards the entry's limit on work even if it only reads.
-        if !matches!(command, Command::Operation(_))
-            && let view = self.view()
-            && let Some(answer) = view.read(command)
-        {
+        let view = self.view();
+        if let Some(answer) = view.read(command) {
             self.work_bytes += view.scanned_bytes.get() + command.work() * COMMAND_COST_BYTES;
             // The scan of a dry run also goes through all opened keys.
             if let (Some(beneath), Answer::Names { .. }) = (self.beneath, &answer) {

@@ -12,7 +12,7 @@
 //! | [`job`] | a long call with its keys, for a worker thread |
 //! | [`execute`] | running a batch, with pauses; the plain writes |
 //! | [`edit`] | the writes that change a string in place, or move a value |
-//! | [`operation`] | the commands that `request::operation` declares |
+//! | [`operation`] | INCREX |
 //! | [`call`] | the commands of the value types |
 //! | `notify` | keyspace notifications |
 //! | `import` | the transactions of `cachecli import`, and the grace period of the keys that it follows |

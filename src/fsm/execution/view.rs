@@ -178,9 +178,6 @@ impl<'a> View<'a> {
             }
             Command::CountExpiring { db } => count(self.store.count_expiring(*db, self.now_ms)),
             Command::Count { db } => count(self.store.count_live(*db, self.now_ms)),
-            Command::Operation(operation) if !operation.is_write() => {
-                self.read_operation(operation)
-            }
             _ => return None,
         })
     }

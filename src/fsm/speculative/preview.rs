@@ -36,7 +36,6 @@ use crate::fsm::state::Fsm;
 use crate::request::{Batch, Command, Condition, Expected, Guard, Key, MAX_PARTS, Reply};
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::scripts;
-use crate::util::format::Feature;
 
 /// The speculative state is rebuilt after this many entries. Otherwise it would come to hold a
 /// second copy of a busy collection.
@@ -355,7 +354,7 @@ impl SpeculativeState {
         let reply = execution.run(batch);
         let Execution { mut progress, work_bytes, .. } = execution;
 
-        let added_bytes = self.count_changes(fsm, before, work_bytes);
+        let added_bytes = self.count_changes(before, work_bytes);
         if added_bytes < 0 {
             self.changes.freed_bytes += added_bytes.abs();
         }
@@ -389,14 +388,11 @@ impl SpeculativeState {
     }
 
     /// Counts the work of the last commands, and the size that they have added. Returns the added weight.
-    fn count_changes(&mut self, fsm: &Fsm, before: Footprint, work_bytes: usize) -> i64 {
+    fn count_changes(&mut self, before: Footprint, work_bytes: usize) -> i64 {
         let after = self.store.size();
         let added_bytes = after.weight_bytes as i64 - before.weight_bytes as i64;
         self.changes.added_weight_bytes += added_bytes;
-        if fsm.format.has(Feature::ChargedMemory) {
-            self.changes.added_charge_bytes +=
-                after.charge_bytes as i64 - before.charge_bytes as i64;
-        }
+        self.changes.added_charge_bytes += after.charge_bytes as i64 - before.charge_bytes as i64;
         self.changes.peak_bytes = self.changes.peak_bytes.max(self.changes.growth_bytes());
         self.changes.work_bytes += work_bytes;
         added_bytes

@@ -4,9 +4,7 @@
 use super::*;
 use crate::fsm::costs::growth::growth_bytes;
 use crate::fsm::data::item;
-use crate::request::declaration::{Access, Category, Declaration};
-use crate::request::operation::{self, Definition, Functions, ValueType};
-use crate::request::{Operation, Ttl, Value};
+use crate::request::{Operation, Ttl, Value, operation};
 
 fn parse(line: &'static str) -> Command {
     let args: Vec<_> = line.split(' ').map(Bytes::from).collect();
@@ -58,73 +56,10 @@ fn an_entry_with_an_unknown_operation_is_unreadable() {
 }
 
 #[test]
-fn limits_and_growth_follow_from_the_definition() {
+fn increx_counts_for_the_limits_and_the_growth() {
     let batch = Batch::of(parse("INCREX key"));
     assert_eq!(growth_bytes(&batch), item::OVERHEAD_BYTES + 3 + 40);
     assert!(Limits { key_bytes: 2, ..Limits::default() }.check(&batch).is_err());
     let nested = Batch::of(Command::Chain { tests: vec![], then: batch.commands });
     assert!(Limits::default().check(&nested).is_err());
-}
-
-const LENGTH: Definition = Definition {
-    declaration: Declaration {
-        name: "length",
-        arity: -2,
-        categories: &[Category::Read],
-        keys: &[Access::READ.rest(1, 1)],
-        summary: "Returns the length of the first value.",
-    },
-    usage: "KEY…",
-    id: (ValueType::String, 255),
-    scans_values: true,
-    code: &Functions {
-        parse: |_| Ok(()),
-        growth_bytes: None,
-        apply: |(), scope| Ok(Value::Integer(scope.value(0).unwrap_or_default().len() as i64)),
-    },
-};
-
-/// Deletes the first key, and doubles the value of the second.
-const DOUBLE: Definition = Definition {
-    declaration: Declaration { categories: &[Category::Write], ..LENGTH.declaration },
-    code: &Functions {
-        parse: |_| Ok(()),
-        growth_bytes: None,
-        apply: |(), scope| {
-            scope.delete(0);
-            scope.set(1, scope.value(1).ok_or("ERR no such key")?.repeat(2), None);
-            Ok(Value::Null)
-        },
-    },
-    ..LENGTH
-};
-
-fn call(definition: &'static Definition, names: &[&str]) -> Command {
-    let keys = names.iter().map(|name| key(name)).collect();
-    Command::Operation(Operation::new(definition, keys, Bytes::new()).unwrap())
-}
-
-fn has_failed(answer: &Answer, reason: &str) -> bool {
-    matches!(answer, Answer::Value(Value::Error(text)) if text.contains(reason))
-}
-
-#[test]
-fn an_operation_that_fails_changes_nothing() {
-    let mut node = Node::new();
-    node.run(0, Command::set(key("a"), "1"));
-    assert!(has_failed(&node.run(0, call(&DOUBLE, &["a", "b"])), "no such key"));
-    node.run(0, Command::set(key("b"), vec![0; 9 << 20]));
-    assert!(has_failed(&node.run(0, call(&DOUBLE, &["a", "b"])), "maximum allowed size"));
-    node.run(0, call(&DOUBLE, &["b", "a"]));
-    assert_eq!((node.value("a"), node.value("b")), (Some("11".into()), None));
-}
-
-#[test]
-fn an_operation_that_reads_needs_no_entry_but_its_work_is_limited() {
-    let mut node = Node::new();
-    node.run(0, Command::set(key("k"), vec![0; 1 << 20]));
-    assert_eq!(node.ask(0, call(&LENGTH, &["k"])), Answer::Value(Value::Integer(1 << 20)));
-    assert!(!has_failed(&node.ask(0, call(&LENGTH, &["k"; 64])), "too much work"));
-    assert!(has_failed(&node.run(0, call(&LENGTH, &["k"; 65])), "too much work"));
-    assert!(has_failed(&node.ask(0, call(&LENGTH, &["k"; 65])), "too much work"));
 }

@@ -298,5 +298,5 @@ fn the_state_hash_does_not_change() {
     let session = node.open(110);
     node.retry(120, session, 1, increment("a", 1));
     assert_eq!(node.fsm.state_hash(7), 0xa083_5fef_2311_f6c3);
-    assert_eq!(node.fsm.memory_bytes(), 5506);
+    assert_eq!(node.fsm.size().weight_bytes, 5506);
 }

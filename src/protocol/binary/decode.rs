@@ -116,7 +116,7 @@
 //!
 //! - An unknown type or number, or keys or arguments that don't suit the command, get status 2 for the
 //!   whole request. The connection stays open.
-//! - An operation can be a command of a BATCH. One that writes can be STAMPED, and keeps its consistency field.
+//! - An operation can be a command of a BATCH. It can be STAMPED, and keeps its consistency field.
 //!   Its reply is a result, as for CALL.
 //! - Only the Rust client sends operations: `Client::run_operation`.
 
@@ -452,7 +452,7 @@ impl Fields<'_> {
             let opcode = fields.reader.u8()?;
             let command = fields.command(opcode)?;
 
-            // Each operation has a list of keys, and the limit is on all of them together.
+            // Each call has a list of keys, and the limit is on all of them together.
             parts += command.parts();
             Limits::check("count", parts, fields.limits.batch_commands)?;
             Ok(command)

@@ -12,7 +12,7 @@ use super::{
 use crate::protocol::calls::Standalone;
 use crate::protocol::{Limits, ProtocolError};
 use crate::request::security::MAX_PASSWORD_BYTES;
-use crate::request::{Batch, Command, Condition, Consistency, Expiry, Key, Request};
+use crate::request::{Batch, Command, Condition, Consistency, Expiry, Key, Request, operation};
 use crate::util::encoding::{Wire, put_bytes};
 
 /// Appends a request in the extended form. Returns what is needed to decode its reply. After an
@@ -268,13 +268,11 @@ impl FrameWriter<'_> {
                 self.args(call.args().from(0))?;
             }
             Command::Operation(operation) => {
-                let (value_type, number) = operation.definition().encoded_id();
+                let (value_type, number) = operation::ID;
                 self.output.put_slice(&[value_type, number]);
-                self.count(operation.keys().len())?;
-                for key in operation.keys() {
-                    self.key(key)?;
-                }
-                self.value(operation.arguments())?;
+                self.count(1)?;
+                self.key(&operation.key)?;
+                self.value(&operation.encoded_options())?;
             }
             _ => return Err(ProtocolError::Unspoken),
         }

@@ -66,8 +66,7 @@ pub fn pair(key: &str, value: &str) -> Value {
 /// The document of `/v1/commands`.
 pub fn commands() -> Value {
     let describe = |command: &Declaration| {
-        let usage =
-            operation::find(command.name.as_bytes()).map_or("", |definition| definition.usage);
+        let usage = if *command == operation::DECLARATION { operation::USAGE } else { "" };
         json!({ "name": command.name, "usage": usage, "summary": command.summary })
     };
     let offered = table::ALL.iter().filter(|spec| !spec.has(Flags::NEEDS_RESP));

@@ -33,7 +33,6 @@ use crate::raft::{EntryId, Message, NodeId, Raft, Ready, Role, Term, Time};
 use crate::request::event::Event;
 use crate::request::shards::FIRST_NAME;
 use crate::request::{ErrorKind, Reply};
-use crate::util::format::Feature;
 
 /// After FLUSHALL or FLUSHDB, a turn frees the memory of this many deleted keys.
 const RECLAIM_KEYS_PER_TURN: usize = 256;
@@ -423,9 +422,6 @@ impl Group {
 
         if let Some(timeout) = core.fsm.election_timeout() {
             core.raft.set_election_timeout(now, timeout.duration());
-        }
-        if core.fsm.format().has(Feature::PatientFollowers) {
-            core.raft.rely_on_patience();
         }
     }
 

@@ -170,7 +170,7 @@ pub struct MemoryReport {
     pub flags: MemoryValues,
     /// The largest data set that its machine can hold, in bytes.
     pub machine_bytes: u64,
-    /// The largest weight that its volume holds, or 0 while that is unknown, and before format 7.
+    /// The largest weight that its volume holds, or 0 while that is unknown.
     pub volume_bytes: u64,
 }
 
@@ -198,13 +198,6 @@ pub struct Forward {
     pub connection: u64,
     /// The request itself.
     pub request: Request,
-    /// `None` from a node of version 0.8 that has just joined, and has applied no format yet.
-    pub author: Option<Author>,
-}
-
-/// What a forwarded request tells about its client and its sender.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Author {
     /// The client and its commands.
     pub auth: AuthContext,
     /// The process instance of the sender. The entry of a write has to name it.
@@ -213,7 +206,7 @@ pub struct Author {
     /// below the first request that still waits, unless the deadline of a later write has passed.
     pub ended_id: u64,
     /// The id of the connection's last write, if that has no reply yet. The request must not take
-    /// effect if that write was lost or has failed. It is `None` in format 6.
+    /// effect if that write was lost or has failed.
     pub follows: Option<u64>,
 }
 

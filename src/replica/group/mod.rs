@@ -79,7 +79,7 @@ pub use integrity::clone_check::RunVerdict;
 pub(crate) use integrity::clone_check::RunVerdicts;
 pub(crate) use messages::GroupMessage;
 pub use messages::{
-    Author, Forward, Inquiry, LeaderReply, MasterChoice, MemoryReport, Peer, PeerMessage, Probe,
+    Forward, Inquiry, LeaderReply, MasterChoice, MemoryReport, Peer, PeerMessage, Probe,
     SentinelReport, StateMessage,
 };
 pub use pushes::SharedPush;

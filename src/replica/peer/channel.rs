@@ -19,7 +19,7 @@
 //!  invitation a login      <- Done      -> Invitation     <- Done; nothing if a key was proved
 //!  tunnel     -> Signatures      a seal and <- Signatures, or <- Dismissal
 //!  seal       <- Seal and a TLS handshake, within which all else follows; nothing for a probe,
-//!             a connection with certificates, or a hello that doesn't read format 7
+//!             or a connection with certificates
 //!  login      an admission without its last step
 //!  admission  newcomer: Apply   member: Answers   newcomer: Chosen, Password   member: Ring
 //!             A cluster without authentication answers Apply with Ring.

@@ -14,8 +14,8 @@ use crate::raft::{ClusterId, Entry, EntryId, Envelope, Index, Message, NodeId, R
 use crate::replica::group::capacity::eviction::MAX_READ_KEYS;
 use crate::replica::group::time::log_clock::{ClockReading, WallReading};
 use crate::replica::group::{
-    Acknowledged, AcknowledgedIndexes, Author, Forward, Inquiry, LeaderReply, MasterChoice,
-    MemoryReport, PeerMessage, Report, Run, SentinelReport, SnapshotMessage, StateMessage,
+    Acknowledged, AcknowledgedIndexes, Forward, Inquiry, LeaderReply, MasterChoice, MemoryReport,
+    PeerMessage, Report, Run, SentinelReport, SnapshotMessage, StateMessage,
 };
 use crate::request::bytes::{decode_reply, decode_request, encode_reply, encode_request};
 use crate::request::client_list::ClientList;
@@ -31,9 +31,8 @@ const GROUP: u32 = 0;
 
 const WITHDRAWAL: u8 = 30;
 const INQUIRY: u8 = 31;
-const FORWARD: u8 = 32;
 const FORWARDED: u8 = 33;
-const FORWARD_WITH_AUTHOR: u8 = 34;
+const FORWARD: u8 = 34;
 const PASSWORD_TAG: u8 = 35;
 const KEY_PROOFS: u8 = 36;
 const REMOVED: u8 = 37;
@@ -239,23 +238,17 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
 }
 
 fn encode_forward(forward: &Forward, buffer: &mut Vec<u8>) {
-    buffer.put_u8(match forward.author {
-        Some(Author { follows: Some(_), .. }) => CHAINED_FORWARD,
-        Some(_) => FORWARD_WITH_AUTHOR,
-        None => FORWARD,
-    });
+    buffer.put_u8(if forward.follows.is_some() { CHAINED_FORWARD } else { FORWARD });
     forward.id.encode(buffer);
     forward.term.encode(buffer);
     forward.timeout.encode(buffer);
     forward.connection.encode(buffer);
     encode_request(buffer, &forward.request);
 
-    if let Some(Author { auth, run, ended_id, follows }) = &forward.author {
-        encode_auth_context(auth, buffer);
-        (*run, *ended_id).encode(buffer);
-        if let Some(id) = follows {
-            id.encode(buffer);
-        }
+    encode_auth_context(&forward.auth, buffer);
+    (forward.run, forward.ended_id).encode(buffer);
+    if let Some(id) = forward.follows {
+        id.encode(buffer);
     }
 }
 
@@ -377,7 +370,9 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
             let envelope = Envelope { from: endpoints.from, to: endpoints.to, term, message };
             PeerMessage::Raft { envelope, clock }
         }
-        WITHDRAWAL..=FORWARD_WITH_AUTHOR | CHAINED_FORWARD => decode_forwarding(kind, reader)?,
+        WITHDRAWAL | INQUIRY | FORWARDED | FORWARD | CHAINED_FORWARD => {
+            decode_forwarding(kind, reader)?
+        }
         RELAY_QUESTION => PeerMessage::RelayQuestion,
         RELAY_OFFER => {
             PeerMessage::RelayOffer { leader: Wire::decode(reader)?, term: Wire::decode(reader)? }
@@ -425,21 +420,16 @@ fn decode_forwarding(kind: u8, reader: &mut Reader) -> Result<PeerMessage, Malfo
     Ok(match kind {
         WITHDRAWAL => PeerMessage::Withdrawal { connection: reader.u64()? },
         INQUIRY => PeerMessage::Inquiry(Wire::decode(reader)?),
-        FORWARD | FORWARD_WITH_AUTHOR | CHAINED_FORWARD => PeerMessage::Forward(Forward {
+        FORWARD | CHAINED_FORWARD => PeerMessage::Forward(Forward {
             id: Wire::decode(reader)?,
             term: Wire::decode(reader)?,
             timeout: Wire::decode(reader)?,
             connection: Wire::decode(reader)?,
             request: decode_request(reader)?,
-            author: match kind {
-                FORWARD => None,
-                _ => Some(Author {
-                    auth: decode_auth_context(reader)?,
-                    run: Wire::decode(reader)?,
-                    ended_id: reader.u64()?,
-                    follows: if kind == CHAINED_FORWARD { Some(reader.u64()?) } else { None },
-                }),
-            },
+            auth: decode_auth_context(reader)?,
+            run: Wire::decode(reader)?,
+            ended_id: reader.u64()?,
+            follows: if kind == CHAINED_FORWARD { Some(reader.u64()?) } else { None },
         }),
         FORWARDED => PeerMessage::ForwardReply {
             id: Wire::decode(reader)?,

@@ -17,8 +17,8 @@ use crate::raft::{
 };
 use crate::replica::group::time::log_clock::{ClockReading, WallReading};
 use crate::replica::group::{
-    Acknowledged, AcknowledgedIndexes, Author, Forward, Inquiry, KeyRing, LeaderReply,
-    MemoryReport, NodeKey, Peer, Report, Run, SnapshotMessage, StateMessage,
+    Acknowledged, AcknowledgedIndexes, Forward, Inquiry, KeyRing, LeaderReply, MemoryReport,
+    NodeKey, Peer, Report, Run, SnapshotMessage, StateMessage,
 };
 use crate::request::{
     Answer, Batch, Command, Consistency, EvictionPolicy, Item, Key, MemoryValues, Reply, Request,
@@ -96,8 +96,7 @@ fn every_message() -> Vec<(&'static str, PeerMessage)> {
         consistency: Consistency::Linearizable,
         session: None,
     };
-    let timeout = Duration::from_secs(3);
-    let forward = Forward { id: 1, term: Term(3), timeout, connection: 8, request, author: None };
+    let forward = Forward { follows: Some(7), ..forward_of(request) };
     let item = Item { value: "v".into(), version: 5 };
     let reply = Reply::Answers(vec![Answer::Item(Some(item))]);
 
@@ -161,6 +160,20 @@ fn every_message() -> Vec<(&'static str, PeerMessage)> {
             PeerMessage::State(StateMessage::Verdict { index: Index(1024), hash: None }),
         ),
     ]
+}
+
+fn forward_of(request: Request) -> Forward {
+    Forward {
+        id: 1,
+        term: Term(3),
+        timeout: Duration::from_secs(3),
+        connection: 8,
+        request,
+        auth: AuthContext::OF_NODE,
+        run: Run(9),
+        ended_id: 10,
+        follows: None,
+    }
 }
 
 fn forwarded(id: u64, reply: Reply, applied: EntryId) -> PeerMessage {
@@ -295,10 +308,7 @@ fn the_bytes_of_format_2_do_not_change() {
         ..AuthContext::default()
     };
     let term = Term(3);
-    let timeout = Duration::from_secs(3);
-    let request = Request::OpenSession;
-    let author = Some(Author { auth, run: Run(9), ended_id: 10, follows: None });
-    let forward = Forward { id: 1, term, timeout, connection: 8, request, author };
+    let forward = Forward { auth, ..forward_of(Request::OpenSession) };
     let passed = || Box::new(PeerMessage::Forward(forward.clone()));
 
     let keys = vec![NodeKey([7; 32])];
@@ -632,12 +642,7 @@ fn a_large_forward_is_not_copied_and_is_checksummed_in_pieces_at_both_ends() {
     let many = Many::new(Verb::Delete, 1, names.iter().map(|name| &name[..])).unwrap();
     let list = many.list().clone();
     let request = Request::run(Command::Many(many));
-    let term = Term(2);
-    let timeout = Duration::from_secs(3);
-    let author =
-        Some(Author { auth: AuthContext::OF_NODE, run: Run(5), ended_id: 0, follows: Some(6) });
-    let message =
-        PeerMessage::Forward(Forward { id: 1, term, timeout, connection: 4, request, author });
+    let message = PeerMessage::Forward(Forward { follows: Some(6), ..forward_of(request) });
 
     let mut frame = LargeFrame::of(&endpoints(), &message).unwrap();
     assert!(frame.advance(LARGE_FRAME_BYTES).is_none());

@@ -12,14 +12,13 @@ use std::future::poll_fn;
 use std::task::Poll;
 
 use super::client_answers::Awaited;
-use super::errors::{ShardResult, refused, unknown};
+use super::errors::unknown;
 use super::task::{Principal, Task, TaskContext, answers_of, poll};
 use crate::raft::NodeId;
 use crate::replica::group::{AskedCommand, Group, PeerMessage};
 use crate::request::Request;
 use crate::request::client_command::{ClientCommand, Tally};
 use crate::request::shards::{Order, ShardId, result_of};
-use crate::util::format::Feature;
 
 /// Sends a command of this node's client to all other nodes.
 pub async fn send_to_all(cx: &TaskContext, command: ClientCommand) -> Tally {
@@ -46,13 +45,9 @@ pub async fn send_to_all(cx: &TaskContext, command: ClientCommand) -> Tally {
 }
 
 /// Sends a command from another shard to all nodes of this one.
-pub async fn send_to_own_shard(cx: &TaskContext, command: ClientCommand) -> ShardResult<Tally> {
-    // Shards are upgraded one by one, so a member of this one may not know the message.
-    if !cx.look(|group| group.fsm().format().has(Feature::ClientCommandsEverywhere)).await {
-        return Err(refused("run `cachecli upgrade`"));
-    }
+pub async fn send_to_own_shard(cx: &TaskContext, command: ClientCommand) -> Tally {
     let includes_own = true;
-    Ok(send_to_members(cx.clone(), command, includes_own).await)
+    send_to_members(cx.clone(), command, includes_own).await
 }
 
 async fn send_to_members(cx: TaskContext, command: ClientCommand, includes_own: bool) -> Tally {

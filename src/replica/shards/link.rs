@@ -187,8 +187,7 @@ impl Link {
 
         let mut loss = if is_harmless(&request) { Loss::Harmless } else { Loss::Unknown };
         let needs_table = Self::needs_table(&request, &auth);
-        if let Request::Run { batch, consistency, session } = &mut request {
-            batch.lower_to(self.receiver_reads);
+        if let Request::Run { consistency, session, .. } = &mut request {
             // A stale read could miss the client's earlier writes, which may have gone through
             // another receiving node.
             *consistency = Consistency::Linearizable;

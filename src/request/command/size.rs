@@ -1,20 +1,20 @@
 //! The size of a command: its parts, its work and its memory.
 
 use super::{Command, Condition, FIXED_BYTES};
+use crate::request::operation::OPTIONS_BYTES;
 
 impl Command {
     /// At least this much of a command's [size](Self::size_bytes) is only in memory, and not in its
     /// entry. Limits on bytes leave it out, because the limit on parts bounds it.
     pub(crate) const UNENCODED_BYTES: usize = 64;
 
-    /// The number of commands and tests in the command, itself included. An operation counts once
+    /// The number of commands and tests in the command, itself included. A call counts once
     /// for each of its keys.
     pub fn parts(&self) -> usize {
         match self {
             Self::When { tests, then } | Self::Chain { tests, then } => {
                 usize::from(!self.is_exchange()) + tests.len() + then.len()
             }
-            Self::Operation(operation) => operation.keys().len().max(1),
             Self::Call(call) => call.keys().len().max(1),
             _ => 1,
         }
@@ -64,6 +64,7 @@ impl Command {
         self.each_value(&mut |value| bytes += value.len());
         match self {
             Self::Many(many) => bytes + many.list().len(),
+            Self::Operation(_) => bytes + OPTIONS_BYTES,
             _ => bytes,
         }
     }

@@ -1,12 +1,9 @@
-//! The encodings of operations and of their replies, and arguments that no parser has made.
-
-use std::collections::BTreeSet;
+//! The encodings of INCREX and of replies, and arguments that no parser has made.
 
 use proptest::prelude::*;
 
 use super::*;
 use crate::request::{Answer, Command};
-use crate::util::encoding::{Reader, Wire};
 
 fn parse(line: &'static str) -> Operation {
     Operation::parse(2, &line.split(' ').map(Bytes::from).collect::<Vec<_>>()).unwrap()
@@ -31,28 +28,9 @@ fn assert_encoding<T: Wire + PartialEq + std::fmt::Debug>(value: T, parts: &[&[u
 }
 
 #[test]
-fn definitions_are_consistent() {
-    let mut ids = BTreeSet::new();
-    for definition @ Definition { declaration, .. } in definitions() {
-        assert!(ids.insert(definition.encoded_id()), "the number of {definition:?} is taken");
-        let is_lower_case = !declaration.name.contains(char::is_uppercase);
-        assert!(is_lower_case, "RESP finds {definition:?} only if it is declared in lower case");
-
-        let args = 1..declaration.arity.unsigned_abs() as usize;
-        let has_keys = declaration.keys.iter().all(|spec| args.contains(&spec.first));
-        assert!(has_keys, "a key of {definition:?} is outside its arity; the name is argument 0");
-        let writes = declaration.keys.iter().any(|spec| spec.access.writes());
-        assert_eq!(declaration.is_in(Category::Write), writes, "{definition:?}");
-        let open = declaration.keys.iter().filter(|spec| spec.count().is_none());
-        assert!(open.count() <= 1, "the keys of {definition:?} can't be told apart in the log");
-    }
-}
-
-#[test]
 fn the_encoding_of_an_operation_does_not_change() {
     let operation = parse("INCREX k BYFLOAT 3e-17 LBOUND -1e-17 UBOUND 1 PX 5 ENX");
-    let (_, access) = operation.accesses().next().unwrap();
-    assert!(access.reads() && access.writes());
+    assert_eq!(operation.encoded_options().len(), OPTIONS_BYTES);
 
     let parts: [&[u8]; _] = [
         &[21, 0, 0, 1, 0, 0, 0, 2, 1, 0, 0, 0, b'k'], // operation, type, number, one key
@@ -95,14 +73,13 @@ fn values_are_limited_in_depth_and_length() {
     for (value, fits) in
         [(deep(16), true), (deep(17), false), (long(most), true), (long(most + 1), false)]
     {
-        assert_eq!(value.is_within_limits(), fits);
         assert_eq!(decode::<Value>(&encode(&value)).is_ok(), fits);
     }
 }
 
 #[test]
 fn unknown_numbers_and_unsuitable_parts_are_refused() {
-    let valid = parse("INCREX k").arguments;
+    let valid = parse("INCREX k").encoded_options();
     let check = |id, keys, arguments: &[u8]| {
         Operation::from_parts(id, vec![Key::new("k"); keys], arguments.to_vec().into()).err()
     };
@@ -125,19 +102,15 @@ proptest! {
         ]),
         value in prop::sample::select(&["0", "1e20", "-1e20", "-9223372036854775808"]),
     ) {
-        let Operation { keys, arguments, .. } = parse(line);
-        let mut arguments = arguments.to_vec();
+        let mut arguments = parse(line).encoded_options().to_vec();
         for (at, byte) in changes {
             arguments[at] = byte;
         }
 
-        if let Ok(operation) = Operation::from_parts((0, 0), keys, arguments.into()) {
-            let keys = vec![Some(Stored { value: value.as_bytes(), deadline_ms: None })];
-            let mut scope = Scope { now_ms: 1, keys, writes: Vec::new() };
-            let _ = operation.apply(&mut scope);
-            for stored in scope.writes.into_iter().filter_map(|(_, stored)| stored) {
-                prop_assert!(Some(stored.value.len() as u64) <= operation.growth_bytes());
-            }
+        if let Ok(operation) = Operation::from_parts(ID, vec![Key::new("k")], arguments.into()) {
+            prop_assert!(!matches!(operation.expiry(), Expiry::LaterMs(_)));
+            let stored = operation.add_to(Some(value.as_bytes())).ok().and_then(|sum| sum.value);
+            prop_assert!(stored.unwrap_or_default().len() as u64 <= NUMBER_BYTES);
         }
     }
 }

@@ -45,7 +45,7 @@ impl Details {
     }
 }
 
-/// The sizes that [`Details`] and a report lack, because format 6 has only one measure.
+/// The sizes that [`Details`] and a report lack.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Room {

@@ -9,7 +9,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::auth::accept::{NEEDS_UPGRADE, NO_COMMON_KEY};
+use super::auth::accept::NO_COMMON_KEY;
 use super::auth::access::Access;
 use super::auth::handshake::{Conversation, Stream, aside, denied, out_of_turn, within};
 use super::names;
@@ -110,9 +110,6 @@ pub async fn dial(
             let is_newcomer = hello.to.is_none() && peer.cluster.is_none();
             if opened.is_proved || is_newcomer {
                 return Ok((opened, peer));
-            }
-            if access.is_cut_off_by_format_1(&peer) {
-                return Err(DialError::Failed(format!("{address}: {NEEDS_UPGRADE}")));
             }
             Err(DialError::NoCommonKey(format!("{address}: {NO_COMMON_KEY}")))
         }

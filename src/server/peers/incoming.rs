@@ -201,7 +201,7 @@ async fn exchange(
         // A probe carries no frames. The seal comes before the welcome's checks, because another
         // process of the sender could be admitted while the seal waits for the network.
         if hello.to.is_some() {
-            talk = talk.seal(&hello).await?;
+            talk = talk.seal().await?;
         }
         let link = welcome(&mut talk, &hello, source, peers, quotas).await?;
         Ok(link.map(|link| (talk, hello, proofs, link)))

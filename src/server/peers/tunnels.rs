@@ -235,7 +235,7 @@ pub async fn admit(
         return talk.fail(UNKNOWN_SHARD).await;
     }
 
-    let mut talk = talk.seal(hello).await?;
+    let mut talk = talk.seal().await?;
     if peers.tunnels.outputs.borrow().len() >= MAX_TUNNELS {
         return talk.fail("it has too many tunnels").await;
     }

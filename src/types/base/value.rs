@@ -158,15 +158,6 @@ impl Value {
         1 + self.elements().map(Self::parts).sum::<usize>()
     }
 
-    fn levels(&self) -> usize {
-        1 + self.elements().map(Self::levels).max().unwrap_or(0)
-    }
-
-    /// Whether another node or a client would accept the value's encoding.
-    pub(crate) fn is_within_limits(&self) -> bool {
-        self.parts() <= MAX_PARTS && self.levels() <= MAX_LEVELS
-    }
-
     /// Shows the value and all its elements in order, even if it is packed.
     pub(crate) fn each_token(&self, see: &mut impl FnMut(Token)) {
         let token = match self {

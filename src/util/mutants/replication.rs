@@ -217,8 +217,8 @@ macro_rules! mutants_of_replication_and {
         OwnModeShortensPromise,
         /// A leader with a lease asks for no promises.
         LeaseWithoutPromises,
-        /// A leader asks for no promises although its followers may run the previous release.
-        NoPromisesInOldFormat,
+        /// A follower reports its volume to a leader whose format can't store that.
+        VolumeReportedBeforeRaise,
         /// A node handles requests with the time of the previous turn, as if it had read the clock
         /// before they arrived.
         StaleClock,

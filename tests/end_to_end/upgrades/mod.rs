@@ -2,7 +2,7 @@
 //! the repository. Without that binary, these tests are ignored.
 //!
 //! The tests of `previous` start in the release's newest format, and have their longer scenarios in
-//! `one_cluster`, `shards` and `verdicts`. Those of `never_raised` start in older formats.
+//! `one_cluster`, `shards` and `verdicts`. Those of `never_raised` start in the format before it.
 
 mod application;
 mod never_raised;
@@ -31,7 +31,7 @@ const CACHECLI: &str = env!("CARGO_BIN_EXE_cachecli");
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The version of the previous release. Its newest format is [`Format::FLOOR`].
-const RELEASE: &str = "0.8.0";
+const RELEASE: &str = "0.9.0";
 
 /// The text that describes a node of the release as too old for the newest format.
 fn too_old() -> String {

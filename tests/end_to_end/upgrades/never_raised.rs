@@ -1,5 +1,5 @@
 //! Clusters that the previous release runs in a format below the floor, because their operator has
-//! never run `cachecli upgrade`.
+//! never run `cachecli upgrade`, and stopped clusters of format 1, which have no node key.
 
 use raftcache::raft::{
     ClusterId, DiskWrite, Entry, EntryId, HardState, Index, Member, Membership, Payload, Term,
@@ -13,6 +13,9 @@ use raftcache::wal::{self, Wal};
 use super::*;
 
 const CLUSTER: ClusterId = ClusterId(1);
+
+/// The floor of the previous release.
+const OLD_FLOOR: Format = Format(Format::FLOOR.0 - 1);
 
 /// Fills the directories of nodes as the release with this format would have bootstrapped them.
 fn bootstrap(nodes: &[Node], format: Format) {
@@ -58,14 +61,15 @@ fn write_first_entries(node: &Node, id: NodeId, members: Membership, format: For
     identity.save(&disk).unwrap();
 }
 
-/// Starts three nodes of the release in this format.
-fn start(format: Format) -> Rollout {
+/// Starts three nodes of the release in its floor, with the application's data.
+fn start() -> Rollout {
     let mut cluster = Cluster::empty(&COMPACTING);
     cluster.add();
-    bootstrap(&cluster.nodes, format);
+    bootstrap(&cluster.nodes, OLD_FLOOR);
 
     let rollout = Rollout::start_from(cluster);
-    rollout.expect([RELEASE; 3], format);
+    rollout.expect([RELEASE; 3], OLD_FLOOR);
+    application::install(&rollout.cluster.nodes[0]);
     rollout
 }
 
@@ -108,42 +112,27 @@ fn replace(node: &mut Node, binary: &Path) {
     node.start();
 }
 
-/// Takes the changelog's first step: `cachecli upgrade` while all nodes run the release.
-fn raise_with_the_release(rollout: &mut Rollout) -> Cost {
-    let cost = rollout.under_load(|cluster, _| {
+#[test]
+#[ignore = "needs the previous release: run `make upgrades`"]
+fn a_cluster_follows_the_changelog_without_an_outage() {
+    let mut rollout = start();
+    let restart = rollout.roll(&released("cached"));
+
+    // The changelog's first step is `cachecli upgrade`, while all nodes run the release.
+    let raise = rollout.under_load(|cluster, _| {
         let said = cli(released("cachecli"), &cluster.nodes[0], "upgrade", 0);
         assert!(said.contains(&format!("has {} now", Format::FLOOR)), "{said}");
     });
     rollout.expect([RELEASE; 3], Format::FLOOR);
-    application::install(&rollout.cluster.nodes[0]);
-    cost
-}
 
-fn follow_the_changelog(format: Format) {
-    let mut rollout = start(format);
-    let restart = rollout.roll(&released("cached"));
-
-    let raise = raise_with_the_release(&mut rollout);
     let forward = rollout.roll(Path::new(CACHED));
     let upgrade = rollout.upgrade();
     rollout.cluster.nodes.iter().for_each(Node::wait_clean_status);
     assert_cost_no_more(&restart, &[("raise", raise), ("forward", forward), ("upgrade", upgrade)]);
 }
 
-#[test]
-#[ignore = "needs the previous release: run `make upgrades`"]
-fn a_cluster_in_format_1_follows_the_changelog_without_an_outage() {
-    follow_the_changelog(Format::V1);
-}
-
-#[test]
-#[ignore = "needs the previous release: run `make upgrades`"]
-fn a_cluster_in_format_4_follows_the_changelog_without_an_outage() {
-    follow_the_changelog(Format::V4);
-}
-
-/// Checks that a node does all but take writes, and advises the transfer.
-fn assert_waits_for_transfer(node: &Node, cluster: &Cluster, written: &Written) {
+/// Checks that a node does all but take writes, and advises the raise.
+fn assert_waits_for_raise(node: &Node, cluster: &Cluster, written: &Written) {
     let advice = format!("`cachecli transfer {}`", node.name);
     node.wait_warning(&advice);
     assert!(!is_ready(node));
@@ -166,25 +155,23 @@ fn assert_waits_for_transfer(node: &Node, cluster: &Cluster, written: &Written) 
 
 #[test]
 #[ignore = "needs the previous release: run `make upgrades`"]
-fn without_the_first_step_a_transfer_raises_the_formats_2_to_5_and_the_rollout_goes_on() {
-    for format in (2..Format::FLOOR.0).map(Format) {
-        let mut rollout = start(format);
+fn without_the_first_step_an_upgrade_or_a_transfer_raises_the_format_and_the_rollout_goes_on() {
+    for remedy in ["upgrade", "transfer node3"] {
+        let mut rollout = start();
         let load = Load::start(&rollout.cluster, "earlier", 6);
         load.wait_for(200);
         let earlier = load.stop();
 
         rollout.under_load(|cluster, load| {
             replace(&mut cluster.nodes[2], Path::new(CACHED));
-            assert_waits_for_transfer(&cluster.nodes[2], cluster, &earlier);
+            assert_waits_for_raise(&cluster.nodes[2], cluster, &earlier);
             load.wait_for(200);
-            wait_for_format(&cluster.nodes, format);
+            wait_for_format(&cluster.nodes, OLD_FLOOR);
 
-            cli(CACHECLI, &cluster.nodes[2], "transfer node3", 0);
+            cli(CACHECLI, &cluster.nodes[2], remedy, 0);
             wait_for_format(&cluster.nodes, Format::FLOOR);
-            cluster.nodes[2].wait_log(&format!("raises the cluster from {format}"));
             wait_ready(cluster, 2);
             assert!(is_ready(&cluster.nodes[2]));
-            application::install(&cluster.nodes[2]);
             cluster.nodes.iter().for_each(application::assert_works);
 
             for node in 0..2 {
@@ -202,89 +189,51 @@ fn without_the_first_step_a_transfer_raises_the_formats_2_to_5_and_the_rollout_g
     }
 }
 
-#[test]
-#[ignore = "needs the previous release: run `make upgrades`"]
-fn without_the_first_step_a_node_in_format_1_has_no_peers_and_can_go_back() {
-    // The node that has gone back keeps its provisional key, as a follower or as the leader.
-    for leader in ["node1", "node3"] {
-        let mut rollout = start(Format::V1);
-        rollout.under_load(|cluster, load| {
-            let node = &mut cluster.nodes[2];
-            replace(node, Path::new(CACHED));
-            let before =
-                node.wait_warning("with their version again, and run `cachecli upgrade` first");
-            node.wait_log("run `cachecli upgrade` while all its nodes run version 0.8");
-
-            load.wait_for(200);
-            let after = node.user().status().unwrap();
-            assert_eq!((after.leader, after.last), (None, before.last));
-            assert!(!is_ready(node));
-            assert_eq!(keys(node), [provisional_key()]);
-            assert!(!node.log().contains("empty data directory"), "{}", node.log());
-
-            replace(node, &released("cached"));
-            wait_ready(cluster, 2);
-            cli(released("cachecli"), &cluster.nodes[2], &format!("transfer {leader}"), 0);
-        });
-        rollout.expect([RELEASE; 3], Format::V1);
-        rollout.verify();
-
-        raise_with_the_release(&mut rollout);
-        wait_until_provisional_key_is_replaced(&rollout.cluster);
-        rollout.roll(Path::new(CACHED));
-        rollout.expect([VERSION; 3], Format::FLOOR);
-        rollout.cluster.nodes.iter().for_each(Node::wait_clean_status);
-    }
+/// Starts two of the three nodes of a stopped cluster in format 1, and waits for their raise.
+fn start_most_in_format_1() -> Cluster {
+    let mut cluster = Cluster::empty(&COMPACTING);
+    (0..3).for_each(|_| _ = cluster.add());
+    bootstrap(&cluster.nodes, Format::V1);
+    cluster.nodes[..2].iter_mut().for_each(Node::start);
+    wait_for_format(&cluster.nodes[..2], Format::FLOOR);
+    cluster
 }
 
 #[test]
-#[ignore = "needs the previous release: run `make upgrades`"]
 fn a_stopped_cluster_in_format_1_starts_without_one_member_which_returns_later() {
     for needs_snapshot in [false, true] {
-        let mut rollout = start(Format::V1);
-        rollout.under_load(|cluster, load| {
-            for node in &mut cluster.nodes {
-                node.kill9();
-                node.program = CACHED.into();
-            }
-            let present = &mut cluster.nodes[..2];
-            present.iter_mut().for_each(Node::start);
-            wait_for_format(present, Format::FLOOR);
-            load.wait_for(200);
+        let mut cluster = start_most_in_format_1();
+        cluster.nodes[0].user().set_patiently("k", "v");
 
-            // The absent member will connect with the provisional key.
-            assert!(present.iter().all(|node| keys(node).contains(&provisional_key())));
-            cluster.nodes[cluster.wait_leader()].wait_warning("the old node key stays valid");
-            if needs_snapshot {
-                cluster.outrun_absent_nodes();
-            }
+        // The absent member will connect with the provisional key.
+        assert!(cluster.nodes[..2].iter().all(|node| keys(node).contains(&provisional_key())));
+        cluster.nodes[cluster.wait_leader()].wait_warning("the old node key stays valid");
+        if needs_snapshot {
+            cluster.outrun_absent_nodes();
+        }
 
-            cluster.nodes[2].start();
-            wait_ready(cluster, 2);
-            if needs_snapshot {
-                cluster.wait_restored(2);
-            }
-            wait_until_provisional_key_is_replaced(cluster);
-        });
-        rollout.expect([VERSION; 3], Format::FLOOR);
-        rollout.verify();
+        cluster.nodes[2].start();
+        wait_ready(&cluster, 2);
+        if needs_snapshot {
+            cluster.wait_restored(2);
+        }
+        wait_until_provisional_key_is_replaced(&cluster);
+        assert_eq!(cluster.nodes[2].user().get("k").unwrap().unwrap(), "v");
 
         // No node derives the key again at its next start.
-        application::install(&rollout.cluster.nodes[0]);
-        rollout.roll(Path::new(CACHED));
-        wait_until_provisional_key_is_replaced(&rollout.cluster);
-        rollout.cluster.nodes.iter().for_each(Node::wait_clean_status);
+        for node in 0..3 {
+            replace(&mut cluster.nodes[node], Path::new(CACHED));
+            wait_ready(&cluster, node);
+        }
+        wait_until_provisional_key_is_replaced(&cluster);
+        cluster.nodes.iter().for_each(Node::wait_clean_status);
     }
 }
 
 /// Any caller that knows the cluster's id could prove that key, and get past the password.
 #[test]
 fn a_cluster_takes_no_password_until_the_provisional_key_is_replaced() {
-    let mut cluster = Cluster::empty(&[]);
-    (0..3).for_each(|_| _ = cluster.add());
-    bootstrap(&cluster.nodes, Format::V1);
-    cluster.nodes[..2].iter_mut().for_each(Node::start);
-    wait_for_format(&cluster.nodes[..2], Format::FLOOR);
+    let mut cluster = start_most_in_format_1();
     let mut client = RespClient::to(&cluster.nodes[0].address);
     let mut add_user = || client.ask(&["ACL", "SETUSER", "shop", "on", ">secret"]).text();
     eventually("the change is refused for the missing member", || {

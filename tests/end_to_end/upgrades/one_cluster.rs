@@ -59,8 +59,8 @@ pub(super) fn rebuild_each_other() {
     rollout.verify();
 }
 
-/// Sends random writes in a session, whose stored replies are a part of the state hash. Only this version
-/// packs collections, and a GET of one answers with the size that MEMORY USAGE shows.
+/// Sends random writes in a session, whose stored replies are a part of the state hash. A GET of a
+/// collection answers with the size that MEMORY USAGE shows.
 pub(super) fn change_small_collections() {
     let mut rollout = start();
     rollout.cluster.nodes[1].program = CACHED.into();
@@ -145,7 +145,7 @@ pub(super) fn refuse_the_upgrade() {
 }
 
 /// Adds nodes of the release to a cluster of this version, while clients write at them. Such a node
-/// sends the messages of format 1 until it has applied the cluster's format. It holds back writes
+/// is in format 1 until it has applied the cluster's format. It holds back writes
 /// until it knows the users, but it forwards the request for a session at once.
 pub(super) fn join_a_newer_leader() {
     let mut rollout = start();

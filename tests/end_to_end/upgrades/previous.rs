@@ -34,7 +34,7 @@ fn both_versions_bootstrap_a_cluster_with_a_password_together_and_change_its_nod
 
 #[test]
 #[ignore = "needs the previous release: run `make upgrades`"]
-fn links_are_encrypted_as_soon_as_both_ends_run_this_version() {
+fn links_between_both_versions_are_encrypted() {
     let mut cluster = Cluster::empty(&[]);
     let mut network = Network::empty();
     for _ in 0..2 {
@@ -45,16 +45,15 @@ fn links_are_encrypted_as_soon_as_both_ends_run_this_version() {
         cluster.wait_voter(number);
     }
 
-    for (upgraded, is_readable) in [(0, true), (1, false)] {
-        cluster.nodes[upgraded].program = CACHED.into();
-        cluster.nodes[upgraded].restart();
-        wait_ready(&cluster, upgraded);
-        // Each version dials the link that carries the value, and each accepts it.
-        for leader in &cluster.nodes {
-            cli(CACHECLI, leader, &format!("transfer {}", leader.name), 0);
-            let write = |value| _ = leader.user().set_patiently("k", value);
-            assert_eq!(sealing::shows_value(&network, write), is_readable);
-        }
+    cluster.nodes[0].program = CACHED.into();
+    cluster.nodes[0].restart();
+    wait_ready(&cluster, 0);
+
+    // Each version dials the link that carries the value, and each accepts it.
+    for leader in &cluster.nodes {
+        cli(CACHECLI, leader, &format!("transfer {}", leader.name), 0);
+        let write = |value| _ = leader.user().set_patiently("k", value);
+        assert!(!sealing::shows_value(&network, write));
     }
     wait_for_format(&cluster.nodes, Format::FLOOR);
 }
@@ -91,24 +90,18 @@ fn slots_move_between_both_versions_under_load_until_all_shards_are_upgraded() {
 
 #[test]
 #[ignore = "needs the previous release: run `make upgrades`"]
-fn client_kill_reaches_other_nodes_only_after_the_format_is_raised() {
-    let mut rollout = Rollout::start_from(Cluster::empty(&[]));
-    let kill_at_first = |nodes: &[Node]| {
-        let mut victim = RespClient::to(&nodes[1].address);
+fn client_kill_reaches_the_nodes_of_the_other_version() {
+    let mut cluster = Rollout::start_from(Cluster::empty(&[])).cluster;
+    cluster.nodes[0].program = CACHED.into();
+    cluster.nodes[0].restart();
+    wait_ready(&cluster, 0);
+
+    for (asked, other) in [(0, 1), (1, 0)] {
+        let mut victim = RespClient::to(&cluster.nodes[other].address);
         let id = victim.ask(&["CLIENT", "ID"]).integer().unwrap().to_string();
-        RespClient::to(&nodes[0].address).ask(&["CLIENT", "KILL", "ID", &id]).text()
-    };
-
-    for node in 0..3 {
-        rollout.cluster.nodes[node].program = CACHED.into();
-        rollout.cluster.nodes[node].restart();
-        wait_ready(&rollout.cluster, node);
-        assert_eq!(kill_at_first(&rollout.cluster.nodes), ":0");
+        let mut killer = RespClient::to(&cluster.nodes[asked].address);
+        assert_eq!(killer.ask(&["CLIENT", "KILL", "ID", &id]).text(), ":1");
     }
-
-    cli(CACHECLI, &rollout.cluster.nodes[0], "upgrade", 0);
-    wait_for_format(&rollout.cluster.nodes, Format::NEWEST);
-    assert_eq!(kill_at_first(&rollout.cluster.nodes), ":1");
 }
 
 #[test]

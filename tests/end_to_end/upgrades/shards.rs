@@ -15,7 +15,6 @@ const SECOND: Range<usize> = 3..6;
 /// Starts two shards of the release, with the application's data.
 fn start(size: usize) -> Shards {
     let shards = Shards::start_with(&released("cached"), 2, size, &COMPACTING);
-    // Until the release has applied its format, it answers SCRIPT LOAD of a built-in script without storing it.
     wait_for_format(&shards.all.nodes, Format::FLOOR);
     application::install(&shards.all.nodes[0]);
     let add = format!("shards add --yes {}", shards.address(1));
@@ -116,11 +115,7 @@ pub(super) fn move_slots_between_formats() {
     removal.wait().unwrap();
     shards.all.nodes[..SECOND.end].iter().for_each(application::assert_works);
 
-    // A shard in the older format gets no command about its clients, whatever its version is.
-    let not_reached = "CLIENT UNPAUSE => -UNKNOWN no answer from shard first;";
-    crate::shards::check(&mut shards.client(1), not_reached);
     roll(&mut shards, FIRST, new, &load);
-    crate::shards::check(&mut shards.client(1), not_reached);
     assert!(shards.cli(0, "upgrade").contains(&upgraded()));
     wait_for_format(&shards.all.nodes[..third], Format::NEWEST);
     shards.cli(0, "shards remove b");

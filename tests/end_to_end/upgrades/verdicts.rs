@@ -37,8 +37,6 @@ pub(super) fn compare_both_tools() {
         cluster.user().set_patiently("k", "v");
         let [first, second, third] = &mut cluster.nodes[..] else { unreachable!() };
 
-        // In version 0.8, this causes a notice, which changes no verdict.
-        RespClient::to(&first.address).ask(&["SAVE"]);
         expect_verdict(first, "status", 0, "leader");
         expect_verdict(first, "can-stop node2", 0, "");
 

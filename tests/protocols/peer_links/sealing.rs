@@ -9,7 +9,7 @@ use super::*;
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Change {
     Nothing,
-    /// The hello claims to come from the previous release.
+    /// The hello names another format.
     LowersFormat,
     /// The step that announces the seal doesn't arrive.
     DropsSeal,
@@ -150,28 +150,11 @@ fn no_frame_flows_if_a_relay_changes_the_handshake() {
 }
 
 #[test]
-fn a_probe_and_the_links_of_the_previous_release_stay_plain() {
+fn a_probe_stays_plain() {
     run(async {
         let b = Node::start(B, CLUSTER).await;
         let (probe, _) = dial(&b.address, &hello(A, CLUSTER, None), TIMEOUT).await.unwrap();
         assert!(matches!(probe, Stream::Left(_)));
-
-        let mut old = hello(A, CLUSTER, Some(B));
-        old.sender.program = reader_of(Format::FLOOR);
-        let (mut link, _) = dial(&b.address, &old, TIMEOUT).await.unwrap();
-        assert!(matches!(link, Stream::Left(_)));
-        write(&mut link, &frame_of(&raft_message(A, B, Message::TimeoutNow))).await.unwrap();
-        assert_eq!(b.next_message().await, (A, Message::TimeoutNow));
-
-        let a = Node::start(A, CLUSTER).await;
-        let old = Peer { program: reader_of(Format::FLOOR), ..peer(B, Some(CLUSTER)) };
-        let (accepting, address) = start_unreading_peer(old).await;
-        a.peers.dispatch(Some(vec![(B, address.to_string())]), Vec::new(), Vec::new());
-        a.send(B, Message::TimeoutNow);
-        let expected = frame_of(&raft_message(A, B, Message::TimeoutNow));
-        let mut arrived = vec![0; expected.len()];
-        accepting.await.unwrap().read_exact(&mut arrived).await.unwrap();
-        assert_eq!(arrived, expected);
     });
 }
 

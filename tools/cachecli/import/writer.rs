@@ -7,11 +7,9 @@
 use std::collections::BTreeSet;
 
 use indicatif::ProgressBar;
-use raftcache::fsm::entries::limits::FORMAT_6_KEY_BYTES;
+use raftcache::request::DATABASES;
 use raftcache::request::call::ImportMode;
 use raftcache::request::call::rdb::{Key, MAX_TIME_MS, Product, Record};
-use raftcache::request::{DATABASES, Format};
-use raftcache::util::format::Feature;
 
 use super::clock::Clock;
 use super::examine::warn;
@@ -88,14 +86,13 @@ pub struct Writer<'a> {
     /// The database in which the replication stream begins.
     pub stream_db: u64,
     pub progress: ProgressBar,
-    format: Format,
     current: Current,
     /// While a source is followed, the cluster's functions after the import's last change of them.
     libraries: Option<Reply>,
 }
 
 impl<'a> Writer<'a> {
-    pub fn new(target: Target<'a>, format: Format, progress: ProgressBar) -> Self {
+    pub fn new(target: Target<'a>, progress: ProgressBar) -> Self {
         let run = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ());
         Self {
             target,
@@ -112,7 +109,6 @@ impl<'a> Writer<'a> {
             counts: Counts::default(),
             stream_db: 0,
             progress,
-            format,
             current: Current::None,
             libraries: None,
         }
@@ -120,7 +116,7 @@ impl<'a> Writer<'a> {
 
     /// A writer for the same cluster that has sent and counted nothing.
     pub fn renewed(&self) -> Self {
-        Self::new(self.target.renewed(), self.format, self.progress.clone())
+        Self::new(self.target.renewed(), self.progress.clone())
     }
 
     /// What the source has to make of its keys.
@@ -218,10 +214,6 @@ impl<'a> Writer<'a> {
             self.lose_key(key, "the databases are 0 to 15");
             return None;
         }
-        if !self.format.has(Feature::LongKeys) && key.name.len() > FORMAT_6_KEY_BYTES {
-            self.lose_key(key, "its name has more than 64 KiB, which needs `cachecli upgrade`");
-            return None;
-        }
         Some(db)
     }
 
@@ -233,13 +225,6 @@ impl<'a> Writer<'a> {
     /// Adds a command that builds the current key, and sends the step once it is full. A large key is
     /// built under a temporary name, whose TTL each full step renews.
     fn add(&mut self, args: &[&[u8]], memory_bytes: usize) -> Result<(), Failure> {
-        // RESTORE ignores these parts of a stream in format 6 too.
-        if !self.format.has(Feature::ImportedReleases)
-            && matches!(args, [b"XCFGSET" | b"XNACK", ..])
-        {
-            return Ok(());
-        }
-
         let has_expired = match args {
             [b"HSETEX", _, b"PXAT", ms, ..] => {
                 self.has_passed(str::from_utf8(ms).ok().and_then(|ms| ms.parse().ok()))

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raftcache::client::Client;
 use raftcache::request::shards::relink::Candidate;
 use raftcache::request::shards::{MAX_SLOT_BYTES, MOVE_BYTES, Map, Order, Room, ShardId, Stage};
-use raftcache::util::format::Feature;
 
 use super::contact::Contact;
 use super::orders::{client_of, order};
@@ -43,7 +41,7 @@ pub async fn check(
             Some(contact) => &mut contact.client,
             None => &mut client_of(options, &shard.shard()),
         };
-        rooms.insert(id, room_of(client, shard).await?);
+        rooms.insert(id, order(client, Order::Room).await?);
     }
 
     let weight_of =
@@ -92,19 +90,6 @@ fn check_limit(
         size(needed_bytes),
         size(limit_bytes),
     )))
-}
-
-/// Asks a shard for its sizes. In format 6, its memory is its weight.
-async fn room_of(client: &mut Client, shard: &Candidate) -> Result<Room, Failure> {
-    if client.version().await?.format.has(Feature::ChargedMemory) {
-        return Ok(order(client, Order::Room).await?);
-    }
-
-    let mut room = Room::default();
-    room.weight_bytes = shard.report().memory_bytes;
-    room.weight_limit_bytes = shard.report().limit_bytes;
-    room.charges = shard.details().sizes.iter().map(|size| size.memory_bytes).collect();
-    Ok(room)
 }
 
 /// An upper bound for the weight of one move.

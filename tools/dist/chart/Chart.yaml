@@ -1,5 +1,5 @@
 apiVersion: v2
 name: raftcache
 description: A replicated cache that speaks Redis and never loses an acknowledged write
-version: 0.9.0
+version: 0.10.0
 kubeVersion: ">=1.27.0-0"

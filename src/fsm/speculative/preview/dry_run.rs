@@ -82,7 +82,7 @@ impl SpeculativeState {
         let reply = execution.run(&run.batch);
         let Execution { progress, work_bytes, .. } = execution;
         self.progress = progress;
-        self.count_changes(fsm, before, work_bytes);
+        self.count_changes(before, work_bytes);
 
         let Some(mut reply) = reply else {
             let job = self.progress.long_call.as_mut().and_then(LongCall::take_job);

@@ -78,10 +78,6 @@ impl Group {
             return Err(Wait::OlderWaiter.into());
         }
 
-        if let Request::Run { batch, .. } = &mut pending.request {
-            batch.lower_to(self.core.fsm.format());
-        }
-
         // An admission holds only for the present end of the log, so the entry follows at once.
         let admission = self.admit_write(now, pending, position)?;
         let origin = caller.origin(pending.ticket);

@@ -54,8 +54,8 @@ pub struct KeyRing {
     pub keys: Vec<NodeKey>,
     /// The [epoch](crate::acl::Users::key_epoch) for which the last key was generated.
     pub epoch: u64,
-    /// Whether the cluster is known to have left format 1, which has no node keys. The previous
-    /// release demands a key only then, so it can still start from a provisional ring.
+    /// Whether the cluster is known to have left format 1, which has no node keys. Until then, the
+    /// version that has written the data can still start from a provisional ring.
     pub is_demanded: bool,
     /// Whether the cluster had authentication when this was last known. It is used by a node that
     /// has no users yet.
@@ -278,7 +278,7 @@ mod tests {
         assert!(interrupted.add_provisional_key(Format::V1));
         assert_eq!(interrupted.keys, [plain.keys[0].clone(), NodeKey([7; 32])]);
         assert!(!interrupted.add_provisional_key(Format::V1), "a second start adds nothing");
-        assert!(!plain.is_demanded, "the previous release would be cut off from its cluster");
+        assert!(!plain.is_demanded, "the older version could no longer start");
         assert_eq!(plain.next_change(4, 0, &[None]), Some(KeyChange::Draw(0)));
 
         let mut foreign = KeyRing::without_keys(1, Format::V1);

@@ -1,4 +1,4 @@
-//! The limit for the weight of the data set, which follows the volumes of the members from format 7 on.
+//! The limit for the weight of the data set, which follows the volumes of the members.
 //!
 //! Snapshots go by the weight, which can be many times the memory. So the weight may exceed the memory limit
 //! only as far as the smallest volume holds it. A volume that is too small for the present weight only keeps

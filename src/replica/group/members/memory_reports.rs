@@ -1,6 +1,7 @@
 //! Carries the members' flags and machine limits to the leader, and its new memory settings into the
 //! log. [`settings`](crate::replica::group::capacity::settings) has the rules.
 
+use super::migrate;
 use crate::fsm::Action;
 use crate::replica::group::capacity::settings::Memory;
 use crate::replica::group::capacity::volumes;
@@ -8,7 +9,6 @@ use crate::replica::group::core::Core;
 use crate::replica::group::effects::DiskUsage;
 use crate::replica::group::messages::PeerMessage;
 use crate::replica::group::time::log_clock::Now;
-use crate::util::format::Feature;
 
 /// As a follower, sends this node's report. As the leader, proposes settings that have changed.
 pub fn report_or_propose_settings(
@@ -21,7 +21,8 @@ pub fn report_or_propose_settings(
         return;
     }
 
-    if core.fsm.format().has(Feature::ChargedMemory) {
+    // A leader of version 0.9 would put the volume into a log of format 6, whose snapshots lose it.
+    if migrate::is_done(core) {
         memory.set_own_volume(volumes::limit_of(disk));
     }
     if core.leads {

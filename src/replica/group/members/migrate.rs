@@ -13,7 +13,8 @@
 //!    replicates, votes, and serves reads and backups.
 //!
 //! A leader of the previous release still runs older formats, and raises none by itself. Its
-//! followers of this version advise the operator to make one of them the leader.
+//! followers of this version advise the operator to ask it for the raise, or to make one of them
+//! the leader.
 //!
 //! Format 1 has no node key, without which members can't connect; see
 //! [`KeyRing::add_provisional_key`](crate::replica::group::KeyRing::add_provisional_key).
@@ -28,7 +29,7 @@ use crate::util::format::Format;
 const FREE_SPACE: &str = "free disk space on the nodes, because a full disk can't store the raise";
 
 const START_MAJORITY: &str = "start most voters with this version; if they have to keep running, \
-    start this node with their version again, and run `cachecli upgrade` first";
+    start this node with their version again, and upgrade one release at a time";
 
 /// Appends the raise, unless the log of this leader has reached the floor.
 pub fn raise_to_floor(core: &mut Core) {
@@ -81,7 +82,7 @@ pub fn warning(core: &Core, now: Time) -> Option<Warning> {
 
 /// What keeps the raise from this node until an operator acts: the kind of error, and the advice.
 fn obstacle(core: &Core, now: Time) -> Option<(ErrorKind, String)> {
-    if let Some(advice) = advise_transfer(core) {
+    if let Some(advice) = advise_raise(core) {
         return Some((ErrorKind::Refused, advice));
     }
 
@@ -96,8 +97,8 @@ fn is_member(core: &Core) -> bool {
     core.raft.membership().contains(core.raft.id())
 }
 
-/// The command that leads to the raise, if this node follows a leader that won't append it.
-fn advise_transfer(core: &Core) -> Option<String> {
+/// The commands that lead to the raise, if this node follows a leader that won't append it.
+fn advise_raise(core: &Core) -> Option<String> {
     let leader = core.programs.get(&core.raft.leader()?)?;
     let is_older = leader.reads < core.config.program.reads;
     let lacks_raise = core.is_current() && core.latest_format() < Format::FLOOR;
@@ -108,7 +109,10 @@ fn advise_transfer(core: &Core) -> Option<String> {
     // Only a voter can lead.
     let is_voter = core.raft.membership().is_voter(core.raft.id());
     let name = if is_voter { &core.config.name } else { "NAME" };
-    Some(format!("let a voter of this version lead, with `cachecli transfer {name}`"))
+    Some(format!(
+        "run `cachecli upgrade` or, if a member is down, let a voter of this version lead with \
+         `cachecli transfer {name}`"
+    ))
 }
 
 fn explain(core: &Core, advice: &str) -> Warning {

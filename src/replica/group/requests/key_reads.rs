@@ -19,7 +19,7 @@ use crate::fsm::data::lookups::Lookup;
 use crate::raft::Time;
 use crate::replica::group::core::Core;
 use crate::replica::group::messages::PeerMessage;
-use crate::request::{Answer, Batch, Category, Command, Declaration, Key, Reply};
+use crate::request::{Answer, Batch, Command, Declaration, Key, Reply};
 use crate::types::{CommandFacts, Flags};
 
 impl Core {
@@ -176,9 +176,6 @@ impl Core {
             return facts;
         }
 
-        // A node of version 0.8 may forward plain commands in the place of a script. They count like
-        // those of the other protocols.
-        let called = called.filter(|called| !called.is_in(Category::Scripting));
         let declaration = called.unwrap_or_else(|| command_like(command));
         let last = self.last_facts.filter(|facts| facts.declaration == *declaration);
         let facts =

@@ -31,7 +31,7 @@
 //!
 //! A link can lose one request and deliver the next. So each request names the unanswered write that
 //! it follows, and the leader refuses it if that write is missing or has failed. A request that a later
-//! one has overtaken all the same, as in format 6, isn't sent again. Its client is told that it wasn't
+//! one has overtaken all the same, such as a read, isn't sent again. Its client is told that it wasn't
 //! applied.
 
 use std::collections::BTreeSet;
@@ -46,7 +46,7 @@ use crate::replica::group::requests::pending::{
     OUTCOME_UNKNOWN, PendingRequest, batch_of, is_logged_write, is_retryable, no_leader, reads_of,
 };
 use crate::replica::group::{
-    Author, Forward, Group, Inquiry, LeaderReply, Now, PeerMessage, RequestOutcome, Ticket,
+    Forward, Group, Inquiry, LeaderReply, Now, PeerMessage, RequestOutcome, Ticket,
 };
 use crate::replica::router::requests::connection::{Forwarded, RouterConnection};
 use crate::replica::router::requests::connections::{Connections, Found};
@@ -59,7 +59,6 @@ use crate::replica::router::tracking::delayed_replies::DelayedReplies;
 use crate::request::bytes::LIST_LIMIT;
 use crate::request::released::Reason;
 use crate::request::{Batch, ErrorKind, Reply, Request};
-use crate::util::format::Feature;
 
 /// How long a request waits after the leader has refused it.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
@@ -103,32 +102,20 @@ impl Forwarding {
         ticket: Ticket,
     ) {
         let mut found = clients.connections.find(ticket).expect("the request has a slot");
-        let follows = self.unanswered_write_before(group, found.connection, ticket);
+        let follows = self.unanswered_write_before(found.connection, ticket);
         let is_behind_own = found.place > 0;
         let progress_at = found.connection.progress_at;
         let pending = &mut found.slot().pending;
         restart_timeout(group, pending, if is_behind_own { now } else { progress_at });
         group.note_forwarded(now, pending);
 
-        let format = group.fsm().format();
-        let mut request = pending.request.clone();
-        if let Request::Run { batch, .. } = &mut request {
-            batch.lower_to(format);
-        }
-        let mut auth = pending.auth.clone();
-        auth.lower_to(format);
-
+        let request = pending.request.clone();
+        let auth = pending.auth.clone();
         let timeout = pending.deadline.since(now);
         let id = self.sent.next_id();
         let first_waiting = self.sent.iter().next().map_or(id, |sent| sent.id);
-        let author = Some(Author {
-            auth,
-            run: group.config().run,
-            // The leader may drop its records up to this id, and must execute none of those
-            // requests.
-            ended_id: self.expired_id.max(first_waiting - 1),
-            follows,
-        });
+        // The leader may drop its records up to this id, and must execute none of those requests.
+        let ended_id = self.expired_id.max(first_waiting - 1);
 
         // A traced write names this process instance in its entry, so the log shows its outcome.
         let is_traced = is_logged_write(&request);
@@ -151,8 +138,17 @@ impl Forwarding {
         }
         self.sent.insert(SentForward { id, ticket, path, is_traced, is_write: is_traced });
 
-        let connection = clients.indeterminate.connection_for(ticket);
-        let forward = Forward { id, term: path.term, timeout, connection, request, author };
+        let forward = Forward {
+            id,
+            term: path.term,
+            timeout,
+            connection: clients.indeterminate.connection_for(ticket),
+            request,
+            auth,
+            run: group.config().run,
+            ended_id,
+            follows,
+        };
         let message = relay::address(path.leader, path.relay, PeerMessage::Forward(forward));
         clients.outbox.messages.push(message);
     }
@@ -160,12 +156,11 @@ impl Forwarding {
     /// The id of the write whose loss or failure has to stop this request at the leader.
     fn unanswered_write_before(
         &self,
-        group: &Group,
         connection: &RouterConnection,
         ticket: Ticket,
     ) -> Option<u64> {
         // The requests that a node makes itself share a connection, but not a purpose.
-        if !ticket.source().is_own_client() || !group.fsm().format().has(Feature::ChainedForwards) {
+        if !ticket.source().is_own_client() {
             return None;
         }
         self.sent.get(connection.forwarded.last_write_id?).map(|sent| sent.id)

@@ -182,8 +182,7 @@ impl Router {
             true => remote.stored_replies.refusal_of(from, &forward),
             false => Some(no_leader()),
         };
-        let Forward { id, timeout, connection, request, author, .. } = forward;
-        let (auth, run) = author.map(|author| (author.auth, author.run)).unzip();
+        let Forward { id, timeout, connection, request, auth, run, .. } = forward;
         let ticket = remote.received.insert(Sender { node: from, run, id, relay }, connection);
         let refusal = refusal.or_else(|| {
             let reason = "this request can't be forwarded: every node answers it itself";
@@ -193,7 +192,6 @@ impl Router {
 
         // The sender says how long it still waits.
         let timeout = timeout.min(self.group.config().request_timeout);
-        let auth = auth.unwrap_or_default();
         let pending = PendingRequest::arriving(ticket, request, auth, now.time, timeout);
         self.clients.connections.add(pending);
         match refusal {

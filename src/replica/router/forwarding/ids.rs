@@ -116,8 +116,8 @@ impl SentForwards {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sender {
     pub node: NodeId,
-    /// The process instance of that node; `None` if the request has no author.
-    pub run: Option<Run>,
+    /// The process instance of that node.
+    pub run: Run,
     pub id: u64,
     /// The node that has passed the request on, and passes the reply back.
     pub relay: Option<NodeId>,
@@ -126,9 +126,7 @@ pub struct Sender {
 impl Sender {
     /// Whether the inquiry of a node names this request.
     fn is_in(&self, from: NodeId, inquiry: &Inquiry) -> bool {
-        self.node == from
-            && self.run == Some(inquiry.run)
-            && inquiry.ids.binary_search(&self.id).is_ok()
+        self.node == from && self.run == inquiry.run && inquiry.ids.binary_search(&self.id).is_ok()
     }
 }
 
@@ -180,8 +178,7 @@ impl ReceivedForwards {
             }
         };
 
-        let ended_id = forward.author.as_ref().map_or(0, |author| author.ended_id);
-        seen.ended_id = seen.ended_id.max(ended_id);
+        seen.ended_id = seen.ended_id.max(forward.ended_id);
 
         let highest = seen.highest.entry(relay).or_default();
         let is_new = id > seen.ended_id.max(*highest);
@@ -198,10 +195,10 @@ impl ReceivedForwards {
         ticket
     }
 
-    /// What the entry of a request has to name. `None` unless it was forwarded with an author.
+    /// What the entry of a request has to name. `None` unless it was forwarded.
     pub fn origin_of(&self, ticket: Ticket) -> Option<Origin> {
         let Sender { node, run, id, .. } = self.waiting.get(number_of(ticket)?)?;
-        Some(Origin { node: node.0, run: (*run)?.0, number: *id })
+        Some(Origin { node: node.0, run: run.0, number: *id })
     }
 
     /// Lets the replies to the requests of an inquiry take the path on which that has come.
@@ -239,7 +236,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::replica::group::Author;
     use crate::request::Request;
 
     fn add(sent_forwards: &mut SentForwards, term: u64) -> u64 {
@@ -280,15 +276,16 @@ mod tests {
     fn a_request_that_arrives_twice_or_too_late_is_not_new() {
         let mut received_forwards = ReceivedForwards::default();
         let mut is_new = |node, relay, id, ended_id| {
-            let author =
-                Some(Author { auth: Default::default(), run: Run(1), ended_id, follows: None });
             let forward = Forward {
                 id,
                 term: Term(1),
                 timeout: Duration::ZERO,
                 connection: 1,
                 request: Request::OpenSession,
-                author,
+                auth: Default::default(),
+                run: Run(1),
+                ended_id,
+                follows: None,
             };
             received_forwards.note_if_new(NodeId(node), relay, &forward)
         };
@@ -310,7 +307,7 @@ mod tests {
     #[test]
     fn requests_of_one_remote_connection_get_the_same_connection_number() {
         let mut received_forwards = ReceivedForwards::default();
-        let sender = |node, id| Sender { node: NodeId(node), run: None, id, relay: None };
+        let sender = |node, id| Sender { node: NodeId(node), run: Run(1), id, relay: None };
         let first = received_forwards.insert(sender(1, 100), 7);
         let second = received_forwards.insert(sender(1, 101), 7);
         let other = received_forwards.insert(sender(2, 100), 7);

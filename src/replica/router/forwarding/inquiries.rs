@@ -133,23 +133,21 @@ impl StoredReplies {
     /// Notes that a request has arrived. Returns false if an inquiry has come before it; then it
     /// must not be executed.
     pub fn admit(&mut self, from: NodeId, forward: &Forward) -> bool {
-        let Some(author) = &forward.author else { return true };
-        let Some(instance) = self.of_instance(from, author.run) else { return true };
+        let Some(instance) = self.of_instance(from, forward.run) else { return true };
         let is_closed = forward.id <= instance.closed_id;
         if is_closed {
             return false;
         }
 
         instance.stored_replies.add(forward.id, None);
-        instance.drop_through(author.ended_id);
+        instance.drop_through(forward.ended_id);
         true
     }
 
     /// The error for a request that must not run, because the write before it hasn't.
     pub fn refusal_of(&self, from: NodeId, forward: &Forward) -> Option<Reply> {
-        let author = forward.author.as_ref()?;
-        let earlier_id = author.follows?;
-        let instance = self.instances.get(&(from, author.run))?;
+        let earlier_id = forward.follows?;
+        let instance = self.instances.get(&(from, forward.run))?;
 
         // After this refusal, the sender repeats both requests in their order.
         let Some(record) = instance.stored_replies.get(earlier_id) else {
@@ -167,9 +165,7 @@ impl StoredReplies {
 
     /// Keeps the reply to a request.
     pub fn note_reply(&mut self, sender: Sender, answer: &LeaderReply) {
-        if let Some(run) = sender.run
-            && let Some(instance) = self.instances.get_mut(&(sender.node, run))
-        {
+        if let Some(instance) = self.instances.get_mut(&(sender.node, sender.run)) {
             instance.keep(sender.id, answer);
         }
     }
@@ -211,27 +207,27 @@ impl StoredReplies {
 mod tests {
     use super::*;
     use crate::raft::{EntryId, Term};
-    use crate::replica::group::Author;
     use crate::request::Request;
 
     const NODE: NodeId = NodeId(1);
 
     fn admit(stored_replies: &mut StoredReplies, run: u64, id: u64, ended_id: u64) -> bool {
-        let author =
-            Some(Author { auth: Default::default(), run: Run(run), ended_id, follows: None });
         let forward = Forward {
             id,
             term: Term(1),
             timeout: Duration::ZERO,
             connection: 1,
             request: Request::OpenSession,
-            author,
+            auth: Default::default(),
+            run: Run(run),
+            ended_id,
+            follows: None,
         };
         stored_replies.admit(NODE, &forward)
     }
 
     fn reply(stored_replies: &mut StoredReplies, id: u64, reply: Reply) {
-        let sender = Sender { node: NODE, run: Some(Run(1)), id, relay: None };
+        let sender = Sender { node: NODE, run: Run(1), id, relay: None };
         stored_replies.note_reply(sender, &LeaderReply { reply, applied: EntryId::ZERO });
     }
 

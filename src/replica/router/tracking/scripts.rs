@@ -22,7 +22,6 @@ pub fn take_report(trackers: &mut Trackers, pending: &PendingRequest, reply: &mu
         Some(Answer::Names { cursor: 0, names }) if names.is_empty() => return,
         Some(Answer::Names { cursor: 0, names }) => names,
         Some(_) => return trackers.invalidate_behind_reads(connection, None),
-        // In format 6, the leader reports nothing to another node.
         None => Vec::new(),
     };
     for command in &batch.commands {

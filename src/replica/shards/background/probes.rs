@@ -58,7 +58,7 @@ fn store_result(
 
 /// Probes a shard once. Returns its answer, the *survey*, and the states of its members.
 async fn ask(cx: &TaskContext, shard: ShardId) -> ShardResult<(Survey, Members)> {
-    cx.order(shard, Order::SurveyWithStates(cx.own())).await
+    cx.order(shard, Order::Survey(cx.own())).await
 }
 
 /// Whether another shard's view of this one means that slots have to be fenced, according to the

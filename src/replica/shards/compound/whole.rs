@@ -153,12 +153,7 @@ pub async fn list(cx: &TaskContext, request: Request) -> ShardResult {
     while let Some(slot) = missing.ranges().first().map(|range| range.start) {
         let part = cx.at(Target::Slot(slot), async |shard| ask(cx, shard, &request).await).await?;
         let listed = part.served.within(&missing);
-        let (cursor, mut names) = part.into_names()?;
-        // A node of version 0.8 takes only one step.
-        if cursor != 0 {
-            return scan(cx, request, 0).await;
-        }
-
+        let (_, mut names) = part.into_names()?;
         names.retain(|name| listed.has(slot_of(name)));
         all_bytes += names.iter().map(|name| size_of_name(name)).sum::<usize>();
         if all_bytes > max_answer_bytes(Format::NEWEST) {
@@ -181,9 +176,9 @@ pub async fn list(cx: &TaskContext, request: Request) -> ShardResult {
 pub async fn list_own(cx: &TaskContext, request: Request) -> ShardResult {
     let part = ask(cx, cx.own(), &request).await?;
     let listed = part.served.clone();
-    let (cursor, mut names) = part.into_names()?;
+    let (_, mut names) = part.into_names()?;
     names.retain(|name| listed.has(slot_of(name)));
-    reply_with_names(cursor, names)
+    reply_with_names(0, names)
 }
 
 /// Chooses a shard by its share of the keys, and lets it choose a key.

@@ -18,7 +18,7 @@ use crate::raft::NodeId;
 use crate::replica::group::Group;
 use crate::request::directory::{Listed, Vitals};
 use crate::request::shards::{
-    Change, Map, Node, Order, Overview, Report, ShardId, Survey, answer, elsewhere,
+    Change, Map, Order, Overview, Report, ShardId, Survey, answer, elsewhere,
 };
 use crate::request::{Answer, Reply, Value};
 use crate::types::hidden::outbox::{OUTBOX, waiting_in};
@@ -30,10 +30,7 @@ const OUTBOX_INTERVAL: Duration = Duration::from_millis(1);
 pub async fn execute(cx: &TaskContext, order: Order) -> ShardResult {
     // Most orders first wait for a read index, so that their answers are current. These don't:
     // reports on health must work without a leader, and many probes must cost the shard nothing.
-    let is_survey = matches!(
-        order,
-        Order::Survey(_) | Order::SurveyWithReplicas(_) | Order::SurveyWithStates(_)
-    );
+    let is_survey = matches!(order, Order::Survey(_));
     let is_overview =
         matches!(order, Order::Layout | Order::Overview | Order::OverviewWithReplicas);
     let is_about_clients = matches!(
@@ -55,11 +52,7 @@ pub async fn execute(cx: &TaskContext, order: Order) -> ShardResult {
             answer(&Overview { health: cx.net().health(), ..overview })
         }
         Order::OverviewWithReplicas => answer(&overview_with_replicas(cx).await),
-        Order::Survey(asker) => answer(&survey(cx, asker).await?),
-        Order::SurveyWithReplicas(asker) => {
-            answer(&(survey(cx, asker).await?, serving_replicas(cx).await))
-        }
-        Order::SurveyWithStates(asker) => answer(&(survey(cx, asker).await?, members(cx).await)),
+        Order::Survey(asker) => answer(&(survey(cx, asker).await?, members(cx).await)),
         Order::Clients(node) => {
             let now = cx.now();
             answer(&cx.net().client_lists.list_of(NodeId(node), now))
@@ -68,7 +61,7 @@ pub async fn execute(cx: &TaskContext, order: Order) -> ShardResult {
             answer(&client_commands::send_to_all(cx, command).await)
         }
         Order::ForClientsOfShard(command) => {
-            answer(&client_commands::send_to_own_shard(cx, command).await?)
+            answer(&client_commands::send_to_own_shard(cx, command).await)
         }
         Order::Report => answer(&cx.look(facts::report).await),
         Order::Details => answer(&cx.look(facts::details).await),
@@ -109,13 +102,6 @@ async fn members(cx: &TaskContext) -> Members {
         read_replicas,
         vitals: cx.net().own.directory.members.iter().map(vitals_of).collect(),
     }
-}
-
-async fn serving_replicas(cx: &TaskContext) -> Vec<Node> {
-    let mut replicas = cx.look(facts::read_replicas).await;
-    replicas
-        .retain(|replica| cx.net().own.directory.member(replica.id).is_some_and(Listed::serves));
-    replicas
 }
 
 /// The map has only voters, so that no shard routes through a read replica. It has no states either.

@@ -14,7 +14,6 @@ use crate::request::shards::{
 };
 use crate::request::{Reply, Value};
 use crate::types::hidden::scripts;
-use crate::util::format::Format;
 
 /// The most memory that a list of the names in a slot may take.
 const MAX_LISTED_BYTES: usize = 16 << 20;
@@ -50,12 +49,12 @@ pub async fn pick(cx: &TaskContext, count: u32) -> ShardResult<(Slots, u64)> {
 async fn refusal_for_format(cx: &TaskContext, target: ShardId) -> ShardResult<Option<Reply>> {
     let own = cx.look(|group| group.fsm().format()).await;
     let known = cx.net().format_of(target);
-    if own <= Format::FLOOR || known.is_some_and(|known| known >= own) {
+    if known.is_some_and(|known| known >= own) {
         return Ok(None);
     }
 
     let (Survey { format, .. }, _): (Survey, Members) =
-        cx.order(target, Order::SurveyWithStates(cx.own())).await?;
+        cx.order(target, Order::Survey(cx.own())).await?;
     let reason =
         || format!("the source has {own}, and a target only {format}: run `cachecli upgrade`");
     Ok((format < own).then(|| refused(reason())))

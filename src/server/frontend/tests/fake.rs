@@ -13,6 +13,8 @@ use bytes::{Bytes, BytesMut};
 use crate::acl::AuthContext;
 use crate::fsm::{self, Action, Fsm, Proposal};
 use crate::replica::group::{Counts, Input, ReadPermit, Ticket};
+use crate::request::client_command::Tally;
+use crate::request::shards::{Order, answer};
 use crate::request::{
     Availability, Batch, Command, Condition, Expiry, Key, MemoryLimit, Reply, Request,
 };
@@ -371,6 +373,10 @@ impl Server {
         let reply = |(ticket, request)| match request {
             Request::Run { batch, .. } => (ticket, self.run(batch)),
             Request::Ping => (ticket, Reply::Pong),
+            // No other node has clients.
+            Request::Shards(order) if matches!(*order, Order::ForClientsElsewhere(_)) => {
+                (ticket, answer(&Tally::default()))
+            }
             other => panic!("{other:?}"),
         };
         let replies = requests.into_iter().map(reply).collect();

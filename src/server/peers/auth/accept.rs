@@ -33,10 +33,6 @@ const PROVING_TIME: Duration = Duration::from_millis(100);
 pub(crate) const IN_PLACE_OF_MEMBER: &str =
     "a new node has the address of a member, as after the loss of a disk, and hasn't joined yet";
 
-/// The reason why nodes of two versions can't connect in format 1.
-pub(in crate::server) const NEEDS_UPGRADE: &str = "the cluster has no node key, as in format 1: run \
-    `cachecli upgrade` while all its nodes run version 0.8, and then start the new version";
-
 const NEEDS_SECRET_KEY: &str = "the provisional node key of format 1 is no secret, so it doesn't get \
                                 past a password or --tls-client-ca: start the nodes without \
                                 these until all have run with this version";
@@ -208,9 +204,6 @@ fn explain_refused_link(hello: &Hello, has_tls: bool, peers: &Peers) -> &'static
     let access = &peers.access;
     if access.cluster().is_none() && hello.to.is_some_and(|to| to != peers.own().node) {
         return IN_PLACE_OF_MEMBER;
-    }
-    if access.is_cut_off_by_format_1(&hello.sender) {
-        return NEEDS_UPGRADE;
     }
     if access.ring().has_provisional_key() && !access.may_skip_proof(has_tls) {
         return NEEDS_SECRET_KEY;

@@ -10,7 +10,7 @@ use tokio::task::{spawn_blocking, spawn_local};
 use crate::acl::Users;
 use crate::acl::exposure::Exposure;
 use crate::raft::{ClusterId, EntryId};
-use crate::replica::group::{Group, Input, KeyReport, KeyRing, Peer};
+use crate::replica::group::{Group, Input, KeyReport, KeyRing};
 use crate::request::security::PasswordHash;
 use crate::server::config::Settings;
 use crate::server::config::credentials::Credentials;
@@ -18,7 +18,6 @@ use crate::server::disk::key_file::KeyFile;
 use crate::server::queues::inbox::Inbox;
 use crate::server::queues::own_requests::OwnRequests;
 use crate::tls::Tls;
-use crate::util::format::Format;
 use crate::wal::StdDisk;
 
 /// The secrets of a node. The default has none, and keeps any that it gets only in memory.
@@ -85,14 +84,6 @@ impl Access {
     /// so it counts only if the caller would need none.
     pub(in crate::server) fn ring_for_caller(&self, has_tls: bool) -> KeyRing {
         if self.may_skip_proof(has_tls) { self.ring() } else { self.ring().only_secret() }
-    }
-
-    /// Whether another member lacks the key only because its older version derives no provisional
-    /// one.
-    pub(in crate::server) fn is_cut_off_by_format_1(&self, peer: &Peer) -> bool {
-        let ring = self.ring();
-        let is_older_member = peer.cluster == self.cluster() && peer.program.reads < Format::NEWEST;
-        is_older_member && !ring.is_demanded && ring.has_provisional_key()
     }
 
     /// The node keys, as a member hands them to another node.
@@ -237,6 +228,7 @@ mod tests {
     use super::*;
     use crate::acl::exposure::DENIED;
     use crate::raft::NodeId;
+    use crate::replica::group::Peer;
     use crate::replica::group::{NodeKey, Ticket};
     use crate::replica::lifecycle::machine::Beginning;
     use crate::replica::lifecycle::plan::Way;
@@ -251,6 +243,7 @@ mod tests {
     use crate::server::peers::auth::{accept, enrol};
     use crate::server::peers::{Peers, dial, incoming};
     use crate::tiers::few_or_all;
+    use crate::util::format::Format;
     use crate::util::format::Program;
 
     fn ring(byte: u8) -> KeyRing {

@@ -13,9 +13,8 @@ use spake2::{Ed25519Group, Identity, Password, Spake2};
 use subtle::ConstantTimeEq;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::accept::NEEDS_UPGRADE;
 use super::access::Access;
-use super::handshake::{Conversation, aside, denied, out_of_turn};
+use super::handshake::{Conversation, aside, out_of_turn};
 use crate::replica::peer::{Binding, Proof, Step};
 use crate::request::security::{DEFAULT_USER, PasswordHash};
 use crate::server::system::platform;
@@ -85,11 +84,6 @@ pub async fn apply(
     let (Step::Ring(ring), _) = log_in(talk, access, accepts_no_auth).await? else {
         return Err(out_of_turn());
     };
-    // A member of the previous release may still run format 1. Its empty ring would replace this
-    // node's provisional key.
-    if ring.keys.is_empty() {
-        return Err(denied(NEEDS_UPGRADE));
-    }
     access.update(|file| file.ring.adopt(ring)).await.map_err(io::Error::other)
 }
 

@@ -25,7 +25,6 @@ use tokio_util::either::Either;
 use crate::replica::peer::{Binding, Channel, Hello, PeerError, Side, Step, Welcome};
 use crate::tls::{self, SealKeys};
 use crate::util::encoding::Wire;
-use crate::util::format::Feature;
 
 /// The longest reason of another node that is shown.
 const REASON_CHARS: usize = 600;
@@ -194,10 +193,9 @@ impl Conversation {
         Err(denied(shown.collect::<String>()))
     }
 
-    /// Seals an accepted link or tunnel, unless it has TLS already or the sender of the hello is too
-    /// old for that.
-    pub async fn seal(mut self, hello: &Hello) -> io::Result<Self> {
-        if self.has_tls() || !hello.sender.program.reads.has(Feature::SealedLinks) {
+    /// Seals an accepted link or tunnel, unless it has TLS already.
+    pub async fn seal(mut self) -> io::Result<Self> {
+        if self.has_tls() {
             return Ok(self);
         }
         self.send(Step::Seal).await?;
